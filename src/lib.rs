@@ -9,6 +9,8 @@
 //! | to do this | use |
 //! |---|---|
 //! | name the servers and the client | [`Connector`], [`Identity`] |
+//! | call a service, and get its result | [`Client::call`], [`AsyncClient::call`] |
+//! | run a replica of a service | [`Connector::service`], [`Store`] |
 //! | send a transaction, and wait for its place | [`Client::send`] |
 //! | send many at once; have them ordered as they are sent | [`Client::try_send`]; [`Connector::in_order`] |
 //! | send from async code | [`AsyncClient::send`] |
@@ -94,6 +96,8 @@ pub use ordain_client::{
 #[doc(inline)]
 pub use ordain_client::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
 #[doc(inline)]
+pub use ordain_client::{Call, CallError, Commit, Failure, Record, ServeError, Service, Store, StoreError};
+#[doc(inline)]
 pub use ordain_keys::{Forwarding, Identity, KeyError};
 #[doc(inline)]
 pub use ordain_os::poll::Interrupter;
@@ -135,3 +139,8 @@ mod readme_forwards {}
 #[cfg(doctest)]
 #[doc = include_str!("../docs/develop/outcomes.md")]
 mod readme_outcomes {}
+
+/// The programs of the page on services compile.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/develop/services.md")]
+mod readme_services {}

@@ -20,7 +20,7 @@ use crate::support::metrics::{Metrics, Spread, count, percentile_us, spreads};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found, process};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+pub(super) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const LANGUAGES: [&str; 4] = ["rust", "c", "java", "python"];
 /// Builds the packages, and the programs in the folder `$1`.
 const BUILD: &str = r#"set -e
@@ -69,7 +69,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: json!("the Rust client"), metrics })
 }
 
-fn output(command: &mut Command) -> Result<Vec<u8>, Failure> {
+pub(super) fn output(command: &mut Command) -> Result<Vec<u8>, Failure> {
     let output = command.output().map_err(|cause| format!("{}: {cause}", command.get_program().display()))?;
     if output.status.success() { Ok(output.stdout) } else { Err(String::from_utf8_lossy(&output.stderr).into()) }
 }

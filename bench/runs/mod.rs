@@ -6,6 +6,7 @@ pub(super) mod archive;
 pub(super) mod bindings;
 pub(super) mod budget;
 pub(super) mod callgrind;
+pub(super) mod calls;
 pub(super) mod case2;
 pub(super) mod clock;
 pub(super) mod corosync;

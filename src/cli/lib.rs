@@ -22,6 +22,7 @@ use ordain_stats::commit::Commit;
 use self::restore::install as install_successor;
 
 mod backup;
+mod call;
 pub mod config;
 mod core_dumps;
 pub mod demo;
@@ -84,6 +85,8 @@ commands! {
         Demo(demo),
         /// Keep a cluster up on this machine, to develop and test clients against
         Dev(dev),
+        /// Send one transaction to a service, and print its result
+        Call(call),
         /// Order one transaction
         Order(order),
         /// Read what was ordered: a transaction, a participant's sequence, the stream

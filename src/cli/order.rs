@@ -35,16 +35,35 @@ remember the id. Exit status: 0 ordered; 1 refused; 69 no answer in time; 77 the
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
-    target: Target,
+    request: Request,
+    /// How many earlier transactions to list for each participant
+    #[arg(long, value_name = "DEPTH", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
+    history: u8,
+    /// Then wait as long again for each participant's outcome of this number [default: 0], and print a line for each
+    #[arg(long, value_name = "NUMBER", num_args = 0..=1, default_missing_value = "0")]
+    outcome: Option<u8>,
+    /// Print a provisional place at once (insurance.mode = deadline), and the place again once it is final
+    #[arg(long)]
+    provisional: bool,
+    /// Print one trace line; with --provisional, one more before it for a provisional place
+    #[arg(long)]
+    json: bool,
+}
+
+/// The flags that `order` and `call` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Request {
     #[command(flatten)]
-    expected: Expected,
+    pub(crate) target: Target,
+    #[command(flatten)]
+    pub(crate) expected: Expected,
     /// The transaction's id; a random one if not given
     #[arg(long, value_name = "HEX32", value_parser = tx_id)]
-    tx: Option<TxId>,
+    pub(crate) tx: Option<TxId>,
     /// Makes a retry of --tx idempotent: the token that the first attempt printed, or INSTANCE-NUMBER with any earlier
     /// order number
     #[arg(long, value_name = "TOKEN", requires = "tx")]
-    retry_token: Option<RetryToken>,
+    pub(crate) retry_token: Option<RetryToken>,
     /// The participants: ids from 0 to 4294967295, up to 64 of them, such as 1,2,3 or 1-3; for a test, ids from
     /// 4200000001 on
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
@@ -55,21 +74,22 @@ pub struct Args {
     /// Read the data from a file, or with `-` from standard input
     #[arg(long, value_name = "FILE", conflicts_with = "data")]
     data_file: Option<PathBuf>,
-    /// How many earlier transactions to list for each participant
-    #[arg(long, value_name = "DEPTH", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
-    history: u8,
     /// How long to try
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
-    timeout: Span,
-    /// Then wait as long again for each participant's outcome of this number [default: 0], and print a line for each
-    #[arg(long, value_name = "NUMBER", num_args = 0..=1, default_missing_value = "0")]
-    outcome: Option<u8>,
-    /// Print a provisional place at once (insurance.mode = deadline), and the place again once it is final
-    #[arg(long)]
-    provisional: bool,
-    /// Print one trace line; with --provisional, one more before it for a provisional place
-    #[arg(long)]
-    json: bool,
+    pub(crate) timeout: Span,
+}
+
+impl Request {
+    /// The transaction's id, participants and data.
+    pub(crate) fn transaction(&self) -> Result<(TxId, Vec<NodeId>, Vec<u8>), Error> {
+        let random = || TxId::new(((u128::from(seed()) << 64) | u128::from(seed())).to_be_bytes());
+        Ok((self.tx.unwrap_or_else(random), participants(&Ids::all(&self.participants))?, data(self)?))
+    }
+
+    /// The instance that the cluster must run.
+    pub(crate) fn instance(&self) -> Instance {
+        self.expected.instance.or(self.retry_token.map(RetryToken::instance)).unwrap_or(Instance::NONE)
+    }
 }
 
 fn participants_of(text: &str) -> Result<Ids, String> {
@@ -91,7 +111,7 @@ fn participants(ids: &[u32]) -> Result<Vec<NodeId>, Error> {
 }
 
 /// The data that the arguments give; empty if they give none.
-fn data(args: &Args) -> Result<Vec<u8>, Error> {
+fn data(args: &Request) -> Result<Vec<u8>, Error> {
     let Some(path) = &args.data_file else {
         let data = args.data.clone().unwrap_or_default().into_bytes();
         SendError::check(&data).map_err(|error| Error::usage(format!("--data: {error}")))?;
@@ -126,22 +146,20 @@ fn is_stdin(path: &Path) -> bool {
 /// # Errors
 /// Wrong usage, no answer in time (exit 69), or a refusal (exit 1).
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
-    let ids = participants(&Ids::all(&args.participants))?;
-    let data = data(args)?;
-    let (cluster, config) = args.target.connector()?;
-    let tx = args.tx.unwrap_or_else(|| TxId::new(((u128::from(seed()) << 64) | u128::from(seed())).to_be_bytes()));
+    let request = &args.request;
+    let (tx, ids, data) = request.transaction()?;
+    let (cluster, config) = request.target.connector()?;
     // Report refusals at once: the user can decide whether to try again.
     let provisional = if args.provisional { Provisional::PassOn } else { Provisional::Hold };
-    let (timeout, confirm_wait) = (args.timeout, confirm_wait(config.as_ref()));
-    let instance = args.expected.instance.or(args.retry_token.map(RetryToken::instance)).unwrap_or(Instance::NONE);
+    let (timeout, confirm_wait, instance) = (request.timeout, confirm_wait(config.as_ref()), request.instance());
     let options =
         Options { in_flight_max: 1, instance, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
     let begun = clock::monotonic();
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
-    let connected = cluster.connect(options).map_err(|error| explained(error.into(), args, tx, None));
+    let connected = cluster.connect(options).map_err(|error| explained(error.into(), request, tx, None));
     let asked = connected.and_then(|mut client| {
-        let token = args.retry_token.map_or_else(|| client.retry_token(), Ok)?;
-        client.try_send_with(token, &ask, &data).map_err(|error| explained(error, args, tx, Some(token)))?;
+        let token = request.retry_token.map_or_else(|| client.retry_token(), Ok)?;
+        client.try_send_with(token, &ask, &data).map_err(|error| explained(error, request, tx, Some(token)))?;
         Ok((client, token))
     });
     let (mut client, token) = match asked {
@@ -156,7 +174,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             return Err(error);
         }
     };
-    let failed = |error| explained(error, args, tx, Some(token));
+    let failed = |error| explained(error, request, tx, Some(token));
     loop {
         client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
         while let Some(done) = client.next_sent() {
@@ -192,17 +210,11 @@ fn print(
 }
 
 fn print_outcomes(cluster: &Connector, place: &Place, number: u8, args: &Args, token: RetryToken) -> Result<(), Error> {
-    let failed = |error| match error {
-        OutcomeError::Timeout | OutcomeError::Unattended(_) => {
-            Error::unreachable(format!("{error}: {}", retry_command(std::env::args_os(), args, place.tx, token)))
-        }
-        OutcomeError::Forbidden => Error::permission(error),
-        _ => Error::no(error),
-    };
+    let failed = |error| without_outcome(error, &args.request, place.tx, token);
     let mut outcomes = cluster.outcomes(None).map_err(failed)?;
     let mut failure = None;
     for id in place.parts().map(|part| part.id) {
-        let outcome = match outcomes.wait(&place.ticket(), id, number, args.timeout) {
+        let outcome = match outcomes.wait(&place.ticket(), id, number, args.request.timeout) {
             Ok(outcome) => outcome,
             Err(error) => {
                 out::note(format_args!("ordain: no outcome from participant {id}"));
@@ -221,8 +233,19 @@ fn print_outcomes(cluster: &Connector, place: &Place, number: u8, args: &Args, t
     failure.map(failed).map_or(Ok(()), Err)
 }
 
+/// Adds the command to retry with, if that can help.
+pub(crate) fn without_outcome(error: OutcomeError, args: &Request, tx: TxId, token: RetryToken) -> Error {
+    match error {
+        OutcomeError::Timeout | OutcomeError::Unattended(_) => {
+            Error::unreachable(format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token)))
+        }
+        OutcomeError::Forbidden => Error::permission(error),
+        _ => Error::no(error),
+    }
+}
+
 /// Adds what to do next: which flag names the wrong instance, or the command to retry with if the outcome is unknown.
-fn explained(error: SendError, args: &Args, tx: TxId, token: Option<RetryToken>) -> Error {
+pub(crate) fn explained(error: SendError, args: &Request, tx: TxId, token: Option<RetryToken>) -> Error {
     let error = match error {
         SendError::Order(error) => error,
         SendError::Submit(error) => OrderError::Submit(error),
@@ -259,7 +282,7 @@ fn explained(error: SendError, args: &Args, tx: TxId, token: Option<RetryToken>)
 }
 
 /// The command as it was typed, with the id and the token if it had none, quoted for a shell.
-fn retry_command(typed: impl Iterator<Item = OsString>, args: &Args, tx: TxId, token: RetryToken) -> String {
+fn retry_command(typed: impl Iterator<Item = OsString>, args: &Request, tx: TxId, token: RetryToken) -> String {
     let quoted = |word: OsString| out::quoted(&word.to_string_lossy());
     let tx = args.tx.is_none().then(|| format!("--tx {tx}"));
     let token = args.retry_token.is_none().then(|| format!("--retry-token {token}"));

@@ -1,17 +1,20 @@
 //! Seals and opens a client's datagrams, and encrypts them for the servers that ask ([`ordain_wire::encryption`]).
 //!
-//! **Invariants.** Once one server asks, all get encrypted datagrams, except those whose latest datagram did not ask.
-//! Once one requires it, all do for ever, so no replay or misconfigured server can turn it off.
+//! **Invariants.** Once one server asks, all get encrypted datagrams for ever, so no replay or misconfigured server can
+//! turn it off. Only with [`ALLOW_CLEAR`], and while none requires it, a server that does not ask gets them in clear.
 //! **Not here**: asking before a transaction is sent. Callers do that after `CLEAR_TTL`.
 
 use ordain_types::{Principal, ServerId, ServerSet, Span};
 use ordain_wire::auth::PrincipalKey;
 use ordain_wire::bulk::Extras;
 use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces, is_encrypted};
-use ordain_wire::{ClientEnvelope, DropReason, Opened, open_server};
+use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Opened, PAYLOAD_MIN, body_max, open_server};
 
 /// How long after its last answer a cluster is believed not to require encryption.
 pub(crate) const CLEAR_TTL: Span = Span::secs(1);
+
+/// The variable that lets a client use servers that cannot encrypt, beside others that do.
+const ALLOW_CLEAR: &str = "ORDAIN_ALLOW_CLEAR";
 
 /// A principal's keys, and what the servers have said about encryption.
 #[derive(Debug)]
@@ -24,6 +27,7 @@ pub struct Channel {
     asked: Encryption,
     /// The servers whose latest datagram did not ask.
     declined: ServerSet,
+    allows_clear: bool,
 }
 
 impl Channel {
@@ -31,9 +35,11 @@ impl Channel {
     #[must_use]
     pub fn new(principal: Principal, key: PrincipalKey) -> Self {
         let (cipher, nonces) = (Box::new(Cipher::of_principal(&key)), ordain_keys::nonces());
-        Self { principal, key, cipher, nonces, asked: Encryption::Off, declined: ServerSet::EMPTY }
+        let allows_clear = std::env::var_os(ALLOW_CLEAR).is_some_and(|value| value == "1");
+        Self { principal, key, cipher, nonces, asked: Encryption::Off, declined: ServerSet::EMPTY, allows_clear }
     }
 
+    /// Whether nothing may go in clear any more.
     #[inline]
     pub(crate) fn is_required(&self) -> bool {
         self.asked == Encryption::Required
@@ -61,6 +67,22 @@ impl Channel {
         }
     }
 
+    /// Writes a datagram that every path carries, without a session's extensions. `write` also gets the length of a
+    /// full body. Returns the datagram's length; 0 if nothing was written.
+    pub(crate) fn seal_short(
+        &mut self,
+        datagram: &mut [u8],
+        (server, offered): (ServerId, Extras),
+        (envelope, reply_max): (&ClientEnvelope, u16),
+        write: impl FnOnce(&mut BodyWriter<'_>, usize),
+    ) -> usize {
+        let full = body_max(PAYLOAD_MIN - offered.with(Encryption::On).nonce_len());
+        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..][..full]);
+        write(&mut body, full);
+        let (len, head) = (body.len(), ClientHead { reply_max, proves: true, offer: Extras::of_reader(), serial: 0 });
+        if len == 0 { 0 } else { self.seal((server, offered), datagram, envelope, head, len) }
+    }
+
     /// Opens a server's datagram. If it is encrypted, its messages are written to `plain`.
     ///
     /// # Errors
@@ -81,7 +103,7 @@ impl Channel {
             self.declined.insert(from);
         } else {
             self.declined.remove(from);
-            self.asked = self.asked.max(said);
+            self.asked = if self.allows_clear { self.asked.max(said) } else { Encryption::Required };
         }
     }
 }
@@ -91,9 +113,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_follows_each_server_until_one_requires_encryption() {
+    fn one_server_that_asks_ends_clear_text_for_good() {
         let servers = [0, 1, 2].map(|index| ServerId::from_index(index).unwrap());
         let mut channel = Channel::new(Principal::new(1), PrincipalKey::from_bytes([1; 32]));
+        channel.note(servers[0], Encryption::On);
+        servers.into_iter().for_each(|from| channel.note(from, Encryption::Off));
+        assert_eq!(servers.map(|to| channel.encrypts(to)), [true; 3]);
+    }
+
+    #[test]
+    fn a_client_that_allows_clear_text_follows_each_server_until_one_requires_encryption() {
+        let servers = [0, 1, 2].map(|index| ServerId::from_index(index).unwrap());
+        let mut channel =
+            Channel { allows_clear: true, ..Channel::new(Principal::new(1), PrincipalKey::from_bytes([1; 32])) };
         for (from, said, encrypted) in [
             (0, Encryption::Off, [false; 3]),
             (1, Encryption::On, [false, true, true]),

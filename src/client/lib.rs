@@ -7,6 +7,8 @@
 // | `query` | reads the order |
 // | `subscription` | follows a participant's transactions, with their data |
 // | `outcomes` | gives the outcomes of transactions, and waits for them |
+// | `outbox` | packs their messages into datagrams |
+// | `service` | a replica that applies transactions with the user's function |
 // | `gate` | a participant's reordering buffer |
 // | `cluster` | the servers' addresses, and the client's identity |
 // | `connector`, `names` | opens all of these, and has them follow host names |
@@ -28,11 +30,13 @@ pub mod instance_quorum;
 mod io_thread;
 #[doc(hidden)]
 pub mod names;
+mod outbox;
 mod outcomes;
 pub mod query;
 #[doc(hidden)]
 pub mod retry_token;
 pub mod sans_io;
+mod service;
 pub mod stop;
 #[doc(hidden)]
 pub mod subscription;
@@ -47,11 +51,12 @@ pub use self::gate::{GateError, Participant, Response};
 pub use self::outcomes::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
 pub use self::query::{CursorOptions, QueryError, Reader, Registry, RegistryError};
 pub use self::retry_token::{RetryToken, RetryTokenError};
+pub use self::service::{Call, Commit, Failure, Record, ServeError, Service, Store, StoreError};
 pub use self::subscription::{
     AsyncSubscription, Batch, Bookmark, BookmarkError, Position, Subscription, SubscriptionError, Transaction,
 };
 pub use self::tx_host::{
-    Ask, AsyncClient, Choice, Client, Done, Handle, OpenError, Options, OrderError, Place, PlacePart, Proof,
+    Ask, AsyncClient, CallError, Choice, Client, Done, Handle, OpenError, Options, OrderError, Place, PlacePart, Proof,
     Provisional, SendError, Sent, SubmitError,
 };
 #[cfg(not(test))]

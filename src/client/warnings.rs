@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ordain_types::Span;
 
 /// Silence is reported after the first of these times, and again after each second one.
-const SILENCE: (Span, Span) = (Span::secs(10), Span::secs(60));
+pub(crate) const SILENCE: (Span, Span) = (Span::secs(10), Span::secs(60));
 
 type Handler = AssertUnwindSafe<Box<dyn Fn(&str) + Send + Sync>>;
 
@@ -17,11 +17,13 @@ pub(crate) struct Warnings {
     handler: Option<Arc<Handler>>,
     /// How often the present silence has been reported.
     reported: u64,
+    /// The number of servers that the cluster was last said to have.
+    servers: u8,
 }
 
 impl Warnings {
     pub(super) fn to(handler: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        Self { handler: Some(Arc::new(AssertUnwindSafe(Box::new(handler)))), reported: 0 }
+        Self { handler: Some(Arc::new(AssertUnwindSafe(Box::new(handler)))), ..Self::default() }
     }
 
     #[cold]
@@ -31,6 +33,16 @@ impl Warnings {
             #[cfg(feature = "log")]
             None if log::max_level() != log::LevelFilter::Off => log::warn!(target: "ordain", "{text}"),
             None => drop(std::io::stderr().write_all(format!("ordain: warning: {text}\n").as_bytes())),
+        }
+    }
+
+    /// Warns once if the cluster has another number of servers than are `listed`. An `actual` of 0 is unknown.
+    pub(super) fn check_list(&mut self, listed: usize, actual: u8) {
+        if actual != 0 && std::mem::replace(&mut self.servers, actual) != actual && usize::from(actual) != listed {
+            self.say(format_args!(
+                "the cluster has {actual} servers, but this client was given {listed}, so it may not outlast the \
+                 failure of one; give it the addresses of all, server 1 first"
+            ));
         }
     }
 

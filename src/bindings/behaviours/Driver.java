@@ -21,6 +21,7 @@ public final class Driver {
     private static Client client;
     private static Subscription feed;
     private static Reader reader;
+    private static boolean isUndecided;
 
     private Driver() {}
 
@@ -30,6 +31,7 @@ public final class Driver {
             try {
                 System.out.println("ok " + run(lines.nextLine().split(" ")));
             } catch (OrdainException error) {
+                isUndecided = error.mayHavePlace();
                 System.out.println("error " + error.code().name().toLowerCase(Locale.ROOT));
             }
         }
@@ -47,8 +49,14 @@ public final class Driver {
             case "token" -> {
                 return client.retryToken();
             }
-            case "retry" -> client.send(
-                    new Request(new UUID(0, number.applyAsLong(3)), request.get().participants(), new byte[200], 0, words[2]));
+            case "retry", "call" -> {
+                long[] to = request.get().participants();
+                var again = new Request(new UUID(0, number.applyAsLong(3)), to, new byte[200], 0, words[2]);
+                return words[0].equals("call") ? new String(client.call(again)) : client.send(again).ticket();
+            }
+            case "undecided" -> {
+                return isUndecided ? 1 : 0;
+            }
             case "submit" -> Stream.generate(request).limit(number.applyAsLong(2)).forEach(client::sendAsync);
             case "share" -> {
                 AtomicLong left = new AtomicLong(number.applyAsLong(3));

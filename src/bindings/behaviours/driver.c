@@ -60,6 +60,8 @@ static int run_outcomes(const char *line) {
     return code;
 }
 
+static ordain_error last_error;
+
 static int run(const char *line) {
     uint32_t id = 0, number;
     char bookmark[ORDAIN_BOOKMARK_SIZE], name[33];
@@ -78,10 +80,20 @@ static int run(const char *line) {
     } else if (!strcmp(line, "token\n")) {
         const char *token;
         if (!(code = ordain_retry_token(client, &token, NULL))) sprintf(values, " %s", token);
+    } else if (!strcmp(line, "undecided\n")) {
+        sprintf(values, " %d", last_error.may_have_place);
+    } else if (sscanf(line, "call %u %127s %u", &id, bookmark, &number) == 3) {
+        ordain_request request = {.participants = &id, .participant_count = 1, .data = data, .data_len = sizeof data};
+        const ordain_result *result;
+        request.retry_token = bookmark, request.tx.bytes[15] = (uint8_t)number;
+        if (!(code = ordain_call(client, &request, &result, NULL))) sprintf(values, " %.31s", (const char *)result->outcome);
     } else if (sscanf(line, "retry %u %127s %u", &id, bookmark, &number) == 3) {
+        const ordain_place *place;
+        char ticket[ORDAIN_TICKET_SIZE];
         ordain_request request = {.participants = &id, .participant_count = 1, .data = data, .data_len = sizeof data};
         request.retry_token = bookmark, request.tx.bytes[15] = (uint8_t)number;
-        code = ordain_send(client, &request, NULL, NULL);
+        if ((code = ordain_send(client, &request, &place, &last_error))) return code;
+        if (!(code = ordain_place_ticket(&request.tx, place, ticket, NULL))) sprintf(values, " %s", ticket);
     } else if (!strcmp(line, "close-client\n")) {
         size_t failed;
         if (!(code = ordain_drain(client, 5000, &failed, NULL))) sprintf(values, " %zu", failed);

@@ -12,6 +12,7 @@ ADDRESS, DATA = (sys.argv[1], sys.argv[2]), bytes(200)
 
 
 class Driver:
+    is_undecided = False
     reader: ordain.Reader | None = None
 
     def run(self, words: list[str]) -> object:
@@ -27,7 +28,11 @@ class Driver:
             case ["token"]:
                 return self.client.retry_token()
             case "retry", to, token, number:
-                self.client.send(UUID(int=int(number)), [int(to)], DATA, retry_token=token)
+                return self.client.send(UUID(int=int(number)), [int(to)], DATA, retry_token=token).ticket
+            case "call", to, token, number:
+                return self.client.call(UUID(int=int(number)), [int(to)], DATA, retry_token=token).decode()
+            case ["undecided"]:
+                return int(self.is_undecided)
             case "submit", to, count:
                 for _ in range(int(count)):
                     while not self.client.submit(uuid4(), [int(to)], DATA):
@@ -83,4 +88,5 @@ for line in sys.stdin:
     try:
         print("ok", driver.run(line.split()), flush=True)
     except ordain.OrdainError as error:
+        driver.is_undecided = error.may_have_place
         print("error", error.name, flush=True)

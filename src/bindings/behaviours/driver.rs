@@ -123,9 +123,12 @@ impl Driver {
             ["resume"] => _ = self.client().resume(),
             ["send", to] => drop(self.client().send(TxId::random()?, &[id(to)], DATA)?),
             ["token"] => return Ok(self.client().retry_token()?.to_string()),
-            ["retry", to, token, last] => {
-                let tx = TxId::new(u128::from(number(last)).to_be_bytes());
-                self.client().send_with(token.parse().expect("a token"), tx, &[id(to)], DATA)?;
+            [verb @ ("retry" | "call"), to, token, last] => {
+                let (tx, token) = (TxId::new(u128::from(number(last)).to_be_bytes()), token.parse().expect("a token"));
+                if verb.starts_with("retry") {
+                    return Ok(self.client().send_with(token, tx, &[id(to)], DATA)?.ticket().to_string());
+                }
+                return Ok(String::from_utf8_lossy(&self.client().call_with(token, tx, &[id(to)], DATA)?).into());
             }
             ["submit", to, count] => (0..number(count)).try_for_each(|_| self.submit(id(to)))?,
             ["share", to, threads, total] => return Ok(share(id(to), number(threads), number(total))?.to_string()),
@@ -180,11 +183,15 @@ impl Driver {
 }
 
 fn main() {
-    let mut driver = Driver::default();
+    let (mut driver, mut is_undecided) = (Driver::default(), false);
     for line in std::io::stdin().lines().map_while(std::io::Result::ok) {
-        match driver.run(&line.split_whitespace().collect::<Vec<_>>()) {
+        let words: Vec<_> = line.split_whitespace().collect();
+        match if line == "undecided" { Ok(u8::from(is_undecided).to_string()) } else { driver.run(&words) } {
             Ok(values) => println!("ok {values}"),
-            Err(error) => println!("error {}", error.code.name().to_string_lossy()),
+            Err(error) => {
+                is_undecided = error.may_have_place;
+                println!("error {}", error.code.name().to_string_lossy());
+            }
         }
     }
 }

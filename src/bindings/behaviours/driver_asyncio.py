@@ -13,6 +13,7 @@ ADDRESS, DATA = (sys.argv[1], sys.argv[2]), bytes(200)
 
 
 class Driver:
+    is_undecided = False
     reader: ordain.AsyncReader | None = None
 
     async def run(self, words: list[str]) -> object:
@@ -28,7 +29,11 @@ class Driver:
             case ["token"]:
                 return await self.client.retry_token()
             case "retry", to, token, number:
-                await self.client.send(UUID(int=int(number)), [int(to)], DATA, retry_token=token)
+                return (await self.client.send(UUID(int=int(number)), [int(to)], DATA, retry_token=token)).ticket
+            case "call", to, token, number:
+                return (await self.client.call(UUID(int=int(number)), [int(to)], DATA, retry_token=token)).decode()
+            case ["undecided"]:
+                return int(self.is_undecided)
             case "submit", to, count:
                 self.sent = asyncio.gather(*(self.run(["send", to]) for _ in range(int(count))), return_exceptions=True)
             case "share", to, count, total:
@@ -89,6 +94,7 @@ async def main() -> None:
         try:
             print("ok", await driver.run(line.split()), flush=True)
         except ordain.OrdainError as error:
+            driver.is_undecided = error.may_have_place
             print("error", error.name, flush=True)
 
 

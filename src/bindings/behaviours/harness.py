@@ -10,7 +10,9 @@ The library's warnings go to its standard error.
 | resume | | |
 | send P | sends 200 bytes to participant P | |
 | token | | a retry token |
-| retry P TOKEN N | as `send`, with a token and the id whose last byte is N | |
+| retry P TOKEN N | as `send`, with a token and the id whose last byte is N | the ticket |
+| call P TOKEN N | the same as a call | the result |
+| undecided | | 1 if the last error of `retry` may have a place, else 0 |
 | submit P N | the same N times, without waiting for results | |
 | share P THREADS TOTAL | sends TOTAL from threads that share the client | the fewest of any thread |
 | close-client | | how many it gave up |

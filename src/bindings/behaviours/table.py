@@ -5,7 +5,7 @@ import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import Case, Driver, Server, cluster, wait_for
+from harness import PORT, Case, Driver, Server, cluster, wait_for
 
 Row = Callable[[Case], None]
 TABLE: list[tuple[Row, tuple[str, ...]]] = []
@@ -217,6 +217,43 @@ def outcome_comes_after_an_outage_and_from_a_responder_that_starts_late(case: Ca
     case.relay.site = 1
     case.start().tell(f"respond {case.id} {ticket} paid")
     assert asker.answer() == "ok paid"
+
+
+@row()
+def call_says_what_it_waits_for_and_a_new_caller_gets_the_same_result(case: Case) -> None:
+    first, second, number = case.start(), case.start(), 100 + case.id
+    wait_for("a session", lambda: first.ask("connect 1000").startswith("ok"))
+    second.ok("connect 600000")
+    (token,) = second.ok("token")
+    (ticket,) = second.ok(f"retry {case.id} {token} {number}")
+    first.fails(f"call {case.id} {token} {number}", "timeout")
+    second.tell(f"call {case.id} {token} {number}")
+    wait_for("the missing responder is named", lambda: "no responder" in second.log())
+    case.start().tell(f"respond {case.id} {ticket} paid")
+    assert second.answer() == "ok paid"
+    wait_for("the same result", lambda: first.ask(f"call {case.id} {token} {number}") == "ok paid")
+
+
+@row()
+def an_undecided_transaction_is_never_called_not_ordered(case: Case) -> None:
+    driver = case.start()
+    wait_for("a session", lambda: driver.ask("in-order 1000").startswith("ok"))
+    (token,) = driver.ok("token")
+    case.relay.site = None
+    driver.fails(f"retry {case.id} {token} {100 + case.id}", "timeout")
+    driver.fails(f"retry {case.id} {token} {100 + case.id}", "out_of_turn")
+    assert driver.ok("undecided") == ["1"]
+    driver.fails(f"retry {case.id} {token} {150 + case.id}", "out_of_turn")
+    assert driver.ok("undecided") == ["0"]
+
+
+@row()
+def an_old_list_of_servers_is_reported(case: Case) -> None:
+    for command in ("connect 60000", f"subscribe {case.id} - 0"):
+        driver = case.start(servers=f"server-1:{PORT}")
+        driver.ok(command)
+        driver.tell("loop 600000" if "subscribe" in command else f"send {case.id}")
+        wait_for("the warning", lambda driver=driver: "the cluster has 3 servers" in driver.log())  # type: ignore[misc]
 
 
 class Past:

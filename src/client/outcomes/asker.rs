@@ -2,32 +2,41 @@
 //!
 //! **Why a majority refuses.** One server may have older rights, or belong to another cluster.
 //! **Why the first pause adapts.** A busy participant answers late. Repeating all its questions would slow it further.
-//! **Limits**: [`OPEN_MAX`] questions and uncollected results; [`BURST`] questions a millisecond.
+//! **Limits**: [`OPEN_MAX`] questions and uncollected results; [`BURST`] questions a millisecond; [`EARLY_MAX`]
+//! results that have come before their places.
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, NodeId, ServerId, ServerSet, Span, majority_of};
+use ordain_types::{LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of};
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 
-use super::outbox::Outbox;
+use super::pieces::Pieces;
+use super::watch::Watches;
 use super::{BACKOFF, OutcomeError, Ticket};
+use crate::outbox::Outbox;
+use crate::warnings::SILENCE;
 
 pub(super) const OPEN_MAX: usize = 1 << 20;
 const BURST: usize = 1_024;
+const EARLY_MAX: usize = 16_384;
 const FIRST_PAUSE_MAX: Span = Span::millis(100);
 /// The pauses grow until a question takes this long to go round all servers.
 const ROUND_NS: u64 = 750_000_000;
 /// The longest pause is at least this for each open question, so that a participant's outage causes no flood.
 const PAUSE_EACH_NS: u64 = 100_000;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Open {
     subject: Subject,
     participants: Vec<u8>,
     due: LocalTime,
     deadline: LocalTime,
-    /// When it first left.
+    /// When it first left, or began to wait for an unasked result. From then on it has a timer.
     asked: Option<LocalTime>,
+    /// It has not left, because the result is to come unasked.
+    is_watched: bool,
+    pieces: Pieces,
     pause: Span,
     /// The index of the server that is asked next.
     server: usize,
@@ -37,13 +46,31 @@ struct Open {
     unattended: ServerSet,
 }
 
+impl Open {
+    fn why_late(&self) -> OutcomeError {
+        if self.unattended.is_empty() {
+            OutcomeError::Timeout
+        } else {
+            OutcomeError::Unattended(self.subject.participant)
+        }
+    }
+}
+
+/// A question that has been open for so long that the program is told.
+#[derive(Debug)]
+pub(super) struct Overdue {
+    pub(super) subject: Subject,
+    pub(super) waited: Span,
+    pub(super) is_unattended: bool,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct Questions {
+pub(crate) struct Questions {
     open: HashMap<u32, Open>,
     /// The questions that have yet to leave, oldest first, and when the others are repeated.
     new: VecDeque<u32>,
     timers: BTreeSet<(LocalTime, u32)>,
-    pub(super) ended: BTreeMap<u32, Result<Vec<u8>, OutcomeError>>,
+    pub(crate) ended: BTreeMap<u32, Result<Vec<u8>, OutcomeError>>,
     last_id: u32,
     servers: usize,
     /// The server that brought the last outcome.
@@ -52,6 +79,13 @@ pub(super) struct Questions {
     usual: Span,
     /// When this millisecond ends, and how many questions have left in it.
     burst: (LocalTime, usize),
+    pub(super) watches: Watches,
+    /// The open questions of calls, by order number.
+    calls: HashMap<OrderNo, u32>,
+    /// Unasked results whose calls have no place yet, by order number.
+    early: BTreeMap<OrderNo, (Subject, Pieces)>,
+    pub(super) overdue: Option<Overdue>,
+    warn_at: LocalTime,
 }
 
 impl Questions {
@@ -71,15 +105,42 @@ impl Questions {
             return Err(OutcomeError::Full);
         }
         let mut ids = (1..).map(|step| self.last_id.wrapping_add(step));
-        let id = ids.find(|id| !self.open.contains_key(id) && !self.ended.contains_key(id)).unwrap_or_default();
+        let is_free = |id: &u32| *id != 0 && !self.open.contains_key(id) && !self.ended.contains_key(id);
+        let id = ids.find(is_free).unwrap_or_default();
         let subject = Subject { participant, landmark: ticket.landmark, number };
         let participants = ticket.participants.iter().flat_map(|id| id.get().to_le_bytes()).collect();
-        let ((due, asked, forbidden, lost, unattended), server) = (Default::default(), self.preferred);
-        let pause = self.first_pause();
-        let open = Open { subject, participants, due, deadline, asked, pause, server, forbidden, lost, unattended };
-        self.open.insert(id, open);
+        let (pause, server) = (self.first_pause(), self.preferred);
+        self.open.insert(id, Open { subject, participants, deadline, pause, server, ..Open::default() });
         self.new.push_back(id);
         self.last_id = id;
+        Ok(id)
+    }
+
+    /// Asks for the result of a transaction that this client has just sent. Only one with data names its sender.
+    pub(crate) fn ask_for_call(
+        &mut self,
+        (now, deadline): (LocalTime, LocalTime),
+        (ticket, has_data): (&Ticket, bool),
+        outbox: &mut Outbox,
+    ) -> Result<u32, OutcomeError> {
+        let (participant, order) = (ticket.participants.first().copied().unwrap_or_default(), ticket.order());
+        let id = self.ask(ticket, participant, 0, deadline)?;
+        let server = ServerId::from_index(self.preferred).unwrap_or_default();
+        let is_watched = has_data && self.watches.on_call(now, participant, server, outbox);
+        let Some(open) = self.open.get_mut(&id) else { return Ok(id) };
+        if let Some((_, pieces)) = self.early.remove(&order).filter(|(subject, _)| *subject == open.subject) {
+            open.pieces = pieces;
+        }
+        if let Some(result) = open.pieces.take() {
+            self.end(id, result);
+            return Ok(id);
+        }
+        self.calls.insert(order, id);
+        if is_watched {
+            self.new.pop_back();
+            (open.asked, open.is_watched, open.due) = (Some(now), true, now.plus(open.pause).min(deadline));
+            self.timers.insert((open.due, id));
+        }
         Ok(id)
     }
 
@@ -100,6 +161,11 @@ impl Questions {
 
     fn close(&mut self, id: u32) {
         let Some(open) = self.open.remove(&id) else { return };
+        if let Entry::Occupied(call) = self.calls.entry(open.subject.landmark.order)
+            && *call.get() == id
+        {
+            call.remove();
+        }
         if open.asked.is_some() {
             self.timers.remove(&(open.due, id));
         } else if let Some(at) = self.new.iter().rposition(|new| *new == id) {
@@ -112,21 +178,36 @@ impl Questions {
         self.ended.insert(id, result);
     }
 
+    /// Ends a question as if its time had run out.
+    pub(crate) fn expire(&mut self, id: u32) {
+        if let Some(error) = self.open.get(&id).map(Open::why_late) {
+            self.end(id, Err(error));
+        }
+    }
+
     pub(super) fn fail_all(&mut self, error: impl Fn() -> OutcomeError) {
         self.timers.clear();
         self.new.clear();
+        self.calls.clear();
         self.ended.extend(std::mem::take(&mut self.open).into_keys().map(|id| (id, Err(error()))));
     }
 
     pub(super) fn on_reply(&mut self, now: LocalTime, from: ServerId, reply: &Relay<'_>) {
-        let id = reply.asker.id;
+        let (order, is_outcome) = (reply.subject.landmark.order, matches!(reply.verb, Verb::Outcome | Verb::Piece));
+        let id = match (reply.asker.id, is_outcome) {
+            (0, true) if let Some(id) = self.calls.get(&order) => *id,
+            (0, true) => return self.keep_early(reply),
+            (id, _) => id,
+        };
         let Some(open) = self.open.get_mut(&id).filter(|open| open.subject == reply.subject) else { return };
         let (servers, error) = match reply.verb {
-            Verb::Outcome => {
+            Verb::Outcome | Verb::Piece => {
+                open.pieces.add(reply);
+                let Some(result) = open.pieces.take() else { return };
                 let took = now.since(open.asked.unwrap_or(now));
                 self.note_wait(took);
                 self.preferred = from.index();
-                return self.end(id, Ok(reply.bytes.to_vec()));
+                return self.end(id, result);
             }
             Verb::Forbidden => (&mut open.forbidden, Some(OutcomeError::Forbidden)),
             Verb::Lost => (&mut open.lost, Some(OutcomeError::Lost)),
@@ -138,13 +219,25 @@ impl Questions {
         }
     }
 
-    pub(super) fn due(&self) -> LocalTime {
+    /// Further replicas' copies of a result end up here too. They have the lowest numbers, and so make room.
+    fn keep_early(&mut self, reply: &Relay<'_>) {
+        let (subject, pieces) = self.early.entry(reply.subject.landmark.order).or_default();
+        if std::mem::replace(subject, reply.subject) != reply.subject {
+            *pieces = Pieces::default();
+        }
+        pieces.add(reply);
+        if self.early.len() > EARLY_MAX {
+            self.early.pop_first();
+        }
+    }
+
+    pub(crate) fn due(&self) -> LocalTime {
         let repeat_at = self.timers.first().map_or(LocalTime::NEVER, |(due, _)| *due);
         let due = if self.new.is_empty() { repeat_at } else { LocalTime::default() };
         if self.burst.1 == BURST { due.max(self.burst.0) } else { due }
     }
 
-    pub(super) fn poll(&mut self, now: LocalTime, outbox: &mut Outbox) {
+    pub(crate) fn poll(&mut self, now: LocalTime, outbox: &mut Outbox) {
         if now >= self.burst.0 {
             self.burst = (now.plus(Span::millis(1)), 0);
         }
@@ -155,20 +248,26 @@ impl Questions {
         {
             let (subject, to) = (open.subject, ServerId::from_index(open.server).unwrap_or_default());
             if now >= open.deadline {
-                let unattended = (!open.unattended.is_empty()).then_some(subject.participant);
                 // With timeouts shorter than a pause, no question would ever leave a dead server.
                 self.preferred = open.server;
                 // It has left its queue already.
                 open.asked.get_or_insert(now);
-                self.end(id, Err(unattended.map_or(OutcomeError::Timeout, OutcomeError::Unattended)));
+                self.expire(id);
                 continue;
             }
-            let asker = Asker { id, ..Asker::default() };
+            let asker = Asker { id, ..Asker::EXTENDED };
             outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &open.participants });
-            if open.asked.is_some() {
+            if std::mem::take(&mut open.is_watched) {
+                self.watches.doubt(subject.participant);
+            } else if open.asked.is_some() {
                 outbox.note_repeat(now);
             }
-            open.asked.get_or_insert(now);
+            let waited = now.since(*open.asked.get_or_insert(now));
+            if waited >= SILENCE.0 && now >= self.warn_at {
+                self.overdue = Some(Overdue { subject, waited, is_unattended: !open.unattended.is_empty() });
+                self.warn_at = now.plus(SILENCE.1);
+            }
+            open.pieces.is_stale = true;
             open.unattended.remove(to);
             open.due = if Fix::AskAgain.is_undone() { open.deadline } else { now.plus(open.pause).min(open.deadline) };
             (open.pause, open.server) =

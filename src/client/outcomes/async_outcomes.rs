@@ -1,6 +1,7 @@
 //! Outcomes for async programs, under any runtime.
 //!
 //! **Why tasks send.** Waking the thread would take as long as a hop. It only receives, answers and repeats.
+//! But outcomes that are given in quick succession are left to it, so that they share datagrams.
 //! **Invariants**: the thread holds no lock while it sleeps or wakes a task.
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -32,6 +33,8 @@ struct Shared {
     askers: BTreeMap<u32, Waker>,
     listeners: Vec<Waker>,
     sleeps_until: LocalTime,
+    /// When an outcome was last given.
+    given_at: LocalTime,
     /// Why the thread has ended.
     failure: Option<io::Error>,
 }
@@ -61,8 +64,10 @@ impl Drop for Asked<'_> {
 
 impl AsyncOutcomes {
     pub(super) fn start(outcomes: Outcomes) -> io::Result<Self> {
-        let (socket, (askers, listeners, sleeps_until)) = (outcomes.as_fd().try_clone_to_owned()?, Default::default());
-        let shared = Arc::new(Mutex::new(Shared { outcomes, askers, listeners, sleeps_until, failure: None }));
+        let (socket, (askers, listeners, sleeps_until, given_at)) =
+            (outcomes.as_fd().try_clone_to_owned()?, Default::default());
+        let shared =
+            Arc::new(Mutex::new(Shared { outcomes, askers, listeners, sleeps_until, given_at, failure: None }));
         let driven = Arc::clone(&shared);
         let thread = IoThread::start("ordain-outcomes", move |woken| {
             let failure = drive(&driven, &socket, woken).err();
@@ -110,7 +115,17 @@ impl AsyncOutcomes {
     /// # Errors
     /// As there.
     pub fn give(&self, ticket: &Ticket, number: u8, outcome: &[u8]) -> Result<(), OutcomeError> {
-        self.give_all([(ticket, number, outcome)])
+        let shared = &mut *lock(&self.shared);
+        shared.check()?;
+        shared.outcomes.queue(ticket, number, Ok(outcome))?;
+        if clock::monotonic().since(shared.given_at) >= BURST_GAP {
+            shared.outcomes.flush();
+        } else if shared.outcomes.due() < shared.sleeps_until {
+            shared.sleeps_until = LocalTime::default();
+            self.thread.wake();
+        }
+        shared.given_at = clock::monotonic();
+        shared.outcomes.check()
     }
 
     /// See [`Outcomes::give_all`].
@@ -148,6 +163,8 @@ impl AsyncOutcomes {
 }
 
 const LISTENERS_MAX: usize = 1_024;
+/// An outcome that follows another this closely is part of a burst.
+const BURST_GAP: Span = Span::micros(20);
 
 /// The thread.
 fn drive(shared: &Mutex<Shared>, socket: &OwnedFd, woken: &UnixStream) -> io::Result<()> {

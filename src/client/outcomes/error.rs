@@ -27,7 +27,7 @@ pub enum OutcomeError {
     NotNamed(NodeId),
     /// It was opened without a participant, so it can only ask.
     NoParticipant,
-    /// The outcome has this many bytes, which is more than 256.
+    /// The outcome has this many bytes, which is more than 1,024.
     TooLong(usize),
     /// Other bytes were given for this outcome before.
     Changed,
@@ -41,19 +41,21 @@ pub enum OutcomeError {
     Name(NameError),
     /// The socket failed, or the wait was interrupted.
     Io(io::Error),
+    /// The participant has failed to apply the transaction, for this reason. A retry gets the same answer.
+    Failed(String),
 }
 
 impl fmt::Display for OutcomeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Timeout => f.write_str(
-                "no outcome in time, though the transaction keeps its place; ask again, and if this lasts, check the \
-                 servers, and that the participant gives this outcome and still stores it",
+                "no outcome in time, though the transaction keeps its place; ask again, or call again with the same id. \
+                 If this lasts, check the servers, and that the participant gives this outcome and still stores it",
             ),
             Self::Unattended(id) => write!(
                 f,
                 "no outcome in time, though the transaction keeps its place: no responder of participant {id} listens; \
-                 start one, and ask again"
+                 start one, and ask again, or call again with the same id"
             ),
             Self::Forbidden => f.write_str(
                 "only the sender of a transaction, and those who may read one of its participants, get its outcomes; an \
@@ -80,6 +82,7 @@ impl fmt::Display for OutcomeError {
             Self::Servers(count) => write!(f, "{count} servers: give the 1 to {SERVERS_MAX} addresses of a cluster"),
             Self::Name(error) => write!(f, "{error}"),
             Self::Io(error) => write!(f, "socket: {error}"),
+            Self::Failed(reason) => write!(f, "the participant failed to apply the transaction: {reason}"),
         }
     }
 }

@@ -4,16 +4,21 @@
 //! |---|---|
 //! | `mod` | [`Outcomes`]: the socket, and waiting |
 //! | `async_outcomes` | [`AsyncOutcomes`]: a thread that drives one |
-//! | `asker`, `responder` | the logic of each side, without I/O |
-//! | `outbox` | what they send |
+//! | `sides`, `asker`, `responder` | the logic, without I/O |
+//! | `watch` | results that come without a question |
+//! | `pieces` | joins a long outcome |
 //! | `ticket`, `error` | what the caller gets |
 
 mod asker;
 mod async_outcomes;
 mod error;
-mod outbox;
+mod pieces;
 mod responder;
+mod sides;
+#[cfg(test)]
+mod tests;
 mod ticket;
+mod watch;
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -21,19 +26,16 @@ use std::time::Duration;
 
 use ordain_os::net::gather::Gather;
 use ordain_os::{clock, poll};
-use ordain_types::{LocalTime, NodeId, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
+use ordain_types::{LocalTime, NodeId, SERVERS_MAX, ServerSet, Span};
 use ordain_wire::client::ToClient;
-use ordain_wire::data::relay::{Relay, Verb};
 
-use self::asker::Questions;
 pub use self::async_outcomes::AsyncOutcomes;
 pub use self::error::OutcomeError;
-use self::outbox::Outbox;
 pub use self::responder::Question;
-use self::responder::Responder;
+pub(crate) use self::sides::Sides;
 pub use self::ticket::Ticket;
 use crate::Connector;
-use crate::query::is_unreadable;
+use crate::channel::CLEAR_TTL;
 use crate::query::link::{Buffers, Heard, Link};
 use crate::warnings::Warnings;
 
@@ -42,7 +44,7 @@ const BACKOFF: (Span, Span) = (Span::millis(20), Span::millis(500));
 
 /// Waits for the outcomes of transactions, and gives those of one participant. `docs/develop/outcomes.md` is the guide.
 ///
-/// An outcome is up to 256 bytes, and a transaction can have several at each participant, by number. This type has no
+/// An outcome is up to 1,024 bytes, and a transaction can have several at each participant, by number. This type has no
 /// thread, and works only during its calls. A participant that also waits for other things uses
 /// [`Outcomes::into_async`], or an event loop.
 #[derive(Debug)]
@@ -52,17 +54,8 @@ pub struct Outcomes {
     out: Gather,
     sides: Sides,
     warnings: Warnings,
-}
-
-/// Both sides, without I/O.
-#[derive(Debug)]
-struct Sides {
-    servers: usize,
-    questions: Questions,
-    responder: Option<Responder>,
-    outbox: Outbox,
-    /// The servers that last said that they cannot read RELAY.
-    older: ServerSet,
+    /// When a server was last heard.
+    heard: Option<LocalTime>,
 }
 
 impl Connector {
@@ -77,14 +70,8 @@ impl Connector {
             return Err(OutcomeError::Servers(servers.len()));
         }
         let link = Link::open::<OutcomeError>(self, servers[0])?;
-        let sides = Sides {
-            servers: servers.len(),
-            questions: Questions::new(servers.len(), crate::seed()),
-            responder: participant.map(Responder::new),
-            outbox: Outbox::default(),
-            older: ServerSet::EMPTY,
-        };
-        Ok(Outcomes { buffers: link.buffers(), out: link.gather(), link, sides, warnings: self.warnings.clone() })
+        let (sides, warnings) = (Sides::new(servers.len(), participant), self.warnings.clone());
+        Ok(Outcomes { buffers: link.buffers(), out: link.gather(), link, sides, warnings, heard: None })
     }
 }
 
@@ -148,12 +135,33 @@ impl Outcomes {
         &mut self,
         all: impl IntoIterator<Item = (&'a Ticket, u8, &'a [u8])>,
     ) -> Result<(), OutcomeError> {
-        let responder = self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?;
-        let given = all
-            .into_iter()
-            .try_for_each(|(ticket, number, bytes)| responder.give(ticket, number, bytes, &mut self.sides.outbox));
+        let given = all.into_iter().try_for_each(|(ticket, number, bytes)| self.queue(ticket, number, Ok(bytes)));
         self.flush();
-        given.and(self.sides.refusal().map_or(Ok(()), Err))
+        given.and(self.check())
+    }
+
+    /// Gives a failure in place of an outcome. Those who wait get [`OutcomeError::Failed`] with the first 1,024 bytes
+    /// of `reason`.
+    ///
+    /// # Errors
+    /// As [`Outcomes::give`].
+    pub fn fail(&mut self, ticket: &Ticket, number: u8, reason: &str) -> Result<(), OutcomeError> {
+        self.queue(ticket, number, Err(reason))?;
+        self.flush();
+        self.check()
+    }
+
+    /// Gives an outcome or a failure, which the next [`Outcomes::poll`] sends.
+    #[doc(hidden)]
+    pub fn queue(&mut self, ticket: &Ticket, number: u8, outcome: Result<&[u8], &str>) -> Result<(), OutcomeError> {
+        let responder = self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?;
+        responder.give(clock::monotonic(), (ticket, number), outcome, &mut self.sides.outbox)
+    }
+
+    /// Fails for as long as a majority of the servers refuses this responder.
+    #[doc(hidden)]
+    pub fn check(&self) -> Result<(), OutcomeError> {
+        self.sides.refusal().map_or(Ok(()), Err)
     }
 
     /// A question that only the program's storage can answer, the lowest order number first. It does no I/O.
@@ -161,7 +169,7 @@ impl Outcomes {
     /// # Errors
     /// If this is no responder, or for as long as a majority of the servers refuses it.
     pub fn next_question(&mut self) -> Result<Option<Question>, OutcomeError> {
-        self.sides.refusal().map_or(Ok(()), Err)?;
+        self.check()?;
         Ok(self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?.questions.pop_first())
     }
 
@@ -195,10 +203,20 @@ impl Outcomes {
         self.sides.questions.ended.remove(&id)
     }
 
+    /// Whether [`Outcomes::take`] has a result.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_ended(&self, id: u32) -> bool {
+        self.sides.questions.ended.contains_key(&id)
+    }
+
     /// When it has something to send.
     #[doc(hidden)]
     #[must_use]
     pub fn due(&self) -> LocalTime {
+        if self.sides.outbox.has_news {
+            return LocalTime::default();
+        }
         self.sides.questions.due().min(self.sides.responder.as_ref().map_or(LocalTime::NEVER, |it| it.renew_at))
     }
 
@@ -223,6 +241,7 @@ impl Outcomes {
 
     fn send(&mut self, now: LocalTime) {
         self.sides.questions.poll(now, &mut self.sides.outbox);
+        self.sides.overdue(self.heard.is_some()).into_iter().for_each(|text| self.warnings.say(text));
         if let Some(responder) = &mut self.sides.responder {
             responder.poll(now, self.link.cluster.servers.len(), &mut self.sides.outbox);
             if self.warnings.is_due(responder.silence) {
@@ -233,70 +252,33 @@ impl Outcomes {
         self.flush();
     }
 
-    fn flush(&mut self) {
-        self.sides.outbox.send(clock::monotonic(), &mut self.link, &mut self.out);
+    /// The messages name participants, so they wait until a server has said whether to encrypt. A responder hears the
+    /// servers whenever it has something to answer.
+    pub(crate) fn flush(&mut self) {
+        let (now, has_news) = (clock::monotonic(), std::mem::take(&mut self.sides.outbox.has_news));
+        let is_current = |at| self.link.is_encrypted() || self.sides.responder.is_some() || now.since(at) < CLEAR_TTL;
+        if self.heard.is_some_and(is_current) {
+            self.link.send_relays(&mut self.out, &mut self.sides.outbox, now);
+        } else if has_news {
+            ServerSet::all(self.link.cluster.servers.len()).into_iter().for_each(|server| self.link.greet(server));
+        }
     }
 
     fn receive(&mut self) -> io::Result<LocalTime> {
-        let now = clock::monotonic();
-        self.link.receive_all(&mut self.buffers, |server, heard| match heard {
-            Heard::Messages(_, messages) => messages.for_each(|(_, it)| self.sides.on_message(now, server, &it)),
-            Heard::OtherVersion(_) => self.sides.on_older(server),
-            Heard::Challenge | Heard::Nothing => {}
+        let (now, listed) = (clock::monotonic(), self.link.cluster.servers.len());
+        self.link.receive_all(&mut self.buffers, |server, heard| {
+            match heard {
+                Heard::Messages(_, messages) => messages.for_each(|(_, message)| match message {
+                    ToClient::Opened(opened) => self.warnings.check_list(listed, opened.servers),
+                    _ => self.sides.on_message(now, server, &message),
+                }),
+                Heard::OtherVersion(_) => self.sides.on_older(server),
+                Heard::Challenge => {}
+                Heard::Nothing => return,
+            }
+            self.heard = Some(now);
         })?;
         Ok(now)
-    }
-}
-
-impl Sides {
-    fn is_majority(&self, servers: ServerSet) -> bool {
-        servers.len() >= majority_of(self.servers)
-    }
-
-    fn refusal(&self) -> Option<OutcomeError> {
-        let responder = self.responder.as_ref()?;
-        let forbidden = self.is_majority(responder.refused).then_some(OutcomeError::MayNotAct(responder.id));
-        forbidden.or(self.is_majority(self.older).then_some(OutcomeError::Unsupported))
-    }
-
-    fn on_message(&mut self, now: LocalTime, server: ServerId, message: &ToClient<'_>) {
-        match message {
-            ToClient::Relay(relay) => self.on_relay(now, server, relay),
-            ToClient::Refused(refused) if is_unreadable(refused) => self.on_older(server),
-            // A monitor's key, which no server accepts.
-            ToClient::Refused(refused) if refused.reason == Refusal::Malformed => {
-                self.questions.fail_all(|| OutcomeError::Forbidden);
-                self.responder.iter_mut().for_each(|it| it.refused.insert(server));
-            }
-            _ => {}
-        }
-    }
-
-    fn on_older(&mut self, server: ServerId) {
-        self.older.insert(server);
-        if self.is_majority(self.older) {
-            self.questions.fail_all(|| OutcomeError::Unsupported);
-            // Only a responder keeps hearing all servers, and so learns of their upgrade.
-            if self.responder.is_none() {
-                self.older = ServerSet::EMPTY;
-            }
-        }
-    }
-
-    fn on_relay(&mut self, now: LocalTime, server: ServerId, message: &Relay<'_>) {
-        self.older.remove(server);
-        match (message.verb, self.responder.as_mut().filter(|it| it.id == message.subject.participant)) {
-            (Verb::Outcome | Verb::Forbidden | Verb::Lost | Verb::Unattended, _) => {
-                self.questions.on_reply(now, server, message)
-            }
-            (Verb::Ask, Some(responder)) => responder.on_question(now, server, message, &mut self.outbox),
-            (Verb::MayNotAct, Some(responder)) => responder.refused.insert(server),
-            (Verb::Listen, Some(responder)) => {
-                responder.refused.remove(server);
-                responder.silence = Span::default();
-            }
-            (_, None) => {}
-        }
     }
 }
 

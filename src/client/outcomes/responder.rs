@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span};
-use ordain_wire::data::relay::{Asker, OUTCOME_MAX, Relay, Subject, Verb};
+use ordain_wire::data::relay::{Asker, BYTES_MAX, OUTCOME_MAX, Piece, Relay, Subject, Verb};
 use ordain_wire::history::Landmark;
 
-use super::outbox::Outbox;
+use super::watch::Watchers;
 use super::{BACKOFF, OutcomeError, Ticket};
+use crate::outbox::Outbox;
 
 const KEPT_MAX: usize = 16_384;
 /// How long an asker that does not repeat its question is taken to wait.
@@ -42,19 +43,40 @@ struct Waiter {
     expires: LocalTime,
 }
 
-impl Waiter {
-    fn answer(&self, asker: Asker, ticket: &Ticket, outcome: &[u8], outbox: &mut Outbox) {
-        let is_admitted = ticket.admits(asker.principal, self.readable);
-        let (verb, bytes) = if is_admitted { (Verb::Outcome, outcome) } else { (Verb::Forbidden, &[][..]) };
-        outbox.push(self.server, Relay { verb, subject: self.subject, asker, bytes });
+#[derive(Debug)]
+struct Given {
+    ticket: Ticket,
+    bytes: Vec<u8>,
+    is_failure: bool,
+    /// It has answered a question.
+    is_sent: bool,
+}
+
+impl Given {
+    fn answer(&mut self, waiter: &Waiter, asker: Asker, outbox: &mut Outbox) {
+        self.is_sent = true;
+        if self.ticket.admits(asker.principal, waiter.readable) {
+            self.send(waiter.subject, (waiter.server, asker), outbox);
+        } else {
+            outbox.push(waiter.server, Relay { verb: Verb::Forbidden, subject: waiter.subject, asker, bytes: &[] });
+        }
+    }
+
+    fn send(&self, subject: Subject, (server, asker): (ServerId, Asker), outbox: &mut Outbox) {
+        if !self.is_failure && self.bytes.len() <= BYTES_MAX {
+            return outbox.push(server, Relay { verb: Verb::Outcome, subject, asker, bytes: &self.bytes });
+        }
+        for piece in Piece::split(&self.bytes, self.is_failure) {
+            outbox.push(server, Relay { verb: Verb::Piece, subject, asker, bytes: piece.write(&mut [0; BYTES_MAX]) });
+        }
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Responder {
     pub(super) id: NodeId,
-    /// Each outcome with its ticket, and whether it has been sent.
-    given: HashMap<Key, (Ticket, Vec<u8>, bool)>,
+    given: HashMap<Key, Given>,
+    pub(super) watchers: Watchers,
     by_age: VecDeque<Key>,
     waiters: BTreeMap<(Key, Asker), Waiter>,
     pub(super) questions: BTreeSet<Question>,
@@ -71,37 +93,46 @@ impl Responder {
         Self { id, pause: BACKOFF.0, ..Self::default() }
     }
 
+    /// An error is the text of a failure.
     pub(super) fn give(
         &mut self,
-        ticket: &Ticket,
-        number: u8,
-        outcome: &[u8],
+        now: LocalTime,
+        (ticket, number): (&Ticket, u8),
+        outcome: Result<&[u8], &str>,
         outbox: &mut Outbox,
     ) -> Result<(), OutcomeError> {
+        let is_failure = outcome.is_err();
+        let outcome = outcome.unwrap_or_else(|text| &text.as_bytes()[..text.floor_char_boundary(OUTCOME_MAX)]);
         ticket.check_names(self.id)?;
         if outcome.len() > OUTCOME_MAX {
             return Err(OutcomeError::TooLong(outcome.len()));
         }
         let key = key_of(ticket.landmark, number);
-        if let Some((_, given, _)) = self.given.get(&key) {
-            return if given == outcome { Ok(()) } else { Err(OutcomeError::Changed) };
+        if let Some(given) = self.given.get(&key) {
+            let is_same = given.bytes == outcome && given.is_failure == is_failure;
+            return if is_same { Ok(()) } else { Err(OutcomeError::Changed) };
         }
         if self.by_age.len() == KEPT_MAX
             && let Some(oldest) = self.by_age.pop_front()
         {
             self.given.remove(&oldest);
         }
-        let mut is_sent = false;
+        let mut given = Given { ticket: ticket.clone(), bytes: outcome.to_vec(), is_failure, is_sent: false };
+        let is_result = number == 0 && ticket.participants.first() == Some(&self.id);
+        let mut watcher = ticket.sender.filter(|_| is_result).and_then(|sender| self.watchers.of(now, sender));
         self.by_age.push_back(key);
         self.questions.remove(&Question { order: ticket.landmark.order, number });
         while let Some((&at, waiter)) =
             self.waiters.range((key, Asker::default())..).next().filter(|(at, _)| at.0 == key)
         {
-            waiter.answer(at.1, ticket, outcome, outbox);
+            given.answer(waiter, at.1, outbox);
+            watcher.take_if(|(_, asker)| asker.nonce == at.1.nonce);
             self.waiters.remove(&at);
-            is_sent = true;
         }
-        self.given.insert(key, (ticket.clone(), outcome.to_vec(), is_sent));
+        if let Some(watcher) = watcher {
+            given.send(Subject { participant: self.id, landmark: ticket.landmark, number }, watcher, outbox);
+        }
+        self.given.insert(key, given);
         Ok(())
     }
 
@@ -110,11 +141,11 @@ impl Responder {
         let waiter =
             Waiter { server, subject, readable: Participants::new(bytes).get(0), expires: now.plus(WAITER_TTL) };
         let key = key_of(subject.landmark, subject.number);
-        if let Some((ticket, outcome, is_sent)) = self.given.get_mut(&key) {
-            if std::mem::replace(is_sent, true) {
+        if let Some(given) = self.given.get_mut(&key) {
+            if given.is_sent {
                 outbox.note_repeat(now);
             }
-            return waiter.answer(asker, ticket, outcome, outbox);
+            return given.answer(&waiter, asker, outbox);
         }
         if self.waiters.len() < KEPT_MAX {
             self.waiters.insert((key, asker), waiter);
@@ -130,8 +161,9 @@ impl Responder {
         }
         let subject = Subject { participant: self.id, ..Subject::default() };
         for to in (0..servers).filter_map(ServerId::from_index) {
-            outbox.push(to, Relay { verb: Verb::Listen, subject, asker: Asker::default(), bytes: &[] });
+            outbox.push(to, Relay { verb: Verb::Listen, subject, asker: Asker::EXTENDED, bytes: &[] });
         }
+        self.watchers.sweep(now);
         self.waiters.retain(|_, waiter| now < waiter.expires);
         (self.renew_at, self.silence) = (now.plus(self.pause), Span::new(self.silence.get() + self.pause.get()));
         self.pause = Span::new(2 * self.pause.get()).min(BACKOFF.1);

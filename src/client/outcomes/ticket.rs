@@ -15,9 +15,9 @@ use crate::{Place, Transaction};
 /// [`Transaction::ticket`], and is no secret. Its text is opaque ASCII, which the clients of all languages read.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Ticket {
-    pub(super) landmark: Landmark,
-    sender: Option<Principal>,
-    pub(super) participants: Vec<NodeId>,
+    pub(crate) landmark: Landmark,
+    pub(super) sender: Option<Principal>,
+    pub(crate) participants: Vec<NodeId>,
 }
 
 impl Ticket {

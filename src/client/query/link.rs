@@ -7,18 +7,19 @@ use std::os::fd::{AsFd, BorrowedFd};
 use ordain_os::clock;
 use ordain_os::net::gather::{Gather, Inbox};
 use ordain_os::net::portable::Udp;
-use ordain_types::{Instance, Principal, SERVERS_MAX, ServerId, SessionId};
+use ordain_types::{Instance, LocalTime, Principal, SERVERS_MAX, ServerId, SessionId};
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
-use ordain_wire::bulk::{Extras, pad};
-use ordain_wire::client::{ToClientMessages, parse_to_client};
-use ordain_wire::encryption::{ClientHead, Encryption};
-use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
+use ordain_wire::bulk::Extras;
+use ordain_wire::client::{Open, ToClientMessages, parse_to_client};
+use ordain_wire::encryption::Encryption;
+use ordain_wire::{BodyWriter, ClientEnvelope, Full, Opened, PAYLOAD_MAX, PAYLOAD_MIN};
 
 use crate::channel::Channel;
 use crate::cluster::Cluster;
 use crate::connector::Connector;
 use crate::names::Names;
+use crate::outbox::{Outbox, Path};
 use crate::seed;
 
 /// The receive buffer that is asked for.
@@ -82,56 +83,40 @@ impl Link {
         Buffers { inbox: Inbox::new(&self.socket, PAYLOAD_MAX), plain: vec![0; PAYLOAD_MAX].into() }
     }
 
-    /// The memory for [`Self::send_all`].
+    /// The memory for [`Self::send_relays`].
     pub(crate) fn gather(&self) -> Gather {
         Gather::new(&self.socket, PAYLOAD_MIN)
     }
 
-    /// Sends datagrams until `write` says that it has no more. They leave in batches, and ask for long replies, unless
-    /// the path `may_be_narrow` or the server is older. An error is a loss like any other.
-    pub(crate) fn send_all(
-        &mut self,
-        out: &mut Gather,
-        server: ServerId,
-        may_be_narrow: bool,
-        mut write: impl FnMut(&mut BodyWriter<'_>) -> bool,
-    ) {
-        let to = self.names.route(&mut self.cluster, server, clock::monotonic());
-        let offered = if may_be_narrow { Extras::default() } else { self.offered[server.index()] };
-        let is_bulk = offered.is_after_8ceff1d();
-        let reply_max = if is_bulk { self.cluster.payload_max.clamp(PAYLOAD_MIN, PAYLOAD_MAX) } else { PAYLOAD_MIN };
-        let (reply_max, mut has_more) = (u16::try_from(reply_max).unwrap_or(0), true);
-        while has_more || !out.is_empty() {
-            while has_more && out.has_room() {
-                out.push(to, is_bulk, |datagram| {
-                    self.seal(datagram, (server, offered), Instance::NONE, reply_max, |body, full| {
-                        has_more = write(body);
-                        if has_more && is_bulk {
-                            pad(body, full);
-                        }
-                    })
-                });
+    /// Sends what an outbox has. An error is a loss like any other.
+    pub(crate) fn send_relays(&mut self, out: &mut Gather, outbox: &mut Outbox, now: LocalTime) {
+        let envelope = self.envelope(Instance::NONE);
+        while outbox.next_server().is_some() || !out.is_empty() {
+            while out.has_room()
+                && let Some(server) = outbox.next_server()
+            {
+                let (to, offered) = (self.names.route(&mut self.cluster, server, now), self.offered[server.index()]);
+                let path = Path { server, offered, envelope, payload_max: self.cluster.payload_max };
+                out.push(to, outbox.is_bulk(now, offered), |buffer| outbox.fill(now, &path, &mut self.channel, buffer));
             }
             out.send_or_drop(&self.socket);
         }
     }
 
-    /// Writes a datagram that every path carries. `write` also gets the length of a full body.
-    fn seal(
-        &mut self,
-        datagram: &mut [u8],
-        (server, offered): (ServerId, Extras),
-        instance: Instance,
-        reply_max: u16,
-        write: impl FnOnce(&mut BodyWriter<'_>, usize),
-    ) -> usize {
-        let full = body_max(PAYLOAD_MIN - offered.with(Encryption::On).nonce_len());
-        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..][..full]);
-        write(&mut body, full);
-        let (len, envelope) =
-            (body.len(), ClientEnvelope { instance, principal: self.principal, session: self.session });
-        let head = ClientHead { reply_max, proves: true, offer: Extras::of_reader(), serial: 0 };
-        self.channel.seal((server, offered), datagram, &envelope, head, len)
+    /// Whether a server has said that nothing may go in clear.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.channel.is_required()
+    }
+
+    /// Sends an OPEN, which names no participant. Every release answers it, and it costs a server no memory.
+    pub(crate) fn greet(&mut self, server: ServerId) {
+        let name = self.cluster.name.clone();
+        let open = Open { nonce: self.session.nonce, name: &name };
+        drop(self.send(server, self.instance, 0, |body| open.put(body)));
+    }
+
+    const fn envelope(&self, instance: Instance) -> ClientEnvelope {
+        ClientEnvelope { instance, principal: self.principal, session: self.session }
     }
 
     /// Sends one datagram. `reply_max` limits the size of the replies; 0 leaves it to the server.
@@ -156,7 +141,8 @@ impl Link {
     ) -> io::Result<()> {
         let mut datagram = [0; PAYLOAD_MIN];
         // These few datagrams use no extension, so that a server of any release reads them.
-        let len = self.seal(&mut datagram, (server, Extras::default()), instance, reply_max, |body, _| {
+        let head = (&self.envelope(instance), reply_max);
+        let len = self.channel.seal_short(&mut datagram, (server, Extras::default()), head, |body, _| {
             let fits = write(body);
             debug_assert!(fits.is_ok(), "a batch of queries fits every datagram");
         });

@@ -52,6 +52,11 @@ impl Authenticator {
         if now < until { extras } else { Extras::default() }
     }
 
+    /// The extensions in the server's latest datagram, however old.
+    pub(super) const fn last_offered(&self, server: ServerId) -> Extras {
+        self.offers[server.index()].0
+    }
+
     /// Whether the server's latest datagram, however old, said that it reads data.
     pub(super) const fn has_read_data(&self, server: ServerId) -> bool {
         self.offers[server.index()].0.reads_data()

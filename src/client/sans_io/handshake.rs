@@ -139,6 +139,7 @@ impl Machine {
             self.latest.on_order(now, sent, last);
         }
         self.config.payload_max = self.config.payload_max.min(usize::from(opened.payload_max)).max(PAYLOAD_MIN);
+        self.cluster_size = opened.servers;
         self.sessions.opened(session, opened.session, opened.window);
         (self.open_attempts, self.latest.has_opened) = (0, true);
         self.oldest_opening();

@@ -161,6 +161,8 @@ pub struct Machine {
     latest: LatestOrder,
     order: SenderOrder,
     counters: Counters,
+    /// How many servers the cluster has, by the last session that was opened; 0 before.
+    pub(crate) cluster_size: u8,
 }
 
 impl Machine {
@@ -224,6 +226,7 @@ impl Machine {
             latest: LatestOrder::default(),
             order: SenderOrder::default(),
             counters: Counters::default(),
+            cluster_size: 0,
             config,
         };
         let at_once = machine.config.sessions_at_once.max(1);
@@ -294,11 +297,22 @@ impl Machine {
 
     /// Handles a datagram from `server`'s address.
     pub fn receive(&mut self, now: LocalTime, server: ServerId, datagram: &[u8], sink: &mut impl FnMut(Event<'_>)) {
+        self.receive_all((now, server), datagram, sink, &mut |_| {});
+    }
+
+    /// The same, and passes on the replies to [`Machine::fill_relays`].
+    pub(crate) fn receive_all(
+        &mut self,
+        from: (LocalTime, ServerId),
+        datagram: &[u8],
+        sink: &mut impl FnMut(Event<'_>),
+        relays: &mut impl FnMut(&ToClient<'_>),
+    ) {
         self.counters.received += 1;
         let mut plain = std::mem::take(&mut self.plain);
         match self.auth.open(datagram, self.principal, &mut plain) {
-            Ok(Opened::Body(envelope, body)) => self.on_body((now, server), datagram, (envelope, body), sink),
-            Ok(Opened::OtherVersion(_, version)) => sink(Event::OtherVersion(server, version)),
+            Ok(Opened::Body(envelope, body)) => self.on_body(from, datagram, (envelope, body), sink, relays),
+            Ok(Opened::OtherVersion(_, version)) => sink(Event::OtherVersion(from.1, version)),
             Err(reason) => self.drop(reason),
         }
         self.plain = plain;
@@ -310,6 +324,7 @@ impl Machine {
         datagram: &[u8],
         (envelope, body): (ClientEnvelope, &[u8]),
         sink: &mut impl FnMut(Event<'_>),
+        relays: &mut impl FnMut(&ToClient<'_>),
     ) {
         self.auth.channel.note(server, Encryption::of(datagram));
         if let Some(challenge) = Challenge::of(body) {
@@ -327,14 +342,8 @@ impl Machine {
         if is_own && self.instance != Instance::NONE {
             self.votes.record(server, self.instance);
         }
-        let (at, notice) = (server.index(), Notice::of(datagram));
-        self.on_heard(now, at);
-        self.credits[at].bdp.update(now, self.health[at].round_trip());
-        self.credits[at].on_credit(now, notice);
-        self.latest.expect_within(self.health[at].usual_within());
-        self.auth.on_datagram(now, server, datagram);
-        self.latest.is_enabled |= Extras::of(datagram).reads_since();
-        self.mtu[at].inbound.on_delivered(datagram.len(), self.config.payload_max);
+        let at = server.index();
+        self.on_envelope(now, server, datagram);
         let mut history = None;
         while let Some((session, message)) = messages.next() {
             match message {
@@ -353,6 +362,7 @@ impl Machine {
                 ToClient::Answer(view) | ToClient::Corrected(view) => {
                     self.on_answer((now, server), session, view, &mut messages, sink)
                 }
+                ToClient::Relay(_) | ToClient::Refused(_) if session == self.relay_session() => relays(&message),
                 ToClient::Refused(refused) if data::is_unreadable(&refused) && session != SessionId::default() => {
                     self.on_unreadable(now, server, session, sink);
                 }
@@ -374,6 +384,19 @@ impl Machine {
                 | ToClient::StopWord(_) => {}
             }
         }
+    }
+
+    /// Takes what a server says of itself in every datagram.
+    #[inline]
+    fn on_envelope(&mut self, now: LocalTime, server: ServerId, datagram: &[u8]) {
+        let at = server.index();
+        self.on_heard(now, at);
+        self.credits[at].bdp.update(now, self.health[at].round_trip());
+        self.credits[at].on_credit(now, Notice::of(datagram));
+        self.latest.expect_within(self.health[at].usual_within());
+        self.auth.on_datagram(now, server, datagram);
+        self.latest.is_enabled |= Extras::of(datagram).reads_since();
+        self.mtu[at].inbound.on_delivered(datagram.len(), self.config.payload_max);
     }
 
     /// Handles the retries and timeouts that are due.

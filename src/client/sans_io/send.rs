@@ -2,17 +2,18 @@
 //!
 //! **Not here**: which server a request goes to, and when (`retries`); the rules for requests with data (`data`).
 
-use ordain_types::{LocalTime, ServerId, ServerSet, SessionId, Span};
+use ordain_types::{Instance, LocalTime, ServerId, ServerSet, SessionId, Span};
 use ordain_wire::bulk::{Extras, pad};
 use ordain_wire::client::{RequestView, put_session};
 use ordain_wire::data::send::SendView;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
 use ordain_wire::since::put_since;
-use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial};
+use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial};
 
 use super::in_flight::{InFlight, Queue};
 use super::{Choice, LEVELS, Machine, backoff, next};
+use crate::outbox::{Outbox, Path};
 
 impl Machine {
     /// Writes one datagram for `server` into `buf`, with as much as fits; returns its length, 0 if there is nothing.
@@ -45,7 +46,7 @@ impl Machine {
         let steps = if opens { self.open_attempts.div_ceil(2).max(steps) } else { steps };
         let (payload, reply_max) = (mtu.outbound.below(full, steps), mtu.inbound.below(full, steps));
         let reply_max = if reply_max < full { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
-        // An OPEN holds no transaction. In clear, it also finds a server that has gone back to an older release.
+        // Where clear text is allowed, an OPEN in clear also finds a server that has gone back to an older release.
         let encrypts = if opens { self.auth.channel.is_required() } else { self.auth.channel.encrypts(server) };
         // A retry uses no extension, so that a server of any release can read it.
         let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
@@ -73,6 +74,29 @@ impl Machine {
             return self.auth.channel.seal((server, offered), buf, &envelope, head, len);
         }
         self.auth.seal(offered, len).with_serial(buf, &envelope, reply_max, serial, len)
+    }
+
+    /// The session of this client's RELAY messages. It is random, so that no recorded reply is taken.
+    pub(super) fn relay_session(&self) -> SessionId {
+        SessionId { nonce: self.config.seed | 1 << 63, ..SessionId::default() }
+    }
+
+    /// What a server has announced last.
+    pub(crate) const fn offered_by(&self, server: ServerId) -> Extras {
+        self.auth.last_offered(server)
+    }
+
+    /// Like [`Machine::fill`], with RELAY messages. So calls need no second socket, and are encrypted like requests.
+    pub(crate) fn fill_relays(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        outbox: &mut Outbox,
+        buf: &mut [u8],
+    ) -> usize {
+        let envelope = ClientEnvelope { instance: Instance::NONE, ..self.envelope(self.relay_session()) };
+        let path = Path { server, offered: self.offered_by(server), envelope, payload_max: self.config.payload_max };
+        outbox.fill(now, &path, &mut self.auth.channel, buf)
     }
 
     /// Writes as many requests as fit, and returns the session for the envelope.

@@ -156,7 +156,7 @@ ordain_types::debug_as_text!(SubmitError);
 
 /// Identifies a submitted request. Its results carry the same handle, and [`Client::give_up`](crate::Client::give_up)
 /// takes it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Handle {
     pub(super) slot: u32,
     pub(super) generation: u32,

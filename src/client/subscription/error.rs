@@ -153,8 +153,8 @@ impl fmt::Display for SubscriptionError {
             Self::OtherInstance { expected, running } => write_other_instance(f, *expected, *running),
             Self::BeyondCut { position, cut, running } => write!(
                 f,
-                "the cluster was restored as instance {running} from {cut}, and position {position} is beyond it; take \
-                 the participant back to the cut or before, and subscribe from there"
+                "the cluster was restored as instance {running} from {cut}, and the transaction with sequence number \
+                 {position} came after it; take the participant back to the cut or before, and subscribe from there"
             ),
             Self::RolledBack { position, seen, .. } => write!(
                 f,

@@ -336,6 +336,10 @@ impl Machine {
         self.stream.waiting() > 0 || self.verdict().is_some() || self.lost.is_some()
     }
 
+    pub(super) fn has_transactions(&self) -> bool {
+        self.stream.waiting() > 0 && self.lost.is_none()
+    }
+
     pub(super) fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
         self.check_history()?;
         let Some(obstacle) = self.verdict().filter(|_| self.stream.waiting() == 0) else {

@@ -30,8 +30,9 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use ordain_os::{clock, poll};
-use ordain_types::{LocalTime, NodeId, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::PAYLOAD_MAX;
+use ordain_wire::client::ToClient;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::history::Landmark;
 
@@ -49,6 +50,8 @@ use super::warnings::Warnings;
 
 /// The longest that dropping a subscription waits for its acknowledgement.
 const DROP_WAIT: Span = Span::secs(2);
+/// How often a server is asked how many there are, until it has answered.
+const COUNT_EVERY: Span = Span::secs(1);
 
 /// A participant's transactions with their data, in their order, from a saved position on.
 ///
@@ -84,6 +87,8 @@ pub struct Subscription {
     /// Why [`Subscription::ack`] had no effect, until a call can return that.
     bad_ack: AssertUnwindSafe<Option<SubscriptionError>>,
     is_closed: bool,
+    /// The instance whose servers have been counted, and when to ask again for another's.
+    counted: (Instance, LocalTime),
 }
 
 impl Subscription {
@@ -132,6 +137,7 @@ impl Subscription {
             silence_returned: Span::default(),
             bad_ack: AssertUnwindSafe(None),
             is_closed: false,
+            counted: Default::default(),
         })
     }
 
@@ -176,6 +182,16 @@ impl Subscription {
             }
             poll::readable(self.as_fd(), self.machine.due().min(until))?;
         }
+    }
+
+    /// Works without returning transactions, and says whether a server has accepted the position.
+    pub(crate) fn is_accepted(&mut self) -> Result<bool, SubscriptionError> {
+        let now = self.receive()?;
+        self.send(now);
+        if self.is_ready() && !self.machine.has_transactions() {
+            self.take(1)?;
+        }
+        Ok(self.server().is_some() || self.machine.has_transactions())
     }
 
     fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
@@ -340,10 +356,15 @@ impl Subscription {
     fn receive(&mut self) -> io::Result<LocalTime> {
         let now = clock::monotonic();
         self.machine.advance(now);
+        let listed = self.link.cluster.servers.len();
         self.link.receive_all(&mut self.buffers, |server, heard| match heard {
-            Heard::Messages(instance, messages) => {
-                messages.for_each(|(_, message)| self.machine.on_message(now, server, instance, &message));
-            }
+            Heard::Messages(instance, messages) => messages.for_each(|(_, message)| match message {
+                ToClient::Opened(opened) => {
+                    self.counted.0 = instance;
+                    self.warnings.check_list(listed, opened.servers);
+                }
+                _ => self.machine.on_message(now, server, instance, &message),
+            }),
             Heard::OtherVersion(version) => self.machine.on_obstacle(server, Obstacle::Version(version)),
             Heard::Challenge => self.machine.on_challenge(server),
             Heard::Nothing => {}
@@ -361,6 +382,13 @@ impl Subscription {
     fn send(&mut self, now: LocalTime) {
         while let Some(outgoing) = self.machine.poll(now) {
             self.transmit(&outgoing);
+        }
+        // Only a new instance can have another number of servers.
+        if let Some(server) =
+            self.server().filter(|_| self.counted.0 != self.position().instance && now >= self.counted.1)
+        {
+            self.counted.1 = now.plus(COUNT_EVERY);
+            self.link.greet(server);
         }
     }
 

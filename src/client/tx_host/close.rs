@@ -3,7 +3,7 @@
 use ordain_os::clock;
 use ordain_types::{Span, TxId};
 
-use super::{Client, SendError, Sent};
+use super::{Calls, Client, SendError, Sent};
 
 /// The longest that dropping a client waits for its requests.
 const DROP_WAIT: Span = Span::secs(5);
@@ -18,9 +18,15 @@ impl Client {
     pub fn drain(&mut self, wait: Span) -> Vec<Sent> {
         let until = clock::monotonic().plus(wait);
         while self.in_flight() > 0 && self.turn(until).is_ok() && clock::monotonic() < until {}
-        let (Self { machine, results, .. }, now) = (self, clock::monotonic());
+        let (Self { machine, results, .. }, now) = (&mut *self, clock::monotonic());
         machine.give_up_all(&mut |event| results.on_event(now, event));
-        results.done.drain(..).collect()
+        self.give_up_calls(now, None);
+        self.results.done.drain(..).collect()
+    }
+
+    /// Waits for no more results, because nobody is left to collect them.
+    pub(super) fn forget_calls(&mut self) {
+        (self.results.calls, self.sides) = (Calls::default(), None);
     }
 
     /// Warns of the failures that the program will never collect.
@@ -46,6 +52,7 @@ pub(super) fn failure(sent: Sent) -> Option<(TxId, SendError)> {
 /// Then it ends the sessions. To wait longer or not at all, or for the results, call [`Client::drain`] first.
 impl Drop for Client {
     fn drop(&mut self) {
+        self.forget_calls();
         let lost: Vec<_> = self.drain(DROP_WAIT).into_iter().filter_map(failure).collect();
         self.report_lost(&lost);
         let mut datagram = [0; ordain_wire::PAYLOAD_MIN];

@@ -2,7 +2,8 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | [`Client`] and its [`Options`] |
+//! | `mod`, `options` | [`Client`] and its [`Options`] |
+//! | `call` | transactions whose result is awaited too |
 //! | `async_client` | [`AsyncClient`]: a thread that drives a `Client` for async tasks |
 //! | `send` | transactions with data, and [`SendError`] |
 //! | `without_data` | the older calls |
@@ -18,9 +19,11 @@
 mod send;
 
 mod async_client;
+mod call;
 mod close;
 mod error;
 mod forward;
+mod options;
 mod place;
 mod retry_tokens;
 mod without_data;
@@ -33,16 +36,20 @@ use std::time::Duration;
 use ordain_os::net::gather::{Gather, Inbox};
 use ordain_os::net::portable::{self, ClientSocket};
 use ordain_os::{clock, poll};
-use ordain_types::{Instance, LocalTime, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, WINDOW};
-use ordain_wire::{PAYLOAD_MAX, PAYLOAD_MIN};
+use ordain_types::{Instance, LocalTime, Refusal, ServerId, Span};
+use ordain_wire::PAYLOAD_MAX;
 
 pub use self::async_client::AsyncClient;
+pub use self::call::CallError;
+use self::call::Calls;
 pub use self::error::{OpenError, OrderError};
+pub use self::options::{Options, Provisional};
 pub use self::place::{Done, Place, PlacePart, Sent};
 pub use self::send::SendError;
 use super::cluster::Cluster;
 use super::connector::Connector;
 use super::names::{Host, Names};
+use super::outcomes::Sides;
 use super::retry_token::RetryToken;
 use super::sans_io::{self, End, Event, Machine, ServerView, Verdict};
 pub use super::sans_io::{Ask, Choice, Early, Handle, Proof, SubmitError};
@@ -50,12 +57,6 @@ use super::warnings::Warnings;
 
 /// Most requests in flight of one client.
 pub const IN_FLIGHT_MAX: usize = 1 << 16;
-/// The allowed range of [`Options::timeout`].
-const TIMEOUT: (Span, Span) = (Span::millis(1), Span::secs(3_600));
-/// The allowed range of [`Options::notice`]: a retry sooner than a quick round trip would only double the load.
-const FAILOVER_TIMEOUT: (Span, Span) = (Span::micros(100), Span::secs(60));
-/// The allowed range of [`Options::confirm_wait`].
-const CONFIRM_WAIT: (Span, Span) = (Span::millis(1), Span::secs(60));
 /// Datagrams read before retries and sends have their turn.
 const RECEIVE_BATCH: usize = 256;
 /// Delay before retrying a send that would have blocked.
@@ -64,139 +65,6 @@ const SEND_RETRY: Span = Span::millis(1);
 const TURN_GAP_MAX: Span = Span::secs(1);
 /// Bytes of the socket's receive buffer for each request in flight.
 const ANSWER_BYTES: usize = 1_024;
-
-/// What a client does with a provisional place: one that a server sends before it is certain. Only servers with
-/// `insurance.mode = deadline` send any, and only while one of them is silent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Provisional {
-    /// Wait until the place is certain, and report only that.
-    #[default]
-    Hold,
-    /// Report the place at once, as a [`Done`] with [`Place::provisional`] set. Exactly one more `Done` with the same
-    /// handle follows. Its [`Done::early`] says whether the place was right ([`Proof::Confirmed`]), wrong
-    /// ([`Proof::Corrected`]: the true place or refusal is in [`Done::result`]), or still unknown at the timeout
-    /// ([`Proof::Open`]: retry with the same id). [`Client::order`] still returns only certain places.
-    ///
-    /// **Use a provisional place only for work that can be undone.** You may forward it to the participants, whose
-    /// gates pass the flag on, and have them lock, execute and prepare in that order. Do not report the transaction as
-    /// done, and do not make anything durable that a correction could not undo. For that, wait for the second `Done`,
-    /// and forward the certain place too.
-    ///
-    /// **The risk.** The transaction is certain to be ordered. Its place is wrong only if the silent server had an
-    /// earlier transaction that no other server knew of. If a participant has already applied the wrong place, the
-    /// correction stops its gate with a [`GateError`](crate::GateError), and you must restore its earlier state.
-    ///
-    /// ```
-    /// # use ordain::{Ask, Client, Cluster, NodeId, Options, Proof, Provisional, Span, TxId};
-    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let local = ordain::LocalCluster::start(1)?;
-    /// # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
-    /// let mut client = Client::connect(cluster, Options { provisional: Provisional::PassOn, ..Options::default() })?;
-    /// client.try_submit(&Ask { tx: TxId::new([9; 16]), participants: &[NodeId::new(7)], depth: 1, user: 0 })?;
-    /// let mut in_flight = true;
-    /// while in_flight {
-    ///     client.poll(Span::millis(100))?;
-    ///     while let Some(done) = client.next() {
-    ///         in_flight = !done.is_last();
-    ///         let order = done.result?.order;
-    ///         match done.early.map(|early| early.proof) {
-    ///             Some(Proof::Open) => println!("prepare {} as number {order}, and tell nobody", done.tx),
-    ///             Some(Proof::Corrected) => println!("undo that: {} is number {order}", done.tx),
-    ///             Some(Proof::Confirmed) | None => println!("{} is number {order}, for certain", done.tx),
-    ///         }
-    ///     }
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    PassOn,
-}
-
-/// The settings of a [`Client`] or an [`AsyncClient`].
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    /// Maximum number of requests in flight plus uncollected results, 1 to 65,536. Default: 1,024.
-    ///
-    /// The client opens one session at first, and one more for every 32 requests in flight. Each used session counts
-    /// against the servers' `ledger.sessions_per_key` until the client ends or, if it was killed, until
-    /// `ledger.session_ttl` has passed.
-    pub in_flight_max: usize,
-    /// Maximum number of participants of a transaction, 1 to 64. Memory is reserved for them. Default: 64.
-    pub participants_max: usize,
-    /// How long a request is retried before it fails, 1 ms to 1 h. Default: 5 s.
-    pub timeout: Span,
-    /// Which server to send a request to first. Default: all in turn.
-    pub choice: Choice,
-    /// Whether to retry after a temporary refusal, until the timeout. If false, refusals are reported at once. Default:
-    /// true.
-    pub insist: bool,
-    /// The instance that the program knows from an earlier run. One server of that instance is then enough to connect,
-    /// and a majority of another causes [`OrderError::InstanceChanged`]. Default: [`Instance::NONE`], with which the
-    /// client waits until a majority of the servers report the same instance.
-    pub instance: Instance,
-    /// The minimum and maximum failover timeout, each 100 us to 60 s: how long the client waits for a server before it
-    /// tries another. Between them, the timeout adapts to the server's response times. For a distant server the maximum
-    /// rises above its usual response time, up to 1 s. Default: 5 ms and 250 ms.
-    pub notice: (Span, Span),
-    /// What to do with places that are not certain yet. Default: wait until they are.
-    pub provisional: Provisional,
-    /// How long to wait for a server to confirm or correct a provisional place before trying another, 1 ms to 60 s. The
-    /// client does not wait for a silent server. Default: 1 s.
-    pub confirm_wait: Span,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            in_flight_max: 1_024,
-            participants_max: PARTICIPANTS_MAX,
-            timeout: Span::secs(5),
-            choice: Choice::Spread,
-            insist: true,
-            instance: Instance::NONE,
-            notice: (Span::millis(5), Span::millis(250)),
-            provisional: Provisional::Hold,
-            confirm_wait: Span::secs(1),
-        }
-    }
-}
-
-fn within_time(what: &'static str, got: Span, (least, most): (Span, Span)) -> Result<Span, OpenError> {
-    let fits = (least..=most).contains(&got);
-    if fits { Ok(got) } else { Err(OpenError::Time { what, got, least, most }) }
-}
-
-impl Options {
-    fn config(&self, cluster: &Cluster) -> Result<sans_io::Config, OpenError> {
-        let within = |what, got, (least, most)| {
-            let fits = (least..=most).contains(&got);
-            if fits { Ok(got) } else { Err(OpenError::Limit { what, got, least, most }) }
-        };
-        let servers = cluster.servers.len();
-        if !(1..=SERVERS_MAX).contains(&servers) {
-            return Err(OpenError::Servers(servers));
-        }
-        let mut config = sans_io::Config::new(servers, cluster.name.clone(), cluster.key, crate::seed());
-        config.choice = self.choice;
-        if let Choice::Server(server) = self.choice {
-            within("choice", usize::from(server.id()), (1, servers))?;
-        }
-        config.in_flight_max = within("in_flight_max", self.in_flight_max, (1, IN_FLIGHT_MAX))?;
-        // A slow request blocks its session's window, so allow an eighth more sessions than needed.
-        config.sessions = self.in_flight_max.div_ceil(WINDOW - WINDOW / 8).max(servers);
-        config.sessions_at_once = 1;
-        config.participants_max = within("participants_max", self.participants_max, (1, PARTICIPANTS_MAX))?;
-        config.payload_max = within("payload_max", cluster.payload_max, (PAYLOAD_MIN, PAYLOAD_MAX))?;
-        config.timeout = within_time("timeout", self.timeout, TIMEOUT)?;
-        config.confirm_wait = within_time("confirm_wait", self.confirm_wait, CONFIRM_WAIT)?;
-        config.insist = self.insist;
-        config.instance = self.instance;
-        let (least, most) = self.notice;
-        config.notice_max = within_time("notice.1", most, FAILOVER_TIMEOUT)?;
-        config.notice_min = within_time("notice.0", least, (FAILOVER_TIMEOUT.0, config.notice_max))?;
-        Ok(config)
-    }
-}
 
 /// Counts of a client's traffic and failures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -221,17 +89,28 @@ struct TurnResults {
     changed: Option<Instance>,
     other_version: Option<(ServerId, u8)>,
     undecided: retry_tokens::Undecided,
+    calls: Calls,
 }
 
 impl TurnResults {
+    #[inline]
+    fn finish(&mut self, sent: Sent) {
+        if self.awaited == Some(sent.handle) { self.found = Some(sent) } else { self.done.push_back(sent) }
+    }
+
     fn on_event(&mut self, now: LocalTime, event: Event<'_>) {
         if let Event::Done(sans_io::Completion { tx, token: Some(token), end: End::Unanswered, loss, .. }) = event {
             self.undecided.keep(tx, token);
             self.undecided.lost.extend(loss.map(|_| tx));
         }
         match event {
-            Event::Done(done) if self.awaited == Some(done.handle) => self.found = Some(Sent::of(now, &done)),
-            Event::Done(done) => self.done.push_back(Sent::of(now, &done)),
+            Event::Done(done) => {
+                let mut sent = Sent::of(now, &done);
+                if sent.result.is_err() {
+                    sent.result = sent.result.map_err(|error| self.undecided.qualify(sent.tx, error));
+                }
+                if self.calls.has(sent.handle) { self.calls.on_sent(sent, done.token) } else { self.finish(sent) }
+            }
             Event::InstanceChanged { to, .. } => {
                 self.changed = Some(to);
                 self.undecided.clear();
@@ -256,8 +135,9 @@ impl TurnResults {
 /// | one transaction, and wait | [`Client::send`] |
 /// | many at once | [`Client::try_send`] |
 /// | from async code | [`AsyncClient::send`] |
+/// | and get the participant's result | [`Client::call`], [`Client::try_call`], [`AsyncClient::call`] |
 ///
-/// All three fail with [`SendError`]. Their variants add a retry token or a history; the other calls that submit are
+/// The first three fail with [`SendError`]. Their variants add a retry token or a history; the other calls that submit are
 /// [older](#older-calls).
 ///
 /// You must give every transaction a unique id, and retry with the same id after [`OrderError::Deadline`]. The retry
@@ -383,6 +263,8 @@ pub struct Client {
     in_flight_max: usize,
     timeout: Span,
     results: TurnResults,
+    /// The questions for the results of calls, from the first call on.
+    sides: Option<Box<Sides>>,
     inbox: Inbox,
     out: Gather,
     /// When to try again to send what a full send buffer has left in `out`.
@@ -429,6 +311,7 @@ impl Client {
                 provisional: options.provisional,
                 ..TurnResults::default()
             },
+            sides: None,
             inbox,
             out,
             send_at: LocalTime::default(),
@@ -471,20 +354,28 @@ impl Client {
     }
 
     fn send_by(&mut self, ask: &Ask<'_>, data: &[u8], token: Option<RetryToken>) -> Result<Place, SendError> {
+        self.run(ask, data, token, false)?.result
+    }
+
+    /// Submits a request, and waits until it has ended, all within the timeout.
+    fn run(&mut self, ask: &Ask<'_>, data: &[u8], token: Option<RetryToken>, is_call: bool) -> Result<Sent, SendError> {
         let deadline = clock::monotonic().plus(self.timeout);
         let handle = loop {
-            self.check_turn()?;
-            match self.submit_by(ask, data, token, deadline)? {
+            self.check_turn(ask.tx)?;
+            match self.submit_by(ask, data, token, deadline).map_err(|error| self.in_context(ask.tx, error.into()))? {
                 Some(handle) => break handle,
                 None => self.turn(deadline)?,
             }
         };
+        if is_call {
+            self.await_result(handle, data);
+        }
         self.results.awaited = Some(handle);
         let done = self.await_found(deadline);
         // After a failure of the socket, this keeps the request's token.
         self.give_up(handle);
         (self.results.awaited, self.results.found) = (None, None);
-        done?.result
+        Ok(done?)
     }
 
     /// Submits a request that may wait for credit or a session until `deadline`; `None` if it has to wait.
@@ -526,7 +417,7 @@ impl Client {
         if let Some(to) = self.results.changed {
             return Err(SubmitError::InstanceChanged(to));
         }
-        if self.machine.in_flight() + self.results.done.len() >= self.in_flight_max {
+        if self.in_flight() + self.results.done.len() >= self.in_flight_max {
             return Err(SubmitError::Full);
         }
         let token = self.earliest(ask.tx, token);
@@ -575,10 +466,13 @@ impl Client {
     /// no timer is set. [`Client::sleep_max`] returns the same as a duration.
     #[must_use]
     pub fn deadline(&self) -> LocalTime {
+        let sides = self.sides.as_deref();
+        let timers = self.machine.deadline().min(sides.map_or(LocalTime::NEVER, |sides| sides.questions.due()));
         if !self.out.is_empty() {
-            return self.send_at.min(self.machine.deadline());
+            return self.send_at.min(timers);
         }
-        if self.machine.output().is_some() { LocalTime::default() } else { self.machine.deadline() }
+        let has_output = self.machine.output().or_else(|| sides?.outbox.next_server()).is_some();
+        if has_output { LocalTime::default() } else { timers }
     }
 
     /// How long an event loop may sleep before the next [`Client::drive`] if no datagram arrives; `None` for no limit.
@@ -591,8 +485,9 @@ impl Client {
     /// Ends a request as [`OrderError::Deadline`], if it is still in flight. The transaction may still be ordered. Use
     /// this to enforce your own deadlines.
     pub fn give_up(&mut self, handle: Handle) {
-        let (Self { machine, results, .. }, now) = (self, clock::monotonic());
+        let (Self { machine, results, .. }, now) = (&mut *self, clock::monotonic());
         machine.give_up(handle, &mut |event| results.on_event(now, event));
+        self.give_up_calls(now, Some(handle));
     }
 
     /// Whether a session is open, so that requests can be submitted.
@@ -601,10 +496,11 @@ impl Client {
         self.machine.sessions_open() > 0
     }
 
-    /// The number of requests in flight, including those whose place is still provisional.
+    /// The number of requests in flight, including those whose place is still provisional, and calls that wait for
+    /// their result.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.machine.in_flight()
+        self.machine.in_flight() + self.results.calls.waiting()
     }
 
     /// The instance that reported places belong to; [`Instance::NONE`] before a majority of the servers has reported
@@ -672,7 +568,7 @@ impl Client {
     /// Handles at most one batch of datagrams, then the timers; returns true if more may be queued. Reads the clock
     /// after each datagram has arrived, so that no answer is dated too early.
     fn receive(&mut self) -> io::Result<bool> {
-        let Self { machine, cluster, socket, results, inbox, counters, names, .. } = self;
+        let Self { machine, cluster, socket, results, sides, inbox, counters, names, .. } = self;
         let mut taken = 0;
         while taken < RECEIVE_BATCH {
             match inbox.receive(socket.plain()) {
@@ -685,7 +581,12 @@ impl Client {
                     };
                     let now = clock::monotonic();
                     for datagram in datagrams {
-                        machine.receive(now, server, datagram, &mut |event| results.on_event(now, event));
+                        machine.receive_all(
+                            (now, server),
+                            datagram,
+                            &mut |event| results.on_event(now, event),
+                            &mut |relay| sides.iter_mut().for_each(|sides| sides.on_message(now, server, relay)),
+                        );
                     }
                     if names.is_following() && machine.other_instances().all(|(other, _)| other != server) {
                         names.on_reply(server);
@@ -698,7 +599,9 @@ impl Client {
         }
         let now = clock::monotonic();
         machine.tick(now, &mut |event| results.on_event(now, event));
+        self.turn_calls(now);
         self.report_silence(now);
+        self.warnings.check_list(self.cluster.servers.len(), self.machine.cluster_size);
         Ok(taken >= RECEIVE_BATCH)
     }
 
@@ -716,7 +619,7 @@ impl Client {
     /// Sends until nothing is left or the socket would block. A failed send counts as a lost datagram, so another
     /// server is asked.
     fn flush(&mut self) {
-        let Self { machine, cluster, socket, out, send_at, counters, names, .. } = self;
+        let Self { machine, cluster, socket, sides, out, send_at, counters, names, .. } = self;
         let now = clock::monotonic();
         loop {
             while out.has_room()
@@ -724,6 +627,14 @@ impl Client {
             {
                 let (to, may_batch) = (names.route(cluster, server, now), !machine.sends_alone(server));
                 out.push(to, may_batch, |buffer| machine.fill(now, server, buffer));
+            }
+            while out.has_room()
+                && let Some(outbox) = sides.as_mut().map(|sides| &mut sides.outbox)
+                && let Some(server) = outbox.next_server()
+            {
+                let (to, may_batch) =
+                    (names.route(cluster, server, now), outbox.is_bulk(now, machine.offered_by(server)));
+                out.push(to, may_batch, |buffer| machine.fill_relays(now, server, outbox, buffer));
             }
             if out.is_empty() {
                 return;

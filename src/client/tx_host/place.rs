@@ -10,6 +10,7 @@ use ordain_types::{
 use ordain_wire::answer::AnswerView;
 
 use super::{OrderError, SendError};
+use crate::OutcomeError;
 use crate::sans_io::{Completion, Early, End, Handle, Proof};
 use crate::trace::{Earlier, Line, Outcome, Part};
 
@@ -71,7 +72,7 @@ impl Place {
 /// Declares [`Done`] and [`Sent`], which differ only in their errors. A type parameter would break programs that name a
 /// method of `Done` by its path.
 macro_rules! request_result {
-    ($(#[$attribute:meta])* $name:ident, $error:ty) => {
+    ($(#[$attribute:meta])* $name:ident, $error:ty $(, $(#[$doc:meta])* $field:ident: $type:ty)?) => {
         $(#[$attribute])*
         #[derive(Debug)]
         pub struct $name {
@@ -103,7 +104,8 @@ macro_rules! request_result {
             pub ended: LocalTime,
             /// How often it was sent.
             pub attempts: u32,
-            outcome: Outcome,
+            $($(#[$doc])* pub $field: $type,)?
+            pub(super) traced: Outcome,
         }
 
         impl $name {
@@ -134,7 +136,7 @@ macro_rules! request_result {
                     done_ns: self.ended.get(),
                     told_ns: self.early.map(|early| early.told.get()),
                     provisional: self.early.is_some_and(|early| early.proof == Proof::Open),
-                    outcome: self.outcome,
+                    outcome: self.traced,
                     h: self.depth,
                     ..Line::default()
                 };
@@ -161,7 +163,9 @@ request_result! {
     /// The result of a submitted request, from [`Client::next_sent`](crate::Client::next_sent): a [`Done`] with more
     /// precise errors. A transaction with data never gets a provisional place, so it has one result.
     #[non_exhaustive]
-    Sent, SendError
+    Sent, SendError,
+    /// For a [call](crate::Client::try_call) that has a place: its result, or why that did not come.
+    outcome: Option<Result<Vec<u8>, OutcomeError>>
 }
 
 impl Sent {
@@ -189,7 +193,8 @@ impl Sent {
             sent: (done.sent != LocalTime::NEVER).then_some(done.sent),
             ended: now,
             attempts: done.attempts,
-            outcome: done.end.outcome(),
+            outcome: None,
+            traced: done.end.outcome(),
         }
     }
 }
@@ -197,7 +202,7 @@ impl Sent {
 impl Done {
     pub(super) fn of(sent: Sent) -> Self {
         let Sent { handle, user, tx, early, depth, session, request, server, instance, submitted, .. } = sent;
-        let Sent { result, sent, ended, attempts, outcome, .. } = sent;
+        let Sent { result, sent, ended, attempts, traced, .. } = sent;
         let result = result.map_err(SendError::nearest);
         Self {
             handle,
@@ -214,7 +219,7 @@ impl Done {
             sent,
             ended,
             attempts,
-            outcome,
+            traced,
         }
     }
 }

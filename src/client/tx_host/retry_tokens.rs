@@ -11,7 +11,7 @@ use ordain_os::clock;
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, TxId};
 
-use super::{Client, IN_FLIGHT_MAX, OrderError};
+use super::{Client, IN_FLIGHT_MAX, OrderError, SendError, SubmitError};
 use crate::retry_token::RetryToken;
 
 /// All requests in flight may end undecided together.
@@ -44,6 +44,19 @@ impl Undecided {
             self.lost.remove(&oldest);
             self.dropped += 1;
         }
+    }
+
+    /// Keeps an error from saying "not ordered" of a transaction that has ended undecided before.
+    #[cold]
+    pub(super) fn qualify(&self, tx: TxId, error: SendError) -> SendError {
+        // These speak of all attempts.
+        let is_general = matches!(
+            error,
+            SendError::Order(OrderError::TxDiffers | OrderError::InstanceChanged(_))
+                | SendError::Submit(SubmitError::InstanceChanged(_))
+        );
+        let misleads = !error.is_undecided() && !is_general && self.tokens.contains_key(&tx);
+        if misleads { SendError::StillUndecided(Box::new(error)) } else { error }
     }
 
     /// Forgets the tokens of an instance that is over.

@@ -60,9 +60,18 @@ pub enum SendError {
         /// The instance that the cluster runs.
         running: Instance,
     },
+    /// An earlier attempt through this client has ended undecided, so the transaction may have a place, whatever this
+    /// error of the latest attempt says.
+    StillUndecided(Box<SendError>),
 }
 
 impl SendError {
+    /// The error of the latest attempt alone.
+    #[must_use]
+    pub fn into_latest(self) -> Self {
+        if let Self::StillUndecided(latest) = self { *latest } else { self }
+    }
+
     /// The reason as traces name it, without the participant.
     #[doc(hidden)]
     #[must_use]
@@ -75,6 +84,7 @@ impl SendError {
             Self::DataUnsupported => Some(Cause::DataUnsupported),
             Self::OutOfTurn => Some(Cause::OutOfTurn),
             Self::InOrderUnsupported => Some(Cause::InOrderUnsupported),
+            Self::StillUndecided(latest) => Self::cause(latest),
             Self::Submit(_) | Self::Order(_) | Self::BeyondCut { .. } | Self::RolledBack { .. } => None,
         }
     }
@@ -116,6 +126,8 @@ impl SendError {
             Self::OutOfTurn => OrderError::RequestDiffers,
             Self::Submit(error) => OrderError::Submit(error),
             Self::Order(error) => error,
+            Self::StillUndecided(latest) if latest.may_mend() => OrderError::Deadline(None),
+            Self::StillUndecided(latest) => latest.nearest(),
             Self::BeyondCut { running, .. } | Self::RolledBack { running, .. } => OrderError::InstanceChanged(running),
         }
     }
@@ -124,7 +136,7 @@ impl SendError {
     #[must_use]
     pub const fn is_undecided(&self) -> bool {
         matches!(self, Self::Order(error) if error.is_undecided())
-            || matches!(self, Self::BeyondCut { .. } | Self::RolledBack { .. })
+            || matches!(self, Self::BeyondCut { .. } | Self::RolledBack { .. } | Self::StillUndecided(_))
     }
 
     /// Whether the error is retryable: the same request may succeed later. If not, the program, the configuration or the
@@ -139,6 +151,7 @@ impl SendError {
             Self::BeyondCut { .. } | Self::RolledBack { .. } => false,
             Self::Submit(error) => OrderError::Submit(*error).may_mend(),
             Self::Order(error) => error.may_mend(),
+            Self::StillUndecided(latest) => latest.may_mend(),
         }
     }
 }
@@ -190,6 +203,12 @@ impl fmt::Display for SendError {
             ),
             Self::Submit(error) => write!(f, "{error}"),
             Self::Order(error) => write!(f, "{error}"),
+            Self::StillUndecided(latest) => write!(
+                f,
+                "an earlier attempt may have a place, so neither commit nor abort the transaction; this one has \
+                 failed: {}",
+                latest.to_string().trim_start_matches("not ordered, because ")
+            ),
         }
     }
 }
@@ -261,7 +280,7 @@ impl Client {
     /// [`SubmitError::Full`] is backpressure: see [`Client::held_back`].
     pub fn try_send(&mut self, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
         SendError::check(data)?;
-        self.check_turn()?;
+        self.check_turn(ask.tx)?;
         Ok(self.submit(ask, data, None)?)
     }
 
@@ -271,7 +290,7 @@ impl Client {
     /// As [`Client::try_send`]. [`SubmitError::InstanceChanged`] if the token is of another instance.
     pub fn try_send_with(&mut self, token: RetryToken, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
         SendError::check(data)?;
-        self.check_turn()?;
+        self.check_turn(ask.tx)?;
         Ok(self.submit(ask, data, Some(token))?)
     }
 
@@ -289,8 +308,15 @@ impl Client {
         self.machine.stop();
     }
 
-    pub(super) const fn check_turn(&self) -> Result<(), SendError> {
-        if self.machine.is_stopped() { Err(SendError::OutOfTurn) } else { Ok(()) }
+    pub(super) fn check_turn(&self, tx: TxId) -> Result<(), SendError> {
+        if self.machine.is_stopped() { Err(self.in_context(tx, SendError::OutOfTurn)) } else { Ok(()) }
+    }
+
+    /// An error of an attempt, with what this client knows of earlier ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_context(&self, tx: TxId, error: SendError) -> SendError {
+        self.results.undecided.qualify(tx, error)
     }
 
     /// Collects the oldest result, however its request was submitted. `None` if there is none at the moment.

@@ -77,7 +77,7 @@ impl Client {
     /// # Errors
     /// If the socket failed: see [`OrderError::Io`].
     pub fn end(mut self) -> io::Result<Vec<Done>> {
-        while self.machine.in_flight() > 0 {
+        while self.in_flight() > 0 {
             self.turn(LocalTime::NEVER)?;
         }
         Ok(self.results.done.drain(..).map(Done::of).collect())

@@ -50,6 +50,13 @@ impl Ledger {
         self.records.find(tx).is_some()
     }
 
+    /// Whether this very transaction may have a place. Whoever knows only its id learns nothing from that, as long as
+    /// its record is retained.
+    pub(crate) fn may_have(&self, tx: TxId, participants: ordain_types::Participants<'_>, data: &[u8]) -> bool {
+        let matches = |order| self.records.record(order).is_none_or(|record| record.matches(tx, participants, data));
+        self.records.find(tx).is_some_and(matches)
+    }
+
     /// Whether the ledger can tell that a transaction has no place after this number.
     #[must_use]
     pub fn is_unknown_since(&self, tx: TxId, since: OrderNo) -> bool {

@@ -190,7 +190,7 @@ impl<W: Copy> Replica<W> {
         }
         // Its sender must not conclude that it has no place. But it may not own the id, so it is not told the place.
         let is_late = since.is_some_and(|since| since.next() < self.ledger.ids_from());
-        let why = if is_late || self.ledger.has_id(tx) {
+        let why = if is_late || self.ledger.may_have(tx, participants, data) {
             (Refusal::WindowExceeded, 0)
         } else if self.streams.may_hold_unawaited() && !self.settings.omits(RemovedRule::ForbidAdmitted) {
             // R-RIGHTS: it may have been admitted under other rules, before a restart or a snapshot (S150, S246).

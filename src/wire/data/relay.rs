@@ -12,9 +12,11 @@ use crate::bytes::{BodyWriter, Full, Reader};
 use crate::history::Landmark;
 
 /// Bytes of the longest outcome.
-pub const OUTCOME_MAX: usize = 256;
+pub const OUTCOME_MAX: usize = ordain_types::DATA_MAX;
+/// The most bytes in one RELAY. A longer outcome goes in [pieces](Piece).
+pub const BYTES_MAX: usize = 256;
 
-const _: () = assert!(4 * ordain_types::PARTICIPANTS_MAX <= OUTCOME_MAX);
+const _: () = assert!(4 * ordain_types::PARTICIPANTS_MAX <= BYTES_MAX);
 
 /// What a RELAY says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +36,85 @@ pub enum Verb {
     Unattended = 6,
     /// The responder lacks the right.
     MayNotAct = 7,
+    /// The asker waits for the results of all that it sends to the participant.
+    Watch = 8,
+    /// The answer to that. The number is 1 if the responder sends them unasked, and otherwise 0.
+    Watched = 9,
+    /// The bytes are a [`Piece`].
+    Piece = 10,
+}
+
+impl Verb {
+    /// Whether the releases up to `8ceff1d` cannot read it.
+    #[must_use]
+    pub const fn is_extended(self) -> bool {
+        self as u8 >= Self::Watch as u8
+    }
+}
+
+/// A part of an outcome that is long, or is the text of a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Piece<'a> {
+    /// The participant has failed to apply the transaction, and the outcome says why.
+    pub is_failure: bool,
+    /// Which piece, from 0.
+    pub index: u8,
+    /// Bytes of the whole outcome.
+    pub total: u16,
+    /// A hash of the whole outcome, so that the pieces of replicas that differ are never joined.
+    pub digest: u64,
+    /// [`Piece::LEN`] bytes, or fewer in the last piece.
+    pub bytes: &'a [u8],
+}
+
+impl<'a> Piece<'a> {
+    const HEAD_LEN: usize = 12;
+    /// Bytes of the outcome in each piece but the last.
+    pub const LEN: usize = BYTES_MAX - Self::HEAD_LEN;
+
+    /// How many pieces an outcome of this length has.
+    #[must_use]
+    pub fn count(total: usize) -> usize {
+        total.div_ceil(Self::LEN).max(1)
+    }
+
+    /// The pieces of an outcome of at most [`OUTCOME_MAX`] bytes.
+    pub fn split(outcome: &'a [u8], is_failure: bool) -> impl Iterator<Item = Self> {
+        let digest = siphasher::sip::SipHasher13::new_with_keys(is_failure.into(), 0).hash(outcome);
+        let total = u16::try_from(outcome.len()).unwrap_or(u16::MAX);
+        let chunks = outcome.chunks(Self::LEN).chain(outcome.is_empty().then_some(outcome));
+        chunks.zip(0..).map(move |(bytes, index)| Self { is_failure, index, total, digest, bytes })
+    }
+
+    /// Writes it as the bytes of a RELAY.
+    pub fn write<'b>(&self, buffer: &'b mut [u8; BYTES_MAX]) -> &'b [u8] {
+        let len = Self::HEAD_LEN + self.bytes.len();
+        (buffer[0], buffer[1]) = (self.is_failure.into(), self.index);
+        buffer[2..4].copy_from_slice(&self.total.to_le_bytes());
+        buffer[4..Self::HEAD_LEN].copy_from_slice(&self.digest.to_le_bytes());
+        buffer[Self::HEAD_LEN..len].copy_from_slice(self.bytes);
+        &buffer[..len]
+    }
+
+    /// Reads the bytes of a RELAY.
+    ///
+    /// # Errors
+    /// What is wrong with them.
+    pub fn read(bytes: &'a [u8]) -> Result<Self, WireError> {
+        let mut r = Reader::new(Relay::KIND, bytes);
+        let (flag, index, total): (u8, u8, u16) = (r.field("failure")?, r.field("index")?, r.field("total")?);
+        let (digest, count) = (r.field("digest")?, Self::count(total.into()));
+        if flag > 1 {
+            return Err(r.range("failure", flag, 0, 1));
+        } else if usize::from(total) > OUTCOME_MAX {
+            return Err(r.range("total", total, 0, OUTCOME_MAX));
+        } else if usize::from(index) >= count {
+            return Err(r.range("index", index, 0, count - 1));
+        }
+        let bytes = r.slice((usize::from(total) - usize::from(index) * Self::LEN).min(Self::LEN))?;
+        r.end()?;
+        Ok(Self { is_failure: flag == 1, index, total, digest, bytes })
+    }
 }
 
 /// Which outcome.
@@ -54,8 +135,13 @@ pub struct Asker {
     pub principal: Principal,
     /// The nonce of its session.
     pub nonce: u64,
-    /// Its number for the question.
+    /// Its number for the question; 0 in an outcome that comes unasked.
     pub id: u32,
+}
+
+impl Asker {
+    /// In its own messages, a client that reads [all verbs](Verb::is_extended) gives this as the nonce.
+    pub const EXTENDED: Self = Self { principal: Principal::new(0), nonce: 1, id: 0 };
 }
 
 /// RELAY, in either direction.
@@ -67,7 +153,7 @@ pub struct Relay<'a> {
     pub subject: Subject,
     /// For whom.
     pub asker: Asker,
-    /// At most [`OUTCOME_MAX`].
+    /// At most [`BYTES_MAX`].
     pub bytes: &'a [u8],
 }
 
@@ -77,7 +163,7 @@ impl<'a> Relay<'a> {
     /// Bytes of the payload before `bytes`.
     pub const FIXED_LEN: usize = 42;
     /// Bytes of the longest payload.
-    pub const LEN_MAX: usize = Self::FIXED_LEN + OUTCOME_MAX;
+    pub const LEN_MAX: usize = Self::FIXED_LEN + BYTES_MAX;
 
     /// Appends it to a body.
     ///
@@ -97,17 +183,19 @@ impl<'a> Relay<'a> {
     /// What is wrong with it.
     #[inline(never)]
     pub fn read(payload: &'a [u8]) -> Result<Self, WireError> {
-        use Verb::{Ask, Forbidden, Listen, Lost, MayNotAct, Outcome, Unattended};
+        use Verb::{Ask, Forbidden, Listen, Lost, MayNotAct, Outcome, Unattended, Watch, Watched};
         let mut r = Reader::new(Self::KIND, payload);
-        let (code, verbs) = (r.field::<u8>("verb")?, [Listen, Ask, Outcome, Forbidden, Lost, Unattended, MayNotAct]);
+        let verbs = [Listen, Ask, Outcome, Forbidden, Lost, Unattended, MayNotAct, Watch, Watched, Verb::Piece];
+        let code = r.field::<u8>("verb")?;
         let verb = verbs.into_iter().find(|verb| *verb as u8 == code);
         let verb = verb.ok_or_else(|| r.range("verb", code, 1, verbs.len()))?;
         let (participant, landmark, number) = (r.field("participant")?, r.field("landmark")?, r.field("number")?);
         let asker = Asker { principal: r.field("principal")?, nonce: r.field("nonce")?, id: r.field("id")? };
-        let len = r.rest().len().min(OUTCOME_MAX);
+        let len = r.rest().len().min(BYTES_MAX);
         let bytes = r.slice(match verb {
             Ask => len - len % 4,
             Outcome => len,
+            Verb::Piece => Piece::read(r.rest()).map(|_| len)?,
             _ => 0,
         })?;
         r.end()?;
@@ -134,6 +222,21 @@ mod tests {
                 assert_eq!(Relay::read(&body.bytes()[HEAD_LEN..]).ok(), (len == valid).then_some(message));
             }
         }
-        assert!(Relay::read(&[8; Relay::FIXED_LEN]).is_err() && Relay::read(&[1; Relay::FIXED_LEN - 1]).is_err());
+        assert!(Relay::read(&[11; Relay::FIXED_LEN]).is_err() && Relay::read(&[1; Relay::FIXED_LEN - 1]).is_err());
+    }
+
+    #[test]
+    fn pieces_are_read_back_but_not_with_another_length() {
+        for total in [0, 1, Piece::LEN, Piece::LEN + 1, OUTCOME_MAX] {
+            let outcome = &[7; OUTCOME_MAX][..total];
+            assert_eq!(Piece::split(outcome, true).map(|piece| piece.bytes.len()).sum::<usize>(), total);
+            assert_eq!(Piece::split(outcome, true).count(), Piece::count(total));
+            for piece in Piece::split(outcome, true) {
+                let mut buffer = [0; BYTES_MAX];
+                let bytes = piece.write(&mut buffer);
+                assert_eq!(Piece::read(bytes), Ok(piece));
+                assert!(Piece::read(&bytes[..bytes.len() - 1]).is_err());
+            }
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 mod archive;
 mod backlog;
+mod calls;
 mod cursors;
 pub(crate) mod in_order;
 mod limits;

@@ -60,7 +60,7 @@ fn a_file_without_act_allowed_lets_only_the_cluster_key_give_outcomes() {
     expect(&cluster, &format!("{order} --outcome"), 0, "outcome done");
     expect(&cluster, &format!("{order} --outcome 0 --json"), 0, r#""hex":"646f6e65""#);
     assert!(matches!(local.give(&ticket, 0, b"other"), Err(OutcomeError::Changed)));
-    assert!(matches!(local.give(&ticket, 1, &[0; 257]), Err(OutcomeError::TooLong(257))));
+    assert!(matches!(local.give(&ticket, 1, &[0; 1_025]), Err(OutcomeError::TooLong(1_025))));
     assert!(matches!(reader.wait(&ticket, NodeId::new(2), 0, LONG), Err(OutcomeError::NotNamed(_))));
 }
 

@@ -163,7 +163,7 @@ fn encryption_is_turned_on_and_required_under_load() {
 #[ignore = "long"]
 #[test]
 fn a_server_with_encryption_on_joins_released_ones() {
-    each_since(THIRD, |old| {
+    let joins = |old: &dyn Fn() -> std::process::Command, check: fn(&Cluster)| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[]);
         (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
         (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
@@ -171,8 +171,20 @@ fn a_server_with_encryption_on_joins_released_ones() {
         let load =
             Load::endless_by(load::command(old(), &cluster, &[]), 300, &cluster.config().with_file_name("trace"));
         replace(&mut cluster, 1, ordain(), ON);
-        send_and_read(&cluster);
+        check(&cluster);
         load.assert_nothing_lost();
+    };
+    each_since(FOURTH, |old| joins(old, send_and_read));
+    // The other two cannot encrypt, so a client must be told to use them.
+    crate::support::releases::only(THIRD, |old| {
+        joins(old, |cluster| {
+            for words in ["order --participants 5000 --data secret", "query --participant 5000 --json"] {
+                let mut command = keys::command(cluster, words);
+                command.args(["--timeout", "60s", "--config", "ordain.toml"]).env("ORDAIN_ALLOW_CLEAR", "1");
+                let output = command.output().unwrap();
+                assert!(output.status.success(), "{output:?}");
+            }
+        });
     });
 }
 

@@ -53,6 +53,8 @@ enum ordain_code {
     ORDAIN_BEYOND_CUT = 25, /* The cluster was restored, and has lost what followed the cut that the text names. */
     ORDAIN_ROLLED_BACK = 26, /* The cluster lacks a transaction that this client has seen: its disks were rolled back. */
     ORDAIN_OUT_OF_TURN = 27, /* The client keeps its order, and an earlier transaction has failed. */
+    ORDAIN_FAILED = 28, /* The participant has failed to apply the transaction. */
+    ORDAIN_STORE = 29, /* A replica has stopped for a fault of its own. No function of this header gives it. */
 };
 
 typedef struct ordain_error {
@@ -62,6 +64,9 @@ typedef struct ordain_error {
     bool retry;           /* the same call may succeed later; retry a transaction with the same id */
     char text[502];       /* what happened, and what to do; UTF-8 */
 } ordain_error;
+
+/* Whether the error has the fact with this name, such as "cut". If so, it is written to `value`, unless that is NULL. */
+bool ordain_error_fact(const ordain_error *error, const char *name, uint64_t *value);
 
 /* The name of a code, such as "timeout"; "unknown" if it is none. */
 const char *ordain_code_name(int code);
@@ -80,11 +85,14 @@ typedef struct ordain_config {
 /* Have a client's transactions ordered as it sends them. If one fails, so do all behind it, until ordain_resume. */
 #define ORDAIN_IN_ORDER 2u
 
+/* Let an ordain_outcome have more than 256 bytes. Without it, a longer one is ORDAIN_DATA_TOO_LONG. Calls need no flag. */
+#define ORDAIN_LONG_OUTCOMES 4u
+
 /* Set all to zero, then `size`, then what you need. Later releases add fields at the end; an older library answers
  * ORDAIN_UNSUPPORTED if you set one of those. NULL for the options means the defaults. */
 typedef struct ordain_options {
     size_t size;  /* sizeof(ordain_options) */
-    size_t flags; /* ORDAIN_FOLLOW_NAMES, ORDAIN_IN_ORDER, both or 0 */
+    size_t flags; /* any of the three above, or 0 */
     /* Gets the warnings: that no server has answered for 10 s, and what closing gave up. It is called within the
      * object's calls, and may do nothing to the object but interrupt it. NULL: they go to standard error. */
     void (*on_warning)(void *context, const char *text);
@@ -148,6 +156,8 @@ typedef struct ordain_result {
     ordain_tx_id tx;
     const ordain_place *place;
     const ordain_error *error;
+    const uint8_t *outcome; /* for a call without an error: the participant's result, followed by a zero; else NULL */
+    size_t outcome_len;
 } ordain_result;
 
 /* Makes a client, and waits until it has a session. */
@@ -166,6 +176,13 @@ int ordain_send(ordain_client *client, const ordain_request *request, const orda
 /* Queues a transaction; ordain_poll sends it. ORDAIN_FULL is backpressure: poll, collect results, and try again.
  * Transactions that are in flight together are ordered in any order, unless the client has ORDAIN_IN_ORDER. */
 int ordain_submit(ordain_client *client, const ordain_request *request, ordain_error *error);
+
+/* Orders a transaction, and waits for the result that its first participant gives, all within the timeout. A repeat
+ * with the same id is not applied again, and gets the same result. */
+int ordain_call(ordain_client *client, const ordain_request *request, const ordain_result **result, ordain_error *error);
+
+/* Queues a call, like ordain_submit. */
+int ordain_submit_call(ordain_client *client, const ordain_request *request, ordain_error *error);
 
 /* Sends, retries and receives. Waits at most `wait_ms` for a result or for the end of backpressure; 0 never blocks. */
 int ordain_poll(ordain_client *client, uint32_t wait_ms, ordain_error *error);
@@ -266,7 +283,7 @@ void ordain_subscription_close(ordain_subscription *subscription);
 
 /* ---- Outcomes: what a participant has made of a transaction. The guide is docs/develop/outcomes.md. ---- */
 
-#define ORDAIN_OUTCOME_MAX 256
+#define ORDAIN_OUTCOME_MAX 1024
 #define ORDAIN_TICKET_SIZE 768 /* holds any ticket, with its final zero */
 
 typedef struct ordain_outcomes ordain_outcomes;

@@ -51,7 +51,7 @@ impl CRequest {
             (participants, slice(self.data, len, "request.data")?, string(self.retry_token))
         };
         let retry_token = token.map(|token| utf8(token, "request.retry_token")).transpose()?;
-        Ok(Request { tx: TxId::new(self.tx), participants, data, history: self.history, retry_token })
+        Ok(Request { tx: TxId::new(self.tx), participants, data, history: self.history, retry_token, is_call: false })
     }
 }
 
@@ -70,6 +70,8 @@ pub struct CResult {
     tx: [u8; 16],
     place: *const CPlace,
     error: *const CError,
+    outcome: *const u8,
+    outcome_len: usize,
 }
 
 /// What the last call has returned by pointer.
@@ -80,12 +82,36 @@ pub struct Returned {
     history: Vec<Earlier>,
     error: Option<CError>,
     result: Option<CResult>,
+    outcome: Vec<u8>,
     token: CString,
     /// The results that `ordain_drain` has left to be collected.
     drained: VecDeque<Sent>,
 }
 
+/// A request's place, and a call's result.
+fn ended(sent: Sent) -> Result<(Place, Option<Vec<u8>>)> {
+    Ok((sent.result?, sent.outcome.transpose()?))
+}
+
 impl Returned {
+    fn result(&mut self, (user, tx): (u64, TxId), ended: Result<(Place, Option<Vec<u8>>)>) -> *const CResult {
+        let mut result =
+            CResult { user, tx: tx.bytes(), place: null(), error: null(), outcome: null(), outcome_len: 0 };
+        match ended {
+            Ok((place, outcome)) => {
+                result.place = self.place(&place);
+                if let Some(outcome) = outcome {
+                    self.outcome = outcome;
+                    // So that a result of text is a string, and an empty one has a valid address.
+                    self.outcome.push(0);
+                    (result.outcome, result.outcome_len) = (self.outcome.as_ptr(), self.outcome.len() - 1);
+                }
+            }
+            Err(error) => result.error = self.error.insert(CError::from(&error)),
+        }
+        self.result.insert(result)
+    }
+
     fn place(&mut self, place: &Place) -> *const CPlace {
         self.history.clear();
         let earlier = place.parts().flat_map(|part| part.history);
@@ -195,6 +221,39 @@ pub unsafe extern "C" fn ordain_submit(
 }
 
 #[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_call(
+    client: Option<&CClient>,
+    request: Option<&CRequest>,
+    result: Out<'_, *const CResult>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let (result, client, given) =
+            (cleared(result, "result")?, given(client, "client")?, given(request, "request")?);
+        // SAFETY: the caller's promise.
+        let request = unsafe { given.read() }?;
+        client.waiting(true, |client, returned| {
+            *result = returned.result((given.user, request.tx), Ok(ended(request.call(client)?)?));
+            Ok(())
+        })
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_submit_call(
+    client: Option<&CClient>,
+    request: Option<&CRequest>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let request = given(request, "request")?;
+        // SAFETY: the caller's promise.
+        let call = Request { is_call: true, ..unsafe { request.read() }? };
+        given(client, "client")?.with(|client, _| call.submit(client, request.user))
+    })
+}
+
+#[unsafe(no_mangle)]
 pub extern "C" fn ordain_poll(client: Option<&CClient>, wait_ms: u32, error: Out<'_, CError>) -> c_int {
     report(error, || {
         given(client, "client")?.waiting(wait_ms > 0, |client, returned| {
@@ -214,7 +273,11 @@ pub extern "C" fn ordain_drain(
         let failed = given(failed, "failed")?.write(0);
         given(client, "client")?.waiting(wait_ms > 0, |client, returned| {
             returned.drained.extend(client.drain(Span::millis(wait_ms.into())));
-            *failed = returned.drained.iter().filter(|sent| sent.result.is_err()).count();
+            *failed = returned
+                .drained
+                .iter()
+                .filter(|sent| sent.result.is_err() || matches!(sent.outcome, Some(Err(_))))
+                .count();
             Ok(())
         })
     })
@@ -230,11 +293,7 @@ pub extern "C" fn ordain_next_result(
         let (result, client) = (cleared(result, "result")?, given(client, "client")?);
         client.with(|client, returned| {
             let Some(sent) = returned.drained.pop_front().or_else(|| client.next_sent()) else { return Ok(()) };
-            let (place, error): (_, *const CError) = match sent.result {
-                Ok(place) => (returned.place(&place), null()),
-                Err(error) => (null(), returned.error.insert(CError::from(&Error::from(error)))),
-            };
-            *result = returned.result.insert(CResult { user: sent.user, tx: sent.tx.bytes(), place, error });
+            *result = returned.result((sent.user, sent.tx), ended(sent));
             Ok(())
         })
     })

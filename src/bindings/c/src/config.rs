@@ -29,6 +29,7 @@ pub struct COptions {
 
 const FOLLOW_NAMES: usize = 1;
 const IN_ORDER: usize = 2;
+const LONG_OUTCOMES: usize = 4;
 /// A larger size is not that of a later release, but was never set.
 const SIZE_MAX: usize = 4_096;
 
@@ -50,7 +51,7 @@ impl COptions {
             }
             known.assume_init()
         };
-        if known.flags & !(FOLLOW_NAMES | IN_ORDER) != 0 || unknown.iter().any(|byte| *byte != 0) {
+        if known.flags & !(FOLLOW_NAMES | IN_ORDER | LONG_OUTCOMES) != 0 || unknown.iter().any(|byte| *byte != 0) {
             let text = "an option is set that this libordain does not have; set it to zero, or upgrade the library";
             return Err(Error::new(Code::Unsupported, text));
         }
@@ -62,6 +63,7 @@ pub(crate) struct Settings {
     pub(crate) connector: Connector,
     pub(crate) client: Options,
     pub(crate) silence_limit: Option<Span>,
+    pub(crate) takes_long_outcomes: bool,
 }
 
 pub(crate) unsafe fn configured(config: Option<&Config>, options: *const COptions) -> Result<Settings> {
@@ -85,5 +87,7 @@ pub(crate) unsafe fn configured(config: Option<&Config>, options: *const COption
     }
     let client = ClientOptions { timeout_ms: config.timeout_ms.into(), in_flight_max: config.in_flight_max as usize };
     let limit_ns = options.silence_limit_ms.saturating_mul(1_000_000);
-    Ok(Settings { connector, client: client.into(), silence_limit: (limit_ns > 0).then_some(Span::new(limit_ns)) })
+    let (silence_limit, takes_long_outcomes) =
+        ((limit_ns > 0).then_some(Span::new(limit_ns)), options.flags & LONG_OUTCOMES != 0);
+    Ok(Settings { connector, client: client.into(), silence_limit, takes_long_outcomes })
 }

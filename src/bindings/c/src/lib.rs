@@ -16,12 +16,14 @@ use std::os::fd::{AsFd, AsRawFd as _};
 use std::time::Duration;
 
 use ordain_binding::ordain::TxId;
-use ordain_binding::{Code, Error, Result, catch};
+use ordain_binding::{Code, Error, Fact, Result, catch};
 
 /// Where a function writes a result.
 type Out<'a, T> = Option<&'a mut MaybeUninit<T>>;
 
 const TEXT_LEN: usize = 502;
+/// Callers allocate the error, so it cannot grow. Its text ends in two facts, each a number and 8 bytes.
+const FACTS_AT: usize = TEXT_LEN - 2 * 9;
 
 #[repr(C)]
 pub struct CError {
@@ -34,8 +36,12 @@ pub struct CError {
 
 impl From<&Error> for CError {
     fn from(error: &Error) -> Self {
-        let (mut text, len) = ([0; TEXT_LEN], error.text.floor_char_boundary(TEXT_LEN - 1));
+        let (mut text, len) = ([0; TEXT_LEN], error.text.floor_char_boundary(FACTS_AT - 1));
         text[..len].copy_from_slice(&error.text.as_bytes()[..len]);
+        for (slot, (fact, value)) in text[FACTS_AT..].as_chunks_mut::<9>().0.iter_mut().zip(&error.facts) {
+            slot[0] = *fact as u8;
+            slot[1..].copy_from_slice(&value.to_ne_bytes());
+        }
         let Error { code, may_have_place, retry, participant, .. } = *error;
         Self { code: code as c_int, participant: participant.unwrap_or(0), may_have_place, retry, text }
     }
@@ -108,6 +114,19 @@ impl Wait {
 pub extern "C" fn ordain_code_name(code: c_int) -> *const c_char {
     let known = Code::ALL.iter().find(|known| **known as c_int == code);
     known.map_or(if code == 0 { c"ok" } else { c"unknown" }, |known| known.name()).as_ptr()
+}
+
+/// # Safety
+/// As the crate's comment says.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_error_fact(error: Option<&CError>, name: *const c_char, value: Out<'_, u64>) -> bool {
+    // SAFETY: the caller's promise.
+    let name = unsafe { string(name) }.map(CStr::to_bytes);
+    let fact = Fact::ALL.into_iter().find(|fact| Some(fact.name().as_bytes()) == name);
+    let mut slots = error.into_iter().flat_map(|error| error.text[FACTS_AT..].as_chunks::<9>().0);
+    let Some([_, bytes @ ..]) = slots.find(|slot| fact.is_some_and(|fact| fact as u8 == slot[0])) else { return false };
+    value.into_iter().for_each(|value| _ = value.write(u64::from_ne_bytes(*bytes)));
+    true
 }
 
 #[unsafe(no_mangle)]

@@ -15,8 +15,17 @@ pub struct Object<T, R> {
 impl<T, R: Default> Object<T, R> {
     /// Hands a new object to the caller.
     pub(crate) fn create(out: Out<'_, Option<Box<Self>>>, name: &str, open: impl FnOnce() -> Result<T>) -> Result<()> {
+        Self::create_with(out, name, || Ok((open()?, R::default())))
+    }
+
+    pub(crate) fn create_with(
+        out: Out<'_, Option<Box<Self>>>,
+        name: &str,
+        open: impl FnOnce() -> Result<(T, R)>,
+    ) -> Result<()> {
         let out = given(out, name)?.write(None);
-        let own = UnsafeCell::new((Guarded::open(open)?, R::default()));
+        let (object, returned) = open()?;
+        let own = UnsafeCell::new((Guarded::open(|| Ok(object))?, returned));
         *out = Some(Box::new(Self { interrupter: Interrupter::new()?, own }));
         Ok(())
     }

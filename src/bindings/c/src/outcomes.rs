@@ -4,7 +4,7 @@ use std::ptr::null;
 
 use ordain_binding::ordain::types::PARTICIPANTS_MAX;
 use ordain_binding::ordain::{NodeId, OutcomeError, Outcomes, Span, Ticket, TxId};
-use ordain_binding::{Error, Result};
+use ordain_binding::{Code, Error, Result};
 
 use crate::client::slice;
 use crate::config::{COptions, Config, configured};
@@ -12,6 +12,8 @@ use crate::object::Object;
 use crate::{CError, Out, Part, Wait, cleared, given, report, text};
 
 const OUTCOME_MAX: usize = ordain_binding::ordain::wire::data::relay::OUTCOME_MAX;
+/// What earlier headers promised. A program that was built with one may copy an outcome into so many bytes.
+const SHORT_MAX: usize = 256;
 
 pub(crate) type CTicket = [u8; Ticket::LEN_MAX + 1];
 
@@ -46,9 +48,21 @@ pub struct Returned {
     outcome: Option<COutcome>,
     error: Option<CError>,
     question: Option<CQuestion>,
+    takes_long: bool,
 }
 
 impl Returned {
+    fn check(&self, outcome: Vec<u8>) -> Result<Vec<u8>> {
+        if self.takes_long || outcome.len() <= SHORT_MAX {
+            return Ok(outcome);
+        }
+        let text = format_args!(
+            "an outcome of {} bytes; to get more than {SHORT_MAX}, set ORDAIN_LONG_OUTCOMES",
+            outcome.len()
+        );
+        Err(Error::new(Code::DataTooLong, text).undecided())
+    }
+
     fn outcome(&mut self, id: u32, result: Result<Vec<u8>>) -> *const COutcome {
         let error = result.as_ref().err().map_or(null(), |error| std::ptr::from_ref(self.error.insert(error.into())));
         let (bytes, mut data) = (result.unwrap_or_default(), [0; _]);
@@ -71,10 +85,13 @@ pub unsafe extern "C" fn ordain_outcomes_open(
     outcomes: Out<'_, Option<Box<COutcomes>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    // SAFETY: the caller's promise.
-    let open =
-        || Ok(unsafe { configured(config, options) }?.connector.outcomes(participant.copied().map(NodeId::new))?);
-    report(error, || Object::create(outcomes, "outcomes", open))
+    let open = || {
+        // SAFETY: the caller's promise.
+        let settings = unsafe { configured(config, options) }?;
+        let returned = Returned { takes_long: settings.takes_long_outcomes, ..Returned::default() };
+        Ok((settings.connector.outcomes(participant.copied().map(NodeId::new))?, returned))
+    };
+    report(error, || Object::create_with(outcomes, "outcomes", open))
 }
 
 #[unsafe(no_mangle)]
@@ -91,8 +108,8 @@ pub unsafe extern "C" fn ordain_await_outcome(
         // SAFETY: the caller's promise.
         let (outcome, ticket) = (cleared(outcome, "outcome")?, unsafe { text(ticket, "ticket") }?.parse()?);
         given(outcomes, "outcomes")?.waiting(true, |it, returned| {
-            *outcome =
-                returned.outcome(0, Ok(it.wait(&ticket, NodeId::new(participant), number, timeout(timeout_ms))?));
+            let bytes = returned.check(it.wait(&ticket, NodeId::new(participant), number, timeout(timeout_ms))?)?;
+            *outcome = returned.outcome(0, Ok(bytes));
             Ok(())
         })
     })
@@ -153,8 +170,9 @@ pub extern "C" fn ordain_next_outcome(
     report(error, || {
         let outcome = cleared(outcome, "outcome")?;
         given(outcomes, "outcomes")?.with(|it, returned| {
-            *outcome =
-                it.next_outcome().map_or(null(), |(id, result)| returned.outcome(id, result.map_err(Error::from)));
+            if let Some((id, result)) = it.next_outcome() {
+                *outcome = returned.outcome(id, result.map_err(Error::from).and_then(|bytes| returned.check(bytes)));
+            }
             Ok(())
         })
     })

@@ -10,6 +10,8 @@
 #include <cstring>
 #include <set>
 #include <string>
+#include <thread>
+#include <atomic>
 #include <vector>
 
 static ordain_error error;
@@ -168,8 +170,33 @@ static void outcomes_are_given_and_awaited(ordain_client *client) {
     OK(ordain_await_outcome(outcomes, asked, id, 3, 60000, &outcome, &error));
     CHECK(!std::memcmp(outcome->data, "paid", 4));
     FAILS(ordain_await_outcome(outcomes, asked, id, 4, 10, &outcome, &error), ORDAIN_TIMEOUT, "keeps its place");
-    FAILS(ordain_give_outcome(outcomes, own, 4, own, SIZE_MAX, &error), ORDAIN_DATA_TOO_LONG, "at most 256");
+    FAILS(ordain_give_outcome(outcomes, own, 4, own, SIZE_MAX, &error), ORDAIN_DATA_TOO_LONG, "at most 1024");
     INVALID(ordain_give_outcome(outcomes, "", 4, nullptr, 0, &error), "not a ticket");
+    const std::string longest(ORDAIN_OUTCOME_MAX, 'x');
+    OK(ordain_give_outcome(outcomes, own, 0, longest.data(), longest.size(), &error));
+    FAILS(ordain_await_outcome(outcomes, asked, id, 0, 0, &outcome, &error), ORDAIN_DATA_TOO_LONG, "ORDAIN_LONG_OUTCOMES");
+    const ordain_result *result = nullptr;
+    OK(ordain_submit_call(client, &request, &error));
+    while (!result) {
+        OK(ordain_poll(client, 1, &error));
+        OK(ordain_outcomes_poll(outcomes, 1, &error));
+        OK(ordain_next_result(client, &result, &error));
+    }
+    CHECK(result->place && std::string(result->outcome, result->outcome + result->outcome_len) == longest);
+    {
+        std::atomic<bool> is_done{false};
+        std::thread responder([&] {
+            while (!is_done) ordain_outcomes_poll(outcomes, 10, nullptr);
+        });
+        OK(ordain_call(client, &request, &result, &error));
+        CHECK(reinterpret_cast<const char *>(result->outcome) == longest);
+        is_done = true;
+        responder.join();
+    }
+    uint64_t last = 0;
+    const ordain_position beyond{batch->position.instance, 9};
+    CHECK(ordain_ack(feed, beyond, &error) == ORDAIN_PAST_THE_END);
+    CHECK(ordain_error_fact(&error, "last", &last) && last == 1 && !ordain_error_fact(&error, "cut", &last));
     ordain_outcomes_interrupt(outcomes);
     CHECK(ordain_await_outcome(outcomes, asked, id, 4, 0, &outcome, &error) == ORDAIN_INTERRUPTED && !outcome);
     ordain_outcomes_close(outcomes), ordain_subscription_close(feed);

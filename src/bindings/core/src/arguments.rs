@@ -5,7 +5,7 @@ use ordain::{
     SendError, Span, TxId,
 };
 
-use crate::error::{Code, Error, Result};
+use crate::error::{Code, Error, Fact, Result};
 
 /// The options of a client that bindings offer. 0 stands for the default.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,6 +41,8 @@ pub struct Request<'a> {
     pub history: u32,
     /// The text of a token from before its first attempt.
     pub retry_token: Option<&'a str>,
+    /// It ends only with the result of its first participant.
+    pub is_call: bool,
 }
 
 impl Request<'_> {
@@ -54,6 +56,8 @@ impl Request<'_> {
 
     pub(crate) fn queue(&self, client: &mut Client, user: u64) -> Result<ordain::Handle> {
         self.with_ask(user, |ask, token| match token {
+            Some(token) if self.is_call => client.try_call_with(token, ask, self.data),
+            None if self.is_call => client.try_call(ask, self.data),
             Some(token) => client.try_send_with(token, ask, self.data),
             None => client.try_send(ask, self.data),
         })
@@ -65,6 +69,14 @@ impl Request<'_> {
     /// See [`Error::may_have_place`].
     pub fn send(&self, client: &mut Client) -> Result<Place> {
         self.with_ask(0, |ask, token| client.send_ask(ask, self.data, token))
+    }
+
+    /// Sends it, and waits for its result.
+    ///
+    /// # Errors
+    /// If it was not submitted.
+    pub fn call(&self, client: &mut Client) -> Result<ordain::Sent> {
+        self.with_ask(0, |ask, token| client.call_ask(ask, self.data, token))
     }
 
     fn with_ask<T>(
@@ -116,7 +128,7 @@ impl Query {
         let (batch, page) = reader.read(self.lookup, u16::try_from(self.limit).unwrap_or(u16::MAX))?;
         if page.gone_below && first > 0 {
             let text = format_args!("number {first} is past retention: the servers have those from {} on", page.from);
-            return Err(Error::new(Code::Gone, text));
+            return Err(Error::new(Code::Gone, text).with(Fact::Oldest, page.from));
         }
         Ok(batch)
     }

@@ -3,8 +3,8 @@ use std::{fmt, io};
 
 use ordain::types::Refusal;
 use ordain::{
-    BookmarkError, Client, ConnectorError, KeyError, OpenError, OrderError, QueryError, RegistryError, SendError, Span,
-    SubmitError, SubscriptionError,
+    BookmarkError, Client, ConnectorError, KeyError, OpenError, OrderError, QueryError, RegistryError, SendError,
+    ServeError, Span, SubmitError, SubscriptionError, TxId,
 };
 
 /// The result of every call of a binding.
@@ -90,6 +90,39 @@ codes! {
     RolledBack = 26 c"rolled_back",
     /// The client keeps its order, and an earlier transaction has failed.
     OutOfTurn = 27 c"out_of_turn",
+    /// The participant has failed to apply the transaction.
+    Failed = 28 c"failed",
+    /// A replica has stopped for a fault of its own, as of its store.
+    Store = 29 c"store",
+}
+
+/// A number that an error may have. The numbers and names of these never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Fact {
+    /// The last order number that a restore has kept.
+    Cut = 1,
+    /// The instance that the cluster runs.
+    Instance = 2,
+    /// The order number of a transaction that a rollback has lost.
+    Order = 3,
+    /// The oldest number of the sequence that the servers have.
+    Oldest = 4,
+    /// The last number of the sequence.
+    Last = 5,
+    /// How long to wait before a retry.
+    RetryAfterNs = 6,
+}
+
+impl Fact {
+    /// All of them, by number.
+    pub const ALL: [Self; 6] = [Self::Cut, Self::Instance, Self::Order, Self::Oldest, Self::Last, Self::RetryAfterNs];
+
+    /// Its name in every language.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        ["cut", "instance", "order", "oldest", "last", "retry_after_ns"][self as usize - 1]
+    }
 }
 
 /// Why a call failed.
@@ -106,12 +139,14 @@ pub struct Error {
     pub retry: bool,
     /// For [`Code::Backlogged`], the participant.
     pub participant: Option<u32>,
+    /// The numbers that its text names; at most two.
+    pub facts: Vec<(Fact, u64)>,
 }
 
 impl Error {
     /// An error after which nothing has a place, and that a retry would repeat.
     pub fn new(code: Code, text: impl fmt::Display) -> Self {
-        Self { code, text: text.to_string(), may_have_place: false, retry: false, participant: None }
+        Self { code, text: text.to_string(), may_have_place: false, retry: false, participant: None, facts: Vec::new() }
     }
 
     /// An invalid argument.
@@ -126,8 +161,23 @@ impl Error {
     /// Why a request has found no room in `client` for as long as it could wait. Nothing was sent.
     #[must_use]
     pub fn no_room(client: &Client) -> Self {
+        Self::why_no_room(client).into()
+    }
+
+    /// The same for a transaction, of which an earlier attempt may have a place.
+    #[must_use]
+    pub fn no_room_for(client: &Client, tx: TxId) -> Self {
+        client.in_context(tx, Self::why_no_room(client).into()).into()
+    }
+
+    fn why_no_room(client: &Client) -> OrderError {
         let wait = Span::new(client.held_back().map_or(0, |wait| u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX)));
-        if client.is_ready() { OrderError::Overloaded(wait) } else { client.no_session() }.into()
+        if client.is_ready() { OrderError::Overloaded(wait) } else { client.no_session() }
+    }
+
+    pub(crate) fn with(mut self, fact: Fact, value: u64) -> Self {
+        self.facts.push((fact, value));
+        self
     }
 
     /// The same error for a transaction that was sent, and whose answer will not be read.
@@ -185,7 +235,7 @@ impl From<OrderError> for Error {
             OrderError::RequestDiffers | OrderError::Malformed(_) => Code::Refused,
             OrderError::InstanceChanged(to) | OrderError::Submit(SubmitError::InstanceChanged(to)) => {
                 let text = format_args!("{}; then open a new client", OrderError::InstanceChanged(*to));
-                return Self::new(Code::InstanceChanged, text);
+                return Self::new(Code::InstanceChanged, text).with(Fact::Instance, to.get());
             }
             OrderError::Version { .. } => Code::Unsupported,
             OrderError::Submit(SubmitError::Full | SubmitError::NoSession) => Code::Full,
@@ -193,13 +243,27 @@ impl From<OrderError> for Error {
             OrderError::Submit(_) | OrderError::Open(_) => Code::InvalidArgument,
             OrderError::Io(cause) => code_of_io(cause),
         };
-        Self { may_have_place: error.is_undecided(), retry: error.may_mend(), ..Self::new(code, &error) }
+        let facts =
+            if let OrderError::Overloaded(wait) = error { vec![(Fact::RetryAfterNs, wait.get())] } else { vec![] };
+        Self { may_have_place: error.is_undecided(), retry: error.may_mend(), facts, ..Self::new(code, &error) }
     }
 }
 
 impl From<SendError> for Error {
     fn from(error: SendError) -> Self {
+        let facts = match &error {
+            SendError::BeyondCut { cut, running, .. } => {
+                vec![(Fact::Cut, cut.order.get()), (Fact::Instance, running.get())]
+            }
+            SendError::RolledBack { seen, running, .. } => {
+                vec![(Fact::Order, seen.get()), (Fact::Instance, running.get())]
+            }
+            _ => Vec::new(),
+        };
         let (code, participant) = match error {
+            SendError::StillUndecided(_) => {
+                return Self { text: error.to_string(), ..Self::from(error.into_latest()).undecided() };
+            }
             SendError::Order(error) => return error.into(),
             SendError::Submit(error) => return OrderError::Submit(error).into(),
             SendError::Backlogged(id) => (Code::Backlogged, Some(id.get())),
@@ -212,7 +276,13 @@ impl From<SendError> for Error {
             SendError::RolledBack { .. } => (Code::RolledBack, None),
             _ => (Code::Refused, None),
         };
-        Self { may_have_place: error.is_undecided(), retry: error.may_mend(), participant, ..Self::new(code, &error) }
+        Self {
+            may_have_place: error.is_undecided(),
+            retry: error.may_mend(),
+            participant,
+            facts,
+            ..Self::new(code, &error)
+        }
     }
 }
 
@@ -234,7 +304,21 @@ impl From<SubscriptionError> for Error {
             SubscriptionError::Unconfirmed { .. } => Code::Timeout,
             _ => Code::Refused,
         };
-        Self { retry: code == Code::Unreachable, ..Self::new(code, error) }
+        let facts = match &error {
+            SubscriptionError::BeyondCut { cut, running, .. } => {
+                vec![(Fact::Cut, cut.order.get()), (Fact::Instance, running.get())]
+            }
+            SubscriptionError::RolledBack { seen, running, .. } => {
+                vec![(Fact::Order, seen.get()), (Fact::Instance, running.get())]
+            }
+            SubscriptionError::OtherInstance { running, .. } => vec![(Fact::Instance, running.get())],
+            SubscriptionError::Gone { oldest, .. } => vec![(Fact::Oldest, oldest.get())],
+            SubscriptionError::PastTheEnd { last, .. } | SubscriptionError::NotDelivered { last, .. } => {
+                vec![(Fact::Last, last.get())]
+            }
+            _ => Vec::new(),
+        };
+        Self { retry: code == Code::Unreachable, facts, ..Self::new(code, error) }
     }
 }
 
@@ -249,10 +333,35 @@ impl From<ordain::OutcomeError> for Error {
             Unsupported => Code::Unsupported,
             TooLong(_) => Code::DataTooLong,
             Full => Code::Full,
+            ordain::OutcomeError::Failed(_) => Code::Failed,
             _ => Code::InvalidArgument,
         };
         // A handler that also covers the send must not take the transaction for aborted.
         Self { retry: matches!(error, Io(_) | Timeout | Unattended(_) | Full), ..Self::new(code, &error).undecided() }
+    }
+}
+
+impl From<ordain::CallError> for Error {
+    fn from(error: ordain::CallError) -> Self {
+        match error {
+            ordain::CallError::Send(error) => error.into(),
+            ordain::CallError::Outcome(error) => error.into(),
+            _ => Self::new(Code::Refused, error).undecided(),
+        }
+    }
+}
+
+impl From<ServeError> for Error {
+    fn from(error: ServeError) -> Self {
+        let text = error.to_string();
+        let error = match error {
+            ServeError::Subscription(error) => error.into(),
+            ServeError::Cursor(error) => error.into(),
+            ServeError::Outcome(error) => error.into(),
+            ServeError::Io(error) => error.into(),
+            _ => Self::new(Code::Store, ""),
+        };
+        Self { text, may_have_place: false, ..error }
     }
 }
 
@@ -275,12 +384,15 @@ impl From<RegistryError> for Error {
     fn from(error: RegistryError) -> Self {
         let code = match error {
             RegistryError::Query(cause) => return cause.into(),
+            RegistryError::PastTheEnd { last } => {
+                return Self::new(Code::PastTheEnd, error).with(Fact::Last, last.get());
+            }
             RegistryError::Forbidden(_)
             | RegistryError::MayNotAct(_)
             | RegistryError::MayNotAdminister(_)
             | RegistryError::OrderForbidden => Code::Forbidden,
             RegistryError::Unsupported => Code::Unsupported,
-            RegistryError::PastTheEnd { .. } | RegistryError::StartAhead(_) => Code::PastTheEnd,
+            RegistryError::StartAhead(_) => Code::PastTheEnd,
             RegistryError::Gone(_) => Code::Gone,
             RegistryError::Unnamed => Code::InvalidArgument,
             RegistryError::Undecided => Code::Timeout,
@@ -298,7 +410,9 @@ impl From<QueryError> for Error {
             QueryError::NotMember(_) => (Code::Unavailable, true),
             QueryError::Overloaded(_) => (Code::Overloaded, true),
             QueryError::Gone { .. } => (Code::Gone, false),
-            QueryError::InstanceChanged(_) => (Code::InstanceChanged, false),
+            QueryError::InstanceChanged(to) => {
+                return Self::new(Code::InstanceChanged, error).with(Fact::Instance, to.get());
+            }
             QueryError::Version { .. } => (Code::Unsupported, false),
             QueryError::Refused(_, Refusal::Malformed) => (Code::Forbidden, false),
             QueryError::Refused(..) => (Code::Refused, false),
@@ -319,6 +433,7 @@ mod tests {
             let row = format!("| {number} | `{}` |", code.name().to_string_lossy());
             assert!(*code as i32 == number && page.contains(&row), "{row}");
         }
+        assert!(Fact::ALL.iter().all(|fact| page.contains(&format!("| `{}` |", fact.name()))));
     }
 
     #[test]

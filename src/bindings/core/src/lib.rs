@@ -5,10 +5,11 @@
 mod arguments;
 mod error;
 mod guarded;
+pub mod serve;
 pub mod shared;
 
 pub use arguments::{ClientOptions, Query, Request, cursor_id, cursor_options};
-pub use error::{Code, Error, Result};
+pub use error::{Code, Error, Fact, Result};
 pub use guarded::{Guarded, catch};
 pub use ordain;
 pub use ordain::engine::poll::interruptible;

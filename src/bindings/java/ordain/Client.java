@@ -32,6 +32,8 @@ public final class Client implements AutoCloseable {
     private static final int NAMED_MAX = 8;
     /** Added to the slot of the first request after {@link #resume}. */
     private static final int RESUMES = 1 << 31;
+    /** Added to the slot of a call. */
+    private static final int CALLS = 1 << 30;
     private static final String UNDECIDED = "it may still be ordered, so retry it with the same id";
 
     private final Handle handle;
@@ -67,8 +69,12 @@ public final class Client implements AutoCloseable {
 
         private final UUID tx;
         private final boolean isAsync;
+        private final boolean isCall;
+        /** A call's result, which is set before the future is completed. */
+        private byte[] result;
 
-        Pending(UUID tx, boolean isAsync) {
+        Pending(UUID tx, boolean isAsync, boolean isCall) {
+            this.isCall = isCall;
             this.tx = tx;
             this.isAsync = isAsync;
         }
@@ -137,7 +143,45 @@ public final class Client implements AutoCloseable {
     /** Orders a transaction, and waits for its place. */
     public Place send(Request request) {
         long begun = System.nanoTime();
-        Pending future = enqueue(request, false);
+        return await(begun, enqueue(request, false, false));
+    }
+
+    /** Like {@link #call(Request)}. */
+    public byte[] call(UUID tx, long[] participants, byte[] data) {
+        return call(new Request(tx, participants, data));
+    }
+
+    /**
+     * Orders a transaction, and waits for the result that its first participant gives, all within the timeout. A repeat
+     * with the same id is not applied again, and returns the same result.
+     */
+    public byte[] call(Request request) {
+        long begun = System.nanoTime();
+        Pending future = enqueue(request, false, true);
+        await(begun, future);
+        return future.result;
+    }
+
+    /** Like {@link #callAsync(Request)}. */
+    public CompletableFuture<byte[]> callAsync(UUID tx, long[] participants, byte[] data) {
+        return callAsync(new Request(tx, participants, data));
+    }
+
+    /** Queues a call, with the backpressure of {@link #sendAsync(Request)}. */
+    public CompletableFuture<byte[]> callAsync(Request request) {
+        Pending future = enqueue(request, true, true);
+        CompletableFuture<byte[]> result = new CompletableFuture<>();
+        future.whenComplete((place, error) -> {
+            if (error == null) {
+                result.complete(future.result);
+            } else {
+                result.completeExceptionally(error);
+            }
+        });
+        return result;
+    }
+
+    private Place await(long begun, Pending future) {
         try {
             while (true) {
                 if (Thread.currentThread().isInterrupted() && !future.isDone()) {
@@ -179,7 +223,7 @@ public final class Client implements AutoCloseable {
      * it throws. A transaction whose future is cancelled may still be ordered.
      */
     public CompletableFuture<Place> sendAsync(Request request) {
-        return enqueue(request, true);
+        return enqueue(request, true, false);
     }
 
     /** Like {@link #sendAsync(Request)}, but never blocks: it throws {@link ErrorCode#FULL} instead. */
@@ -188,7 +232,7 @@ public final class Client implements AutoCloseable {
         if (!tryRoom()) {
             throw full();
         }
-        return put(request, true);
+        return put(request, true, false);
     }
 
     /** Lets a client that keeps its order go on after a failure. Wait for all earlier futures first. */
@@ -319,12 +363,12 @@ public final class Client implements AutoCloseable {
         return new OrdainException(ErrorCode.FULL, text, false, true);
     }
 
-    private Pending enqueue(Request request, boolean isAsync) {
+    private Pending enqueue(Request request, boolean isAsync, boolean isCall) {
         Objects.requireNonNull(request, "request");
         if (!tryRoom()) {
             awaitRoom();
         }
-        return put(request, isAsync);
+        return put(request, isAsync, isCall);
     }
 
     private void awaitRoom() {
@@ -349,8 +393,8 @@ public final class Client implements AutoCloseable {
     }
 
     /** Queues a request that has got room. */
-    private Pending put(Request request, boolean isAsync) {
-        Pending future = new Pending(request.tx(), isAsync);
+    private Pending put(Request request, boolean isAsync, boolean isCall) {
+        Pending future = new Pending(request.tx(), isAsync, isCall);
         boolean isFirst;
         synchronized (state) {
             try {
@@ -359,7 +403,7 @@ public final class Client implements AutoCloseable {
                     queued = ByteBuffer.allocate(2 * queued.capacity()).put(queued.flip());
                 }
                 isFirst = queued.position() == Long.BYTES;
-                Codec.put(queued, free[freeCount - 1] | (resumes ? RESUMES : 0), request);
+                Codec.put(queued, free[freeCount - 1] | (resumes ? RESUMES : 0) | (isCall ? CALLS : 0), request);
                 resumes = false;
             } catch (OrdainException refused) {
                 room.release();
@@ -466,6 +510,7 @@ public final class Client implements AutoCloseable {
         try {
             Place place = Codec.place(results);
             future.hasPlace = true;
+            future.result = future.isCall ? Codec.bytes(Codec.result(results)) : null;
             return () -> future.complete(place);
         } catch (OrdainException error) {
             return () -> future.completeExceptionally(error);

@@ -86,7 +86,11 @@ final class Codec {
         boolean mayHavePlace = in.get() != 0;
         boolean retry = in.get() != 0;
         long participant = in.getLong();
-        throw new OrdainException(ErrorCode.values()[code - 1], text(in), mayHavePlace, retry, participant);
+        var error = new OrdainException(ErrorCode.values()[code - 1], text(in), mayHavePlace, retry, participant);
+        for (int count = in.getInt(); count > 0; count--) {
+            error.facts.put(text(in), in.getLong());
+        }
+        throw error;
     }
 
     static String text(ByteBuffer in) {

@@ -55,7 +55,11 @@ public enum ErrorCode {
     /** The cluster lacks a transaction that this client has seen: its disks were rolled back. */
     ROLLED_BACK,
     /** The client keeps its order, and an earlier transaction has failed. */
-    OUT_OF_TURN;
+    OUT_OF_TURN,
+    /** The participant has failed to apply the transaction. */
+    FAILED,
+    /** A replica has stopped for a fault of its own, as of its database. */
+    STORE;
 
     /** Its number, as docs/develop/languages.md lists it. */
     public int number() {

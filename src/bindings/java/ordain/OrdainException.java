@@ -1,5 +1,6 @@
 package ordain;
 
+import java.util.HashMap;
 import java.util.OptionalLong;
 
 /** Any failure of the client, except a null argument. Its message says what to do. */
@@ -14,6 +15,8 @@ public final class OrdainException extends RuntimeException {
     private final boolean retry;
     /** The backlogged participant, or -1. */
     private final long participant;
+    /** The numbers that its message names. Null if an earlier release has serialized it. */
+    final HashMap<String, Long> facts = new HashMap<>();
 
     OrdainException(ErrorCode code, String text, boolean mayHavePlace, boolean retry) {
         this(code, text, mayHavePlace, retry, -1);
@@ -61,6 +64,11 @@ public final class OrdainException extends RuntimeException {
     /** Whether the same call may succeed later. Retry a transaction with the same id, participants and data. */
     public boolean retry() {
         return retry;
+    }
+
+    /** A number that its message names, such as "cut" after a restore. docs/develop/languages.md lists the names. */
+    public OptionalLong fact(String name) {
+        return facts != null && facts.containsKey(name) ? OptionalLong.of(facts.get(name)) : OptionalLong.empty();
     }
 
     /** For {@link ErrorCode#BACKLOGGED}, the participant. */

@@ -1,8 +1,10 @@
 package ordain;
 
+import java.io.ByteArrayOutputStream;
 import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.UUID;
@@ -68,9 +70,17 @@ public final class Outcomes implements AutoCloseable {
         throw OrdainException.interrupted(true);
     }
 
-    /** Gives an outcome of up to 256 bytes. Store it with its ticket, to give it again for a later question. */
+    /** Gives an outcome of up to 1,024 bytes. Store it with its ticket, to give it again for a later question. */
     public void give(String ticket, int number, byte[] outcome) {
-        handle.run(GIVE, subject(ticket, number, Objects.requireNonNull(outcome, "outcome").length).put(outcome));
+        giveAll(Map.of(Objects.requireNonNull(ticket, "ticket"), Objects.requireNonNull(outcome, "outcome")), number);
+    }
+
+    /** Gives an outcome for each ticket. They share datagrams. Those before an invalid one are given. */
+    public void giveAll(Map<String, byte[]> outcomes, int number) {
+        ByteArrayOutputStream all = new ByteArrayOutputStream();
+        outcomes.forEach((ticket, outcome) ->
+                all.writeBytes(subject(ticket, number, 4 + outcome.length).putInt(outcome.length).put(outcome).array()));
+        handle.run(GIVE, ByteBuffer.wrap(all.toByteArray()).position(all.size()));
     }
 
     /** A question that only your storage can answer. Empty if none came within the wait. */

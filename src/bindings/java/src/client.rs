@@ -17,6 +17,8 @@ use crate::codec::{Input, Output};
 
 /// Added to the slot of the first request after `resume`, so that those before it still fail.
 const RESUMES: u32 = 1 << 31;
+/// Added to the slot of a call.
+const CALLS: u32 = 1 << 30;
 
 pub(crate) struct Driver {
     client: Client,
@@ -57,6 +59,7 @@ impl Driver {
     }
 
     /// The input is the longest wait, then requests. Each result is its request's slot, then a place or an error.
+    /// A call's place is followed by its result or an error.
     pub(crate) fn turn(&mut self, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
         let now = clock::monotonic();
         let (until, mut has_results) = (now.plus(Span::new(input.u64()?)), false);
@@ -93,18 +96,18 @@ impl Driver {
         if slot & RESUMES != 0 {
             self.client.resume();
         }
-        let slot = slot & !RESUMES;
+        let (is_call, slot) = (slot & CALLS != 0, slot & !(RESUMES | CALLS));
         self.participants.clear();
         while !input.0.is_empty() {
             self.participants.push(input.u32()?);
         }
         let retry_token = Some(token).filter(|token| !token.is_empty());
-        let error = match (Request { tx, participants: &self.participants, data, history, retry_token })
+        let error = match (Request { tx, participants: &self.participants, data, history, retry_token, is_call })
             .submit(&mut self.client, slot.into())
         {
             Ok(()) => return Ok(Offer::Taken),
             Err(error) if error.code != Code::Full => error,
-            Err(_) if is_late => Error::no_room(&self.client),
+            Err(_) if is_late => Error::no_room_for(&self.client, tx),
             Err(_) => return Ok(Offer::NoRoom),
         };
         self.client.stop();
@@ -120,6 +123,11 @@ impl Driver {
             match sent.result {
                 Ok(place) => out.place(&place),
                 Err(error) => out.error(&error.into()),
+            }
+            match sent.outcome {
+                Some(Ok(result)) => _ = out.u32(0).bytes(&result),
+                Some(Err(error)) => out.error(&error.into()),
+                None => {}
             }
             has_results = true;
         }

@@ -3,7 +3,7 @@
 //! A text or data is a length (4 bytes) and its bytes. A reply begins with an error code (4); 0 is followed by the result.
 //! Warnings come before it, each as the code -1 and a text.
 use ordain_binding::ordain::{
-    BacklogState, Batch, Bookmark, CursorId, Instance, NodeId, ParticipantSeq, Place, Position, TxId,
+    BacklogState, Batch, Bookmark, CursorId, Instance, NodeId, ParticipantSeq, Place, Position, Transaction, TxId,
 };
 use ordain_binding::shared::warnings;
 use ordain_binding::{Error, Result, cursor_id};
@@ -106,7 +106,8 @@ impl Output {
 
     pub(crate) fn error(&mut self, error: &Error) {
         self.u32(error.code as u32).raw(&[error.may_have_place.into(), error.retry.into()]);
-        self.u64(error.participant.map_or(u64::MAX, u64::from)).bytes(error.text.as_bytes());
+        self.u64(error.participant.map_or(u64::MAX, u64::from)).bytes(error.text.as_bytes()).count(error.facts.len());
+        error.facts.iter().for_each(|(fact, value)| _ = self.bytes(fact.name().as_bytes()).u64(*value));
     }
 
     fn part(&mut self, id: NodeId, seq: ParticipantSeq, history: usize) {
@@ -143,10 +144,12 @@ impl Output {
 
     pub(crate) fn batch(&mut self, batch: &Batch) {
         self.batch_head(batch.bookmark(), batch.len());
-        for found in batch.iter() {
-            self.raw(&found.tx.bytes()).u64(found.order.get()).u64(found.ts.get()).u64(found.seq.get());
-            self.u64(found.sender.unwrap_or_default().get()).bytes(found.data).count(found.parts().len());
-            found.parts().for_each(|(id, seq)| self.part(id, seq, 0));
-        }
+        batch.iter().for_each(|found| self.transaction(&found));
+    }
+
+    pub(crate) fn transaction(&mut self, found: &Transaction<'_>) {
+        self.raw(&found.tx.bytes()).u64(found.order.get()).u64(found.ts.get()).u64(found.seq.get());
+        self.u64(found.sender.unwrap_or_default().get()).bytes(found.data).count(found.parts().len());
+        found.parts().for_each(|(id, seq)| self.part(id, seq, 0));
     }
 }

@@ -8,6 +8,7 @@ mod client;
 mod codec;
 mod objects;
 mod outcomes;
+mod serve;
 
 use std::io::Write as _;
 use std::mem::ManuallyDrop;
@@ -15,7 +16,7 @@ use std::os::fd::FromRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::ptr::null_mut;
 
-use jni_sys::{JNIEnv, jbyteArray, jclass, jint, jlong};
+use jni_sys::{JNIEnv, jbyteArray, jclass, jint, jlong, jobject};
 use ordain_binding::catch;
 
 use self::codec::{Input, Output};
@@ -34,19 +35,49 @@ pub unsafe extern "system" fn Java_ordain_Native_invoke(
     input: jbyteArray,
     len: jint,
 ) -> jbyteArray {
-    // SAFETY: the JVM gives a valid environment, of at least this version.
-    let jni = unsafe { &(**env).v1_1 };
-    let (mut bytes, mut out) = (vec![0_u8; usize::try_from(len).unwrap_or(0)], Output::new());
-    // SAFETY: `bytes` has room for `len` bytes, and the caller's array has as many.
-    unsafe { (jni.GetByteArrayRegion)(env, input, 0, len, bytes.as_mut_ptr().cast()) };
+    // SAFETY: the JVM gives a valid environment, and the caller's array has `len` bytes.
+    let (bytes, mut out) = (unsafe { bytes_of(env, input, len) }, Output::new());
     let mut input = Input(&bytes);
     // SAFETY: see the crate's comment.
     let object = unsafe { std::ptr::with_exposed_provenance::<Object>(handle as usize).as_ref() };
     let done = catch(|| objects::call(object, operation, &mut input, &mut out));
-    let bytes = out.finish(done);
-    let Ok(len) = jint::try_from(bytes.len()) else { return null_mut() };
-    // SAFETY: the new array has `len` bytes, like `bytes`.
+    // SAFETY: as above.
+    unsafe { new_array(env, &out.finish(done)) }
+}
+
+/// Runs a replica until it stops, and returns why. Returns null if an exception is pending.
+///
+/// # Safety
+/// The JVM calls it, with an `ordain.Service`.
+#[unsafe(no_mangle)]
+pub unsafe extern "system" fn Java_ordain_Native_serve(
+    env: *mut JNIEnv,
+    _: jclass,
+    service: jobject,
+    input: jbyteArray,
+    len: jint,
+) -> jbyteArray {
+    // SAFETY: the JVM gives a valid environment, and the caller's array has `len` bytes.
     unsafe {
+        let bytes = bytes_of(env, input, len);
+        let done = catch(|| serve::JavaHost { env, service }.serve(&mut Input(&bytes)));
+        if ((**env).v1_2.ExceptionCheck)(env) { null_mut() } else { new_array(env, &Output::new().finish(done)) }
+    }
+}
+
+unsafe fn bytes_of(env: *mut JNIEnv, array: jbyteArray, len: jint) -> Vec<u8> {
+    let mut bytes = vec![0_u8; usize::try_from(len).unwrap_or(0)];
+    // SAFETY: `bytes` has room for `len` bytes, and the caller's array has as many.
+    unsafe { ((**env).v1_1.GetByteArrayRegion)(env, array, 0, len, bytes.as_mut_ptr().cast()) };
+    bytes
+}
+
+/// Null if the JVM has no memory.
+unsafe fn new_array(env: *mut JNIEnv, bytes: &[u8]) -> jbyteArray {
+    let Ok(len) = jint::try_from(bytes.len()) else { return null_mut() };
+    // SAFETY: the environment is valid, and the new array has `len` bytes, like `bytes`.
+    unsafe {
+        let jni = &(**env).v1_1;
         let array = (jni.NewByteArray)(env, len);
         if !array.is_null() {
             (jni.SetByteArrayRegion)(env, array, 0, len, bytes.as_ptr().cast());

@@ -27,7 +27,15 @@ pub(crate) fn call(outcomes: &SharedOutcomes, operation: i32, input: &mut Input<
         }
         TAKE => _ = outcomes.take(input.u32()?, Span::new(input.u64()?), no_check)?.map(|bytes| out.bytes(&bytes)),
         CANCEL => outcomes.cancel(input.u32()?),
-        GIVE => outcomes.with(|it| Ok(it.give(&input.text()?.parse()?, input.u32()? as u8, input.0)?))?,
+        GIVE => outcomes.with(|it| {
+            let mut given = Ok(());
+            while given.is_ok() && !input.0.is_empty() {
+                given = input
+                    .text()
+                    .and_then(|text| Ok(it.queue(&text.parse()?, input.u32()? as u8, Ok(input.bytes()?))?));
+            }
+            given.and(it.give_all([]).map_err(Into::into))
+        })?,
         NEXT_QUESTION => {
             if let Some(question) = outcomes.next_question(Span::new(input.u64()?), no_check)? {
                 out.u64(question.order.get()).u32(question.number.into());

@@ -9,7 +9,7 @@ use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 
 use crate::calls::{blocking, check, checked, returned};
 use crate::convert::{connector, exception, number, number_or, options, tx_id, wait, wrong_type};
-use crate::results::{Outcome, Place, outcomes};
+use crate::results::{Ended, Place, User, outcomes};
 
 /// The arguments of a request, in the types of Rust.
 struct Arguments<'py> {
@@ -46,9 +46,9 @@ impl<'py> Arguments<'py> {
         })
     }
 
-    fn request<'a>(&'a self, retry_token: Option<&'a str>) -> Request<'a> {
+    fn request<'a>(&'a self, retry_token: Option<&'a str>, is_call: bool) -> Request<'a> {
         let data = self.data.as_ref().map_or(&[][..], |data| data.as_bytes());
-        Request { tx: self.tx, participants: &self.participants, data, history: self.history, retry_token }
+        Request { tx: self.tx, participants: &self.participants, data, history: self.history, retry_token, is_call }
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn bytes<'py>(data: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyByte
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
-pub(crate) struct Client(SharedClient<Py<PyAny>>);
+pub(crate) struct Client(SharedClient<User>);
 
 #[pymethods]
 impl Client {
@@ -93,8 +93,23 @@ impl Client {
         retry_token: Option<&str>,
     ) -> PyResult<Place> {
         let arguments = Arguments::of(tx, participants, data, history)?;
-        let request = arguments.request(retry_token);
-        blocking(tx.py(), || self.0.send(&request, check)).map(Place::from)
+        let request = arguments.request(retry_token, false);
+        blocking(tx.py(), || self.0.send(&request, check)?.result).map(Place::from)
+    }
+
+    #[pyo3(signature = (tx, participants, data = None, *, retry_token = None))]
+    fn call(
+        &self,
+        tx: &Bound<'_, PyAny>,
+        participants: &Bound<'_, PyAny>,
+        data: Option<&Bound<'_, PyAny>>,
+        retry_token: Option<&str>,
+    ) -> PyResult<Vec<u8>> {
+        let arguments = Arguments::of(tx, participants, data, None)?;
+        let request = arguments.request(retry_token, true);
+        blocking(tx.py(), || {
+            self.0.send(&request, check).and_then(|it| it.result.and(it.reply.unwrap_or(Ok(Vec::new()))))
+        })
     }
 
     #[pyo3(signature = (tx, participants, data = None, *, history = None, retry_token = None, user = None))]
@@ -105,23 +120,40 @@ impl Client {
         data: Option<&Bound<'_, PyAny>>,
         history: Option<&Bound<'_, PyAny>>,
         retry_token: Option<&str>,
-        mut user: Option<Py<PyAny>>,
+        user: Option<Py<PyAny>>,
     ) -> PyResult<bool> {
-        let arguments = Arguments::of(tx, participants, data, history)?;
-        returned(tx.py(), self.0.try_submit(&arguments.request(retry_token), Channel::Polled(0), &mut user))
+        self._offer(tx, participants, data, history, retry_token, (user, false))
     }
 
+    fn _offer(
+        &self,
+        tx: &Bound<'_, PyAny>,
+        participants: &Bound<'_, PyAny>,
+        data: Option<&Bound<'_, PyAny>>,
+        history: Option<&Bound<'_, PyAny>>,
+        retry_token: Option<&str>,
+        user: User,
+    ) -> PyResult<bool> {
+        let arguments = Arguments::of(tx, participants, data, history)?;
+        returned(
+            tx.py(),
+            self.0.try_submit(&arguments.request(retry_token, user.1), Channel::Polled(0), &mut Some(user)),
+        )
+    }
+
+    /// The lowest bit of the channel says that these are calls.
     fn _submit_to(
         &self,
         channel: u64,
         tx: &Bound<'_, PyAny>,
         participants: &Bound<'_, PyAny>,
         data: Option<&Bound<'_, PyAny>>,
-        mut user: Option<Py<PyAny>>,
+        user: Option<Py<PyAny>>,
         wait: bool,
     ) -> PyResult<bool> {
-        let arguments = Arguments::of(tx, participants, data, None)?;
-        let (request, channel) = (arguments.request(None), Channel::Polled(channel));
+        let (arguments, is_call) = (Arguments::of(tx, participants, data, None)?, channel & 1 == 1);
+        let (request, channel, mut user) =
+            (arguments.request(None, is_call), Channel::Polled(channel), Some((user, is_call)));
         if wait {
             return blocking(tx.py(), || self.0.submit(&request, channel, user, check)).map(|()| true);
         }
@@ -129,11 +161,11 @@ impl Client {
     }
 
     #[pyo3(signature = (timeout = Some(0.0)))]
-    fn poll(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Vec<Outcome>> {
+    fn poll(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Vec<Ended>> {
         self._poll(py, 0, timeout)
     }
 
-    fn _poll(&self, py: Python<'_>, channel: u64, timeout: Option<f64>) -> PyResult<Vec<Outcome>> {
+    fn _poll(&self, py: Python<'_>, channel: u64, timeout: Option<f64>) -> PyResult<Vec<Ended>> {
         let wait = wait(py, timeout)?;
         outcomes(py, blocking(py, || self.0.poll(Channel::Polled(channel), wait, check))?)
     }
@@ -165,8 +197,12 @@ impl Client {
         returned(py, self.0.with(|client| retry_token(client, false)))
     }
 
-    fn _no_room(&self, py: Python<'_>) -> PyResult<PyErr> {
-        Ok(exception(py, &returned(py, self.0.with(|client| Ok(Error::no_room(client))))?))
+    fn _no_room(&self, py: Python<'_>, tx: Option<&Bound<'_, PyAny>>) -> PyResult<PyErr> {
+        let tx = tx.map(tx_id).transpose()?;
+        let why = |client: &mut ordain::Client| {
+            Ok(tx.map_or_else(|| Error::no_room(client), |tx| Error::no_room_for(client, tx)))
+        };
+        Ok(exception(py, &returned(py, self.0.with(why))?))
     }
 
     /// Asking for a token reports another instance than the expected one.
@@ -187,7 +223,7 @@ impl Client {
     }
 
     #[pyo3(signature = (timeout = None))]
-    fn close(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Vec<Outcome>> {
+    fn close(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Vec<Ended>> {
         let wait = timeout.map(|seconds| wait(py, Some(seconds))).transpose()?;
         outcomes(py, blocking(py, || Ok(self.0.close(wait, check)))?)
     }

@@ -15,11 +15,12 @@ use crate::calls::checked;
 const WAIT_MAX_S: f64 = 1e9;
 
 /// The arguments of `ordain._errors.make`.
-pub(crate) type ErrorFields = (i32, String, String, bool, bool, Option<u32>);
+pub(crate) type ErrorFields = (i32, String, String, bool, bool, Option<u32>, Vec<(String, u64)>);
 
 pub(crate) fn error_fields(error: &Error) -> ErrorFields {
-    let Error { code, text, may_have_place, retry, participant, .. } = error.clone();
-    (code as i32, code.name().to_string_lossy().into(), text, may_have_place, retry, participant)
+    let Error { code, text, may_have_place, retry, participant, facts, .. } = error.clone();
+    let facts = facts.into_iter().map(|(fact, value)| (fact.name().to_owned(), value)).collect();
+    (code as i32, code.name().to_string_lossy().into(), text, may_have_place, retry, participant, facts)
 }
 
 /// The exception for an error.

@@ -7,6 +7,7 @@ mod outcomes;
 mod reading;
 mod registry;
 mod results;
+mod serve;
 
 use pyo3::prelude::*;
 
@@ -21,5 +22,7 @@ mod _native {
     #[pymodule_export]
     use super::registry::Registry;
     #[pymodule_export]
-    use super::results::{Batch, Outcome, Place, Transaction};
+    use super::results::{Batch, Outcome, Place, Reply, Transaction};
+    #[pymodule_export]
+    use super::serve::_serve;
 }

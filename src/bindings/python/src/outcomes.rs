@@ -52,6 +52,19 @@ impl Outcomes {
         returned(outcome.py(), self.0.with(|it| Ok(it.give(&ticket.parse()?, number, outcome.as_bytes())?)))
     }
 
+    /// The next turn sends it.
+    fn _queue(&self, ticket: &str, outcome: &Bound<'_, PyAny>, number: &Bound<'_, PyAny>) -> PyResult<()> {
+        let (outcome, number) = (bytes(outcome)?, convert::number(number, "number")?);
+        returned(
+            outcome.py(),
+            self.0.with(|it| Ok(it.queue(&ticket.parse()?, number, Ok(outcome.as_bytes())).and(it.check())?)),
+        )
+    }
+
+    fn _flush(&self, py: Python<'_>) -> PyResult<()> {
+        returned(py, self.0.with(|it| Ok(it.give_all([])?)))
+    }
+
     #[pyo3(signature = (*, timeout = None))]
     fn next_question<'py>(&self, py: Python<'py>, timeout: Option<f64>) -> PyResult<Option<Bound<'py, PyAny>>> {
         let wait = wait(py, timeout)?;

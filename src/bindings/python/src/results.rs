@@ -88,13 +88,68 @@ pub(crate) struct Outcome {
     result: Result<Py<Place>, ErrorFields>,
 }
 
-pub(crate) fn outcomes(py: Python<'_>, ended: Vec<shared::Outcome<Py<PyAny>>>) -> PyResult<Vec<Outcome>> {
-    let outcomes = ended.into_iter().map(|shared::Outcome { tx, user, result }| {
-        let result = match result {
-            Ok(place) => Ok(Py::new(py, Place::from(place))?),
-            Err(error) => Err(error_fields(&error)),
+/// How a call has ended.
+#[pyclass(frozen, module = "ordain")]
+pub(crate) struct Reply {
+    tx: Id,
+    #[pyo3(get)]
+    user: Py<PyAny>,
+    place: Option<ordain::Place>,
+    result: Result<Vec<u8>, ErrorFields>,
+}
+
+#[pymethods]
+impl Reply {
+    #[getter]
+    fn tx<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        uuid(py, TxId::new(self.tx))
+    }
+
+    #[getter]
+    fn place(&self) -> Option<Place> {
+        self.place.clone().map(Place::from)
+    }
+
+    #[getter]
+    fn error(&self, py: Python<'_>) -> Option<PyErr> {
+        self.result(py).err()
+    }
+
+    fn result(&self, py: Python<'_>) -> PyResult<&[u8]> {
+        self.result.as_deref().map_err(|error| exception_of(py, error.clone()))
+    }
+
+    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+        let result = match self.result(py) {
+            Ok(bytes) => format!("result={}", PyBytes::new(py, bytes).repr()?),
+            Err(error) => format!("error={}", error.value(py).repr()?),
         };
-        Ok(Outcome { tx: tx.bytes(), user: user.unwrap_or_else(|| py.None()), result })
+        Ok(format!("Reply(tx={}, user={}, {result})", self.tx(py)?, self.user.bind(py).repr()?))
+    }
+}
+
+/// What is submitted with a request: the program's value, and whether it is a call.
+pub(crate) type User = (Option<Py<PyAny>>, bool);
+
+#[derive(IntoPyObject)]
+pub(crate) enum Ended {
+    Send(Outcome),
+    Call(Reply),
+}
+
+pub(crate) fn outcomes(py: Python<'_>, ended: Vec<shared::Outcome<User>>) -> PyResult<Vec<Ended>> {
+    let outcomes = ended.into_iter().map(|shared::Outcome { tx, user, result, reply }| {
+        let (user, is_call) = user.unwrap_or_default();
+        let (tx, user, result) =
+            (tx.bytes(), user.unwrap_or_else(|| py.None()), result.map_err(|it| error_fields(&it)));
+        Ok(match (result, reply) {
+            (Ok(place), Some(reply)) => {
+                Ended::Call(Reply { tx, user, place: Some(place), result: reply.map_err(|it| error_fields(&it)) })
+            }
+            (Ok(place), None) => Ended::Send(Outcome { tx, user, result: Ok(Py::new(py, Place::from(place))?) }),
+            (Err(error), _) if is_call => Ended::Call(Reply { tx, user, place: None, result: Err(error) }),
+            (Err(error), _) => Ended::Send(Outcome { tx, user, result: Err(error) }),
+        })
     });
     outcomes.collect()
 }
@@ -158,17 +213,22 @@ pub(crate) struct Transaction {
     bookmark: Bookmark,
 }
 
+impl From<&ordain::Transaction<'_>> for Transaction {
+    fn from(found: &ordain::Transaction<'_>) -> Self {
+        Self {
+            tx: found.tx.bytes(),
+            order: found.order.get(),
+            ts_ns: found.ts.get(),
+            sender: found.sender.map(|sender| sender.get()),
+            data: found.data.to_vec(),
+            parts: found.parts().map(|(id, seq)| (id.get(), seq.get(), Vec::new())).collect(),
+            bookmark: found.bookmark(),
+        }
+    }
+}
+
 pub(crate) fn transactions(batch: &ordain::Batch) -> Vec<Transaction> {
-    let owned = |found: ordain::Transaction<'_>| Transaction {
-        tx: found.tx.bytes(),
-        order: found.order.get(),
-        ts_ns: found.ts.get(),
-        sender: found.sender.map(|sender| sender.get()),
-        data: found.data.to_vec(),
-        parts: found.parts().map(|(id, seq)| (id.get(), seq.get(), Vec::new())).collect(),
-        bookmark: found.bookmark(),
-    };
-    batch.iter().map(owned).collect()
+    batch.iter().map(|found| Transaction::from(&found)).collect()
 }
 
 #[pymethods]

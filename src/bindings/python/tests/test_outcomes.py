@@ -18,15 +18,15 @@ def test_threads_wait_and_answer_through_the_loss_of_a_server(cluster):
         assert next(q for q in outcomes.questions() if q.number == 2) == (tx.order, 2)
         cluster.signal([1])
         outcomes.give(tx.ticket, b"")
-        outcomes.give(tx.ticket, bytearray(256), number=1)
-        assert [wait.result(60) for wait in waits[:2]] == [b"", bytes(256)]
+        outcomes.give_all([(tx.ticket, bytearray(1024))], number=1)
+        assert [wait.result(60) for wait in waits[:2]] == [b"", bytes(1024)]
         with pytest.raises(ordain.OrdainTimeoutError, match="keeps its place"):
             outcomes.wait(place.ticket, 1, number=9, timeout=0.05)
         for words, call in [
             ("not a ticket", lambda: outcomes.wait(place.ticket[:-1], 1)),
             ("not in this transaction", lambda: outcomes.wait(place.ticket, 2)),
             ("out of range", lambda: outcomes.give(tx.ticket, b"", number=256)),
-            ("257 bytes", lambda: outcomes.give(tx.ticket, bytes(257))),
+            ("1025 bytes", lambda: outcomes.give(tx.ticket, bytes(1025))),
             ("other bytes", lambda: outcomes.give(tx.ticket, b"changed")),
         ]:
             with pytest.raises(ordain.InvalidArgumentError, match=words):

@@ -1,10 +1,10 @@
 """The replicated service of the manual, while its replicas, callers and servers are killed."""
 
 import contextlib
-import json
 import os
 import random
 import re
+import shutil
 import signal
 import sqlite3
 import subprocess
@@ -18,6 +18,14 @@ import pytest
 EXAMPLE = Path(__file__).parents[1] / "examples/warehouse"
 ID, RETENTION = 7, 1000
 SETTINGS = [f"ledger.retain_entries={RETENTION}", "journal.on=true", "act.allowed=dev=7"]
+# Unlike the example's caller, it has all its calls in flight at once, and prints their order numbers.
+CALLER = """
+import os, sys, uuid, ordain
+with ordain.Client(os.environ["ORDAIN_SERVERS"], os.environ["ORDAIN_KEY"], timeout=120, in_order=True) as client:
+    replies = list(client.call_many((uuid.uuid4(), [7], command.encode()) for command in sys.argv[1:]))
+for reply in sorted(replies, key=lambda reply: reply.user):
+    print(reply.place and reply.place.order, reply.result().decode())
+"""
 
 
 class Site:
@@ -38,21 +46,34 @@ class Site:
         process.kill()
         assert process.wait() == -signal.SIGKILL
 
-    def replica(self, name, *peer):
-        self.replicas[name] = self.start(sys.executable, EXAMPLE / "service.py", "replica", name, *peer)
+    def replica(self, name, peer=None, **options):
+        if peer:
+            self.copy(peer, name)
+        self.replicas[name] = self.start(sys.executable, EXAMPLE / "service.py", "replica", name, **options)
+
+    def copy(self, source, to):
+        with contextlib.ExitStack() as stack:
+            source, to = (stack.enter_context(contextlib.closing(self.open(name))) for name in (source, to))
+            source.backup(to)
+
+    def open(self, name):
+        return sqlite3.connect(self.folder / f"{name}.db", timeout=60)
 
     def call(self, count):
         """Starts a caller, and returns once more is ordered. Few items, so that outcomes depend on the order."""
         pick, last, told = self.random.choice, self.cursors()["audit"].last, self.folder / f"told-{len(self.callers)}"
         commands = [f"{pick(['add', 'take'])} {pick('xyz')} {pick(range(100))}" for _ in range(count)]
         with told.open("w") as output:
-            caller = self.start(sys.executable, EXAMPLE / "service.py", "call", *commands, stdout=output)
+            caller = self.start(sys.executable, "-c", CALLER, *commands, stdout=output)
         self.callers.append((caller, commands, told))
         self.until(lambda: self.cursors()["audit"].last > last)
         return caller
 
     def restart_servers(self, ids):
         self.cluster.signal(ids)
+        self.start_servers(ids)
+
+    def start_servers(self, ids):
         for server in ids:
             self.until(lambda server=server: has_ended(self.cluster.pids[server - 1]))
             serve = ["serve", "--config", self.cluster.config, "--id", str(server), *(f"--set={s}" for s in SETTINGS)]
@@ -131,9 +152,10 @@ def test_replicas_and_callers_agree_with_a_serial_execution(cluster, tmp_path):
         stock, outcomes = serial_execution(ordered.values())
         assert any(outcome.startswith("refused") for outcome in outcomes.values())
         for name in "abc":
-            db = stack.enter_context(contextlib.closing(sqlite3.connect(tmp_path / f"{name}.db")))
-            assert json.loads(db.execute("SELECT stock FROM snapshot").fetchone()[0]) == stock
-            assert dict(db.execute("SELECT order_no, CAST(outcome AS TEXT) FROM outcomes")) == outcomes
+            db = stack.enter_context(contextlib.closing(site.open(name)))
+            assert dict(db.execute("SELECT * FROM stock")) == stock
+            records = db.execute("SELECT order_no, record FROM ordain_results")
+            assert {order: bytes.fromhex(text.split("+")[1]).decode() for order, text in records} == outcomes
         for caller, commands, output in site.callers:
             told = [(int(order), outcome) for order, outcome in re.findall(r"(\d+) (.*)\n", output.read_text())]
             assert told == [(order, outcomes[order]) for order in sorted(dict(told))]
@@ -145,17 +167,45 @@ def test_replicas_and_callers_agree_with_a_serial_execution(cluster, tmp_path):
         assert asker.wait(ordered[1].ticket, ID, timeout=60).decode() == outcomes[1]
 
 
+@pytest.mark.parametrize("cluster", [SETTINGS], indirect=True)
+def test_after_a_restore_a_replica_stops_with_the_cut_and_goes_on_from_an_earlier_copy(cluster, tmp_path):
+    def call(*commands):
+        caller = site.start(sys.executable, EXAMPLE / "service.py", "call", *commands, stdout=subprocess.PIPE)
+        return caller.communicate()[0].decode().splitlines()
+
+    with contextlib.ExitStack() as stack:
+        site = Site(cluster, tmp_path, stack)
+        site.replica("a", stderr=subprocess.PIPE)
+        assert call("add x 5", "take x 3", "take x 3") == ["done: now 5", "done: now 2", "refused: only 2"]
+        site.copy("a", "earlier")
+        assert call("add x 10") == ["done: now 12"]
+        instance = re.search(r"\b[0-9a-f]{16}\b", cluster.run("backup", tmp_path / "backup"))[0]
+        assert call("add x 100") == ["done: now 112"]
+        cluster.signal([1, 2, 3])
+        site.until(lambda: all(map(has_ended, cluster.pids)))
+        for state in Path(cluster.config).parent.glob("state-*"):
+            shutil.rmtree(state)
+        cluster.run("restore", tmp_path / "backup", "--yes", instance)
+        site.start_servers([1, 2, 3])
+        assert b"the cut at order number 4" in site.replicas.pop("a").communicate()[1]
+        with contextlib.closing(site.open("a")) as db, pytest.raises(ordain.HistoryLostError) as stopped:
+            ordain.serve(*cluster.address, ID, db, lambda *_: b"", replica="a")
+        assert stopped.value.cut == 4
+        site.replica("a", "earlier")
+        assert call("take x 1") == ["done: now 11"]
+
+
 def test_the_manual_shows_the_example_and_the_plumbing_is_short():
     page = (EXAMPLE.parents[4] / "docs/start/replicated-service.md").read_text()
     code = "".join(path.read_text() for path in EXAMPLE.glob("*.py"))
-    assert [block in code for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL)] == [True] * 4
-    assert len([line for line in (EXAMPLE / "service.py").read_text().splitlines() if line]) <= 40
+    assert [block in code for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL)] == [True] * 2
+    assert len([line for line in (EXAMPLE / "service.py").read_text().splitlines() if line]) <= 15
 
 
 def test_wrong_arguments_are_explained_and_add_no_cursor(cluster, tmp_path):
     with contextlib.ExitStack() as stack:
         site = Site(cluster, tmp_path, stack)
-        for words, says in {"": b"usage", "replica": b"usage", "cal x": b"usage", "replica z no": b"cannot"}.items():
+        for words in "", "replica", "cal x", "replica a b":
             process = site.start(sys.executable, EXAMPLE / "service.py", *words.split(), stderr=subprocess.PIPE)
-            assert process.communicate()[1].startswith(says) and process.returncode == 1
+            assert process.communicate()[1].startswith(b"usage") and process.returncode == 1
         assert not site.cursors() and not list(tmp_path.iterdir())

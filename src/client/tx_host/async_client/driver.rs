@@ -17,7 +17,7 @@ use super::{Shared, lock};
 use crate::io_thread::{IoThread, must_end};
 use crate::retry_token::RetryToken;
 use crate::tx_host::close::failure;
-use crate::tx_host::{Ask, Client, Handle, Place, SendError};
+use crate::tx_host::{Ask, Client, Handle, SendError, Sent};
 
 /// Requests submitted before answers have their turn.
 const SUBMIT_BATCH: usize = 256;
@@ -25,13 +25,14 @@ const SUBMIT_BATCH: usize = 256;
 const CLOSE_WAIT: Span = Span::secs(2);
 
 /// What a task asks for.
+#[expect(clippy::large_enum_variant, reason = "nearly all are requests, which a box would cost an allocation")]
 pub(super) enum Call {
     Order(Request),
     /// A retry token, by this deadline.
     Token(LocalTime, Reply<RetryToken>),
 }
 
-/// One call of `send` or `order`.
+/// One call of `send`, `call` or `order`.
 pub(super) struct Request {
     pub(super) tx: TxId,
     pub(super) token: Option<RetryToken>,
@@ -41,7 +42,9 @@ pub(super) struct Request {
     pub(super) deadline: LocalTime,
     /// The program has resumed just before this call.
     pub(super) resumes: bool,
-    pub(super) reply: Reply<Place>,
+    /// It waits for the participant's result too.
+    pub(super) is_call: bool,
+    pub(super) reply: Reply<Sent>,
 }
 
 struct Driver {
@@ -52,7 +55,7 @@ struct Driver {
     in_flight: BTreeMap<u64, (Handle, Request)>,
     submitted: u64,
     /// The replies of this turn. They wake their tasks once the client is unlocked.
-    ended: Vec<Reply<Place>>,
+    ended: Vec<Reply<Sent>>,
     tokens: Vec<Reply<RetryToken>>,
 }
 
@@ -101,6 +104,7 @@ impl Driver {
             };
             lost.extend(submitted.err().map(|error| (request.tx, error)));
         }
+        client.forget_calls();
         lost.extend(client.drain(until.since(clock::monotonic())).into_iter().filter_map(failure));
         client.report_lost(&lost);
     }
@@ -114,7 +118,7 @@ impl Driver {
             client.give_up(*handle);
         }
         while let Some(done) = client.next_sent() {
-            self.ended.extend(self.in_flight.remove(&done.user).map(|(_, request)| request.reply.with(done.result)));
+            self.ended.extend(self.in_flight.remove(&done.user).map(|(_, request)| request.reply.with(Ok(done))));
         }
         let queue_due = self.submit(client);
         client.flush();
@@ -152,7 +156,8 @@ impl Driver {
         if request.resumes {
             client.resume();
         }
-        client.check_turn().and_then(|()| self.offer(client, request)).inspect_err(|_| client.stop())
+        let offered = client.check_turn(request.tx).and_then(|()| self.offer(client, request));
+        offered.map_err(|error| client.in_context(request.tx, error)).inspect_err(|_| client.stop())
     }
 
     fn offer(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, SendError> {
@@ -164,6 +169,7 @@ impl Driver {
         if handle.is_some() && request.reply.submitted(token) {
             client.keep_token(tx, token);
         }
+        handle.into_iter().filter(|_| request.is_call).for_each(|handle| client.await_result(handle, data));
         Ok(handle)
     }
 }

@@ -20,7 +20,7 @@ use ordain_os::clock;
 use ordain_types::{Instance, NodeId, Span, TxId};
 
 use self::driver::{Call, Request};
-use super::{Client, Counters, Options, OrderError, Place, SendError, SubmitError};
+use super::{CallError, Client, Counters, Options, OrderError, Place, SendError, Sent, SubmitError};
 use crate::cluster::Cluster;
 use crate::connector::Connector;
 use crate::io_thread::IoThread;
@@ -74,7 +74,7 @@ enum Tail {
 struct Abandoned<'a> {
     client: &'a Mutex<Client>,
     tx: TxId,
-    watch: Option<oneshot::Watch<Place>>,
+    watch: Option<oneshot::Watch<Sent>>,
 }
 
 impl Drop for Abandoned<'_> {
@@ -134,6 +134,29 @@ impl AsyncClient {
         self.send_by(Some(token), tx, participants, 0, data).await
     }
 
+    /// Orders a transaction, and returns the result that its first participant gives, like [`Client::call`]. Dropping
+    /// the future does not withdraw it.
+    ///
+    /// # Errors
+    /// As [`Client::call`] and [`AsyncClient::send`].
+    pub async fn call(&self, tx: TxId, participants: &[NodeId], data: &[u8]) -> Result<Vec<u8>, CallError> {
+        self.run(None, (tx, participants, data), 0, true).await?.into_result()
+    }
+
+    /// Like [`AsyncClient::call`], with a token from before the transaction's first attempt.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::call`].
+    pub async fn call_with(
+        &self,
+        token: RetryToken,
+        tx: TxId,
+        participants: &[NodeId],
+        data: &[u8],
+    ) -> Result<Vec<u8>, CallError> {
+        self.run(Some(token), (tx, participants, data), 0, true).await?.into_result()
+    }
+
     /// **Older**: use [`AsyncClient::send`], unless you need a history.
     ///
     /// Orders a transaction, like [`Client::order`]. The future completes within [`Options::timeout`].
@@ -169,7 +192,7 @@ impl AsyncClient {
     /// Why no server replied within the timeout, or [`SubmitError::Full`] as for [`AsyncClient::order`].
     pub async fn retry_token(&self) -> Result<RetryToken, OrderError> {
         let (reply, result) = oneshot::pair();
-        self.call(Call::Token(clock::monotonic().plus(self.0.timeout), reply))?;
+        self.enqueue(Call::Token(clock::monotonic().plus(self.0.timeout), reply))?;
         result.await.map_err(SendError::nearest)
     }
 
@@ -193,12 +216,28 @@ impl AsyncClient {
         depth: u8,
         data: &[u8],
     ) -> Result<Place, SendError> {
+        self.run(token, (tx, participants, data), depth, false).await?.result
+    }
+
+    async fn run(
+        &self,
+        token: Option<RetryToken>,
+        (tx, participants, data): (TxId, &[NodeId], &[u8]),
+        depth: u8,
+        is_call: bool,
+    ) -> Result<Sent, SendError> {
         let (reply, result) = oneshot::pair();
         let (deadline, watch) = (clock::monotonic().plus(self.0.timeout), reply.watch());
         self.in_turn(|resumes| {
             SendError::check(data)?;
             let (participants, data) = (participants.to_vec(), data.to_vec());
-            Ok(self.call(Call::Order(Request { tx, token, participants, depth, data, deadline, resumes, reply }))?)
+            let request = Request { tx, token, participants, depth, data, deadline, resumes, is_call, reply };
+            Ok(self.enqueue(Call::Order(request))?)
+        })
+        .map_err(|error| match error {
+            // Backpressure says nothing of the transaction.
+            SendError::Submit(SubmitError::Full) => error,
+            _ => lock(&self.0.client).in_context(tx, error),
         })?;
         let mut abandoned = Abandoned { client: &self.0.client, tx, watch: Some(watch) };
         let result = result.await;
@@ -219,7 +258,7 @@ impl AsyncClient {
         self.0.tail.iter().for_each(|tail| *lock(tail) = Tail::Resumed);
     }
 
-    fn call(&self, call: Call) -> Result<(), OrderError> {
+    fn enqueue(&self, call: Call) -> Result<(), OrderError> {
         let Shared { queue, queue_full, is_woken, .. } = &*self.0;
         // If the thread has ended, the call is dropped here, and its reply says so.
         if let Err(TrySendError::Full(_)) = queue.try_send(call) {

@@ -227,7 +227,8 @@ impl Disasters {
         }
         while client.drive().expect("a simulated socket does not fail") {}
         let sleep = client.deadline().get().saturating_sub(BOOT_NS + self.now);
-        while let Some(sent) = it.client.as_mut().and_then(Client::next_sent) {
+        while let Some(mut sent) = it.client.as_mut().and_then(Client::next_sent) {
+            sent.result = sent.result.map_err(SendError::into_latest);
             self.on_result(it, &sent)?;
         }
         Ok(if self.calls_left > 0 { sleep.min(self.rng.u64(0..4 * MS)) } else { sleep })

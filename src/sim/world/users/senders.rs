@@ -80,6 +80,12 @@ pub(in crate::world) fn name_of(client: usize) -> String {
     format!("sender-{client}")
 }
 
+/// What an attempt says of itself must be true, however much the client doubts earlier ones.
+fn of_latest_attempt(mut sent: Sent) -> Sent {
+    sent.result = sent.result.map_err(SendError::into_latest);
+    sent
+}
+
 impl World {
     pub(in crate::world) fn begin_senders(&mut self) {
         for client in 0..self.workload.clients {
@@ -214,10 +220,11 @@ impl World {
             let participants: Vec<_> = ask.body.participants.iter().copied().map(NodeId::new).collect();
             let (request, data) =
                 (Ask { tx, participants: &participants, depth: ask.depth, user: at as u64 }, &ask.body.data);
-            match process.host.run(|| match token {
+            let submitted = process.host.run(|| match token {
                 Some(token) => client.try_send_with(token, &request, data),
                 None => client.try_send(&request, data),
-            }) {
+            });
+            match submitted.map_err(SendError::into_latest) {
                 Ok(handle) => {
                     due.remove(&(when, at));
                     calls.insert(
@@ -262,7 +269,8 @@ impl World {
         self.tally.failovers += counted.noticed - before.noticed;
         self.tally.corrected += counted.corrected - before.corrected;
         self.transmit(process, |world, message| world.note_attempt(port, calls, message))?;
-        let (results, in_flight) = (std::iter::from_fn(|| client.next_sent()).collect::<Vec<_>>(), client.in_flight());
+        let (results, in_flight) =
+            (std::iter::from_fn(|| client.next_sent().map(of_latest_attempt)).collect::<Vec<_>>(), client.in_flight());
         results.iter().try_for_each(|sent| self.on_result(sender, sent))?;
         hold!(in_flight == sender.calls.len(), "I19", "{in_flight} are in flight of {:?}", sender.calls);
         let is_late = |sent: &Sent| matches!(sent.result, Err(SendError::Order(OrderError::Deadline(_))));

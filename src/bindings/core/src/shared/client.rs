@@ -38,6 +38,8 @@ pub struct Outcome<U> {
     pub user: Option<U>,
     /// Its place, or why it has none.
     pub result: Result<Place>,
+    /// For a call that has a place: the participant's result, or why that did not come.
+    pub reply: Option<Result<Vec<u8>>>,
 }
 
 struct Queue<U> {
@@ -135,7 +137,8 @@ impl<U> State<U> {
         while let Some(sent) = self.client.as_mut().and_then(Client::next_sent) {
             let Some((_, channel, user)) = self.requests.remove(&sent.user) else { continue };
             let result = sent.result.map_err(|error| reason.cloned().unwrap_or_else(|| error.into()));
-            let outcome = Outcome { tx: sent.tx, user, result };
+            let reply = sent.outcome.map(|it| it.map_err(|error| reason.cloned().unwrap_or_else(|| error.into())));
+            let outcome = Outcome { tx: sent.tx, user, result, reply };
             if let Some(queue) = self.queues.get_mut(&channel) {
                 queue.in_flight -= 1;
                 queue.outcomes.push(outcome);
@@ -166,6 +169,10 @@ impl<U: Send + 'static> Driven for State<U> {
 
     fn has_work(&self) -> bool {
         !self.has_event_loop && self.has_polled_requests()
+    }
+
+    fn has_come(&self, send: u64) -> bool {
+        self.queues.get(&Channel::Blocked(send)).is_none_or(|queue| queue.in_flight == 0)
     }
 }
 
@@ -242,7 +249,7 @@ impl<U: Send + 'static> SharedClient<U> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let result = self.shared.wait(Turn::InLine, clock::monotonic().plus(self.timeout), check, |state, is_late| {
             if is_late {
-                return Err(Error::no_room(state.client()?));
+                return Err(Error::no_room_for(state.client()?, request.tx));
             }
             Ok(state.submit(request, channel, &mut user)?.then_some(()))
         });
@@ -251,12 +258,13 @@ impl<U: Send + 'static> SharedClient<U> {
         result
     }
 
-    /// Sends a request and waits for its place, all within the timeout.
-    pub fn send(&self, request: &Request<'_>, check: Check) -> Result<Place> {
+    /// Sends a request and waits until it has ended, all within the timeout.
+    pub fn send(&self, request: &Request<'_>, check: Check) -> Result<Outcome<U>> {
         let until = clock::monotonic().plus(self.timeout);
-        let channel = Channel::Blocked(self.sends.fetch_add(1, Ordering::Relaxed));
+        let number = self.sends.fetch_add(1, Ordering::Relaxed);
+        let channel = Channel::Blocked(number);
         self.submit(request, channel, None, check)?;
-        let waited = self.shared.wait(Turn::Any, until, check, |state, is_late| {
+        let waited = self.shared.wait(Turn::For(number), until, check, |state, is_late| {
             Ok((is_late || state.queue(channel).in_flight == 0).then_some(()))
         });
         self.shared.with(|state| {
@@ -264,7 +272,7 @@ impl<U: Send + 'static> SharedClient<U> {
                 state.give_up(|other| other == channel, waited.map_err(Error::undecided).err().as_ref());
             }
             let outcome = state.queues.remove(&channel).and_then(|mut queue| queue.outcomes.pop());
-            outcome.map_or_else(|| Err(Error::closed().undecided()), |outcome| outcome.result)
+            outcome.ok_or_else(|| Error::closed().undecided())
         })
     }
 

@@ -25,6 +25,10 @@ impl Driven for Option<Outcomes> {
     fn has_work(&self) -> bool {
         self.as_ref().is_some_and(|outcomes| outcomes.due() != LocalTime::NEVER)
     }
+
+    fn has_come(&self, id: u64) -> bool {
+        self.as_ref().is_none_or(|outcomes| outcomes.has_ended(id as u32))
+    }
 }
 
 /// Outcomes that threads share.
@@ -44,7 +48,7 @@ impl SharedOutcomes {
 
     /// The outcome of a question, if that ends within `wait`.
     pub fn take(&self, id: u32, wait: Span, check: Check) -> Result<Option<Vec<u8>>> {
-        self.wait(wait, check, |outcomes| Ok(outcomes.take(id).transpose()?))
+        self.wait(Turn::For(id.into()), wait, check, |outcomes| Ok(outcomes.take(id).transpose()?))
     }
 
     /// Forgets a question. Closing has done that already.
@@ -54,16 +58,17 @@ impl SharedOutcomes {
 
     /// A question for the program's storage, if one comes within `wait`.
     pub fn next_question(&self, wait: Span, check: Check) -> Result<Option<Question>> {
-        self.wait(wait, check, |outcomes| Ok(outcomes.next_question()?))
+        self.wait(Turn::Any, wait, check, |outcomes| Ok(outcomes.next_question()?))
     }
 
     fn wait<R>(
         &self,
+        turn: Turn,
         wait: Span,
         check: Check,
         find: impl Fn(&mut Outcomes) -> Result<Option<R>>,
     ) -> Result<Option<R>> {
-        self.0.wait(Turn::Any, clock::monotonic().plus(wait), check, |outcomes, is_late| {
+        self.0.wait(turn, clock::monotonic().plus(wait), check, |outcomes, is_late| {
             let found = find(open(outcomes)?)?;
             Ok((is_late || found.is_some()).then_some(found))
         })

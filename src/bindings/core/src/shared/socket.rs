@@ -1,14 +1,14 @@
 //! Lets any number of threads wait on an object that has one socket.
 //!
 //! **Nobody waits with the lock.** One waiting thread polls the socket for all, and the others sleep until it has
-//! received something. So a call that need not wait never does, and a signal handler may use the object.
+//! received something, or what they wait for. So a call that need not wait never does, and a signal handler may use the object.
 //! **The background thread** drives unfinished work while no caller does. It ends a second after the work.
 use std::collections::VecDeque;
 use std::io::{Read as _, Write as _};
 use std::os::fd::{AsFd as _, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread::{self, JoinHandle, Thread};
 
 use ordain::Span;
 use ordain::engine::{clock, poll};
@@ -29,6 +29,10 @@ pub(super) trait Driven: Send + 'static {
     fn wait(&self) -> Option<(RawFd, LocalTime)>;
     /// Whether it must be driven even if no call comes.
     fn has_work(&self) -> bool;
+    /// Whether what a call [waits for](Turn::For) has come.
+    fn has_come(&self, _key: u64) -> bool {
+        true
+    }
 }
 
 /// Whether a call competes with others for what it waits for.
@@ -37,6 +41,8 @@ pub(super) enum Turn {
     Any,
     /// Only the call that has waited longest makes attempts.
     InLine,
+    /// It waits for one thing, and sleeps while others come.
+    For(u64),
 }
 
 struct State<T> {
@@ -45,7 +51,7 @@ struct State<T> {
     polling: Option<LocalTime>,
     /// A byte written to the first end wakes that thread. `None` once closed.
     waker: Option<Arc<(UnixStream, UnixStream)>>,
-    sleepers: usize,
+    sleepers: Vec<(Thread, Turn)>,
     /// Threads that wait for polling to end, so that they can close the socket.
     closers: usize,
     line: VecDeque<u64>,
@@ -57,6 +63,7 @@ struct State<T> {
 
 struct Inner<T> {
     state: Mutex<State<T>>,
+    /// Polling has ended.
     changed: Condvar,
 }
 
@@ -74,7 +81,7 @@ impl<T: Driven> Shared<T> {
             object: Guarded::open(open)?,
             polling: None,
             waker: Some(Arc::new((waker, woken))),
-            sleepers: 0,
+            sleepers: Vec::new(),
             closers: 0,
             line: VecDeque::new(),
             tickets: 0,
@@ -115,7 +122,7 @@ impl<T: Driven> Shared<T> {
         state.line.extend((turn == Turn::InLine).then_some(ticket));
         let result = loop {
             let now = clock::monotonic();
-            let may_attempt = turn == Turn::Any || state.line.front() == Some(&ticket) || now >= until;
+            let may_attempt = turn != Turn::InLine || state.line.front() == Some(&ticket) || now >= until;
             let attempted = inner.drive(&mut state, now).and_then(|()| {
                 state.object.with(|object| if may_attempt { attempt(object, now >= until) } else { Ok(None) })
             });
@@ -124,11 +131,12 @@ impl<T: Driven> Shared<T> {
             }
             let waited;
             if now >= check_at {
+                state.pass_on_polling();
                 drop(state);
                 waited = check();
                 (state, check_at) = (self.lock()?, clock::monotonic().plus(CHECK_EVERY));
             } else {
-                (state, waited) = inner.sleep(state, until.min(check_at));
+                (state, waited) = inner.sleep(state, turn, until.min(check_at));
             }
             if let Err(error) = waited {
                 break Err(error);
@@ -138,6 +146,7 @@ impl<T: Driven> Shared<T> {
             state.line.retain(|other| *other != ticket);
             inner.wake_all(&mut state);
         }
+        state.pass_on_polling();
         self.hand_over(&mut state);
         result
     }
@@ -152,7 +161,7 @@ impl<T: Driven> Shared<T> {
         state.closers -= 1;
         state.waker = None;
         let (result, background) = (state.object.with(close), state.background.take());
-        self.inner.notify(&state);
+        state.sleepers.drain(..).for_each(|(thread, _)| thread.unpark());
         drop(state);
         if let Some(background) = background {
             background.thread().unpark();
@@ -179,6 +188,25 @@ impl<T: Driven> Drop for Shared<T> {
 }
 
 impl<T: Driven> State<T> {
+    /// Wakes the sleepers that may have something to do.
+    fn notify(&mut self) {
+        let Self { sleepers, object, .. } = self;
+        let is_due = |(_, turn): &mut (Thread, Turn)| match *turn {
+            Turn::For(key) => object.with(|object| Ok(object.has_come(key))).unwrap_or(true),
+            Turn::Any | Turn::InLine => true,
+        };
+        sleepers.extract_if(.., is_due).for_each(|(thread, _)| thread.unpark());
+    }
+
+    /// The caller will not poll next, so one sleeper has to.
+    fn pass_on_polling(&mut self) {
+        if self.polling.is_none()
+            && let Some((thread, _)) = self.sleepers.pop()
+        {
+            thread.unpark();
+        }
+    }
+
     fn has_work(&mut self) -> bool {
         self.object.with(|object| Ok(object.has_work())).unwrap_or(false)
     }
@@ -195,13 +223,15 @@ impl<T: Driven> Inner<T> {
             return Ok(());
         }
         state.attended = now;
-        self.notify(state);
-        state.object.with(T::drive)
+        let driven = state.object.with(T::drive);
+        state.notify();
+        driven
     }
 
     fn sleep<'a>(
         &'a self,
         mut state: MutexGuard<'a, State<T>>,
+        turn: Turn,
         until: LocalTime,
     ) -> (MutexGuard<'a, State<T>>, Result<()>) {
         let Some(((socket, due), waker)) = state.wait().zip(state.waker.clone()) else {
@@ -209,10 +239,11 @@ impl<T: Driven> Inner<T> {
         };
         if state.polling.is_some() || state.closers > 0 {
             self.wake_if_due(&mut state);
-            state.sleepers += 1;
-            let waited = self.changed.wait_timeout(state, duration(until.since(clock::monotonic())));
-            (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-            state.sleepers -= 1;
+            state.sleepers.push((thread::current(), turn));
+            drop(state);
+            thread::park_timeout(duration(until.since(clock::monotonic())));
+            let (mut state, me) = (lock(&self.state), thread::current().id());
+            state.sleepers.retain(|(thread, _)| thread.id() != me);
             return (state, Ok(()));
         }
         let until = *state.polling.insert(until.min(due));
@@ -223,14 +254,10 @@ impl<T: Driven> Inner<T> {
         if state.polling.take() != Some(until) {
             let _one_byte_was_written = (&waker.1).read(&mut [0]);
         }
-        self.notify(&state);
-        (state, polled.map(drop).map_err(Error::from))
-    }
-
-    fn notify(&self, state: &State<T>) {
-        if state.sleepers + state.closers > 0 {
+        if state.closers > 0 {
             self.changed.notify_all();
         }
+        (state, polled.map(drop).map_err(Error::from))
     }
 
     fn wake_poller(&self, state: &mut State<T>) {
@@ -244,7 +271,7 @@ impl<T: Driven> Inner<T> {
 
     fn wake_all(&self, state: &mut State<T>) {
         self.wake_poller(state);
-        self.notify(state);
+        state.notify();
     }
 
     fn wake_if_due(&self, state: &mut State<T>) {

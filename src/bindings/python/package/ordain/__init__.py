@@ -5,6 +5,7 @@ from ._blocking import Client, Reader, Registry, Subscription
 from ._errors import (
     BackloggedError,
     ClosedError,
+    FailedError,
     ForbiddenError,
     HistoryLostError,
     InstanceChangedError,
@@ -15,10 +16,12 @@ from ._errors import (
     OutOfTurnError,
     PositionError,
     RefusedError,
+    StoreError,
     UnavailableError,
 )
-from ._native import Batch, Outcome, Place, Transaction, principal
+from ._native import Batch, Outcome, Place, Reply, Transaction, principal
 from ._outcomes import AsyncOutcomes, Outcomes
+from ._serve import Call, serve
 from ._types import START, Backlog, Cursor, Part, Position, Question
 
 __all__ = [
@@ -31,9 +34,11 @@ __all__ = [
     "Backlog",
     "BackloggedError",
     "Batch",
+    "Call",
     "Client",
     "ClosedError",
     "Cursor",
+    "FailedError",
     "ForbiddenError",
     "HistoryLostError",
     "InstanceChangedError",
@@ -52,8 +57,11 @@ __all__ = [
     "Reader",
     "RefusedError",
     "Registry",
+    "Reply",
+    "StoreError",
     "Subscription",
     "Transaction",
     "UnavailableError",
     "principal",
+    "serve",
 ]

@@ -4,14 +4,15 @@ import asyncio
 import contextlib
 import logging
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
 from . import _native
 from ._blocking import ACK_WAIT, Client, Subscription
-from ._errors import OrdainError, closed, out_of_turn, timed_out
-from ._native import Batch, Outcome, Place, Transaction
+from ._errors import OrdainError, closed, timed_out
+from ._native import Batch, Place, Transaction
 from ._types import START, Backlog, Cursor, Data, KeyFile, Position, Servers
 from ._worker import Worker
 
@@ -32,7 +33,7 @@ def _wake(waiter: "asyncio.Future[None] | None") -> None:
         waiter.set_result(None)
 
 
-def _time_out(future: "asyncio.Future[Place]") -> None:
+def _time_out(future: "asyncio.Future[Any]") -> None:
     if not future.done():
         future.set_exception(timed_out())
 
@@ -67,6 +68,7 @@ class AsyncClient:
     """Like `Client`. Any number of tasks may send at once; those beyond `in_flight_max` wait for their turn.
 
     A task that is cancelled stops waiting, but its transaction may still be ordered. If it fails, that is logged.
+    With `in_order` it keeps its turn, so a cancellation fails no other transaction.
     """
 
     def __init__(
@@ -84,11 +86,12 @@ class AsyncClient:
         )
         self._timeout, self._in_order, self._fd = timeout, in_order, self._native.fileno()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._in_flight: dict[asyncio.Future[Place], UUID] = {}
-        self._unsent: dict[asyncio.Future[Place], UUID] = {}
+        self._in_flight: dict[asyncio.Future[Any], UUID] = {}
+        # The requests that wait for room, oldest first, each with its deadline and a function that offers it.
+        self._unsent: deque[tuple[asyncio.Future[Any], UUID, float, Callable[[], bool]]] = deque()
         self._timer: asyncio.Handle | None = None
         self._is_due = self._is_closing = False
-        self._waiting = self._resumes = 0
+        self._waiting = 0
         # Only the first task in line waits for the next turn.
         self._line = asyncio.Lock()
         self._first: asyncio.Future[None] | None = None
@@ -115,37 +118,18 @@ class AsyncClient:
         retry_token: str | None = None,
     ) -> Place:
         """Orders a transaction with up to 1,024 bytes of data, and returns its place."""
-        future: asyncio.Future[Place] = self._attach().create_future()
-        loop, resumes, deadline = future.get_loop(), self._resumes, None
+        place: Place = await self._submit(tx, participants, data, history, retry_token, False)
+        return place
 
-        def submit() -> bool:
-            if resumes != self._resumes:
-                raise out_of_turn()
-            return self._native.submit(tx, ids, data, history=history, retry_token=retry_token, user=future)
+    async def call(
+        self, tx: UUID, participants: Iterable[int], data: Data = b"", *, retry_token: str | None = None
+    ) -> bytes:
+        """Orders a transaction, and returns the result that its first participant gives, all within the timeout.
 
-        try:
-            ids = participants if isinstance(participants, (list, tuple, str, bytes)) else list(participants)
-            if self._waiting or not submit():
-                # The wait for room counts towards the timeout.
-                deadline = loop.time() + self._timeout
-                self._unsent[future] = tx
-                try:
-                    await self._until(submit)
-                finally:
-                    del self._unsent[future]
-        except BaseException:
-            # With `in_order`, the tasks behind this one must not pass it.
-            if resumes == self._resumes:
-                self._native._stop()
-            raise
-        # Only the native timeout also ends the requests behind this one.
-        if deadline is None or self._in_order:
-            return await self._outcome(future, tx)
-        timer = loop.call_at(deadline + _LOOK_EVERY, _time_out, future)
-        try:
-            return await self._outcome(future, tx)
-        finally:
-            timer.cancel()
+        A repeat with the same id is not applied again, and returns the same result.
+        """
+        result: bytes = await self._submit(tx, participants, data, 0, retry_token, True)
+        return result
 
     async def order(
         self, tx: UUID, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None
@@ -155,9 +139,7 @@ class AsyncClient:
 
     def resume(self) -> bool:
         """With `in_order`, goes on after a failure. Await all earlier calls first. Returns whether it had stopped."""
-        had_stopped = self._native.resume()
-        self._resumes += had_stopped
-        return had_stopped
+        return self._native.resume()
 
     async def retry_token(self) -> str:
         """A token for transactions that have not been attempted yet. It makes their retries safe, however late."""
@@ -177,7 +159,7 @@ class AsyncClient:
             await asyncio.sleep(0)
             self._is_closing = True
             wait = min(self._timeout, _CLOSE_WAIT) if wait is None else wait
-            await _settle(lambda: not self._in_flight and not self._waiting, wait)
+            await _settle(lambda: not (self._in_flight or self._unsent or self._waiting), wait)
         finally:
             self._end(0, closed(may_have_place=True))
 
@@ -185,10 +167,56 @@ class AsyncClient:
         """Like `aclose`, from any thread. It waits only for what is in flight, and blocks the loop for at most 1 s."""
         _call_in(self._loop, lambda: self._end(_CLOSE_WAIT_BLOCKING, closed(may_have_place=True)))
 
-    def _outcome(self, future: "asyncio.Future[Place]", tx: UUID) -> "asyncio.Future[Place]":
-        self._in_flight[future] = tx
+    def _submit(
+        self, tx: UUID, ids: Iterable[int], data: Data, history: int, token: str | None, is_call: bool
+    ) -> "asyncio.Future[Any]":
+        loop = self._attach()
+        future = loop.create_future()
+
+        def offer() -> bool:
+            nonlocal ids
+            try:
+                ids = ids if isinstance(ids, (list, tuple, str, bytes)) else list(ids)
+                is_taken = self._native._offer(tx, ids, data, history, token, (future, is_call))
+            except BaseException:
+                # With `in_order`, the requests behind this one must not pass it.
+                self._native._stop()
+                raise
+            if is_taken:
+                self._in_flight[future] = tx
+            return is_taken
+
+        if self._unsent or not offer():
+            self._unsent.append((future, tx, loop.time() + self._timeout, offer))
         self._turn_soon()
         return future
+
+    def _offer_unsent(self, loop: asyncio.AbstractEventLoop) -> None:
+        while self._unsent:
+            future, tx, deadline, offer = self._unsent[0]
+            try:
+                if future.done() and not self._in_order:
+                    pass
+                elif offer():
+                    # The wait for room counts. But only the native timeout also ends the requests behind this one.
+                    if not self._in_order:
+                        self._limit(future, loop.call_at(deadline + _LOOK_EVERY, _time_out, future))
+                    self._turn_soon()
+                elif loop.time() < deadline:
+                    return
+                else:
+                    self._native._stop()
+                    raise self._native._no_room(tx)
+            except Exception as error:  # noqa: BLE001 - Its task raises it.
+                if future.done():
+                    _log.warning("the cancelled send %s failed: %s", _named([tx]), error)
+                else:
+                    future.set_exception(error)
+            self._unsent.popleft()
+
+    @staticmethod
+    def _limit(future: "asyncio.Future[Any]", timer: asyncio.TimerHandle) -> None:
+        future.add_done_callback(lambda _: timer.cancel())
 
     def _attach(self) -> asyncio.AbstractEventLoop:
         if self._is_closing:
@@ -211,7 +239,7 @@ class AsyncClient:
             async with self._line:
                 while not (result := attempt()):
                     if loop.time() >= deadline:
-                        raise self._native._no_room()
+                        raise self._native._no_room(None)
                     self._first = loop.create_future()
                     self._schedule()
                     await self._first
@@ -229,16 +257,17 @@ class AsyncClient:
         self._is_due = False
         try:
             self._complete(self._native.poll())
+            self._offer_unsent(asyncio.get_running_loop())
             self._schedule()
         except OrdainError as error:
             error.may_have_place = True
             self._end(0, error)
 
-    def _complete(self, outcomes: list[Outcome]) -> None:
+    def _complete(self, outcomes: list[Any]) -> None:
         unheard: list[UUID] = []
         cause = None
         for outcome in outcomes:
-            future: asyncio.Future[Place] = outcome.user
+            future: asyncio.Future[Any] = outcome.user
             tx = self._in_flight.pop(future, None)
             if future.done():
                 if future.cancelled() and outcome.error is not None and tx is not None:
@@ -257,7 +286,7 @@ class AsyncClient:
 
     def _schedule(self) -> None:
         sleep = self._native.sleep_max()
-        if self._line.locked():
+        if self._line.locked() or self._unsent:
             sleep = _LOOK_EVERY if sleep is None else min(sleep, _LOOK_EVERY)
         if self._timer is not None:
             self._timer.cancel()
@@ -279,9 +308,13 @@ class AsyncClient:
             for future in self._in_flight:
                 if not future.done():
                     future.set_exception(error)
+            for future, *_ in self._unsent:
+                if not future.done():
+                    future.set_exception(closed(may_have_place=False))
         self._in_flight.clear()
         self._native.close(wait)
-        if unsent := list(self._unsent.values()):
+        if unsent := [tx for _, tx, *_ in self._unsent]:
+            self._unsent.clear()
             text = "closing the client gave up %d transactions that waited for room, among them %s; send them again"
             _log.warning(text, len(unsent), _named(unsent))
 

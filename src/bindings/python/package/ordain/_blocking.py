@@ -8,13 +8,12 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from operator import attrgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from . import _native
 from ._errors import OrdainError, OutOfTurnError
-from ._native import Batch, Outcome, Place
+from ._native import Batch, Outcome, Place, Reply
 from ._types import START, Data, KeyFile, Position, Servers
 
 if TYPE_CHECKING:
@@ -26,7 +25,8 @@ _LINGER = 0.001
 _LONG_WAIT = 60
 # How long closing waits for the last acknowledgement.
 ACK_WAIT = 2.0
-_channels = itertools.count(1)
+# An odd channel is one of calls.
+_channels = itertools.count(2, 2)
 _open: "weakref.WeakValueDictionary[int, Client | Subscription]" = weakref.WeakValueDictionary()
 
 
@@ -77,7 +77,7 @@ class Client(_native.Client, _Closing):
         With `in_order`, transactions are ordered as they are sent. If one fails, so do all behind it, until `resume`.
         """
         # The channel of each thread's latest `send_many`.
-        self._latest = threading.local()
+        self._latest, self._in_order = threading.local(), in_order
         _open[id(self)] = self
 
     def __del__(self) -> None:
@@ -101,16 +101,25 @@ class Client(_native.Client, _Closing):
         `transactions` raises, the outcomes of all before it are yielded first. If you leave the loop early, those in
         flight go on, and this thread's next call discards their outcomes.
         """
+        return self._many(transactions, next(_channels))
+
+    def call_many(self, transactions: Iterable[tuple[UUID, Iterable[int], Data]]) -> Iterator[Reply]:
+        """Like `send_many`, for calls: each is yielded once its first participant has given its result."""
+        return self._many(transactions, next(_channels) + 1)
+
+    def _many(self, transactions: Iterable[tuple[UUID, Iterable[int], Data]], channel: int) -> Iterator[Any]:
         latest = vars(self._latest)
-        channel = latest["channel"] = next(_channels)
+        latest["channel"] = channel
         pending, due = 0, 0.0
         failure: OrdainError | None = None
 
-        def collect(timeout: float | None) -> Iterator[Outcome]:
+        def collect(timeout: float | None) -> Iterator[Any]:
             nonlocal pending, due, failure
             outcomes = self._poll(channel, timeout)
             pending -= len(outcomes)
-            failure = failure or next(filter(None, map(attrgetter("error"), outcomes)), None)
+            if self._in_order and failure is None:
+                # A call that has a place stops nothing.
+                failure = next((it.error for it in outcomes if it.error and not getattr(it, "place", None)), None)
             yield from outcomes
             due = time.monotonic() + _LINGER
             if latest["channel"] != channel:

@@ -1,5 +1,7 @@
 """The exceptions. `docs/develop/languages.md` lists their numbers."""
 
+from collections.abc import Iterable
+
 
 class OrdainError(Exception):
     """Any failure of the client. Its text says what to do."""
@@ -14,6 +16,18 @@ class OrdainError(Exception):
     """The same call may succeed later. Retry a transaction with the same id, participants and data."""
     participant: int | None = None
     """For `BackloggedError`, the participant; None if the whole order is backlogged."""
+    cut: int | None = None
+    """After a restore, the last order number that it has kept."""
+    instance: int | None = None
+    """The instance that the cluster runs, if that is the reason."""
+    order: int | None = None
+    """After a rollback, the order number of a transaction that is lost."""
+    oldest: int | None = None
+    """For a position past retention, the oldest number that the servers have."""
+    last: int | None = None
+    """For a position beyond the end, the last number of the sequence."""
+    retry_after_ns: int | None = None
+    """For overloaded servers, how long to wait."""
 
 
 class InvalidArgumentError(OrdainError, ValueError):
@@ -64,6 +78,14 @@ class PositionError(OrdainError):
     """The position is past retention or beyond the end of the sequence, or a subscription's cursor is missing."""
 
 
+class FailedError(OrdainError):
+    """The participant has failed to apply the transaction, for the reason in the text. A retry gets the same answer."""
+
+
+class StoreError(OrdainError):
+    """A replica has stopped for a fault of its own, as of its database. Fix that, and start it again."""
+
+
 _CLASSES: dict[str, type[OrdainError]] = {
     **dict.fromkeys(["invalid_argument", "data_too_long"], InvalidArgumentError),
     "key": KeyFileError,
@@ -77,14 +99,25 @@ _CLASSES: dict[str, type[OrdainError]] = {
     "instance_changed": InstanceChangedError,
     **dict.fromkeys(["beyond_cut", "rolled_back"], HistoryLostError),
     **dict.fromkeys(["gone", "past_the_end"], PositionError),
+    "failed": FailedError,
+    "store": StoreError,
 }
 
 
-def make(code: int, name: str, text: str, may_have_place: bool, retry: bool, participant: int | None) -> OrdainError:
+def make(
+    code: int,
+    name: str,
+    text: str,
+    may_have_place: bool,
+    retry: bool,
+    participant: int | None,
+    facts: Iterable[tuple[str, int]] = (),
+) -> OrdainError:
     """The exception for an error of the native module."""
     error = _CLASSES.get(name, OrdainError)(text)
     error.code, error.name, error.participant = code, name, participant
     error.may_have_place, error.retry = may_have_place, retry
+    vars(error).update(facts)
     return error
 
 
@@ -93,9 +126,9 @@ def closed(may_have_place: bool) -> OrdainError:
     return make(3, "closed", "this object is closed", may_have_place, False, None)
 
 
-def out_of_turn() -> OrdainError:
-    """For a call that was waiting for room when an earlier one failed."""
-    return make(27, "out_of_turn", "not ordered, because an earlier transaction has failed", False, False, None)
+def failed(text: str) -> OrdainError:
+    """For a verdict that another participant has failed to give."""
+    return make(28, "failed", text, True, False, None)
 
 
 def timed_out() -> OrdainError:

@@ -1,7 +1,8 @@
 """What participants make of transactions. See `docs/develop/outcomes.md`."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+import contextlib
+from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from . import _native
@@ -16,6 +17,14 @@ if TYPE_CHECKING:
 
 class Outcomes(_native.Outcomes, _Closing):
     """Waits for the outcomes of transactions. With a participant, it also gives that one's. Threads may share it."""
+
+    def give_all(self, outcomes: Iterable[tuple[str, Data]], *, number: int = 0) -> None:
+        """Gives an outcome for each ticket. They share datagrams. Those before an invalid one are given."""
+        try:
+            for ticket, outcome in outcomes:
+                self._queue(ticket, outcome, number)
+        finally:
+            self._flush()
 
     def questions(self) -> Iterator[Question]:
         """Yields what `next_question` returns, until closing raises `ClosedError`."""
@@ -51,8 +60,12 @@ class AsyncOutcomes:
             self._native._cancel(asked)
 
     def give(self, ticket: str, outcome: Data, *, number: int = 0) -> None:
-        """Gives an outcome of up to 256 bytes. Store it with its ticket, to give it again for a later question."""
-        self._native.give(ticket, outcome, number=number)
+        """Gives an outcome of up to 1,024 bytes. Store it with its ticket, to give it again for a later question."""
+        if self._loop is None or asyncio._get_running_loop() is not self._loop:
+            return self._native.give(ticket, outcome, number=number)
+        # All that are given before the loop's next turn share datagrams.
+        self._native._queue(ticket, outcome, number)
+        self._turn_soon()
 
     async def questions(self) -> AsyncIterator[Question]:
         """Yields the questions that only your storage can answer, until closing raises `ClosedError`."""
@@ -103,6 +116,8 @@ class AsyncOutcomes:
         if loop is not None:
             loop.remove_reader(self._fd)
         self._set_timer(None)
+        with contextlib.suppress(OrdainError):
+            self._native._flush()
         self._native.close()
         self._has_question.set()
         for future in self._waiting.values():

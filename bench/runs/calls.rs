@@ -1,0 +1,157 @@
+//! `calls`: what waiting for a result costs, beside sending the same transactions.
+//!
+//! **How.** One replica of a service runs throughout, on a thread of this process, so sends and calls differ only in
+//! their results. It commits to memory: a store's own time would hide the rest. A transaction has 16 bytes, and so has
+//! its result. `many` keeps 4,096 in flight; `one` waits for each. Ratios are taken within a round.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ordain::{
+    Ask, Bookmark, Client, Commit, Connector, CursorId, NodeId, Options, OrderNo, Record, Span, Store, StoreError, TxId,
+};
+use ordain_engine::clock;
+use ordain_keys::{Identity, read_cluster};
+use serde_json::{Map, Value, json};
+
+use super::bindings::{ROOT, output};
+use crate::support::cluster::Cluster;
+use crate::support::metrics::{Metrics, Spread, count, percentile_us, spreads};
+use crate::support::targets::{Target, Targets};
+use crate::support::{Args, Failure, Found, process};
+
+const SERVICE: [NodeId; 1] = [NodeId::new(7)];
+const DATA: [u8; 16] = [0; 16];
+const BUILD: &str = r#"python3 -m venv "$1" && "$1/bin/pip" install --quiet src/bindings/python"#;
+/// Each measurement's name, whether it makes calls, and whether it keeps many in flight.
+const LOADS: [(&str, bool, bool); 4] = [
+    ("send_p50_us", false, false),
+    ("call_p50_us", true, false),
+    ("sends_per_s", false, true),
+    ("calls_per_s", true, true),
+];
+
+/// The responder's memory holds more results than are ever in flight here.
+struct Memory;
+
+impl Store for Memory {
+    fn bookmark(&mut self) -> Result<Bookmark, StoreError> {
+        Ok(Bookmark::START)
+    }
+
+    fn savepoint(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn undo(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn commit(&mut self, _: &Commit<'_>) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn find(&mut self, _: OrderNo) -> Result<Option<Record>, StoreError> {
+        Ok(None)
+    }
+}
+
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
+    let (python, duration) = (tempfile::tempdir()?, Span::millis(if args.quick { 1_000 } else { 3_000 }));
+    output(Command::new("sh").args(["-c", BUILD, "sh"]).arg(python.path()).current_dir(ROOT))?;
+    let (mut runs, mut engine) = (BTreeMap::<&str, Vec<Metrics>>::new(), String::new());
+    for round in 0..usize::try_from(args.rounds(1, 5))? {
+        for language in ["rust", "python"] {
+            let mut metrics = Metrics::new();
+            for (name, is_call, is_many) in LOADS.into_iter().cycle().skip(round).take(LOADS.len()) {
+                let cluster = Cluster::start(3, &[("engine.waiting", "park")])?;
+                engine = cluster.engine();
+                let measure = || match language {
+                    "rust" => in_rust(&cluster, (is_call, is_many), duration),
+                    _ => in_python(&cluster, python.path(), (is_call, is_many), duration),
+                };
+                metrics.insert(name, with_replica(&cluster, measure)?);
+            }
+            runs.entry(language).or_default().push(metrics);
+        }
+    }
+    let mut targets = Targets::default();
+    for (language, runs) in &runs {
+        let ratio = |calls: &str, sends: &str| Spread::of(runs.iter().map(|run| run[calls] / run[sends]));
+        targets.judge(format!("{language}: rate, of sends"), ratio("calls_per_s", "sends_per_s"), Target::Least(0.5));
+        targets.judge(
+            format!("{language}: median, of a send's"),
+            ratio("call_p50_us", "send_p50_us"),
+            Target::Most(1.5),
+        );
+    }
+    let metrics = Map::from_iter([
+        ("runs".to_owned(), runs.iter().map(|(language, runs)| (*language, spreads(runs))).collect()),
+        ("missed".to_owned(), json!(targets.missed())),
+        ("targets".to_owned(), targets.into_value()),
+    ]);
+    Ok(Found { engine, waiting: "park", floor: json!("sends"), metrics })
+}
+
+fn with_replica(cluster: &Cluster, measure: impl FnOnce() -> Result<f64, Failure>) -> Result<f64, Failure> {
+    let cursor = CursorId::new(Some(SERVICE[0]), "bench")?;
+    let (mut service, is_done) =
+        (Connector::from(cluster.addresses().clone()).service(cursor, Memory)?, AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let replica = scope.spawn(|| {
+            // Relaxed: only a flag.
+            while !is_done.load(Ordering::Relaxed) {
+                service.poll(Span::millis(20), |_, call| Ok(call.data.to_vec())).map_err(|error| error.to_string())?;
+            }
+            Ok::<_, String>(())
+        });
+        let measured = measure();
+        is_done.store(true, Ordering::Relaxed);
+        replica.join().map_err(|_| "the replica has panicked")??;
+        measured
+    })
+}
+
+fn in_python(
+    cluster: &Cluster,
+    python: &Path,
+    (is_call, is_many): (bool, bool),
+    duration: Span,
+) -> Result<f64, Failure> {
+    let key = cluster.config().with_file_name("bench.key");
+    Identity::derive(&read_cluster(&key.with_file_name("cluster.key"))?, "bench")?.create(&key)?;
+    let servers: Vec<String> = cluster.addresses().servers.iter().map(ToString::to_string).collect();
+    let mut command = process::command(&python.join("bin/python"));
+    command.args(["bench/bindings/bench.py", if is_many { "many" } else { "one" }]).current_dir(ROOT);
+    command.arg((count(duration.get()) / 1e9).to_string()).arg(if is_call { "call" } else { "send" });
+    let found: Value =
+        serde_json::from_slice(&output(command.env("ORDAIN_SERVERS", servers.join(",")).env("ORDAIN_KEY", &key))?)?;
+    Ok(found[if is_many { "per_s" } else { "p50_us" }].as_f64().ok_or_else(|| format!("python printed {found}"))?)
+}
+
+fn in_rust(cluster: &Cluster, (is_call, is_many): (bool, bool), duration: Span) -> Result<f64, Failure> {
+    let options = Options { in_flight_max: if is_many { 4_096 } else { 1 }, ..Options::default() };
+    let (mut client, first) = (Client::connect(cluster.addresses().clone(), options)?, TxId::random()?.bytes());
+    let submit = if is_call { Client::try_call } else { Client::try_send };
+    let (begun, mut number, mut done, mut times) = (clock::monotonic(), 0_u128, 0, Vec::new());
+    while clock::monotonic().since(begun) < duration {
+        while let tx = TxId::new((u128::from_le_bytes(first) ^ number).to_le_bytes())
+            && submit(&mut client, &Ask { tx, participants: &SERVICE, depth: 0, user: 0 }, &DATA).is_ok()
+        {
+            number += 1;
+        }
+        client.poll(Span::millis(100))?;
+        while let Some(sent) = client.next_sent() {
+            times.extend((!is_many).then(|| sent.ended.since(sent.submitted)));
+            done += u64::from(sent.into_result().is_ok());
+        }
+    }
+    times.sort_unstable();
+    Ok(if is_many {
+        count(done) * 1e9 / count(clock::monotonic().since(begun).get())
+    } else {
+        percentile_us(&times, 50)
+    })
+}

@@ -1,0 +1,87 @@
+import java.io.IOException;
+import java.nio.file.Path;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.time.Duration;
+import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.TimeUnit;
+import ordain.*;
+
+/** Tests calls and a service on SQLite, against the cluster of `ordain dev` that the environment names. */
+public final class ServiceTest {
+    private static final long[] ONE = {1};
+    private static final Config CONFIG = new Config(System.getenv("ORDAIN_SERVERS"), Path.of(System.getenv("ORDAIN_KEY")))
+            .withTimeout(Duration.ofSeconds(60));
+    private static volatile boolean isDiskFull = true;
+
+    private ServiceTest() {}
+
+    private static byte[] count(Connection db, Service.Call call) throws Exception {
+        try (var sql = db.createStatement()) {
+            sql.executeUpdate("INSERT INTO seen VALUES (1)");
+            switch (new String(call.data())) {
+                case "throw" -> throw new IllegalStateException("no apples");
+                case "null" -> sql.executeUpdate("INSERT INTO seen VALUES (NULL)");
+                case "alone" -> call.verdictOf(2);
+                case "disk" -> {
+                    if (isDiskFull) {
+                        throw new IllegalStateException(new IOException("disk full"));
+                    }
+                }
+                default -> {}
+            }
+            return call.data().length == 0 ? new byte[1025] : sql.executeQuery("SELECT count(*) FROM seen").getBytes(1);
+        }
+    }
+
+    private static OrdainException fails(ErrorCode code, String words, CompletableFuture<?> future) {
+        try {
+            future.join();
+        } catch (CompletionException thrown) {
+            if (thrown.getCause() instanceof OrdainException it && it.code() == code && it.getMessage().contains(words)) {
+                return it;
+            }
+            throw thrown;
+        }
+        throw new AssertionError("no " + code);
+    }
+
+    private static void returns(String wanted, byte[] result) {
+        if (!wanted.equals(new String(result))) {
+            throw new AssertionError(new String(result));
+        }
+    }
+
+    public static void main(String[] args) throws Exception {
+        CompletableFuture.delayedExecutor(240, TimeUnit.SECONDS).execute(() -> Runtime.getRuntime().halt(3));
+        java.util.logging.LogManager.getLogManager().reset();
+        try (var client = Client.connect(CONFIG); var db = DriverManager.getConnection("jdbc:sqlite::memory:")) {
+            db.createStatement().execute("CREATE TABLE seen (one NOT NULL)");
+            Runnable serve = () -> Service.serve(CONFIG, 1, "a", db, ServiceTest::count);
+            var replica = CompletableFuture.runAsync(serve, work -> new Thread(work).start());
+            var first = new Request(UUID.randomUUID(), ONE, "x".getBytes()).withRetryToken(client.retryToken());
+            returns("1", client.call(first));
+            String[][] failures = {{"throw", "no apples"}, {"null", "NOT NULL"}, {"", "1025"}, {"alone", "not another"}};
+            for (String[] it : failures) {
+                fails(ErrorCode.FAILED, it[1], client.callAsync(UUID.randomUUID(), ONE, it[0].getBytes()));
+            }
+            var waiting = client.callAsync(UUID.randomUUID(), ONE, "disk".getBytes());
+            fails(ErrorCode.STORE, "disk full", replica);
+            isDiskFull = false;
+            Thread again = new Thread(serve);
+            again.start();
+            returns("2", waiting.join());
+            returns("1", client.call(first));
+            again.interrupt();
+            again.join();
+            try (var feed = Subscription.open(CONFIG, 1, Position.START)) {
+                var beyond = new Position(feed.nextBatch(1, Duration.ofSeconds(60)).position().instance(), 99);
+                var error = fails(ErrorCode.PAST_THE_END, "", CompletableFuture.runAsync(() -> feed.ack(beyond)));
+                returns("1", Long.toString(error.fact("last").orElseThrow()).getBytes());
+            }
+        }
+        System.out.println("Java's service tests passed");
+    }
+}

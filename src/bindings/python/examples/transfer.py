@@ -1,0 +1,52 @@
+"""A bank on two shards. transfer.py replica SHARD NAME; or transfer.py pay, which reads lines of FROM TO AMOUNT."""
+
+import os
+import sqlite3
+import sys
+import uuid
+
+import ordain
+
+CLUSTER = os.environ["ORDAIN_SERVERS"], os.environ["ORDAIN_KEY"]
+
+
+def shard_of(account: int) -> int:
+    return 1 + account % 2
+
+
+def add(db: sqlite3.Cursor, account: int, amount: int) -> bool:
+    """Every account opens with 100, and is never overdrawn."""
+    db.execute("INSERT OR IGNORE INTO accounts VALUES (?, 100)", (account,))
+    update = "UPDATE accounts SET balance = balance + ? WHERE id = ? AND balance + ? >= 0"
+    return db.execute(update, (amount, account, amount)).rowcount == 1
+
+
+def transfer(shard: int, db: sqlite3.Cursor, call: ordain.Call) -> bytes:
+    payer, payee, amount = map(int, call.data.split())
+    if shard == shard_of(payer):
+        is_paid = amount > 0 and add(db, payer, -amount)
+    else:
+        is_paid = call.verdict_of(shard_of(payer)) == b"paid"
+    if is_paid and shard == shard_of(payee):
+        add(db, payee, amount)
+    return b"paid" if is_paid else b"declined"
+
+
+def request(line: str) -> tuple[uuid.UUID, list[int], bytes]:
+    """The payer's shard comes first: it gives the result, and the other may wait for it."""
+    shards = [shard_of(int(account)) for account in line.split()[:2]]
+    return uuid.uuid4(), list(dict.fromkeys(shards)), line.encode()
+
+
+match sys.argv[1:]:
+    case "replica", shard, name:
+        db = sqlite3.connect(f"{shard}-{name}.db")
+        db.execute("PRAGMA journal_mode = WAL")
+        db.execute("CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance INTEGER)")
+        ordain.serve(*CLUSTER, int(shard), db, lambda db, call: transfer(int(shard), db, call), replica=name)
+    case ["pay"]:
+        with ordain.Client(*CLUSTER, timeout=120, in_order=True) as client:
+            for reply in client.call_many(map(request, sys.stdin)):
+                print(reply.user, reply.result().decode(), flush=True)
+    case _:
+        sys.exit(__doc__)

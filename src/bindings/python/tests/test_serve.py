@@ -1,0 +1,169 @@
+"""`call` and `serve`, on SQLite and on PostgreSQL."""
+
+import asyncio
+import contextlib
+import os
+import re
+import runpy
+import shutil
+import sqlite3
+import subprocess
+import tempfile
+import threading
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import ordain
+import psycopg
+import pytest
+
+PAGE = Path(__file__).parents[4] / "docs/develop/services.md"
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    programs, user = max(Path("/usr/lib/postgresql").glob("*/bin")), "nobody" if os.geteuid() == 0 else None
+    with tempfile.TemporaryDirectory() as folder:
+        if user:
+            shutil.chown(folder, user)
+        options = {"cwd": folder, "user": user, "stdout": subprocess.DEVNULL}
+        subprocess.run([programs / "initdb", "--no-sync", "--auth=trust", "--username=test", "data"], check=True, **options)
+        control = [programs / "pg_ctl", "-D", "data", "-l", "log", "-o", f"-k {folder} -c listen_addresses= -F"]
+        subprocess.run([*control, "start"], check=True, **options)
+        yield f"host={folder} user=test dbname=postgres"
+        subprocess.run([*control, "--mode=immediate", "stop"], check=True, **options)
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def connect(request, tmp_path):
+    def connect(autocommit=False):
+        if request.param == "sqlite":
+            level = None if autocommit else "DEFERRED"
+            db = sqlite3.connect(tmp_path / "db", timeout=60, check_same_thread=False, isolation_level=level)
+        else:
+            db = psycopg.connect(request.getfixturevalue("postgres"), autocommit=autocommit)
+        return stack.enter_context(contextlib.closing(db))
+
+    with contextlib.ExitStack() as stack:
+        for table in "seen", "holds", "ordain_progress", "ordain_results":
+            connect(autocommit=True).execute(f"DROP TABLE IF EXISTS {table}")
+        connect(autocommit=True).execute("CREATE TABLE seen (one INTEGER NOT NULL)")
+        yield connect
+
+
+@contextlib.contextmanager
+def replica(cluster, db, function, participant=1, **options):
+    stop = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        try:
+            yield pool.submit(
+                ordain.serve, *cluster.address, participant, db, function, replica="a", stop=stop, **options
+            )
+        finally:
+            stop.set()
+
+
+def count(db, call):
+    db.execute("INSERT INTO seen VALUES (1)")
+    match call.data:
+        case b"raise":
+            raise ValueError("no apples")
+        case b"constraint":
+            db.execute("INSERT INTO seen VALUES (NULL)")
+        case b"long":
+            return bytes(1025)
+        case b"text":
+            return "done"
+        case b"alone":
+            call.verdict_of(1)
+    return b"%d" % db.execute("SELECT count(*) FROM seen").fetchone()
+
+
+def test_failures_are_undone_and_results_outlast_caller_and_replica(cluster, connect):
+    failures = {
+        "raise": "no apples",
+        "constraint": "(?i)not.null",
+        "long": "1025",
+        "text": "not str",
+        "alone": "another",
+    }
+    ids, token = {data: uuid.uuid4() for data in ["first", *failures, "last"]}, None
+    for _ in range(2):
+        with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), count) as served:
+            token = token or client.retry_token()
+            assert client.call(ids["first"], [1], b"first", retry_token=token) == b"1"
+            for data, words in failures.items():
+                with pytest.raises(ordain.FailedError, match=words) as failed:
+                    client.call(ids[data], [1], data.encode(), retry_token=token)
+                assert failed.value.may_have_place and not failed.value.retry
+            assert client.call(ids["last"], [1], b"last", retry_token=token) == b"2"
+        assert served.result() is None
+
+
+@pytest.mark.parametrize("fault", [sqlite3.OperationalError("disk full"), MemoryError(), KeyboardInterrupt()])
+def test_a_fault_of_one_replica_stops_it_and_is_not_the_result(cluster, connect, fault):
+    def faulty(db, call):
+        count(db, call)
+        try:
+            raise fault
+        except Exception as error:
+            raise RuntimeError("wrapped") from error
+
+    tx, db = uuid.uuid4(), connect()
+    with ordain.Client(*cluster.address, timeout=60) as client:
+        client.send(tx, [1], b"x")
+        with pytest.raises(ordain.StoreError if isinstance(fault, Exception) else KeyboardInterrupt):
+            ordain.serve(*cluster.address, 1, db, faulty, replica="a")
+        with replica(cluster, db, count):
+            assert client.call(tx, [1], b"x") == b"1"
+
+
+def test_autocommit_and_a_second_replica_on_one_database_are_refused(cluster, connect):
+    with pytest.raises(ordain.InvalidArgumentError, match="autocommit"):
+        ordain.serve(*cluster.address, 1, connect(autocommit=True), count, replica="a")
+    with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), count) as first:
+        assert client.call(uuid.uuid4(), [1], b"x") == b"1"
+        with replica(cluster, connect(), count) as second:
+            calls = 1
+            while not (first.done() or second.done()):
+                calls += 1
+                assert client.call(uuid.uuid4(), [1], b"x") == b"%d" % calls
+            assert "another process" in str((first if first.done() else second).exception())
+
+
+def test_old_results_expire(cluster, connect):
+    with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), count, keep_results=0.05):
+        for _ in range(3):
+            time.sleep(0.1)
+            client.call(uuid.uuid4(), [1], b"x")
+    assert connect().execute("SELECT order_no FROM ordain_results").fetchall() == [(3,)]
+
+
+def test_many_calls_in_flight_and_a_cancelled_one_keeps_its_turn(cluster, connect):
+    async def main():
+        async with ordain.AsyncClient(*cluster.address, timeout=60, in_order=True, in_flight_max=4) as client:
+            tasks = [asyncio.create_task(client.call(uuid.uuid4(), [1], b"x")) for _ in range(10)]
+            await asyncio.sleep(0)
+            tasks.pop(7).cancel()
+            return await asyncio.gather(*tasks)
+
+    with replica(cluster, connect(), count), ordain.Client(*cluster.address, timeout=60, in_order=True) as client:
+        assert asyncio.run(main()) == [b"%d" % number for number in range(1, 11) if number != 8]
+        replies = list(client.call_many((uuid.uuid4(), [1], b"raise" if n == 0 else b"x") for n in range(2000)))
+        assert [type(reply.error) for reply in replies if reply.error] == [ordain.FailedError]
+        assert {r.user: r.result() for r in replies if r.user} == {n: b"%d" % (10 + n) for n in range(1, 2000)}
+
+
+def test_the_timer_of_the_manual_expires_a_hold(cluster, tmp_path):
+    code = next(it for it in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL) if "holds" in it)
+    (tmp_path / "timer.py").write_text(code.replace("60_000_000_000", "200_000_000"))
+    names = runpy.run_path(tmp_path / "timer.py")
+    db = sqlite3.connect(":memory:", check_same_thread=False)
+    db.execute(names["TABLE"])
+    with contextlib.closing(db), replica(cluster, db, names["hold"]), ordain.Client(*cluster.address, timeout=60) as it:
+        assert it.call(uuid.uuid4(), [1], b"hold seat-4") == b"held"
+        while (expired := it.call(uuid.uuid4(), [1], b"tick")) == b"0 expired":
+            time.sleep(0.02)
+        assert expired == b"1 expired" and it.call(uuid.uuid4(), [1], b"hold seat-4") == b"held"

@@ -1,0 +1,56 @@
+//! `ordain call`: send one transaction to a service, and print its result.
+//!
+//! **Not here**: its flags and errors, which are those of [`super::order`].
+
+use std::process::ExitCode;
+
+use ordain_client::tx_host::{CallError, Options};
+
+use super::order::{Request, explained, without_outcome};
+use super::{Error, Status, out};
+
+const EXAMPLES: &str = "Examples:
+  ordain call --config d/ordain.toml --participants 4200000001 --data 'add apples 5'
+  ordain call --config d/ordain.toml --participants 4200000001,4200000002 --data 'move 5 from a to b' --json
+
+The result is that of the first participant. If it does not come in time, the command to retry with is printed. That \
+command gets the same result, and never applies the transaction twice. Exit status: 0 the result is printed; 1 refused, or \
+the service failed to apply it; 69 no answer in time; 77 the key may not do this.";
+
+/// What `ordain call` takes.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    request: Request,
+    /// Print one JSON object: the transaction's id, and the result in hexadecimal and, if it is UTF-8, as text
+    #[arg(long)]
+    json: bool,
+}
+
+/// Makes the call, and prints its result.
+pub(crate) fn run(Args { request, json }: &Args) -> Result<ExitCode, Error> {
+    let (tx, ids, data) = request.transaction()?;
+    let options =
+        Options { in_flight_max: 1, instance: request.instance(), timeout: request.timeout, ..Options::default() };
+    let connected = request.target.connector()?.0.connect(options);
+    let mut client = connected.map_err(|error| explained(error.into(), request, tx, None))?;
+    let token = request.retry_token.map_or_else(|| client.retry_token(), Ok)?;
+    let result = client.call_with(token, tx, &ids, &data).map_err(|error| match error {
+        CallError::Send(error) => explained(error, request, tx, Some(token)),
+        CallError::Outcome(error) => without_outcome(error, request, tx, token),
+        _ => Error::no(error),
+    })?;
+    let text = str::from_utf8(&result).ok();
+    if *json {
+        let hex: String = result.iter().map(|byte| format!("{byte:02x}")).collect();
+        out::line(serde_json::json!({"tx": tx.to_string(), "hex": hex, "text": text}))?;
+    } else {
+        // A result is another program's, and must not steer the terminal.
+        match text.filter(|text| !text.contains(|it: char| it.is_control() && !matches!(it, '\n' | '\t'))) {
+            Some(text) => out::line(text)?,
+            None => out::line(result.escape_ascii())?,
+        }
+    }
+    Ok(Status::Done.into())
+}

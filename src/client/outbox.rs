@@ -1,0 +1,93 @@
+//! Packs the RELAY messages for each server into datagrams that every path carries.
+//!
+//! **Why a repeat ends batching.** Nothing measures these paths. A message that has to be sent again may have been lost
+//! with a batch or with a long reply, so for a while all datagrams go one by one and ask for short replies.
+//! **Limits**: [`QUEUED_MAX`] messages wait for one server. More are lost like datagrams, and are repeated.
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span};
+use ordain_wire::bulk::{Extras, pad};
+use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
+use ordain_wire::{ClientEnvelope, PAYLOAD_MAX, PAYLOAD_MIN};
+
+use crate::channel::Channel;
+
+/// For how long after a repeat the path is taken to be narrow.
+const NARROW_FOR: Span = Span::millis(250);
+const QUEUED_MAX: usize = 1 << 17;
+
+/// The range is in [`Outbox::bytes`].
+type Message = (Verb, Subject, Asker, Range<usize>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    messages: [VecDeque<Message>; SERVERS_MAX],
+    bytes: Vec<u8>,
+    narrow_until: LocalTime,
+    /// Whether a message has come since this was last cleared.
+    pub(crate) has_news: bool,
+}
+
+/// Where a datagram goes, and what that server has announced.
+pub(crate) struct Path {
+    pub(crate) server: ServerId,
+    pub(crate) offered: Extras,
+    pub(crate) envelope: ClientEnvelope,
+    pub(crate) payload_max: usize,
+}
+
+impl Outbox {
+    pub(crate) fn push(&mut self, to: ServerId, Relay { verb, subject, asker, bytes }: Relay<'_>) {
+        self.has_news = true;
+        if self.messages[to.index()].len() < QUEUED_MAX {
+            let start = self.bytes.len();
+            self.bytes.extend_from_slice(bytes);
+            self.messages[to.index()].push_back((verb, subject, asker, start..self.bytes.len()));
+        }
+    }
+
+    pub(crate) const fn note_repeat(&mut self, now: LocalTime) {
+        self.narrow_until = now.plus(NARROW_FOR);
+    }
+
+    /// A server for which there is something to send.
+    pub(crate) fn next_server(&self) -> Option<ServerId> {
+        self.messages.iter().position(|messages| !messages.is_empty()).and_then(ServerId::from_index)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn take_all(&mut self, mut each: impl FnMut(Relay<'_>)) {
+        for (verb, subject, asker, range) in self.messages.iter_mut().flat_map(|messages| messages.drain(..)) {
+            each(Relay { verb, subject, asker, bytes: &self.bytes[range] });
+        }
+    }
+
+    /// Whether datagrams to a server leave in batches, and ask for long replies.
+    pub(crate) fn is_bulk(&self, now: LocalTime, offered: Extras) -> bool {
+        offered.is_after_8ceff1d() && now >= self.narrow_until
+    }
+
+    /// Writes one datagram, and returns its length. It drops the messages that the server could not read.
+    pub(crate) fn fill(&mut self, now: LocalTime, path: &Path, channel: &mut Channel, datagram: &mut [u8]) -> usize {
+        let (is_bulk, is_extended) = (self.is_bulk(now, path.offered), path.offered.is_after_8ceff1d());
+        let offered = if now < self.narrow_until { Extras::default() } else { path.offered };
+        let reply_max = if is_bulk { path.payload_max.clamp(PAYLOAD_MIN, PAYLOAD_MAX) } else { PAYLOAD_MIN };
+        let (head, left) =
+            ((&path.envelope, u16::try_from(reply_max).unwrap_or(0)), &mut self.messages[path.server.index()]);
+        let len = channel.seal_short(datagram, (path.server, offered), head, |body, full| {
+            let mut put = |&mut (verb, subject, asker, ref range): &mut Message| {
+                (verb.is_extended() && !is_extended)
+                    || Relay { verb, subject, asker, bytes: &self.bytes[range.clone()] }.put(body).is_ok()
+            };
+            while left.pop_front_if(&mut put).is_some() {}
+            if !left.is_empty() && is_bulk {
+                pad(body, full);
+            }
+        });
+        if self.next_server().is_none() {
+            self.bytes.clear();
+        }
+        len
+    }
+}

@@ -1,0 +1,45 @@
+//! Joins the pieces of an outcome, which come in any order and from any replica.
+use ordain_wire::data::relay::{Piece, Relay, Verb};
+
+use super::OutcomeError;
+
+#[derive(Debug, Default)]
+pub(super) struct Pieces {
+    /// The digest and length of the outcome that is being joined. Pieces of another are ignored.
+    of: Option<(u64, u16)>,
+    /// A bit for each piece that has come.
+    have: u8,
+    is_failure: bool,
+    is_whole: bool,
+    /// The question was repeated since the last piece, so its replica may have gone.
+    pub(super) is_stale: bool,
+    bytes: Vec<u8>,
+}
+
+impl Pieces {
+    /// Takes an outcome, or a piece of one.
+    pub(super) fn add(&mut self, reply: &Relay<'_>) {
+        if self.is_whole {
+            return;
+        }
+        if reply.verb == Verb::Outcome {
+            *self = Self { is_whole: true, bytes: reply.bytes.to_vec(), ..Self::default() };
+        } else if let Ok(Piece { is_failure, index, total, digest, bytes }) = Piece::read(reply.bytes) {
+            let of = Some((digest, total));
+            if self.of.is_none() || (self.of != of && self.is_stale) {
+                *self = Self { of, is_failure, bytes: vec![0; total.into()], ..Self::default() };
+            }
+            if self.of == of {
+                self.bytes[usize::from(index) * Piece::LEN..][..bytes.len()].copy_from_slice(bytes);
+                (self.have, self.is_stale) = (self.have | 1 << index, false);
+                self.is_whole = self.have.count_ones() as usize == Piece::count(total.into());
+            }
+        }
+    }
+
+    /// The outcome, if it is whole.
+    pub(super) fn take(&mut self) -> Option<Result<Vec<u8>, OutcomeError>> {
+        let Self { is_failure, bytes, .. } = self.is_whole.then(|| std::mem::take(self))?;
+        Some(if is_failure { Err(OutcomeError::Failed(String::from_utf8_lossy(&bytes).into())) } else { Ok(bytes) })
+    }
+}

@@ -1,0 +1,92 @@
+//! The asker and the responder of one socket, without I/O.
+use ordain_types::{LocalTime, NodeId, Refusal, ServerId, ServerSet, Span, majority_of};
+use ordain_wire::client::ToClient;
+use ordain_wire::data::relay::{Relay, Verb};
+
+use super::OutcomeError;
+use super::asker::{Overdue, Questions};
+use super::responder::Responder;
+use crate::outbox::Outbox;
+use crate::query::is_unreadable;
+
+#[derive(Debug)]
+pub(crate) struct Sides {
+    servers: usize,
+    pub(crate) questions: Questions,
+    pub(super) responder: Option<Responder>,
+    pub(crate) outbox: Outbox,
+    /// The servers that last said that they cannot read RELAY.
+    older: ServerSet,
+}
+
+impl Sides {
+    pub(crate) fn new(servers: usize, participant: Option<NodeId>) -> Self {
+        let (questions, responder) = (Questions::new(servers, crate::seed()), participant.map(Responder::new));
+        Self { servers, questions, responder, outbox: Outbox::default(), older: ServerSet::EMPTY }
+    }
+
+    /// The warning for a question that has been open for long. `has_heard`: a server has ever answered.
+    pub(crate) fn overdue(&mut self, has_heard: bool) -> Option<String> {
+        let Overdue { subject, waited, is_unattended } = self.questions.overdue.take()?;
+        let why = match (is_unattended, has_heard) {
+            (true, _) => "no responder of that participant listens; start one",
+            (_, false) => "no server has answered; check the servers, their addresses and the key",
+            _ => "the participant is behind, does not give it or no longer stores it, or the servers are down",
+        };
+        let (number, order, id) = (subject.number, subject.landmark.order, subject.participant);
+        let seconds = waited.get() / Span::secs(1).get();
+        Some(format!("waited {seconds} s for outcome {number} of transaction {order} from participant {id}: {why}"))
+    }
+
+    fn is_majority(&self, servers: ServerSet) -> bool {
+        servers.len() >= majority_of(self.servers)
+    }
+
+    pub(super) fn refusal(&self) -> Option<OutcomeError> {
+        let responder = self.responder.as_ref()?;
+        let forbidden = self.is_majority(responder.refused).then_some(OutcomeError::MayNotAct(responder.id));
+        forbidden.or(self.is_majority(self.older).then_some(OutcomeError::Unsupported))
+    }
+
+    pub(crate) fn on_message(&mut self, now: LocalTime, server: ServerId, message: &ToClient<'_>) {
+        match message {
+            ToClient::Relay(relay) => self.on_relay(now, server, relay),
+            ToClient::Refused(refused) if is_unreadable(refused) => self.on_older(server),
+            // A monitor's key, which no server accepts.
+            ToClient::Refused(refused) if refused.reason == Refusal::Malformed => {
+                self.questions.fail_all(|| OutcomeError::Forbidden);
+                self.responder.iter_mut().for_each(|it| it.refused.insert(server));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_older(&mut self, server: ServerId) {
+        self.older.insert(server);
+        if self.is_majority(self.older) {
+            self.questions.fail_all(|| OutcomeError::Unsupported);
+            // Only a responder keeps hearing all servers, and so learns of their upgrade.
+            if self.responder.is_none() {
+                self.older = ServerSet::EMPTY;
+            }
+        }
+    }
+
+    fn on_relay(&mut self, now: LocalTime, server: ServerId, message: &Relay<'_>) {
+        self.older.remove(server);
+        match (message.verb, self.responder.as_mut().filter(|it| it.id == message.subject.participant)) {
+            (Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Lost | Verb::Unattended, _) => {
+                self.questions.on_reply(now, server, message)
+            }
+            (Verb::Ask, Some(responder)) => responder.on_question(now, server, message, &mut self.outbox),
+            (Verb::Watched, _) => self.questions.watches.on_watched(message.subject),
+            (Verb::Watch, Some(responder)) => responder.watchers.on_watch(now, server, message, &mut self.outbox),
+            (Verb::MayNotAct, Some(responder)) => responder.refused.insert(server),
+            (Verb::Listen, Some(responder)) => {
+                responder.refused.remove(server);
+                responder.silence = Span::default();
+            }
+            (_, None) => {}
+        }
+    }
+}

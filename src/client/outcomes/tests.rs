@@ -1,0 +1,107 @@
+//! An asker and responders, joined by a server that passes everything on.
+use ordain_types::{LocalTime, NodeId, Principal, ServerId, Span, TxId};
+use ordain_wire::client::ToClient;
+use ordain_wire::data::relay::{Asker, Relay, Verb};
+
+use super::{OutcomeError, Sides, Ticket};
+
+const ID: NodeId = NodeId::new(7);
+const SENDER: u64 = 5;
+
+/// Whether the message with this index arrives.
+type Arrives = fn(usize) -> bool;
+
+fn ticket(order: u64) -> Ticket {
+    Ticket::new((order, order, TxId::default()), SENDER, [ID.get()])
+}
+
+fn at(ms: u64) -> LocalTime {
+    LocalTime::default().plus(Span::millis(ms))
+}
+
+/// Passes on the messages that `arrives` lets through, from a process with this nonce. Returns the verbs of all.
+fn pass(now: LocalTime, (from, nonce): (&mut Sides, u64), to: &mut Sides, arrives: Arrives) -> Vec<Verb> {
+    from.questions.poll(now, &mut from.outbox);
+    let mut verbs = Vec::new();
+    from.outbox.take_all(|message| {
+        let asker = Asker { principal: Principal::new(SENDER), nonce, id: message.asker.id };
+        let bytes = if message.verb == Verb::Ask { &[] } else { message.bytes };
+        if arrives(verbs.len()) {
+            to.on_message(now, ServerId::default(), &ToClient::Relay(Relay { asker, bytes, ..message }));
+        }
+        verbs.push(message.verb);
+    });
+    verbs
+}
+
+fn give(responder: &mut Sides, now: LocalTime, order: u64, outcome: Result<&[u8], &str>) {
+    responder.responder.as_mut().unwrap().give(now, (&ticket(order), 0), outcome, &mut responder.outbox).unwrap();
+}
+
+fn call(caller: &mut Sides, now: LocalTime, order: u64) -> u32 {
+    caller.questions.ask_for_call((now, LocalTime::NEVER), (&ticket(order), true), &mut caller.outbox).unwrap()
+}
+
+/// After two calls, which have asked.
+fn watching(nonce: u64, responder: &mut Sides) -> Sides {
+    let mut caller = Sides::new(1, None);
+    for order in [2 * nonce, 2 * nonce + 1] {
+        call(&mut caller, at(1), order);
+        assert!(pass(at(1), (&mut caller, nonce), responder, |_| true).contains(&Verb::Ask));
+        give(responder, at(1), order, Ok(b"asked"));
+        pass(at(1), (responder, 0), &mut caller, |_| true);
+    }
+    assert_eq!(std::mem::take(&mut caller.questions.ended).len(), 2);
+    caller
+}
+
+#[test]
+fn results_come_unasked_before_or_after_their_places_and_a_lost_one_is_asked_for() {
+    let mut responder = Sides::new(1, Some(ID));
+    let mut caller = watching(1, &mut responder);
+    let (late, lost) = (call(&mut caller, at(2), 10), call(&mut caller, at(2), 12));
+    assert_eq!(pass(at(2), (&mut caller, 1), &mut responder, |_| true), []);
+    [10, 11, 12].into_iter().for_each(|order| give(&mut responder, at(2), order, Ok(&order.to_le_bytes())));
+    pass(at(2), (&mut responder, 0), &mut caller, |index| index < 2);
+    let early = call(&mut caller, at(3), 11);
+    assert_eq!(pass(at(30), (&mut caller, 1), &mut responder, |_| true), [Verb::Ask]);
+    pass(at(30), (&mut responder, 0), &mut caller, |_| true);
+    let results = [late, early, lost].map(|id| caller.questions.ended.remove(&id).unwrap().unwrap()[0]);
+    assert_eq!(results, [10, 11, 12]);
+}
+
+#[test]
+fn callers_that_share_a_key_ask() {
+    let mut responder = Sides::new(1, Some(ID));
+    let (_first, mut second) = (watching(1, &mut responder), watching(2, &mut responder));
+    call(&mut second, at(2), 10);
+    assert_eq!(pass(at(2), (&mut second, 2), &mut responder, |_| true), [Verb::Ask]);
+    give(&mut responder, at(2), 11, Ok(b""));
+    assert_eq!(pass(at(2), (&mut responder, 0), &mut second, |_| true), []);
+}
+
+#[test]
+fn the_pieces_of_replicas_that_differ_are_never_joined() {
+    let (mut caller, mut replicas) = (Sides::new(1, None), [(); 2].map(|()| Sides::new(1, Some(ID))));
+    give(&mut replicas[0], at(0), 1, Ok(&[1; 1_024]));
+    give(&mut replicas[1], at(0), 1, Err(&"é".repeat(600)));
+    let id = call(&mut caller, at(0), 1);
+    let rounds: [(usize, Arrives); 3] = [(0, |index| index > 0), (1, |index| index < 3), (1, |index| index > 2)];
+    for ((replica, arrives), ms) in rounds.into_iter().zip([0, 100, 200]) {
+        assert!(caller.questions.ended.is_empty());
+        pass(at(ms), (&mut caller, 1), &mut replicas[replica], |_| true);
+        assert_eq!(pass(at(ms), (&mut replicas[replica], 0), &mut caller, arrives), [Verb::Piece; 5]);
+    }
+    assert!(matches!(&caller.questions.ended[&id], Err(OutcomeError::Failed(text)) if *text == "é".repeat(512)));
+}
+
+#[test]
+fn a_long_wait_is_reported_after_ten_seconds_and_then_each_minute() {
+    let mut caller = Sides::new(1, None);
+    call(&mut caller, at(0), 1);
+    let mut warns = |second: &u64| {
+        caller.questions.poll(at(1_000 * second), &mut caller.outbox);
+        caller.overdue(false).is_some_and(|text| text.contains("no server has answered"))
+    };
+    assert_eq!((0..100).filter(&mut warns).collect::<Vec<_>>(), [10, 70]);
+}

@@ -1,0 +1,240 @@
+//! Calls and services through real servers.
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ordain::{
+    Ask, Bookmark, Call, CallError, Client, Commit, Connector, CursorId, Failure, NodeId, Options, OrderNo,
+    OutcomeError, Record, SendError, ServeError, Span, Store, StoreError,
+};
+
+use crate::support::data::{connect, servers};
+use crate::support::keys::expect;
+use crate::support::status::metric;
+use crate::support::{Cluster, STEADY, releases, tx_id, wait_for};
+
+const SMALL: &str = "ledger.profile=laptop";
+const ONE: NodeId = NodeId::new(1);
+const TWO: NodeId = NodeId::new(2);
+const LONG: Span = Span::secs(60);
+
+/// Counts transactions. It keeps its records as text, as a database would.
+#[derive(Clone, Debug, Default)]
+struct Counter {
+    count: u64,
+    before: u64,
+    bookmark: String,
+    records: BTreeMap<OrderNo, String>,
+}
+
+impl Store for Counter {
+    fn bookmark(&mut self) -> Result<Bookmark, StoreError> {
+        Ok(self.bookmark.parse()?)
+    }
+
+    fn savepoint(&mut self) -> Result<(), StoreError> {
+        self.before = self.count;
+        Ok(())
+    }
+
+    fn undo(&mut self) -> Result<(), StoreError> {
+        self.count = self.before;
+        Ok(())
+    }
+
+    fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
+        self.bookmark = commit.bookmark.to_string();
+        self.records.extend(commit.records.iter().map(|(_, record)| (record.order(), record.to_string())));
+        Ok(())
+    }
+
+    fn find(&mut self, order: OrderNo) -> Result<Option<Record>, StoreError> {
+        self.records.get(&order).map(|text| text.parse()).transpose()
+    }
+}
+
+fn count(store: &mut Counter, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
+    store.count += 1;
+    match call.data {
+        b"fail" => Err("no apples".into()),
+        b"panic" => panic!("out of range"),
+        b"longest" => Ok(vec![7; 1_024]),
+        b"too long" => Ok(vec![7; 1_025]),
+        _ => Ok(store.count.to_string().into()),
+    }
+}
+
+type Function = fn(&mut Counter, &mut Call<'_>) -> Result<Vec<u8>, Failure>;
+
+/// Runs a replica during `test`, and returns its store.
+fn with_replica(cluster: &Cluster, (id, store): (NodeId, Counter), function: Function, test: impl FnOnce()) -> Counter {
+    struct Stop<'a>(&'a AtomicBool);
+    impl Drop for Stop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let cursor = CursorId::new(Some(id), "a").unwrap();
+    let (mut service, is_done) =
+        (Connector::from(servers(cluster, "local")).service(cursor, store).unwrap(), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _stop = Stop(&is_done);
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                service.poll(Span::millis(20), function).unwrap();
+            }
+        });
+        test();
+    });
+    service.store().clone()
+}
+
+fn failure(result: Result<Vec<u8>, CallError>) -> String {
+    let Err(CallError::Outcome(OutcomeError::Failed(reason))) = result else { panic!("{result:?}") };
+    reason
+}
+
+#[test]
+fn failures_are_undone_and_results_outlast_caller_and_replica() {
+    let cluster = Cluster::start_with(3, &[SMALL, STEADY, "encryption=required"]);
+    let mut client = connect(&cluster, "alice");
+    let token = client.retry_token().unwrap();
+    let all = |client: &mut Client| {
+        let mut call = |number, data: &[u8]| client.call_with(token, tx_id(number), &[ONE], data);
+        assert_eq!(call(1, b"").unwrap(), b"1");
+        assert_eq!(failure(call(2, b"fail")), "no apples");
+        assert!(failure(call(3, b"panic")).contains("out of range"));
+        assert!(failure(call(4, b"too long")).contains("1025 bytes"));
+        assert_eq!(call(5, b"longest").unwrap(), [7; 1_024]);
+        assert_eq!(call(6, b"x").unwrap(), b"3");
+    };
+    let store = with_replica(&cluster, (ONE, Counter::default()), count, || all(&mut client));
+    let store = with_replica(&cluster, (ONE, store), count, || {
+        all(&mut connect(&cluster, "alice"));
+        let call = |number| format!("call --participants 1 --tx {} --timeout 60s --data", tx_id(number));
+        expect(&cluster, &format!("{} x", call(7)), 0, "4\n");
+        expect(&cluster, &format!("{} x --json", call(7)), 0, r#""hex":"34""#);
+        expect(&cluster, &format!("{} fail", call(8)), 1, "no apples");
+    });
+    assert_eq!(store.count, 4);
+    expect(&cluster, &format!("call --participants 2 --tx {} --timeout 1s", tx_id(9)), 69, "--retry-token");
+}
+
+#[test]
+fn pipelined_calls_get_their_own_results_and_few_need_a_question() {
+    let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
+    let options = Options { timeout: LONG, in_flight_max: 64, ..Options::default() };
+    let mut client = Connector::from(servers(&cluster, "alice")).in_order().connect(options).unwrap();
+    with_replica(&cluster, (ONE, Counter::default()), count, || {
+        let mut number = 0;
+        wait_for("most results to come unasked", || {
+            let (asked, first) = (metric(&cluster, 1, "outcomes_asked"), number);
+            while number < first + 5_000 || client.in_flight() > 0 {
+                let ask = |user| Ask { tx: tx_id(user), participants: &[ONE], depth: 0, user };
+                while number < first + 5_000 && client.try_call(&ask(number + 1), b"x").is_ok() {
+                    number += 1;
+                }
+                client.poll(Span::millis(100)).unwrap();
+                while let Some(sent) = client.next_sent() {
+                    assert_eq!(sent.user.to_string().into_bytes(), sent.into_result().unwrap());
+                }
+            }
+            wait_for("the count", || (metric(&cluster, 1, "outcomes_relayed") >= number).then_some(()));
+            (metric(&cluster, 1, "outcomes_asked") - asked < 2_500).then_some(())
+        });
+        let client = Connector::from(servers(&cluster, "bob")).async_client(options).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        assert_eq!(runtime.block_on(client.call(tx_id(0), &[ONE], b"x")).unwrap(), (number + 1).to_string().as_bytes());
+    });
+}
+
+#[test]
+fn shards_wait_for_each_others_verdicts_and_fail_together() {
+    fn shard(own: NodeId, other: NodeId, store: &mut Counter, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
+        store.count += 1;
+        match call.data {
+            b"two fails" if own == TWO => return Err("closed".into()),
+            b"no verdict" => {}
+            _ => call.give_verdict(own.to_string().as_bytes())?,
+        }
+        Ok(call.verdict_of(other)?.to_vec())
+    }
+    let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
+    let mut client = connect(&cluster, "alice");
+    let one = with_replica(
+        &cluster,
+        (ONE, Counter::default()),
+        |store, call| shard(ONE, TWO, store, call),
+        || {
+            let two = with_replica(
+                &cluster,
+                (TWO, Counter::default()),
+                |store, call| shard(TWO, ONE, store, call),
+                || {
+                    assert_eq!(
+                        failure(client.call(tx_id(1), &[ONE, TWO], b"two fails")),
+                        "participant 2 failed: closed"
+                    );
+                    assert!(
+                        failure(client.call(tx_id(2), &[TWO, ONE], b"no verdict")).contains("give a verdict before")
+                    );
+                    assert!(failure(client.call(tx_id(3), &[ONE], b"x")).contains("not another participant"));
+                    assert_eq!(client.call(tx_id(4), &[ONE, TWO], b"x").unwrap(), b"2");
+                    assert_eq!(client.call(tx_id(5), &[TWO, ONE], b"x").unwrap(), b"1");
+                    assert_eq!(client.call(tx_id(6), &[ONE, TWO], b"no verdict").ok(), None);
+                },
+            );
+            assert_eq!(two.count, 2);
+        },
+    );
+    assert_eq!(one.count, 2);
+}
+
+#[test]
+fn a_failure_that_does_not_repeat_stops_the_replica_and_is_not_its_result() {
+    let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
+    connect(&cluster, "alice").send(tx_id(1), &[ONE], b"x").unwrap();
+    let cursor = CursorId::new(Some(ONE), "a").unwrap();
+    let mut service = Connector::from(servers(&cluster, "local")).service(cursor, Counter::default()).unwrap();
+    let mut results = [Err("by chance".into()), Ok(Vec::new())].into_iter();
+    let Err(stopped) = service.serve(|_, _| results.next().unwrap());
+    assert!(matches!(&stopped, ServeError::Store(error) if error.to_string().contains("by chance")), "{stopped}");
+    assert!(service.poll(LONG, count).is_err() && service.store().records.is_empty());
+}
+
+#[test]
+fn every_one_of_many_responders_gets_questions() {
+    let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
+    let (mut client, connector) = (connect(&cluster, "alice"), Connector::from(servers(&cluster, "local")));
+    let workers = [(); 40].map(|()| connector.outcomes(Some(ONE)).unwrap().into_async().unwrap());
+    wait_for("all to listen", || (metric(&cluster, 1, "responders") == 40).then_some(()));
+    let tickets = Vec::from_iter((0..40).map(|number| client.send(tx_id(number), &[ONE], b"").unwrap().ticket()));
+    workers.iter().zip(&tickets).for_each(|(worker, ticket)| worker.give(ticket, 0, b"done").unwrap());
+    let mut asker = connector.outcomes(None).unwrap();
+    tickets.iter().for_each(|ticket| assert_eq!(asker.wait(ticket, ONE, 0, LONG).unwrap(), b"done"));
+}
+
+#[test]
+fn a_key_without_rights_is_told_the_same_of_a_used_id_and_a_new_one() {
+    let cluster = Cluster::start_with(1, &[SMALL, STEADY, "write.allowed=alice=1"]);
+    connect(&cluster, "alice").send(tx_id(1), &[ONE], b"secret").unwrap();
+    let mut stranger = connect(&cluster, "mallory");
+    for number in [1, 2] {
+        assert!(matches!(stranger.send(tx_id(number), &[ONE], b"guess"), Err(SendError::Forbidden)), "{number}");
+    }
+}
+
+#[ignore = "long"]
+#[test]
+fn calls_with_short_results_work_through_released_servers() {
+    releases::each_since(releases::FOURTH, |program| {
+        let mut cluster = Cluster::prepare_by(program(), 1, &[SMALL]);
+        cluster.spawn_by(program(), 1, &[]);
+        cluster.wait_log(1, "ready: instance");
+        let mut client = connect(&cluster, "alice");
+        with_replica(&cluster, (ONE, Counter::default()), count, || {
+            for number in 1..=50 {
+                assert_eq!(client.call(tx_id(number), &[ONE], b"x").unwrap(), number.to_string().as_bytes());
+            }
+        });
+    });
+}
