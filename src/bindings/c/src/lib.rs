@@ -22,7 +22,7 @@ use ordain_binding::{Code, Error, Fact, Result, catch};
 type Out<'a, T> = Option<&'a mut MaybeUninit<T>>;
 
 const TEXT_LEN: usize = 502;
-/// Callers allocate the error, so it cannot grow. Its text ends in two facts, each a number and 8 bytes.
+/// Callers allocate the error, so it cannot grow. Two facts, each a number and 8 bytes, lie behind the end of its text.
 const FACTS_AT: usize = TEXT_LEN - 2 * 9;
 
 #[repr(C)]
@@ -36,7 +36,8 @@ pub struct CError {
 
 impl From<&Error> for CError {
     fn from(error: &Error) -> Self {
-        let (mut text, len) = ([0; TEXT_LEN], error.text.floor_char_boundary(FACTS_AT - 1));
+        let room = if error.facts.is_empty() { TEXT_LEN } else { FACTS_AT };
+        let (mut text, len) = ([0; TEXT_LEN], error.text.floor_char_boundary(room - 1));
         text[..len].copy_from_slice(&error.text.as_bytes()[..len]);
         for (slot, (fact, value)) in text[FACTS_AT..].as_chunks_mut::<9>().0.iter_mut().zip(&error.facts) {
             slot[0] = *fact as u8;
@@ -123,6 +124,7 @@ pub unsafe extern "C" fn ordain_error_fact(error: Option<&CError>, name: *const 
     // SAFETY: the caller's promise.
     let name = unsafe { string(name) }.map(CStr::to_bytes);
     let fact = Fact::ALL.into_iter().find(|fact| Some(fact.name().as_bytes()) == name);
+    let error = error.filter(|error| error.text[FACTS_AT - 1] == 0);
     let mut slots = error.into_iter().flat_map(|error| error.text[FACTS_AT..].as_chunks::<9>().0);
     let Some([_, bytes @ ..]) = slots.find(|slot| fact.is_some_and(|fact| fact as u8 == slot[0])) else { return false };
     value.into_iter().for_each(|value| _ = value.write(u64::from_ne_bytes(*bytes)));

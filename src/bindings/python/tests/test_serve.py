@@ -29,7 +29,9 @@ def postgres():
         if user:
             shutil.chown(folder, user)
         options = {"cwd": folder, "user": user, "stdout": subprocess.DEVNULL}
-        subprocess.run([programs / "initdb", "--no-sync", "--auth=trust", "--username=test", "data"], check=True, **options)
+        subprocess.run(
+            [programs / "initdb", "--no-sync", "--auth=trust", "--username=test", "data"], check=True, **options
+        )
         control = [programs / "pg_ctl", "-D", "data", "-l", "log", "-o", f"-k {folder} -c listen_addresses= -F"]
         subprocess.run([*control, "start"], check=True, **options)
         yield f"host={folder} user=test dbname=postgres"
