@@ -202,6 +202,7 @@
 //! | S262 | an archive is full, and a cursor needs its oldest file | R-ARCHIVED | `mutations` |
 //! | S263 | a late retry reaches an archive that has a hole where its first attempt is | R-LATE | `mutations` |
 //! | S270 | a server restarts from its journal while a slow one makes D long | R-SUSPECT | `scenarios` |
+//! | S271 | the source of a snapshot is heard, but deaf | R-JUMP | `scenarios` |
 
 use std::fmt;
 

@@ -45,15 +45,15 @@ impl Lagging {
         self.retry_at = now.plus(RETRY_MIN);
     }
 
-    /// The first candidate that has not failed, unless it is too early to retry. Once all have, each is tried again.
-    pub(crate) fn pick_source(&mut self, now: LocalTime, candidates: ServerSet) -> Option<ServerId> {
+    /// The candidates that have not failed, unless it is too early to retry. Once all have, each is tried again.
+    pub(crate) fn untried(&mut self, now: LocalTime, candidates: ServerSet) -> ServerSet {
         if now < self.retry_at {
-            return None;
+            return ServerSet::default();
         }
         if self.failed.contains_all(candidates) {
             self.failed -= candidates;
         }
-        (candidates - self.failed).into_iter().next()
+        candidates - self.failed
     }
 
     /// Begins a stall at this position, or returns the one that has begun there.

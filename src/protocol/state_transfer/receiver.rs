@@ -3,7 +3,8 @@
 //! **How.** The first request gives a credit of bytes, so the oldest records leave before they expire. The rest comes
 //! by selective repeat (`ranges`). An older source gets more credit instead, and resends all rows from a lost one on.
 //! **Limits**: one snapshot at a time. A source that sends nothing for
-//! [`SILENCE`], or for [`SILENT_TIMEOUTS`] retransmission timeouts if that is longer, has failed.
+//! [`SILENT_TIMEOUTS`] retransmission timeouts has failed. It has at least [`SILENCE`], unless a server with state is
+//! still waiting for its first row: the order may be waiting too, and asking another source loses nothing.
 use alloc::boxed::Box;
 use core::fmt;
 
@@ -226,7 +227,8 @@ impl SnapshotReceiver {
         if transfer.heard_at.is_none() {
             *self.ranges.round_trip() = RttEstimator::new(initial_rto.max(RETRY_MIN));
         }
-        let timeout = SILENCE.max(Span::new(self.ranges.round_trip().timeout(0).get() * SILENT_TIMEOUTS));
+        let least = if transfer.lag.is_some() && transfer.id == 0 { Span::default() } else { SILENCE };
+        let timeout = least.max(Span::new(self.ranges.round_trip().timeout(0).get() * SILENT_TIMEOUTS));
         now.heard >= transfer.heard_at.get_or_insert(now.local).plus(timeout)
     }
 

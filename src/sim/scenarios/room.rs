@@ -128,3 +128,23 @@ fn s160_a_frame_is_a_promise_so_a_full_ring_is_delivered() {
     assert_eq!(s160(None), u64::from(RING) + 10);
     assert_eq!(s160(Some(RemovedRule::FramesPromiseNothing)), 0);
 }
+
+/// S271. B has missed more than the rings hold. The source that it asks first is heard, but does not hear it.
+#[test]
+fn s271_a_deaf_source_costs_a_few_round_trips() {
+    let mut sim = cluster(1, None);
+    sim.set_failure_timeout(D);
+    sim.down.push(B);
+    order_all(&mut sim, A, 1..=3 * RING);
+    sim.down.clear();
+    let deaf = std::cell::Cell::new(None);
+    let arrives = |it: &Datagram| {
+        if it.has(|message| matches!(message, PeerMessage::SnapRequest(_))) {
+            deaf.set(deaf.get().or(Some(it.to)));
+        }
+        it.from != B || Some(it.to) != deaf.get()
+    };
+    sim.run_until(arrives, |_| deaf.get().is_some());
+    sim.run(Span::millis(100), arrives);
+    assert_eq!(sim.replicas[B].counters().catch_ups, 1);
+}

@@ -1,5 +1,5 @@
 //! Connects the snapshot receiver (`state_transfer::receiver`, `state_transfer::lagging`) to the replica.
-use ordain_types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet};
+use ordain_types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet, Span};
 use ordain_wire::Features;
 use ordain_wire::peer::Snap;
 
@@ -38,7 +38,7 @@ impl<W: Copy> Replica<W> {
         !self.snapshot_receiver.spare.is_released()
     }
 
-    /// Begins to fetch a snapshot from one of `sources`. If that fails, the cause shows again.
+    /// Begins to fetch a snapshot from the nearest of `sources`. If that fails, the cause shows again.
     #[cold]
     pub(crate) fn catch_up_by_snapshot(
         &mut self,
@@ -55,7 +55,9 @@ impl<W: Copy> Replica<W> {
         }
         self.snapshot_receiver.poll_memory(now.local, |bytes| out.has_memory(bytes));
         if self.snapshot_receiver.may_begin(now.local)
-            && let Some(source) = self.state.lagging.pick_source(now.local, sources & self.snapshot_sources(now))
+            && let untried = self.state.lagging.untried(now.local, sources & self.snapshot_sources(now))
+            && let Some(source) =
+                untried.into_iter().min_by_key(|source| self.round_trip(*source).map_or(u64::MAX, Span::get))
         {
             let lag = Lag { why, epoch: self.epoch(), delivered: self.ledger.delivered() };
             self.snapshot_receiver.begin_catch_up(self.instance(), source, lag);
