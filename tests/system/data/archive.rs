@@ -298,3 +298,16 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
     places.retain(|place| place.order.get() <= 2_000);
     assert_brings(&mut subscribe(&cluster), &places);
 }
+
+#[test]
+fn a_late_retry_gets_its_place_also_if_another_transaction_used_its_id_before() {
+    let cluster = Cluster::start_with(3, &SMALL);
+    let mut client = connect(&cluster, "local");
+    let token = client.retry_token().unwrap();
+    send(&mut client, 1..=5 * RETAINED);
+    let second_use = connect(&cluster, "local").send(tx_id(10), &[AWAY], &data_of(10, 1)).unwrap();
+    send(&mut client, 5 * RETAINED + 2..=10 * RETAINED);
+    let retry = |len| connect(&cluster, "local").send_with(token, tx_id(10), &[AWAY], &data_of(10, len));
+    assert_eq!(retry(1).unwrap().order, second_use.order);
+    assert!(matches!(retry(2), Err(SendError::Order(ordain::OrderError::TxDiffers))));
+}

@@ -1,7 +1,8 @@
 //! R-LATE: a retry whose token is older than the ledger's ids waits until the archive has looked for its transaction.
 //!
 //! If that is there, its place is the answer. If the archive has all after the token and not this one, the request goes
-//! on with the archive's last number as its token. Otherwise it goes on as it came, and is `window_exceeded`.
+//! on with the archive's last number as its token, unless another transaction has used the id: then it is `tx_differs`.
+//! Otherwise it goes on as it came, and is `window_exceeded`.
 //! **Invariant**: a request that was refused here meanwhile does not go on, since its client may rely on the refusal.
 //! **Limits**: [`PER_CHUNK`] requests for each chunk wait, a quarter of them of one principal. Clients repeat the others.
 
@@ -10,7 +11,7 @@ use std::collections::VecDeque;
 use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_protocol::replica::{Now, Request};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{LocalTime, OrderNo, Participants, Span};
+use ordain_types::{LocalTime, NodeId, OrderNo, Participants, Span, TxId};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::command::Declined;
 use ordain_wire::transaction::TransactionView;
@@ -31,12 +32,20 @@ struct Waiting {
     waiter: Waiter,
     /// The archive has no place for it up to this number.
     after: OrderNo,
+    /// Another transaction has used its id. Older builds may have numbered it all the same, so the search goes on.
+    is_id_taken: bool,
     until: LocalTime,
     /// Entries that were to tell its session the place.
     entries: u8,
 }
 
 impl Waiting {
+    fn is(&self, tx: TxId, participants: impl Iterator<Item = NodeId>, data: &[u8]) -> bool {
+        self.slot.tx == tx
+            && participants.eq(Participants::new(self.slot.participants()).iter())
+            && self.slot.run().0 == data
+    }
+
     fn key(&self) -> RequestKey {
         RequestKey {
             principal: self.slot.reply.principal,
@@ -90,13 +99,16 @@ impl Out {
         waiter: Waiter,
     ) {
         let Some(LateRetries { waiting }) = &mut self.late else { return };
-        let mut new = Waiting { slot: slot.clone(), waiter, after, until: self.now.plus(WAIT_MAX), entries: 0 };
+        let until = self.now.plus(WAIT_MAX);
+        let mut new = Waiting { slot: slot.clone(), waiter, after, is_id_taken: false, until, entries: 0 };
         (new.slot.number, new.slot.tx) = (request.request.get(), request.tx);
         new.slot.set_participants(request.participants.bytes());
         new.slot.set_run(data, |_| (0, 0));
         if let Some(known) = waiting.iter_mut().find(|it| it.key() == new.key()) {
-            let after = if known.slot.tx == request.tx { known.after } else { after };
-            *known = Waiting { after, entries: known.entries, ..new };
+            if known.is(request.tx, request.participants.iter(), data) {
+                (new.after, new.is_id_taken) = (known.after, known.is_id_taken);
+            }
+            *known = Waiting { entries: known.entries, ..new };
         } else if waiting.len() < waiting.capacity()
             && waiting.iter().filter(|it| it.slot.reply.principal == request.principal).count() < waiting.capacity() / 4
         {
@@ -159,18 +171,20 @@ impl Order {
         };
         // After a hole it may be a second use of the id.
         if let (Ok(Some((found, _))), true) = (TransactionView::split(bytes), found.is_whole) {
-            let ids = Participants::new(it.slot.participants()).iter();
-            let is_same = found.parts().map(|(id, _)| id).eq(ids) && found.data == it.slot.run().0;
             if replica.ledger().by_tx(found.tx).is_some() {
                 // Another attempt has been numbered meanwhile. The ledger's answer has the histories too.
                 runs::submit(replica, now, &it.slot, it.waiter, out);
                 return true;
             }
-            match is_same.then(|| replica.confirm_place(now, key, found.order, &mut it.entries)) {
-                Some(Ok(true)) => out.answer_from_archive(it, &found),
-                Some(Err(Declined::NotNow)) => return false,
-                None | Some(Err(Declined::Stale)) => replica.refuse_late(key, it.waiter, !is_same, out),
-                Some(Ok(false) | Err(_)) => runs::submit(replica, now, &it.slot, it.waiter, out),
+            if !it.is(found.tx, found.parts().map(|(id, _)| id), found.data) {
+                (it.after, it.is_id_taken) = (found.order, true);
+                return false;
+            }
+            match replica.confirm_place(now, key, found.order, &mut it.entries) {
+                Ok(true) => out.answer_from_archive(it, &found),
+                Err(Declined::NotNow) => return false,
+                Err(Declined::Stale) => replica.refuse_late(key, it.waiter, false, out),
+                Ok(false) | Err(_) => runs::submit(replica, now, &it.slot, it.waiter, out),
             }
             return true;
         }
@@ -182,7 +196,16 @@ impl Order {
                 readers.cache().forget(it.slot.tx);
                 return false;
             }
-            it.slot.since = it.slot.since.max(Some(it.after));
+            if !it.is_id_taken {
+                it.slot.since = it.slot.since.max(Some(it.after));
+            } else if ledger.by_tx(it.slot.tx).is_none() {
+                // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
+                match replica.require_archive_format(now) {
+                    Ok(()) => return (replica.refuse_late(key, it.waiter, true, out), true).1,
+                    Err(Declined::NotNow) => return false,
+                    Err(_) => {}
+                }
+            }
         }
         runs::submit(replica, now, &it.slot, it.waiter, out);
         true
