@@ -3,19 +3,23 @@
 //! **Not here**: its flags and errors, which are those of [`super::order`].
 
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use ordain_client::tx_host::{CallError, Options};
+use ordain_os::poll::interruptible;
+use ordain_types::{NodeId, TxId};
 
-use super::order::{Request, explained, without_outcome};
+use super::load::Interrupt;
+use super::order::{Request, explained, with_retry, without_outcome};
 use super::{Error, Status, out};
 
 const EXAMPLES: &str = "Examples:
   ordain call --config d/ordain.toml --participants 4200000001 --data 'add apples 5'
   ordain call --config d/ordain.toml --participants 4200000001,4200000002 --data 'move 5 from a to b' --json
 
-The result is that of the first participant. If it does not come in time, the command to retry with is printed. That \
-command gets the same result, and never applies the transaction twice. Exit status: 0 the result is printed; 1 refused, or \
-the service failed to apply it; 69 no answer in time; 77 the key may not do this.";
+The result is that of the first participant. If it does not come in time, or you press Ctrl-C, the command to retry \
+with is printed. That command gets the same result, and never applies the transaction twice. Exit status: 0 the \
+result is printed; 1 refused, or the service failed to apply it; 69 no answer in time; 77 the key may not do this.";
 
 /// What `ordain call` takes.
 #[derive(Debug, clap::Args)]
@@ -23,7 +27,7 @@ the service failed to apply it; 69 no answer in time; 77 the key may not do this
 pub(crate) struct Args {
     #[command(flatten)]
     request: Request,
-    /// Print one JSON object: the transaction's id, and the result in hexadecimal and, if it is UTF-8, as text
+    /// Print one JSON object: the transaction's id, and the result in hexadecimal and as text, or the error
     #[arg(long)]
     json: bool,
 }
@@ -31,16 +35,11 @@ pub(crate) struct Args {
 /// Makes the call, and prints its result.
 pub(crate) fn run(Args { request, json }: &Args) -> Result<ExitCode, Error> {
     let (tx, ids, data) = request.transaction()?;
-    let options =
-        Options { in_flight_max: 1, instance: request.instance(), timeout: request.timeout, ..Options::default() };
-    let connected = request.target.connector()?.0.connect(options);
-    let mut client = connected.map_err(|error| explained(error.into(), request, tx, None))?;
-    let token = request.retry_token.map_or_else(|| client.retry_token(), Ok)?;
-    let result = client.call_with(token, tx, &ids, &data).map_err(|error| match error {
-        CallError::Send(error) => explained(error, request, tx, Some(token)),
-        CallError::Outcome(error) => without_outcome(error, request, tx, token),
-        _ => Error::no(error),
-    })?;
+    let result = call(request, tx, &ids, &data);
+    if let (Err(error), true) = (&result, json) {
+        out::line(serde_json::json!({"tx": tx.to_string(), "error": error.to_string()}))?;
+    }
+    let result = result?;
     let text = str::from_utf8(&result).ok();
     if *json {
         let hex: String = result.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -53,4 +52,23 @@ pub(crate) fn run(Args { request, json }: &Args) -> Result<ExitCode, Error> {
         }
     }
     Ok(Status::Done.into())
+}
+
+fn call(request: &Request, tx: TxId, ids: &[NodeId], data: &[u8]) -> Result<Vec<u8>, Error> {
+    static SIGNALS: OnceLock<Interrupt> = OnceLock::new();
+    let options =
+        Options { in_flight_max: 1, instance: request.instance(), timeout: request.timeout, ..Options::default() };
+    let connected = request.target.connector()?.0.connect(options);
+    let mut client = connected.map_err(|error| explained(error.into(), request, tx, None))?;
+    let token = request.retry_token.map_or_else(|| client.retry_token(), Ok)?;
+    SIGNALS.set(Interrupt::catch()?).ok();
+    let is_interrupted = || SIGNALS.get().is_some_and(Interrupt::is_set);
+    interruptible(is_interrupted, || client.call_with(token, tx, ids, data)).map_err(|error| match error {
+        _ if is_interrupted() => {
+            Error::unreachable(with_retry("interrupted, but it may be applied", request, tx, token))
+        }
+        CallError::Send(error) => explained(error, request, tx, Some(token)),
+        CallError::Outcome(error) => without_outcome(error, request, tx, token),
+        _ => Error::no(error),
+    })
 }

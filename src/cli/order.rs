@@ -3,6 +3,7 @@
 //! **Not here**: the client ([`ordain_client::tx_host`]).
 
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -236,9 +237,7 @@ fn print_outcomes(cluster: &Connector, place: &Place, number: u8, args: &Args, t
 /// Adds the command to retry with, if that can help.
 pub(crate) fn without_outcome(error: OutcomeError, args: &Request, tx: TxId, token: RetryToken) -> Error {
     match error {
-        OutcomeError::Timeout | OutcomeError::Unattended(_) => {
-            Error::unreachable(format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token)))
-        }
+        OutcomeError::Timeout | OutcomeError::Unattended(_) => Error::unreachable(with_retry(error, args, tx, token)),
         OutcomeError::Forbidden => Error::permission(error),
         _ => Error::no(error),
     }
@@ -254,15 +253,7 @@ pub(crate) fn explained(error: SendError, args: &Request, tx: TxId, token: Optio
     };
     match (&error, token) {
         (OrderError::Deadline(_) | OrderError::Io(_), Some(token)) => {
-            if args.tx.is_some() && args.retry_token.is_none() {
-                out::note(
-                    "ordain: if this id was asked for before, use the --retry-token of that first attempt instead",
-                );
-            }
-            if args.data_file.as_deref().is_some_and(is_stdin) {
-                out::note("ordain: give the retry the same data on standard input");
-            }
-            let text = format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token));
+            let text = with_retry(&error, args, tx, token);
             Error::new(Error::from(error).status(), text)
         }
         (&OrderError::InstanceChanged(running) | &OrderError::Submit(SubmitError::InstanceChanged(running)), _) => {
@@ -279,6 +270,17 @@ pub(crate) fn explained(error: SendError, args: &Request, tx: TxId, token: Optio
         }
         _ => error.into(),
     }
+}
+
+/// An error's text, and the command that repeats the transaction safely.
+pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: RetryToken) -> String {
+    if args.tx.is_some() && args.retry_token.is_none() {
+        out::note("ordain: if this id was asked for before, use the --retry-token of that first attempt instead");
+    }
+    if args.data_file.as_deref().is_some_and(is_stdin) {
+        out::note("ordain: give the retry the same data on standard input");
+    }
+    format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token))
 }
 
 /// The command as it was typed, with the id and the token if it had none, quoted for a shell.

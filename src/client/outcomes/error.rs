@@ -50,7 +50,7 @@ impl fmt::Display for OutcomeError {
         match self {
             Self::Timeout => f.write_str(
                 "no outcome in time, though the transaction keeps its place; ask again, or call again with the same id. \
-                 If this lasts, check the servers, and that the participant gives this outcome and still stores it",
+                 If this lasts, check the servers, and that a replica of the participant runs and still stores this outcome",
             ),
             Self::Unattended(id) => write!(
                 f,

@@ -63,9 +63,14 @@ impl fmt::Display for ServeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Store(error) => write!(f, "this replica stops for a fault of its own: {error}"),
+            Self::Subscription(SubscriptionError::Gone { next, oldest }) => write!(
+                f,
+                "this replica needs transaction {next} of its sequence, but the servers' oldest is {oldest}; start it \
+                 from a new copy of another replica's store"
+            ),
             Self::Subscription(error) => write!(f, "{error}"),
-            Self::Cursor(error @ RegistryError::MayNotAdminister(_)) => {
-                write!(f, "{error}, or add this replica's cursor with `ordain participant add ID --cursor NAME`")
+            Self::Cursor(error @ RegistryError::MayNotAdminister(id)) => {
+                write!(f, "{error}, or run `ordain participant add {id} --cursor NAME` with this replica's name")
             }
             Self::Cursor(error) => write!(f, "cannot add the replica's cursor: {error}"),
             Self::Outcome(OutcomeError::Changed) => {

@@ -159,13 +159,16 @@ impl fmt::Display for OrderError {
             ),
             Self::NoSession(said) if said.lacks_majority() => write!(f, "{said}"),
             Self::NoSession(said) => write!(f, "no server can order: {said}; their logs say what they wait for"),
+            Self::Overloaded(wait) if wait.get() == 0 => {
+                f.write_str("overloaded: the servers, or this client's `in_flight_max`, had no room in time; retry")
+            }
             Self::Overloaded(wait) => write!(f, "overloaded: retry in {}", human(*wait)),
             Self::NoQuorum => write!(f, "no quorum: retry later"),
             Self::NotMember => write!(f, "no server reached is a member of the cluster; retry later"),
             Self::WindowExceeded => write!(
                 f,
-                "the servers can no longer tell whether the transaction has a place: its first attempt is past retention; \
-                 ask its participants, not the servers"
+                "the servers can no longer tell whether the transaction has a place: its first attempt is past retention, \
+                 or this key may not write to its participants; ask its participants, not the servers"
             ),
             Self::SessionUnknown => {
                 write!(f, "the servers do not recognise sessions that they have just opened; retry later")

@@ -1,7 +1,7 @@
 //! `serve` for the languages whose store is an SQL connection. A language only runs statements and the user's function.
 //!
 //! **Why no parameters.** Drivers mark them in different ways. All values are numbers, or ASCII without quotes.
-//! **Format.** `ordain_progress` has each participant's bookmark, and `ordain_results` its [records](Record).
+//! **Format.** `ordain_progress` has the participant's bookmark, and `ordain_results` its [records](Record).
 use ordain::wire::data::relay::OUTCOME_MAX;
 use ordain::{
     Bookmark, Call, Commit, Connector, Failure, NodeId, OrderNo, Record, Span, Store, StoreError, Transaction,
@@ -15,6 +15,15 @@ const TABLES: [&str; 3] = [
      record TEXT NOT NULL, PRIMARY KEY (participant, order_no))",
     "CREATE INDEX IF NOT EXISTS ordain_results_by_age ON ordain_results (participant, ts_ns)",
 ];
+/// For SQLite and for PostgreSQL, a query for what would fail a whole commit, and so depend on each replica's batches.
+const FAILS_COMMITS: [&str; 2] = [
+    "SELECT name FROM (SELECT name, replace(replace(sql, ' ', ''), char(10), '') AS words FROM sqlite_master) \
+     WHERE words LIKE '%CONFLICTROLLBACK%' OR words LIKE '%RAISE(ROLLBACK%' \
+     OR words LIKE '%INITIALLYDEFERRED%' AND (SELECT * FROM pragma_foreign_keys)",
+    "SELECT conname FROM pg_constraint WHERE condeferred AND pg_table_is_visible(conrelid)",
+];
+/// Stands before the bookmark while a batch is open, so that it is stored only if the function commits.
+const OPEN: &str = "open ";
 const RELEASE: &str = "RELEASE SAVEPOINT ordain_call";
 /// So that no statement exceeds SQLite's limit on its length.
 const ROWS_MAX: usize = 100;
@@ -68,7 +77,6 @@ struct Sql<'h> {
     participant: u32,
     /// The stored bookmark.
     saved: String,
-    is_open: bool,
 }
 
 impl Sql<'_> {
@@ -79,7 +87,18 @@ impl Sql<'_> {
         let read = |id| format!("SELECT bookmark FROM ordain_progress WHERE participant = {id}");
         let remove_probe = format!("DELETE FROM ordain_progress WHERE participant = {probe}");
         self.host.execute(&remove_probe)?;
+        let others = format!("SELECT participant FROM ordain_progress WHERE participant >= 0 AND participant <> {id}");
+        if let Some(other) = self.host.query(&others)? {
+            return Err(Error::argument(format_args!(
+                "this database is participant {other}'s; give participant {id} an empty one, or a copy of one of its own"
+            )));
+        }
         match self.host.query(&read(i64::from(id)))? {
+            Some(saved) if saved.starts_with(OPEN) => {
+                let text = "the function has committed, so this database has effects that would be applied again; \
+                            remove that commit, and start the replica from an earlier copy or an empty database";
+                return Err(Error::new(Code::Store, text));
+            }
             Some(saved) => self.saved = saved,
             None => _ = self.host.execute(&format!("INSERT INTO ordain_progress VALUES ({id}, '')"))?,
         }
@@ -90,7 +109,27 @@ impl Sql<'_> {
             self.host.execute(&remove_probe)?;
             return Err(Error::argument("the connection commits each statement by itself; turn its autocommit off"));
         }
-        self.host.finish(false)
+        self.check_constraints()
+    }
+
+    fn check_constraints(&mut self) -> Result<()> {
+        for query in FAILS_COMMITS {
+            let found = self.host.query(query);
+            self.host.finish(false)?;
+            match found {
+                Ok(Some(name)) => {
+                    return Err(Error::argument(format_args!(
+                        "`{name}` is checked only at the commit, or rolls back, and a replica commits many \
+                         transactions at once; replace INITIALLY DEFERRED by INITIALLY IMMEDIATE, and ROLLBACK by ABORT"
+                    )));
+                }
+                Ok(None) => break,
+                // It is another kind of database.
+                Err(error) if error.code == Code::Store => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// As the first statement of a transaction, this also opens it, and locks out any other replica on this database.
@@ -98,10 +137,11 @@ impl Sql<'_> {
         let (id, from) = (self.participant, self.saved.replace('\'', "''"));
         let update =
             format!("UPDATE ordain_progress SET bookmark = '{to}' WHERE participant = {id} AND bookmark = '{from}'");
-        if self.host.execute(&update)? == 1 {
-            return Ok(());
+        if self.host.execute(&update)? != 1 {
+            return Err("another process has moved the bookmark in this database; give each replica its own".into());
         }
-        Err("another process has moved the bookmark in this database; give each replica its own".into())
+        to.clone_into(&mut self.saved);
+        Ok(())
     }
 
     fn run(&mut self, call: &mut Call<'_>) -> std::result::Result<Vec<u8>, Failure> {
@@ -132,15 +172,17 @@ impl Store for Sql<'_> {
     }
 
     fn savepoint(&mut self) -> std::result::Result<(), StoreError> {
-        if !std::mem::replace(&mut self.is_open, true) {
-            self.move_bookmark(&self.saved.clone())?;
+        if !self.saved.starts_with(OPEN) {
+            self.move_bookmark(&format!("{OPEN}{}", self.saved))?;
         }
         Ok(self.host.execute("SAVEPOINT ordain_call").map(drop)?)
     }
 
     fn undo(&mut self) -> std::result::Result<(), StoreError> {
         let undone = self.host.execute("ROLLBACK TO SAVEPOINT ordain_call").and_then(|_| self.host.execute(RELEASE));
-        undone.map(drop).map_err(|error| format!("{error}; the function must neither commit nor roll back").into())
+        undone
+            .map(drop)
+            .map_err(|error| format!("{error}; the function must not commit, roll back, or leave a query open").into())
     }
 
     fn commit(&mut self, commit: &Commit<'_>) -> std::result::Result<(), StoreError> {
@@ -156,9 +198,7 @@ impl Store for Sql<'_> {
                 .execute(&format!("DELETE FROM ordain_results WHERE participant = {id} AND ts_ns < {}", time.get()))?;
         }
         self.move_bookmark(&bookmark)?;
-        self.host.finish(true)?;
-        (self.saved, self.is_open) = (bookmark, false);
-        Ok(())
+        Ok(self.host.finish(true)?)
     }
 
     fn find(&mut self, order: OrderNo) -> std::result::Result<Option<Record>, StoreError> {
@@ -187,7 +227,7 @@ pub fn serve(
     }
     let cursor = crate::cursor_id(Some(participant), replica)?;
     let served = crate::catch(|| {
-        let mut store = Sql { host, participant, saved: String::new(), is_open: false };
+        let mut store = Sql { host, participant, saved: String::new() };
         store.prepare()?;
         let mut service = connector.service(cursor, store)?.keep_results(keep);
         while service.store().host.goes_on()? {

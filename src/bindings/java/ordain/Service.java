@@ -1,14 +1,22 @@
 package ordain;
 
-import java.io.IOException;
+import java.io.FileNotFoundException;
+import java.io.InterruptedIOException;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Method;
+import java.lang.reflect.Proxy;
+import java.net.SocketException;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.FileSystemException;
 import java.sql.Connection;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.List;
 import java.util.Objects;
 
 /** Runs a replica of a service on a JDBC connection. docs/develop/services.md is the guide. */
@@ -19,9 +27,16 @@ public final class Service {
     private static final int APPLY = 4;
     /** How deep the causes of an exception are searched. */
     private static final int CAUSES_MAX = 100;
+    /** Not every IOException, since parsers throw that for bad data. */
+    private static final List<Class<?>> OF_SYSTEM = List.of(FileSystemException.class, FileNotFoundException.class,
+            SocketException.class, InterruptedIOException.class, InterruptedException.class);
 
     private final Connection db;
     private final Function function;
+    /** The connection as the function sees it, and the statements that this run of it has made. */
+    private final Connection lent;
+    private final List<Statement> statements = new ArrayList<>();
+    private boolean isSqlite;
     private Throwable cause;
     private long logged;
 
@@ -31,6 +46,7 @@ public final class Service {
         /**
          * Returns up to 1,024 bytes; null stands for none. If it throws, its effects are undone and its caller gets
          * {@link ErrorCode#FAILED}. A fault of the database itself stops the replica.
+         * Its statements are closed when it ends.
          */
         byte[] apply(Connection db, Call call) throws Exception;
     }
@@ -102,6 +118,24 @@ public final class Service {
     private Service(Connection db, Function function) {
         this.db = Objects.requireNonNull(db, "db");
         this.function = Objects.requireNonNull(function, "function");
+        Class<?>[] kinds = {Connection.class};
+        lent = (Connection) Proxy.newProxyInstance(Service.class.getClassLoader(), kinds, (it, m, args) -> lend(m, args));
+    }
+
+    private Object lend(Method method, Object[] args) throws Throwable {
+        String name = method.getName();
+        if (name.equals("setAutoCommit") || args == null && List.of("commit", "rollback", "close").contains(name)) {
+            throw new IllegalStateException("the function must not call " + name + ": the library ends transactions");
+        }
+        try {
+            Object returned = method.invoke(db, args);
+            if (returned instanceof Statement statement) {
+                statements.add(statement);
+            }
+            return returned;
+        } catch (InvocationTargetException thrown) {
+            throw thrown.getCause();
+        }
     }
 
     /** The same as the other {@code serve}, with results stored for seven days. */
@@ -122,10 +156,15 @@ public final class Service {
         Native.Library.load();
         try {
             db.setAutoCommit(false);
+            service.isSqlite = db.getMetaData().getDatabaseProductName().equals("SQLite");
             Codec.result(ByteBuffer.wrap(Native.serve(service, input.array(), input.position())));
         } catch (SQLException fault) {
             throw (OrdainException) new OrdainException(ErrorCode.STORE, fault.toString(), false, false).initCause(fault);
         } catch (OrdainException stopped) {
+            if (service.cause instanceof InterruptedException) {
+                Thread.currentThread().interrupt();
+                return;
+            }
             throw stopped.code() == ErrorCode.STORE ? (OrdainException) stopped.initCause(service.cause) : stopped;
         } catch (Error fatal) {
             // The native side could call nothing more, and whoever has the connection next might commit.
@@ -179,20 +218,24 @@ public final class Service {
         return reply(0);
     }
 
-    private byte[] apply(Call call) {
+    private byte[] apply(Call call) throws SQLException {
         Object[] end = {};
         try {
-            end = new Object[] {0, Objects.requireNonNullElse(function.apply(db, call), new byte[0])};
+            end = new Object[] {0, Objects.requireNonNullElse(function.apply(lent, call), new byte[0])};
         } catch (Pause paused) {
             // The call says for whom.
         } catch (Exception | AssertionError | StackOverflowError thrown) {
-            if (logged != call.transaction.order()) {
+            if (logged != call.transaction.order() && !(thrown instanceof InterruptedException)) {
                 logged = call.transaction.order();
                 String text = "the function failed for transaction " + logged;
                 System.getLogger("ordain").log(System.Logger.Level.WARNING, text, thrown);
             }
             cause = thrown;
             end = failure(thrown);
+        }
+        // An unfinished query would keep SQLite from undoing or committing.
+        while (!statements.isEmpty()) {
+            statements.remove(statements.size() - 1).close();
         }
         if (call.lacks >= 0) {
             end = new Object[] {1, (int) call.lacks};
@@ -203,14 +246,18 @@ public final class Service {
     }
 
     /** An exception of the driver or the system counts even if another wraps it. */
-    private static Object[] failure(Throwable thrown) {
+    private Object[] failure(Throwable thrown) {
         Throwable link = thrown;
         for (int depth = 0; link != null && depth < CAUSES_MAX; depth++, link = link.getCause()) {
             if (link instanceof SQLException fault) {
-                int code = fault.getClass().getName().startsWith("org.sqlite.") ? fault.getErrorCode() : 0;
+                // What has no code is SQLite's driver finding fault with the function.
+                int code = isSqlite ? Math.max(fault.getErrorCode(), 1) : 0;
                 return new Object[] {3, thrown.toString(), Objects.requireNonNullElse(fault.getSQLState(), ""), code};
-            } else if (link instanceof IOException || link instanceof InterruptedException) {
-                return new Object[] {3, thrown.toString(), "", 0};
+            }
+            for (Class<?> kind : OF_SYSTEM) {
+                if (kind.isInstance(link)) {
+                    return new Object[] {3, thrown.toString(), "", 0};
+                }
             }
         }
         return new Object[] {2, thrown.toString()};

@@ -1,4 +1,5 @@
-import java.io.IOException;
+import java.io.EOFException;
+import java.nio.file.FileSystemException;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.DriverManager;
@@ -24,10 +25,13 @@ public final class ServiceTest {
             switch (new String(call.data())) {
                 case "throw" -> throw new IllegalStateException("no apples");
                 case "null" -> sql.executeUpdate("INSERT INTO seen VALUES (NULL)");
+                case "parse" -> throw new EOFException();
+                case "commit" -> db.commit();
+                case "column" -> db.createStatement().executeQuery("INSERT INTO seen VALUES (1) RETURNING one").getBytes("no");
                 case "alone" -> call.verdictOf(2);
                 case "disk" -> {
                     if (isDiskFull) {
-                        throw new IllegalStateException(new IOException("disk full"));
+                        throw new IllegalStateException(new FileSystemException("disk full"));
                     }
                 }
                 default -> {}
@@ -63,7 +67,8 @@ public final class ServiceTest {
             var replica = CompletableFuture.runAsync(serve, work -> new Thread(work).start());
             var first = new Request(UUID.randomUUID(), ONE, "x".getBytes()).withRetryToken(client.retryToken());
             returns("1", client.call(first));
-            String[][] failures = {{"throw", "no apples"}, {"null", "NOT NULL"}, {"", "1025"}, {"alone", "not another"}};
+            String[][] failures = {{"throw", "no apples"}, {"null", "NOT NULL"}, {"", "1025"}, {"alone", "not another"},
+                {"parse", "EOFException"}, {"commit", "must not call commit"}, {"column", "no such column"}};
             for (String[] it : failures) {
                 fails(ErrorCode.FAILED, it[1], client.callAsync(UUID.randomUUID(), ONE, it[0].getBytes()));
             }

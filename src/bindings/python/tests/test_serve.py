@@ -2,10 +2,15 @@
 
 import asyncio
 import contextlib
+import errno
+import gzip
+import json
 import os
 import re
 import runpy
+import shlex
 import shutil
+import signal
 import sqlite3
 import subprocess
 import tempfile
@@ -67,6 +72,11 @@ def replica(cluster, db, function, participant=1, **options):
             stop.set()
 
 
+class UnprintableError(Exception):
+    def __str__(self):
+        raise RuntimeError
+
+
 def count(db, call):
     db.execute("INSERT INTO seen VALUES (1)")
     match call.data:
@@ -78,6 +88,13 @@ def count(db, call):
             return bytes(1025)
         case b"text":
             return "done"
+        case b"parse":
+            gzip.decompress(call.data)
+        case b"open":
+            rows = db.connection.execute("INSERT INTO seen VALUES (1), (1), (1) RETURNING one")
+            raise UnprintableError(rows.fetchone())
+        case b"driver":
+            db.execute("SELECT CAST(x'ff' AS TEXT)" if isinstance(db, sqlite3.Cursor) else "SELECT no").fetchall()
         case b"alone":
             call.verdict_of(1)
     return b"%d" % db.execute("SELECT count(*) FROM seen").fetchone()
@@ -90,6 +107,9 @@ def test_failures_are_undone_and_results_outlast_caller_and_replica(cluster, con
         "long": "1025",
         "text": "not str",
         "alone": "another",
+        "parse": "BadGzipFile",
+        "open": "UnprintableError",
+        "driver": "decode|does not exist",
     }
     ids, token = {data: uuid.uuid4() for data in ["first", *failures, "last"]}, None
     for _ in range(2):
@@ -104,7 +124,15 @@ def test_failures_are_undone_and_results_outlast_caller_and_replica(cluster, con
         assert served.result() is None
 
 
-@pytest.mark.parametrize("fault", [sqlite3.OperationalError("disk full"), MemoryError(), KeyboardInterrupt()])
+@pytest.mark.parametrize(
+    "fault",
+    [
+        sqlite3.OperationalError("database or disk is full"),
+        OSError(errno.EIO, "read"),
+        MemoryError(),
+        KeyboardInterrupt(),
+    ],
+)
 def test_a_fault_of_one_replica_stops_it_and_is_not_the_result(cluster, connect, fault):
     def faulty(db, call):
         count(db, call)
@@ -133,6 +161,44 @@ def test_autocommit_and_a_second_replica_on_one_database_are_refused(cluster, co
                 calls += 1
                 assert client.call(uuid.uuid4(), [1], b"x") == b"%d" % calls
             assert "another process" in str((first if first.done() else second).exception())
+
+
+def test_a_database_of_another_participant_or_with_a_commit_of_the_function_is_refused(cluster, connect):
+    def commits(db, call):
+        count(db, call)
+        db.connection.commit()
+
+    with ordain.Client(*cluster.address, timeout=60) as client:
+        client.send(uuid.uuid4(), [1], b"x")
+    for words in "must not commit", "has committed":
+        with pytest.raises(ordain.StoreError, match=words):
+            ordain.serve(*cluster.address, 1, connect(), commits, replica="a")
+    with pytest.raises(ordain.InvalidArgumentError, match="participant 1's"):
+        ordain.serve(*cluster.address, 2, connect(), count, replica="a")
+    assert connect().execute("SELECT count(*) FROM seen").fetchone() == (1,)
+
+
+def test_a_constraint_that_would_fail_a_whole_batch_is_refused(cluster, connect):
+    db, columns = connect(), ["a INTEGER UNIQUE, b INTEGER REFERENCES holds (a) DEFERRABLE INITIALLY DEFERRED"]
+    if isinstance(db, sqlite3.Connection):
+        db.execute("PRAGMA foreign_keys = ON")
+        columns.append("a UNIQUE ON CONFLICT ROLLBACK")
+    for it in columns:
+        db.execute(f"CREATE TABLE holds ({it})")
+        with pytest.raises(ordain.InvalidArgumentError, match="`holds"):
+            ordain.serve(*cluster.address, 1, db, count, replica="a")
+        db.execute("DROP TABLE holds")
+
+
+def test_ctrl_c_in_the_shell_prints_the_command_that_gets_the_result(cluster, connect):
+    command = [os.environ["ORDAIN"], "call", "--config", cluster.config, "--participants=1", "--timeout=60s", "--json"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as waiting:
+        with ordain.Subscription(*cluster.address, 1) as feed:
+            assert feed.next_batch(timeout=60)
+        waiting.send_signal(signal.SIGINT)
+        retry = json.load(waiting.stdout)["error"].partition(": ")[2]
+    with replica(cluster, connect(), count):
+        assert (waiting.returncode, json.loads(subprocess.check_output(shlex.split(retry)))["text"]) == (69, "1")
 
 
 def test_old_results_expire(cluster, connect):

@@ -2,6 +2,7 @@
 
 import logging
 import sys
+import traceback
 from collections.abc import Callable
 from typing import Any, Protocol
 from uuid import UUID
@@ -14,6 +15,8 @@ from ._types import Data, KeyFile, Part, Servers
 _log = logging.getLogger("ordain")
 # The exceptions of DB-API that need not follow from a statement.
 _OF_DRIVER = {"OperationalError", "InterfaceError", "InternalError"}
+# SQLite's texts for the faults of one replica. Python 3.10 gives no code, and no version does for its own errors.
+_OF_SQLITE = ("database ", "disk I/O", "attempt to write", "unable to open", "interrupted", "locking ", "file is not")
 _Verdicts = list[tuple[int, bytes | None, str | None]]
 
 
@@ -52,7 +55,7 @@ class Call:
 
     @property
     def sender(self) -> int | None:
-        """The principal that sent it, if it has data. Compare it with `ordain.principal(name)`."""
+        """The principal that sent it, if it has data. Compare it with `ordain.principal(name)`. It has 64 bits."""
         return self._transaction.sender
 
     @property
@@ -126,7 +129,9 @@ class _Host:
             if self.logged != call.order:
                 _log.warning("the function failed for transaction %d", call.order, exc_info=True)
             self.cause, self.logged = error, call.order
-            text = f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode()
+            # The frames may hold cursors with unfinished queries.
+            traceback.clear_frames(error.__traceback__)
+            text = "".join(traceback.format_exception_only(error)).strip().encode(errors="backslashreplace").decode()
             return call._verdict, None, call._lacks, text, *self.fault(error)
         finally:
             # An unfinished query would keep SQLite from undoing or committing.
@@ -141,7 +146,11 @@ class _Host:
             state = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or ""
             code = getattr(error, "sqlite_errorcode", None) or 0
             names = {kind.__name__ for kind in type(error).__mro__}
-            if state or code or names & _OF_DRIVER or isinstance(error, (MemoryError, OSError)):
+            if not code and type(error).__module__ == "sqlite3":
+                code = int(not str(error).startswith(_OF_SQLITE))
+            # A parser's `OSError` has no number.
+            is_of_system = isinstance(error, MemoryError) or (isinstance(error, OSError) and error.errno is not None)
+            if state or code or names & _OF_DRIVER or is_of_system:
                 return str(state), code
             error = error.__cause__ or error.__context__
         return None, 0
