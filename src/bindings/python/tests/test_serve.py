@@ -13,6 +13,7 @@ import shutil
 import signal
 import sqlite3
 import subprocess
+import sys
 import tempfile
 import threading
 import time
@@ -222,6 +223,19 @@ def test_many_calls_in_flight_and_a_cancelled_one_keeps_its_turn(cluster, connec
         replies = list(client.call_many((uuid.uuid4(), [1], b"raise" if n == 0 else b"x") for n in range(2000)))
         assert [type(reply.error) for reply in replies if reply.error] == [ordain.FailedError]
         assert {r.user: r.result() for r in replies if r.user} == {n: b"%d" % (10 + n) for n in range(1, 2000)}
+
+
+def test_the_service_of_the_readme_outlives_a_replica(cluster, tmp_path):
+    code = re.search(r"```python\n(.*?)```", (PAGE.parents[2] / "README.md").read_text(), re.DOTALL)[1]
+    env = os.environ | dict(zip(["ORDAIN_SERVERS", "ORDAIN_KEY"], cluster.address))
+    with contextlib.ExitStack() as stack, ordain.Client(*cluster.address, timeout=60) as client:
+        replicas = [subprocess.Popen([sys.executable, "-c", code, name], cwd=tmp_path, env=env) for name in "ab"]
+        for it in replicas:
+            stack.enter_context(it)
+            stack.callback(it.kill)
+        for visit, it in enumerate(replicas, 1):
+            assert client.call(uuid.uuid4(), [7], b"Ada") == b"visit %d" % visit
+            it.kill()
 
 
 def test_the_timer_of_the_manual_expires_a_hold(cluster, tmp_path):
