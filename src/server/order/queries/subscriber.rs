@@ -22,6 +22,8 @@ pub(super) const GATHER: Span = Span::millis(1);
 /// only if its sequence grows by thousands a second.
 pub(super) const PACE: Span = Span::micros(250);
 pub(super) const BURST: u64 = 8;
+/// The pace after a page of one transaction. A caller that waits for each result sends no second one to gather.
+pub(super) const PACE_OF_ONE: Span = Span::micros(80);
 
 /// A subscriber that the archive cannot serve is tried again after this time, or when a chunk comes.
 const BLOCKED: Span = Span::millis(50);
@@ -258,7 +260,8 @@ impl Subscriber {
                 self.full = 0;
             } else {
                 let earliest = LocalTime::new(now.get().saturating_sub((BURST - 1) * PACE.get()));
-                self.paced = self.paced.clamp(earliest, now).plus(PACE);
+                let pace = if head.next.number > at.number + 1 { PACE } else { PACE_OF_ONE };
+                self.paced = self.paced.clamp(earliest, now).plus(pace);
             }
         } else if TAIL_PROBES.get(probes).is_some_and(|pause| now >= self.sent.plus(*pause)) {
             probes += 1;

@@ -4,7 +4,7 @@ use ordain_wire::data::read::{Cursor, PAGE_CHARGE, Read, TAIL_PROBES, Transactio
 use ordain_wire::frame::IdShare;
 use ordain_wire::transaction::TransactionView;
 
-use super::super::subscriber::{BURST, PACE};
+use super::super::subscriber::{BURST, PACE, PACE_OF_ONE};
 use super::*;
 
 /// A message that was sent: a page, or a refusal.
@@ -170,9 +170,9 @@ fn a_burst_is_pushed_at_once_then_pages_gather_and_probes_follow_the_last() {
     let mut fixture = Fixture::new(100);
     fixture.subscribe(1, subscription(1, 1));
     assert_eq!(fixture.settle().len(), 1);
-    for order in 1..=BURST {
-        fixture.order(&[1], 10);
-        assert_eq!(orders(&fixture.step().0), [order]);
+    for page in 1..=BURST {
+        (0..2).for_each(|_| fixture.order(&[1], 10));
+        assert_eq!(orders(&fixture.step().0), [2 * page - 1, 2 * page]);
     }
     (0..2).for_each(|_| fixture.order(&[1], 10));
     for (pause, count) in [(PACE, 2), (TAIL_PROBES[0], 0), (TAIL_PROBES[1], 0)] {
@@ -180,9 +180,23 @@ fn a_burst_is_pushed_at_once_then_pages_gather_and_probes_follow_the_last() {
         assert_eq!((sent.len(), wake), (0, fixture.now.plus(pause)));
         fixture.now = wake;
         let (sent, _) = fixture.step();
-        assert_eq!((orders(&sent).len(), sent[0].head.next), (count, Cursor::new(BURST + 3, 0)));
+        assert_eq!((orders(&sent).len(), sent[0].head.next), (count, Cursor::new(2 * BURST + 3, 0)));
     }
     assert!(fixture.settle().is_empty());
+}
+
+#[test]
+fn transactions_that_come_one_by_one_wait_only_beyond_their_own_pace() {
+    let mut fixture = Fixture::new(1_000);
+    fixture.subscribe(1, subscription(1, 1));
+    fixture.settle();
+    let mut is_pushed_after = |pause| {
+        fixture.now = fixture.now.plus(pause);
+        fixture.order(&[1], 0);
+        !fixture.step().0.is_empty()
+    };
+    assert!((0..30).all(|_| is_pushed_after(PACE_OF_ONE)));
+    assert!(!(0..30).all(|_| is_pushed_after(Span::default())));
 }
 
 #[test]
