@@ -5,7 +5,7 @@
 //! **Limits**: [`OPEN_MAX`] questions and uncollected results; [`BURST`] questions a millisecond; [`EARLY_MAX`]
 //! results that have come before their places.
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of};
@@ -13,7 +13,7 @@ use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 
 use super::pieces::Pieces;
 use super::watch::Watches;
-use super::{BACKOFF, OutcomeError, Ticket};
+use super::{BACKOFF, IdMap, OutcomeError, Ticket};
 use crate::outbox::Outbox;
 use crate::warnings::SILENCE;
 
@@ -29,7 +29,7 @@ const PAUSE_EACH_NS: u64 = 100_000;
 #[derive(Debug, Default)]
 struct Open {
     subject: Subject,
-    participants: Vec<u8>,
+    participants: Vec<NodeId>,
     due: LocalTime,
     deadline: LocalTime,
     /// When it first left, or began to wait for an unasked result. From then on it has a timer.
@@ -66,7 +66,7 @@ pub(super) struct Overdue {
 
 #[derive(Debug, Default)]
 pub(crate) struct Questions {
-    open: HashMap<u32, Open>,
+    open: IdMap<u32, Box<Open>>,
     /// The questions that have yet to leave, oldest first, and when the others are repeated.
     new: VecDeque<u32>,
     timers: BTreeSet<(LocalTime, u32)>,
@@ -81,7 +81,7 @@ pub(crate) struct Questions {
     burst: (LocalTime, usize),
     pub(super) watches: Watches,
     /// The open questions of calls, by order number.
-    calls: HashMap<OrderNo, u32>,
+    calls: IdMap<OrderNo, u32>,
     /// Unasked results whose calls have no place yet, by order number.
     early: BTreeMap<OrderNo, (Subject, Pieces)>,
     pub(super) overdue: Option<Overdue>,
@@ -95,7 +95,7 @@ impl Questions {
 
     pub(super) fn ask(
         &mut self,
-        ticket: &Ticket,
+        ticket: Ticket,
         participant: NodeId,
         number: u8,
         deadline: LocalTime,
@@ -108,9 +108,9 @@ impl Questions {
         let is_free = |id: &u32| *id != 0 && !self.open.contains_key(id) && !self.ended.contains_key(id);
         let id = ids.find(is_free).unwrap_or_default();
         let subject = Subject { participant, landmark: ticket.landmark, number };
-        let participants = ticket.participants.iter().flat_map(|id| id.get().to_le_bytes()).collect();
+        let participants = ticket.participants;
         let (pause, server) = (self.first_pause(), self.preferred);
-        self.open.insert(id, Open { subject, participants, deadline, pause, server, ..Open::default() });
+        self.open.insert(id, Box::new(Open { subject, participants, deadline, pause, server, ..Open::default() }));
         self.new.push_back(id);
         self.last_id = id;
         Ok(id)
@@ -120,7 +120,7 @@ impl Questions {
     pub(crate) fn ask_for_call(
         &mut self,
         (now, deadline): (LocalTime, LocalTime),
-        (ticket, has_data): (&Ticket, bool),
+        (ticket, has_data): (Ticket, bool),
         outbox: &mut Outbox,
     ) -> Result<u32, OutcomeError> {
         let (participant, order) = (ticket.participants.first().copied().unwrap_or_default(), ticket.order());
@@ -180,7 +180,7 @@ impl Questions {
 
     /// Ends a question as if its time had run out.
     pub(crate) fn expire(&mut self, id: u32) {
-        if let Some(error) = self.open.get(&id).map(Open::why_late) {
+        if let Some(error) = self.open.get(&id).map(|open| open.why_late()) {
             self.end(id, Err(error));
         }
     }
@@ -256,7 +256,8 @@ impl Questions {
                 continue;
             }
             let asker = Asker { id, ..Asker::EXTENDED };
-            outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &open.participants });
+            let named = Vec::from_iter(open.participants.iter().flat_map(|id| id.get().to_le_bytes()));
+            outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &named });
             if std::mem::take(&mut open.is_watched) {
                 self.watches.doubt(subject.participant);
             } else if open.asked.is_some() {
@@ -287,7 +288,7 @@ mod tests {
         let (mut questions, mut now) = (Questions::new(3, 0), LocalTime::default());
         let mut pause_if_it_takes = |ms| {
             let ticket = Ticket::new(Default::default(), 0, [1]);
-            let id = questions.ask(&ticket, NodeId::new(1), 0, LocalTime::NEVER).unwrap();
+            let id = questions.ask(ticket, NodeId::new(1), 0, LocalTime::NEVER).unwrap();
             questions.poll(now, &mut Outbox::default());
             let (pause, subject) = (questions.due().since(now), questions.open[&id].subject);
             now = now.plus(Span::millis(ms));

@@ -85,7 +85,8 @@ impl AsyncOutcomes {
     /// # Errors
     /// If the outcome cannot come.
     pub async fn wait(&self, ticket: &Ticket, participant: NodeId, number: u8) -> Result<Vec<u8>, OutcomeError> {
-        let id = lock(&self.shared).outcomes.sides.questions.ask(ticket, participant, number, LocalTime::NEVER)?;
+        let id =
+            lock(&self.shared).outcomes.sides.questions.ask(ticket.clone(), participant, number, LocalTime::NEVER)?;
         let (_asked, mut has_yielded) = (Asked(&self.shared, id), false);
         poll_fn(|context| {
             if !std::mem::replace(&mut has_yielded, true) {

@@ -7,11 +7,13 @@
 //! | `sides`, `asker`, `responder` | the logic, without I/O |
 //! | `watch` | results that come without a question |
 //! | `pieces` | joins a long outcome |
+//! | `id_map` | the maps of these |
 //! | `ticket`, `error` | what the caller gets |
 
 mod asker;
 mod async_outcomes;
 mod error;
+mod id_map;
 mod pieces;
 mod responder;
 mod sides;
@@ -31,6 +33,7 @@ use ordain_wire::client::ToClient;
 
 pub use self::async_outcomes::AsyncOutcomes;
 pub use self::error::OutcomeError;
+pub(crate) use self::id_map::IdMap;
 pub use self::responder::Question;
 pub(crate) use self::sides::Sides;
 pub use self::ticket::Ticket;
@@ -105,7 +108,7 @@ impl Outcomes {
         number: u8,
         timeout: Span,
     ) -> Result<u32, OutcomeError> {
-        self.sides.questions.ask(ticket, participant, number, clock::monotonic().plus(timeout))
+        self.sides.questions.ask(ticket.clone(), participant, number, clock::monotonic().plus(timeout))
     }
 
     /// Forgets a question, and its result.

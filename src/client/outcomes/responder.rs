@@ -2,7 +2,7 @@
 //!
 //! **Why it never says "there is none".** Another replica may be further, or may store more.
 //! **Limits**: [`KEPT_MAX`] each of outcomes, waiting askers, and questions for the program. Askers repeat what is dropped.
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span};
@@ -10,7 +10,7 @@ use ordain_wire::data::relay::{Asker, BYTES_MAX, OUTCOME_MAX, Piece, Relay, Subj
 use ordain_wire::history::Landmark;
 
 use super::watch::Watchers;
-use super::{BACKOFF, OutcomeError, Ticket};
+use super::{BACKOFF, IdMap, OutcomeError, Ticket};
 use crate::outbox::Outbox;
 
 const KEPT_MAX: usize = 16_384;
@@ -75,9 +75,11 @@ impl Given {
 #[derive(Debug, Default)]
 pub(super) struct Responder {
     pub(super) id: NodeId,
-    given: HashMap<Key, Given>,
+    /// The recent outcomes, each at its count modulo [`KEPT_MAX`], and where to find them.
+    given: Vec<(Key, Given)>,
+    count: usize,
+    index: IdMap<Key, usize>,
     pub(super) watchers: Watchers,
-    by_age: VecDeque<Key>,
     waiters: BTreeMap<(Key, Asker), Waiter>,
     pub(super) questions: BTreeSet<Question>,
     pub(super) renew_at: LocalTime,
@@ -108,19 +110,13 @@ impl Responder {
             return Err(OutcomeError::TooLong(outcome.len()));
         }
         let key = key_of(ticket.landmark, number);
-        if let Some(given) = self.given.get(&key) {
+        if let Some((_, given)) = self.index.get(&key).map(|at| &self.given[*at]) {
             let is_same = given.bytes == outcome && given.is_failure == is_failure;
             return if is_same { Ok(()) } else { Err(OutcomeError::Changed) };
-        }
-        if self.by_age.len() == KEPT_MAX
-            && let Some(oldest) = self.by_age.pop_front()
-        {
-            self.given.remove(&oldest);
         }
         let mut given = Given { ticket: ticket.clone(), bytes: outcome.to_vec(), is_failure, is_sent: false };
         let is_result = number == 0 && ticket.participants.first() == Some(&self.id);
         let mut watcher = ticket.sender.filter(|_| is_result).and_then(|sender| self.watchers.of(now, sender));
-        self.by_age.push_back(key);
         self.questions.remove(&Question { order: ticket.landmark.order, number });
         while let Some((&at, waiter)) =
             self.waiters.range((key, Asker::default())..).next().filter(|(at, _)| at.0 == key)
@@ -132,7 +128,13 @@ impl Responder {
         if let Some(watcher) = watcher {
             given.send(Subject { participant: self.id, landmark: ticket.landmark, number }, watcher, outbox);
         }
-        self.given.insert(key, given);
+        let at = self.count % KEPT_MAX;
+        match self.given.get_mut(at) {
+            Some(oldest) => _ = self.index.remove(&std::mem::replace(oldest, (key, given)).0),
+            None => self.given.push((key, given)),
+        }
+        self.index.insert(key, at);
+        self.count = self.count.wrapping_add(1);
         Ok(())
     }
 
@@ -141,7 +143,7 @@ impl Responder {
         let waiter =
             Waiter { server, subject, readable: Participants::new(bytes).get(0), expires: now.plus(WAITER_TTL) };
         let key = key_of(subject.landmark, subject.number);
-        if let Some(given) = self.given.get_mut(&key) {
+        if let Some((_, given)) = self.index.get(&key).map(|at| &mut self.given[*at]) {
             if given.is_sent {
                 outbox.note_repeat(now);
             }

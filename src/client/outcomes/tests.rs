@@ -39,7 +39,7 @@ fn give(responder: &mut Sides, now: LocalTime, order: u64, outcome: Result<&[u8]
 }
 
 fn call(caller: &mut Sides, now: LocalTime, order: u64) -> u32 {
-    caller.questions.ask_for_call((now, LocalTime::NEVER), (&ticket(order), true), &mut caller.outbox).unwrap()
+    caller.questions.ask_for_call((now, LocalTime::NEVER), (ticket(order), true), &mut caller.outbox).unwrap()
 }
 
 /// After two calls, which have asked.

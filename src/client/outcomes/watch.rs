@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use ordain_types::{LocalTime, NodeId, Principal, ServerId, Span};
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 
+use super::IdMap;
 use crate::outbox::Outbox;
 
 const WATCHES_MAX: usize = 1_024;
@@ -27,7 +28,7 @@ struct Watch {
 
 /// The caller's side.
 #[derive(Debug, Default)]
-pub(super) struct Watches(HashMap<NodeId, Watch>);
+pub(super) struct Watches(IdMap<NodeId, Watch>);
 
 impl Watches {
     /// Renews the watch if that is due. Returns whether this call's result comes unasked.

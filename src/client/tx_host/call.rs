@@ -2,7 +2,6 @@
 //!
 //! A call is a request, and then a question ([`crate::outcomes`]) on the same socket. It takes the room of one request
 //! until both have ended.
-use std::collections::HashMap;
 use std::error::Error;
 use std::fmt;
 
@@ -10,7 +9,7 @@ use ordain_os::clock;
 use ordain_types::{LocalTime, NodeId, TxId};
 
 use super::{Ask, Client, Handle, SendError, Sent};
-use crate::outcomes::{OutcomeError, Sides};
+use crate::outcomes::{IdMap, OutcomeError, Sides};
 use crate::retry_token::RetryToken;
 
 /// Why a call returned no result.
@@ -57,13 +56,16 @@ struct Call {
     question: Option<u32>,
 }
 
+/// A request that has ended. It is large, and is moved several times.
+type Ended = Box<(Sent, Option<RetryToken>)>;
+
 /// The calls in flight.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    all: HashMap<Handle, Call>,
+    all: IdMap<Handle, Call>,
     /// The requests that have ended in this turn, and those that wait for their results, by question.
-    sent: Vec<(Sent, Option<RetryToken>)>,
-    asked: HashMap<u32, (Sent, Option<RetryToken>)>,
+    sent: Vec<Ended>,
+    asked: IdMap<u32, Ended>,
 }
 
 impl Calls {
@@ -73,7 +75,7 @@ impl Calls {
     }
 
     pub(super) fn on_sent(&mut self, sent: Sent, token: Option<RetryToken>) {
-        self.sent.push((sent, token));
+        self.sent.push(Box::new((sent, token)));
     }
 
     /// How many have a place, and wait for their result.
@@ -143,23 +145,24 @@ impl Client {
     /// Asks for the results of the calls that have got their places, and ends those that have their results.
     pub(super) fn turn_calls(&mut self, now: LocalTime) {
         let (Some(sides), results) = (self.sides.as_deref_mut(), &mut self.results) else { return };
-        for (mut sent, token) in std::mem::take(&mut results.calls.sent) {
+        for mut ended in std::mem::take(&mut results.calls.sent) {
+            let sent = &mut ended.0;
             if let (Ok(place), Some(call)) = (&sent.result, results.calls.all.get_mut(&sent.handle)) {
-                let subject = (&place.ticket(), call.has_data);
+                let subject = (place.ticket(), call.has_data);
                 match sides.questions.ask_for_call((now, call.deadline), subject, &mut sides.outbox) {
                     Ok(id) => {
-                        results.calls.asked.insert(*call.question.insert(id), (sent, token));
+                        results.calls.asked.insert(*call.question.insert(id), ended);
                         continue;
                     }
                     Err(error) => sent.outcome = Some(Err(error)),
                 }
             }
             results.calls.all.remove(&sent.handle);
-            results.finish(sent);
+            results.finish(ended.0);
         }
         sides.questions.poll(now, &mut sides.outbox);
         while let Some((id, outcome)) = sides.questions.ended.pop_first() {
-            let Some((sent, token)) = results.calls.asked.remove(&id) else { continue };
+            let Some((sent, token)) = results.calls.asked.remove(&id).map(|ended| *ended) else { continue };
             // The program is told to call again, and that must not get a second place.
             if let (Err(OutcomeError::Timeout | OutcomeError::Unattended(_)), Some(token)) = (&outcome, token) {
                 results.undecided.keep(sent.tx, token);
