@@ -89,8 +89,13 @@ pub(crate) struct View<'a> {
 }
 
 impl View<'_> {
+    /// An heir shows that its member has ended, so D, which a slow third server may make long, need not pass (S270).
+    fn timeouts_of<'t>(&self, server: ServerId, usual: Timeouts<'t>) -> Timeouts<'t> {
+        if self.inherited.contains(server) { Timeouts { d: Span::default(), ..usual } } else { usual }
+    }
+
     fn grace(&self, server: ServerId) -> Span {
-        if self.set_aside.contains(server) { GRACE } else { Span::default() }
+        if (self.set_aside - self.inherited).contains(server) { GRACE } else { Span::default() }
     }
 
     fn heard(&self, server: ServerId) -> LocalTime {
@@ -248,9 +253,7 @@ impl FailureDetector {
                 silent.insert(server);
                 continue;
             };
-            // Its heir shows that it has ended, so D, which a slow third server may make long, need not pass (S270).
-            let timeouts =
-                if view.inherited.contains(server) { Timeouts { d: Span::default(), ..timeouts } } else { timeouts };
+            let timeouts = view.timeouts_of(server, timeouts);
             let silence = self.silent_since(server, view).plus(timeouts.silence());
             let promise = if view.inherited.contains(server) {
                 LocalTime::NEVER
@@ -275,7 +278,8 @@ impl FailureDetector {
         }
         // A server without a stream blocks no entry, but promoting a successor depends on whether it is alive.
         for server in view.quorum.peers() - writers - vacant {
-            let due = self.silent_since(server, view).plus(timeouts.silence()).plus(view.grace(server));
+            let silence = view.timeouts_of(server, timeouts).silence();
+            let due = self.silent_since(server, view).plus(silence).plus(view.grace(server));
             if due <= self.read_until {
                 silent.insert(server);
             } else {

@@ -134,7 +134,7 @@ impl<W: Copy> Replica<W> {
             self.state.change.send_at(now.local);
             self.state.change.note_restart(self.voter(), from.server);
         }
-        if !self.is_named(from) && self.writers().contains(from.server) {
+        if !self.is_named(from) {
             self.state.failure_detector.reset_timer();
         }
         self.state.settings_exchange.on_offer(from, &join.terms);

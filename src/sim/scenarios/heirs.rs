@@ -429,3 +429,16 @@ fn s270_a_restart_from_the_journal_costs_no_d() {
     sim.reboot(A);
     assert_eq!(try_order(&mut sim, B, 2, Span::new(LONG.get() / 4), all), Some(2));
 }
+
+/// A has no stream, so it is replaced only once the others suspect it.
+#[test]
+fn s270_the_heir_of_a_member_without_a_stream_waits_for_no_d() {
+    let mut sim = cluster(3, ON, None);
+    sim.set_failure_timeout(Span::millis(20));
+    sim.run_until(|it| it.from != A && it.to != A, |sim| sim.epoch(B) == 1 && sim.epoch(C) == 1);
+    sim.set_failure_timeout(LONG);
+    sim.run_until(|it| it.to != A, |sim| sim.replicas[B].suspects() | sim.replicas[C].suspects() == 0);
+    sim.reboot(A);
+    sim.run(Span::new(LONG.get() / 4), all);
+    assert!(sim.replicas[A].is_member());
+}
