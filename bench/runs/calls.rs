@@ -123,7 +123,7 @@ fn in_python(
     let key = cluster.config().with_file_name("bench.key");
     Identity::derive(&read_cluster(&key.with_file_name("cluster.key"))?, "bench")?.create(&key)?;
     let servers: Vec<String> = cluster.addresses().servers.iter().map(ToString::to_string).collect();
-    let mut command = process::command(&python.join("bin/python"));
+    let mut command = process::command(python.join("bin/python"));
     command.args(["bench/bindings/bench.py", if is_many { "many" } else { "one" }]).current_dir(ROOT);
     command.arg((count(duration.get()) / 1e9).to_string()).arg(if is_call { "call" } else { "send" });
     let found: Value =

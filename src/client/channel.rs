@@ -1,7 +1,7 @@
 //! Seals and opens a client's datagrams, and encrypts them for the servers that ask ([`ordain_wire::encryption`]).
 //!
 //! **Invariants.** Once one server asks, all get encrypted datagrams for ever, so no replay or misconfigured server can
-//! turn it off. Only with [`ALLOW_CLEAR`], and while none requires it, a server that does not ask gets them in clear.
+//! turn it off. Only with `ALLOW_CLEAR`, and while none requires it, a server that does not ask gets them in clear.
 //! **Not here**: asking before a transaction is sent. Callers do that after `CLEAR_TTL`.
 
 use ordain_types::{Principal, ServerId, ServerSet, Span};

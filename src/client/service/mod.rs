@@ -166,7 +166,7 @@ impl<S: Store> Service<S> {
     /// caller gets an error.
     ///
     /// # Errors
-    /// Why the replica has stopped. An [`Interrupter`](crate::Interrupter) stops it from outside.
+    /// Why the replica has stopped. An [`Interrupter`](ordain_os::poll::Interrupter) stops it from outside.
     pub fn serve(
         &mut self,
         mut function: impl FnMut(&mut S, &mut Call<'_>) -> Result<Vec<u8>, Failure>,
