@@ -203,6 +203,7 @@
 //! | S263 | a late retry reaches an archive that has a hole where its first attempt is | R-LATE | `mutations` |
 //! | S270 | a server restarts from its journal while a slow one makes D long | R-SUSPECT | `scenarios` |
 //! | S271 | the source of a snapshot is heard, but deaf | R-JUMP | `scenarios` |
+//! | S272 | the coordinator forms an instance, and is cut off for seconds | R-BOOTSTRAP | `scenarios` |
 
 use std::fmt;
 

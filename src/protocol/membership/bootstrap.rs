@@ -5,8 +5,9 @@
 //! the coordinator forms `C_0`. So two first configurations never share an incarnation, and the second forms only when
 //! every incarnation of the first is gone.
 //! **Refinement**: every HELLO from the coordinator's incarnation renews the vote, so the last host can start minutes
-//! later without any server changing its incarnation. If a vote is not renewed for [`PLEDGE_TTL`], the process picks a
-//! new incarnation. To the others, that looks like a crash.
+//! later without any server changing its incarnation. If a vote is not renewed for [`PLEDGE_TTL`], and another process of
+//! the coordinator asks for it, the voter picks a new incarnation. To the others, that looks like a crash. Silence alone
+//! is no reason: the coordinator may have formed `C_0`, which would then lose its majority (S272).
 //! **Why every server sends HELLO.** HELLO carries the settings that must match (`settings_exchange`). So a server that
 //! restarts with an edited file learns of the difference before it takes anything from a member.
 //! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining a running instance (`rejoin`).
@@ -17,7 +18,7 @@ use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// How often a process without a configuration sends HELLO.
 pub const ASK_EVERY: Span = Span::millis(50);
-/// If the coordinator does not renew a vote within this time, the process abandons the vote and its incarnation.
+/// If the coordinator does not renew a vote within this time, a successor of it may have one.
 pub const PLEDGE_TTL: Span = Span::secs(5);
 
 /// The server that forms the instance. `founders` are all servers but those that the settings leave vacant.
@@ -37,6 +38,9 @@ struct Pledge {
 pub struct Bootstrap {
     /// The coordinator's incarnation that this process voted for, and when that last asked.
     voted_for: Option<Pledge>,
+    /// Since then, [`PLEDGE_TTL`] has passed, and another incarnation has asked.
+    has_lapsed: bool,
+    has_rival: bool,
     /// At the coordinator, by server: the incarnation that voted, and when it last did.
     votes: [Option<Pledge>; SERVERS_MAX],
     hello_at: LocalTime,
@@ -48,7 +52,7 @@ impl Bootstrap {
         if me == coordinator(founders) {
             founders.without(me).filter(|peer| self.votes[peer.index()].is_none())
         } else {
-            founders.filter(|peer| peer == coordinator(founders) && self.voted_for.is_none())
+            founders.filter(|peer| peer == coordinator(founders) && (self.voted_for.is_none() || self.has_lapsed))
         }
     }
 
@@ -67,12 +71,14 @@ impl Bootstrap {
         if votes {
             self.voted_for = Some(Pledge { incarnation: coordinator, renewed: now });
         }
+        self.has_rival = !votes;
         votes
     }
 
-    /// Abandons this process's vote if it was not renewed. Returns true if so: the process needs a new incarnation.
+    /// Abandons this process's vote if it has lapsed and is asked for. Returns true if so: it needs a new incarnation.
     pub(crate) fn expire_own_vote(&mut self, now: LocalTime) -> bool {
-        self.voted_for.take_if(|vote| now.since(vote.renewed) >= PLEDGE_TTL).is_some()
+        self.has_lapsed = self.voted_for.is_some_and(|vote| now.since(vote.renewed) >= PLEDGE_TTL);
+        self.voted_for.take_if(|_| self.has_lapsed && self.has_rival).is_some()
     }
 
     pub(crate) fn on_vote(&mut self, now: LocalTime, from: ServerId, incarnation: Incarnation) {

@@ -405,11 +405,15 @@ fn s37_an_instance_with_a_living_member_is_the_only_one() {
     assert_eq!(sim.replicas[A].not_named(), Some(first));
 }
 
-/// One server abandons its vote. The instance still forms with its other members, and that server never joins it.
+/// One server abandons its vote for another process of A. The instance still forms, and that server never joins it.
 #[test]
 fn s37_a_server_that_abandoned_its_vote_never_joins() {
     let mut sim = s37(None);
     sim.lose(A, C);
+    let mut rival = Sim::fresh(3, None);
+    rival.restart(A);
+    rival.turn(A);
+    rival.take(A, C).iter().for_each(|hello| sim.deliver(hello));
     sim.local += 5_100_000_000;
     sim.turn(C);
     sim.queue.retain(|datagram| datagram.from != C);

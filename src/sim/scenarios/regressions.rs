@@ -381,3 +381,14 @@ fn s256_a_clock_error_that_has_passed_does_not_put_off_a_suspicion() {
         sim.epoch(A) > 0
     });
 }
+
+/// S272. A forms the instance, and is cut off before B and C learn that.
+#[test]
+fn s272_a_silent_coordinator_does_not_cost_its_voters_their_seats() {
+    let mut sim = Sim::fresh(3, None);
+    let is_config = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::Config(_)));
+    sim.run_until(|it| !is_config(it), |sim| sim.replicas[A].is_member());
+    sim.run(Span::secs(6), |it| it.from != A && it.to != A);
+    sim.run(Span::secs(1), all);
+    assert!(sim.replicas.iter().all(|it| it.is_member() && !it.is_lost()));
+}
