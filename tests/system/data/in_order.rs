@@ -42,7 +42,7 @@ fn order_waits_for_the_last_upgrade_and_then_keeps_older_releases_out() {
 fn is_supported(client: &mut Client, number: u64) -> bool {
     wait_for("an outcome", || {
         client.resume();
-        match send(client, number, 1, 0) {
+        match send(client, number, 1, 0).map_err(SendError::into_latest) {
             Err(SendError::Order(OrderError::Deadline(Some(Refusal::Malformed)))) => None,
             Err(SendError::InOrderUnsupported) => Some(false),
             sent => Some(sent.map(|_| true).unwrap()),

@@ -20,7 +20,7 @@ fn data_waits_for_the_last_upgrade_and_then_keeps_older_releases_out() {
 
 /// A refusal of a retransmitted request is undecided, and the sender then sends again.
 fn decided(client: &mut Client, number: u64, len: usize) -> Result<Place, SendError> {
-    wait_for("an outcome", || match send(client, number, 1, len) {
+    wait_for("an outcome", || match send(client, number, 1, len).map_err(SendError::into_latest) {
         Err(SendError::Order(OrderError::Deadline(Some(Refusal::Malformed)))) => None,
         outcome => Some(outcome),
     })
