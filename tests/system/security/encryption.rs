@@ -178,7 +178,7 @@ fn a_server_with_encryption_on_joins_released_ones() {
     // The other two cannot encrypt, so a client must be told to use them.
     crate::support::releases::only(THIRD, |old| {
         joins(old, |cluster| {
-            for words in ["order --participants 5000 --data secret", "query --participant 5000 --json"] {
+            for words in ["order --participants 5000 --data secret", "query participant 5000 --json"] {
                 let mut command = keys::command(cluster, words);
                 command.args(["--timeout", "60s", "--config", "ordain.toml"]).env("ORDAIN_ALLOW_CLEAR", "1");
                 let output = command.output().unwrap();
