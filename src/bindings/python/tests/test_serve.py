@@ -227,7 +227,7 @@ def test_many_calls_in_flight_and_a_cancelled_one_keeps_its_turn(cluster, connec
 
 def test_the_service_of_the_readme_outlives_a_replica(cluster, tmp_path):
     code = re.search(r"```python\n(.*?)```", (PAGE.parents[2] / "README.md").read_text(), re.DOTALL)[1]
-    env = os.environ | dict(zip(["ORDAIN_SERVERS", "ORDAIN_KEY"], cluster.address))
+    env = os.environ | {"ORDAIN_SERVERS": ",".join(cluster.address[0]), "ORDAIN_KEY": cluster.address[1]}
     with contextlib.ExitStack() as stack, ordain.Client(*cluster.address, timeout=60) as client:
         replicas = [subprocess.Popen([sys.executable, "-c", code, name], cwd=tmp_path, env=env) for name in "ab"]
         for it in replicas:
