@@ -53,13 +53,14 @@ pub(crate) const PARTS: &[Part] = &[
         budget_in: Some("src/wire/header.rs"),
         paths: "protocol/configuration.rs protocol/repair/nack.rs protocol/repair/timeout.rs
                 protocol/replica/wiring/repair.rs protocol/replication/acks.rs
-                protocol/replication/append.rs protocol/replication/header_rx.rs protocol/replica/peer.rs
+                protocol/replication/append.rs protocol/replication/header_rx.rs protocol/peer.rs
                 protocol/log/truncation.rs wire/header.rs wire/peer.rs",
     },
     Part {
         name: "broadcast",
         budget_in: Some("src/protocol/replication/heartbeat.rs"),
-        paths: "protocol/log/mod.rs protocol/membership/features.rs protocol/repair/ protocol/replica/
+        paths:
+            "protocol/interface/ protocol/log/mod.rs protocol/membership/features.rs protocol/repair/ protocol/replica/
                 protocol/replication/ protocol/requests/participant_expiry.rs protocol/slow_servers/
                 protocol/transport/ server/order/ server/startup/listen_addresses.rs wire/anti_replay.rs
                 wire/features.rs wire/frame/share.rs wire/lib.rs wire/path.rs wire/ping.rs",
@@ -93,7 +94,7 @@ pub(crate) const PARTS: &[Part] = &[
         budget_in: Some("src/protocol/replica/fast_turn.rs"),
         paths: "frozen_client.rs frozen_server.rs frozen_wire.rs
                 cli/ hist/ lib.rs main.rs protocol/compat.rs protocol/epoch_change/ protocol/failure_detector/mod.rs
-                protocol/membership/ protocol/replica/fast_turn.rs protocol/replica/mutations.rs
+                protocol/membership/ protocol/replica/fast_turn.rs protocol/mutations.rs
                 protocol/replica/wiring/fast_turn.rs protocol/replica/reset.rs protocol/replica/wiring/bootstrap.rs
                 protocol/replica/wiring/drain.rs protocol/replica/wiring/instance_loss.rs
                 protocol/replica/wiring/reopen.rs protocol/replica/wiring/snapshot_receiver.rs

@@ -36,7 +36,7 @@ use ordain_keys::keyring::Keyring;
 use ordain_keys::{Identity, LOCAL};
 use ordain_protocol::failure_detector::timeout;
 use ordain_protocol::ledger::Limits;
-use ordain_protocol::replica::mutations::Mutation;
+use ordain_protocol::mutations::Mutation;
 use ordain_protocol::replica::{Event as CoreEvent, Insurance, Redundancy, Settings};
 use ordain_server::ingress::{self, About, Ingress};
 use ordain_server::messages::{Done, SavedInstance};
@@ -144,7 +144,6 @@ fn peer_address(index: usize) -> SocketAddr {
 
 /// A timekeeper for a single host, which needs to read no other clock.
 fn clock_alone(me: ServerId) -> time::TimekeeperSetup {
-    let plant = ordain_clock::mutations::Mutation::NONE;
     let settings = ordain_clock::Settings {
         me,
         servers: 1,
@@ -152,7 +151,7 @@ fn clock_alone(me: ServerId) -> time::TimekeeperSetup {
         interval: Span::millis(100),
         silence: Span::millis(70),
         limit: Span::millis(1),
-        plant,
+        plant: ordain_clock::mutations::Mutation::NONE,
     };
     let stamps = Stamps::new((0, None), Err(Device::Off));
     time::TimekeeperSetup { settings, hook: Hook::default(), stamps, socket: None, shown: None }

@@ -71,7 +71,7 @@ impl Duties {
     pub(super) fn number(&mut self, answers: bool) {
         let next = self.ledger.delivered() + 1;
         let ids = [1 + next * 7 % 500, 501 + next * 13 % 500].map(|id| u32::try_from(id).unwrap_or(1).to_le_bytes());
-        self.ledger.deliver(&Entry {
+        self.ledger.deliver_entry(&Entry {
             ts: Timestamp::new(next),
             principal: Principal::new(1),
             session: SessionId { created: Timestamp::new(1), nonce: next % SESSIONS },

@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
 use ordain_os::clock;
-use ordain_protocol::replica::mutations::Mutation;
+use ordain_protocol::mutations::Mutation;
 use ordain_sim::{self as sim, Campaign, Report, Tally, Violation};
 use serde::Serialize;
 

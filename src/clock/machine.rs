@@ -14,7 +14,7 @@ use ordain_wire::clock::{DelayRequest, FollowUp, Sync};
 use super::line::{Line, SLEW_MAX_PPB, part};
 use super::mutations::OmittedTerm;
 use super::peer::{Peer, PeerTime};
-use super::peer_offset::{Drift, Exchange, Outcome, half};
+use super::peer_offset::{Consistency, Drift, Exchange, half};
 pub use super::types::{Counters, Now, Reason, Role, Settings, Standing};
 
 /// The interval between requests while the clock is not trusted.
@@ -68,7 +68,7 @@ impl Clock {
     /// Creates a clock that has no readings yet.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
-        let drift = Drift::of(settings.drift_ppm, settings.plant);
+        let drift = Drift::of(settings.drift_ppm, settings.mutation());
         Self {
             settings,
             drift,
@@ -272,7 +272,7 @@ impl Clock {
                 Span::new(carried.get().saturating_add(self.apart_after(now.since(since))))
             }
         };
-        let halved = self.settings.plant.is(OmittedTerm::HalvedBound);
+        let halved = self.settings.mutation().is(OmittedTerm::HalvedBound);
         Some(if halved { Span::new(whole.get() / 2) } else { whole })
     }
 
@@ -487,7 +487,7 @@ impl Clock {
             // The rate was an estimate. If references kept theirs, the errors would add up with each takeover. Peers still
             // take this line for a follower's, so their bounds allow for the bend.
             self.carried = self.eps(here).map_or(self.carried, |eps| (eps, here));
-            if !self.settings.plant.is(OmittedTerm::KeptRate) {
+            if !self.settings.mutation().is(OmittedTerm::KeptRate) {
                 self.line = self.cluster(here).map(|at| Line::through(here, at, 0));
             }
         }
@@ -660,7 +660,7 @@ impl Clock {
         let peer = &mut self.peers[from.index()];
         let outcome = peer.offset.take(&exchange, false);
         self.note(outcome);
-        if outcome == Outcome::Impossible {
+        if outcome == Consistency::Impossible {
             return;
         }
         if is_impossible {
@@ -725,18 +725,18 @@ impl Clock {
         self.read(now, from.index(), outcome);
     }
 
-    fn note(&mut self, outcome: Outcome) {
+    fn note(&mut self, outcome: Consistency) {
         match outcome {
-            Outcome::Fits => {}
-            Outcome::Inconsistent => self.counters.odd += 1,
-            Outcome::Jumped(_) => self.counters.jumps += 1,
-            Outcome::Impossible => self.counters.refused += 1,
+            Consistency::Fits => {}
+            Consistency::Inconsistent => self.counters.odd += 1,
+            Consistency::Jumped(_) => self.counters.jumps += 1,
+            Consistency::Impossible => self.counters.refused += 1,
         }
     }
 
     /// Updates trust and steering after a reading.
-    fn read(&mut self, now: Reading, index: usize, outcome: Outcome) {
-        let odd = matches!(outcome, Outcome::Inconsistent | Outcome::Jumped(_));
+    fn read(&mut self, now: Reading, index: usize, outcome: Consistency) {
+        let odd = matches!(outcome, Consistency::Inconsistent | Consistency::Jumped(_));
         if odd {
             self.peers[index].inconsistent_at = Some(now);
         }

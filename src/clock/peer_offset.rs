@@ -156,7 +156,7 @@ struct Sample {
 
 /// How a reading compares with earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum Consistency {
     /// It agrees with what was known.
     Fits,
     /// It is inconsistent with the known bounds.
@@ -196,13 +196,13 @@ impl PeerOffset {
     }
 
     /// Adds an exchange. `is_refinement` means that it is the previous exchange, with more exact readings.
-    pub(super) fn take(&mut self, exchange: &Exchange, is_refinement: bool) -> Outcome {
+    pub(super) fn take(&mut self, exchange: &Exchange, is_refinement: bool) -> Consistency {
         if !exchange.is_possible(self.drift) {
-            return Outcome::Impossible;
+            return Consistency::Impossible;
         }
         let (now, fresh) = (exchange.t4, exchange.interval(self.drift.mutation));
         let outcome = self.narrow(now, fresh, is_refinement);
-        if outcome == Outcome::Fits && self.outlier.is_none() {
+        if outcome == Consistency::Fits && self.outlier.is_none() {
             if is_refinement && self.len > 0 {
                 self.next = (self.next + SAMPLES - 1) % SAMPLES;
                 self.len -= 1;
@@ -215,49 +215,49 @@ impl PeerOffset {
         outcome
     }
 
-    fn narrow(&mut self, now: Reading, fresh: Interval, is_refinement: bool) -> Outcome {
+    fn narrow(&mut self, now: Reading, fresh: Interval, is_refinement: bool) -> Consistency {
         let drift = self.drift;
         let Some(known) = self.known else {
             self.known = Some(fresh);
-            return Outcome::Fits;
+            return Consistency::Fits;
         };
         let both = known.and(&fresh, now, drift);
         let Some((outlier, count)) = self.outlier else {
             let Some(both) = both else {
                 self.outlier = Some((fresh, 1));
-                return Outcome::Inconsistent;
+                return Consistency::Inconsistent;
             };
             self.known = Some(both);
-            return Outcome::Fits;
+            return Consistency::Fits;
         };
         match (both, outlier.and(&fresh, now, drift)) {
             // The reading agrees with both intervals, so it decides nothing.
             (Some(known), Some(outlier)) => {
                 (self.known, self.outlier) = (Some(known), Some((outlier, count)));
-                Outcome::Fits
+                Consistency::Fits
             }
             (Some(known), None) => {
                 (self.known, self.outlier) = (Some(known), None);
-                Outcome::Fits
+                Consistency::Fits
             }
             (None, Some(outlier)) => {
                 let count = count + u8::from(!is_refinement);
                 self.outlier = Some((outlier, count));
-                if count < CONFIRM { Outcome::Inconsistent } else { self.jump(now, known, outlier) }
+                if count < CONFIRM { Consistency::Inconsistent } else { self.jump(now, known, outlier) }
             }
             (None, None) => {
                 (self.known, self.outlier) = (Some(known.or(&outlier, now, drift)), Some((fresh, 1)));
-                Outcome::Inconsistent
+                Consistency::Inconsistent
             }
         }
     }
 
-    fn jump(&mut self, now: Reading, from: Interval, to: Interval) -> Outcome {
+    fn jump(&mut self, now: Reading, from: Interval, to: Interval) -> Consistency {
         let ((low, high), (to_low, to_high)) = (from.at(now, self.drift), to.at(now, self.drift));
         self.forget();
         self.known = Some(to);
         self.probation = PROBATION;
-        Outcome::Jumped((to_low / 2 + to_high / 2).saturating_sub(low / 2 + high / 2))
+        Consistency::Jumped((to_low / 2 + to_high / 2).saturating_sub(low / 2 + high / 2))
     }
 
     /// The current bounds on the offset.
@@ -367,7 +367,7 @@ mod tests {
         for n in 0..40_u64 {
             let (there, back) = [(3, 3), (900, 3), (3, 700), (4, 2)][usize::try_from(n % 4).expect("small")];
             let at = START + n * 50_000;
-            assert_eq!(peer.take(&exchange(at, there, back, 80), false), Outcome::Fits);
+            assert_eq!(peer.take(&exchange(at, there, back, 80), false), Consistency::Fits);
             let now = Reading::new((at + 1_000) * 1_000);
             let truth = 5_000_000_000 + (at + 1_000).cast_signed() * 80 / 1_000;
             let (low, high) = peer.bounds(now).expect("bounds");
@@ -392,15 +392,15 @@ mod tests {
             let plain = exchange(START + n * 50_000, 5, 5, 0);
             Exchange { t2: plain.t2.plus(Span::millis(2)), t3: plain.t3.plus(Span::millis(2)), ..plain }
         };
-        assert_eq!(peer.take(&jumped(10), false), Outcome::Inconsistent);
+        assert_eq!(peer.take(&jumped(10), false), Consistency::Inconsistent);
         let (low, high) = peer.bounds(jumped(10).t4).expect("bounds");
         assert!(low < 4_998_050_000 && high > 4_999_950_000, "{low} to {high} holds both");
-        assert_eq!(peer.take(&exchange(START + 550_000, 5, 5, 0), false), Outcome::Fits, "it was an outlier");
+        assert_eq!(peer.take(&exchange(START + 550_000, 5, 5, 0), false), Consistency::Fits, "it was an outlier");
         assert!(!peer.is_inconsistent() && peer.is_usable());
-        assert_eq!(peer.take(&jumped(12), false), Outcome::Inconsistent);
-        assert_eq!(peer.take(&jumped(12), true), Outcome::Inconsistent, "the same again confirms nothing");
-        assert_eq!(peer.take(&jumped(13), false), Outcome::Inconsistent);
-        let Outcome::Jumped(by) = peer.take(&jumped(14), false) else { panic!("three agree") };
+        assert_eq!(peer.take(&jumped(12), false), Consistency::Inconsistent);
+        assert_eq!(peer.take(&jumped(12), true), Consistency::Inconsistent, "the same again confirms nothing");
+        assert_eq!(peer.take(&jumped(13), false), Consistency::Inconsistent);
+        let Consistency::Jumped(by) = peer.take(&jumped(14), false) else { panic!("three agree") };
         assert!((by + 2_000_000).abs() < 30_000, "{by}");
         assert!(!peer.is_usable(), "for a while");
     }
@@ -410,9 +410,9 @@ mod tests {
         let mut peer = PeerOffset::new(Drift::of(50, Mutation::NONE));
         let plain = exchange(START, 5, 5, 0);
         let longer = Exchange { t3: plain.t3.plus(Span::millis(1)), ..plain };
-        assert_eq!(peer.take(&longer, false), Outcome::Impossible, "held for longer than it was away");
+        assert_eq!(peer.take(&longer, false), Consistency::Impossible, "held for longer than it was away");
         let backwards = Exchange { t3: Reading::new(1), ..plain };
-        assert_eq!(peer.take(&backwards, false), Outcome::Impossible);
+        assert_eq!(peer.take(&backwards, false), Consistency::Impossible);
         let wild =
             Exchange { t1: Reading::new(0), t2: Reading::new(u64::MAX), t3: Reading::new(u64::MAX), t4: plain.t4 };
         let _any = peer.take(&wild, false);

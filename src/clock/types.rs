@@ -122,3 +122,10 @@ pub struct Counters {
     /// Times another reference was taken.
     pub handovers: u64,
 }
+
+impl Settings {
+    /// The term that a test has left out, if any. The field keeps its released name.
+    pub(crate) const fn mutation(&self) -> Mutation {
+        self.plant
+    }
+}

@@ -1,6 +1,10 @@
 //! Paths that released programs use. Unit tests are built without them, so our own code cannot.
 #![expect(missing_docs, reason = "hidden from the documentation")]
 
+use ordain_wire::frame::{IdShare, Tail};
+
+use crate::ledger::{Entry, Format, Outcome};
+use crate::replica::{Now, Outbox, Request, Submission};
 pub use crate::replication::acks;
 pub use crate::transport::peer_addresses as addresses;
 
@@ -49,11 +53,13 @@ pub mod path {
 }
 
 pub mod machine {
+    pub use crate::interface::counters;
+    pub use crate::mutations;
     pub use crate::replica::{Replica as Core, SnapshotReason as GaveUp, *};
 }
 
 pub mod plant {
-    pub use crate::replica::mutations::{Mutation as Plant, RemovedRule as Fault, *};
+    pub use crate::mutations::{Mutation as Plant, RemovedRule as Fault, *};
 }
 
 pub mod epoch {
@@ -83,5 +89,28 @@ impl stream::Stream {
     #[must_use]
     pub fn told(&self) -> ordain_wire::snapshot::StreamRow {
         self.snapshot_row()
+    }
+}
+
+#[doc(hidden)]
+impl crate::ledger::Ledger {
+    pub fn deliver(&mut self, entry: &Entry<'_>) -> Outcome {
+        self.deliver_with(entry, IdShare::ALL)
+    }
+
+    pub fn deliver_with(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        self.deliver_run(entry, &[], None, Format { share, has_runs: false }).into()
+    }
+}
+
+#[doc(hidden)]
+impl<W: Copy> machine::Core<W> {
+    pub fn request(&mut self, now: Now, request: &Request<'_>, waiter: W, out: &mut impl Outbox<W>) {
+        self.submit(now, &Submission::new(*request, None, &[]), Tail::new(&[], 0), waiter, out);
+    }
+
+    #[must_use]
+    pub fn heard_by(&self, server: ServerId) -> LocalTime {
+        self.last_heard_by(server).max(self.state.failure_detector.since())
     }
 }

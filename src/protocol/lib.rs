@@ -20,6 +20,9 @@
 //! | [`transport`] | path MTU, fragmentation, round trips, anti-replay |
 //! | [`ledger`] | the replicated state machine, which assigns the numbers |
 //! | [`configuration`], `quorum` | one epoch's members and streams; what a majority is |
+//! | `peer` | what the peers' headers have said |
+//! | [`interface`] | what a replica takes and gives: requests, the outbox, settings, events, counters |
+//! | [`mutations`] | rules that tests can remove |
 //!
 //! **Why pure.** The module uses no std and has no sockets, threads, clocks or randomness of its own. So every run can
 //! be replayed from a seed, and the same code runs under the engine and under the simulator.
@@ -31,10 +34,13 @@ extern crate alloc;
 pub mod configuration;
 pub mod epoch_change;
 pub mod failure_detector;
+pub mod interface;
 pub mod journal;
 pub mod ledger;
 pub mod log;
 pub mod membership;
+pub mod mutations;
+mod peer;
 mod quorum;
 pub mod repair;
 pub mod replica;

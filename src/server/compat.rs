@@ -69,3 +69,15 @@ impl crate::config::error::Faults {
         if self.is_empty() { Ok(value) } else { Err(self) }
     }
 }
+
+#[doc(hidden)]
+impl crate::messages::RequestSlot {
+    #[must_use]
+    pub fn participants(&self) -> &[u8] {
+        self.payload()
+    }
+
+    pub fn set_participants(&mut self, bytes: &[u8]) {
+        self.set_payload(bytes);
+    }
+}

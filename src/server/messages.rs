@@ -95,14 +95,14 @@ impl Default for Reply {
 /// The kind of a client's request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Want {
-    /// A session; the nonce matches the answer to it.
+    /// A session; the nonce matches the answer to it. The payload is the principal's name.
     #[default]
     Open,
-    /// Places for a run of transactions.
+    /// Places for a run of transactions. The payload is the first one's participants.
     Place,
     /// The end of its session.
     End,
-    /// That a question or an outcome be passed on. The payload of its RELAY stands for the participants.
+    /// That a question or an outcome be passed on. The payload is that of its RELAY.
     Relay,
 }
 
@@ -152,7 +152,7 @@ pub struct RequestSlot {
     /// Its [`Arrival`], without the padding.
     is_overtaken: bool,
     packet: u32,
-    /// The participants, then data, then the tail. If there is data, then as many digests as fit.
+    /// The payload, then data, then the tail. If there is data, then as many digests as fit.
     bytes: [u8; SLOT_BYTES],
     /// Few requests have one, so it lies outside their cache lines.
     landmark: Landmark,
@@ -211,14 +211,14 @@ impl RequestSlot {
         (self.packet, self.is_overtaken) = (arrival.packet, arrival.is_overtaken);
     }
 
-    /// The participants' ids in wire format. For an OPEN, the principal's name.
-    #[must_use]
-    pub fn participants(&self) -> &[u8] {
+    /// What the request carries, by its [kind](Want), in wire format.
+    #[inline(always)]
+    pub(crate) fn payload(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }
 
-    /// Copies the participants' ids into the slot. Those of a validated request always fit.
-    pub fn set_participants(&mut self, bytes: &[u8]) {
+    /// Copies the payload into the slot. That of a validated request always fits.
+    pub(crate) fn set_payload(&mut self, bytes: &[u8]) {
         let len = bytes.len().min(SLOT_BYTES);
         self.bytes[..len].copy_from_slice(&bytes[..len]);
         self.len = u16::try_from(len).unwrap_or(0);

@@ -226,7 +226,7 @@ mod scenarios;
 mod timed;
 
 pub use check::Broken;
-use ordain_protocol::replica::mutations::Mutation;
+use ordain_protocol::mutations::Mutation;
 pub use runs::{Campaign, Report, playing, recovery_times, run_all, schedule_seed, servers_of};
 
 /// How many servers a cluster may have.

@@ -32,7 +32,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ordain_clock::mutations::OmittedTerm;
 use ordain_os::simulated::Fix;
-use ordain_protocol::replica::mutations::{Mutation, RemovedRule};
+use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_types::Mutated;
 
 use super::world::World;
@@ -97,12 +97,12 @@ impl Mutant {
     }
 
     fn violation(self, control: &Schedule, has_data: bool) -> Option<String> {
-        let (plant, fix) = match self {
+        let (mutation, fix) = match self {
             Self::RemovedRule(rule) => (Mutation::new(rule), Mutated::NONE),
             Self::Fix(fix) => (Mutation::NONE, Mutated::new(fix)),
         };
         Fix::undo(fix);
-        let schedule = Schedule { plant, ..*control };
+        let schedule = Schedule { plant: mutation, ..*control };
         let seen = violation(&schedule, || self.world(&schedule, has_data));
         Fix::undo(Mutated::NONE);
         seen

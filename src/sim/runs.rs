@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use hdrhistogram::Histogram;
-use ordain_protocol::replica::mutations::Mutation;
+use ordain_protocol::mutations::Mutation;
 
 use super::world::{LIVENESS_MORE_NS, LIVENESS_NS};
 use super::{Faults, Mode, Schedule, Tally, Violation, replay, run};

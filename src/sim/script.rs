@@ -6,11 +6,11 @@ use ordain_flow as flow;
 use ordain_protocol::journal::Options;
 use ordain_protocol::journal::record::{Kind, LastCheckpoint, Record};
 use ordain_protocol::ledger::{DataLimits, Ledger, Limits, Participants};
-use ordain_protocol::replica::mutations::{Mutation, RemovedRule};
+use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_protocol::replica::recovery::RecoveryError;
 use ordain_protocol::replica::{
     Answer, Differs, Event, Insurance, LedgerPlan, Now, Outbox, Redundancy, Refused, Replica, Request, Sender,
-    Settings, Stamps, Standing, To,
+    Settings, Stamps, Standing, Submission, To,
 };
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
@@ -342,7 +342,6 @@ impl Sim {
 
     pub(super) fn process(&mut self, index: usize, servers: usize) -> Replica<u32> {
         self.lives += 1;
-        let plant = self.removed.map_or(Mutation::NONE, Mutation::new);
         let mut settings = self.file.and_then(|limits| Few::from_slice(&limits.words())).unwrap_or_default();
         let mut differ = [Differs::Never; SETTINGS_MAX];
         (0..settings.len()).for_each(|at| differ[at] = Differs::Limit(at));
@@ -372,7 +371,7 @@ impl Sim {
             terms: Terms { servers: u8::try_from(servers).unwrap(), settings, ..Terms::default() },
             differ,
             remembered: self.remembered,
-            plant,
+            plant: self.removed.map_or(Mutation::NONE, Mutation::new),
         });
         self.data_limits.into_iter().for_each(|limits| replica.reserve_data(limits));
         replica.set_journal(self.journal);
@@ -461,15 +460,16 @@ impl Sim {
         let (tx, tail) = (run[0], Tail::new(&tail[..len], run.len() - 1));
         let (since, data) = (self.since, self.data.clone());
         self.with(server, |replica, now, output| {
-            let request = Self::request(tx, request);
-            taken = replica.request_run(now, (&request, &data, tail), Default::default(), since, waiter, output);
+            let head = Submission::new(Self::request(tx, request), since, &data);
+            taken = replica.submit(now, &head, tail, waiter, output);
         });
         1 + taken
     }
 
     /// A request whose principal lacks the right.
     pub(super) fn ask_without_right(&mut self, server: usize, tx: TxId, request: u64) {
-        self.with(server, |replica, _, output| _ = replica.forbid(&Self::request(tx, request), None, &[], 0, output));
+        let new = Submission::new(Self::request(tx, request), None, &[]);
+        self.with(server, |replica, _, output| _ = replica.forbid(&new, 0, output));
     }
 
     fn request(tx: TxId, number: u64) -> Request<'static> {

@@ -24,7 +24,7 @@
 //! Kind 6 has flag 19: an older build would skip a command that it does not know, but cannot read past this one.
 //!
 //! Journals store these entries, so every later release must read them.
-use ordain_types::{NodeId, ParticipantSeq, SessionId, Span, Timestamp, enum_with_text};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, SessionId, Span, Timestamp, enum_with_text};
 
 use crate::Features;
 use crate::data::cursor::CursorId;
@@ -165,6 +165,20 @@ impl BacklogState {
 pub const COMMAND_SESSION: Timestamp = Timestamp::new(u64::MAX);
 
 const REQUIRE: u64 = 6 << 32;
+
+/// The session of the entry that forgets the participants which no record after `through` names.
+#[doc(hidden)]
+#[must_use]
+pub fn forgetting(through: OrderNo) -> SessionId {
+    SessionId { created: Timestamp::default(), nonce: through.get() }
+}
+
+/// The number that [`forgetting`] has put into a session.
+#[doc(hidden)]
+#[must_use]
+pub const fn forgotten_through(session: SessionId) -> OrderNo {
+    OrderNo::new(session.nonce)
+}
 
 /// The session of the command that puts features in force for good.
 #[doc(hidden)]

@@ -139,7 +139,7 @@ enum Message {
 }
 
 /// A participant's final result.
-struct Outcome {
+struct FinalState {
     accounts: BTreeMap<usize, Accounts>,
     from_outside: i64,
     /// How long each transaction waited for a predecessor's forward, if it did.
@@ -162,7 +162,7 @@ struct Bank {
     ready: VecDeque<TxId>,
     /// Arrival times of transactions that were forwarded but are not released yet.
     held: HashMap<TxId, Instant>,
-    outcome: Outcome,
+    outcome: FinalState,
 }
 
 impl Bank {
@@ -180,11 +180,11 @@ impl Bank {
             told: HashMap::new(),
             ready: VecDeque::new(),
             held: HashMap::new(),
-            outcome: Outcome { accounts: BTreeMap::new(), from_outside: 0, waited: HashMap::new(), applied: 0 },
+            outcome: FinalState { accounts: BTreeMap::new(), from_outside: 0, waited: HashMap::new(), applied: 0 },
         }
     }
 
-    fn run(mut self, inbox: &Receiver<Message>) -> Result<Outcome, Failure> {
+    fn run(mut self, inbox: &Receiver<Message>) -> Result<FinalState, Failure> {
         let mut hosts = TX_HOSTS;
         while hosts > 0 || !self.ready.is_empty() {
             match inbox.recv()? {
@@ -203,7 +203,7 @@ impl Bank {
         if let Some(missing) = self.gate.missing().next() {
             return Err(format!("participant {}: all was forwarded, and {missing:?} is missing", self.me).into());
         }
-        Ok(Outcome { accounts: self.accounts, ..self.outcome })
+        Ok(FinalState { accounts: self.accounts, ..self.outcome })
     }
 
     fn forwarded(&mut self, bytes: &[u8]) -> Result<(), Failure> {

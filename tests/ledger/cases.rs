@@ -82,7 +82,7 @@ fn play(case: &Case) -> Result<(), String> {
             tx: tx(&asked.tx),
             participants: Participants::parse(ids.as_flattened()).unwrap(),
         };
-        let outcome = ledger.deliver(&entry);
+        let outcome = ledger.deliver_entry(&entry);
         let got = match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => answer(&ledger, order, asked.history),
             Outcome::Refused(refusal) => json!({"refused": refusal.name()}),

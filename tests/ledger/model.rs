@@ -274,18 +274,20 @@ fn deliver(ledger: &mut Ledger, ask: &Ask) -> Option<Outcome> {
         ledger.end_session(Timestamp::new(ask.ts), Principal::new(ask.principal), session);
         return None;
     }
-    Some(with_entry(ask, |entry| ledger.deliver(entry)))
+    Some(with_entry(ask, |entry| ledger.deliver_entry(entry)))
 }
 
 fn lookup(ledger: &Ledger, ask: &Ask) -> Lookup {
     with_entry(ask, |entry| ledger.lookup(entry.principal, entry.session, entry.request, entry.tx, entry.participants))
 }
 
-/// Model, two ledgers whose tables differ, and what was asked so far.
+/// Model, ledgers whose tables differ, and what was asked so far.
 struct Bench {
     model: Model,
     ledger: Ledger,
     other: Ledger,
+    /// It gets the frames of a cluster without runs, which only changes its prefix hash.
+    without_runs: Ledger,
     asked: Vec<Ask>,
     next_tx: u64,
     numbered: BTreeSet<Key>,
@@ -293,7 +295,7 @@ struct Bench {
     refused: BTreeMap<Key, Body>,
 }
 
-/// A third ledger that takes a snapshot of the first while the order goes on.
+/// Another ledger that takes a snapshot of the first while the order goes on.
 struct Handing {
     snapshot: Snapshot,
     at: u64,
@@ -336,7 +338,16 @@ impl Bench {
         let ledgers = (Ledger::new(limits), Ledger::seeded(limits, 0xFEED));
         let model = Model::new(limits);
         let (numbered, refused) = (BTreeSet::new(), BTreeMap::new());
-        Self { model, ledger: ledgers.0, other: ledgers.1, asked: Vec::new(), next_tx: 0, numbered, refused }
+        Self {
+            model,
+            ledger: ledgers.0,
+            other: ledgers.1,
+            without_runs: Ledger::new(limits),
+            asked: Vec::new(),
+            next_tx: 0,
+            numbered,
+            refused,
+        }
     }
 
     /// Makes an entry from random input: mostly an earlier request, slightly changed.
@@ -393,6 +404,7 @@ impl Bench {
         if ask.ends {
             deliver(&mut self.ledger, &ask);
             deliver(&mut self.other, &ask);
+            deliver(&mut self.without_runs, &ask);
             self.model.end(&ask);
             self.check_state(&ask);
             self.asked.push(ask);
@@ -402,10 +414,11 @@ impl Bench {
         assert_eq!(known, self.model.lookup(&ask), "looked up before, {ask:?}");
         let outcome = with_entry(&ask, |entry| {
             self.ledger.warm(std::iter::once(*entry));
-            self.ledger.deliver(entry)
+            self.ledger.deliver_entry(entry)
         });
         assert_eq!(outcome, self.model.deliver(&ask), "{ask:?}");
-        assert_eq!(outcome, with_entry(&ask, |entry| self.other.deliver(entry)), "another seed, {ask:?}");
+        assert_eq!(outcome, with_entry(&ask, |entry| self.other.deliver_entry(entry)), "another seed, {ask:?}");
+        assert_eq!(outcome, with_entry(&ask, |entry| self.without_runs.deliver(entry)), "without runs, {ask:?}");
         self.check_promises(&ask, known, outcome);
         self.check_state(&ask);
         self.asked.push(ask);

@@ -54,7 +54,7 @@ impl Both {
             tx: tx_id(order + 1_000),
             participants: Participants::held(&held),
         };
-        assert_eq!(self.ledger.deliver(&entry), Outcome::Numbered(OrderNo::new(order)));
+        assert_eq!(self.ledger.deliver_entry(&entry), Outcome::Numbered(OrderNo::new(order)));
         let parts = ids.iter().map(|id| (*id, self.last(*id) + 1)).collect();
         self.records.push(Record { order, tx: order + 1_000, parts });
     }
@@ -242,7 +242,7 @@ fn a_number_of_a_long_sequence_is_found_in_few_steps() {
             tx: tx_id(order),
             participants: Participants::held(&held),
         };
-        assert_eq!(both.ledger.deliver(&entry), Outcome::Numbered(OrderNo::new(order)));
+        assert_eq!(both.ledger.deliver_entry(&entry), Outcome::Numbered(OrderNo::new(order)));
     }
     let retained = both.ledger.retained_from().get();
     assert_eq!(retained, 15_001);

@@ -52,7 +52,7 @@ impl Ask<'_> {
     /// Delivers it one nanosecond after the last delivery, or at its own time if that is later.
     fn to(self, ledger: &mut Ledger) -> Outcome {
         let ts = self.ts.max(ledger.time().get() + 1);
-        Self { ts, ..self }.with(|entry| ledger.deliver(entry))
+        Self { ts, ..self }.with(|entry| ledger.deliver_entry(entry))
     }
 
     fn known(self, ledger: &Ledger) -> Lookup {
@@ -224,7 +224,7 @@ fn falling_stamp_stops_the_ledger() {
     let mut ledger = Ledger::new(limits());
     for (ts, tx) in [(5, 1), (5, 2), (4, 3)] {
         // Equal stamps are of different servers, and allowed.
-        Ask { ts, created: 4, tx, request: tx, ..Ask::default() }.with(|entry| ledger.deliver(entry));
+        Ask { ts, created: 4, tx, request: tx, ..Ask::default() }.with(|entry| ledger.deliver_entry(entry));
     }
 }
 

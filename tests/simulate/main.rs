@@ -5,7 +5,7 @@
 //! New schedules are tried with `ordain sim`.
 
 use ordain::sim::{Campaign, Faults, Mode, Schedule, Tally, run, run_all, schedule_seed, servers_of};
-use ordain_protocol::replica::mutations::Mutation;
+use ordain_protocol::mutations::Mutation;
 
 /// Prints the command that reproduces a failed test.
 struct Reproduce {

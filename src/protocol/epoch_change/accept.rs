@@ -15,10 +15,10 @@ use ordain_wire::peer::{Accept, Accepted, Value, ValueRequest};
 use super::choose::{Wishes, choose, is_idle, without_new_streams};
 use super::paxos::{Proposal, base_in};
 use crate::configuration::Configuration;
+use crate::interface::io::{Now, Outbox, To};
 use crate::membership::heirs::suffice;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::io::{Now, Outbox, To};
-use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Decodes a value, if it is a valid successor of the installed configuration.
@@ -62,7 +62,7 @@ impl<W: Copy> Replica<W> {
         let heirs = change.heirs() & reporters;
         (self.is_behind() || change.is_outcome_requested)
             && !(heirs.is_empty() || suffice(self.quorum, reporters, heirs))
-            && change.highest_reported_value(self.settings.plant).is_none()
+            && change.highest_reported_value(self.settings.mutation()).is_none()
             && !self.settings.omits(RemovedRule::IgnoreLaterEpoch)
     }
 
@@ -70,7 +70,7 @@ impl<W: Copy> Replica<W> {
     fn new_value(&self, now: Now) -> Option<Configuration> {
         let (change, installed) = (&self.state.change, self.configuration()?);
         let (heirs, reports) = (change.reporters() & change.heirs(), change.reports_by_role());
-        let with = |wishes| choose(installed, &reports, &wishes, self.quorum.me().index(), self.settings.plant);
+        let with = |wishes| choose(installed, &reports, &wishes, self.quorum.me().index(), self.settings.mutation());
         // A value that nobody has the capacity to install would stop all delivery, which alone frees capacity.
         let fits = |value: &Configuration| self.streams.has_room_for(value);
         let members = change.reporters() - heirs;

@@ -6,8 +6,8 @@ use ordain_wire::config::ConfigBody;
 use ordain_wire::peer::ConfigRequest;
 
 use crate::configuration::Configuration;
+use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::replica::Replica;
-use crate::replica::io::{Now, Outbox, Sender, To};
 
 impl<W: Copy> Replica<W> {
     /// The configuration of an epoch, if it is recent enough to be kept.

@@ -11,7 +11,7 @@ use ordain_wire::peer::Reason;
 
 use super::paxos::Reported;
 use crate::configuration::{Configuration, Row};
-use crate::replica::mutations::{Mutation, RemovedRule};
+use crate::mutations::{Mutation, RemovedRule};
 
 /// What members ask for.
 #[derive(Clone, Copy, Debug, Default)]

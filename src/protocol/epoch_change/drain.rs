@@ -14,9 +14,9 @@ use ordain_types::{Incarnation, SERVERS_MAX, ServerId, ServerSet, Timestamp};
 
 use super::roster::Roster;
 use crate::configuration::Configuration;
-use crate::replica::io::Sender;
-use crate::replica::mutations::{Mutation, RemovedRule};
-use crate::replica::peer::Peer;
+use crate::interface::io::Sender;
+use crate::mutations::{Mutation, RemovedRule};
+use crate::peer::Peer;
 
 /// Why a server that was asked to leave must keep running for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 use ordain_types::{Epoch, LocalTime, OrderNo, ServerId};
 
 use crate::configuration::Configuration;
+use crate::peer::Peer;
 use crate::quorum::Quorum;
-use crate::replica::peer::Peer;
 
 /// How many configurations are kept for servers that are behind.
 pub const CHAIN: usize = 16;
@@ -36,7 +36,7 @@ impl History {
 
     /// The server to ask for the next configuration, if this server is behind.
     #[inline]
-    pub(super) fn peer_ahead(&self) -> Option<ServerId> {
+    pub(crate) fn peer_ahead(&self) -> Option<ServerId> {
         self.peer_ahead
     }
 

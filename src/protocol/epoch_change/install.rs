@@ -10,12 +10,12 @@ use ordain_wire::peer::Reason;
 
 use super::choose::is_idle;
 use crate::configuration::{Configuration, Row};
+use crate::interface::events::{Event, Step};
+use crate::interface::io::{Now, Outbox, Request};
 use crate::ledger::Participants;
 use crate::log::stream::Stream;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::events::{Event, Step};
-use crate::replica::io::{Now, Outbox, Request};
-use crate::replica::mutations::RemovedRule;
 use crate::replication::acks::Acks;
 
 impl<W: Copy> Replica<W> {

@@ -9,7 +9,7 @@
 use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
 
 use super::paxos::{Promised, Voter, ballot_above};
-use crate::replica::mutations::RemovedRule;
+use crate::mutations::RemovedRule;
 
 /// Why a server wants a new ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

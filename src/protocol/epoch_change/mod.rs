@@ -27,16 +27,15 @@
 //! or installs a value only if it holds the value's bases.
 //! **Not here**: a server that lags by more than [`CHAIN`] epochs, or needs frames that all have discarded, installs a
 //! snapshot (`state_transfer`).
-use alloc::string::String;
 
 use ordain_types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet, Span};
-use ordain_wire::peer::{PeerMessage, Reason};
+use ordain_wire::peer::PeerMessage;
 
 use self::paxos::{Phase, Voter};
+use super::interface::events::Event;
+use super::interface::io::{Now, Outbox, Sender};
+use super::mutations::RemovedRule;
 use super::replica::Replica;
-use super::replica::events::Event;
-use super::replica::io::{Now, Outbox, Sender};
-use super::replica::mutations::RemovedRule;
 
 mod accept;
 mod catch_up;
@@ -150,7 +149,7 @@ impl<W: Copy> Replica<W> {
     /// This process, as it takes part in Paxos.
     #[inline]
     pub(crate) fn voter(&self) -> Voter {
-        Voter { quorum: self.quorum, is_heir: self.is_heir(), mutation: self.settings.plant }
+        Voter { quorum: self.quorum, is_heir: self.is_heir(), mutation: self.settings.mutation() }
     }
 
     /// How long to wait for a peer's reply during a change. A majority may need a server that D does not cover.
@@ -170,15 +169,6 @@ impl<W: Copy> Replica<W> {
     pub(super) fn report_defect(&mut self, server: ServerId, out: &mut impl Outbox<W>) {
         self.counters.messages_refused += 1;
         out.event(Event::PeerDefect { server });
-    }
-
-    /// Begins a change although nothing asks for one, which any member may do. For simulations.
-    #[doc(hidden)]
-    pub fn change_for_nothing(&mut self, now: Now) {
-        if self.is_member() && !self.state.change.is_in_progress() {
-            self.fast_turn.invalidate();
-            self.promise_own_ballot(now, Reason::Reopen);
-        }
     }
 }
 
@@ -208,7 +198,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether this server has promised a ballot, and so acknowledges nothing more in this epoch.
     pub(super) fn is_fenced(&self) -> bool {
-        self.state.change.is_fenced(self.settings.plant)
+        self.state.change.is_fenced(self.settings.mutation())
     }
 
     /// Whether this server takes part in a change, or has yet to complete one.
@@ -234,22 +224,6 @@ impl<W: Copy> Replica<W> {
             is_long_past(history.goal_due()) && !history.has_reached_goal((self.epoch(), self.ledger.last_order()));
         (is_behind || self.state.reopen.lacks_stream_since.is_some_and(|at| is_long_past(at.plus(OVERDUE_AFTER))))
             && !self.settings.omits(RemovedRule::OverloadedWhileBehind)
-    }
-
-    /// A human-readable description of the change in progress.
-    #[must_use]
-    pub fn changing(&self) -> String {
-        alloc::format!(
-            "epoch {} suspects {:#b} {} behind {:?} receiving {} promotion {:?} journal {:?} {:?}",
-            self.epoch(),
-            self.suspects(),
-            self.state.change,
-            self.state.history.peer_ahead(),
-            self.snapshot_receiver,
-            self.state.promotion,
-            self.journal.health(),
-            self.state.heirs,
-        )
     }
 
     /// The length of a stream that a decided or proposed next configuration requires; zero if there is none.

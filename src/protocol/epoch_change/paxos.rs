@@ -14,8 +14,8 @@ use ordain_wire::peer::Reason;
 use super::takeover::Takeover;
 use crate::configuration::Configuration;
 use crate::membership::heirs::suffice;
+use crate::mutations::{Mutation, RemovedRule};
 use crate::quorum::Quorum;
-use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// The server that may lead a change under `ballot`: the one with index `ballot mod n`.
 #[inline]
@@ -191,7 +191,7 @@ impl Change {
 
     /// Whether a ballot is promised, or a value waits for its bases.
     #[inline]
-    pub(super) fn is_in_progress(&self) -> bool {
+    pub(crate) fn is_in_progress(&self) -> bool {
         self.promised != 0 || self.pending.is_some() || self.decided.is_some()
     }
 

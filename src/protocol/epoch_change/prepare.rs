@@ -10,8 +10,8 @@ use ordain_wire::config::CONFIG_LEN_MAX;
 use ordain_wire::peer::{Prepare, Reason, Refuse, Report};
 
 use super::paxos::{Objection, Reported, owner_of};
+use crate::interface::io::{Now, Outbox, To};
 use crate::replica::Replica;
-use crate::replica::io::{Now, Outbox, To};
 
 /// Maximum number of frames per stream that accompany a REPORT or an ACCEPT.
 const FRAMES_MAX: u64 = 64;

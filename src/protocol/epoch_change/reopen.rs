@@ -13,7 +13,7 @@ use super::choose::Wishes;
 use super::roster::Roster;
 use crate::configuration::Configuration;
 use crate::membership::promotion::Candidates;
-use crate::replica::mutations::{Mutation, RemovedRule};
+use crate::mutations::{Mutation, RemovedRule};
 
 const BACKOFF_MIN: Span = Span::millis(10);
 const BACKOFF_MAX: Span = Span::secs(10);

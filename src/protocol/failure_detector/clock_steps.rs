@@ -1,7 +1,7 @@
 //! Detects steps of the cluster clock by comparing it with the local clock. A delay measured across a step is false.
 use ordain_types::{LocalTime, Span, Timestamp};
 
-use crate::replica::io::Now;
+use crate::interface::io::Now;
 
 /// Between two checks, two clocks of one host drift apart by less than this many nanoseconds, unless one is stepped.
 const STEP: u64 = 1_000_000;

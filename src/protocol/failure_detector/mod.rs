@@ -23,13 +23,13 @@ pub mod timeout;
 use ordain_types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
 use super::configuration::Configuration;
+use super::interface::events::Waited;
+use super::interface::io::Now;
+use super::interface::settings::Settings;
 use super::log::Streams;
 use super::log::stream::Stream;
+use super::peer::Peer;
 use super::quorum::Quorum;
-use super::replica::events::Waited;
-use super::replica::io::Now;
-use super::replica::peer::Peer;
-use super::replica::settings::Settings;
 use super::replication::acks::Acks;
 use super::replication::heartbeat::IDLE_BEATS;
 use super::transport::round_trip::RoundTrips;

@@ -26,9 +26,9 @@ use super::histogram::Delays;
 use super::quantile::SAMPLES_MIN;
 use super::timeout::{Bound, BoundTerms, Hops, SketchRefused};
 use crate::configuration::Configuration;
+use crate::interface::io::{Now, Stamps};
+use crate::interface::settings::Settings;
 use crate::log::stream::Stream;
-use crate::replica::io::{Now, Stamps};
-use crate::replica::settings::Settings;
 
 /// Maximum number of frames sampled from one acknowledgement.
 const ACKNOWLEDGED_MAX: u64 = 64;
@@ -66,7 +66,7 @@ pub(crate) struct DelaySampler {
 
 impl DelaySampler {
     pub(crate) fn new(settings: &Settings) -> Self {
-        let hops = if settings.provisional_max > 0 { Hops::AnyDependence } else { Hops::Independent };
+        let hops = if settings.has_deadline_mode() { Hops::AnyDependence } else { Hops::Independent };
         let bound = Bound::new(settings.me, settings.servers, settings.delays, hops);
         Self {
             me: settings.me,

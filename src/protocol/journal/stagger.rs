@@ -9,8 +9,8 @@
 use ordain_types::{ServerSet, Timestamp};
 use ordain_wire::StateFlags;
 
+use crate::peer::Peer;
 use crate::quorum::Quorum;
-use crate::replica::peer::Peer;
 
 /// What a server knows of the others' claims.
 #[derive(Clone, Copy)]

@@ -17,12 +17,12 @@ use super::stagger::{Claims, Turn};
 use super::sync_marks::SyncMarks;
 use crate::configuration::Configuration;
 use crate::epoch_change::paxos::{Ballots, Votes};
+use crate::interface::io::Outbox;
 use crate::ledger::Ledger;
 use crate::log::Streams;
 use crate::log::stream::Stream;
 use crate::membership::profiles::Profiles;
-use crate::replica::io::Outbox;
-use crate::replica::mutations::{Mutation, RemovedRule};
+use crate::mutations::{Mutation, RemovedRule};
 
 /// So many slices of a checkpoint may wait for a sync, since votes wait behind them.
 const SLICES_UNSYNCED: usize = 4;

@@ -104,8 +104,8 @@ pub(crate) fn content(participants: Participants<'_>, data: &[u8]) -> u64 {
 /// What a frame says of all its entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Format {
-    pub(super) share: IdShare,
-    pub(super) has_runs: bool,
+    pub(crate) share: IdShare,
+    pub(crate) has_runs: bool,
 }
 
 impl Format {

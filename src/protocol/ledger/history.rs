@@ -11,7 +11,7 @@ use ordain_wire::records::Lookup;
 use ordain_wire::transaction::TransactionView;
 
 use super::state::Ledger;
-use crate::replica::mutations::RemovedRule;
+use crate::mutations::RemovedRule;
 
 /// The last transaction that a reader has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,7 +171,7 @@ mod tests {
         let (ts, tx) = (Timestamp::new(ms * 1_000_000), TxId::new(u128::from(ms).to_le_bytes()));
         let (ids, session) = ([[participant, 0, 0, 0]], SessionId { created: Timestamp::new(1), nonce: 1 });
         let (principal, request, participants) = (Principal::new(1), RequestNo::new(ms), Participants::held(&ids));
-        ledger.deliver(&Entry { ts, principal, session, request, tx, participants });
+        ledger.deliver_entry(&Entry { ts, principal, session, request, tx, participants });
         let (seq, order) = ledger.participant(NodeId::new(participant.into())).unwrap();
         Seen { seq, landmark: Landmark::of(order, ts, tx) }
     }

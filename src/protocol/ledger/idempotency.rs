@@ -121,7 +121,7 @@ mod tests {
 
     fn ask(ledger: &mut Ledger, tx: u64, width: usize, since: Option<u64>) -> Outcome {
         ledger.expect(since.map(|since| Since::of(OrderNo::new(since))));
-        ledger.deliver(&entry(ledger.delivered() + 1, tx, width))
+        ledger.deliver_entry(&entry(ledger.delivered() + 1, tx, width))
     }
 
     fn others(ledger: &mut Ledger, count: u64, width: usize) {

@@ -10,7 +10,7 @@ use ordain_wire::Features;
 
 use super::sessions::RequestOutcome;
 use super::state::Ledger;
-use crate::replica::mutations::RemovedRule;
+use crate::mutations::RemovedRule;
 
 impl Ledger {
     /// Older builds take these numbers like any others, and so does this one while they may take part.
@@ -91,10 +91,13 @@ mod tests {
     use ordain_types::{Cause, OrderNo, Refusal, Span, Timestamp};
 
     use super::*;
-    use crate::ledger::{Entry, Limits, Outcome};
+    use crate::ledger::{Entry, Limits, Verdict};
+
+    use crate::ledger::Why;
+    use ordain_wire::frame::IdShare;
 
     const CHAIN: u64 = RequestNo::CHAIN_LEN;
-    const OUT_OF_TURN: Outcome = Outcome::Refused(Cause::OutOfTurn.refusal());
+    const OUT_OF_TURN: Verdict = Verdict::Refused(Why::Cause(Cause::OutOfTurn));
 
     fn ledger(features: Features) -> Ledger {
         let (sessions, session_ttl) = (4, Span::secs(10));
@@ -110,15 +113,16 @@ mod tests {
         ledger
     }
 
-    fn deliver(ledger: &mut Ledger, index: u64, tx: u8, participant: u8) -> Outcome {
+    fn deliver(ledger: &mut Ledger, index: u64, tx: u8, participant: u8) -> Verdict {
         let (principal, session) = Default::default();
         let (ts, request) = (Timestamp::new(1), RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + index));
         let (tx, ids) = (TxId::new([tx; 16]), [participant, 0, 0, 0]);
-        ledger.deliver(&Entry { ts, principal, session, request, tx, participants: Participants::new(&ids) })
+        let entry = Entry { ts, principal, session, request, tx, participants: Participants::new(&ids) };
+        ledger.judge(&entry, IdShare::ALL, &[])
     }
 
-    fn numbered(order: u64) -> Outcome {
-        Outcome::Numbered(OrderNo::new(order))
+    fn numbered(order: u64) -> Verdict {
+        Verdict::Numbered(OrderNo::new(order))
     }
 
     #[test]
@@ -126,9 +130,8 @@ mod tests {
         assert_eq!(deliver(&mut ledger(Features::NOTHING), 1, 1, 7), numbered(1), "as at an older build");
         let ledger = &mut ledger(Features::IN_ORDER);
         assert_eq!(deliver(ledger, 1, 1, 7), OUT_OF_TURN);
-        assert_eq!(ledger.cause(Refusal::RequestDiffers), Some(Cause::OutOfTurn));
         assert_eq!([0, 1].map(|at| deliver(ledger, at.into(), at, 7)), [1, 2].map(numbered));
-        assert_eq!(deliver(ledger, 2, 0, 8), Outcome::Refused(Refusal::TxDiffers));
+        assert_eq!(deliver(ledger, 2, 0, 8), Verdict::Refused(Refusal::TxDiffers.into()));
         // This goes through a snapshot.
         ledger.move_into(ledger.capacity, None);
         assert_eq!(deliver(ledger, 3, 3, 7), OUT_OF_TURN);
@@ -140,7 +143,7 @@ mod tests {
         let ledger = &mut ledger(Features::IN_ORDER);
         assert_eq!([deliver(ledger, 0, 0, 7), deliver(ledger, 2 * CHAIN, 1, 7)], [1, 2].map(numbered));
         for late in [1, CHAIN, 2 * CHAIN - 1] {
-            assert_eq!(deliver(ledger, late, 2, 7), Outcome::Refused(Refusal::WindowExceeded));
+            assert_eq!(deliver(ledger, late, 2, 7), Verdict::Refused(Refusal::WindowExceeded.into()));
         }
     }
 
@@ -148,9 +151,9 @@ mod tests {
     fn a_retry_below_the_window_gets_its_place_while_that_is_retained() {
         let ledger = &mut ledger(Features::IN_ORDER);
         (0..200).for_each(|at| assert_eq!(deliver(ledger, at.into(), at, 7), numbered(u64::from(at) + 1)));
-        assert_eq!(deliver(ledger, 100, 100, 7), Outcome::Repeated(OrderNo::new(101)));
+        assert_eq!(deliver(ledger, 100, 100, 7), Verdict::Repeated(OrderNo::new(101)));
         for (at, participant) in [(100, 8), (5, 7)] {
-            assert_eq!(deliver(ledger, at.into(), at, participant), Outcome::Refused(Refusal::WindowExceeded));
+            assert_eq!(deliver(ledger, at.into(), at, participant), Verdict::Refused(Refusal::WindowExceeded.into()));
         }
     }
 }

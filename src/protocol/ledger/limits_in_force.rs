@@ -206,7 +206,7 @@ mod tests {
         let (principal, request, tx) = (Principal::new(1), RequestNo::new(request), TxId::new(at.to_be_bytes_twice()));
         let ids = [participant.to_le_bytes()];
         let (ts, participants) = (Timestamp::new(at), Participants::held(&ids));
-        ledger.deliver(&Entry { ts, principal, session, request, tx, participants })
+        ledger.deliver_entry(&Entry { ts, principal, session, request, tx, participants })
     }
 
     trait Twice {

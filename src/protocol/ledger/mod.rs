@@ -38,6 +38,7 @@
 //! | files | what they hold |
 //! |---|---|
 //! | `state` | the [`Ledger`], and the steps above; `state::run` takes the first three once for a run; `state::replay` is for restores |
+//! | `state::verdict` | what becomes of an entry, and why one is refused |
 //! | `sessions`, `session_tombstones` | the outcomes of each session's requests; the sessions that clients have ended |
 //! | `records`, `tx_index`, `simd` | the retained records, and their index by transaction id |
 //! | `participants`, `quota` | each participant's sequence; how many ids each principal has introduced |
@@ -48,6 +49,7 @@
 //! | `limits`, `limits_in_force` | the sizes of the tables, and how an entry changes them |
 //! | `queries`, `snapshot`, `speculation` | reading: pages of records, state transfer, predicted outcomes |
 //! | `hash`, `index`, `lru` | hash functions, a fixed-size hash index, least-recently-used lists |
+//! | `state::harness` | entry points for tests and benchmarks |
 
 pub mod data;
 pub(crate) mod hash;
@@ -83,7 +85,9 @@ pub use queries::{Filled, PAGE_RECORDS_MAX, put_record};
 pub use records::{History, Part, Record, RecordParts};
 pub use snapshot::{Overtaken, Snapshot, SnapshotError, SnapshotLoader};
 pub use speculation::{Prediction, Speculation};
-pub use state::{Counters, HASHES_KEPT, Ledger, Lookup, Outcome};
+pub use state::verdict::{Lookup, Outcome};
+pub(crate) use state::verdict::{Verdict, Why};
+pub use state::{Counters, HASHES_KEPT, Ledger};
 // Names that released programs use. Unit tests are built without them, so our own code cannot.
 #[cfg(not(test))]
 #[doc(hidden)]

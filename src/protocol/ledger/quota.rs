@@ -166,7 +166,7 @@ mod tests {
 
     fn order(ledger: &mut Ledger, principal: u64, percent: usize, ids: &[u32]) -> Outcome {
         let ids: Vec<_> = ids.iter().map(|id| id.to_le_bytes()).collect();
-        ledger.deliver_with(&entry(ledger.delivered() + 1, principal, &ids), share(percent))
+        ledger.deliver_data(&entry(ledger.delivered() + 1, principal, &ids), share(percent), &[])
     }
 
     /// Introduces ids until the ledger refuses one, and returns how many it took.
@@ -280,7 +280,7 @@ mod tests {
                     let foresee = |(entry, share): &_| speculation.foresee(ledger, entry, *share, ServerId::default());
                     let early: Vec<_> = batch.iter().map_while(foresee).collect();
                     let certain: Vec<_> =
-                        batch.iter().map(|(entry, share)| ledger.deliver_with(entry, *share)).collect();
+                        batch.iter().map(|(entry, share)| ledger.deliver_data(entry, *share, &[])).collect();
                     assert!(certain.starts_with(&early), "seed {seed}");
                     predicted += early.len();
                     outcomes.extend(certain);

@@ -24,6 +24,7 @@ use super::index::{self, Index};
 use super::limits::{CREATED_AHEAD_MAX, Limits};
 use super::lru::{Link, List};
 use super::session_tombstones::Tombstones;
+use super::state::verdict::Why;
 
 /// The size in bytes of the tables for this many sessions.
 pub(super) const fn bytes(sessions: usize) -> usize {
@@ -39,21 +40,18 @@ const BODY_BITS: u32 = 56;
 const BACKLOGGED: u8 = 64;
 const ORDER_BACKLOGGED: u8 = 63;
 
-/// A refusal, and its [detail](Cause::detail).
-pub(crate) type Why = (Refusal, u8);
-
 fn why_of(slot: u64) -> Option<Why> {
     let code = u8::try_from((slot & !REFUSED) >> BODY_BITS).ok()?;
     let backlogged = code.checked_sub(BACKLOGGED).map(Cause::Backlogged);
     let backlogged = backlogged.or((code == ORDER_BACKLOGGED).then_some(Cause::OrderBacklogged));
-    backlogged.map(|cause| (cause.refusal(), cause.detail())).or_else(|| Some((Refusal::from_code(code)?, 0)))
+    backlogged.map(Why::Cause).or_else(|| Refusal::from_code(code).map(Why::Plain))
 }
 
-fn code_of((refusal, detail): Why) -> u8 {
-    match Cause::of(refusal, detail) {
-        Some(Cause::Backlogged(index)) => BACKLOGGED + index,
-        Some(Cause::OrderBacklogged) => ORDER_BACKLOGGED,
-        _ => refusal.code(),
+fn code_of(why: Why) -> u8 {
+    match why {
+        Why::Cause(Cause::Backlogged(index)) => BACKLOGGED + index,
+        Why::Cause(Cause::OrderBacklogged) => ORDER_BACKLOGGED,
+        _ => why.refusal().code(),
     }
 }
 

@@ -590,7 +590,7 @@ mod tests {
     fn deliver(ledger: &mut Ledger, at: u64) {
         let ids = [[1, 0, 0, 0], [u8::try_from(at % 3 + 2).unwrap(), 0, 0, 0]];
         let session = SessionId { created: Timestamp::new(1), nonce: at % 5 };
-        ledger.deliver(&Entry {
+        ledger.deliver_entry(&Entry {
             ts: Timestamp::new(at + 1),
             principal: Principal::new(1),
             session,
@@ -674,7 +674,7 @@ mod tests {
                 tx: TxId::new(u128::from(at).to_le_bytes()),
                 participants: Participants::held(&ids),
             };
-            assert!(matches!(ledger.deliver_with(&entry, IdShare::percent(80).unwrap()), Outcome::Numbered(_)));
+            assert!(matches!(ledger.deliver_data(&entry, IdShare::percent(80).unwrap(), &[]), Outcome::Numbered(_)));
         };
         let rows = |ledger: &Ledger| -> BTreeMap<_, _> {
             let row =

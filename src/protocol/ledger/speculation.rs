@@ -21,7 +21,8 @@ use super::hash::{self, TableHasher};
 use super::participants::{self, ParticipantTable};
 use super::records::{self, History, Part, Record, Records, Spare};
 use super::sessions::RequestOutcome;
-use super::state::{Ledger, Outcome};
+use super::state::Ledger;
+use super::state::verdict::Outcome;
 
 /// The average number of participants per entry that the tables are sized for.
 pub(super) const PARTS: usize = 4;
@@ -342,7 +343,7 @@ mod tests {
                     let seqs: Vec<_> = record.parts().map(|part| (part.id, part.seq, part.before())).collect();
                     (record.ts(), record.tx(), seqs)
                 });
-                let outcome = ledger.deliver(&entry(at));
+                let outcome = ledger.deliver_entry(&entry(at));
                 let Some(first) = first else { continue };
                 assert_eq!((first.place.0, first.outcome), (entry(at).ts, outcome), "seed {seed}, entry {at}");
                 if let (Outcome::Numbered(order), Some(expected)) = (outcome, expected) {
@@ -383,14 +384,14 @@ mod tests {
             None,
             "below the window"
         );
-        assert_eq!(entries.map(|entry| ledger.deliver(&entry)), predicted);
+        assert_eq!(entries.map(|entry| ledger.deliver_entry(&entry)), predicted);
     }
 
     /// A history continues from the predicted records into the ledger, and cleared predictions leave no trace.
     #[test]
     fn histories_lead_from_predicted_records_into_the_ledger() {
         let (mut ledger, mut speculation) = (Ledger::new(Limits::laptop()), Speculation::new(4, 1));
-        (1..=3).for_each(|at| assert_eq!(ledger.deliver(&entry(at, at)), Outcome::Numbered(OrderNo::new(at))));
+        (1..=3).for_each(|at| assert_eq!(ledger.deliver_entry(&entry(at, at)), Outcome::Numbered(OrderNo::new(at))));
         for at in [5, 6] {
             speculation.foresee(&ledger, &entry(at, at), IdShare::ALL, ServerId::default()).unwrap();
         }

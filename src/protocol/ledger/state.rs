@@ -10,19 +10,22 @@ use ordain_wire::frame::{EntryView as Entry, IdShare, Since, Tail};
 use ordain_wire::history::Ancestry;
 use ordain_wire::transaction::TRANSACTION_MAX;
 
+use self::verdict::{Verdict, Why};
 use super::data::state::DataState;
 use super::hash::{self, Format, Prefix, TableHasher};
 use super::limits::Limits;
 use super::participants::{self, ParticipantTable};
 use super::quota::{self, Quota};
 use super::records::{self, History, Part, Record, Records, Spare};
-use super::sessions::{self, RequestOutcome, Sessions, Why};
+use super::sessions::{self, RequestOutcome, Sessions};
 #[cfg(target_arch = "x86_64")]
 use super::simd::Avx2;
 use super::tx_index::{Scalar, Search};
 
+mod harness;
 mod replay;
 mod run;
+pub(super) mod verdict;
 
 /// How many of the last prefix hashes are kept for comparison with other servers.
 pub const HASHES_KEPT: usize = 1024;
@@ -32,28 +35,6 @@ const CACHED_SESSIONS: usize = 256;
 const HASHES_MASK: u64 = HASHES_KEPT as u64 - 1;
 pub(super) const INITIAL_HASH: u64 = 0x6F72_6461_696E;
 const _: () = assert!(HASHES_KEPT.is_power_of_two());
-
-/// What became of a delivered entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// It has got this number, the next one.
-    Numbered(OrderNo),
-    /// The request, or its transaction, had a place already: that record is the answer. No number was used.
-    Repeated(OrderNo),
-    /// No number, no sequence. Final for this body, unless it is `overloaded`, `sessions_full` or a session too far ahead.
-    Refused(Refusal),
-}
-
-/// What a ledger already knows of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lookup {
-    /// That record is the answer.
-    Answered(OrderNo),
-    /// It can not be numbered any more: delivering it would refuse it, now and later.
-    Refused(Refusal),
-    /// The outcome is unknown until the request is ordered.
-    Unknown,
-}
 
 /// What a ledger has counted since it was made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,8 +68,6 @@ pub struct Ledger {
     pub(super) data: DataState,
     pub(super) ancestry: Ancestry,
     pub(super) required: Features,
-    /// The detail of the last refusal for `participants_full` or `request_differs`.
-    detail: u8,
     /// The number that the entry being delivered names.
     pub(super) since: Since,
     pub(super) hash: u64,
@@ -145,7 +124,6 @@ impl Ledger {
             data: DataState::default(),
             ancestry: Ancestry::default(),
             required: Features::NOTHING,
-            detail: 0,
             since: Since::default(),
             hash: INITIAL_HASH,
             hashes,
@@ -161,45 +139,11 @@ impl Ledger {
         }
     }
 
-    /// Delivers the next entry of the total order (R-DELIVER).
-    ///
-    /// # Panics
-    /// If the entry's timestamp is below the previous one: the order can no longer be trusted, so the server must
-    /// stop. (Equal timestamps come from different servers; the merge asserts their order.)
-    pub fn deliver(&mut self, entry: &Entry<'_>) -> Outcome {
-        self.deliver_with(entry, IdShare::ALL)
-    }
-
-    /// As [`Ledger::deliver`], for an entry whose frame limits its principal to `share` of the participant ids.
-    ///
-    /// # Panics
-    /// As [`Ledger::deliver`].
-    #[inline(always)]
-    pub fn deliver_with(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        self.deliver_data(entry, share, &[])
-    }
-
-    /// As [`Ledger::deliver_with`], for an entry that may have data.
-    ///
-    /// # Panics
-    /// As [`Ledger::deliver`], and if the data is longer than [`DATA_MAX`](ordain_types::DATA_MAX).
-    #[inline(always)]
-    pub fn deliver_data(&mut self, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
-        self.deliver_run(entry, data, None, Format { share, has_runs: false })
-    }
-
-    /// The precise reason, if there is one, for which the entry that was delivered last got this refusal.
-    #[must_use]
-    pub fn cause(&self, refusal: Refusal) -> Option<Cause> {
-        Cause::of(refusal, self.detail)
-            .filter(|_| matches!(refusal, Refusal::ParticipantsFull | Refusal::RequestDiffers))
-    }
-
     /// Delivers an entry that ends a session. Its slot is freed at once, and later duplicates of its requests are
     /// refused (`session_unknown`).
     ///
     /// # Panics
-    /// As [`Ledger::deliver`].
+    /// If the entry's timestamp is below the previous one. The order can then no longer be trusted.
     pub fn end_session(&mut self, ts: Timestamp, principal: Principal, session: SessionId) {
         assert!(ts >= self.time, "delivered {ts} after {}", self.time);
         self.time = ts;
@@ -214,7 +158,7 @@ impl Ledger {
     /// retained record, unless they are registered. Their sequences restart at 1. Returns their number.
     ///
     /// # Panics
-    /// As [`Ledger::deliver`].
+    /// If the entry's timestamp is below the previous one. The order can then no longer be trusted.
     pub fn forget_idle(&mut self, ts: Timestamp, through: OrderNo) -> u64 {
         assert!(ts >= self.time, "delivered {ts} after {}", self.time);
         self.time = ts;
@@ -228,7 +172,7 @@ impl Ledger {
         forgotten as u64
     }
 
-    /// Prefetches the memory that [`Ledger::deliver`] will read for these entries. Affects only speed.
+    /// Prefetches the memory that delivery will read for these entries. Affects only speed.
     ///
     /// A ledger is larger than the caches, so each entry costs several cache misses in a row. Prefetching lets the
     /// processor overlap the misses of the next few entries.
@@ -243,29 +187,11 @@ impl Ledger {
         }
     }
 
-    /// Looks up a request's known outcome, so that a server need not order it again. Changes nothing.
+    /// Looks up a request's known verdict, so that a server need not order it again. Changes nothing.
     ///
     /// Returns only outcomes remembered for this same request. A transaction that got its place under another request
-    /// is [`Lookup::Unknown`]. The request must be ordered so that its session remembers the answer; otherwise it could
+    /// is unknown. The request must be ordered so that its session remembers the answer; otherwise it could
     /// get a new number once the record is past retention.
-    #[must_use]
-    #[inline]
-    pub fn lookup(
-        &self,
-        principal: Principal,
-        session: SessionId,
-        request: RequestNo,
-        tx: TxId,
-        participants: Participants<'_>,
-    ) -> Lookup {
-        match self.known(principal, session, request, tx, participants, &[]) {
-            Some(Ok(order)) => Lookup::Answered(order),
-            Some(Err((refusal, _))) => Lookup::Refused(refusal),
-            None => Lookup::Unknown,
-        }
-    }
-
-    /// As [`Ledger::lookup`], for a request that may have data, and with the detail of a refusal.
     #[inline(always)]
     pub(crate) fn known(
         &self,
@@ -277,13 +203,13 @@ impl Ledger {
         data: &[u8],
     ) -> Option<Result<OrderNo, Why>> {
         if request.get() == 0 || participants.check().is_err() {
-            return Some(Err((Refusal::Malformed, 0)));
+            return Some(Err(Refusal::Malformed.into()));
         }
         let row = match self.sessions.find(principal, session) {
             Some(Ok(row)) => row,
-            Some(Err(refusal)) => return Some(Err((refusal, 0))),
+            Some(Err(refusal)) => return Some(Err(refusal.into())),
             None if self.sessions.too_old(session.created, self.time) || self.sessions.has_ended(session) => {
-                return Some(Err((Refusal::SessionUnknown, 0)));
+                return Some(Err(Refusal::SessionUnknown.into()));
             }
             None => return None,
         };
@@ -475,18 +401,17 @@ impl Ledger {
         data: &'a [u8],
         tail: Option<&mut Tail<'a>>,
         format: Format,
-    ) -> Outcome {
+    ) -> Verdict {
         if entry.request.get() == 0 || entry.participants.check().is_err() {
-            return Outcome::Refused(Refusal::Malformed);
+            return Verdict::Refused(Refusal::Malformed.into());
         }
         let row = match self.sessions.enter(entry.principal, entry.session, entry.ts, self.counters.delivered) {
             Ok(row) => row,
-            Err(refusal) => return Outcome::Refused(refusal),
+            Err(refusal) => return Verdict::Refused(refusal.into()),
         };
         if self.sessions.is_new(row, entry.request) {
             if self.is_out_of_turn(row, entry.request) {
-                self.detail = Cause::OutOfTurn.detail();
-                return Outcome::Refused(Cause::OutOfTurn.refusal());
+                return Verdict::Refused(Cause::OutOfTurn.into());
             }
             self.number_run(search, row, (*entry, data), tail, format)
         } else {
@@ -496,35 +421,29 @@ impl Ledger {
 
     /// Step 3 for a request that is not its session's newest.
     #[inline(never)]
-    fn evaluate_earlier(&mut self, row: u32, entry: &Entry<'_>, format: Format, data: &[u8]) -> Outcome {
+    fn evaluate_earlier(&mut self, row: u32, entry: &Entry<'_>, format: Format, data: &[u8]) -> Verdict {
         match self.recall_earlier(row, entry.request, entry.tx, entry.participants, data) {
             Some(Ok(order)) => {
                 self.counters.requests_repeated += 1;
-                Outcome::Repeated(order)
+                Verdict::Repeated(order)
             }
-            Some(Err((refusal, detail))) => {
-                self.detail = detail;
-                Outcome::Refused(refusal)
-            }
+            Some(Err(why)) => Verdict::Refused(why),
             None => {
-                let outcome = self.number(Scalar, entry, format.rules(entry), data);
-                self.remember(row, entry, data, outcome)
+                let verdict = self.number(Scalar, entry, format.rules(entry), data);
+                self.remember(row, entry, data, verdict)
             }
         }
     }
 
     #[inline(always)]
-    fn remember(&mut self, row: u32, entry: &Entry<'_>, data: &[u8], outcome: Outcome) -> Outcome {
-        let remembered = match outcome {
-            Outcome::Numbered(order) | Outcome::Repeated(order) => RequestOutcome::Answered(order),
-            Outcome::Refused(Refusal::Overloaded) => return outcome,
-            Outcome::Refused(refusal) => {
-                let why = (refusal, self.cause(refusal).map_or(0, Cause::detail));
-                RequestOutcome::Refused(why, hash::body(entry.tx, entry.participants, data))
-            }
+    fn remember(&mut self, row: u32, entry: &Entry<'_>, data: &[u8], verdict: Verdict) -> Verdict {
+        let remembered = match verdict {
+            Verdict::Numbered(order) | Verdict::Repeated(order) => RequestOutcome::Answered(order),
+            Verdict::Refused(Why::Plain(Refusal::Overloaded)) => return verdict,
+            Verdict::Refused(why) => RequestOutcome::Refused(why, hash::body(entry.tx, entry.participants, data)),
         };
         self.sessions.remember(row, entry.request, remembered);
-        outcome
+        verdict
     }
 
     /// The outcome that the session remembers for a request; `None` if it must be evaluated afresh. Changes nothing.
@@ -556,12 +475,12 @@ impl Ledger {
         match self.recall_in_chain(row, request, (tx, participants, data)).unwrap_or(self.sessions.recall(row, request))
         {
             RequestOutcome::Open => None,
-            RequestOutcome::TooOld => Some(Err((Refusal::WindowExceeded, 0))),
+            RequestOutcome::TooOld => Some(Err(Refusal::WindowExceeded.into())),
             RequestOutcome::Answered(_) if self.forgets_duplicates() => None,
             RequestOutcome::Answered(order) => Some(match self.records.record(order) {
-                None => Err((Refusal::WindowExceeded, 0)),
+                None => Err(Refusal::WindowExceeded.into()),
                 Some(record) if record.matches(tx, participants, data) => Ok(order),
-                Some(_) => Err((Refusal::RequestDiffers, 0)),
+                Some(_) => Err(Refusal::RequestDiffers.into()),
             }),
             RequestOutcome::Refused(why, body) => (hash::body(tx, participants, data) == body).then_some(Err(why)),
         }
@@ -575,26 +494,27 @@ impl Ledger {
         entry: &Entry<'_>,
         (share, prefix): (IdShare, Prefix),
         data: &[u8],
-    ) -> Outcome {
+    ) -> Verdict {
         let tx = self.records.hashed(entry.tx);
         let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(search, tx) };
         if let Some(order) = known {
             core::hint::cold_path();
-            let Some(record) = self.records.record(order) else { return Outcome::Refused(Refusal::WindowExceeded) };
+            let Some(record) = self.records.record(order) else {
+                return Verdict::Refused(Refusal::WindowExceeded.into());
+            };
             if !record.matches(entry.tx, entry.participants, data) {
-                return Outcome::Refused(Refusal::TxDiffers);
+                return Verdict::Refused(Refusal::TxDiffers.into());
             }
             self.counters.txs_repeated += 1;
-            return Outcome::Repeated(order);
+            return Verdict::Repeated(order);
         }
         if self.may_have_forgotten() {
-            return Outcome::Refused(Refusal::WindowExceeded);
+            return Verdict::Refused(Refusal::WindowExceeded.into());
         }
         if !self.data.backlogs.is_empty()
-            && let Some((refusal, detail)) = self.first_full(entry.participants, data.len())
+            && let Some(why) = self.first_full(entry.participants, data.len())
         {
-            self.detail = detail;
-            return Outcome::Refused(refusal);
+            return Verdict::Refused(why);
         }
         let (order, first_part) = (self.records.last().next(), self.records.parts_next());
         let head = prefix.head(self.hash, order, entry);
@@ -610,8 +530,7 @@ impl Ledger {
             known => known,
         };
         let Some(mut digest) = digest else {
-            self.detail = 0;
-            return Outcome::Refused(Refusal::ParticipantsFull);
+            return Verdict::Refused(Refusal::ParticipantsFull.into());
         };
         let dropped = self.records.put_row(entry.ts, tx, first_part, entry.participants.len());
         self.counters.records_dropped = self.counters.records_dropped.wrapping_add(dropped);
@@ -625,7 +544,7 @@ impl Ledger {
         self.hash = digest;
         self.hashes[hash_slot(order)] = digest;
         self.counters.numbered = self.counters.numbered.wrapping_add(1);
-        Outcome::Numbered(order)
+        Verdict::Numbered(order)
     }
 
     /// Gives the next record its parts, and adds them to `digest`. Returns `None` if new participants lack room.
@@ -704,6 +623,7 @@ pub(super) const fn hash_slot(order: OrderNo) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ledger::Outcome;
 
     /// Few transactions and a short retention, so that many entries repeat a transaction or differ from it.
     #[test]
@@ -723,7 +643,7 @@ mod tests {
                 tx: TxId::new(u128::from(tx).to_le_bytes()),
                 participants: Participants::held(&ids[..random.usize(1..=ids.len())]),
             };
-            assert_eq!((best.deliver(&entry), best.hash()), (scalar.deliver(&entry), scalar.hash()));
+            assert_eq!((best.deliver_entry(&entry), best.hash()), (scalar.deliver_entry(&entry), scalar.hash()));
         }
         assert!(best.counters().txs_repeated > 1_000 && best.counters().records_dropped > 1_000);
     }
@@ -745,8 +665,8 @@ mod tests {
         {
             let mut ledger = Ledger::new(Limits::laptop());
             ledger.mutate_forget_duplicates(enabled);
-            assert_eq!(ledger.deliver(&entry(10)), Outcome::Numbered(OrderNo::new(1)));
-            assert_eq!(ledger.deliver(&entry(11)), second);
+            assert_eq!(ledger.deliver_entry(&entry(10)), Outcome::Numbered(OrderNo::new(1)));
+            assert_eq!(ledger.deliver_entry(&entry(11)), second);
         }
     }
 }

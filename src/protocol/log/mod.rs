@@ -41,8 +41,8 @@ use ordain_wire::snapshot::{Moment, StreamRow};
 use self::stream::{Acceptance, Stream, is_possible};
 use super::configuration::{Configuration, Row};
 use super::failure_detector::deadline_misses::FrameArrival;
-use super::replica::mutations::{Mutation, RemovedRule};
-use super::replica::settings::Settings;
+use super::interface::settings::Settings;
+use super::mutations::{Mutation, RemovedRule};
 
 /// The streams of a snapshot. A server holds at most twice as many as there are servers.
 pub(crate) type StreamRows = Few<StreamRow, { 2 * SERVERS_MAX }>;
@@ -75,7 +75,7 @@ pub(crate) struct Streams {
 impl Streams {
     /// Allocates all streams. This server's frames are at most `frame_max` bytes long.
     pub(super) fn new(settings: &Settings, frame_max: usize) -> Self {
-        let (count, mutation) = (Self::streams_max(settings), settings.plant);
+        let (count, mutation) = (Self::streams_max(settings), settings.mutation());
         let stream = |_| {
             Stream::new(StreamId::default(), Timestamp::default(), settings.frames / count, settings.body_max, mutation)
         };

@@ -18,8 +18,8 @@ use super::frame_ring::{FrameMeta, FrameRing};
 pub use super::reorder_buffer::REORDER_MAX;
 use super::reorder_buffer::ReorderBuffer;
 use crate::failure_detector::deadline_misses::FrameArrival;
+use crate::mutations::{Mutation, RemovedRule};
 use crate::repair::selective_repeat::{Received, SelectiveRepeat};
-use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// The result of offering a frame to a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

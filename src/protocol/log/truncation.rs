@@ -5,8 +5,8 @@
 //! for that if it were one of the last f + 1. At any other server, delivered frames give way to new ones (R-ROOM).
 use ordain_types::FrameNo;
 
+use crate::interface::settings::Redundancy;
 use crate::replica::Replica;
-use crate::replica::settings::Redundancy;
 
 impl<W: Copy> Replica<W> {
     pub(crate) fn truncate_log(&mut self) {

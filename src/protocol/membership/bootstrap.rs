@@ -13,8 +13,8 @@
 //! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining a running instance (`rejoin`).
 use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
+use crate::mutations::{Mutation, RemovedRule};
 use crate::quorum::Quorum;
-use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// How often a process without a configuration sends HELLO.
 pub const ASK_EVERY: Span = Span::millis(50);

@@ -9,7 +9,7 @@ use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Spa
 use ordain_wire::{Features, StateFlags};
 
 use crate::configuration::Configuration;
-use crate::replica::io::Sender;
+use crate::interface::io::Sender;
 
 /// The maximum interval between the messages of a joining process.
 pub(crate) const HEARD: Span = Span::secs(1);

@@ -11,8 +11,8 @@ use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Spa
 use ordain_wire::{Few, StateFlags};
 
 use crate::configuration::Configuration;
+use crate::interface::io::Sender;
 use crate::quorum::Quorum;
-use crate::replica::io::Sender;
 
 const PREDECESSORS_MAX: usize = 250;
 

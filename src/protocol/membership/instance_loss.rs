@@ -12,10 +12,10 @@ use ordain_types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Serv
 use ordain_wire::StateFlags;
 
 use crate::configuration::Configuration;
+use crate::interface::events::Event;
+use crate::interface::io::Sender;
+use crate::peer::Peer;
 use crate::quorum::Quorum;
-use crate::replica::events::Event;
-use crate::replica::io::Sender;
-use crate::replica::peer::Peer;
 
 /// How long a process counts as stateless after it last said so.
 pub const STATELESS_TTL: Span = Span::secs(1);

@@ -16,9 +16,9 @@ use ordain_wire::peer::{Challenge, Exists, Join};
 
 use super::bootstrap::Bootstrap;
 use super::promotion::Candidates;
+use crate::interface::events::{Event, SnapshotReason};
+use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::replica::Replica;
-use crate::replica::events::{Event, SnapshotReason};
-use crate::replica::io::{Now, Outbox, Sender, To};
 
 impl<W: Copy> Replica<W> {
     /// Receives or sends a snapshot, or asks for promotion. Returns when to call again.
@@ -161,7 +161,7 @@ impl<W: Copy> Replica<W> {
         if self.state.nonces.on_challenge(from, nonce) {
             self.state.promotion.join_now(now.local);
         }
-        self.snapshot_receiver.on_challenge(now.local, from, nonce, self.settings.plant);
+        self.snapshot_receiver.on_challenge(now.local, from, nonce, self.settings.mutation());
     }
 
     /// The learners that this member may propose.

@@ -22,10 +22,10 @@ use ordain_wire::peer::{SettingsMismatch, Terms};
 use super::features::{Announcement, PeerFeatures};
 use super::profiles::Profiles;
 use crate::configuration::Configuration;
+use crate::interface::events::Apart;
+use crate::interface::io::Sender;
+use crate::interface::settings::{Differs, Settings};
 use crate::ledger::{DataLimits, Ledger, Limits};
-use crate::replica::events::Apart;
-use crate::replica::io::Sender;
-use crate::replica::settings::{Differs, Settings};
 
 /// How often offers are checked. They rarely change, so most turns skip the check.
 const CHECK_EVERY: Span = Span::millis(5);

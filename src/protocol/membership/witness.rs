@@ -10,7 +10,7 @@ use ordain_wire::peer::Recovered;
 use ordain_wire::{Features, Few};
 
 use crate::configuration::Configuration;
-use crate::replica::io::Sender;
+use crate::interface::io::Sender;
 use crate::replication::acks::Acks;
 
 #[derive(Debug, Default)]

@@ -8,8 +8,8 @@ use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span, Timestamp};
 
 use super::timeout::ask_backoff;
 use super::view::View;
-use crate::replica::io::To;
-use crate::replica::settings::Settings;
+use crate::interface::io::To;
+use crate::interface::settings::Settings;
 
 /// Once a peer has truncated a frame, this many unanswered PULLs show that the others cannot send it either.
 const PULLS_AFTER_GONE: u32 = 6;

@@ -20,7 +20,7 @@ use ordain_types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, S
 use super::timeout::relay_delay;
 use super::view::View;
 use crate::configuration::Configuration;
-use crate::replica::settings::Redundancy;
+use crate::interface::settings::Redundancy;
 
 /// Maximum number of frames of one stream that go to a peer in one turn.
 const FRAMES_MAX: u64 = 64;

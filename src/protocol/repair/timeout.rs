@@ -8,8 +8,8 @@
 //! | a receiver sends ASK for a blocked entry | eta + omega; again after an [`ask_backoff`] |
 use ordain_types::{ServerId, Span};
 
-use crate::replica::peer::Peer;
-use crate::replica::settings::Settings;
+use crate::interface::settings::Settings;
+use crate::peer::Peer;
 
 pub(crate) const ETA_MIN: Span = Span::micros(100);
 /// The minimum timeout of a PULL or an ASK.

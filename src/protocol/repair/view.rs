@@ -1,10 +1,10 @@
 //! What loss recovery reads of the replica.
 use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet};
 
+use crate::interface::settings::Settings;
 use crate::log::Streams;
+use crate::peer::Peer;
 use crate::quorum::Quorum;
-use crate::replica::peer::Peer;
-use crate::replica::settings::Settings;
 use crate::replication::acks::Acks;
 
 pub(crate) struct View<'a> {

@@ -7,12 +7,13 @@ use ordain_wire::Features;
 use ordain_wire::archive::Health;
 use ordain_wire::command::Declined;
 
+use crate::interface::io::{Now, Outbox};
 use crate::ledger::Command;
 use crate::membership::features::Consent;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::io::{Now, Outbox, Request};
-use crate::replica::mutations::RemovedRule;
 use crate::requests::in_flight::RequestKey;
+use crate::requests::submission::Submission;
 
 /// How long service time may stand still while a rule waits. Each further server waits [`TICK_STAGGER`] longer.
 const TICK_AFTER: Span = Span::millis(200);
@@ -87,16 +88,15 @@ impl<W: Copy> Replica<W> {
 
     /// R-LATE: if only an archive can tell whether a request with this token has a place, the number after which to look.
     #[must_use]
-    pub fn late_retry_after(&mut self, request: &Request<'_>, since: OrderNo, data: &[u8]) -> Option<OrderNo> {
-        let (key, ledger) = (request.key(), &self.ledger);
-        let known = || ledger.known(key.principal, key.session, key.request, request.tx, request.participants, data);
+    pub fn late_retry_after(&mut self, new: &Submission<'_>) -> Option<OrderNo> {
+        let (request, key, since, ledger) = (&new.request, new.request.key(), new.since?, &self.ledger);
         let is_late = !ledger.is_unknown_since(request.tx, since)
             && ledger.checks_retries()
             && ledger.by_tx(request.tx).is_none()
             && self.is_member()
             && request.instance == self.instance()
             && self.in_flight.position(&key).is_none()
-            && known().is_none_or(|known| known.is_err_and(|(why, _)| why == Refusal::WindowExceeded));
+            && self.known(new).is_none_or(|known| known.is_err_and(|why| why.refusal() == Refusal::WindowExceeded));
         // An earlier place does not keep another copy of the request from being numbered.
         is_late.then_some(since)
     }
@@ -139,10 +139,9 @@ impl<W: Copy> Replica<W> {
     /// R-LATE: refuses a request whose id the archive has with other contents, or else one that is out of turn.
     pub fn refuse_late(&mut self, key: RequestKey, waiter: W, differs: bool, out: &mut impl Outbox<W>) {
         if differs {
-            self.refuse_with(key, waiter, (Refusal::TxDiffers, 0), None, out);
+            self.refuse(key, waiter, Refusal::TxDiffers, None, out);
         } else {
-            let why = (Cause::OutOfTurn.refusal(), Cause::OutOfTurn.detail());
-            self.refuse_with(key, waiter, why, Some(Span::default()), out);
+            self.refuse(key, waiter, Cause::OutOfTurn, Some(Span::default()), out);
         }
     }
 }

@@ -8,7 +8,7 @@ use ordain_wire::path::PathMessage;
 use ordain_wire::peer::{PeerMessage, Unread, messages, unread};
 
 use super::Replica;
-use super::io::{Now, Outbox, Sender, Stamps};
+use crate::interface::io::{Now, Outbox, Sender, Stamps};
 use crate::log::stream::Acceptance;
 
 /// How a datagram has arrived.

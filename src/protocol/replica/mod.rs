@@ -8,12 +8,10 @@
 //! | `dispatch` | every message, and its handler |
 //! | `state`, `reset` | what belongs to one incarnation, and how a process discards it |
 //! | `recovery` | rebuilds a predecessor's state from its journal |
-//! | `peer` | what the peers' headers have said |
 //! | `wiring/` | calls each mechanism, and sends what it returns |
 //! | `archive` | what the server's archive needs of it |
 //! | `fast_turn` | lets most turns at light load skip the polls |
-//! | `io`, `settings`, `events`, `counters`, `ledger_plan` | inputs and outputs |
-//! | `mutations` | rules that tests can remove |
+//! | `harness` | entry points that only the simulator and tests call |
 //!
 //! **Invariants**: the entries stamped in a turn are in a closed frame before that turn sends a header or delivers, so a
 //! promise never overtakes the entries it covers. Nothing is allocated after [`Replica::new`], unless peers are
@@ -33,7 +31,7 @@ use super::configuration::Configuration;
 use super::epoch_change::drain::Drain;
 use super::failure_detector::sampling::DelaySampler;
 use super::journal::{Health, Journal};
-use super::ledger::{Ledger, Speculation};
+use super::ledger::Ledger;
 use super::log::Streams;
 use super::log::stream::Stream;
 use super::membership::instance_loss::InstanceLoss;
@@ -42,6 +40,7 @@ use super::replication::acks::Acks;
 use super::replication::delayed_acks::DelayedAcks;
 use super::replication::hlc::{Hlc, PeerClocks};
 use super::requests::commands::Commands;
+use super::requests::deadline_mode::DeadlineMode;
 use super::requests::idempotency::Idempotency;
 use super::requests::in_flight::InFlight;
 use super::slow_servers::SlowServers;
@@ -50,36 +49,30 @@ use super::state_transfer::sender::SnapshotSender;
 use super::transport::{Transport, frame_max};
 
 mod archive;
-pub mod counters;
 mod dispatch;
-pub(crate) mod events;
 pub(crate) mod fast_turn;
-pub(crate) mod io;
-pub(crate) mod ledger_plan;
-pub mod mutations;
-pub(crate) mod peer;
+mod harness;
 pub mod recovery;
 mod reset;
-pub(crate) mod settings;
 pub(crate) mod state;
 mod wiring;
 
-pub use counters::Counters;
-pub use events::{Apart, Event, SnapshotReason, Step, Waited};
-pub use io::{Now, Outbox, Refused, Request, Sender, Stamps, To};
-pub use ledger_plan::LedgerPlan;
-pub use settings::{Differs, InForce, Insurance, Redundancy, Settings};
-
+pub use super::interface::counters::Counters;
+pub use super::interface::events::{Apart, Event, SnapshotReason, Step, Waited};
+pub use super::interface::io::{Now, Outbox, Refused, Request, Sender, Stamps, To};
+pub use super::interface::ledger_plan::LedgerPlan;
+pub use super::interface::settings::{Differs, InForce, Insurance, Redundancy, Settings};
 pub use super::membership::features::Consent;
 pub use super::requests::answer::{Answer, Standing};
+pub use super::requests::submission::Submission;
 
 /// One server's protocol state machine. `W` is the caller's type for the destination of an answer.
 ///
 /// # Call order
 /// The caller works in turns. In each turn it:
 /// 1. reads the clocks ([`Now`]);
-/// 2. calls [`datagram`](Self::datagram) for each datagram of a peer and [`request`](Self::request) for each request of a
-///    client, in any order. Both may reply at once, but neither delivers anything;
+/// 2. calls [`datagram`](Self::datagram) for each datagram of a peer and [`submit`](Self::submit) for each run of
+///    requests of a client, in any order. Both may reply at once, but neither delivers anything;
 /// 3. calls [`turn`](Self::turn) once. Only this call broadcasts the new entries, delivers, and runs the timers;
 /// 4. sends what the three calls have put into the [`Outbox`].
 ///
@@ -107,8 +100,7 @@ pub struct Replica<W> {
     pub(super) in_flight: InFlight<W>,
     pub(super) idempotency: Idempotency,
     pub(super) commands: Commands,
-    /// The predicted records behind provisional answers, if those are enabled.
-    pub(super) speculation: Option<Box<Speculation>>,
+    pub(super) deadline_mode: DeadlineMode,
 
     // The links to the peers, and how fast those respond.
     pub(super) transport: Box<Transport>,
@@ -132,15 +124,6 @@ pub struct Replica<W> {
 }
 
 impl<W: Copy> Replica<W> {
-    /// Handles a client's request. Answers at once if the ledger has the answer, attaches a retry to the request in
-    /// flight, and otherwise stamps the request (R-STAMP) into this turn's frame.
-    ///
-    /// # Panics
-    /// If a stamped request does not fit into the in-flight table. That is a bug that endangers the order.
-    pub fn request(&mut self, now: Now, request: &Request<'_>, waiter: W, out: &mut impl Outbox<W>) {
-        self.request_since(now, request, None, &[], waiter, out);
-    }
-
     /// Ends a turn: closes its frame, sends frames and headers, delivers entries, and repairs gaps.
     /// `more_input` means that more input is waiting, so an acknowledgement may wait for the next frame. Returns the
     /// latest time for the next call.
@@ -244,8 +227,12 @@ impl<W: Copy> Replica<W> {
     pub fn new(settings: Settings) -> Self {
         let mut rng = fastrand::Rng::with_seed(settings.seed);
         let incarnation = Incarnation::new(rng.u64(1..));
-        let plan =
-            LedgerPlan { limits: settings.limits, data: None, seed: settings.table_seed, mutation: settings.plant };
+        let plan = LedgerPlan {
+            limits: settings.limits,
+            data: None,
+            seed: settings.table_seed,
+            mutation: settings.mutation(),
+        };
         Self {
             incarnation,
             quorum: Quorum::new(settings.me, settings.servers),
@@ -253,8 +240,7 @@ impl<W: Copy> Replica<W> {
             streams: Streams::new(&settings, frame_max(settings.body_max)),
             ledger: plan.build(),
             journal: Box::default(),
-            speculation: (settings.provisional_max > 0)
-                .then(|| Box::new(Speculation::new(settings.provisional_max, settings.table_seed))),
+            deadline_mode: DeadlineMode::new(&settings),
             in_flight: InFlight::new(settings.inflight, settings.table_seed),
             snapshot_sender: Box::new(SnapshotSender::new(&settings)),
             snapshot_receiver: SnapshotReceiver::new(&settings, plan),
@@ -265,7 +251,7 @@ impl<W: Copy> Replica<W> {
             transport: Box::new(Transport::new(&settings)),
             idempotency: Idempotency::default(),
             commands: Commands::new(),
-            hlc: Hlc::new(settings.plant),
+            hlc: Hlc::new(settings.mutation()),
             peer_clocks: PeerClocks::default(),
             flow: Box::new(flow::Control::new(&settings.flow, settings.inflight, settings.me.byte())),
             drain: Drain::default(),
@@ -288,7 +274,7 @@ impl<W: Copy> Replica<W> {
             + InFlight::<W>::memory(settings.inflight)
             + flow::Control::memory()
             + Commands::BYTES
-            + if settings.provisional_max > 0 { Speculation::bytes(settings.provisional_max) } else { 0 }
+            + DeadlineMode::memory(settings)
             + SnapshotSender::memory(settings)
             + SnapshotReceiver::memory(settings)
             + body_max(PAYLOAD_MAX)
@@ -328,6 +314,18 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.is_in_configuration() && !self.lacks_bases
+    }
+
+    /// Whether it is a member that was not asked to stop, so that it may begin new work.
+    #[inline]
+    pub(crate) fn is_staying(&self) -> bool {
+        self.is_member() && !self.is_draining()
+    }
+
+    /// Whether it is a member that needs no snapshot, so that its ledger may judge a request.
+    #[inline]
+    pub(crate) fn is_up_to_date(&self) -> bool {
+        self.is_member() && !self.is_catching_up()
     }
 
     /// Whether the current configuration names this process.

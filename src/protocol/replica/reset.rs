@@ -7,9 +7,9 @@
 use ordain_types::{Incarnation, OrderNo, ServerId};
 
 use super::Replica;
-use super::events::{Event, SnapshotReason};
-use super::io::Outbox;
 use super::state::State;
+use crate::interface::events::{Event, SnapshotReason};
+use crate::interface::io::Outbox;
 
 impl<W: Copy> Replica<W> {
     /// R-RESTORED. `seed` must be new: the restored generator would draw incarnations and sessions a second time.

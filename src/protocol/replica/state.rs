@@ -5,7 +5,6 @@
 use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet};
 use ordain_wire::peer::Recovered;
 
-use super::peer::Peer;
 use crate::configuration::Configuration;
 use crate::epoch_change::history::History;
 use crate::epoch_change::paxos::Change;
@@ -19,6 +18,7 @@ use crate::membership::profiles::Profiles;
 use crate::membership::promotion::Promotion;
 use crate::membership::settings_exchange::SettingsExchange;
 use crate::membership::witness::Witness;
+use crate::peer::Peer;
 use crate::repair::nack::AskTimer;
 use crate::repair::retransmit::Retransmitter;
 use crate::replication::acks::Acks;

@@ -4,11 +4,11 @@
 use ordain_types::{OrderNo, ServerId, Span, Timestamp};
 use ordain_wire::frame::{EntryView, FrameView};
 
+use crate::interface::events::Event;
+use crate::interface::io::{Now, Outbox, Request, Stamps};
 use crate::log::stream::Acceptance;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::events::Event;
-use crate::replica::io::{Now, Outbox, Request, Stamps};
-use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// The cluster time to stamp with: this server's clock, capped by the peers' clocks (S36).

@@ -15,9 +15,9 @@
 use ordain_types::{LocalTime, ServerId, ServerSet, Span};
 use ordain_wire::StateFlags;
 
+use crate::interface::io::Sender;
 use crate::log::Streams;
 use crate::log::stream::Stream;
-use crate::replica::io::Sender;
 
 /// Maximum number of entries per [`PERIOD`] at light load. Above it, flow control needs the lag of every server.
 const LIGHT: u64 = 2_048;

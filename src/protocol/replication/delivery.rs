@@ -10,16 +10,16 @@
 //!
 //! **Budget**: 1,600 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use ordain_types::prefetch::prefetch_bytes;
-use ordain_types::{Cause, FrameNo, OrderNo, Refusal, ServerId, Span, StreamId, Timestamp};
-use ordain_wire::command::required_by;
+use ordain_types::{Cause, FrameNo, OrderNo, Refusal, ServerId, SessionId, Span, StreamId, Timestamp};
+use ordain_wire::command::{forgotten_through, required_by};
 use ordain_wire::frame::{ENTRY_HEAD_LEN, Entries, EntryView, FRAME_HEAD_LEN, Purpose, Tail, TailEntry};
 
 use super::blocked::Blocked;
-use crate::ledger::{Command, Format, Ledger, Limits, Outcome};
+use crate::interface::events::{Event, SnapshotReason};
+use crate::interface::io::{Now, Outbox, Refused};
+use crate::ledger::{Command, Format, Ledger, Limits, Verdict, Why};
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::events::{Event, SnapshotReason};
-use crate::replica::io::{Now, Outbox, Refused};
-use crate::replica::mutations::RemovedRule;
 use crate::requests::admission::NO_ROOM;
 use crate::requests::answer::{Answer, Standing};
 use crate::requests::in_flight::AnswerState;
@@ -50,7 +50,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-DELIVER's two conditions for the entry `ts` at the head of `row`.
     fn blocked_at(&self, row: usize, ts: Timestamp) -> Blocked {
-        let mutation = self.settings.plant;
+        let mutation = self.settings.mutation();
         let needed = if mutation.is(RemovedRule::DeliverWithEarlierPromise) {
             Timestamp::new(ts.get().saturating_sub(1))
         } else {
@@ -206,7 +206,7 @@ impl<W: Copy> Replica<W> {
         if !self.settings.omits(RemovedRule::DeliverWholeRuns) {
             tail.limit(usize::try_from(end.since(head.ts).get()).unwrap_or(usize::MAX));
         }
-        if self.speculation.as_ref().is_some_and(|overlay| overlay.first().is_some()) {
+        if self.deadline_mode.has_predictions() {
             tail.limit(0);
         }
         if is_own {
@@ -227,18 +227,14 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) -> u32 {
         let (before, has_tail) = (self.ledger.last_order().get(), tail.is_some());
-        // Control entries have no waiter, so their refusals are never sent.
         let last = if head.participants.is_empty() {
-            self.deliver_control(head, data, out)
+            self.deliver_control(head, data, out);
+            None
         } else {
-            self.ledger.deliver_run(head, data, tail, format)
+            Some(self.ledger.deliver_run(head, data, tail, format))
         };
         let more = if has_tail { self.ledger.time().since(head.ts).get() as u32 } else { 0 };
-        let predicted = self.was_predicted((head.ts, stream.server), last);
-        if self.speculation.is_some() && head.purpose() == Purpose::Forget {
-            // The overlay may have continued a sequence that is now forgotten.
-            self.discard_speculation();
-        }
+        let predicted = self.was_predicted(head, stream.server, last);
         out.merged(stream, head.ts);
         if more > 0 {
             out.merged_tail(stream, head.ts, more);
@@ -250,9 +246,9 @@ impl<W: Copy> Replica<W> {
         }
         let mut done = 0;
         while is_own && done < more {
-            let outcome = Outcome::Numbered(OrderNo::new(before + 1 + u64::from(done)));
-            let numbered = more + u32::from(matches!(last, Outcome::Numbered(_))) - done;
-            done += self.finish_own(head.request.get() + u64::from(done), outcome, numbered, false, out);
+            let verdict = Some(Verdict::Numbered(OrderNo::new(before + 1 + u64::from(done))));
+            let numbered = more + u32::from(matches!(last, Some(Verdict::Numbered(_)))) - done;
+            done += self.finish_own(head.request.get() + u64::from(done), verdict, numbered, false, out);
         }
         if is_own && done == more {
             self.finish_own(head.request.get() + u64::from(more), last, 1, predicted, out);
@@ -295,13 +291,12 @@ impl<W: Copy> Replica<W> {
 
     /// Delivers an entry that asks for no number.
     #[cold]
-    pub(crate) fn deliver_control(&mut self, entry: &EntryView<'_>, data: &[u8], out: &mut impl Outbox<W>) -> Outcome {
+    pub(crate) fn deliver_control(&mut self, entry: &EntryView<'_>, data: &[u8], out: &mut impl Outbox<W>) {
         match entry.purpose() {
             Purpose::Order => unreachable!("it asks for a number"),
             Purpose::End => {
                 self.ledger.end_session(entry.ts, entry.principal, entry.session);
                 self.commands.barriers.on_session_end(entry.session);
-                return Outcome::Refused(Refusal::SessionUnknown);
             }
             Purpose::Forget => self.counters.ids_forgotten += forget_idle(&mut self.ledger, entry, out),
             Purpose::Limits => put_in_force(&mut self.ledger, entry, out),
@@ -316,7 +311,6 @@ impl<W: Copy> Replica<W> {
                 }
             }
         }
-        Outcome::Refused(Refusal::Malformed)
     }
 
     /// Ends the oldest request in flight, whose entry has just been delivered, and more of its run that got the next
@@ -326,7 +320,7 @@ impl<W: Copy> Replica<W> {
     fn finish_own(
         &mut self,
         request: u64,
-        outcome: Outcome,
+        verdict: Option<Verdict>,
         most: u32,
         predicted: bool,
         out: &mut impl Outbox<W>,
@@ -337,60 +331,54 @@ impl<W: Copy> Replica<W> {
         };
         assert_eq!(key.request.get(), request, "own entries and requests in flight are out of step");
         self.flow.all_leave(waiting.share, count);
-        let Some(waiter) = waiting.waiter else { return count };
+        // A control entry has neither.
+        let (Some(waiter), Some(verdict)) = (waiting.waiter, verdict) else { return count };
         let was_provisional = waiting.told == AnswerState::Provisionally;
-        if was_provisional && predicted {
-            self.counters.confirmed += 1;
-            out.confirm(waiter, &key);
+        let (depth, share) = (waiting.depth, waiting.share);
+        if was_provisional && !self.needs_correction(&key, predicted, waiter, out) {
             return count;
         }
-        if was_provisional {
-            self.counters.corrected += 1;
-            if self.settings.omits(RemovedRule::WithholdCorrections) {
-                return count;
-            }
-        }
-        match outcome {
-            Outcome::Numbered(order) | Outcome::Repeated(order) => {
-                let depth = waiting.depth;
+        match verdict {
+            Verdict::Numbered(order) | Verdict::Repeated(order) => {
                 let standing = if was_provisional { Standing::Corrected } else { Standing::Certain };
-                let (ledger, grant) = (&self.ledger, self.flow.grant(waiting.share));
+                let (ledger, grant) = (&self.ledger, self.flow.grant(share));
                 let first = Answer { key, order, depth, instance, standing, grant, ledger, overlay: None };
                 out.answer_run(waiter, &first, count);
                 self.counters.answered += if was_provisional { 0 } else { count.into() };
             }
-            Outcome::Refused(why) => {
-                let cause = self.ledger.cause(why);
-                if cause.is_none() {
-                    self.state.participant_expiry.on_refusal(why);
+            Verdict::Refused(why) => {
+                if let Why::Plain(refusal) = why {
+                    self.state.participant_expiry.on_refusal(refusal);
                 }
-                // These are not final: a full session table or backlog may have room later, a session from the future
-                // becomes valid, a turn may come, and a request that has left the window may have been numbered.
-                let session = key.session;
-                let early = why == Refusal::SessionUnknown
-                    && session.created > self.ledger.time()
-                    && (!self.ledger.has_ended(session) || self.settings.omits(RemovedRule::RetryEndedSessions));
-                let is_final = !matches!(why, Refusal::SessionsFull | Refusal::WindowExceeded | Refusal::Overloaded)
-                    && !early
-                    && cause != Some(Cause::OutOfTurn);
-                let retry_after = match why {
-                    Refusal::Overloaded => NO_ROOM,
-                    _ if why == Refusal::SessionsFull || early => Span::secs(1),
-                    _ => Span::default(),
-                };
-                let (grant, detail) = (self.flow.grant(waiting.share), cause.map_or(0, Cause::detail));
-                self.counters.count_refusal(why, detail);
-                out.refuse(waiter, &Refused { key, why, detail, is_final, retry_after, grant });
+                self.counters.count_refusal(why);
+                out.refuse(waiter, &Refused::new(key, why, self.retry_after(why, key.session), self.flow.grant(share)));
             }
         }
         count
+    }
+
+    /// When a request that the ledger has refused may be sent again; `None` if the refusal is final.
+    fn retry_after(&self, why: Why, session: SessionId) -> Option<Span> {
+        let is_early = || {
+            session.created > self.ledger.time()
+                && (!self.ledger.has_ended(session) || self.settings.omits(RemovedRule::RetryEndedSessions))
+        };
+        match why {
+            // A backlog or the session table may have room later, and a session from the future becomes valid.
+            Why::Plain(Refusal::Overloaded) => Some(NO_ROOM),
+            Why::Plain(Refusal::SessionsFull) => Some(Span::secs(1)),
+            Why::Plain(Refusal::SessionUnknown) if is_early() => Some(Span::secs(1)),
+            // A request that has left the window may have been numbered, and a turn may come.
+            Why::Plain(Refusal::WindowExceeded) | Why::Cause(Cause::OutOfTurn) => Some(Span::default()),
+            _ => None,
+        }
     }
 }
 
 /// Delivers an entry that forgets idle participants. Reports and returns how many they were.
 #[cold]
 fn forget_idle<W>(ledger: &mut Ledger, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> u64 {
-    let count = ledger.forget_idle(entry.ts, OrderNo::new(entry.session.nonce));
+    let count = ledger.forget_idle(entry.ts, forgotten_through(entry.session));
     if count > 0 {
         out.event(Event::IdsForgotten { count });
     }

@@ -9,11 +9,11 @@ use ordain_wire::header::Header;
 
 use super::heartbeat::IDLE_BEATS;
 use crate::configuration::Configuration;
+use crate::interface::events::Event;
+use crate::interface::io::{Now, Outbox, Sender, Stamps};
 use crate::log::stream::Stream;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::events::Event;
-use crate::replica::io::{Now, Outbox, Sender, Stamps};
-use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Records that a peer is alive, whether it hears this server, its clock, and its datagram's delay. Returns false

@@ -11,9 +11,9 @@ use ordain_wire::{Features, Few};
 
 use super::delayed_acks::Audience;
 use super::heartbeat::Advertised;
+use crate::interface::io::{Now, Outbox, To};
 use crate::log::stream::Stream;
 use crate::replica::Replica;
-use crate::replica::io::{Now, Outbox, To};
 
 impl<W: Copy> Replica<W> {
     /// Broadcasts unsent own frames together with a header. Without frames, sends a header *now* if acknowledgements or

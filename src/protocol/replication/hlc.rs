@@ -6,7 +6,7 @@
 //! moves nobody's value further than `max_ahead` past the others' clocks ([`PeerClocks`], S36).
 use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
-use crate::replica::mutations::{Mutation, RemovedRule};
+use crate::mutations::{Mutation, RemovedRule};
 
 /// The largest timestamp given, accepted or promised.
 #[derive(Debug, Default)]

@@ -5,13 +5,11 @@
 //! ([`ordain_flow`]). A large answer that is repeated counts towards its principal's share. It may be withheld, but is
 //! never refused, because a refusal says that the request has no place.
 //! **Invariants**: nothing refused here was stamped here; every stamped request is in the in-flight table.
-//! **Limits**: the window, and never more than [`Settings::inflight`](crate::replica::settings::Settings) requests in flight.
+//! **Limits**: the window, and never more than [`Settings::inflight`](crate::interface::settings::Settings) requests in flight.
 //!
 //! **Budget**: 80 instructions an entry to admit it, with flow control (`bench/budget.rs`).
-use ordain_flow::Cost;
 use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 use ordain_wire::Features;
-use ordain_wire::client::Refused as RefusedMessage;
 use ordain_wire::command::Declined;
 use ordain_wire::frame::Tail;
 use ordain_wire::history::{Fit, Landmark};
@@ -19,10 +17,11 @@ use ordain_wire::history::{Fit, Landmark};
 use super::answer::{Answer, Standing};
 use super::digests::Digests;
 use super::in_flight::{AnswerState, RequestKey, Waiting};
-use crate::ledger::Participants;
+use super::submission::Submission;
+use crate::interface::io::{Now, Outbox, Refused, Request};
+use crate::ledger::{Participants, Why};
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::io::{Now, Outbox, Refused, Request};
-use crate::replica::mutations::RemovedRule;
 
 /// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
 pub(crate) const NO_ROOM: Span = Span::millis(5);
@@ -30,16 +29,11 @@ const UNAVAILABLE: Span = Span::millis(50);
 /// The request number of an entry that ends a session.
 const END: RequestNo = RequestNo::new(u64::MAX);
 
-#[inline(always)]
-fn cost(request: &Request<'_>, data: &[u8]) -> Cost {
-    Cost::of(request.participants.len(), request.depth).with_data(data.len())
-}
-
 impl<W: Copy> Replica<W> {
     /// Creates a session id. Its creation time is the server's cluster time, never the client's clock.
     #[must_use]
     pub fn open_session(&mut self, now: Now) -> Option<SessionId> {
-        if !self.is_member() || self.is_draining() {
+        if !self.is_staying() {
             return None;
         }
         // This clock may lag behind the ledger's time. Use the later one, or the new session could already be expired.
@@ -47,45 +41,50 @@ impl<W: Copy> Replica<W> {
         Some(SessionId { created, nonce: self.rng.u64(..) })
     }
 
-    /// Like [`Replica::request`], for a client that may name an order number from before its first attempt (R-ONCE),
-    /// and send data.
-    pub fn request_since(
-        &mut self,
-        now: Now,
-        request: &Request<'_>,
-        since: Option<OrderNo>,
-        data: &[u8],
-        waiter: W,
-        out: &mut impl Outbox<W>,
-    ) {
-        self.request_one(now, request, since, (data, Digests::default()), waiter, out);
-    }
-
     /// Whether it refuses every request as `not_member`, without a look at its earlier copies.
     #[inline(always)]
     #[must_use]
     pub fn turns_requests_away(&self) -> bool {
-        !self.is_member() || self.is_draining() || self.is_catching_up() || self.steps_aside()
+        !self.is_staying() || self.is_catching_up() || self.steps_aside()
     }
 
-    fn request_one(
+    /// Handles a client's request. Answers at once if the ledger has the answer, attaches a retry to the request in
+    /// flight, and otherwise stamps the request (R-STAMP) into this turn's frame.
+    ///
+    /// R-RUN: if it is stamped, as much of `tail` goes with it as would be stamped one by one, and fits its frame.
+    /// Returns how many those are; the caller passes the rest as another run. The tail's requests must be valid,
+    /// [cost](ordain_flow::Cost) as much as the head, and have data only if that has.
+    ///
+    /// # Panics
+    /// If a stamped request does not fit into the in-flight table. That is a bug that endangers the order.
+    #[inline(always)]
+    pub fn submit(
         &mut self,
         now: Now,
-        request: &Request<'_>,
-        since: Option<OrderNo>,
-        (data, digests): (&[u8], Digests<'_>),
+        head: &Submission<'_>,
+        tail: Tail<'_>,
         waiter: W,
         out: &mut impl Outbox<W>,
-    ) {
-        let key = request.key();
+    ) -> usize {
+        let before = self.in_flight.len();
+        self.submit_one(now, head, waiter, out);
+        if tail.is_empty() || self.in_flight.len() == before || self.streams.room_for_tail() == 0 {
+            0
+        } else {
+            self.admit_tail(head.request.key(), tail, head.digests.after(1))
+        }
+    }
+
+    fn submit_one(&mut self, now: Now, new: &Submission<'_>, waiter: W, out: &mut impl Outbox<W>) {
+        let (request, key) = (&new.request, new.request.key());
         if self.turns_requests_away() {
             self.turn_away(key, waiter, out);
         } else if request.instance != Instance::NONE && request.instance != self.instance() {
             self.refuse(key, waiter, Refusal::WrongInstance, None, out);
-        } else if !self.answer_known(now, key, request, data, waiter, out)
-            && (data.is_empty() || self.admits_data(now, key, data, waiter, out))
+        } else if !self.answer_known(now, new, waiter, out)
+            && (new.data.is_empty() || self.admits_data(now, key, new.data, waiter, out))
         {
-            let since = since.filter(|_| !self.settings.omits(RemovedRule::IgnoreFirstAttempt));
+            let since = new.since.filter(|_| !self.settings.omits(RemovedRule::IgnoreFirstAttempt));
             // While an older build takes part, delivery cannot refuse a late retry. This server still can.
             let is_late =
                 |since: OrderNo| since.next() < self.ledger.ids_from() && self.ledger.by_tx(request.tx).is_none();
@@ -95,30 +94,7 @@ impl<W: Copy> Replica<W> {
                     return self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
                 }
             }
-            self.admit(now, request, since.unwrap_or(self.ledger.last_order()), (data, digests), waiter, out);
-        }
-    }
-
-    /// R-RUN: like [`Self::request_since`]. If that stamps the request, as much of `tail` goes with it as would be stamped
-    /// one by one, and fits its frame. Returns how many those are; the caller passes the rest as another run.
-    ///
-    /// The tail's requests must be valid, [cost](Cost) as much as the head, and have data only if that has.
-    #[inline(always)]
-    pub fn request_run(
-        &mut self,
-        now: Now,
-        (head, data, tail): (&Request<'_>, &[u8], Tail<'_>),
-        digests: Digests<'_>,
-        since: Option<OrderNo>,
-        waiter: W,
-        out: &mut impl Outbox<W>,
-    ) -> usize {
-        let before = self.in_flight.len();
-        self.request_one(now, head, since, (data, digests), waiter, out);
-        if tail.is_empty() || self.in_flight.len() == before || self.streams.room_for_tail() == 0 {
-            0
-        } else {
-            self.admit_tail(head.key(), tail, digests.after(1))
+            self.admit(now, new, since.unwrap_or(self.ledger.last_order()), waiter, out);
         }
     }
 
@@ -140,88 +116,80 @@ impl<W: Copy> Replica<W> {
         count
     }
 
-    /// R-LANDMARK: whether a request may go on to [`Self::request_since`]. If not, it was refused, or its retry will tell.
+    /// R-LANDMARK: whether a request may go on to [`Self::submit`]. If not, it was refused, or its retry will tell.
     #[inline(never)]
     pub fn check_landmark(
         &mut self,
         now: Now,
-        request: &Request<'_>,
-        (since, landmark): (Option<OrderNo>, Landmark),
+        Submission { request, since, .. }: &Submission<'_>,
+        landmark: Landmark,
         waiter: W,
         out: &mut impl Outbox<W>,
     ) -> bool {
-        if !self.is_member() || self.is_draining() || self.is_catching_up() || request.instance != self.instance() {
+        if !self.is_staying() || self.is_catching_up() || request.instance != self.instance() {
             return true;
         }
-        let detail = if landmark == Landmark::only_through(landmark.order) {
+        let why = if landmark == Landmark::only_through(landmark.order) {
             if self.ledger.has_place_through(request.tx, landmark.order) {
                 return true;
             }
             // A forgotten id may have a place before the cut, which no reconciliation takes back.
             let is_unsure = since.is_some_and(|since| self.ledger.has_forgotten_between(since, landmark.order));
-            if is_unsure { 0 } else { RefusedMessage::BEYOND_CUT }
+            if is_unsure { Refusal::WindowExceeded.into() } else { Why::BeyondCut }
         } else {
             let fit = self.ledger.fit(landmark);
             let is_unsure = self.note_fit(now, landmark, fit);
             if fit != Fit::Lost {
                 return !is_unsure;
             }
-            RefusedMessage::ROLLED_BACK
+            Why::RolledBack
         };
-        self.refuse_with(request.key(), waiter, (Refusal::WindowExceeded, detail), Some(Span::default()), out);
+        self.refuse(request.key(), waiter, why, Some(Span::default()), out);
         false
     }
 
     /// Refuses a request that names a participant which its principal may not name. Returns false if it is in flight
-    /// or in its session's memory, or the ledger is behind: [`Self::request_since`] then replies, and stamps nothing.
+    /// or in its session's memory, or the ledger is behind: [`Self::submit`] then replies, and stamps nothing.
     #[cold]
-    pub fn forbid(
-        &mut self,
-        request: &Request<'_>,
-        since: Option<OrderNo>,
-        data: &[u8],
-        waiter: W,
-        out: &mut impl Outbox<W>,
-    ) -> bool {
-        let (key, Request { tx, participants, .. }) = (request.key(), *request);
-        let known = self.ledger.known(key.principal, key.session, key.request, tx, participants, data);
-        if known.is_some() || self.in_flight.position(&key).is_some() || !self.is_member() || self.is_catching_up() {
+    pub fn forbid(&mut self, new: &Submission<'_>, waiter: W, out: &mut impl Outbox<W>) -> bool {
+        let (key, Submission { request: Request { tx, participants, .. }, since, data, .. }) =
+            (new.request.key(), *new);
+        if self.known(new).is_some() || self.in_flight.position(&key).is_some() || !self.is_up_to_date() {
             return false;
         }
         // Its sender must not conclude that it has no place. But it may not own the id, so it is not told the place.
         let is_late = since.is_some_and(|since| since.next() < self.ledger.ids_from());
         let why = if is_late || self.ledger.may_have(tx, participants, data) {
-            (Refusal::WindowExceeded, 0)
+            Why::Plain(Refusal::WindowExceeded)
         } else if self.streams.may_hold_unawaited() && !self.settings.omits(RemovedRule::ForbidAdmitted) {
             // R-RIGHTS: it may have been admitted under other rules, before a restart or a snapshot (S150, S246).
-            (Refusal::NotMember, 0)
+            Why::Plain(Refusal::NotMember)
         } else {
-            (Cause::Forbidden.refusal(), Cause::Forbidden.detail())
+            Why::Cause(Cause::Forbidden)
         };
         // Another server may have other rules, and may have admitted an earlier attempt.
-        let is_final = why.0 == Refusal::Malformed && self.quorum.peers().is_empty();
-        self.refuse_with(key, waiter, why, (!is_final).then(Span::default), out);
+        let is_final = why == Cause::Forbidden.into() && self.quorum.peers().is_empty();
+        self.refuse(key, waiter, why, (!is_final).then(Span::default), out);
         true
     }
 
     /// R-DATA: refuses a request with data, unless all members can follow it and the agreed limits go before it.
     #[inline(never)]
     fn admits_data(&mut self, now: Now, key: RequestKey, data: &[u8], waiter: W, out: &mut impl Outbox<W>) -> bool {
-        let by_name = |cause: Cause| ((cause.refusal(), cause.detail()), Span::default());
         let (why, retry_after) = if data.len() > DATA_MAX {
-            by_name(Cause::DataTooLong)
+            (Cause::DataTooLong.into(), Span::default())
         } else if self.ledger.data_limits().is_some() || self.in_flight.position(&key).is_some() {
             return true;
         } else if !self.has_quorum(now) {
-            ((Refusal::NoQuorum, 0), UNAVAILABLE)
+            (Why::Plain(Refusal::NoQuorum), UNAVAILABLE)
         } else if self.supports_data(now) == Err(Declined::Unsupported) {
-            by_name(Cause::DataUnsupported)
+            (Cause::DataUnsupported.into(), Span::default())
         } else if self.supports_data(now).is_ok() && self.begin_data(now) {
             return true;
         } else {
-            ((Refusal::Overloaded, 0), NO_ROOM)
+            (Why::Plain(Refusal::Overloaded), NO_ROOM)
         };
-        self.refuse_with(key, waiter, why, Some(retry_after), out);
+        self.refuse(key, waiter, why, Some(retry_after), out);
         false
     }
 
@@ -238,22 +206,21 @@ impl<W: Copy> Replica<W> {
             Err(Declined::Unsupported) => Cause::InOrderUnsupported,
             _ => Cause::OutOfTurn,
         };
-        self.refuse_with(key, waiter, (cause.refusal(), cause.detail()), Some(Span::default()), out);
+        self.refuse(key, waiter, cause, Some(Span::default()), out);
         false
     }
 
+    /// The outcome that its session remembers for a request.
+    #[inline(always)]
+    pub(crate) fn known(&self, Submission { request, data, .. }: &Submission<'_>) -> Option<Result<OrderNo, Why>> {
+        self.ledger.known(request.principal, request.session, request.request, request.tx, request.participants, data)
+    }
+
     /// Answers or refuses a request whose outcome the ledger already knows. Returns false if it does not know it.
-    fn answer_known(
-        &mut self,
-        now: Now,
-        key: RequestKey,
-        request: &Request<'_>,
-        data: &[u8],
-        waiter: W,
-        out: &mut impl Outbox<W>,
-    ) -> bool {
-        match self.ledger.known(key.principal, key.session, key.request, request.tx, request.participants, data) {
-            Some(Ok(_)) if !self.flow.may_repeat(now.local, key.principal, cost(request, data)) => {
+    fn answer_known(&mut self, now: Now, new: &Submission<'_>, waiter: W, out: &mut impl Outbox<W>) -> bool {
+        let (request, key) = (&new.request, new.request.key());
+        match self.known(new) {
+            Some(Ok(_)) if !self.flow.may_repeat(now.local, key.principal, new.cost()) => {
                 self.counters.repeats_withheld += 1;
                 true
             }
@@ -266,7 +233,7 @@ impl<W: Copy> Replica<W> {
             }
             Some(Err(why)) => {
                 // A request that has left the window or retention may have been numbered, so that refusal is not final.
-                self.refuse_with(key, waiter, why, (why.0 == Refusal::WindowExceeded).then(Span::default), out);
+                self.refuse(key, waiter, why, (why.refusal() == Refusal::WindowExceeded).then(Span::default), out);
                 true
             }
             None => false,
@@ -274,22 +241,14 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Joins a request to its earlier copy if that is in flight. Otherwise stamps it, if there is a quorum and room.
-    fn admit(
-        &mut self,
-        now: Now,
-        request: &Request<'_>,
-        since: OrderNo,
-        (data, mut digests): (&[u8], Digests<'_>),
-        waiter: W,
-        out: &mut impl Outbox<W>,
-    ) {
-        let (key, body) = (request.key(), digests.take(request.participants, data));
+    fn admit(&mut self, now: Now, new: &Submission<'_>, since: OrderNo, waiter: W, out: &mut impl Outbox<W>) {
+        let (request, key, body) = (&new.request, new.request.key(), new.digest());
         let has_quorum = self.has_quorum(now) && !self.is_left_behind(now.local);
         if let Some(waiting) = self.in_flight.find(&key) {
             if waiting.tx == request.tx && waiting.body == body {
                 waiting.waiter = Some(waiter);
                 if core::mem::replace(&mut waiting.depth, request.depth) != request.depth {
-                    self.flow.recharge(&mut waiting.share, cost(request, data));
+                    self.flow.recharge(&mut waiting.share, new.cost());
                 }
                 waiting.told = AnswerState::Certainty;
                 self.counters.retries_joined += 1;
@@ -315,13 +274,13 @@ impl<W: Copy> Replica<W> {
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
             return;
         }
-        let share = match self.flow.admit_costing(now.local, key.principal, cost(request, data)) {
+        let share = match self.flow.admit_costing(now.local, key.principal, new.cost()) {
             Ok(share) => share,
             Err(retry_after) => return self.refuse(key, waiter, Refusal::Overloaded, Some(retry_after), out),
         };
         let told = if request.is_retry { AnswerState::Certainty } else { AnswerState::Nothing };
         let waiting = Waiting { key, tx: request.tx, body, depth: request.depth, told, waiter: Some(waiter), share };
-        if !self.put_in_flight(now, request, since, data, waiting) {
+        if !self.put_in_flight(now, request, since, new.data, waiting) {
             self.flow.shrink_to_in_flight();
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
         }
@@ -378,8 +337,7 @@ impl<W: Copy> Replica<W> {
     /// The same for a command, which may have data.
     pub(crate) fn append_control_data(&mut self, now: Now, key: RequestKey, tx: TxId, data: &[u8]) -> bool {
         let has_room = !self.streams.has_backlog() && !self.in_flight.is_full();
-        let is_ready =
-            self.is_member() && !self.is_draining() && !self.steps_aside() && has_room && self.has_quorum(now);
+        let is_ready = self.is_staying() && !self.steps_aside() && has_room && self.has_quorum(now);
         if !is_ready || self.in_flight.position(&key).is_some() {
             return false;
         }
@@ -397,22 +355,11 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Without `retry_after`, the refusal is final.
-    fn refuse(
+    pub(crate) fn refuse(
         &mut self,
         key: RequestKey,
         waiter: W,
-        why: Refusal,
-        retry_after: Option<Span>,
-        out: &mut impl Outbox<W>,
-    ) {
-        self.refuse_with(key, waiter, (why, 0), retry_after, out);
-    }
-
-    pub(crate) fn refuse_with(
-        &mut self,
-        key: RequestKey,
-        waiter: W,
-        (why, detail): (Refusal, u8),
+        why: impl Into<Why>,
         retry_after: Option<Span>,
         out: &mut impl Outbox<W>,
     ) {
@@ -420,10 +367,9 @@ impl<W: Copy> Replica<W> {
         if self.commands.has_placed && self.is_being_placed(key) {
             return;
         }
-        let (is_final, retry_after) = (retry_after.is_none(), retry_after.unwrap_or_default());
-        self.counters.count_refusal(why, detail);
-        let grant = self.flow.grant_of(key.principal);
-        out.refuse(waiter, &Refused { key, why, detail, is_final, retry_after, grant });
+        let why = why.into();
+        self.counters.count_refusal(why);
+        out.refuse(waiter, &Refused::new(key, why, retry_after, self.flow.grant_of(key.principal)));
     }
 
     /// Passes the lags of live members that are not set aside to flow control, at the end of a turn.

@@ -2,11 +2,12 @@
 //!
 //! | file | what it does |
 //! |---|---|
+//! | `submission` | a request, as admission sees it |
 //! | `admission` | accepts, deduplicates or refuses a request; appends control entries |
 //! | `in_flight` | the requests that are stamped but not delivered, and who waits for each |
 //! | `digests` | tell a retry from another request with its number |
 //! | `answer` | the view from which an answer is encoded |
-//! | `provisional` | speculative answers at a deadline, and their confirmation (R-PROVISIONAL, R-CONFIRM) |
+//! | `deadline_mode`, `provisional` | speculative answers at a deadline, and their confirmation (R-PROVISIONAL, R-CONFIRM) |
 //! | `idempotency` | lets the ledger refuse a retry that it could no longer recognise (R-ONCE) |
 //! | `commands` | puts data in force, and changes to registered participants into the order (R-DATA, R-BACKLOG) |
 //! | `barriers` | lets a reader see all that is in the order (R-BARRIER) |
@@ -17,9 +18,11 @@ pub(crate) mod answer;
 #[doc(hidden)]
 pub mod barriers;
 pub(crate) mod commands;
+pub(crate) mod deadline_mode;
 #[doc(hidden)]
 pub mod digests;
 pub(crate) mod idempotency;
 pub mod in_flight;
 pub(crate) mod participant_expiry;
 mod provisional;
+pub(crate) mod submission;

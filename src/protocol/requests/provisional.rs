@@ -3,7 +3,7 @@
 //!
 //! **Why.** An entry is certain when every open stream has promised past it. After a crash, that takes an epoch
 //! change. Some users prefer an answer at timestamp + D + the clock error, and a correction in the rare case
-//! that it was wrong. These answers come from an [`Speculation`], which numbers the entries known here in merge order, as
+//! that it was wrong. These answers come from a [`Speculation`], which numbers the entries known here in merge order, as
 //! if no smaller entry could still arrive. The rest of the protocol is unaffected.
 //! **Why errors are always noticed.** Only decided entries are answered, so this same server delivers each of them by
 //! R-DELIVER and compares the result. If it matches the prediction, the client gets CONFIRMED, otherwise the correct
@@ -11,20 +11,21 @@
 //! **A retry gets only a certain answer**, and so does a duplicate of a request. So no two servers or incarnations
 //! ever answer one request provisionally, and confirmations cannot be confused.
 //! **Invariants**, asserted in release: a provisionally answered entry is never cut off or skipped.
-//! **Limits**: [`Settings::provisional_max`](crate::replica::settings::Settings) entries. No provisional answers are given while
+//! **Limits**: [`Settings::provisional_max`](crate::interface::settings::Settings) entries. No provisional answers are given while
 //! the clock is untrusted, while D is unknown or at its ceiling, or while the oldest has waited longer than
 //! [`STUCK_AFTER`] times D, which means that nothing is being decided.
 //! **Not here**: predicting the numbers ([`crate::ledger::Speculation`]).
 use ordain_types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
-use ordain_wire::frame::{EntryView, Since};
+use ordain_wire::frame::{EntryView, Purpose, Since};
 
 use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey};
-use crate::ledger::{Outcome, Speculation};
+use crate::interface::io::{Now, Outbox};
+use crate::interface::settings::{InForce, Insurance};
+use crate::ledger::{Outcome, Speculation, Verdict};
 use crate::log::stream::Next;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::io::{Now, Outbox};
-use crate::replica::settings::{InForce, Insurance};
 
 /// Provisional answers stop when the oldest has waited for this multiple of D.
 const STUCK_AFTER: u64 = 20;
@@ -37,7 +38,7 @@ impl<W: Copy> Replica<W> {
             return InForce::Off;
         }
         let is_measured = self.settings.insurance == Insurance::Measured;
-        match self.speculation {
+        match self.deadline_mode.0 {
             None => InForce::Quorum,
             Some(_) if !self.delays.trusts_clock(now) => InForce::DeadlineWithoutClock,
             Some(_) if is_measured && self.delays.is_at_ceiling() => InForce::DeadlineWithoutBound,
@@ -47,12 +48,12 @@ impl<W: Copy> Replica<W> {
 
     /// Applies R-PROVISIONAL to as many entries as possible. Returns the next deadline.
     pub(crate) fn poll_provisional(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if self.speculation.is_none() || !self.is_member() || self.in_force(now) != InForce::Deadline {
+        if self.deadline_mode.0.is_none() || !self.is_member() || self.in_force(now) != InForce::Deadline {
             return LocalTime::NEVER;
         }
-        let Some(mut overlay) = self.speculation.take() else { return LocalTime::NEVER };
+        let Some(mut overlay) = self.deadline_mode.0.take() else { return LocalTime::NEVER };
         let wake = self.speculate(now, &mut overlay, out);
-        self.speculation = Some(overlay);
+        self.deadline_mode.0 = Some(overlay);
         wake
     }
 
@@ -145,30 +146,57 @@ impl<W: Copy> Replica<W> {
 
     /// R-CONFIRM: compares a delivered entry with the prediction. Returns true if its client got a correct provisional
     /// answer: this entry and all numbered entries before it came in the predicted order, with the predicted outcomes.
+    /// A control entry has no verdict.
     #[inline(always)]
-    pub(crate) fn was_predicted(&mut self, position: (Timestamp, ServerId), outcome: Outcome) -> bool {
-        let Some(overlay) = self.speculation.as_deref_mut() else { return false };
-        let Some(first) = overlay.first().copied() else { return false };
+    pub(crate) fn was_predicted(&mut self, entry: &EntryView<'_>, server: ServerId, verdict: Option<Verdict>) -> bool {
+        let Some(overlay) = self.deadline_mode.0.as_deref_mut() else { return false };
+        let (position, outcome) = ((entry.ts, server), verdict.map(Outcome::from));
+        // The overlay may have continued a sequence that is now forgotten.
+        let forgets = entry.purpose() == Purpose::Forget;
+        let Some(first) = overlay.first().copied() else {
+            if forgets {
+                self.discard_speculation();
+            }
+            return false;
+        };
         assert!(
             position <= first.place,
             "{position:?} is delivered, and {:?} before it was not, though decided",
             first.place
         );
-        if (first.place, first.outcome) == (position, outcome) {
+        if (first.place, Some(first.outcome)) == (position, outcome) {
             overlay.settle();
             return first.told;
         }
         // A smaller entry arrived late. If it uses no number, the provisional answers remain correct.
-        if first.place == position || matches!(outcome, Outcome::Numbered(_)) {
-            self.counters.misorders += 1;
+        let is_wrong = first.place == position || matches!(outcome, Some(Outcome::Numbered(_)));
+        self.counters.misorders += u64::from(is_wrong);
+        if is_wrong || forgets {
             self.discard_speculation();
         }
         false
     }
 
+    /// R-CONFIRM: confirms a provisional answer if it was `predicted`. Returns whether a correction must follow.
+    pub(crate) fn needs_correction(
+        &mut self,
+        key: &RequestKey,
+        predicted: bool,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) -> bool {
+        if predicted {
+            self.counters.confirmed += 1;
+            out.confirm(waiter, key);
+            return false;
+        }
+        self.counters.corrected += 1;
+        !self.settings.omits(RemovedRule::WithholdCorrections)
+    }
+
     /// Discards all predictions. Clients with provisional answers get the correct ones on delivery.
     pub(crate) fn discard_speculation(&mut self) {
-        if let Some(overlay) = self.speculation.as_deref_mut() {
+        if let Some(overlay) = self.deadline_mode.0.as_deref_mut() {
             overlay.clear();
             self.streams.reset_speculation();
         }

@@ -18,10 +18,11 @@ use thiserror::Error;
 
 use crate::configuration::Configuration;
 use crate::failure_detector::timeout;
+use crate::interface::settings::{Differs, Insurance, Redundancy, Settings};
 use crate::journal::record::Record;
 use crate::ledger::{Format, Ledger, Limits, SnapshotLoader};
+use crate::replica::Replica;
 use crate::replica::recovery::{RecoveryError, Silent};
-use crate::replica::{Differs, Insurance, Redundancy, Replica, Settings};
 
 /// A ledger grows to the limits of what it loads.
 const LEAST: Limits = Limits {

@@ -29,11 +29,11 @@ use ordain_wire::ping::{Ping, Pong, Slow};
 use self::detector::{Detector, Load, Observed};
 use super::configuration::Configuration;
 use super::failure_detector::FailureDetector;
+use super::interface::io::{Now, Sender};
+use super::interface::settings::Settings;
+use super::mutations::RemovedRule;
+use super::peer::Peer;
 use super::quorum::Quorum;
-use super::replica::io::{Now, Sender};
-use super::replica::mutations::RemovedRule;
-use super::replica::peer::Peer;
-use super::replica::settings::Settings;
 
 /// A server that is set aside does not keep up if its lag stays above this.
 const LAG_ALLOWED: Span = Span::millis(500);

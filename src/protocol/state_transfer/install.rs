@@ -11,11 +11,11 @@ use ordain_wire::snapshot::rows;
 
 use super::lagging::Lagging;
 use super::receiver::Preamble;
+use crate::interface::events::{Event, SnapshotReason};
+use crate::interface::io::{Now, Outbox};
 use crate::log::frame_ring::FrameRing;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::events::{Event, SnapshotReason};
-use crate::replica::io::{Now, Outbox};
-use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Applies the rows that come next in the snapshot.

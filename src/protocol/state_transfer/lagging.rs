@@ -5,7 +5,7 @@
 //! accepted value and frames, and goes on voting with its old ledger while the new one arrives.
 use ordain_types::{Epoch, LocalTime, ROWS_MAX, ServerId, ServerSet, Span};
 
-use crate::replica::events::SnapshotReason;
+use crate::interface::events::SnapshotReason;
 
 /// The shortest delay before a request for a snapshot is repeated.
 pub(super) const RETRY_MIN: Span = Span::millis(5);

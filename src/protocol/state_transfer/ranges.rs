@@ -12,7 +12,7 @@ use ordain_wire::peer::{Snap, SnapRange};
 use ordain_wire::transfer::{RttEstimator, Transfer};
 use ordain_wire::{BodyWriter, Few, Full};
 
-use crate::replica::settings::Settings;
+use crate::interface::settings::Settings;
 
 const SHARE: usize = 16;
 const SLOTS_MIN: usize = 128;

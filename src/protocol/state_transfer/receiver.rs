@@ -17,13 +17,13 @@ use super::lagging::{Lag, RETRY_MIN};
 use super::ranges::{Buffered, RangeRequests, Ranges};
 use super::spare::Spare;
 use crate::configuration::Configuration;
+use crate::interface::events::Event;
+use crate::interface::io::{Now, Outbox, Sender};
+use crate::interface::ledger_plan::LedgerPlan;
+use crate::interface::settings::Settings;
 use crate::ledger::{Ledger, SnapshotLoader};
 use crate::log::StreamRows;
-use crate::replica::events::Event;
-use crate::replica::io::{Now, Outbox, Sender};
-use crate::replica::ledger_plan::LedgerPlan;
-use crate::replica::mutations::{Mutation, RemovedRule};
-use crate::replica::settings::Settings;
+use crate::mutations::{Mutation, RemovedRule};
 
 /// The bytes of one credit. At most one and a half are in flight, which fits a default socket buffer.
 const CREDIT: u32 = 96 * 1024;

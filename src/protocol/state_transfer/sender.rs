@@ -24,10 +24,10 @@ use ordain_wire::{BodyWriter, Features, Full, PAYLOAD_MIN, body_max};
 
 use super::throttle::{has_too_many_frames, has_too_many_records};
 use crate::configuration::Configuration;
+use crate::interface::io::Sender;
+use crate::interface::settings::Settings;
 use crate::ledger::{Ledger, Overtaken, Snapshot};
 use crate::log::{StreamRows, Streams};
-use crate::replica::io::Sender;
-use crate::replica::settings::Settings;
 
 /// Maximum number of requested ranges that wait.
 const RANGES_MAX: usize = 1024;
@@ -38,7 +38,7 @@ const RETRY_WITHIN: Span = Span::secs(5);
 
 /// What a request leaves for the caller to do.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum NextStep {
     Nothing,
     /// The receiver has made progress, so the brake may have to change.
     Progress,
@@ -166,9 +166,9 @@ impl SnapshotSender {
         request: &SnapRequest,
         has_priority: bool,
         ledger: &mut Ledger,
-    ) -> Outcome {
+    ) -> NextStep {
         let Some(transfer) = &mut self.transfer else {
-            return if request.id == 0 { Outcome::Begin } else { Outcome::Gone };
+            return if request.id == 0 { NextStep::Begin } else { NextStep::Gone };
         };
         let credit = usize::try_from(request.credit).unwrap_or(0);
         if transfer.goes_to(from) && request.id == transfer.snapshot.number() && request.from <= transfer.end() {
@@ -181,29 +181,29 @@ impl SnapshotSender {
                 transfer.next = transfer.next.max(request.from);
                 transfer.credit = (transfer.credit + credit).min(2 * credit);
                 self.progress_at[from.server.index()] = Some(now);
-                return Outcome::Progress;
+                return NextStep::Progress;
             } else if request.from == transfer.furthest {
                 (transfer.next, transfer.credit) = (request.from, credit);
             }
         } else if request.id != 0 {
-            return Outcome::Gone;
+            return NextStep::Gone;
         } else if transfer.goes_to(from) && transfer.furthest == 0 {
             // The first request was delayed, or the rows are in flight. A new snapshot would abort the current one.
             (transfer.next, transfer.credit) = (0, credit);
         } else if transfer.to.server == from.server || now.since(transfer.requested_at) >= IDLE_TIMEOUT || has_priority
         {
             // A recent nonce proves that this is the server's current process, so a transfer to a predecessor may end.
-            return Outcome::Begin;
+            return NextStep::Begin;
         }
-        Outcome::Nothing
+        NextStep::Nothing
     }
 
     /// Handles SNAP_RANGE. Counts a range in `dropped` if too many wait.
-    pub(crate) fn on_range(&mut self, now: LocalTime, from: Sender, range: &SnapRange, dropped: &mut u64) -> Outcome {
+    pub(crate) fn on_range(&mut self, now: LocalTime, from: Sender, range: &SnapRange, dropped: &mut u64) -> NextStep {
         let is_meant = |transfer: &&mut Transfer| transfer.goes_to(from) && range.id == transfer.snapshot.number();
-        let Some(transfer) = self.transfer.as_mut().filter(is_meant) else { return Outcome::Gone };
+        let Some(transfer) = self.transfer.as_mut().filter(is_meant) else { return NextStep::Gone };
         if range.from >= transfer.end() || usize::from(range.room) < body_max(PAYLOAD_MIN) {
-            return Outcome::Refused;
+            return NextStep::Refused;
         }
         if self.ranges.len() < RANGES_MAX {
             self.ranges.push_back(*range);
@@ -212,11 +212,11 @@ impl SnapshotSender {
         }
         transfer.requested_at = now;
         if range.from <= transfer.furthest {
-            return Outcome::Nothing;
+            return NextStep::Nothing;
         }
         transfer.furthest = range.from;
         self.progress_at[from.server.index()] = Some(now);
-        Outcome::Progress
+        NextStep::Progress
     }
 
     /// Takes a snapshot of this moment. It replaces any other.

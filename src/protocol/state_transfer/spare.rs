@@ -8,10 +8,10 @@ use alloc::boxed::Box;
 
 use ordain_types::{LocalTime, Span};
 
+use crate::interface::io::Outbox;
+use crate::interface::ledger_plan::LedgerPlan;
 use crate::ledger::{DataLimits, Ledger};
-use crate::replica::io::Outbox;
-use crate::replica::ledger_plan::LedgerPlan;
-use crate::replica::mutations::RemovedRule;
+use crate::mutations::RemovedRule;
 
 const KEPT_FOR: Span = Span::secs(1);
 

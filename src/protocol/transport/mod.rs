@@ -24,10 +24,10 @@ use ordain_wire::{BodyWriter, Features, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, body
 use self::path_mtu::{BASE_MTU, PathMtu, Round};
 use self::reassembly::{Reassembled, Reassembly};
 use self::round_trip::{PING_LEN, RoundTrips, RttChange};
+use super::interface::io::{Sender, To};
+use super::interface::settings::Settings;
 use super::membership::features::PeerFeatures;
 use super::quorum::Quorum;
-use super::replica::io::{Sender, To};
-use super::replica::settings::Settings;
 
 pub mod anti_replay;
 pub mod path_mtu;

@@ -390,7 +390,7 @@ impl Ingress {
                 slot.set_landmark(of.landmark);
                 slot.set_arrival(of.arrival);
                 slot.instance = of.instance;
-                slot.set_participants(request.participants.bytes());
+                slot.set_payload(request.participants.bytes());
                 slot.set_run(data, |space| {
                     if next.is_at_request() {
                         runs::take_tail((&{ *request }, data), next, most, space)
@@ -472,7 +472,7 @@ impl Ingress {
             slot.instance = source.map_or(Instance::NONE, |of| of.instance);
             slot.set_landmark(source.and_then(|of| of.landmark));
             slot.at = self.now;
-            slot.set_participants(name.as_bytes());
+            slot.set_payload(name.as_bytes());
         });
         if pushed.is_err() {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
@@ -501,7 +501,7 @@ impl Ingress {
     fn on_end(&mut self, reply: Reply) {
         let pushed = self.requests.push_with(|slot| {
             (slot.reply, slot.want, slot.at) = (reply, Want::End, self.now);
-            slot.set_participants(&[]);
+            slot.set_payload(&[]);
         });
         self.metrics.client_out_full.add(u64::from(pushed.is_err()));
     }
@@ -516,7 +516,7 @@ impl Ingress {
         let fits = relay.put(&mut body).is_ok() && self.requests.has_room(reserved);
         let fill = |slot: &mut RequestSlot| {
             (slot.reply, slot.want, slot.at) = (reply, Want::Relay, of.came);
-            slot.set_participants(&body.bytes()[HEAD_LEN..]);
+            slot.set_payload(&body.bytes()[HEAD_LEN..]);
         };
         if !fits || self.requests.push_with(fill).is_err() {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);

@@ -1,7 +1,8 @@
 //! Applies the rights to transactions, and takes new rights. **Not here**: when that is safe (`rights::guard`).
+use ordain_protocol::replica::{Request, Submission};
 use ordain_types::LocalTime;
 
-use super::{Order, Out, Replica, Request, Waiter, wide};
+use super::{Order, Out, Replica, Waiter, wide};
 use crate::messages::RequestSlot;
 use crate::rights::Right;
 use crate::rights::denials::Why;
@@ -28,17 +29,17 @@ impl Order {
 pub(super) fn forbid(
     replica: &mut Replica<Waiter>,
     now: LocalTime,
-    request: &Request<'_>,
-    (slot, data): (&RequestSlot, &[u8]),
+    new: &Submission<'_>,
+    slot: &RequestSlot,
     waiter: Waiter,
     out: &mut Out,
 ) -> bool {
-    let Request { principal, participants, .. } = *request;
+    let Request { principal, participants, .. } = new.request;
     if !out.guard.may_forbid(now, (principal, participants), (admitted(replica), wide(replica.under_way()))) {
         return true;
     }
     out.forbidden_packet = slot.arrival().packet;
-    let is_refused = replica.forbid(request, slot.since, data, waiter, out);
+    let is_refused = replica.forbid(new, waiter, out);
     if is_refused {
         let id = participants.iter().find(|id| !out.guard.rights.to(Right::Write).names(principal, *id));
         out.guard.denials.note(now, principal, waiter.reply.address, Why::Lacks(Right::Write, id));

@@ -33,7 +33,7 @@ use ordain_keys::accepted::PeerKeys;
 use ordain_keys::aes_mac::{self, MacChoice};
 use ordain_protocol::epoch_change::Stays;
 use ordain_protocol::log::stream::Stream;
-use ordain_protocol::replica::{Consent, Event, Now, Replica, Request, Sender, Settings, Stamps, To};
+use ordain_protocol::replica::{Consent, Event, Now, Replica, Sender, Settings, Stamps, To};
 use ordain_protocol::replication::blocked::Blocked;
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_protocol::slow_servers::Policy;
@@ -564,7 +564,7 @@ fn take(
         Want::Relay if !may_number => {}
         _ if !may_number => refuse(replica, slot, waiter, out),
         Want::Open => open(replica, now, slot, waiter, payload_max, out),
-        Want::Relay => out.on_relay(replica, now, slot.participants(), waiter),
+        Want::Relay => out.on_relay(replica, now, slot.payload(), waiter),
         Want::Place => runs::submit(replica, now, slot, waiter, out),
     }
 }
@@ -601,7 +601,7 @@ fn open(
         server: sender.server.id(),
         servers,
     };
-    replica.flow().name(now.local, slot.reply.principal, slot.participants());
+    replica.flow().name(now.local, slot.reply.principal, slot.payload());
     let grant = replica.flow().grant_of(slot.reply.principal);
     if slot.reply.extras.reads_since() {
         waiter.reply.session = since::as_session(replica.last_given());

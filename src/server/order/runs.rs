@@ -1,7 +1,6 @@
 //! Passes a run of requests to the replica (R-RUN). Wherever it is split, the next request is the head of the rest.
 
-use ordain_protocol::replica::{Consent, Now, Replica, Request};
-use ordain_protocol::requests::digests::Digests;
+use ordain_protocol::replica::{Consent, Now, Replica, Request, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Participants, RequestNo};
 use ordain_wire::frame::Tail;
@@ -26,15 +25,17 @@ impl Order {
 #[inline(always)]
 pub(super) fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: Waiter, out: &mut Out) {
     let RequestSlot { reply: Reply { principal, session, .. }, tx, depth, instance, is_retry, .. } = *slot;
-    let (request, participants) = (slot.request(), Participants::new(slot.participants()));
-    let mut head = Request { principal, session, request, tx, participants, depth, instance, is_retry };
-    let (mut data, mut tail, mut digests) = slot.run();
+    let (request, participants) = (slot.request(), Participants::new(slot.payload()));
+    let request = Request { principal, session, request, tx, participants, depth, instance, is_retry };
+    let (data, mut tail, digests) = slot.run();
+    let mut head = Submission::new(request, slot.since, data);
+    head.digests = digests;
     loop {
-        let taken = submit_part(replica, now, slot, (&head, data, tail.clone()), digests, waiter, out);
+        let taken = submit_part(replica, now, slot, &head, tail.clone(), waiter, out);
         let Some(next) = (taken < tail.most()).then(|| tail.nth(taken)).flatten() else { return };
-        head.request = RequestNo::new(head.request.get() + 1 + taken as u64);
-        digests = digests.after(1 + taken);
-        (head.tx, head.participants, data) = (next.tx, next.participants, next.data);
+        head.request.request = RequestNo::new(head.request.request.get() + 1 + taken as u64);
+        head.digests = head.digests.after(1 + taken);
+        (head.request.tx, head.request.participants, head.data) = (next.tx, next.participants, next.data);
     }
 }
 
@@ -44,13 +45,13 @@ fn submit_part(
     replica: &mut Replica<Waiter>,
     now: Now,
     slot: &RequestSlot,
-    (head, data, mut tail): (&Request<'_>, &[u8], Tail<'_>),
-    digests: Digests<'_>,
+    head: &Submission<'_>,
+    mut tail: Tail<'_>,
     waiter: Waiter,
     out: &mut Out,
 ) -> usize {
     let Reply { address, principal, session, trust, .. } = slot.reply;
-    let key = RequestKey { principal, session, request: head.request };
+    let key = RequestKey { principal, session, request: head.request.request };
     if trust != Trust::Proved && replica.waiter(&key).is_some_and(|first| first.reply.address != address) {
         // This copy may be a replay. A client that has really moved gets the answer when it retries.
         out.metrics.copies_from_elsewhere.add(1);
@@ -60,7 +61,7 @@ fn submit_part(
         return 0;
     }
     if let Some(&landmark) = slot.landmark() {
-        if !replica.check_landmark(now, &{ *head }, (slot.since, landmark), waiter, out) {
+        if !replica.check_landmark(now, &{ *head }, landmark, waiter, out) {
             return 0;
         }
         if landmark == Landmark::only_through(landmark.order) {
@@ -70,9 +71,9 @@ fn submit_part(
     }
     let writers = out.guard.rights.to(Right::Write);
     if !writers.is_open() {
-        if writers.permits_naming(principal, head.participants) {
+        if writers.permits_naming(principal, head.request.participants) {
             tail.limit(tail.clone().take_while(|it| writers.permits_naming(principal, it.participants)).count());
-        } else if access::forbid(replica, now.local, &{ *head }, (slot, data), waiter, out) {
+        } else if access::forbid(replica, now.local, &{ *head }, slot, waiter, out) {
             return 0;
         } else {
             tail.limit(0);
@@ -82,12 +83,12 @@ fn submit_part(
         && out.late.is_some()
     {
         std::hint::cold_path();
-        if let Some(after) = replica.late_retry_after(&{ *head }, since, data) {
-            out.hold_late_retry(slot, (&{ *head }, data), after, waiter);
+        if let Some(after) = replica.late_retry_after(&{ *head }) {
+            out.hold_late_retry(slot, &{ *head }, after, waiter);
             return 0;
         }
         // Any of the others may be late.
         tail.limit(tail.clone().take_while(|it| replica.ledger().is_unknown_since(it.tx, since)).count());
     }
-    replica.request_run(now, (head, data, tail), digests, slot.since, waiter, out)
+    replica.submit(now, head, tail, waiter, out)
 }

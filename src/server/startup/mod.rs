@@ -590,7 +590,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (mut plan, settings) = (Plan::new(config, id, is_stopped), config.settings());
     let ((mut reload, keyring), peers) = (Reload::open(config, id)?, plan.peers());
     let Sockets { for_peers, clients, shortage } = sockets(&mut plan, &peers)?;
-    let ((whereabouts, resolver), encryption) = (plan.peer_tracking(peers), settings.cluster.encryption);
+    let ((peer_addresses, resolver), encryption) = (plan.peer_tracking(peers), settings.cluster.encryption);
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
     let ((objection, marker), mut blocks) = (Marker::new(config, id, &keyring).at_start(), blocks(&plan, &keyring)?);
     let (instance_file, before, kept) = open_instance_file(config, id, &keyring, &marker)?;
@@ -613,7 +613,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         settings: protocol,
         socket: SocketId::new(0),
         peers,
-        whereabouts,
+        whereabouts: peer_addresses,
         keys: PeerKeys::new(&keyring),
         payload_max: plan.payload(),
         gates: links,

@@ -16,7 +16,7 @@ use ordain_os::net::{Coalesce, Socket, SocketOptions};
 use ordain_os::route::Fragments;
 use ordain_protocol::failure_detector::timeout::{self, Missed};
 use ordain_protocol::ledger::DataLimits;
-use ordain_protocol::replica::mutations::Mutation;
+use ordain_protocol::mutations::Mutation;
 use ordain_protocol::replica::{Event, Insurance, Redundancy, Replica, Settings};
 use ordain_protocol::slow_servers::Policy;
 use ordain_stats::file::Owner;

@@ -18,7 +18,7 @@ use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
 
 use self::provisional::Given;
 use super::model::data::{Data, is_command, placed_by};
-use super::model::{Body, Key, Model, Outcome};
+use super::model::{Body, Expected, Key, Model};
 use super::outbox::StepOutput;
 use super::workload::Workload;
 
@@ -690,13 +690,13 @@ impl Checks {
         let last = self.model.last();
         self.model.expect(entry.since.map(|since| last.saturating_sub(since.behind(OrderNo::new(last)))));
         let outcome = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
-        if matches!(outcome, Outcome::Numbered(_) | Outcome::Repeated(_)) {
+        if matches!(outcome, Expected::Numbered(_) | Expected::Repeated(_)) {
             self.turns.check(&entry.key)?;
         }
         if let Some((key, _)) = placed_by(&entry.key, &entry.body).filter(|(key, _)| self.model.answer(key).is_some()) {
             self.turns.check(&key)?;
         }
-        if let Outcome::Numbered(order) = outcome {
+        if let Expected::Numbered(order) = outcome {
             self.stays_without_place(&entry.key)?;
             self.numbers.check(order, entry.body.tx, entry.since.is_some(), workload)?;
             let floor = workload.sent(&entry.key, &entry.body).map(|attempt| attempt.floor);

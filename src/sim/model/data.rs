@@ -10,7 +10,7 @@ use ordain_wire::command::{BacklogState, Change, NO_QUOTA};
 use ordain_wire::data::backlog::{Action, Backlog};
 use ordain_wire::data::cursor::CursorId;
 
-use super::{Body, Key, Model, Outcome};
+use super::{Body, Expected, Key, Model};
 
 const CELL: u64 = 64;
 const QUOTA_MIN: u64 = 16 << 10;
@@ -443,7 +443,7 @@ impl Model {
     }
 
     /// The refusal by the first backlog that has no room for a transaction, and cannot drop the cursors in its way.
-    pub(super) fn first_full(&mut self, body: &Body) -> Option<Outcome> {
+    pub(super) fn first_full(&mut self, body: &Body) -> Option<Expected> {
         if !self.data.registered.is_empty() {
             self.data.tick(self.time);
         }
@@ -457,8 +457,8 @@ impl Model {
             let (waits, quota) = (is_early && self.data.is_archiving && !held.is_capped, held.quota);
             match if waits { Err(true) } else { self.drop_cursors(of, |it| it.used + bytes > quota) } {
                 Ok(()) => {}
-                Err(true) if is_early => return Some(Outcome::Refused(Refusal::Overloaded)),
-                Err(_) => return Some(Outcome::Backlogged(cause)),
+                Err(true) if is_early => return Some(Expected::Refused(Refusal::Overloaded)),
+                Err(_) => return Some(Expected::Backlogged(cause)),
             }
         }
         None

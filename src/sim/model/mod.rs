@@ -54,7 +54,7 @@ pub(super) struct Record {
 
 /// What became of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum Expected {
     Numbered(u64),
     Repeated(u64),
     Refused(Refusal),
@@ -71,7 +71,7 @@ struct Session {
     /// The timestamp and position of its last entry.
     used: (u64, u64),
     highest: u64,
-    outcomes: BTreeMap<u64, Result<u64, (Outcome, Body)>>,
+    outcomes: BTreeMap<u64, Result<u64, (Expected, Body)>>,
 }
 
 /// The reference ledger.
@@ -219,32 +219,32 @@ impl Model {
 
     /// Delivers the next entry of the order. Its principal must leave `leaves` percent of the participant ids to
     /// others.
-    pub(super) fn deliver(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
+    pub(super) fn deliver(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Expected {
         (self.delivered, self.time) = (self.delivered + 1, ts);
         if !body.data.is_empty() {
             self.apply_offers();
         }
         let outcome = self.evaluate(ts, key, body, leaves);
-        if leaves == 0 && outcome != Outcome::Ended {
+        if leaves == 0 && outcome != Expected::Ended {
             self.introduced.clear();
         }
         self.refusals.extend(match outcome {
-            Outcome::Refused(why) => Some((key, body.tx, why, 0)),
-            Outcome::Backlogged(cause) => Some((key, body.tx, Refusal::ParticipantsFull, cause.detail())),
+            Expected::Refused(why) => Some((key, body.tx, why, 0)),
+            Expected::Backlogged(cause) => Some((key, body.tx, Refusal::ParticipantsFull, cause.detail())),
             _ => None,
         });
         outcome
     }
 
-    fn evaluate(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
+    fn evaluate(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Expected {
         let (principal, session, request) = key;
         if data::is_requirement(&key) {
             self.require(&key);
-            return Outcome::Ended;
+            return Expected::Ended;
         }
         if data::is_command(&key) {
             self.command(&key, body);
-            return Outcome::Ended;
+            return Expected::Ended;
         }
         if body.participants.is_empty() && request == 0 && session.created.get() == 0 {
             let through = session.nonce.min(self.retained_from() - 1);
@@ -252,22 +252,22 @@ impl Model {
                 self.sequences[id].last() > Some(&through) || self.data.registered.contains_key(&Some(*id))
             });
             self.introduced.retain(|id, _| self.known.contains_key(id));
-            return Outcome::Ended;
+            return Expected::Ended;
         }
         if body.participants.is_empty() && request == 0 {
             let (principal, request, participants) = Default::default();
             let entry = Entry { ts: Timestamp::new(ts), principal, session, request, tx: body.tx, participants };
             Limits::of_entry(&entry).into_iter().for_each(|limits| self.limit(limits));
-            return Outcome::Ended;
+            return Expected::Ended;
         }
         if body.participants.is_empty() {
             self.sessions.entry((principal, session)).and_modify(|held| held.ended = true);
             if !self.data.registered.is_empty() {
                 self.data.tick(ts);
             }
-            return Outcome::Ended;
+            return Expected::Ended;
         }
-        self.enter(ts, key).map_or_else(Outcome::Refused, |()| self.evaluate_in_session(ts, key, body, leaves))
+        self.enter(ts, key).map_or_else(Expected::Refused, |()| self.evaluate_in_session(ts, key, body, leaves))
     }
 
     /// Finds or begins the session of a request.
@@ -303,7 +303,7 @@ impl Model {
         }
     }
 
-    fn evaluate_in_session(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
+    fn evaluate_in_session(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Expected {
         let (principal, session, request) = key;
         let held = self.sessions.entry((principal, session)).or_default();
         let is_old = if is_in_order(&key) {
@@ -312,25 +312,25 @@ impl Model {
             request + WINDOW as u64 <= held.highest
         };
         if is_old {
-            return Outcome::Refused(Refusal::WindowExceeded);
+            return Expected::Refused(Refusal::WindowExceeded);
         }
         if is_in_order(&key)
             && !request.is_multiple_of(CHAIN)
             && !matches!(held.outcomes.get(&(request - 1)), Some(Ok(_)))
         {
             self.tally.out_of_turn += 1;
-            return Outcome::Refused(Refusal::RequestDiffers);
+            return Expected::Refused(Refusal::RequestDiffers);
         }
         match held.outcomes.get(&request) {
             Some(Ok(order)) => {
                 let order = *order;
                 let same = self.record(order).is_some_and(|record| record.body == *body);
                 return if order < self.retained_from() {
-                    Outcome::Refused(Refusal::WindowExceeded)
+                    Expected::Refused(Refusal::WindowExceeded)
                 } else if same {
-                    Outcome::Repeated(order)
+                    Expected::Repeated(order)
                 } else {
-                    Outcome::Refused(Refusal::RequestDiffers)
+                    Expected::Refused(Refusal::RequestDiffers)
                 };
             }
             Some(Err((why, refused))) if refused == body => return *why,
@@ -338,9 +338,9 @@ impl Model {
         }
         let outcome = self.number(ts, principal, body, leaves);
         let outcomes = match outcome {
-            Outcome::Numbered(order) | Outcome::Repeated(order) => Ok(order),
-            Outcome::Ended | Outcome::Refused(Refusal::Overloaded) => return outcome,
-            Outcome::Refused(_) | Outcome::Backlogged(_) => Err((outcome, body.clone())),
+            Expected::Numbered(order) | Expected::Repeated(order) => Ok(order),
+            Expected::Ended | Expected::Refused(Refusal::Overloaded) => return outcome,
+            Expected::Refused(_) | Expected::Backlogged(_) => Err((outcome, body.clone())),
         };
         if let Some(held) = self.sessions.get_mut(&(principal, session)) {
             held.highest = held.highest.max(request);
@@ -363,25 +363,25 @@ impl Model {
         oldest.ended
     }
 
-    fn number(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Outcome {
+    fn number(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Expected {
         let known = self.by_tx.get(&body.tx.bytes()).copied();
         if let Some(order) = known.filter(|order| *order >= self.retained_from()) {
             let same = self.record(order).is_some_and(|record| record.body == *body);
-            return if same { Outcome::Repeated(order) } else { Outcome::Refused(Refusal::TxDiffers) };
+            return if same { Expected::Repeated(order) } else { Expected::Refused(Refusal::TxDiffers) };
         }
         if self.since.is_some_and(|since| since < self.forgotten || known.is_some_and(|order| order > self.forgotten)) {
-            return Outcome::Refused(Refusal::WindowExceeded);
+            return Expected::Refused(Refusal::WindowExceeded);
         }
         if let Some(refusal) = self.first_full(body) {
-            self.tally.backlogged += u64::from(matches!(refusal, Outcome::Backlogged(_)));
-            self.tally.backlogs_waited += u64::from(refusal == Outcome::Refused(Refusal::Overloaded));
+            self.tally.backlogged += u64::from(matches!(refusal, Expected::Backlogged(_)));
+            self.tally.backlogs_waited += u64::from(refusal == Expected::Refused(Refusal::Overloaded));
             return refusal;
         }
         let new = body.participants.iter().filter(|id| !self.known.contains_key(id)).count();
         let own = self.introduced.values().filter(|by| **by == principal).count();
         let not_of_others = (self.limits.participants + own).saturating_sub(self.known.len());
         if new > 0 && own + new > (not_of_others * usize::from(100 - leaves)).div_ceil(100) {
-            return Outcome::Refused(Refusal::ParticipantsFull);
+            return Expected::Refused(Refusal::ParticipantsFull);
         }
         let order = self.last() + 1;
         let mut seqs = Vec::with_capacity(body.participants.len());
@@ -401,7 +401,7 @@ impl Model {
         self.tally.entries_with_data += u64::from(sender.is_some());
         self.records.push(Record { ts, body: body.clone(), sender, seqs });
         self.drop_records();
-        Outcome::Numbered(order)
+        Expected::Numbered(order)
     }
 }
 
@@ -414,23 +414,26 @@ mod tests {
         let mut model = Model::new(Limits { participants: 3, retain_entries: 2, ..Limits::default() });
         let session = SessionId { created: Timestamp::new(5), nonce: 1 };
         let body = |tx, ids: &[u32]| Body { tx: TxId::new([tx; 16]), participants: ids.to_vec(), data: Rc::default() };
-        assert_eq!(model.deliver(6, (1, session, 1), &body(1, &[1, 2]), 0), Outcome::Numbered(1));
-        assert_eq!(model.deliver(7, (1, session, 1), &body(1, &[1, 2]), 0), Outcome::Repeated(1));
-        assert_eq!(model.deliver(8, (1, session, 1), &body(2, &[1, 2]), 0), Outcome::Refused(Refusal::RequestDiffers));
-        assert_eq!(model.deliver(9, (1, session, 2), &body(1, &[1, 2]), 0), Outcome::Repeated(1));
-        assert_eq!(model.deliver(10, (1, session, 3), &body(1, &[2]), 0), Outcome::Refused(Refusal::TxDiffers));
+        assert_eq!(model.deliver(6, (1, session, 1), &body(1, &[1, 2]), 0), Expected::Numbered(1));
+        assert_eq!(model.deliver(7, (1, session, 1), &body(1, &[1, 2]), 0), Expected::Repeated(1));
+        assert_eq!(model.deliver(8, (1, session, 1), &body(2, &[1, 2]), 0), Expected::Refused(Refusal::RequestDiffers));
+        assert_eq!(model.deliver(9, (1, session, 2), &body(1, &[1, 2]), 0), Expected::Repeated(1));
+        assert_eq!(model.deliver(10, (1, session, 3), &body(1, &[2]), 0), Expected::Refused(Refusal::TxDiffers));
         assert_eq!(
             model.deliver(11, (1, session, 4), &body(4, &[4, 5]), 0),
-            Outcome::Refused(Refusal::ParticipantsFull)
+            Expected::Refused(Refusal::ParticipantsFull)
         );
-        assert_eq!(model.deliver(12, (1, session, 4), &body(5, &[2]), 0), Outcome::Numbered(2));
-        assert_eq!(model.deliver(13, (1, session, 5), &body(6, &[2, 3]), 0), Outcome::Numbered(3));
+        assert_eq!(model.deliver(12, (1, session, 4), &body(5, &[2]), 0), Expected::Numbered(2));
+        assert_eq!(model.deliver(13, (1, session, 5), &body(6, &[2, 3]), 0), Expected::Numbered(3));
         assert_eq!(
             model.history(2, 3, 16, model.retained_from()),
             [(2, TxId::new([5; 16]))],
             "number 1 is past retention"
         );
-        assert_eq!(model.deliver(14, (1, session, 1), &body(1, &[1, 2]), 0), Outcome::Refused(Refusal::WindowExceeded));
+        assert_eq!(
+            model.deliver(14, (1, session, 1), &body(1, &[1, 2]), 0),
+            Expected::Refused(Refusal::WindowExceeded)
+        );
         assert_eq!(
             (model.answer(&(1, session, 4)), model.record(2).map(|record| record.seqs.clone())),
             (Some(2), Some(vec![2]))

@@ -2,7 +2,7 @@
 use ordain_protocol::journal::Options;
 use ordain_protocol::journal::record::Kind;
 use ordain_protocol::ledger::Limits;
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Replica};
 use ordain_types::Span;
 use ordain_wire::peer::PeerMessage;

@@ -1,6 +1,6 @@
 //! Scenarios of data and of registered participants (R-DATA, R-BACKLOG, R-CURSOR, R-DROP).
 use ordain_protocol::ledger::{DataLimits, Ledger};
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Replica};
 use ordain_types::{Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Span};
 use ordain_wire::Features;
@@ -52,7 +52,7 @@ pub(super) fn change(
     arrives: impl Fn(&Datagram) -> bool,
 ) -> Result<(), Declined> {
     let now = sim.at(server);
-    let result = sim.replicas[server].change_backlog(now, ID, change);
+    let result = sim.replicas[server].change_cursor(now, ID.into(), change, None);
     sim.run(SOON, arrives);
     result
 }
@@ -215,7 +215,7 @@ fn s105_a_snapshot_leaves_out_what_is_acknowledged_while_it_is_sent() {
 
 fn change_cursor(sim: &mut Sim, name: &str, change: Change) -> Result<(), Declined> {
     let now = sim.at(A);
-    let result = sim.replicas[A].change_backlog(now, CursorId::new(Some(ID), name).unwrap(), change);
+    let result = sim.replicas[A].change_cursor(now, CursorId::new(Some(ID), name).unwrap(), change, None);
     sim.run(SOON, all);
     result
 }

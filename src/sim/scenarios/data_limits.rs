@@ -1,8 +1,8 @@
 //! Scenarios of hosts with different memory, and of what members know (R-LIMITS, R-PROFILE, R-MEMORY, R-BARRIER).
 use ordain_protocol::journal::Options;
 use ordain_protocol::ledger::DataLimits;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::Event;
-use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_protocol::replica::recovery::RecoveryError;
 use ordain_types::{Cause, DATA_MAX, Refusal, Span};
 use ordain_wire::Features;

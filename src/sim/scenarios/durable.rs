@@ -2,8 +2,8 @@
 use std::collections::BTreeSet;
 
 use ordain_protocol::journal::{Health, Options};
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::Replica;
-use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_protocol::replica::recovery::RecoveryError;
 use ordain_types::{LocalTime, OrderNo, Span, TxId};
 use ordain_wire::peer::PeerMessage;

@@ -1,6 +1,6 @@
 //! Scenarios of a change of epoch.
 use ordain_protocol::configuration::{Configuration, Row};
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_types::{Epoch, Span};
 use ordain_wire::config::CONFIG_LEN_MAX;
 use ordain_wire::peer::Accept;

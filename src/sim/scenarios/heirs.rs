@@ -3,7 +3,7 @@ use std::cell::Cell;
 
 use ordain_protocol::epoch_change::CHAIN;
 use ordain_protocol::journal::{Health, Options};
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Replica};
 use ordain_types::{Epoch, LocalTime, Span};
 use ordain_wire::StateFlags;

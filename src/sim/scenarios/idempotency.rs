@@ -1,7 +1,7 @@
 //! Scenarios of retries that come late, and of first attempts that come last (R-ONCE).
 use ordain_protocol::ledger::Limits;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::Replica;
-use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_types::{OrderNo, Refusal, Span, TxId};
 use ordain_wire::Features;
 

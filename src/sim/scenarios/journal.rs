@@ -3,7 +3,7 @@ use ordain_protocol::epoch_change::CHAIN;
 use ordain_protocol::journal::record::Kind;
 use ordain_protocol::journal::{Health, Options};
 use ordain_protocol::ledger::Limits;
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::recovery::RecoveryError;
 use ordain_protocol::replica::{Insurance, Replica};
 use ordain_types::{Epoch, LocalTime, Span};

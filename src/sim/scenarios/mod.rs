@@ -25,7 +25,7 @@ mod successors;
 
 use std::collections::BTreeSet;
 
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_types::{Epoch, FrameNo, Incarnation, Timestamp};
 use ordain_wire::header::{Header, OwnPart};
 use ordain_wire::peer::{PeerMessage, messages};

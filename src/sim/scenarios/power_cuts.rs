@@ -1,8 +1,8 @@
 //! Scenarios in which all servers stop at once: by a power cut with the journal on, or cleanly with it off.
 use ordain_protocol::journal::Options;
 use ordain_protocol::ledger::Limits;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::Replica;
-use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_protocol::replica::recovery::RecoveryError;
 use ordain_types::{OrderNo, Span};
 use ordain_wire::peer::PeerMessage;

@@ -1,5 +1,5 @@
 //! S31: answers at the deadline (R-PROVISIONAL), and what becomes of them (R-CONFIRM).
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_types::Span;
 
 use crate::script::{A, B, C, End, Sim};

@@ -1,7 +1,7 @@
 //! Faults that random schedules have found (S161 and on), each with its fix and without. A seed would not guard them: it
 //! plays another schedule as soon as the simulator or the protocol changes.
 use ordain_protocol::journal::Options;
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Insurance};
 use ordain_types::{Principal, Refusal, SessionId, Span, Timestamp, TxId};
 use ordain_wire::Features;

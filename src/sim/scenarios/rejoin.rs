@@ -1,5 +1,5 @@
 //! Scenarios of restarts, snapshots and promotions.
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Replica, SnapshotReason};
 use ordain_types::{Epoch, FrameNo, Span};
 use ordain_wire::peer::PeerMessage;

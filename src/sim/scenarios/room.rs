@@ -1,6 +1,6 @@
 //! R-ROOM (S48, S49, S160): rings of frames that are full when they are needed.
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::Insurance;
-use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_types::{Refusal, Span, TxId};
 use ordain_wire::peer::PeerMessage;
 

@@ -1,5 +1,5 @@
 //! Scenarios of runs that are split, and of when they come into force (R-RUN).
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Consent, Replica};
 use ordain_types::{OrderNo, Span, TxId};
 use ordain_wire::Features;

@@ -1,6 +1,6 @@
 //! Disks whose syncs take up to many seconds (S130, S131).
 use ordain_protocol::journal::Health;
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_types::{LocalTime, ServerSet, Span};
 use ordain_wire::StateFlags;
 

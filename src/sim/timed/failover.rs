@@ -1,5 +1,5 @@
 //! Tests how long the other servers are delayed when a server dies, is unreachable or has a wrong clock.
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Insurance, Replica};
 use ordain_types::Refusal;
 

@@ -1,6 +1,6 @@
 //! A crash while other servers are alive, but far behind or in their back-off.
 use ordain_protocol::epoch_change::CHAIN;
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_types::Span;
 use ordain_wire::peer::PeerMessage;
 

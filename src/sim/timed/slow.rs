@@ -1,7 +1,7 @@
 //! R-ASIDE: a server is far away or stutters, recovers, relapses, or is needed.
 use ordain_protocol::epoch_change::Stays;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::Event;
-use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_protocol::slow_servers::{GivenUp, Policy};
 use ordain_types::{Refusal, ServerId, Span};
 use ordain_wire::Features;

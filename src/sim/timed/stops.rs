@@ -1,6 +1,6 @@
 //! R-LEAVE: servers are asked to stop while others are dead, silent, deaf, behind or stopping too.
 use ordain_protocol::epoch_change::Stays;
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 
 use super::{MS, Timed, US};
 use crate::script::{A, B, C};

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use ordain_clock::mutations::Mutation;
 use ordain_os::simulated::Host;
-use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Now, Settings};
 use ordain_server::order::simulated::Roles;
 use ordain_types::{Span, Timestamp};
@@ -60,9 +60,9 @@ impl Server {
 }
 
 pub(super) fn clock_settings(settings: &Settings) -> ordain_clock::Settings {
-    let plant = Mutation::NONE;
+    let mutation = Mutation::NONE;
     #[cfg(test)]
-    let plant = crate::mutations::of_clock().unwrap_or(plant);
+    let mutation = crate::mutations::of_clock().unwrap_or(mutation);
     let (interval, silence, limit) = (Span::millis(25), Span::millis(70), Span::millis(1));
     ordain_clock::Settings {
         me: settings.me,
@@ -71,7 +71,7 @@ pub(super) fn clock_settings(settings: &Settings) -> ordain_clock::Settings {
         interval,
         silence,
         limit,
-        plant,
+        plant: mutation,
     }
 }
 

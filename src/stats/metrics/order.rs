@@ -1,5 +1,5 @@
 //! The metrics of the role `order`.
-use ordain_protocol::replica::counters::{CAUSES, Counters, REFUSALS, with_counters};
+use ordain_protocol::interface::counters::{CAUSES, Counters, REFUSALS, with_counters};
 
 #[cfg(doc)]
 use super::State;

@@ -15,7 +15,7 @@ mod server;
 
 use self::search::{Violation, check};
 use self::server::{Bounds, Restart};
-use crate::replica::mutations::{Mutation, RemovedRule};
+use crate::mutations::{Mutation, RemovedRule};
 
 const fn bounds(servers: usize, ballots: u8, restart: Restart) -> Bounds {
     Bounds { servers, ballots, restart, steps: None, checks_progress: true, mutation: Mutation::NONE }

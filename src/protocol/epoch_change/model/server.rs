@@ -11,8 +11,8 @@ use ordain_wire::peer::Reason;
 use crate::configuration::Configuration;
 use crate::epoch_change::choose::{Wishes, choose};
 use crate::epoch_change::paxos::{Change, Objection, Phase, Proposal, Reported, Voter, ballot_above, owner_of};
+use crate::mutations::{Mutation, RemovedRule};
 use crate::quorum::Quorum;
-use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// The timestamp of the frame.
 pub(super) const STAMP: Timestamp = Timestamp::new(1);

@@ -20,7 +20,7 @@ use super::commands::Archived;
 use super::limits::DataLimits;
 use super::state::DataState;
 use crate::ledger::state::Ledger;
-use crate::replica::mutations::RemovedRule;
+use crate::mutations::RemovedRule;
 
 /// A backlog that the archives should relieve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use ordain_wire::command::REGISTERED_MAX;
 use ordain_wire::snapshot::{BacklogRow, CELL, Cap, CursorRow, Mark};
 use ordain_wire::transaction::{TRANSACTION_MAX, len_of};
 
-use crate::replica::mutations::Mutation;
+use crate::mutations::Mutation;
 
 const TAG_LEN: usize = 4;
 /// The bytes of a transaction in one cell.

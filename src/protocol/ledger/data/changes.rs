@@ -16,7 +16,7 @@ use super::limits::DataLimits;
 use super::state::DataState;
 use crate::ledger::records::{Record, Records};
 use crate::ledger::state::Ledger;
-use crate::replica::mutations::RemovedRule;
+use crate::mutations::RemovedRule;
 
 /// The number of a new backlog's end. It leaves room for the retained transactions that are put before it.
 pub(super) const FIRST_CELL: u64 = 1 << 32;

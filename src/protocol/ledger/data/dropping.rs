@@ -11,9 +11,9 @@ use ordain_wire::transaction::transaction_len;
 
 use super::backlog::{cells_of, narrow};
 use super::state::DataState;
-use crate::ledger::sessions::Why;
 use crate::ledger::state::Ledger;
-use crate::replica::mutations::RemovedRule;
+use crate::ledger::state::verdict::Why;
+use crate::mutations::RemovedRule;
 
 /// A longer gap between entries is an outage.
 const OUTAGE: Span = Span::secs(1);
@@ -109,8 +109,8 @@ impl Ledger {
             (backlog.used() + cells > backlog.row.quota).then_some(())?;
             match data.make_room(at, cells, now, self.counters.delivered) {
                 Room::Now => None,
-                Room::Soon => Some((Refusal::Overloaded, 0)),
-                Room::None => Some((Refusal::ParticipantsFull, cause.detail())),
+                Room::Soon => Some(Refusal::Overloaded.into()),
+                Room::None => Some(cause.into()),
             }
         };
         let first = participants.iter().zip(0..u8::MAX).find_map(|(id, at)| refusal(Some(id), Cause::Backlogged(at)));

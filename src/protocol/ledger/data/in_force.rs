@@ -6,7 +6,7 @@ use super::limits::{DataLimits, smallest};
 use super::ring::cells_of;
 use crate::ledger::limits::Limits;
 use crate::ledger::state::Ledger;
-use crate::replica::mutations::Mutation;
+use crate::mutations::Mutation;
 
 impl Ledger {
     /// Allocates the memory for data and backlogs within `limits`, unless the ledger has as much. Without this, it is

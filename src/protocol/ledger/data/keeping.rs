@@ -9,7 +9,7 @@ use ordain_wire::snapshot::{BacklogRow, CELL, CursorRow};
 
 use super::state::DataState;
 use crate::ledger::state::Ledger;
-use crate::replica::mutations::RemovedRule;
+use crate::mutations::RemovedRule;
 
 impl DataState {
     /// Lets a backlog begin at its slowest cursor. Returns false if it has none.

@@ -18,7 +18,7 @@ use super::limits::{DataLimits, smallest};
 use super::state::DataState;
 use crate::ledger::records::Record;
 use crate::ledger::state::Ledger;
-use crate::replica::mutations::RemovedRule;
+use crate::mutations::RemovedRule;
 
 /// Rows that the data of a record may need.
 pub(crate) const DATA_ROWS: u64 = DATA_MAX.div_ceil(PIECE_BYTES) as u64;

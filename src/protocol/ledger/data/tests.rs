@@ -2,6 +2,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use crate::ledger::{Verdict, Why};
 use fastrand::Rng;
 use ordain_types::{
     Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, ServerSet, SessionId,
@@ -18,7 +19,7 @@ use ordain_wire::transaction::TransactionView;
 use super::commands::Command;
 use super::limits::{DataLimits, KIB};
 use crate::ledger::{Entry, Ledger, Limits, Outcome, Participants, Snapshot, SnapshotLoader};
-use crate::replica::mutations::{Mutation, RemovedRule};
+use crate::mutations::{Mutation, RemovedRule};
 
 const IDS: u32 = 6;
 
@@ -73,8 +74,8 @@ fn deliver(ledger: &mut Ledger, step: &Step) -> Option<(Outcome, Option<Cause>)>
             let ids: Vec<_> = send.ids.iter().map(|id| id.to_le_bytes()).collect();
             let (request, tx) = (RequestNo::new(send.request), TxId::new(u128::from(send.tx).to_le_bytes()));
             let entry = Entry { request, tx, participants: Participants::held(&ids), ..entry };
-            let outcome = ledger.deliver_data(&entry, IdShare::ALL, &send.data);
-            Some((outcome, if let Outcome::Refused(refusal) = outcome { ledger.cause(refusal) } else { None }))
+            let verdict = ledger.judge(&entry, IdShare::ALL, &send.data);
+            Some((verdict.into(), if let Verdict::Refused(Why::Cause(cause)) = verdict { Some(cause) } else { None }))
         }
     }
 }

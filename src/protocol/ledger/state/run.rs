@@ -1,25 +1,26 @@
 //! R-RUN in the ledger: the head of a run passes the checks of content, session and window for its whole tail.
 //!
 //! **Why that is right.** If a request is its session's newest and has got a number, the next passes those checks too.
-//! After any other outcome the run is split.
+//! After any other verdict the run is split.
 //! **Invariant**: the ledger, with its hash, does not depend on where a run is split.
 
 use ordain_types::{DATA_MAX, OrderNo, Principal, RequestNo, SessionId};
 use ordain_wire::frame::{Entries, EntryView as Entry, IdShare, Tail};
 use ordain_wire::snapshot::CELL;
 
-use super::{Ledger, Outcome};
+use super::Ledger;
 use crate::ledger::data::ring::cells_of;
 use crate::ledger::hash::Format;
 #[cfg(target_arch = "x86_64")]
 use crate::ledger::simd::Avx2;
+use crate::ledger::state::verdict::Verdict;
 use crate::ledger::tx_index::{Scalar, Search};
 
 /// How many entries ahead a line of the index is prefetched.
 const AHEAD: u64 = 8;
 
 impl Ledger {
-    /// Delivers a transaction, and entries of its tail. Returns the outcome of the last; all before it got new numbers.
+    /// Delivers a transaction, and entries of its tail. Returns the verdict of the last; all before it got new numbers.
     #[inline(always)]
     pub(crate) fn deliver_run<'a>(
         &mut self,
@@ -27,7 +28,7 @@ impl Ledger {
         data: &'a [u8],
         mut tail: Option<&mut Tail<'a>>,
         format: Format,
-    ) -> Outcome {
+    ) -> Verdict {
         assert!(head.ts >= self.time, "delivered {} after {}", head.ts, self.time);
         assert!(data.len() <= DATA_MAX, "{} bytes of data", data.len());
         if !data.is_empty() && self.may_grow_for_data() {
@@ -38,12 +39,12 @@ impl Ledger {
         if self.quota.is_in_force() == (format.share == IdShare::ALL) {
             self.switch_quota(format.share);
         }
-        let outcome = self.evaluate_best(head, data, tail, format);
-        if let Outcome::Refused(refusal) = outcome {
+        let verdict = self.evaluate_best(head, data, tail, format);
+        if let Verdict::Refused(why) = verdict {
             core::hint::cold_path();
-            self.counters.refused[usize::from(refusal.code()) - 1] += 1;
+            self.counters.refused[usize::from(why.refusal().code()) - 1] += 1;
         }
-        outcome
+        verdict
     }
 
     #[cold]
@@ -69,7 +70,7 @@ impl Ledger {
         data: &'a [u8],
         tail: Option<&mut Tail<'a>>,
         format: Format,
-    ) -> Outcome {
+    ) -> Verdict {
         #[cfg(target_arch = "x86_64")]
         if let Some(avx2) = self.avx2 {
             #[expect(unsafe_code, reason = "code for instructions that not every processor has")]
@@ -89,7 +90,7 @@ impl Ledger {
         data: &'a [u8],
         tail: Option<&mut Tail<'a>>,
         format: Format,
-    ) -> Outcome {
+    ) -> Verdict {
         self.evaluate(Scalar, head, data, tail, format)
     }
 
@@ -102,7 +103,7 @@ impl Ledger {
         data: &'a [u8],
         tail: Option<&mut Tail<'a>>,
         format: Format,
-    ) -> Outcome {
+    ) -> Verdict {
         // Compiled twice: a run of one need not prepare for a loop, and only a frame with runs has tails.
         assert!(tail.is_some() == HAS_TAIL && (format.has_runs || !HAS_TAIL));
         self.evaluate(search, head, data, tail, format)
@@ -117,23 +118,23 @@ impl Ledger {
         (mut entry, mut data): (Entry<'a>, &'a [u8]),
         tail: Option<&mut Tail<'a>>,
         format: Format,
-    ) -> Outcome {
+    ) -> Verdict {
         let rules = format.rules(&entry);
         let Some(tail) = tail else {
-            let outcome = self.number(search, &entry, rules, data);
-            return self.remember(row, &entry, data, outcome);
+            let verdict = self.number(search, &entry, rules, data);
+            return self.remember(row, &entry, data, verdict);
         };
         let (head, before) = (entry.request, self.records.last());
-        let outcome = loop {
-            let outcome = self.number(search, &entry, rules, data);
-            let Outcome::Numbered(_) = outcome else { break outcome };
-            let Some(next) = tail.next() else { break outcome };
+        let verdict = loop {
+            let verdict = self.number(search, &entry, rules, data);
+            let Verdict::Numbered(_) = verdict else { break verdict };
+            let Some(next) = tail.next() else { break verdict };
             (entry, data) = (next.behind(&entry, 1), next.data);
             self.note_delivery(&entry);
         };
         self.sessions.remember_run(row, head..entry.request, before);
         self.sessions.touch(row, self.time, self.counters.delivered);
-        self.remember(row, &entry, data, outcome)
+        self.remember(row, &entry, data, verdict)
     }
 
     /// Shortens a tail so that it cannot push its head out of retention before that is answered.
@@ -190,7 +191,7 @@ mod tests {
     use crate::ledger::Limits;
 
     /// Delivers runs with repeated ids and numbers, and too many participants, in pieces of at most `1 + most`.
-    fn deliver(most: usize) -> (Ledger, Vec<Outcome>) {
+    fn deliver(most: usize) -> (Ledger, Vec<Verdict>) {
         let (sessions, session_ttl) = (4, Span::secs(10));
         let limits = Limits {
             retain_entries: 30,
@@ -200,7 +201,7 @@ mod tests {
             session_ttl,
             participants: 22,
         };
-        let (mut ledger, mut outcomes, mut random) = (Ledger::new(limits), Vec::new(), fastrand::Rng::with_seed(1));
+        let (mut ledger, mut verdicts, mut random) = (Ledger::new(limits), Vec::new(), fastrand::Rng::with_seed(1));
         for run in 1..100 {
             let (mut bytes, mut len) = ([0; 4_000], 0);
             for _ in 0..20 {
@@ -224,23 +225,23 @@ mod tests {
                 let parts = (from.get()..).map_while(|at| ledger.record(OrderNo::new(at))).flat_map(|it| it.parts());
                 assert!(ledger.sequences_from(from).unwrap().eq(parts.map(|part| (part.id, part.seq))));
                 let more = most - tail.most();
-                outcomes.extend((before + 1..).take(more).map(OrderNo::new).map(Outcome::Numbered).chain([last]));
+                verdicts.extend((before + 1..).take(more).map(OrderNo::new).map(Verdict::Numbered).chain([last]));
                 (rest, done) = (Tail::new(tail.rest(), 20), done + 1 + u8::try_from(more).unwrap());
             }
         }
-        (ledger, outcomes)
+        (ledger, verdicts)
     }
 
     #[test]
     fn a_ledger_does_not_depend_on_where_runs_are_split() {
-        let [singles, pieces, whole] = [0, 2, 63].map(deliver).map(|(mut ledger, outcomes)| {
+        let [singles, pieces, whole] = [0, 2, 63].map(deliver).map(|(mut ledger, verdicts)| {
             let (snapshot, mut rows) = (ledger.begin_snapshot(), Vec::new());
             let keep = |row: &_| {
                 rows.push(*row);
                 true
             };
             ledger.tell(&snapshot, 0, u64::MAX, keep).unwrap();
-            (rows, outcomes)
+            (rows, verdicts)
         });
         assert!(singles == pieces && singles == whole);
     }

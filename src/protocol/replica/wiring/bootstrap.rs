@@ -5,10 +5,10 @@ use ordain_wire::config::ConfigBody;
 use ordain_wire::peer::{Hello, Pledge};
 
 use crate::configuration::Configuration;
+use crate::interface::events::Event;
+use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::membership::bootstrap::{ASK_EVERY, Bootstrap, coordinator};
 use crate::replica::Replica;
-use crate::replica::events::Event;
-use crate::replica::io::{Now, Outbox, Sender, To};
 
 impl<W: Copy> Replica<W> {
     fn founders(&self) -> ServerSet {
@@ -77,7 +77,7 @@ impl<W: Copy> Replica<W> {
         }
         if hello.inc != from.incarnation {
             self.counters.messages_refused += 1;
-        } else if self.state.bootstrap.on_hello(now.local, hello.inc, self.settings.plant) {
+        } else if self.state.bootstrap.on_hello(now.local, hello.inc, self.settings.mutation()) {
             let pledge = Pledge { inc: self.incarnation, to: hello.inc, terms: self.settings.terms };
             self.send_message(To::One(from.server), out, |body| pledge.put(body));
         }
@@ -96,7 +96,8 @@ impl<W: Copy> Replica<W> {
 
     /// Once all have voted, forms `C_0` with a random instance and an open stream for each incarnation.
     fn try_form_instance(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let members = self.state.bootstrap.members(self.incarnation, self.founders(), self.quorum, self.settings.plant);
+        let members =
+            self.state.bootstrap.members(self.incarnation, self.founders(), self.quorum, self.settings.mutation());
         let Some(members) = members else { return };
         let instance = Instance::new(self.rng.u64(1..));
         let Some(first) = Configuration::genesis(instance, &members[..self.quorum.servers()]) else { return };

@@ -3,9 +3,9 @@ use ordain_types::{LocalTime, Span};
 use ordain_wire::Features;
 
 use crate::configuration::Configuration;
+use crate::interface::io::Now;
+use crate::interface::settings::Redundancy;
 use crate::replica::Replica;
-use crate::replica::io::Now;
-use crate::replica::settings::Redundancy;
 use crate::replication::blocked::Blocked;
 use crate::replication::delayed_acks::waiting_since;
 
@@ -32,9 +32,9 @@ impl<W: Copy> Replica<W> {
     /// retransmissions, because then only the peers' headers reveal a lost frame.
     pub(crate) fn may_delay_acks(&self) -> bool {
         let settings = &self.settings;
-        let is_allowed = settings.provisional_max == 0 && settings.redundancy == Redundancy::Missing;
+        let is_allowed = !settings.has_deadline_mode() && settings.redundancy == Redundancy::Missing;
         let all_write = || self.state.configuration.as_ref().map(Configuration::writers) == Some(self.quorum.all());
-        let is_stable = || self.is_member() && !self.is_draining() && !self.is_fenced() && self.suspects() == 0;
+        let is_stable = || self.is_staying() && !self.is_fenced() && self.suspects() == 0;
         settings.supports(Features::QUIET) && self.quorum.servers() > 1 && is_allowed && is_stable() && all_write()
     }
 

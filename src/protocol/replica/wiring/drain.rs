@@ -4,9 +4,9 @@ use ordain_types::ServerSet;
 use crate::configuration::Configuration;
 use crate::epoch_change::drain::Stays;
 use crate::epoch_change::roster::Roster;
+use crate::interface::io::Now;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::io::Now;
-use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Stops admitting requests. Requests in flight are still completed.
@@ -72,7 +72,7 @@ impl<W: Copy> Replica<W> {
             return Stays::No;
         }
         let roster = Roster { lagging: self.lagging_at(now.local), ..self.roster() };
-        self.drain.stays(&roster, &self.state.peers, self.is_behind(), self.settings.plant)
+        self.drain.stays(&roster, &self.state.peers, self.is_behind(), self.settings.mutation())
     }
 
     /// Whether ordering stops when this server leaves, because all servers stop. It goes on once their heirs meet.

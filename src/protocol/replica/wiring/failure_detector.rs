@@ -3,9 +3,9 @@ use ordain_types::{LocalTime, ServerId, ServerSet};
 use ordain_wire::StateFlags;
 
 use crate::failure_detector::{Timeouts, View};
+use crate::interface::events::Event;
+use crate::interface::io::{Now, Outbox};
 use crate::replica::Replica;
-use crate::replica::events::Event;
-use crate::replica::io::{Now, Outbox};
 
 impl<W: Copy> Replica<W> {
     /// Whom this server suspects; bit k is the server with index k.
@@ -31,12 +31,6 @@ impl<W: Copy> Replica<W> {
         self.state.failure_detector.has_quorum(now.local, self.quorum, &self.state.peers)
     }
 
-    /// When a peer last showed that it hears this server; not before the configuration was installed.
-    #[must_use]
-    pub fn heard_by(&self, server: ServerId) -> LocalTime {
-        self.last_heard_by(server).max(self.state.failure_detector.since())
-    }
-
     /// When a peer last showed that it hears this server, without allowance for stalls of this process. If it never
     /// did, when the configuration was installed.
     #[must_use]
@@ -55,7 +49,7 @@ impl<W: Copy> Replica<W> {
         Timeouts { d, clock_is_trusted: self.delays.clock_is_synchronized(), settings: &self.settings }
     }
 
-    pub(super) fn update_quorum_timeout(&mut self) {
+    pub(crate) fn update_quorum_timeout(&mut self) {
         let (d, round_trip) = (self.bound(), self.delays.round_trip().max(self.majority_round_trip()));
         self.state.failure_detector.set_quorum_timeout(d, round_trip, self.settings.beat);
     }

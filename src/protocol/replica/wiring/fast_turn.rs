@@ -1,8 +1,8 @@
 //! Connects fast turns to the replica.
 use ordain_types::{LocalTime, Span};
 
+use crate::interface::io::Now;
 use crate::replica::Replica;
-use crate::replica::io::Now;
 
 impl<W: Copy> Replica<W> {
     /// Ends the polls of a full turn, whose earliest timer is `due`.
@@ -27,8 +27,7 @@ impl<W: Copy> Replica<W> {
             return false;
         }
         self.delayed_acks.note_load(now.local, self.counters.completions);
-        let is_fast =
-            self.delayed_acks.all_consent(now.local, self.quorum.peers()) && !self.is_draining() && self.is_member();
+        let is_fast = self.delayed_acks.all_consent(now.local, self.quorum.peers()) && self.is_staying();
         debug_assert!(!is_fast || (self.delayed_acks.is_on() && self.may_delay_acks()));
         is_fast
     }

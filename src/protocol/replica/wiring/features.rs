@@ -4,11 +4,11 @@ use ordain_wire::Features;
 use ordain_wire::command::{Declined, requiring};
 use ordain_wire::frame::IdShare;
 
+use crate::interface::events::Event;
+use crate::interface::io::{Now, Sender};
 use crate::membership::features::{Announcement, Consent};
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::events::Event;
-use crate::replica::io::{Now, Sender};
-use crate::replica::mutations::RemovedRule;
 use crate::requests::in_flight::RequestKey;
 
 impl<W: Copy> Replica<W> {

@@ -5,10 +5,10 @@ use ordain_wire::Features;
 use ordain_wire::peer::{Recovered, SetBack};
 
 use crate::epoch_change::choose::Wishes;
+use crate::interface::events::Event;
+use crate::interface::io::{Now, Outbox, Sender, To};
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::events::Event;
-use crate::replica::io::{Now, Outbox, Sender, To};
-use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Whether this process votes in the name of a predecessor whose journal it has read.

@@ -1,9 +1,9 @@
 //! Connects the detection of a lost instance (`membership::instance_loss`) to the replica.
 use ordain_types::{Instance, ServerSet};
 
+use crate::interface::events::{Event, SnapshotReason};
+use crate::interface::io::{Now, Outbox, Sender};
 use crate::replica::Replica;
-use crate::replica::events::{Event, SnapshotReason};
-use crate::replica::io::{Now, Outbox, Sender};
 use crate::replication::acks::Acks;
 
 impl<W: Copy> Replica<W> {

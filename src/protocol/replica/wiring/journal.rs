@@ -4,17 +4,17 @@ use ordain_types::{LocalTime, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::{Features, StateFlags};
 
 use crate::epoch_change::Ballots;
+use crate::interface::io::{Now, Outbox};
 use crate::journal::stagger::Claims;
 use crate::journal::{Health, Journal, Options, Source, Status};
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::io::{Now, Outbox};
-use crate::replica::mutations::RemovedRule;
 use crate::replication::acks::Acks;
 
 impl<W: Copy> Replica<W> {
     /// Configures the journal. Call it before any turn, and before [`recover`](Self::recover).
     pub fn set_journal(&mut self, options: Options) {
-        *self.journal = Journal::new(options, self.settings.plant);
+        *self.journal = Journal::new(options, self.settings.mutation());
     }
 
     /// Changes how long a bare majority with heirs waits; for simulations.

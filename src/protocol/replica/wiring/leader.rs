@@ -5,10 +5,10 @@ use ordain_wire::{Features, StateFlags};
 
 use crate::epoch_change::leader::{Need, Outlook, Turn};
 use crate::epoch_change::paxos::{ballot_above, owner_of};
+use crate::interface::io::Now;
 use crate::membership::heirs::suffice;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::io::Now;
-use crate::replica::mutations::RemovedRule;
 
 /// A server takes over from an owner that is syncing only if its own disk is so many times quicker.
 const QUICKER: u64 = 4;

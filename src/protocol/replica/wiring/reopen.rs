@@ -4,9 +4,9 @@ use ordain_types::{LocalTime, ServerSet};
 use crate::configuration::Configuration;
 use crate::epoch_change::choose::Wishes;
 use crate::epoch_change::roster::Roster;
+use crate::interface::io::Now;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::io::Now;
-use crate::replica::mutations::RemovedRule;
 use crate::replication::acks::Acks;
 
 impl<W: Copy> Replica<W> {
@@ -20,7 +20,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn wants_open(&self) -> bool {
         let takes_requests = || !self.is_draining() && !self.steps_aside();
         let is_useful = || takes_requests() || !self.in_flight.is_empty() || !self.quorum.is_majority(self.writers());
-        self.streams.own_row().is_none() && self.is_member() && !self.is_catching_up() && is_useful()
+        self.streams.own_row().is_none() && self.is_up_to_date() && is_useful()
     }
 
     pub(super) fn roster(&self) -> Roster {
@@ -40,7 +40,7 @@ impl<W: Copy> Replica<W> {
     }
 
     pub(crate) fn wishes(&self, now: Now) -> Wishes {
-        self.state.reopen.wishes(now.local, &self.roster(), &self.promotable(now), self.settings.plant)
+        self.state.reopen.wishes(now.local, &self.roster(), &self.promotable(now), self.settings.mutation())
     }
 
     /// When a change on request is due.
@@ -58,6 +58,6 @@ impl<W: Copy> Replica<W> {
         if all_write && (self.state.left | self.leavers() | self.aside()).is_empty() {
             return LocalTime::NEVER;
         }
-        self.state.reopen.due(&self.roster(), &self.promotable(now), self.settings.plant)
+        self.state.reopen.due(&self.roster(), &self.promotable(now), self.settings.mutation())
     }
 }

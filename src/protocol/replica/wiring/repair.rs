@@ -7,16 +7,16 @@ use ordain_wire::frame::put_frame;
 use ordain_wire::peer::{Ask, Gone, Own, Pull};
 
 use crate::configuration::Configuration;
+use crate::interface::events::SnapshotReason;
+use crate::interface::io::{Now, Outbox, To};
+use crate::interface::settings::Redundancy;
+use crate::mutations::RemovedRule;
 use crate::repair::nack::{AskTimer, BlockedEntry, Sources};
 use crate::repair::retransmit::Scan;
 use crate::repair::selective_repeat::Burst;
 use crate::repair::timeout;
 use crate::repair::view::View;
 use crate::replica::Replica;
-use crate::replica::events::SnapshotReason;
-use crate::replica::io::{Now, Outbox, To};
-use crate::replica::mutations::RemovedRule;
-use crate::replica::settings::Redundancy;
 use crate::replication::blocked::Blocked;
 use crate::transport::path_mtu::BASE_MTU;
 

@@ -1,15 +1,15 @@
 //! Connects idempotency (R-ONCE), participant expiry and commands to the replica.
-use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
-use ordain_wire::command::{Change, Declined};
+use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, SessionId, TxId};
+use ordain_wire::command::{Change, Declined, forgetting};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::Since;
 use ordain_wire::history::{Fit, History, Landmark};
 use ordain_wire::{Features, StateFlags};
 
+use crate::interface::io::{Now, Sender};
 use crate::ledger::{Command, DataLimits, InArchive};
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::io::{Now, Sender};
-use crate::replica::mutations::RemovedRule;
 use crate::requests::barriers::Barriers;
 use crate::requests::in_flight::RequestKey;
 
@@ -108,8 +108,7 @@ impl<W: Copy> Replica<W> {
             return LocalTime::NEVER;
         };
         if let Some(through) = self.state.participant_expiry.poll(now.local, ttl, self.ledger.last_order()) {
-            let session = SessionId { created: Timestamp::default(), nonce: through.get() };
-            let key = RequestKey { session, ..RequestKey::default() };
+            let key = RequestKey { session: forgetting(through), ..RequestKey::default() };
             if self.all_support(Features::QUOTA, now) && self.append_control_entry(now, key, TxId::default()) {
                 self.state.participant_expiry.note_appended();
             }
@@ -170,14 +169,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Appends the command for a change, unless it is needless, in flight, or should wait.
-    ///
-    /// # Errors
-    /// Why the change is not made.
-    pub fn change_backlog(&mut self, now: Now, id: impl Into<CursorId>, change: Change) -> Result<(), Declined> {
-        self.change_cursor(now, id.into(), change, None)
-    }
-
-    /// The same, where the archive knows of the number in the change.
+    /// `archived` is what the archive knows of the number in the change.
     ///
     /// # Errors
     /// Why the change is not made.
@@ -188,7 +180,7 @@ impl<W: Copy> Replica<W> {
         change: Change,
         archived: Option<InArchive>,
     ) -> Result<(), Declined> {
-        if !self.is_member() || self.is_catching_up() || !self.has_quorum(now) {
+        if !self.is_up_to_date() || !self.has_quorum(now) {
             return Err(Declined::NotNow);
         }
         let is_add = matches!(change, Change::Add { .. } | Change::AddCursor { .. });

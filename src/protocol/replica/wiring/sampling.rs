@@ -6,10 +6,10 @@ use ordain_wire::peer::Sketch;
 
 use crate::failure_detector::deadline_misses::{FrameArrival, Timing};
 use crate::failure_detector::timeout::BoundTerms;
+use crate::interface::io::{Now, Outbox, Sender, Stamps, To};
+use crate::interface::settings::Insurance;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::io::{Now, Outbox, Sender, Stamps, To};
-use crate::replica::mutations::RemovedRule;
-use crate::replica::settings::Insurance;
 
 impl<W: Copy> Replica<W> {
     /// The failure timeout D: all but one in ten thousand promises arrive within it. `None` if servers are never
@@ -40,12 +40,6 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn eps(&self) -> Span {
         self.settings.eps
-    }
-
-    /// Sets what is done about silent servers.
-    pub fn set_insurance(&mut self, insurance: Insurance) {
-        self.settings.insurance = insurance;
-        self.update_quorum_timeout();
     }
 
     /// Sets whether cluster time is trusted here, and its maximum difference from a peer's. While it is untrusted,

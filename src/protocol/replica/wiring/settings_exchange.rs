@@ -3,15 +3,15 @@ use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Timestamp};
 use ordain_wire::peer::{Offer, Profile, SettingsMismatch, Terms};
 use ordain_wire::{Features, PAYLOAD_MIN, body_max};
 
+use crate::interface::events::{Apart, Event};
+use crate::interface::io::{Now, Outbox, Sender, To};
+use crate::interface::settings::Differs;
 use crate::ledger::{Command, DataLimits, Entry, Limits};
 use crate::membership::features::Announcement;
 use crate::membership::profiles::profile;
 use crate::membership::settings_exchange::{Agreed, DataOffers, View, mismatch_reason};
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::events::{Apart, Event};
-use crate::replica::io::{Now, Outbox, Sender, To};
-use crate::replica::mutations::RemovedRule;
-use crate::replica::settings::Differs;
 use crate::requests::in_flight::RequestKey;
 
 impl<W: Copy> Replica<W> {

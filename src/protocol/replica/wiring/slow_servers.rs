@@ -3,9 +3,9 @@ use ordain_types::{LocalTime, ServerId, ServerSet, Span};
 use ordain_wire::Features;
 use ordain_wire::ping::{Ping, Pong, Slow};
 
+use crate::interface::events::Event;
+use crate::interface::io::{Now, Outbox, Sender, Stamps, To};
 use crate::replica::Replica;
-use crate::replica::events::Event;
-use crate::replica::io::{Now, Outbox, Sender, Stamps, To};
 use crate::slow_servers::{GivenUp, Policy, View};
 
 impl<W: Copy> Replica<W> {

@@ -3,10 +3,10 @@ use ordain_types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet, Span};
 use ordain_wire::Features;
 use ordain_wire::peer::Snap;
 
+use crate::interface::events::{Event, SnapshotReason};
+use crate::interface::io::{Now, Outbox, Sender, To};
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::replica::events::{Event, SnapshotReason};
-use crate::replica::io::{Now, Outbox, Sender, To};
-use crate::replica::mutations::RemovedRule;
 use crate::state_transfer::lagging::Lag;
 use crate::state_transfer::receiver::Arrival;
 

@@ -3,9 +3,9 @@ use ordain_types::{LocalTime, Refusal, ServerId, SessionId};
 use ordain_wire::backup::{Backup, BackupRows};
 use ordain_wire::peer::{Snap, SnapRange, SnapRequest};
 
+use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::replica::Replica;
-use crate::replica::io::{Now, Outbox, Sender, To};
-use crate::state_transfer::sender::{Outcome, Source};
+use crate::state_transfer::sender::{NextStep, Source};
 
 /// Maximum number of snapshot datagrams per turn.
 const DATAGRAMS_MAX: usize = 8;
@@ -19,9 +19,9 @@ impl<W: Copy> Replica<W> {
             self.is_named(from) && self.snapshot_sender.current().is_some_and(|(to, _)| !self.is_named(to));
         match self.snapshot_sender.on_request(now.local, from, request, has_priority, &mut self.ledger) {
             // The receiver repeats its request, or turns to another server.
-            Outcome::Begin if self.journal.needs_snapshot() => {}
+            NextStep::Begin if self.journal.needs_snapshot() => {}
             // The first request has no position, so that field carries the nonce.
-            Outcome::Begin if self.state.nonces.is_valid(now.local, from.server, request.from) => {
+            NextStep::Begin if self.state.nonces.is_valid(now.local, from.server, request.from) => {
                 self.state.nonces.revoke(from.server);
                 self.journal.abort_checkpoint();
                 let Some(configuration) = self.state.configuration else { return };
@@ -58,21 +58,21 @@ impl<W: Copy> Replica<W> {
             .ok_or(Refusal::Overloaded)
     }
 
-    fn reply_to_receiver(&mut self, now: Now, to: ServerId, id: u64, outcome: Outcome, out: &mut impl Outbox<W>) {
+    fn reply_to_receiver(&mut self, now: Now, to: ServerId, id: u64, outcome: NextStep, out: &mut impl Outbox<W>) {
         match outcome {
-            Outcome::Progress if self.slows_down_for(to) => {
+            NextStep::Progress if self.slows_down_for(to) => {
                 match self.snapshot_sender.needs_brake(&self.ledger, &self.streams) {
                     Some(true) => self.flow.brake(now.local),
                     Some(false) => self.flow.release_brake(),
                     None => {}
                 }
             }
-            Outcome::Nothing | Outcome::Progress => {}
-            Outcome::Begin => self.send_challenge(now, to, out),
-            Outcome::Gone => {
+            NextStep::Nothing | NextStep::Progress => {}
+            NextStep::Begin => self.send_challenge(now, to, out),
+            NextStep::Gone => {
                 self.send_message(To::One(to), out, |body| Snap { id, from: 0, to: 0, end: 0, rows: &[] }.put(body))
             }
-            Outcome::Refused => self.counters.messages_refused += 1,
+            NextStep::Refused => self.counters.messages_refused += 1,
         }
     }
 
@@ -91,7 +91,7 @@ impl<W: Copy> Replica<W> {
                 }),
                 Some(Err(_overtaken)) => {
                     self.snapshot_sender.finish(to, &mut self.ledger);
-                    self.reply_to_receiver(now, to.server, id, Outcome::Gone, out);
+                    self.reply_to_receiver(now, to.server, id, NextStep::Gone, out);
                 }
                 None => break,
             }

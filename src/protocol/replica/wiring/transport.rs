@@ -5,9 +5,9 @@ use ordain_wire::OVERHEAD;
 use ordain_wire::path::{PathMessage, Piece, Probed};
 
 use crate::configuration::Configuration;
+use crate::interface::events::Event;
+use crate::interface::io::{Now, Outbox, Sender, Stamps, To};
 use crate::replica::Replica;
-use crate::replica::events::Event;
-use crate::replica::io::{Now, Outbox, Sender, Stamps, To};
 use crate::transport::{Measured, frame_max};
 
 impl<W: Copy> Replica<W> {

@@ -38,7 +38,7 @@ use ordain_wire::{BodyWriter, Features, OVERHEAD};
 
 pub use self::window::{Marker, OVERTAKEN_MAX, PROOF_TTL};
 use self::window::{Seen, Window};
-use crate::replica::io::Sender;
+use crate::interface::io::Sender;
 
 #[cfg(test)]
 mod tests;

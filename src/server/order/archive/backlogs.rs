@@ -4,8 +4,8 @@
 //! **Why only on first use.** The archive's format keeps older builds out, so it waits for the first cursor.
 
 use ordain_protocol::ledger::InArchive;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::Now;
-use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_types::{OrderNo, Span, Timestamp};
 use ordain_wire::archive::Health;
 use ordain_wire::command::Declined;

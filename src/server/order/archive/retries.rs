@@ -8,8 +8,8 @@
 
 use std::collections::VecDeque;
 
-use ordain_protocol::replica::mutations::RemovedRule;
-use ordain_protocol::replica::{Now, Request};
+use ordain_protocol::mutations::RemovedRule;
+use ordain_protocol::replica::{Now, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{LocalTime, NodeId, OrderNo, Participants, Span, TxId};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
@@ -42,7 +42,7 @@ struct Waiting {
 impl Waiting {
     fn is(&self, tx: TxId, participants: impl Iterator<Item = NodeId>, data: &[u8]) -> bool {
         self.slot.tx == tx
-            && participants.eq(Participants::new(self.slot.participants()).iter())
+            && participants.eq(Participants::new(self.slot.payload()).iter())
             && self.slot.run().0 == data
     }
 
@@ -94,7 +94,7 @@ impl Out {
     pub(in crate::order) fn hold_late_retry(
         &mut self,
         slot: &RequestSlot,
-        (request, data): (&Request<'_>, &[u8]),
+        &Submission { request, data, .. }: &Submission<'_>,
         after: OrderNo,
         waiter: Waiter,
     ) {
@@ -102,7 +102,7 @@ impl Out {
         let until = self.now.plus(WAIT_MAX);
         let mut new = Waiting { slot: slot.clone(), waiter, after, is_id_taken: false, until, entries: 0 };
         (new.slot.number, new.slot.tx) = (request.request.get(), request.tx);
-        new.slot.set_participants(request.participants.bytes());
+        new.slot.set_payload(request.participants.bytes());
         new.slot.set_run(data, |_| (0, 0));
         if let Some(known) = waiting.iter_mut().find(|it| it.key() == new.key()) {
             if known.is(request.tx, request.participants.iter(), data) {

@@ -286,13 +286,13 @@ impl Disasters {
 
 #[cfg(test)]
 mod tests {
-    use ordain_protocol::replica::mutations::{Mutation, RemovedRule};
+    use ordain_protocol::mutations::{Mutation, RemovedRule};
 
     use super::*;
 
-    fn play(seed: u64, plant: Mutation) -> Result<Tally, Broken> {
+    fn play(seed: u64, mutation: Mutation) -> Result<Tally, Broken> {
         let servers = [3, 1, 3, 5][usize::try_from(seed % 4).unwrap()];
-        Disasters::new(&Schedule { plant, ..Schedule::new(seed, servers, Faults::All) }).play()
+        Disasters::new(&Schedule { plant: mutation, ..Schedule::new(seed, servers, Faults::All) }).play()
     }
 
     #[test]

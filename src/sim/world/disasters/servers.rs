@@ -109,7 +109,7 @@ impl Server {
         }
         if self.roles.ledger().backlog(REGISTERED).is_none() && self.checked > 0 {
             let (time, add) = (self.roles.now(&self.host), Change::Add { quota: 64 << 10, seen: 0 });
-            let _repeated_until_it_is_in_force = self.roles.change_backlog(time, REGISTERED, add);
+            let _repeated_until_it_is_in_force = self.roles.change_cursor(time, REGISTERED.into(), add, None);
         }
         self.archive.step(&|| {});
         let again = self.roles.take_turns(&mut self.host, false).expect("nobody has stopped it");

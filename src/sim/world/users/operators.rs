@@ -30,7 +30,7 @@ pub(super) enum Call {
 }
 
 #[derive(Debug)]
-enum Outcome {
+enum Returned {
     /// The registration of one participant, or of all.
     Registered(Asked, Vec<BacklogState>),
     Records(Lookup, Page, Vec<Record>),
@@ -38,25 +38,25 @@ enum Outcome {
 }
 
 impl Call {
-    fn make(self, mut reader: Reader) -> Result<Outcome, RegistryError> {
+    fn make(self, mut reader: Reader) -> Result<Returned, RegistryError> {
         Ok(match self {
             Self::Add(id, options) => {
-                Outcome::Registered(Asked::One(id), vec![Registry::from(reader).add_cursor(id, options)?])
+                Returned::Registered(Asked::One(id), vec![Registry::from(reader).add_cursor(id, options)?])
             }
             Self::Ack(id, seq) => {
-                Outcome::Registered(Asked::One(id.into()), vec![Registry::from(reader).ack(id, seq)?])
+                Returned::Registered(Asked::One(id.into()), vec![Registry::from(reader).ack(id, seq)?])
             }
             Self::Remove(id) => {
-                Registry::from(reader).remove_cursor(id).map(|()| Outcome::Registered(Asked::One(id), Vec::new()))?
+                Registry::from(reader).remove_cursor(id).map(|()| Returned::Registered(Asked::One(id), Vec::new()))?
             }
-            Self::List => Outcome::Registered(Asked::Unnamed, Registry::from(reader).list()?),
-            Self::Cursors => Outcome::Registered(Asked::All, Registry::from(reader).cursors()?),
+            Self::List => Returned::Registered(Asked::Unnamed, Registry::from(reader).list()?),
+            Self::Cursors => Returned::Registered(Asked::All, Registry::from(reader).cursors()?),
             Self::Page(lookup) => {
                 let mut records = Vec::new();
-                Outcome::Records(lookup, reader.page(lookup, 64, &mut records)?, records)
+                Returned::Records(lookup, reader.page(lookup, 64, &mut records)?, records)
             }
             Self::Read(lookup) => {
-                reader.read(lookup, 8).map(|(batch, page)| Outcome::Transactions(lookup, page, batch))?
+                reader.read(lookup, 8).map(|(batch, page)| Returned::Transactions(lookup, page, batch))?
             }
         })
     }
@@ -89,7 +89,7 @@ fn suspend(until: LocalTime) {
 }
 
 /// A call that has begun.
-pub(super) struct Running(Coroutine<(), LocalTime, Result<Outcome, RegistryError>>);
+pub(super) struct Running(Coroutine<(), LocalTime, Result<Returned, RegistryError>>);
 
 impl Running {
     fn new(call: Call, reader: Box<Reader>) -> Self {
@@ -197,14 +197,14 @@ impl World {
     }
 
     /// Checks how a call has ended. Returns false if it is to be repeated.
-    fn on_outcome(&self, call: Call, began: u64, result: Result<Outcome, RegistryError>) -> Result<bool, Broken> {
+    fn on_outcome(&self, call: Call, began: u64, result: Result<Returned, RegistryError>) -> Result<bool, Broken> {
         match (result, call) {
-            (Ok(Outcome::Registered(id, states)), _) => {
+            (Ok(Returned::Registered(id, states)), _) => {
                 hold!(states.iter().all(|state| call.is_met_by(state)), "I22", "{call:?} returns {states:?}");
                 self.checks.told_registered(began, id, &states)?;
             }
-            (Ok(Outcome::Records(lookup, page, records)), _) => self.checks.told_records(lookup, page, &records)?,
-            (Ok(Outcome::Transactions(lookup, page, batch)), _) => {
+            (Ok(Returned::Records(lookup, page, records)), _) => self.checks.told_records(lookup, page, &records)?,
+            (Ok(Returned::Transactions(lookup, page, batch)), _) => {
                 self.checks.told_transactions(lookup, page, &batch)?
             }
             (Err(RegistryError::NotRegistered(id)), _) => {

@@ -69,7 +69,7 @@ impl Fixture {
 
     fn deliver(&mut self, count: u64) {
         for _ in 0..count {
-            self.ledger.deliver(&entry(self.ledger.last_order().get() + 1));
+            self.ledger.deliver_entry(&entry(self.ledger.last_order().get() + 1));
         }
     }
 
@@ -343,7 +343,7 @@ fn wide_record_in_short_datagrams_comes_in_two() {
     };
     let ids: Vec<[u8; 4]> = (0..64_u32).map(u32::to_le_bytes).collect();
     let tx = TxId::new([5; 16]);
-    fixture.ledger.deliver(&Entry {
+    fixture.ledger.deliver_entry(&Entry {
         ts: Timestamp::new(1),
         principal: Principal::new(1),
         session: SessionId { created: Timestamp::new(1), nonce: 1 },

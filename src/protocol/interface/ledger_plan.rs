@@ -1,8 +1,8 @@
 //! All that it takes to build a server's empty ledger, so that another thread can do it.
 use crate::ledger::{DataLimits, Ledger, Limits};
-use crate::replica::mutations::Mutation;
+use crate::mutations::Mutation;
 #[cfg(feature = "mutations")]
-use crate::replica::mutations::RemovedRule;
+use crate::mutations::RemovedRule;
 
 /// The sizes of an empty ledger.
 #[derive(Clone, Copy, Debug)]

@@ -5,9 +5,9 @@ use ordain_wire::Features;
 use ordain_wire::frame::IdShare;
 use ordain_wire::peer::{SETTINGS_MAX, Terms};
 
-use super::mutations::{Mutation, RemovedRule};
 use crate::failure_detector::timeout;
 use crate::ledger::Limits;
+use crate::mutations::{Mutation, RemovedRule};
 
 /// The settings that a replica is constructed with.
 #[derive(Clone, Debug)]
@@ -140,9 +140,20 @@ impl Settings {
         self.speaks.has(feature)
     }
 
+    /// Whether this server gives provisional answers.
+    pub(crate) const fn has_deadline_mode(&self) -> bool {
+        self.provisional_max > 0
+    }
+
+    /// The rule that a test has removed, if any. The field keeps its released name.
+    #[inline]
+    pub(crate) const fn mutation(&self) -> Mutation {
+        self.plant
+    }
+
     /// Whether a test has removed `rule`.
     #[inline]
     pub(crate) fn omits(&self, rule: RemovedRule) -> bool {
-        self.plant.is(rule)
+        self.mutation().is(rule)
     }
 }

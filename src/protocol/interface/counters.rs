@@ -7,6 +7,7 @@
 use ordain_types::{self as types, Refusal};
 
 use crate::failure_detector::deadline_misses::Cause;
+use crate::ledger::Why;
 
 /// Calls the macro `$user` with the tokens `$before`, followed by `and { the table }`.
 #[macro_export]
@@ -166,11 +167,11 @@ pub const CAUSES: [&str; Cause::ALL.len()] = {
 
 impl Counters {
     /// Counts a refusal. A full backlog is no lack of participant ids, though it travels as one.
-    pub(crate) fn count_refusal(&mut self, why: Refusal, detail: u8) {
-        match types::Cause::of(why, detail) {
-            Some(types::Cause::Backlogged(_) | types::Cause::OrderBacklogged) => self.backlogged += 1,
-            Some(types::Cause::OutOfTurn) => self.out_of_turn += 1,
-            _ => self.refused[usize::from(why.code()) - 1] += 1,
+    pub(crate) fn count_refusal(&mut self, why: Why) {
+        match why {
+            Why::Cause(types::Cause::Backlogged(_) | types::Cause::OrderBacklogged) => self.backlogged += 1,
+            Why::Cause(types::Cause::OutOfTurn) => self.out_of_turn += 1,
+            _ => self.refused[usize::from(why.refusal().code()) - 1] += 1,
         }
     }
 }

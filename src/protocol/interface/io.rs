@@ -9,7 +9,7 @@ use ordain_wire::{Features, StateFlags};
 
 use super::events::Event;
 use super::ledger_plan::LedgerPlan;
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, Why};
 use crate::requests::answer::Answer;
 use crate::requests::in_flight::RequestKey;
 
@@ -123,6 +123,14 @@ pub struct Refused {
     pub retry_after: Span,
     /// How many requests the client may have in flight here; 0 if unspecified.
     pub grant: u16,
+}
+
+impl Refused {
+    /// Without `retry_after`, the refusal is final.
+    pub(crate) fn new(key: RequestKey, why: Why, retry_after: Option<Span>, grant: u16) -> Self {
+        let (is_final, retry_after) = (retry_after.is_none(), retry_after.unwrap_or_default());
+        Self { key, why: why.refusal(), detail: why.detail(), is_final, retry_after, grant }
+    }
 }
 
 /// Where a replica's output goes.

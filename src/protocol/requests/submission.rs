@@ -1,0 +1,39 @@
+//! A request with all that admission needs to know of it.
+use ordain_flow::Cost;
+use ordain_types::OrderNo;
+
+use super::digests::Digests;
+use crate::interface::io::Request;
+
+/// A request on its way through admission.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Submission<'a> {
+    /// What wire version 1 knows of it.
+    pub request: Request<'a>,
+    /// An order number from before the transaction's first attempt, if the client named one (R-ONCE).
+    pub since: Option<OrderNo>,
+    /// The transaction's data; empty if it has none.
+    pub data: &'a [u8],
+    /// Its digest and those of the rest of its run, as far as they are computed.
+    pub digests: Digests<'a>,
+}
+
+impl<'a> Submission<'a> {
+    /// One whose digest admission computes.
+    #[inline(always)]
+    #[must_use]
+    pub fn new(request: Request<'a>, since: Option<OrderNo>, data: &'a [u8]) -> Self {
+        Self { request, since, data, digests: Digests::default() }
+    }
+
+    #[inline(always)]
+    pub(super) fn cost(&self) -> Cost {
+        Cost::of(self.request.participants.len(), self.request.depth).with_data(self.data.len())
+    }
+
+    #[inline(always)]
+    pub(super) fn digest(&self) -> u64 {
+        { self.digests }.take(self.request.participants, self.data)
+    }
+}
