@@ -35,14 +35,17 @@ pub mod cli {
     }
 
     pub mod load {
-        pub use ordain_cli::load::{Args, Interrupt, Outcome, one, run};
+        pub use ordain_cli::load::results::LoadResult as Outcome;
+        pub use ordain_cli::load::{Args, one, run};
+        pub use ordain_cli::signals::Interrupt;
 
         pub mod cpu {
             pub use ordain_cli::load::cpu::Processes;
         }
 
         pub mod show {
-            pub use ordain_cli::load::show::{Bar, Step, refusals, table, warnings};
+            pub use ordain_cli::load::results::Step;
+            pub use ordain_cli::load::show::{Bar, refusals, table, warnings};
         }
     }
 
@@ -51,7 +54,8 @@ pub mod cli {
     }
 
     pub mod manual {
-        pub use ordain_cli::manual::{Args, run};
+        pub use ordain_cli::manual::Args;
+        pub use ordain_cli::run_manual as run;
     }
 
     pub mod new_instance {
@@ -71,7 +75,8 @@ pub mod cli {
     }
 
     pub mod serve {
-        pub use ordain_cli::serve::{Args, count_signals, run};
+        pub use ordain_cli::serve::{Args, run};
+        pub use ordain_cli::signals::count_signals;
     }
 
     pub mod sim {
@@ -82,17 +87,18 @@ pub mod cli {
         pub use ordain_cli::status::{Args, run};
 
         pub mod flow {
-            pub use ordain_cli::status::flow::Flow;
+            pub use ordain_cli::status::fields::flow::Flow;
         }
 
         pub mod keys {
-            pub use ordain_cli::status::keys::{Keys, OldUser};
+            pub use ordain_cli::status::fields::keys::{Keys, OldUser};
         }
 
         pub mod report {
-            pub use ordain_cli::status::report::{
-                BoundReport, Case2, Clock, Delay, EpochChange, ErrorReport, Fault, Latency, Loop, Moment, Parts, Peer,
-                Queue, RecentDelay, Report, STAGES, Setting, Stream,
+            pub use ordain_cli::status::report::Report;
+            pub use ordain_cli::status::report::parts::{
+                BoundReport, BoundReport as Parts, Case2, Clock, Delay, EpochChange, ErrorReport, ErrorReport as Fault,
+                Latency, Loop, Moment, Peer, Queue, RecentDelay, STAGES, Setting, Stream,
             };
         }
 
@@ -106,7 +112,7 @@ pub mod cli {
     }
 
     pub mod target {
-        pub use ordain_cli::target::{Ids, OneServer, Target, confirm_wait, ids, number, rate, span, tx_id, words};
+        pub use ordain_cli::flags::{Ids, OneServer, Target, confirm_wait, ids, number, rate, span, tx_id, words};
     }
 
     pub mod top {

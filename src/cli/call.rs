@@ -9,9 +9,10 @@ use ordain_client::tx_host::{CallError, Options};
 use ordain_os::poll::interruptible;
 use ordain_types::{NodeId, TxId};
 
-use super::load::Interrupt;
-use super::order::{Request, explained, with_retry, without_outcome};
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::order::{Request, explained, with_retry, without_outcome};
+use crate::out;
+use crate::signals::Interrupt;
 
 const EXAMPLES: &str = "Examples:
   ordain call --config d/ordain.toml --participants 4200000001 --data 'add apples 5'

@@ -1,22 +1,22 @@
 //! `ordain config`: check a configuration, or show every setting in force.
 
-use std::fs::File as Open;
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ordain_os::resolver::listed;
-use ordain_server::config::error::Faults;
-use ordain_server::config::schema::{Auth, find};
+use ordain_server::config::schema::find;
 use ordain_server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
 use ordain_server::config::value::{Kind, literal, quoted};
 use ordain_server::config::{Config, environment};
 use ordain_server::startup::listen_addresses::is_here;
 use ordain_server::startup::preflight;
-use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW, typed};
+use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use serde_json::{Value as Json, json};
 
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::config::{load, locate, no_text, warn_if_open};
+use crate::key::grant::doubts;
+use crate::out;
 
 const EXAMPLES: &str = "Examples:
   ordain config check d/ordain.toml
@@ -84,68 +84,6 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
 }
 
-/// Where the package keeps the configuration, and the variable that names another.
-const INSTALLED: &str = "/etc/ordain/ordain.toml";
-const VARIABLE: &str = "ORDAIN_CONFIG";
-
-/// The configuration that the user gave, or else that of [`VARIABLE`], or else the [`INSTALLED`] one.
-///
-/// # Errors
-/// If there is none, or the variable names no file. Another file is never taken in its place.
-pub(super) fn locate(given: Option<&Path>) -> Result<PathBuf, Error> {
-    let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
-    let named =
-        std::env::var_os(VARIABLE).map(|named| named.to_str().map_or(named.clone(), |it| typed::value(it).into()));
-    match (given, named.filter(|named| !named.is_empty()).map(PathBuf::from)) {
-        (Some(path), _) => Ok(path.to_owned()),
-        (None, Some(path)) if is_missing(&path) => {
-            Err(Error::usage(format!("{VARIABLE}={}: there is no such file; correct or unset it", path.display())))
-        }
-        (None, Some(path)) => Ok(path),
-        (None, None) if is_missing(INSTALLED.as_ref()) => Err(Error::usage(format!(
-            "no configuration: {INSTALLED} does not exist; name the file with --config <FILE>, or set {VARIABLE}; see `{} --help`",
-            super::command(std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()))
-        ))),
-        (None, None) => Ok(INSTALLED.into()),
-    }
-}
-
-/// Reads a configuration, with a specific error if the path is not a text file.
-///
-/// # Errors
-/// What is wrong with it.
-pub(super) fn load(path: &Path, set: &[String]) -> Result<Config, Error> {
-    Config::load(path, &environment::overrides(set)).map_err(|faults| no_text(path).unwrap_or_else(|| faults.into()))
-}
-
-/// The error for a path that is a directory or a binary file, if it is one.
-fn no_text(path: &Path) -> Option<Error> {
-    let say = |why: &str| Error::usage(format!("{}: cannot be read: {why}", path.display()));
-    if path.is_dir() {
-        return Some(say("it is a directory; give the file, such as d/ordain.toml"));
-    }
-    if !path.is_file() {
-        return None;
-    }
-    let mut bytes = Vec::new();
-    Open::open(path).ok()?.take(BYTES_LOOKED_AT).read_to_end(&mut bytes).ok()?;
-    // Accept a character that is cut off at the end: its error has no length.
-    let is_text = std::str::from_utf8(&bytes).map_or_else(|error| error.error_len().is_none(), |_| true);
-    let is_text = is_text || ordain_keys::decode(&bytes).is_some();
-    (!is_text).then(|| say("it is not text (UTF-8 or UTF-16); give a configuration such as `ordain init DIR` writes"))
-}
-
-/// Number of bytes read to decide whether a file is text.
-const BYTES_LOOKED_AT: u64 = 1 << 20;
-
-/// A configuration with errors: wrong usage, or no permission.
-impl From<Faults> for Error {
-    fn from(faults: Faults) -> Self {
-        let status = if faults.is_denied() { Status::Permission } else { Status::Usage };
-        Self::new(status, faults)
-    }
-}
-
 fn check(file: &File) -> Result<ExitCode, Error> {
     let path = file.path()?;
     let config = match Config::load(&path, &environment::overrides(&file.set)) {
@@ -163,7 +101,7 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     check_journal_dirs(&config)?;
     here.into_iter().try_for_each(|id| check_start(&config, id))?;
     warn_if_open(&config);
-    for doubt in super::key::grant::doubts(&config) {
+    for doubt in doubts(&config) {
         out::warning(format_args!("ordain: warning: {}: {doubt}", path.display()));
     }
     let auth = config.rows().find(|row| row.key == "auth").map(|row| row.value).unwrap_or_default();
@@ -218,16 +156,6 @@ fn check_hosts(config: &Config) -> Result<Vec<ServerId>, Error> {
     let ids = config.servers().iter().map(|server| server.id);
     let here = ids.filter(|id| names.known(id.index()).iter().copied().any(is_here)).collect();
     mixed_families(&names).map_or(Ok(here), |text| Err(Error::usage(format!("{path}: {text}"))))
-}
-
-/// Warns on stderr if authentication is off.
-pub(super) fn warn_if_open(config: &Config) {
-    if config.settings().cluster.auth == Auth::None {
-        out::warning(format_args!(
-            "ordain: warning: {}: auth = \"none\": whoever reaches a port can order, and forge the order",
-            config.path().display()
-        ));
-    }
 }
 
 fn show(file: &File, json: bool) -> Result<ExitCode, Error> {

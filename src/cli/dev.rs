@@ -14,10 +14,11 @@ use ordain_os::{clock, poll};
 use ordain_types::Span;
 use serde::Serialize;
 
-use super::demo::servers::{Servers, count};
-use super::load::Interrupt;
-use super::target::number;
-use super::{Error, Status, out};
+use crate::demo::servers::{Servers, count};
+use crate::error::{Error, Status};
+use crate::flags::number;
+use crate::out;
+use crate::signals::Interrupt;
 
 const EXAMPLES: &str = "Examples:
   ordain dev

@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::Path;
 use std::process::ExitCode;
 
-use super::out::Broken;
+use crate::out::Broken;
 
 /// Exit statuses, for scripts and service managers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,6 +112,11 @@ impl Error {
     pub const fn is_silent(&self) -> bool {
         self.source.is_none()
     }
+}
+
+/// The error of a command that has left all files as they were.
+pub(crate) fn unchanged(status: Status, why: impl fmt::Display) -> Error {
+    Error::new(status, format!("nothing was changed: {why}"))
 }
 
 impl fmt::Display for Error {

@@ -8,9 +8,11 @@ use ordain_protocol::ledger::Ledger;
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::TransactionView;
 
-use super::restore::archives::Archives;
-use super::restore::sources::Sources;
-use super::{Error, Status, out, participant, query};
+use crate::error::{Error, Status};
+use crate::out::transaction::write_line;
+use crate::restore::archives::Archives;
+use crate::restore::sources::Sources;
+use crate::{out, participant};
 
 pub(super) const HELP: &str = "Examples:
   ordain journal export d/state-1 --json > order.jsonl
@@ -40,7 +42,7 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<ExitCode, Error> {
             .map_or(Lookup::Order(retained_from), |id| Lookup::Participant(id, backlog.acked));
         read_all(ledger, sequence.at(backlog.acked.next().get()), |transaction, _| {
             if transaction.order < retained_from && !older.contains_key(&transaction.order) {
-                query::write_line(transaction, json, older.entry(transaction.order).or_default());
+                write_line(transaction, json, older.entry(transaction.order).or_default());
             }
         })?;
     }
@@ -54,7 +56,7 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<ExitCode, Error> {
         out::note(format_args!("ordain: {count} later transactions are left out, since no source shows their numbers"));
     }
     older.values().try_for_each(|line| out::text(String::from_utf8_lossy(line)))?;
-    read_all(ledger, Lookup::Order(retained_from), |transaction, text| query::write_line(transaction, json, text))?;
+    read_all(ledger, Lookup::Order(retained_from), |transaction, text| write_line(transaction, json, text))?;
     if !backlogs.is_empty() {
         participant::list(&backlogs, json)?;
     }

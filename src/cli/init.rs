@@ -17,8 +17,9 @@ use ordain_server::rights::Right;
 use ordain_server::startup::permissions;
 use ordain_types::{NodeId, SERVERS_MAX, typed};
 
-use super::target::number;
-use super::{Error, keygen, out};
+use crate::error::Error;
+use crate::flags::number;
+use crate::{keygen, out};
 
 const EXAMPLES: &str = "Examples:
   ordain init d                                   three servers on this host, ports 7100 to 7105

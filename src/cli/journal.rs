@@ -10,10 +10,11 @@ use ordain_journal::{Damage, Found, JournalError};
 use ordain_server::config::units::{self, Measure};
 use ordain_server::startup::holding::Holding;
 
-use super::backup::{copy, file};
-use super::restore::archives::Archives;
-use super::restore::sources::extent;
-use super::{Error, Status, export, out};
+use crate::backup::{copy, file};
+use crate::error::{Error, Status};
+use crate::restore::archives::Archives;
+use crate::restore::sources::extent;
+use crate::{export, out};
 
 const EXAMPLES: &str = "Examples:
   ordain journal check d/state-1

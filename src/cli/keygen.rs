@@ -11,10 +11,11 @@ use ordain_server::config::schema::Auth;
 use ordain_types::NodeId;
 use ordain_wire::auth::{MONITOR, NAME_MAX, check_name};
 
-use super::config::{load, locate};
-use super::key::grant::Grants;
-use super::key::principals;
-use super::{Error, out};
+use crate::error::Error;
+use crate::flags::config::{load, locate};
+use crate::key::grant::Grants;
+use crate::key::principals;
+use crate::out;
 
 const EXAMPLES: &str = "Examples:
   ordain keygen cluster.key

@@ -1,7 +1,7 @@
 //! The command line: a file or folder for each subcommand, named after it, and the table of commands below.
 //!
-//! Shared by the commands: [`target`] (the flags that select a cluster, and value parsers), [`out`] (printing),
-//! [`error`] (exit statuses) and `core_dumps` (keeps keys out of them).
+//! Shared by the commands: [`flags`] (those that select a cluster, and value parsers), [`out`] (printing),
+//! [`error`] (exit statuses), [`signals`] and `core_dumps` (keeps keys out of them).
 //!
 //! A command is a file with `pub struct Args` (a [`clap::Args`]) and
 //! `pub fn run(args: &Args) -> Result<ExitCode, Error>`. To add one, write two lines here: its `pub mod`, and its row
@@ -12,6 +12,7 @@
 //! statuses are [`Status`]; every error is one line: what, where, and how to fix it.
 //! **Not here**: what the commands do.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
@@ -19,6 +20,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use ordain_stats::commit::Commit;
 
+use self::flags::config::NoConfig;
 use self::restore::install as install_successor;
 
 mod backup;
@@ -29,6 +31,7 @@ pub mod demo;
 pub mod dev;
 pub mod error;
 mod export;
+pub mod flags;
 pub mod hist;
 pub mod init;
 mod journal;
@@ -43,10 +46,10 @@ mod participant;
 pub mod query;
 mod restore;
 pub mod serve;
+pub mod signals;
 pub mod sim;
 pub mod status;
 pub mod stop;
-pub mod target;
 pub mod top;
 pub mod tune;
 pub mod verify;
@@ -59,8 +62,9 @@ pub use compat::*;
 pub use error::{Error, Status};
 
 /// Declares the commands in groups: `Name(module)`, the comment above being the help; makes the parser and the dispatch.
+/// `Name(module, value)` also passes the value to the command.
 macro_rules! commands {
-    ($($heading:literal { $($(#[doc = $help:literal])+ $name:ident($module:ident),)+ })*) => {
+    ($($heading:literal { $($(#[doc = $help:literal])+ $name:ident($module:ident $(, $more:expr)?),)+ })*) => {
         /// The headings of `--help`, and how many commands stand under each.
         const GROUPS: &[(&str, usize)] = &[$(($heading, [$(stringify!($name)),+].len())),*];
 
@@ -72,7 +76,7 @@ macro_rules! commands {
         impl Command {
             fn run(&self) -> Result<ExitCode, Error> {
                 match self {
-                    $($(Self::$name(args) => $module::run(args),)+)*
+                    $($(Self::$name(args) => $module::run(args $(, $more)?),)+)*
                 }
             }
         }
@@ -136,7 +140,7 @@ commands! {
     }
     "For packagers" {
         /// Write man pages, and completions for bash, zsh and fish
-        Manual(manual),
+        Manual(manual, definition()),
     }
 }
 
@@ -199,13 +203,17 @@ pub fn main() -> ExitCode {
     }
     let cli = match definition().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
-        Err(error) => return refused(&guided(error), &command(std::env::args().skip(1))),
+        Err(error) => return refused(&guided(error), &command(std::env::args_os().skip(1)).0),
     };
     core_dumps::forbid();
     match cli.command.run() {
         Ok(code) => code,
         Err(error) => {
-            if !error.is_silent() {
+            if error.cause::<NoConfig>().is_some() {
+                let (name, takes_key) = command(std::env::args_os().skip(1));
+                let or = if takes_key { ", or give --servers <HOST:PORT,...> and --key <FILE>" } else { "" };
+                out::error(format_args!("ordain: {error}{or}; see `{name} --help`"));
+            } else if !error.is_silent() {
                 out::error(format_args!("ordain: {error}"));
             }
             error.status().into()
@@ -245,17 +253,17 @@ fn refused(error: &clap::Error, command: &str) -> ExitCode {
 /// Hint added to an error if an argument ends with a comma: a shell splits `--hosts a, b, c` into four words.
 const LIST: &str = "; a list is one word: a,b,c without spaces, or with quotes around it";
 
-/// The longest command that the arguments begin with, such as `ordain config show`.
-fn command(words: impl Iterator<Item = String>) -> String {
+/// The longest command that the arguments begin with, such as `ordain config show`, and whether it takes `--key`.
+fn command(words: impl Iterator<Item = OsString>) -> (String, bool) {
     let mut all = Cli::command();
     all.build();
     let (mut at, mut name) = (&all, "ordain".to_owned());
     for word in words {
         let Some(next) = at.find_subcommand(&word) else { break };
         at = next;
-        name = format!("{name} {word}");
+        name = format!("{name} {}", word.display());
     }
-    name
+    (name, at.get_arguments().any(|flag| flag.get_long() == Some("key")))
 }
 
 /// The parser's message of several paragraphs as one line: the mistake, the tip, and where to read on.
@@ -309,7 +317,7 @@ mod tests {
     #[test]
     fn a_usage_error_is_one_line() {
         for args in [&["ordain", "keygen"][..], &["ordain", "kegen"], &["ordain", "keygen", "--bogus"]] {
-            let command = command(args[1..].iter().map(|word| (*word).to_owned()));
+            let (command, _) = command(args[1..].iter().map(OsString::from));
             let line = one_line(&Cli::try_parse_from(args).unwrap_err().render().to_string(), &command);
             assert!(!line.contains('\n') && line.contains("--help`"), "{line}");
         }

@@ -10,10 +10,11 @@ use ordain_server::config::Config;
 use ordain_server::startup::instance_file::Remembered;
 use ordain_types::{Instance, ServerId, ServerSet, majority_of};
 
-use super::restore::Confirmed;
-use super::restore::stopped::Stopped;
-use super::target::{Ids, OneServer, ids, instance};
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::instance::{self, Confirmed};
+use crate::flags::{Ids, OneServer, ids};
+use crate::out;
+use crate::restore::stopped::Stopped;
 
 const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1                before a first start, with bootstrap = manual

@@ -16,9 +16,10 @@ use ordain_client::{Connector, OutcomeError, seed};
 use ordain_os::clock;
 use ordain_types::{Cause, DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
 
-use super::target::instance::{self, Expected};
-use super::target::{Ids, Target, confirm_wait, ids, number, span, tx_id};
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::expected::Expected;
+use crate::flags::{Ids, Target, confirm_wait, ids, instance, number, span, tx_id};
+use crate::out;
 
 const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001,4200000002

@@ -12,10 +12,11 @@ use ordain_types::{NodeId, ParticipantSeq, Span, updated};
 use ordain_wire::command::{BacklogState, QUOTA_MIN};
 use ordain_wire::data::cursor::CursorId;
 
-use super::status::backlogs::table;
-use super::target::instance::Expected;
-use super::target::{Target, number, span};
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::expected::Expected;
+use crate::flags::{Target, number, span};
+use crate::out;
+use crate::status::backlogs::table;
 
 const EXAMPLES: &str = "Examples:
   ordain participant add 7 --config d/ordain.toml

@@ -5,22 +5,20 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ordain_client::connector::Connector;
-use ordain_client::query::{QueryError, Reader, write_place};
+use ordain_client::query::{QueryError, Reader};
 use ordain_client::subscription::{Batch, Position, Subscription, SubscriptionError};
-use ordain_hist::time::Time;
 use ordain_os::clock;
 use ordain_server::config::units::{self, Measure};
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, Timestamp, TxId};
 use ordain_wire::records::{Lookup, Page};
-use ordain_wire::transaction::TransactionView;
 
-use super::load::Interrupt;
-use super::target::instance::Expected;
-use super::target::{Target, check_server, number, server_id, span, tx_id};
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::expected::Expected;
+use crate::flags::{DATE, Target, check_server, date, number, server_id, span, tx_id};
+use crate::out;
+use crate::out::transaction::write_line;
+use crate::signals::Interrupt;
 
 /// The longest that `--follow` waits before it looks for an interrupt.
 const WAIT: Span = Span::millis(50);
@@ -122,13 +120,6 @@ struct At {
 
 fn first(text: &str) -> Result<u64, String> {
     number(text, 1..=u64::MAX)
-}
-
-/// How a time is written.
-pub(crate) const DATE: &str = "a date and a time in UTC, such as 2026-12-26T14:03:20";
-
-pub(crate) fn date(text: &str) -> Option<Timestamp> {
-    if let Time::At(time) = Time::of_clock(text.trim())? { Some(time) } else { None }
 }
 
 fn since(text: &str) -> Result<Timestamp, String> {
@@ -342,29 +333,6 @@ fn print(batch: &Batch, json: bool) -> Result<(), Error> {
         write_line(&transaction.view, json, &mut text);
     }
     Ok(out::text(String::from_utf8_lossy(&text))?)
-}
-
-pub(super) fn write_line(transaction: &TransactionView<'_>, json: bool, text: &mut Vec<u8>) {
-    if json { write_json(transaction, text) } else { write_text(transaction, text) }
-}
-
-fn write_json(transaction: &TransactionView<'_>, text: &mut Vec<u8>) {
-    write_place(text, (transaction.order, transaction.ts, transaction.tx), transaction.parts());
-    if let Some(sender) = transaction.sender {
-        text.extend(format!(r#","sender":"{sender}","data":"{}""#, STANDARD.encode(transaction.data)).bytes());
-    }
-    text.extend_from_slice(b"}\n");
-}
-
-/// Data is anybody's bytes, so all but printable ASCII is escaped: it cannot forge a line or control the terminal.
-fn write_text(transaction: &TransactionView<'_>, text: &mut Vec<u8>) {
-    let TransactionView { order, ts, tx, data, .. } = transaction;
-    let parts: Vec<String> = transaction.parts().map(|(id, seq)| format!("{id}:{seq}")).collect();
-    text.extend(format!("{order:>10}  {ts}  {tx}  {}", parts.join(" ")).bytes());
-    if !data.is_empty() {
-        text.extend(format!("  \"{}\"", data.escape_ascii()).bytes());
-    }
-    text.push(b'\n');
 }
 
 impl From<SubscriptionError> for Error {

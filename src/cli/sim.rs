@@ -14,8 +14,9 @@ use ordain_protocol::mutations::Mutation;
 use ordain_sim::{self as sim, Campaign, Report, Tally, Violation};
 use serde::Serialize;
 
-use super::target::number;
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::number;
+use crate::out;
 
 const EXAMPLES: &str = "Examples:
   ordain sim --schedules 10000 --faults crash --json
@@ -153,11 +154,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     });
     bar.finish_and_clear();
     let ms = clock::monotonic().since(started).get() / 1_000_000;
-    let outcome = outcome(&report, seed, ms);
+    let summary = summary(&report, seed, ms);
     if args.json {
-        out::line(json(&outcome))?;
+        out::line(json(&summary))?;
     } else {
-        out::text(text(&outcome, &campaign))?;
+        out::text(text(&summary, &campaign))?;
     }
     if let Some(violation) = &report.violation {
         out::notes(format_args!("ordain: {violation}"));
@@ -189,7 +190,7 @@ fn report_assertions(as_json: bool) {
             let tally = Tally { schedules: 1, ..Tally::default() };
             let report = Report { tally, recovery_ns: sim::recovery_times(), violation: None };
             let seed = sim::playing().map_or(0, |schedule| schedule.seed);
-            let _nowhere_to_report = out::line(json(&Outcome { violations: 1, ..outcome(&report, seed, 0) }));
+            let _nowhere_to_report = out::line(json(&Summary { violations: 1, ..summary(&report, seed, 0) }));
         }
         out::notes(format_args!("ordain: an assertion of a replica failed: {panic}"));
         if let Some(schedule) = sim::playing() {
@@ -202,7 +203,7 @@ fn report_assertions(as_json: bool) {
 
 /// The fields of the JSON object, which are fixed for scripts; those that this version lacks stay zero.
 #[derive(Debug, Serialize)]
-struct Outcome {
+struct Summary {
     schema: u32,
     seed: u64,
     schedules: u64,
@@ -325,10 +326,10 @@ impl Recovery {
 }
 
 #[expect(clippy::too_many_lines, reason = "one line for each field")]
-fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
+fn summary(report: &Report, seed: u64, ms: u64) -> Summary {
     let Report { tally, recovery_ns, violation } = report;
     let violation = violation.as_deref();
-    Outcome {
+    Summary {
         schema: 1,
         seed,
         schedules: tally.schedules,
@@ -428,27 +429,27 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
     }
 }
 
-fn json(outcome: &Outcome) -> String {
-    serde_json::to_string(outcome).expect("an outcome has string keys only")
+fn json(summary: &Summary) -> String {
+    serde_json::to_string(summary).expect("a summary has string keys only")
 }
 
-/// The outcome for people.
-fn text(outcome: &Outcome, campaign: &Campaign) -> String {
-    let Outcome { seed, schedules, entries, retries, losses, duplicated, reordered, replays, moves, .. } = outcome;
-    let Outcome { power_cuts, power_cuts_of_all, stops_of_all, disk_failures, journals_spoilt, .. } = outcome;
-    let Outcome { disks_missing, disks_unreadable, disks_swapped, disks_back, .. } = outcome;
-    let Outcome { cuts, partitions, pauses, clock_jumps, steps, seconds, crashes, drains, epochs, violations, .. } =
-        outcome;
-    let Outcome {
+/// The summary for people.
+fn text(summary: &Summary, campaign: &Campaign) -> String {
+    let Summary { seed, schedules, entries, retries, losses, duplicated, reordered, replays, moves, .. } = summary;
+    let Summary { power_cuts, power_cuts_of_all, stops_of_all, disk_failures, journals_spoilt, .. } = summary;
+    let Summary { disks_missing, disks_unreadable, disks_swapped, disks_back, .. } = summary;
+    let Summary { cuts, partitions, pauses, clock_jumps, steps, seconds, crashes, drains, epochs, violations, .. } =
+        summary;
+    let Summary {
         recovery_ms: Recovery { p50, p99, max, .. }, catch_ups, set_asides, slow_syncs, with_slow_disks, ..
-    } = outcome;
-    let Outcome { cursors, cursor_acks, cursors_dropped, with_archives, archive_faults, late_retries, .. } = outcome;
-    let Outcome { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = outcome;
-    let Outcome { calls, places, without_place, undecided, failovers, client_restarts, operator_calls, .. } = outcome;
+    } = summary;
+    let Summary { cursors, cursor_acks, cursors_dropped, with_archives, archive_faults, late_retries, .. } = summary;
+    let Summary { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = summary;
+    let Summary { calls, places, without_place, undecided, failovers, client_restarts, operator_calls, .. } = summary;
     let early = match campaign.mode {
         sim::Mode::Quorum => String::new(),
         sim::Mode::Deadline => {
-            let (provisional, corrected) = (outcome.provisional, outcome.corrected);
+            let (provisional, corrected) = (summary.provisional, summary.corrected);
             format!(
                 "provisional   {provisional:>12}   answers before they were final; {corrected} wrong, and corrected\n"
             )

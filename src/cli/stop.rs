@@ -17,14 +17,16 @@ use ordain_stats::process::{Life, Process};
 use ordain_stats::read::Snapshot;
 use ordain_types::{Instance, LocalTime, majority_of};
 
-use super::config::locate;
-use super::status::condition::is_heir;
-use super::status::journal::{named, no_room};
-use super::status::report::Report;
-use super::status::{Absence, CHECK_THIS_HOST, ask_all, heard_by};
-use super::target::Target;
-use super::target::instance::{self, Expected};
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::config::locate;
+use crate::flags::expected::Expected;
+use crate::flags::{Target, instance};
+use crate::out;
+use crate::status::collect::ask_all;
+use crate::status::condition::is_heir;
+use crate::status::journal::{named, no_room};
+use crate::status::report::Report;
+use crate::status::verdict::absence::{Absence, CHECK_THIS_HOST, heard_by};
 
 const HELP: &str = "Example:
   ordain stop --all --config d/ordain.toml

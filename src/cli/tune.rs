@@ -12,7 +12,8 @@ use ordain_tune::record::{Record, RecordError, Undone};
 use ordain_tune::stages::{DROP_IN, Finding, IRQBALANCE, RIGHTS_DROP_IN, STAGES, Verdict, look};
 use serde_json::json;
 
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::out;
 
 const EXAMPLES: &str = "Examples:
   ordain tune check

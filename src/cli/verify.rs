@@ -10,8 +10,9 @@ use ordain_types::{Instance, OrderNo};
 use ordain_workload::verify::{Kind, Options, Others, Report, SHOWN_MAX, Trace, check_among};
 use serde::Serialize;
 
-use super::target::number;
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::number;
+use crate::out;
 
 const EXAMPLES: &str = "Examples:
   ordain verify run.trace

@@ -1,6 +1,6 @@
 //! The cluster as a client sees it: where its servers listen, and who the client is.
 //!
-//! **Not here**: reading it from a configuration or a key file (`cli::target`).
+//! **Not here**: reading it from a configuration or a key file (`cli::flags`).
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

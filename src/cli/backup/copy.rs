@@ -15,7 +15,8 @@ use ordain_server::startup::holding::Holding;
 use ordain_server::startup::permissions;
 use ordain_stats::backlogs::size;
 
-use crate::{Error, out};
+use crate::error::Error;
+use crate::out;
 
 pub(crate) const HELP: &str = "Examples:
   ordain journal copy d/archive-1 /mnt/copies --size 500GiB

@@ -19,7 +19,8 @@ use ordain_server::startup::memory_check;
 use ordain_server::startup::permissions::parent;
 use tempfile::TempPath;
 
-use crate::{Error, out};
+use crate::error::Error;
+use crate::out;
 
 const PARTIAL: (&str, &str) = ("ordain-", ".partial");
 

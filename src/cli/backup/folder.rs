@@ -9,7 +9,8 @@ use ordain_hist::time::utc;
 use ordain_os::clock;
 use ordain_types::Span;
 
-use crate::{Error, out};
+use crate::error::Error;
+use crate::out;
 
 /// The form of a name, with 0 for any digit. Some file systems allow no colon.
 const FORM: &str = "ordain-0000-00-00T000000Z.backup";

@@ -14,11 +14,12 @@ use ordain_types::{Instance, ServerId, ServerSet, Span};
 use ordain_wire::snapshot::{Head, Row, rows};
 
 use self::file::Draft;
-use super::config::{load, locate};
-use super::restore::site::Site;
-use super::target::instance::Expected;
-use super::target::{Target, check_server, number, server_id, span};
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::config::{load, locate};
+use crate::flags::expected::Expected;
+use crate::flags::{Target, check_server, number, server_id, span};
+use crate::out;
+use crate::restore::site::Site;
 
 pub(super) mod copy;
 pub(super) mod file;

@@ -18,8 +18,9 @@ use ordain_workload::load::report::micros;
 use ordain_workload::longest_gap::{Stalls, of_loss};
 use serde::Serialize;
 
-use super::{START_STOP_TIMEOUT, Servers};
-use crate::{Error, out};
+use super::servers::{START_STOP_TIMEOUT, Servers};
+use crate::error::Error;
+use crate::out;
 
 /// The server that is killed.
 const VICTIM: u8 = 1;

@@ -25,11 +25,13 @@ use ordain_workload::verify::{Options, Report as Checked, Trace, check};
 use serde::Serialize;
 
 use self::crash::{Cost, Crash};
-use self::servers::Servers;
-use super::load::cpu::Processes;
-use super::load::{self, Interrupt, show};
-use super::target::{confirm_wait, rate, span};
-use super::{Error, Status, out, verify};
+use self::servers::{START_STOP_TIMEOUT, Servers};
+use crate::error::{Error, Status};
+use crate::flags::{confirm_wait, rate, span};
+use crate::load::cpu::Processes;
+use crate::load::{self, show};
+use crate::signals::Interrupt;
+use crate::{out, verify};
 
 const EXAMPLES: &str = "Examples:
   ordain demo
@@ -37,8 +39,6 @@ const EXAMPLES: &str = "Examples:
   ordain demo --crash --set insurance.mode=deadline
   ordain demo --servers 5 --rate 20000 --duration 5s --json";
 
-/// How long servers may take to form an instance, and to end.
-const START_STOP_TIMEOUT: Span = Span::secs(15);
 /// Load before the measured time.
 const WARMUP: Span = Span::secs(1);
 /// Sessions of the load.

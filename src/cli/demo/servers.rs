@@ -11,12 +11,14 @@ use ordain_server::config::{Config, template};
 use ordain_server::launch::{self, Files, LocalError};
 use ordain_types::Span;
 
-use super::START_STOP_TIMEOUT;
-use crate::config::load;
-use crate::load::Interrupt;
-use crate::target::Target;
-use crate::{Error, out};
+use crate::error::Error;
+use crate::flags::Target;
+use crate::flags::config::load;
+use crate::out;
+use crate::signals::Interrupt;
 
+/// How long servers may take to form an instance, and to end.
+pub(super) const START_STOP_TIMEOUT: Span = Span::secs(15);
 /// Servers that stop together have ended by then.
 const SECOND_SIGNAL_AFTER: Span = Span::secs(2);
 

@@ -8,7 +8,9 @@ use std::process::ExitCode;
 use ordain_hist::compare::{self, Measure, RUNS_MIN, Verdict};
 use serde::Serialize;
 
-use super::{Error, Status, out};
+use super::part::{Part, chosen, own_zeros};
+use crate::error::{Error, Status};
+use crate::out;
 
 const EXAMPLES: &str = "Examples:
   ordain hist diff a.hlog b.hlog
@@ -38,7 +40,7 @@ pub(super) struct Args {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    part: super::Part,
+    part: Part,
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
@@ -56,7 +58,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some(at) = (1..whole.len()).find(|at| whole[*at].is_file() && whole[..*at].contains(&whole[*at])) {
         return Err(Error::usage(format!("{}: given twice; each run counts once", whole[at].display())));
     }
-    let logs = super::chosen(args.part.choose(before.iter().chain(after), super::own_zeros)?.0)?;
+    let logs = chosen(args.part.choose(before.iter().chain(after), own_zeros)?.0)?;
     let measures = compare::measures(&logs[..before.len()], &logs[before.len()..]);
     if measures.is_empty() {
         return Err(Error::usage("nothing to compare: no kind of latency is in all of these logs at least 40 times"));

@@ -8,7 +8,9 @@ use ordain_types::Timestamp;
 use ordain_workload::load::report::{Latency, micros, seconds};
 use serde::Serialize;
 
-use super::{Error, Status, out};
+use super::part::{Part, chosen, own_zeros};
+use crate::error::{Error, Status};
+use crate::out;
 
 const EXAMPLES: &str = "Examples:
   ordain hist show run.hlog
@@ -31,13 +33,13 @@ pub(super) struct Args {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    part: super::Part,
+    part: Part,
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let mut summaries = Vec::new();
-    let (sources, zeros) = args.part.choose(&args.files, super::own_zeros)?;
-    for ((path, log), zero) in args.files.iter().zip(super::chosen(sources)?).zip(zeros) {
+    let (sources, zeros) = args.part.choose(&args.files, own_zeros)?;
+    for ((path, log), zero) in args.files.iter().zip(chosen(sources)?).zip(zeros) {
         summaries.extend(Summary::of(&path.display().to_string(), &log, args.rows.then_some(zero)));
     }
     if args.json {

@@ -11,9 +11,11 @@ use ordain_server::rights::{Right, Rights};
 use ordain_types::typed;
 use ordain_wire::auth::MONITOR;
 
-use super::{ROLL_OUT, file, principals, reload};
-use crate::status::Source;
-use crate::{Error, out};
+use super::reload::{self, ROLL_OUT};
+use super::{file, principals};
+use crate::error::Error;
+use crate::out;
+use crate::status::collect::Source;
 
 #[derive(Debug, clap::Args)]
 #[group(requires = "client", conflicts_with_all = ["participant", "monitor"])]

@@ -18,10 +18,12 @@ use ordain_types::Span;
 use ordain_wire::auth::MONITOR;
 
 use self::ready::Witness;
-use super::config::{load, locate};
-use super::status::Source;
-use super::target::span;
-use super::{Error, out};
+use self::reload::ROLL_OUT;
+use crate::error::Error;
+use crate::flags::config::{load, locate};
+use crate::flags::span;
+use crate::out;
+use crate::status::collect::Source;
 
 mod file;
 pub(super) mod grant;
@@ -30,8 +32,6 @@ pub(super) mod principals;
 mod ready;
 mod reload;
 
-const ROLL_OUT: &str = "Copy the file to every host that has it, and reload each server: `systemctl reload 'ordain@*'`, or \
-                        `ordain key reload`";
 const HELP: &str = "Examples:
   ordain key add --config d/ordain.toml
   ordain key reload --config d/ordain.toml

@@ -8,8 +8,9 @@ use ordain_keys::keyring::{KeyId, KeySlot};
 use ordain_server::config::Config;
 use serde_json::Value;
 
-use crate::Error;
-use crate::status::keys::{Keys, OldUser, name_users};
+use crate::error::Error;
+use crate::status::fields::keys::{Keys, OldUser};
+use crate::status::keys::name_users;
 use crate::status::report::Report;
 
 /// Far more than the reports of seven servers.

@@ -9,11 +9,12 @@ use ordain_os::clock;
 use ordain_server::config::Config;
 use ordain_types::Span;
 
-use crate::status::Source;
-use crate::status::keys::{Keys, held_by, old_users, watched_ms};
+use crate::error::{Error, Status};
+use crate::flags::instance;
+use crate::status::collect::Source;
+use crate::status::fields::keys::Keys;
+use crate::status::keys::{held_by, old_users, watched_ms};
 use crate::status::report::Report;
-use crate::target::instance;
-use crate::{Error, Status};
 
 /// How long a server may take to act on a SIGHUP that was sent just before this command.
 const RELOAD_TIMEOUT: Span = Span::millis(1_500);

@@ -11,8 +11,12 @@ use ordain_server::key_rotation::socket::hand_over;
 use ordain_server::startup::listen_addresses::is_here;
 use ordain_stats::read::Snapshot;
 
+use crate::error::Error;
+use crate::out;
 use crate::status::report::Report;
-use crate::{Error, out};
+
+pub(super) const ROLL_OUT: &str = "Copy the file to every host that has it, and reload each server: `systemctl reload 'ordain@*'`, or \
+                        `ordain key reload`";
 
 /// The name of each server that runs on this host, and its process id if that is known.
 pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<(String, Option<u32>)>, Error> {

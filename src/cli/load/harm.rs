@@ -12,7 +12,7 @@ use ordain_types::NodeId;
 use ordain_workload::load::report::{float, human, seconds};
 use serde::Serialize;
 
-use super::{Args, Rate};
+use super::args::{Args, Rate};
 
 /// The participant ids that a load draws from.
 #[derive(Clone, Copy, Debug, Serialize)]

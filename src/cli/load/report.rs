@@ -15,8 +15,9 @@ use ordain_workload::output_file::REPORT_MARK;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
+use super::charts;
+use super::results::LoadResult;
 use super::show::{self, NEVER_SENT, Verdict};
-use super::{Outcome, charts};
 
 /// Failovers that the page lists.
 const LISTED_MAX: usize = 10;
@@ -28,7 +29,7 @@ svg{width:100%;height:auto}code{font-size:.92em;overflow-wrap:anywhere}.bad{colo
 
 /// What the page is made of.
 pub(super) struct Page<'a> {
-    pub(super) outcome: &'a Outcome,
+    pub(super) result: &'a LoadResult,
     pub(super) verdict: &'a Verdict,
     pub(super) log: &'a Log,
     pub(super) timeline: &'a Timeline,
@@ -40,7 +41,7 @@ pub(super) struct Page<'a> {
 impl Page<'_> {
     /// The page as HTML.
     pub(super) fn html(&self) -> Result<String, PlotError> {
-        let report = &self.outcome.report;
+        let report = &self.result.report;
         let command: Vec<String> = std::env::args().collect();
         let title = if report.ordered > 0 {
             let (rate, p99) = (report.ordered_per_s, report.latency_us.p99 / 1_000.0);
@@ -64,7 +65,7 @@ impl Page<'_> {
         }
         page += &latencies(report);
         page += &counts(report, self.verdict);
-        if !self.outcome.steps.is_empty() {
+        if !self.result.steps.is_empty() {
             page += &self.steps();
         }
         page += "<h2>Rate, refusals and failovers over time</h2>\n";
@@ -82,12 +83,12 @@ impl Page<'_> {
     }
 
     fn steps(&self) -> String {
-        let (best, confirmed) = show::best(self.outcome);
+        let (best, confirmed) = show::best(self.result);
         let mut text = format!(
             "<h2>Search for the highest rate</h2>\n<p>Best: {best}{confirmed}. The charts show all steps.</p>\n<table><tr><th>kind<th class=\"n\">seconds\
              <th class=\"n\">offered/s<th class=\"n\">ordered/s<th class=\"n\">p99,&nbsp;ms<th>verdict</tr>\n"
         );
-        for step in &self.outcome.steps {
+        for step in &self.result.steps {
             text += &format!(
                 "<tr><td>{}<td class=\"n\">{:.2}<td class=\"n\">{:.0}<td class=\"n\">{:.0}<td class=\"n\">{}<td>{}</tr>\n",
                 step.kind(),
@@ -248,9 +249,9 @@ mod tests {
     fn page_is_whole_and_names_are_text() {
         let log = Log { events: Vec::new(), ..Log::default() };
         let warnings = ["<script>alert(1)</script>".to_owned()];
-        let (outcome, timeline) = (&Outcome::default(), &Timeline::new(LocalTime::default()));
-        let verdict = &Verdict::of(outcome, Targets::default(), Ids::of(true, 1), false);
-        let page = Page { outcome, verdict, log: &log, timeline, config: None, warnings: &warnings };
+        let (result, timeline) = (&LoadResult::default(), &Timeline::new(LocalTime::default()));
+        let verdict = &Verdict::of(result, Targets::default(), Ids::of(true, 1), false);
+        let page = Page { result, verdict, log: &log, timeline, config: None, warnings: &warnings };
         let html = page.html().unwrap();
         assert!(html.starts_with("<!doctype html>") && html.ends_with("</html>\n") && html.contains(REPORT_MARK));
         assert!(html.contains("<h1>No request was ordered</h1>") && html.contains("<td class=\"n\">-"), "{html}");

@@ -8,8 +8,8 @@ use ordain_workload::load::Progress;
 use ordain_workload::load::report::{HELD_BACK, Report, micros, seconds};
 use serde::Serialize;
 
-use super::Outcome;
 use super::harm::Ids;
+use super::results::{LoadResult, Step, never_sent};
 use super::targets::Targets;
 
 /// Progress on a terminal; silent elsewhere.
@@ -66,41 +66,6 @@ fn message(progress: &Progress) -> String {
 /// Longest text beside a bar of 10 characters and a space.
 const MESSAGE_CHARS_MAX: usize = 68;
 
-/// One step of a search.
-#[derive(Clone, Debug, Serialize)]
-pub struct Step {
-    /// Requests a second offered.
-    pub rate: f64,
-    /// Requests a second ordered.
-    pub ordered_per_s: f64,
-    /// 99th percentile of the latency.
-    pub p99_us: f64,
-    /// Whether it met the targets.
-    pub passed: bool,
-    /// Why it did not pass.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub missed: Option<String>,
-    /// The measured time.
-    pub seconds: f64,
-    /// Whether it is one of the long steps, which alone decide the result.
-    pub confirmation: bool,
-}
-
-impl Step {
-    pub(super) fn of(rate: f64, confirmation: bool, report: &Report, missed: Option<String>) -> Self {
-        let (ordered_per_s, p99_us, seconds) = (report.ordered_per_s, report.latency_us.p99, report.seconds);
-        Self { rate: rate.round(), ordered_per_s, p99_us, passed: missed.is_none(), missed, seconds, confirmation }
-    }
-
-    pub(super) const fn kind(&self) -> &'static str {
-        if self.confirmation { "confirmation" } else { "step" }
-    }
-
-    pub(super) fn verdict(&self) -> String {
-        self.missed.as_ref().map_or_else(|| "held".to_owned(), |why| format!("missed: {why}"))
-    }
-}
-
 /// What is said of a run besides its results.
 #[derive(Debug, Serialize)]
 pub(super) struct Verdict {
@@ -113,8 +78,8 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    pub(super) fn of(outcome: &Outcome, targets: Targets, participant_ids: Ids, interrupted: bool) -> Self {
-        let targets_missed = targets.missed(outcome);
+    pub(super) fn of(result: &LoadResult, targets: Targets, participant_ids: Ids, interrupted: bool) -> Self {
+        let targets_missed = targets.missed(result);
         let targets_met = targets.text().map(|_| targets_missed.is_empty());
         Self { participant_ids, targets, targets_met, targets_missed, interrupted }
     }
@@ -137,27 +102,26 @@ struct Json<'a> {
     verdict: &'a Verdict,
 }
 
-/// The outcome for programs.
-pub(super) fn json(outcome: &Outcome, verdict: &Verdict) -> String {
-    let json =
-        Json { report: &outcome.report, best_rate: outcome.best.map(f64::round), steps: &outcome.steps, verdict };
+/// The result for programs.
+pub(super) fn json(result: &LoadResult, verdict: &Verdict) -> String {
+    let json = Json { report: &result.report, best_rate: result.best.map(f64::round), steps: &result.steps, verdict };
     serde_json::to_string(&json).expect("a report has string keys only") + "\n"
 }
 
-/// The outcome for people.
-pub(super) fn text(outcome: &Outcome, verdict: &Verdict) -> String {
+/// The result for people.
+pub(super) fn text(result: &LoadResult, verdict: &Verdict) -> String {
     let mut text = String::new();
-    for step in &outcome.steps {
+    for step in &result.steps {
         let (kind, p99) = (step.kind(), cell((step.p99_us > 0.0).then_some(step.p99_us)));
         let Step { rate, ordered_per_s, seconds, .. } = step;
         let numbers =
             format!("{rate:>10.0}/s offered {ordered_per_s:>10.0}/s ordered in {seconds:>5.2} s   p99 {p99:>9} us");
         text += &format!("{kind:<13} {numbers}   {}\n", step.verdict());
     }
-    if !outcome.steps.is_empty() {
-        text += &format!("best step     {:>12}{}\n", best(outcome).0, best(outcome).1);
+    if !result.steps.is_empty() {
+        text += &format!("best step     {:>12}{}\n", best(result).0, best(result).1);
     }
-    text += &table(&outcome.report);
+    text += &table(&result.report);
     if let Some(targets) = verdict.text() {
         text += &format!("targets       {targets}\n");
     }
@@ -165,26 +129,21 @@ pub(super) fn text(outcome: &Outcome, verdict: &Verdict) -> String {
 }
 
 /// The result of a search, and the rest of the sentence: what confirmed it.
-pub(super) fn best(outcome: &Outcome) -> (String, String) {
-    let Some(best) = outcome.best else {
+pub(super) fn best(result: &LoadResult) -> (String, String) {
+    let Some(best) = result.best else {
         return ("none".to_owned(), ": no rate was confirmed; the results are of the last step".to_owned());
     };
-    let failed = outcome.steps.iter().filter(|step| step.confirmation && !step.passed).map(|step| step.rate);
+    let failed = result.steps.iter().filter(|step| step.confirmation && !step.passed).map(|step| step.rate);
     let above = failed.filter(|rate| *rate > best).reduce(f64::min);
     let above = above.map_or_else(|| "the time allowed no more".to_owned(), |rate| format!("{rate:.0}/s was not"));
     (
         format!("{best:.0}/s"),
-        format!(", confirmed for {:.1} s ({above}); the results are of that step", outcome.report.seconds),
+        format!(", confirmed for {:.1} s ({above}); the results are of that step", result.report.seconds),
     )
 }
 
 /// Why a request may time out before it is sent.
 pub(super) const NEVER_SENT: &str = "the generator was late, or waited for earlier answers";
-
-/// What to add wherever requests are called unanswered.
-pub(super) fn never_sent(report: &Report) -> String {
-    if report.never_sent > 0 { format!(" ({} of them never sent)", report.never_sent) } else { String::new() }
-}
 
 /// How the requests ended.
 fn counted(report: &Report) -> String {
@@ -285,13 +244,6 @@ pub fn warnings(report: &Report) -> Vec<String> {
         ));
     }
     warnings
-}
-
-/// How much was refused, by reason; `None` if nothing was.
-pub(super) fn refused_counts(report: &Report) -> Option<String> {
-    let refused: u64 = report.refused.values().sum();
-    let reasons: Vec<String> = report.refused.iter().map(|(name, count)| format!("{name} {count}")).collect();
-    (refused > 0).then(|| format!("{refused} of {} requests refused: {}", report.offered, reasons.join(", ")))
 }
 
 /// What was refused, and what to do about each reason; `None` if nothing was.

@@ -10,7 +10,7 @@ use ordain_types::Span;
 use ordain_workload::load::report::{Report, float, human, micros, seconds};
 use serde::{Serialize, Serializer};
 
-use super::{Args, Outcome, Rate, show};
+use super::results::{LoadResult, never_sent, refused_counts};
 
 /// A share of the offered requests, in percent.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -56,13 +56,11 @@ fn in_micros<S: Serializer>(span: &Option<Span>, serializer: S) -> Result<S::Ok,
 }
 
 impl Targets {
-    pub(super) fn of(args: &Args) -> Self {
-        let (p99, ordered) = (args.target_p99, args.target_ordered);
-        match args.rate {
-            Rate::PerSecond(_) => Self { p99, ordered, duration: Some(args.duration) },
-            Rate::Max => {
-                Self { p99: p99.or(Some(Span::millis(10))), ordered: ordered.or(Some(Share(100.0))), duration: None }
-            }
+    /// Without a `duration` these are the targets of a search, which have defaults.
+    pub(super) fn new(p99: Option<Span>, ordered: Option<Share>, duration: Option<Span>) -> Self {
+        match duration {
+            Some(_) => Self { p99, ordered, duration },
+            None => Self { p99: p99.or(Some(Span::millis(10))), ordered: ordered.or(Some(Share(100.0))), duration },
         }
     }
 
@@ -85,9 +83,9 @@ impl Targets {
     }
 
     /// Each target that a run or a whole search missed, with what was measured.
-    pub(super) fn missed(&self, outcome: &Outcome) -> Vec<String> {
-        let Some(duration) = self.duration else { return self.unconfirmed(outcome).into_iter().collect() };
-        let report = &outcome.report;
+    pub(super) fn missed(&self, result: &LoadResult) -> Vec<String> {
+        let Some(duration) = self.duration else { return self.unconfirmed(result).into_iter().collect() };
+        let report = &result.report;
         let implied = || {
             let is_missed = report.ordered == 0 || report.unanswered > 0 || is_missed(Share(99.0), report);
             (self.p99.is_some() && self.ordered.is_none() && is_missed).then(|| shortfall(report))
@@ -101,17 +99,14 @@ impl Targets {
     }
 
     /// Why a search has no result, if it has none.
-    fn unconfirmed(&self, outcome: &Outcome) -> Option<String> {
-        let targets = self.text().filter(|_| outcome.best.is_none())?;
-        let last = outcome
+    fn unconfirmed(&self, result: &LoadResult) -> Option<String> {
+        let targets = self.text().filter(|_| result.best.is_none())?;
+        let last = result
             .steps
             .last()
             .map(|step| format!("; {}/s last: {}", step.rate, step.missed.as_deref().unwrap_or("held")));
-        let long = if outcome.steps.iter().any(|step| step.passed) {
-            " for long enough; give a longer --duration"
-        } else {
-            ""
-        };
+        let long =
+            if result.steps.iter().any(|step| step.passed) { " for long enough; give a longer --duration" } else { "" };
         Some(format!("no rate kept the targets ({targets}){long}{}", last.unwrap_or_default()))
     }
 
@@ -142,8 +137,8 @@ fn is_missed(share: Share, report: &Report) -> bool {
 fn shortfall(report: &Report) -> String {
     let Report { offered, ordered, unanswered, .. } = report;
     let unanswered =
-        (*unanswered > 0).then(|| format!("{unanswered} of {offered} requests unanswered{}", show::never_sent(report)));
-    let all = show::refused_counts(report).into_iter().chain(unanswered);
+        (*unanswered > 0).then(|| format!("{unanswered} of {offered} requests unanswered{}", never_sent(report)));
+    let all = refused_counts(report).into_iter().chain(unanswered);
     all.reduce(|refused, unanswered| format!("{refused}; {unanswered}"))
         .unwrap_or_else(|| format!("{ordered} of {offered} requests ordered"))
 }
@@ -166,7 +161,7 @@ mod tests {
             ..Report::default()
         };
         let (p99, ordered) = (p99_ms.map(Span::millis), ordered.map(|text| text.parse().unwrap()));
-        Targets { p99, ordered, duration: Some(Span::secs(1)) }.missed(&Outcome { report, ..Outcome::default() })
+        Targets { p99, ordered, duration: Some(Span::secs(1)) }.missed(&LoadResult { report, ..LoadResult::default() })
     }
 
     #[test]

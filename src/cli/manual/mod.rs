@@ -8,7 +8,8 @@ use std::process::ExitCode;
 
 use clap_complete::Shell;
 
-use super::{Error, out};
+use crate::error::Error;
+use crate::out;
 
 mod page;
 
@@ -32,12 +33,11 @@ const SHELLS: [(Shell, &str); 3] = [
     (Shell::Fish, "fish/vendor_completions.d/ordain.fish"),
 ];
 
-/// Writes the files; replaces older ones.
+/// Writes the files for `all` commands; replaces older ones.
 ///
 /// # Errors
 /// If one cannot be written.
-pub fn run(args: &Args) -> Result<ExitCode, Error> {
-    let mut all = super::definition();
+pub fn run(args: &Args, mut all: clap::Command) -> Result<ExitCode, Error> {
     let fail = |path: &PathBuf| {
         let path = path.clone();
         move |error: std::io::Error| Error::file("DIR", &path, &error)

@@ -17,7 +17,10 @@ use ordain_types::{Instance, Timestamp};
 use ordain_wire::transaction::TransactionView;
 
 use crate::backup::{copy, file, folder};
-use crate::{Error, Status, out, query};
+use crate::error::{Error, Status, unchanged};
+use crate::flags::{DATE, date};
+use crate::out;
+use crate::out::transaction::write_line;
 
 /// Where a restore ends.
 #[derive(Clone, Copy, Debug)]
@@ -30,9 +33,7 @@ impl Point {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         match text.trim().parse() {
             Ok(number) => Ok(Self::Number(number)),
-            Err(_) => {
-                query::date(text).map(Self::Time).ok_or_else(|| format!("give an order number, or {}", query::DATE))
-            }
+            Err(_) => date(text).map(Self::Time).ok_or_else(|| format!("give an order number, or {DATE}")),
         }
     }
 
@@ -203,7 +204,7 @@ impl Archives {
             }
             let (mut text, mut written) = (Vec::new(), Ok(()));
             let ranges = self.ranges(of, &mut |it| {
-                query::write_line(it, json, &mut text);
+                write_line(it, json, &mut text);
                 if text.len() > 1 << 16 {
                     written = out::text(String::from_utf8_lossy(&std::mem::take(&mut text)));
                 }
@@ -309,7 +310,7 @@ impl Archives {
 }
 
 fn refused(why: String) -> Error {
-    super::unchanged(Status::No, why)
+    unchanged(Status::No, why)
 }
 
 fn failed(path: &Path, fault: Fault) -> Error {

@@ -25,15 +25,17 @@ use ordain_server::startup::instance_file::Remembered;
 use ordain_server::startup::preflight;
 use ordain_types::{Instance, ServerId, ServerSet, Span, majority_of};
 
+use super::outlook;
 use super::receipts::Receipts;
 use super::site::{Beyond, Running, Site};
 use super::sources::side_by_side;
 use super::stopped::Stopped;
-use super::{Confirmed, outlook, unchanged};
 use crate::backup::file;
+use crate::error::{Error, Status, unchanged};
+use crate::flags::OneServer;
+use crate::flags::instance::Confirmed;
+use crate::out;
 use crate::status::condition::{is_heir, is_member};
-use crate::target::OneServer;
-use crate::{Error, Status, out};
 
 const HELP: &str = "Examples:
   ordain install-successor successor --id 2

@@ -23,10 +23,12 @@ use self::archives::{Archives, Point};
 use self::install::Install;
 use self::site::{Beyond, Site};
 use self::sources::Sources;
-use super::backup::file::{self, Draft};
-use super::backup::folder;
-use super::target::{OneServer, instance};
-use super::{Error, Status, out};
+use crate::backup::file::{self, Draft};
+use crate::backup::folder;
+use crate::error::{Error, Status, unchanged};
+use crate::flags::OneServer;
+use crate::flags::instance::Confirmed;
+use crate::out;
 
 pub(super) mod archives;
 pub(super) mod install;
@@ -57,21 +59,6 @@ interrupted, repeat it. The runbook is docs/operate/recovery.md.
 Given only a successor's file, it does what `ordain install-successor` does, unless --yes names that successor.
 
 Exit status: 0 done; 1 a server runs, or the sources do not suffice; 2 usage, or not confirmed; 77 permission.";
-
-/// The flag `--yes`, which means the same for every command.
-#[derive(Debug, clap::Args)]
-pub(super) struct Confirmed {
-    /// Confirm that these instances have ended for good: none of their servers will run them again
-    #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = instance::parse)]
-    pub(super) yes: Vec<Instance>,
-}
-
-impl Confirmed {
-    /// As the flag takes them.
-    pub(super) fn list(instances: &[Instance]) -> String {
-        instances.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
-    }
-}
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
@@ -120,10 +107,6 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         }
     }
     Ok(Status::Done.into())
-}
-
-fn unchanged(status: Status, why: impl std::fmt::Display) -> Error {
-    Error::new(status, format!("nothing was changed: {why}"))
 }
 
 /// The error for an `--out` that exists. Advising another name would lead a repeat to a second successor.

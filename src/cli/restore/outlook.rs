@@ -5,8 +5,8 @@ use ordain_server::config::Config;
 
 use super::site::Beyond;
 use super::sources::Sources;
-use super::unchanged;
-use crate::{Error, Status, out};
+use crate::error::{Error, Status, unchanged};
+use crate::out;
 
 /// The records that the limits of this configuration have no room for, and the fix.
 pub(super) fn dropped(ledger: &Ledger, config: &Config) -> Option<String> {

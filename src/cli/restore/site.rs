@@ -19,10 +19,11 @@ use ordain_types::{Instance, SERVERS_MAX, ServerId, ServerSet, Timestamp};
 use ordain_wire::history::Ancestry;
 
 use super::sources::{replay, side_by_side};
-use crate::status::ask_all;
+use crate::error::Error;
+use crate::flags::instance;
+use crate::out;
+use crate::status::collect::ask_all;
 use crate::status::report::Report;
-use crate::target::instance;
-use crate::{Error, out};
 
 /// A configuration, and where its servers are.
 pub(crate) struct Site {

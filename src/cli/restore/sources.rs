@@ -16,7 +16,8 @@ use ordain_server::startup::lineage_file::LineageFile;
 use ordain_types::{Instance, SERVERS_MAX, ServerSet, Timestamp};
 
 use crate::backup::file::{self, has_memory};
-use crate::{Error, out};
+use crate::error::Error;
+use crate::out;
 
 /// A journal reserves more than its ledger takes, but a saved state reserves nothing. So much is assumed for one.
 const LEDGER_BYTES: u64 = 1 << 30;

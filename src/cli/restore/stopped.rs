@@ -17,7 +17,8 @@ use ordain_server::startup::holding::{Holding, Location, unfinished, unfinished_
 use ordain_server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
 use ordain_types::{Instance, ServerId};
 
-use crate::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::out;
 
 impl From<InstanceFileError> for Error {
     fn from(error: InstanceFileError) -> Self {

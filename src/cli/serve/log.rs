@@ -16,7 +16,7 @@ use std::time::Duration;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-use super::journald;
+use crate::out::journald;
 
 /// Maximum number of queued lines.
 pub const LINES_MAX: usize = 1_024;

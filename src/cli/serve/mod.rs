@@ -1,9 +1,7 @@
 //! `ordain serve`: one server in the foreground.
 //!
-//! **Files**: `log` writes the log on its own thread, `log_rotation` reopens a rotated file, and `journald` adds
-//! priorities for systemd's journal.
+//! **Files**: `log` writes the log on its own thread, and `log_rotation` reopens a rotated file.
 
-pub(super) mod journald;
 pub mod log;
 mod log_rotation;
 use std::io;
@@ -23,14 +21,16 @@ use ordain_server::config::value::{Field as _, Kind};
 use ordain_server::startup::{StartError, permissions, retry, start_unless};
 use ordain_server::supervisor::{End, sighup, supervise};
 use ordain_stats::file::FileError;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::log::Lines;
 use self::log_rotation::Stderr;
-use super::config::warn_if_open;
-use super::status::keys::of_peers;
-use super::target::OneServer;
-use super::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::OneServer;
+use crate::flags::config::warn_if_open;
+use crate::out::{self, journald};
+use crate::signals;
+use crate::status::keys::of_peers;
 
 const EXAMPLES: &str = "Examples:
   ordain serve --config d/ordain.toml --id 1
@@ -74,44 +74,6 @@ impl From<StartError> for Error {
     }
 }
 
-/// Counts the signals that end a process, SIGINT, SIGTERM and SIGHUP, from now on; SIGHUP stays ignored where it was,
-/// as under `nohup`.
-///
-/// # Errors
-/// If the handlers cannot be installed.
-pub fn count_signals() -> Result<Arc<AtomicUsize>, Error> {
-    count(&[SIGINT, SIGTERM, SIGHUP])
-}
-
-fn count(signals: &[i32]) -> Result<Arc<AtomicUsize>, Error> {
-    let count = Arc::new(AtomicUsize::new(0));
-    for signal in signals.iter().copied() {
-        if signal == SIGHUP && is_ignored(signal) {
-            continue;
-        }
-        register(signal, Arc::clone(&count)).map_err(|cause| Error::io("signal handlers", &cause))?;
-    }
-    Ok(count)
-}
-
-/// Whether this process was started with the signal ignored.
-fn is_ignored(signal: i32) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-    mask & (1 << (signal - 1)) != 0
-}
-
-#[expect(unsafe_code, reason = "installing a signal handler")]
-fn register(signal: i32, count: Arc<AtomicUsize>) -> io::Result<()> {
-    // Relaxed: only a counter; pairs with the loads of its readers.
-    let add = move || {
-        count.fetch_add(1, Ordering::Relaxed);
-    };
-    // SAFETY: the handler only adds to an atomic, which is async-signal-safe.
-    unsafe { signal_hook::low_level::register(signal, add) }.map(|_| ())
-}
-
 /// Sets up logging to stderr, with timestamps unless the journal adds them. Lines that cannot be written are dropped.
 fn log() -> io::Result<Lines> {
     let under_manager = journald::is_stderr();
@@ -153,7 +115,7 @@ fn end_with(parent: u32) -> Result<(), Error> {
 /// What keeps it from starting; status 69 if that may pass, or if it could not answer the requests in flight.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     sighup::catch().map_err(|cause| Error::io("signal handlers", &cause))?;
-    let (since, signals) = (clock::monotonic(), count(&[SIGINT, SIGTERM])?);
+    let (since, signals) = (clock::monotonic(), signals::count(&[SIGINT, SIGTERM])?);
     // Relaxed: only a count of signals; pairs with the handler's add.
     let is_stopped = || signals.load(Ordering::Relaxed) > 0;
     if is_held()? {

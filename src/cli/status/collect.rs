@@ -19,12 +19,15 @@ use ordain_types::{Instance, Span};
 
 use super::background::Background;
 use super::condition::is_live;
-use super::report::{Moment, Report};
-use super::verdict::{Verdict, hearer};
+use super::report::Report;
+use super::report::parts::Moment;
+use super::verdict::Verdict;
+use super::verdict::absence::hearer;
 use super::{keys, other_instances, remote};
-use crate::config::{load, locate};
-use crate::target::{Target, instance};
-use crate::{Error, Status, out};
+use crate::error::{Error, Status};
+use crate::flags::config::{load, locate};
+use crate::flags::{Target, instance};
+use crate::out;
 
 /// How long a stats file is waited for, if its server can be asked instead, and if not.
 const FILE_TIMEOUT: Span = Span::secs(2);
@@ -292,7 +295,7 @@ pub(crate) fn ask_all(cluster: &Cluster, known: Option<Instance>) -> (Vec<Report
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::Absence;
+    use crate::status::verdict::absence::Absence;
 
     #[test]
     fn a_server_that_is_starting_is_not_taken_for_its_killed_predecessor() {

@@ -223,7 +223,7 @@ mod tests {
     use ordain_stats::read::{ReadBlock, Snapshot};
 
     use super::*;
-    use crate::status::report::Moment;
+    use crate::status::report::parts::Moment;
 
     /// The report of a member that was asked, from a digest without its last `cut` rows.
     fn asked(cut: usize, fill: impl Fn(&Order, &Supervisor)) -> Report {

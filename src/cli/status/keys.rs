@@ -14,11 +14,10 @@ use ordain_types::ServerId;
 use ordain_wire::auth::{MONITOR, principal_id};
 
 use super::condition::is_live;
-use super::fields::keys::digits;
-pub use super::fields::keys::{Keys, OldUser};
+use super::fields::keys::{Keys, digits};
 use super::remote;
 use super::report::Report;
-use crate::Error;
+use crate::error::Error;
 use crate::key::principals;
 
 /// Metrics that are older than this do not show who uses an old key now.

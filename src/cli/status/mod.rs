@@ -17,12 +17,16 @@ use ordain_os::clock;
 use ordain_types::Span;
 use serde_json::json;
 
-use super::{Error, Status, out};
+use self::collect::{Files, ServerReports, Source};
+use self::report::Report;
+use self::verdict::Verdict;
+use crate::error::{Error, Status};
+use crate::out;
 
 mod archive;
 mod background;
 pub(super) mod backlogs;
-mod collect;
+pub(super) mod collect;
 pub(super) mod condition;
 mod encryption;
 pub mod fields;
@@ -34,16 +38,8 @@ mod remote;
 pub mod report;
 pub(super) mod summary;
 mod table;
-mod units;
+pub(super) mod units;
 pub mod verdict;
-
-pub(super) use collect::{Files, ServerReports, Source, ask_all};
-pub use fields::flow;
-pub(super) use units::{long, micros, or_dash};
-pub(super) use verdict::{Absence, CHECK_THIS_HOST, heard_by};
-
-use self::report::Report;
-use self::verdict::Verdict;
 
 const HELP: &str = "Examples:
   ordain status --config d/ordain.toml

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::condition::{is_live, is_member, of_order};
 use super::report::Report;
-use crate::target::instance;
+use crate::flags::instance;
 
 /// The instance that a live server belongs to, which may be [`Instance::NONE`].
 fn named(server: &Report) -> Option<Instance> {

@@ -25,7 +25,8 @@ use ordain_wire::{
 };
 use serde_json::{Map, json};
 
-use super::report::{Moment, Report};
+use super::report::Report;
+use super::report::parts::Moment;
 
 /// How long an answer is waited for.
 pub(super) const TIMEOUT: Span = Span::millis(1_000);

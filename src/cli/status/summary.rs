@@ -6,7 +6,8 @@ use std::fmt::Display;
 use super::condition::{is_heir, is_live};
 use super::report::Report;
 use super::units::or_dash;
-use super::verdict::{Absence, Verdict};
+use super::verdict::Verdict;
+use super::verdict::absence::Absence;
 
 /// The headings of the columns of [`row`].
 pub(crate) const HEADINGS: [&str; 9] =

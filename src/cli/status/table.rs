@@ -5,9 +5,10 @@ use std::fmt::Write as _;
 
 use ordain_server::config::as_written;
 
-use super::report::{Latency, Report, STAGES};
+use super::report::Report;
+use super::report::parts::{Latency, STAGES};
 use super::units::{long, micros, or_dash};
-use super::verdict::Absence;
+use super::verdict::absence::Absence;
 use super::{archive, backlogs, journal, limits};
 
 /// A server's page.

@@ -23,16 +23,17 @@ use ratatui::crossterm::{execute, terminal};
 use ratatui::layout::Rect;
 use ratatui::{TerminalOptions, Viewport};
 
-use super::serve::count_signals;
-use super::status::{Files, ServerReports, Source, plain};
-use super::target::span;
-use super::{Error, out};
+use self::screen::Screen;
+use crate::error::Error;
+use crate::flags::span;
+use crate::out;
+use crate::signals::count_signals;
+use crate::status::collect::{Files, ServerReports, Source};
+use crate::status::plain;
 
 mod narrow;
 mod panes;
 mod screen;
-
-use self::screen::Screen;
 
 const EXAMPLES: &str = "Examples:
   ordain top --config d/ordain.toml

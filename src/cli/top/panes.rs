@@ -8,8 +8,10 @@ use ordain_os::clock::realtime;
 use ordain_stats::read::Share;
 
 use crate::out::wrap;
-use crate::status::report::{Latency, Report};
-use crate::status::{journal, long, micros, or_dash};
+use crate::status::journal;
+use crate::status::report::Report;
+use crate::status::report::parts::Latency;
+use crate::status::units::{long, micros, or_dash};
 
 /// A pane's lines.
 type Pane = fn(&Report) -> Vec<String>;

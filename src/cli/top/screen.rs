@@ -12,8 +12,8 @@ use ratatui::widgets::{Paragraph, Row, Table, Wrap};
 
 use super::narrow::{narrowed, wrapped};
 use super::panes::PANES;
-use crate::Status;
-use crate::status::ServerReports;
+use crate::error::Status;
+use crate::status::collect::ServerReports;
 use crate::status::condition::is_live;
 use crate::status::summary::{HEADINGS, WIDTHS, row};
 use crate::status::verdict::Verdict;

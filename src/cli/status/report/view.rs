@@ -9,7 +9,7 @@ use ordain_stats::process::{Life, booted_ns};
 use ordain_stats::read::Snapshot;
 use serde_json::Value;
 
-use super::{Clock, Delay, HEARD_WITHIN_MS, Latency, Moment, Peer, Queue, RecentDelay, STAGES, Setting, Stream};
+use super::parts::{Clock, Delay, HEARD_WITHIN_MS, Latency, Moment, Peer, Queue, RecentDelay, STAGES, Setting, Stream};
 use crate::status::units::{ms, us};
 
 /// Older metrics are out of date.

@@ -3,9 +3,9 @@
 //! **Not here**: what follows for the cluster ([`super`]).
 use std::collections::BTreeSet;
 
+use crate::flags::instance;
 use crate::status::condition::{is_live, of_order};
 use crate::status::report::Report;
-use crate::target::instance;
 
 /// Why a server is not [live](is_live).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,8 @@
 //! **Not here**: how two digests are compared ([`ordain_keys::digest`]).
 use ordain_keys::digest::RingDigest;
 
-use crate::status::keys::{Keys, held_by};
+use crate::status::fields::keys::Keys;
+use crate::status::keys::held_by;
 use crate::status::report::Report;
 
 /// How long a server may go without the keys or revocations that another has.

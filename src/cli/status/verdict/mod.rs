@@ -11,13 +11,15 @@
 use ordain_stats::outage::Outage;
 use ordain_types::majority_of;
 
+use self::absence::Absence;
 use super::condition::{is_copying, is_heir, is_live, is_member, is_older, of_order, outage_of, slowness};
 use super::journal::{self, lost_vote};
-use super::report::{Peer, Report};
+use super::report::Report;
+use super::report::parts::Peer;
 use super::{archive, backlogs, limits};
-use crate::Status;
+use crate::error::Status;
 
-mod absence;
+pub(crate) mod absence;
 mod findings;
 mod keys;
 mod outage;
@@ -26,8 +28,6 @@ mod rights;
 #[cfg(test)]
 mod tests;
 mod trouble;
-
-pub(crate) use absence::{Absence, CHECK_THIS_HOST, heard_by, hearer};
 
 /// How the line begins if too little is known of the servers.
 const NOT_KNOWN: &str = "not known whether it orders";

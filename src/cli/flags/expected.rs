@@ -1,17 +1,16 @@
-//! The flag `--instance`, and what commands say about a server of another instance
-//! ([`ordain_client::instance_quorum`]).
+//! The flag `--instance`, and how a reader finds the cluster's own instance ([`ordain_client::instance_quorum`]).
 
 use ordain_client::cluster::Cluster;
 use ordain_client::connector::Connector;
 use ordain_client::instance_quorum::InstanceVotes;
 use ordain_client::query::{QueryError, Reader};
 use ordain_server::config::Config;
-use ordain_stats::read::Snapshot;
 use ordain_types::{Instance, SERVERS_MAX, ServerId, Span};
 
-use crate::status::ask_all;
+use super::instance::{compare, differs, foreign, parse, remembered, warn};
+use crate::error::Error;
+use crate::status::collect::ask_all;
 use crate::status::condition::of_order;
-use crate::{Error, out};
 
 /// How long a majority is waited for before this host's own record decides.
 const MAJORITY_WAIT: Span = Span::millis(500);
@@ -27,22 +26,6 @@ pub(crate) struct Expected {
     pub(crate) instance: Option<Instance>,
 }
 
-/// Reads an instance's id.
-pub(crate) fn parse(text: &str) -> Result<Instance, String> {
-    let text = ordain_types::typed::value(text);
-    let is_hex = text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let number = u64::from_str_radix(text, 16).ok().filter(|number| is_hex && *number != 0);
-    number.map(Instance::new).ok_or_else(|| "an instance's id has 16 hexadecimal digits, and not all are 0".to_owned())
-}
-
-/// The error for `--instance` if the cluster runs another.
-pub(crate) fn differs(given: Instance, running: Instance) -> Error {
-    Error::no(format!(
-        "--instance {given}: a majority of the servers runs instance {running}. Check the id and the addresses; if both are \
-         right, the cluster began a new order, or was restored"
-    ))
-}
-
 /// The error for `--instance` if that names the parent, and this key may read the servers' status.
 fn restored(cluster: &Cluster, given: Instance, running: Instance) -> Option<Error> {
     let (seen, _) = ask_all(cluster, Some(running));
@@ -50,49 +33,6 @@ fn restored(cluster: &Cluster, given: Instance, running: Instance) -> Option<Err
     Some(Error::no(format!(
         "--instance {given}: the cluster was restored, and instance {running} continues it after number {cut}"
     )))
-}
-
-/// Describes a server of another instance, and the fix.
-pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
-    format!(
-        "the address of server {server} answers for instance {named}, which no majority of this cluster names; leave \
-         that server running, correct the address, and give the other cluster a key of its own. But if that instance is \
-         this cluster's from before `ordain restore`, stop that server, and run `ordain install-successor` there"
-    )
-}
-
-/// Warns of each foreign server.
-pub(crate) fn warn(servers: impl Iterator<Item = (ServerId, Instance)>) {
-    servers.for_each(|(server, named)| out::note(format_args!("ordain: warning: {}", foreign(server, named))));
-}
-
-/// The instance that the servers of this host last belonged to, if they agree.
-pub(crate) fn remembered(config: &Config) -> Option<Instance> {
-    let files = config.servers().iter().map(|server| config.stats_path(server.id));
-    let named = files.filter_map(|file| Snapshot::read(&file).ok()?.block("order")?.value("instance"));
-    agreed(named.map(Instance::new))
-}
-
-/// Says that this host remembers another instance than the majority's.
-pub(crate) fn disagreement(here: Instance, majority: Instance) -> String {
-    format!(
-        "a majority of the servers names instance {majority}, but this host's last belonged to {here}: either a new order has \
-         begun since, or another cluster with this key has taken over the addresses"
-    )
-}
-
-/// Warns if this host remembers another instance than the one that a command uses.
-pub(crate) fn compare(config: Option<&Config>, used: Instance) {
-    if let Some(here) = config.and_then(remembered).filter(|here| *here != used) {
-        out::note(format_args!("ordain: warning: {}", disagreement(here, used)));
-    }
-}
-
-/// The one instance that all of these name.
-pub(crate) fn agreed(named: impl Iterator<Item = Instance>) -> Option<Instance> {
-    let mut named = named.filter(|named| *named != Instance::NONE);
-    let first = named.next()?;
-    named.all(|other| other == first).then_some(first)
 }
 
 impl Expected {

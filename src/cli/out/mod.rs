@@ -12,7 +12,8 @@ use std::io::{self, Write as _};
 
 use tracing::Level;
 
-use super::serve::journald;
+pub(crate) mod journald;
+pub(crate) mod transaction;
 
 /// Why a write to stdout failed.
 #[derive(Debug, thiserror::Error)]

@@ -1,9 +1,13 @@
 //! The flags that select a cluster (`--config FILE`, or `--servers HOST:PORT,.. --key FILE`) or one server of this
 //! host, and parsers for the values of flags.
 //!
-//! **Files**: `instance` has the flag `--instance`. **Not here**: talking to the servers ([`ordain_client`]).
+//! **Files**: `config` reads the configuration, `expected` is the flag `--instance`, and `instance` reads and compares
+//! the ids of instances. **Not here**: talking to the servers ([`ordain_client`]).
 
-pub(super) mod instance;
+pub(crate) mod config;
+pub(crate) mod expected;
+pub(crate) mod instance;
+
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
@@ -15,17 +19,19 @@ use ordain_client::cluster::Cluster;
 use ordain_client::connector::Connector;
 use ordain_client::names::{Host, unspecified};
 use ordain_client::trace::parse_hex;
+use ordain_hist::time::Time;
 use ordain_keys::{Identity, LOCAL};
 use ordain_os::resolver::Resolver;
 use ordain_server::config::server_list::LOOKUP_TIMEOUT;
 use ordain_server::config::units::{self, Flaw, Measure};
 use ordain_server::config::value::{Kind, Value, Wrong};
 use ordain_server::config::{Config, template};
-use ordain_types::{SERVERS_MAX, ServerId, Span, TxId, typed};
+use ordain_types::{SERVERS_MAX, ServerId, Span, Timestamp, TxId, typed};
 use ordain_wire::PAYLOAD_DEFAULT;
 
-use super::config::{load, locate};
-use super::{Error, out};
+use self::config::{load, locate};
+use crate::error::Error;
+use crate::out;
 
 /// The flags that select a cluster.
 #[derive(Debug, clap::Args)]
@@ -288,6 +294,13 @@ pub fn tx_id(text: &str) -> Result<TxId, String> {
     let digits = if parts == [8, 4, 4, 4, 12] { digits.replace('-', "") } else { digits.to_owned() };
     let allowed = || "a transaction id has 32 hexadecimal digits; a UUID may keep its hyphens".to_owned();
     parse_hex(&digits).map(TxId::new).ok_or_else(allowed)
+}
+
+/// How a time is written.
+pub(crate) const DATE: &str = "a date and a time in UTC, such as 2026-12-26T14:03:20";
+
+pub(crate) fn date(text: &str) -> Option<Timestamp> {
+    if let Time::At(time) = Time::of_clock(text.trim())? { Some(time) } else { None }
 }
 
 #[cfg(test)]

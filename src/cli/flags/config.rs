@@ -1,0 +1,87 @@
+//! Finds and reads the configuration that `--config` names, or the default one.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use ordain_server::config::error::Faults;
+use ordain_server::config::schema::Auth;
+use ordain_server::config::{Config, environment};
+use ordain_types::typed;
+
+use crate::error::{Error, Status};
+use crate::out;
+
+/// Where the package keeps the configuration, and the variable that names another.
+const INSTALLED: &str = "/etc/ordain/ordain.toml";
+const VARIABLE: &str = "ORDAIN_CONFIG";
+
+/// No configuration was named, and none is installed. `main` adds what else the running command accepts.
+#[derive(Debug, thiserror::Error)]
+#[error("no configuration: {INSTALLED} does not exist; name the file with --config <FILE>, or set {VARIABLE}")]
+pub(crate) struct NoConfig;
+
+/// The configuration that the user gave, or else that of [`VARIABLE`], or else the [`INSTALLED`] one.
+///
+/// # Errors
+/// If there is none, or the variable names no file. Another file is never taken in its place.
+pub(crate) fn locate(given: Option<&Path>) -> Result<PathBuf, Error> {
+    let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
+    let named =
+        std::env::var_os(VARIABLE).map(|named| named.to_str().map_or(named.clone(), |it| typed::value(it).into()));
+    match (given, named.filter(|named| !named.is_empty()).map(PathBuf::from)) {
+        (Some(path), _) => Ok(path.to_owned()),
+        (None, Some(path)) if is_missing(&path) => {
+            Err(Error::usage(format!("{VARIABLE}={}: there is no such file; correct or unset it", path.display())))
+        }
+        (None, Some(path)) => Ok(path),
+        (None, None) if is_missing(INSTALLED.as_ref()) => Err(Error::usage(NoConfig)),
+        (None, None) => Ok(INSTALLED.into()),
+    }
+}
+
+/// Reads a configuration, with a specific error if the path is not a text file.
+///
+/// # Errors
+/// What is wrong with it.
+pub(crate) fn load(path: &Path, set: &[String]) -> Result<Config, Error> {
+    Config::load(path, &environment::overrides(set)).map_err(|faults| no_text(path).unwrap_or_else(|| faults.into()))
+}
+
+/// The error for a path that is a directory or a binary file, if it is one.
+pub(crate) fn no_text(path: &Path) -> Option<Error> {
+    let say = |why: &str| Error::usage(format!("{}: cannot be read: {why}", path.display()));
+    if path.is_dir() {
+        return Some(say("it is a directory; give the file, such as d/ordain.toml"));
+    }
+    if !path.is_file() {
+        return None;
+    }
+    let mut bytes = Vec::new();
+    File::open(path).ok()?.take(BYTES_LOOKED_AT).read_to_end(&mut bytes).ok()?;
+    // Accept a character that is cut off at the end: its error has no length.
+    let is_text = std::str::from_utf8(&bytes).map_or_else(|error| error.error_len().is_none(), |_| true);
+    let is_text = is_text || ordain_keys::decode(&bytes).is_some();
+    (!is_text).then(|| say("it is not text (UTF-8 or UTF-16); give a configuration such as `ordain init DIR` writes"))
+}
+
+/// Number of bytes read to decide whether a file is text.
+const BYTES_LOOKED_AT: u64 = 1 << 20;
+
+/// A configuration with errors: wrong usage, or no permission.
+impl From<Faults> for Error {
+    fn from(faults: Faults) -> Self {
+        let status = if faults.is_denied() { Status::Permission } else { Status::Usage };
+        Self::new(status, faults)
+    }
+}
+
+/// Warns on stderr if authentication is off.
+pub(crate) fn warn_if_open(config: &Config) {
+    if config.settings().cluster.auth == Auth::None {
+        out::warning(format_args!(
+            "ordain: warning: {}: auth = \"none\": whoever reaches a port can order, and forge the order",
+            config.path().display()
+        ));
+    }
+}

@@ -1,0 +1,82 @@
+//! The ids of instances in flags, and what commands say about a server of another instance.
+
+use ordain_server::config::Config;
+use ordain_stats::read::Snapshot;
+use ordain_types::{Instance, ServerId};
+
+use crate::error::Error;
+use crate::out;
+
+/// The flag `--yes`, which means the same for every command.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Confirmed {
+    /// Confirm that these instances have ended for good: none of their servers will run them again
+    #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = parse)]
+    pub(crate) yes: Vec<Instance>,
+}
+
+impl Confirmed {
+    /// As the flag takes them.
+    pub(crate) fn list(instances: &[Instance]) -> String {
+        instances.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    }
+}
+
+/// Reads an instance's id.
+pub(crate) fn parse(text: &str) -> Result<Instance, String> {
+    let text = ordain_types::typed::value(text);
+    let is_hex = text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let number = u64::from_str_radix(text, 16).ok().filter(|number| is_hex && *number != 0);
+    number.map(Instance::new).ok_or_else(|| "an instance's id has 16 hexadecimal digits, and not all are 0".to_owned())
+}
+
+/// The error for `--instance` if the cluster runs another.
+pub(crate) fn differs(given: Instance, running: Instance) -> Error {
+    Error::no(format!(
+        "--instance {given}: a majority of the servers runs instance {running}. Check the id and the addresses; if both are \
+         right, the cluster began a new order, or was restored"
+    ))
+}
+
+/// Describes a server of another instance, and the fix.
+pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
+    format!(
+        "the address of server {server} answers for instance {named}, which no majority of this cluster names; leave \
+         that server running, correct the address, and give the other cluster a key of its own. But if that instance is \
+         this cluster's from before `ordain restore`, stop that server, and run `ordain install-successor` there"
+    )
+}
+
+/// Warns of each foreign server.
+pub(crate) fn warn(servers: impl Iterator<Item = (ServerId, Instance)>) {
+    servers.for_each(|(server, named)| out::note(format_args!("ordain: warning: {}", foreign(server, named))));
+}
+
+/// The instance that the servers of this host last belonged to, if they agree.
+pub(crate) fn remembered(config: &Config) -> Option<Instance> {
+    let files = config.servers().iter().map(|server| config.stats_path(server.id));
+    let named = files.filter_map(|file| Snapshot::read(&file).ok()?.block("order")?.value("instance"));
+    agreed(named.map(Instance::new))
+}
+
+/// Says that this host remembers another instance than the majority's.
+pub(crate) fn disagreement(here: Instance, majority: Instance) -> String {
+    format!(
+        "a majority of the servers names instance {majority}, but this host's last belonged to {here}: either a new order has \
+         begun since, or another cluster with this key has taken over the addresses"
+    )
+}
+
+/// Warns if this host remembers another instance than the one that a command uses.
+pub(crate) fn compare(config: Option<&Config>, used: Instance) {
+    if let Some(here) = config.and_then(remembered).filter(|here| *here != used) {
+        out::note(format_args!("ordain: warning: {}", disagreement(here, used)));
+    }
+}
+
+/// The one instance that all of these name.
+pub(crate) fn agreed(named: impl Iterator<Item = Instance>) -> Option<Instance> {
+    let mut named = named.filter(|named| *named != Instance::NONE);
+    let first = named.next()?;
+    named.all(|other| other == first).then_some(first)
+}

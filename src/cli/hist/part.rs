@@ -1,0 +1,107 @@
+//! Reads interval logs, and chooses the part that `--from`, `--to` and `--tag` name.
+
+use std::path::{Path, PathBuf};
+
+use ordain_hist::plot;
+use ordain_hist::read::ReadError;
+use ordain_hist::select::{Selection, Source};
+use ordain_hist::series::Log;
+use ordain_hist::time::{Time, is_dated};
+use ordain_types::{Span, Timestamp};
+
+use crate::error::Error;
+use crate::flags::span;
+use crate::out;
+
+/// The flags that choose a part of the logs.
+#[derive(Debug, clap::Args)]
+pub(super) struct Part {
+    /// Only rows from this time on: since the beginning (90s, 2m), or UTC (14:03, 14:03:20, 2026-12-26T14:03)
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub(super) from: Option<Time>,
+    /// Only rows before this time, which is written like that of --from
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub(super) to: Option<Time>,
+    /// Only rows with one of these tags, such as `order` in a server's log; `-` means rows without a tag
+    #[arg(long, value_name = "TAG,..", value_delimiter = ',')]
+    tag: Vec<String>,
+}
+
+impl Part {
+    /// Reads the logs, and chooses the part. Returns the logs, and where `zeros` says that each begins.
+    pub(super) fn choose<'a>(
+        &self,
+        paths: impl IntoIterator<Item = &'a PathBuf>,
+        zeros: fn(&[Source]) -> Vec<Timestamp>,
+    ) -> Result<(Vec<Source>, Vec<Timestamp>), Error> {
+        let mut sources = paths.into_iter().map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
+        let zeros = zeros(&sources);
+        let selection = Selection { from: self.from, to: self.to, tags: self.tag.clone() };
+        selection.apply(&mut sources, &zeros).map_err(Error::usage)?;
+        for (source, zero) in sources.iter().zip(&zeros) {
+            if !source.log.series.is_empty() && !source.has_chosen() {
+                out::note(format_args!("ordain: none of its rows is chosen: {}", source.contents(*zero)));
+            }
+        }
+        Ok((sources, zeros))
+    }
+}
+
+/// Each log counts from its own beginning.
+pub(super) fn own_zeros(sources: &[Source]) -> Vec<Timestamp> {
+    sources.iter().map(Source::beginning).collect()
+}
+
+/// Logs that overlap count from the same time, as on the axis of a plot.
+pub(super) fn shared_zeros(sources: &[Source]) -> Vec<Timestamp> {
+    plot::zeros(sources.iter().map(|source| &source.log))
+}
+
+pub(super) fn chosen(sources: Vec<Source>) -> Result<Vec<Log>, ReadError> {
+    sources.into_iter().map(Source::into_chosen).collect()
+}
+
+/// Reads the time of `--from` or `--to`. A bare number means seconds, as in the logs, and since 1970 if it is large.
+fn time(text: &str) -> Result<Time, String> {
+    let units = [("s", 1.0), ("m", 60.0), ("min", 60.0), ("h", 3_600.0), ("d", 86_400.0), ("", 1.0)];
+    let seconds = units.iter().find_map(|(unit, long)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * long));
+    let seconds = seconds.and_then(|seconds| std::time::Duration::try_from_secs_f64(seconds).ok());
+    let ns =
+        seconds.and_then(|seconds| u64::try_from(seconds.as_nanos()).ok()).or_else(|| span(text).ok().map(Span::get));
+    let counted = ns
+        .map(|ns| if is_dated(Timestamp::new(ns)) { Time::At(Timestamp::new(ns)) } else { Time::After(Span::new(ns)) });
+    counted.or_else(|| Time::of_clock(text)).ok_or_else(|| {
+        "allowed: a time since the beginning, such as 90s or 2m, or a time in UTC, such as 14:03 or 2026-12-26T14:03:20".into()
+    })
+}
+
+/// Reads a log, and says what is missing in it.
+fn read(path: &Path) -> Result<Source, Error> {
+    let source = Source::read(path)?;
+    let note = |what: &str| out::note(format_args!("ordain: {}: {what}", path.display()));
+    if source.zeros > 0 {
+        note(&format!(
+            "{} zero bytes are skipped; logrotate's copytruncate or a power failure leaves such",
+            source.zeros
+        ));
+    }
+    if source.assumed_base.is_some() {
+        note("the first rows have no header, so their time of day is unknown; they are put just before the others");
+    }
+    if source.log.is_cut {
+        note("the last row is cut short, and left out");
+    } else if source.log.series.is_empty() {
+        note("has no row");
+    }
+    Ok(source)
+}
+
+/// An unreadable log is a usage or permission error.
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        match &error {
+            ReadError::File { path, source } => Self::file("FILE", path, source),
+            ReadError::Line { .. } => Self::usage(error),
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! The flags of `ordain load`, and their parsers.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use ordain_client::sans_io::Choice;
+use ordain_engine::path::Path;
+use ordain_os::net::Coalesce;
+use ordain_types::{DATA_MAX, PARTICIPANTS_MAX, Span};
+use ordain_workload::load::{Arrival, Skew};
+
+use super::targets::{Share, Targets};
+use crate::flags::expected::Expected;
+use crate::flags::{Target, number, rate, server_id, span};
+
+const EXAMPLES: &str = "Examples:
+  ordain load --config d/ordain.toml --test-ids --rate 20000 --duration 10s
+  ordain load --config d/ordain.toml --test-ids --rate 10000 --hist run.hlog --trace run.trace --report run.html
+  ordain load --config d/ordain.toml --test-ids --rate 10000 --target-p99 5ms --target-ordered 99.9%
+  ordain load --config d/ordain.toml --test-ids --rate max --duration 30s --json
+
+The transactions of a load are real. They take order numbers, and push older records out of retention. Each participant id \
+stays in the servers' table (ledger.participants), and each of --clients holds a session while the load runs.
+
+Latency counts from when each request was due, so that a stall shows, until it was answered, provisionally or not. \
+Exit status 1: a number was given twice, all was refused, a target was missed, or the run was interrupted; 69: nothing was answered.";
+
+/// What `ordain load` takes.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    pub(super) target: Target,
+    #[command(flatten)]
+    pub(super) expected: Expected,
+    /// Requests a second, or `max`: search for the highest rate that meets the targets, and confirm it
+    #[arg(long, value_name = "R|max")]
+    pub(super) rate: Rate,
+    /// The measured time; with `max`, of the whole search
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = span)]
+    pub(super) duration: Span,
+    /// Warm-up at the same rate, which is not measured
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span)]
+    pub(super) warmup: Span,
+    /// Sessions; each has up to 64 requests in flight, and those of earlier runs count until ledger.session_ttl
+    #[arg(long, value_name = "C", default_value_t = 64, value_parser = |text: &str| number(text, 1..=1_u32 << 20))]
+    pub(super) clients: u32,
+    /// Participants of a transaction
+    #[arg(long, value_name = "LO..HI", default_value = "1..3")]
+    pub(super) participants: Range,
+    /// How many participants there are
+    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = |text: &str| number(text, 1..=1_u32 << 24))]
+    pub(super) participant_space: u32,
+    /// Name participants reserved for tests, from 4200000001 on, not from 1; load.test_ids in the configuration does so
+    /// too
+    #[arg(long)]
+    pub(super) test_ids: bool,
+    /// How participants are drawn: all alike, or the k-th with weight 1 / k^S
+    #[arg(long, value_name = "uniform|zipf:S", default_value = "uniform", value_parser = skew)]
+    pub(super) skew: Skew,
+    /// History depth
+    #[arg(long, value_name = "H", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
+    pub(super) history: u8,
+    /// Bytes of data in each transaction, up to 1,024. The first such transaction keeps older builds out of the cluster
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = |text: &str| number(text, 0..=DATA_MAX))]
+    pub(super) data_bytes: usize,
+    /// Have the transactions ordered as they are sent, in one session with as many in flight as --clients have. This
+    /// keeps older builds out of the cluster
+    #[arg(long)]
+    pub(super) in_order: bool,
+    /// The server first asked; retries may go elsewhere
+    #[arg(long, value_name = "N|spread", default_value = "spread", value_parser = choice)]
+    pub(super) server: Choice,
+    /// Requests in one datagram at most; `auto`: what fits
+    #[arg(long, value_name = "K|auto", default_value = "auto", value_parser = per_datagram)]
+    pub(super) per_datagram: PerDatagram,
+    /// Coalesce datagrams to one server in the network stack (GSO, GRO): both ways, only when sending, or never
+    #[arg(long, value_name = "both|send|off", default_value = "both", value_parser = offload)]
+    pub(super) offload: Coalesce,
+    /// The generator's own network path, as engine.path is a server's; af_xdp needs root, or capabilities
+    #[arg(long, value_name = "auto|io_uring|plain|af_xdp", default_value = "auto", value_parser = path)]
+    pub(super) path: Path,
+    /// Poll instead of sleeping, which takes a whole processor
+    #[arg(long)]
+    pub(super) spin: bool,
+    /// How the start times of requests are spread
+    #[arg(long, value_name = "poisson|uniform", default_value = "poisson", value_parser = arrival)]
+    pub(super) arrival: Arrival,
+    /// How long to wait for a request's answer
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
+    pub(super) timeout: Span,
+    /// Write latencies second by second, in the HdrHistogram log format
+    #[arg(long, value_name = "FILE")]
+    pub(super) hist: Option<PathBuf>,
+    /// Write one JSON line a request, for `ordain verify`
+    #[arg(long, value_name = "FILE")]
+    pub(super) trace: Option<PathBuf>,
+    /// Write a self-contained HTML page with the results, charts, settings and machine
+    #[arg(long, value_name = "FILE.html")]
+    pub(super) report: Option<PathBuf>,
+    /// The p99 latency that must not be exceeded [with `max`: 10ms]
+    #[arg(long, value_name = "TIME", value_parser = span)]
+    target_p99: Option<Span>,
+    /// The share of the offered requests that must be ordered, such as 99.9% [with --target-p99: 99% and none
+    /// unanswered; with `max`: 100%]
+    #[arg(long, value_name = "PERCENT")]
+    target_ordered: Option<Share>,
+    /// Repeats starts and participants of an earlier run; sessions and transactions are new in every run
+    #[arg(long, value_name = "S", value_parser = |text: &str| number(text, 0..=u64::MAX))]
+    pub(super) seed: Option<u64>,
+    /// Print one JSON object
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+impl Args {
+    pub(super) fn targets(&self) -> Targets {
+        let duration = matches!(self.rate, Rate::PerSecond(_)).then_some(self.duration);
+        Targets::new(self.target_p99, self.target_ordered, duration)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Rate {
+    PerSecond(f64),
+    Max,
+}
+
+impl FromStr for Rate {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "max" {
+            return Ok(Self::Max);
+        }
+        rate(text, 0.01, 100e6).map(Self::PerSecond).map_err(|allowed| format!("{allowed}, or max"))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Range(pub(super) usize, pub(super) usize);
+
+impl FromStr for Range {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (low, high) = text.split_once("..").or_else(|| text.split_once('-')).unwrap_or((text, text));
+        let bound = |text: &str| text.parse::<usize>().ok().filter(|n| (1..=PARTICIPANTS_MAX).contains(n));
+        match (bound(low), bound(high)) {
+            (Some(low), Some(high)) if low <= high => Ok(Self(low, high)),
+            _ => Err(format!("allowed: LO..HI with 1 <= LO <= HI <= {PARTICIPANTS_MAX}, or one number")),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PerDatagram(pub(super) usize);
+
+fn per_datagram(text: &str) -> Result<PerDatagram, String> {
+    let count = if text == "auto" { Some(usize::MAX) } else { text.parse().ok().filter(|count| *count > 0) };
+    count.map(PerDatagram).ok_or_else(|| "allowed: auto, or a number from 1".to_owned())
+}
+
+fn skew(text: &str) -> Result<Skew, String> {
+    let exponent = text.strip_prefix("zipf:").and_then(|exponent| exponent.parse::<f64>().ok());
+    match exponent.filter(|exponent| (0.0..=10.0).contains(exponent)) {
+        Some(exponent) => Ok(Skew::Zipf(exponent)),
+        None if text == "uniform" => Ok(Skew::Uniform),
+        None => Err("allowed: uniform, or zipf:S with S from 0 to 10".to_owned()),
+    }
+}
+
+fn choice(text: &str) -> Result<Choice, String> {
+    match server_id(text) {
+        Ok(server) => Ok(Choice::Server(server)),
+        Err(_) if text == "spread" => Ok(Choice::Spread),
+        Err(_) => Err("allowed: spread, or a server's id from 1".to_owned()),
+    }
+}
+
+fn offload(text: &str) -> Result<Coalesce, String> {
+    match text {
+        "both" => Ok(Coalesce::Both),
+        "send" => Ok(Coalesce::Send),
+        "off" => Ok(Coalesce::Off),
+        _ => Err("allowed: both, send, off".to_owned()),
+    }
+}
+
+fn path(text: &str) -> Result<Path, String> {
+    Path::ALL
+        .into_iter()
+        .find(|path| path.name() == text)
+        .ok_or_else(|| "allowed: auto, io_uring, plain, af_xdp".to_owned())
+}
+
+fn arrival(text: &str) -> Result<Arrival, String> {
+    match text {
+        "poisson" => Ok(Arrival::Poisson),
+        "uniform" => Ok(Arrival::Uniform),
+        _ => Err("allowed: poisson, uniform".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_are_read_and_their_mistakes_named() {
+        assert!(matches!(Rate::from_str("20_000"), Ok(Rate::PerSecond(rate)) if (rate - 20_000.0).abs() < 1e-9));
+        assert!(matches!(Rate::from_str("max"), Ok(Rate::Max)) && Rate::from_str("-1").is_err());
+        assert!(
+            matches!(Range::from_str("1..64"), Ok(Range(1, 64))) && matches!(Range::from_str("3"), Ok(Range(3, 3)))
+        );
+        assert!(
+            Range::from_str("2..1").is_err() && Range::from_str("1..65").is_err() && Range::from_str("0..1").is_err()
+        );
+        assert_eq!(skew("zipf:0.9"), Ok(Skew::Zipf(0.9)));
+        assert!(skew("zipf:x").is_err() && skew("normal").is_err());
+        assert_eq!(choice("spread"), Ok(Choice::Spread));
+        assert!(choice("0").is_err() && choice("8").is_err() && choice("2").is_ok());
+        assert!(per_datagram("0").is_err() && per_datagram("auto").is_ok());
+    }
+}
