@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use ordain_server::config::as_written;
+use ordain_server::supervisor::event_log::is_restart;
 
 use super::report::Report;
 use super::report::parts::{Latency, STAGES};
@@ -140,7 +141,8 @@ fn stages(report: &Report, page: &mut Page) {
     }
     for worker in &report.cores {
         page.line(format_args!(
-            "  loop       {}: {} turns: {} idle, {} busy ({}), {} of them pressed; {} sleeps",
+            "  loop       {}: {} turns: {} idle, {} busy ({}), {} of them pressed (more work than one turn could do); \
+             {} sleeps",
             worker.core,
             worker.turns,
             worker.idle,
@@ -257,7 +259,8 @@ fn faults(report: &Report, page: &mut Page) {
             (1, last) => format!("once, {last}"),
             (count, last) => format!("{count} times, first {} and last {last}", ago(error.first_unix_ms)),
         };
-        page.line(format_args!("  error      {times} {when}: {}", error.text));
+        let label = if is_restart(&error.key) { "restart" } else { "error" };
+        page.line(format_args!("  {label:<11}{times} {when}: {}", error.text));
     }
 }
 

@@ -168,8 +168,8 @@ impl Alarms {
         match self.disk.update(Some(now.since(stored) >= DISK_STALL), now, WARNING_GRACE) {
             Change::Nothing => {}
             Change::Begun => {
-                let text = "the disk of state_dir takes no writes, so the stats file is out of date. The order does not need \
-                            it: keep this server running, and look at the disk";
+                let text = "the disk of state_dir takes no writes, so the stats file is out of date. Ordering does not \
+                            need that file: keep this server running, and check the disk";
                 stats.warn("disk_stall", text);
             }
             Change::Over(after) => {
@@ -234,7 +234,7 @@ impl Alarms {
                 stats.error("no_quorum", &alone_message(self.id, self.servers, &silent.unwrap_or_default()))
             }
             Change::Over(after) => info!(
-                "server {} is in touch with a majority again after {} s: it takes requests",
+                "server {} is in touch with a majority again after {} s, and takes requests",
                 self.id,
                 seconds(after)
             ),
@@ -279,12 +279,13 @@ impl Alarms {
         match self.unchecked.update(orders.then_some(checked == 0), now, UNCHECKED_GRACE) {
             Change::Nothing => {}
             Change::Begun => {
-                let text = "retries are not checked: one that comes after its record is gone gets a second place. A server \
-                            has an older version, or has not been heard yet: upgrade it, or start it";
+                let text = "retries are not checked: a retry that comes after its record has expired is ordered a \
+                            second time. A server has an older version, or has not been heard yet: upgrade it, or \
+                            start it";
                 stats.warn("retries_unchecked", text);
             }
             Change::Over(after) => {
-                info!("retries are checked after {} s: all servers are of a version that does", seconds(after))
+                info!("retries are checked after {} s: all servers now run a version that checks them", seconds(after))
             }
         }
     }
@@ -375,8 +376,8 @@ impl Report {
         let limit = metrics.of_ingresses(|ingress| ingress.narrow_client_bytes.get());
         if limit > 0 {
             let text = format!(
-                "a client gets no datagrams longer than {limit} bytes, or sends none that arrive: it is served with shorter \
-                 ones. Raise the MTU of its path, or lower `wire.payload`"
+                "datagrams longer than {limit} bytes are lost on the path to or from a client, so it is served with \
+                 shorter ones. Raise the MTU of its path, or lower `wire.payload`"
             );
             self.warn_once(stats, "client_path", &text);
         }
@@ -445,8 +446,8 @@ impl Report {
     }
 }
 
-const NO_TIMESTAMPS: &str = "datagrams come without the kernel's receive stamps: each is stamped when it is read, so \
-                             measured delays include this server's own";
+const NO_TIMESTAMPS: &str = "datagrams come without the kernel's receive stamps: each gets its timestamp when it is \
+                             read, so measured network delays include the time spent waiting in this server";
 const NO_GSO: &str = "the kernel or the network device refused to segment a batch of datagrams (UDP GSO): they are sent one by \
                       one, which costs more processor time; GSO is retried now and then";
 
@@ -476,17 +477,18 @@ fn heir_message(instance: Instance, unheard: &[String]) -> String {
         ids => format!("servers {}", ids.join(", ")),
     };
     format!(
-        "waiting for {whom} of instance {instance}, whose state this server has read from disk: start those that do not run. \
-         One that runs has found no state of its own, or is not reached by UDP: look at its log"
+        "waiting for {whom} of instance {instance}, whose state this server has read from disk: start those that do \
+         not run. If such a server is running, it has found no state of its own, or UDP does not reach it: check its \
+         log"
     )
 }
 
 /// The log message for a server whose datagrams fail verification. `wrong` says where the wrong key is.
 fn unverified_message(id: ServerId, address: SocketAddr, wrong: &str) -> String {
     format!(
-        "server {id} ({address}) is not listened to: its datagrams do not verify, so the cluster key there is not the same as \
-         here, or `auth` is. The wrong one is {wrong}: put the same key file on both hosts, and reload the server \
-         whose key was changed"
+        "server {id} ({address}) is not listened to: its datagrams do not verify, so the cluster key there is not the \
+         same as here, or the setting `auth` differs. The wrong one is {wrong}: put the same key file on both hosts, \
+         and reload the server whose key was changed"
     )
 }
 
@@ -562,8 +564,8 @@ fn clock_message(why: Option<Reason>) -> String {
         _ => "check whether the other servers run, and whether UDP gets through from any port of theirs",
     };
     format!(
-        "cluster time is not trusted here: {}. The order is right all the same, but a silent server is waited for twice as \
-         long: {fix}",
+        "cluster time is not trusted here: {}. The order is still correct, but detecting a failed server takes twice \
+         as long: {fix}",
         why.map_or("the reason is not known", Reason::words)
     )
 }
@@ -608,7 +610,7 @@ const fn fix(why: Refusal) -> &'static str {
             "clients send more requests than this server can order; spread them over all servers, or slow them down"
         }
         Refusal::NotMember => {
-            "this server is not a member yet, far behind or set aside; clients turn to the others meanwhile"
+            "this server is not a member yet, far behind or set aside; clients use the other servers meanwhile"
         }
         Refusal::SessionsFull => {
             "clients open too many sessions; have them keep theirs, or raise the limit they reached: ledger.sessions_per_key for \
@@ -621,8 +623,8 @@ const fn fix(why: Refusal) -> &'static str {
         Refusal::WrongInstance => "clients still expect an earlier order; they must accept the new instance",
         Refusal::Version => "clients use another version; use the client of this release",
         Refusal::WindowExceeded => {
-            "requests came so late that their sessions had gone on without them, or that retention had; look for a slow \
-             network or for clients with too many requests in flight, or raise ledger.retain_entries"
+            "requests came too late, after their session's window or the retained records had moved past them; look \
+             for a slow network or for clients with too many requests in flight, or raise ledger.retain_entries"
         }
         _ => "a client breaks the rules of its session; its own log names the request",
     }

@@ -26,6 +26,15 @@ pub const ALIKE_MAX: u32 = 3;
 /// Catch-up events are not logged for this long after an instance was lost: each attempt is a new incarnation.
 const LOST_FOR: Span = Span::secs(3);
 
+const RESTARTED: &str = "started_anew";
+const PEER_RESTARTED: &str = "peer_started_anew";
+
+/// Whether this key of the table of distinct errors only records a restart, which is no fault.
+#[must_use]
+pub fn is_restart(key: &str) -> bool {
+    matches!(key.split('.').next(), Some(RESTARTED | PEER_RESTARTED))
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Info,
@@ -61,7 +70,7 @@ impl LogLine {
             Event::Entered { epoch, instance, step } => {
                 Self::new(Info, "entered", entered_message(epoch, instance, step))
             }
-            Event::NotNamed { instance, standing } => Self::new(Kept, "started_anew", anew_message(instance, standing)),
+            Event::NotNamed { instance, standing } => Self::new(Kept, RESTARTED, anew_message(instance, standing)),
             Event::GaveUp { why } => {
                 let text = format!("this process resets and rejoins by state transfer: {}", reason_message(why));
                 Self::new(Warn, "gave_up", text)
@@ -72,7 +81,7 @@ impl LogLine {
                 Self::new(Info, "caught_up", format!("this server has caught up to number {order}, in epoch {epoch}"))
             }
             Event::PeerNotNamed { server, incarnation, is_second } => {
-                let (level, kind) = if is_second { (Error, "peer_second") } else { (Kept, "peer_started_anew") };
+                let (level, kind) = if is_second { (Error, "peer_second") } else { (Kept, PEER_RESTARTED) };
                 Self::new(level, kind, not_named_message(server, incarnation, is_second)).about(server)
             }
             Event::SettingsDiffer { server, index: SettingsMismatch::SECOND, .. } => {
@@ -89,7 +98,7 @@ impl LogLine {
                 let text = match waited {
                     Some(_) => format!("server {server} keeps the order waiting{}", of_wait(waited)),
                     // The server has no open stream: it was stopped, or excluded earlier.
-                    None => format!("server {server} is not heard; the order does not wait for it"),
+                    None => format!("server {server} does not respond, but ordering does not depend on it at present"),
                 };
                 Self::new(Info, "suspected", text).about(server)
             }
@@ -102,7 +111,8 @@ impl LogLine {
             }
             Event::Left { server, epoch } => Self::new(Info, "left", left_message(server, epoch)).about(server),
             Event::Opened { server, epoch } => {
-                Self::new(Info, "opened", format!("server {server} is back: epoch {epoch} counts on it")).about(server)
+                let text = format!("server {server} is back: it takes part in ordering again from epoch {epoch}");
+                Self::new(Info, "opened", text).about(server)
             }
             Event::Lost { instance } => Self::new(Error, "lost", lost_message(instance, journal_dir)),
             Event::OtherInstance { remembered, living } => {
@@ -198,7 +208,7 @@ impl EventLog {
         if now.since(self.since) >= REPORT_EVERY {
             let suppressed: u32 = self.count.values().map(|count| count.saturating_sub(ALIKE_MAX)).sum();
             if suppressed > 0 {
-                info!(suppressed, "events like those above");
+                info!(suppressed, "more events like those above occurred, and were not logged");
             }
             (self.since, self.count) = (now, BTreeMap::new());
         }
@@ -218,17 +228,21 @@ const fn is_about_catching_up(event: &Event) -> bool {
 fn of_wait(waited: Option<Waited>) -> String {
     let us = |span: Span| span.get() / 1_000;
     waited.map_or_else(String::new, |Waited { waited, bound, silent }| {
-        let what = if silent { "unheard" } else { "not promised" };
-        format!(" ({what} for {} us, allowed are {} us)", us(waited), us(bound))
+        let what = if silent { "nothing came from it" } else { "it held up a transaction" };
+        format!(" ({what} for {} us; the failure timeout is {} us)", us(waited), us(bound))
     })
 }
 
 /// The log message for entering a configuration. For all but the first, it includes the reason.
 fn entered_message(epoch: Epoch, instance: Instance, step: Option<Step>) -> String {
     let why = step.map_or_else(String::new, |Step { reason, blocked }| {
-        format!(" ({}; an entry had waited for {} us)", reason.name(), blocked.get() / 1_000)
+        format!(
+            " (reason: {}; the oldest pending transaction had waited for {} us)",
+            reason.name(),
+            blocked.get() / 1_000
+        )
     });
-    format!("entered epoch {epoch} of instance {instance}{why}")
+    format!("this server entered epoch {epoch} of instance {instance}{why}")
 }
 
 fn left_message(server: ServerId, epoch: Epoch) -> String {
@@ -241,21 +255,21 @@ fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Opt
         format!(" (it responds in {its} us, the quickest peer in {quickest} us)")
     });
     format!(
-        "server {server} is set aside: {}{times}. From epoch {epoch} the order does not wait for it, and its clients go to \
-         the others. It still votes, and comes back by itself",
+        "server {server} is set aside: {}{times}. From epoch {epoch}, ordering does not wait for it, and its clients \
+         use the other servers. It still votes, and comes back by itself",
         cause.words()
     )
 }
 
 fn lost_message(instance: Instance, journal_dir: &Path) -> String {
     format!(
-        "instance {instance} is lost: more servers have lost their state than it can do without, so nothing is ordered any \
-         more. First check journal.dir on every server, and that its disk is mounted: this one looked for its state in {}. If a \
+        "instance {instance} is lost: too many servers have lost their state, so nothing is ordered any more. First \
+         check journal.dir on every server, and that its disk is mounted: this one looked for its state in {}. If a \
          server could not read its journal or its saved state, its log says why: fix that, and restart it. Otherwise, \
          a server that has kept its state still holds records: first save them with `ordain backup FILE --server N`. \
-         `ordain restore` goes on from that, or from a journal. \
-         Numbers start again from 1 only when you say so: stop all servers, run \
-         `ordain new-instance --config FILE --id N --yes {instance}` for each, and start them",
+         `ordain restore` continues the order from that backup, or from a journal. Numbers start again from 1 only \
+         when you say so: stop all servers, run `ordain new-instance --config FILE --id N --yes {instance}` for each, \
+         and start them",
         journal_dir.display()
     )
 }
@@ -280,9 +294,10 @@ fn trusts_message(waited: Span) -> String {
 /// The log message for a server whose peers run a different instance.
 fn other_instance_message(remembered: Instance, living: Instance) -> String {
     format!(
-        "this server belongs to instance {remembered}, and the other servers to {living}: it joins neither. If they are \
-         another cluster that has this key, correct the addresses instead. If they run a restore that this server lacks, \
-         stop it, and run `ordain install-successor` with their file. Otherwise, to give the old one up here: stop this server, run `ordain new-instance --config FILE --id N --yes {remembered}`, start it"
+        "this server belongs to instance {remembered}, and the other servers to {living}: it joins neither. If they \
+         are another cluster that has this key, correct the addresses instead. If they run a restore that this server \
+         lacks, stop it, and run `ordain install-successor` with their file. Otherwise, to discard this server's \
+         instance, stop the server, run `ordain new-instance --config FILE --id N --yes {remembered}`, and start it"
     )
 }
 
@@ -321,9 +336,10 @@ fn differ_message(
         }
     };
     let fix = match why {
-        Apart::Always => "use one file",
+        Apart::Always => "use one file to configure all servers",
         Apart::Forming => {
-            "a cluster begins with one file; once it runs, that setting can be changed on one server after the other"
+            "a cluster begins with one file as the configuration of all servers; once it runs, that setting can be \
+             changed on one server after the other"
         }
         Apart::Older => {
             "use one file until every server runs this version; from then on, that setting can be changed on one server \
@@ -351,8 +367,9 @@ fn too_old_message(server: ServerId) -> String {
 
 fn dropped_message(last: ordain_wire::data::cursor::CursorId) -> String {
     format!(
-        "{last} was dropped by its rule, since it stood still and its backlog or the archives were full. Its reader may miss \
-         transactions, and must add it again; `ordain participant list` shows the cursors that are left"
+        "{last} was dropped by its rule (--drop-after), since it did not advance and its backlog or the archives were \
+         full. Its reader may miss transactions, and must add it again; `ordain participant list` shows the cursors \
+         that are left"
     )
 }
 
@@ -373,21 +390,23 @@ fn lacks_data_message(server: ServerId) -> String {
 
 fn data_in_force_line(retain_data: usize, backlog: usize) -> LogLine {
     let [retain_data, backlog] = [retain_data, backlog].map(|bytes| size(bytes as u64));
-    let text = format!("in force for data: ledger.retain_data = {retain_data}, ledger.backlog = {backlog}");
+    let text =
+        format!("these limits are in force for data: ledger.retain_data = {retain_data}, ledger.backlog = {backlog}");
     LogLine::new(Level::Info, "data_in_force", text)
 }
 
 /// The log message of a process that finds that it is a duplicate of a running server.
 fn kept_out_message(by: ServerId) -> String {
     format!(
-        "server {by} keeps this process out: another one is the server with this id, and lives. Give this host an id of its own, \
-         or a key and a configuration of its own if it is of another cluster"
+        "server {by} keeps this process out: another process with this server id is running. Give this host an id of \
+         its own, or a key and a configuration of its own if it is of another cluster"
     )
 }
 
 fn catches_up_message(why: SnapshotReason, source: ServerId) -> String {
     format!(
-        "this server is far behind: {}. It copies the order from server {source}, and keeps what it has until the copy is whole",
+        "this server is far behind: {}. It copies the order from server {source}, and keeps what it has until the copy \
+         is complete",
         reason_message(why)
     )
 }
@@ -399,17 +418,17 @@ fn reason_message(why: SnapshotReason) -> String {
             "the others have gone on without it, and removed it from the configuration".to_owned()
         }
         SnapshotReason::Gone { stream, frame } => {
-            format!("nobody has frame {frame} of stream {stream} any more, which it lacks")
+            format!("it lacks frame {frame} of stream {stream}, which no other server retains any more")
         }
         SnapshotReason::Outrun { epoch } => {
-            format!("the others are at epoch {epoch}, and keep no way there from its own")
+            format!("the others are at epoch {epoch}, and no longer retain the epoch changes that it missed")
         }
         SnapshotReason::NoRoom { epoch } => {
             format!("the frames it needs for epoch {epoch} do not fit into its buffer")
         }
-        SnapshotReason::Overtaken => "the snapshot it took was overtaken by new entries".to_owned(),
-        SnapshotReason::Unanswered => "the server that gave it a snapshot fell silent".to_owned(),
-        SnapshotReason::Refused => "the snapshot it took contradicts itself".to_owned(),
+        SnapshotReason::Overtaken => "the snapshot that it copied was out of date before it could be used".to_owned(),
+        SnapshotReason::Unanswered => "the server that was sending it a snapshot stopped responding".to_owned(),
+        SnapshotReason::Refused => "the snapshot that it copied is inconsistent".to_owned(),
         SnapshotReason::Restored { witness: None } => {
             "its virtual machine was restored from a snapshot, as the hypervisor says".to_owned()
         }
@@ -433,7 +452,7 @@ fn reason_message(why: SnapshotReason) -> String {
 fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, String) {
     if bytes >= configured {
         let text = format!(
-            "the path to server {server} carries datagrams of {configured} bytes again, as `wire.payload` has them"
+            "the path to server {server} carries datagrams of {configured} bytes again, which is the full `wire.payload`"
         );
         return (Level::Info, text);
     }
@@ -443,8 +462,9 @@ fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, St
         format!("raise the MTU of that path, or write payload = {bytes} below [wire] in the servers' ordain.toml")
     };
     let text = format!(
-        "the path to server {server} carries datagrams of {bytes} bytes at most, and `wire.payload` is {configured}: larger ones \
-         vanish there. The order goes on with smaller ones, which cost more processor time. To fix it, {fix}"
+        "the path to server {server} carries datagrams of {bytes} bytes at most, and `wire.payload` is {configured}: \
+         larger ones are dropped on the way. Ordering continues with smaller ones, which cost more processor time. To \
+         fix it, {fix}"
     );
     (Level::Warn, text)
 }
@@ -488,6 +508,7 @@ mod tests {
         let (server, incarnation) = (ServerId::default(), Incarnation::new(1));
         let [anew, second] = [false, true]
             .map(|is_second| LogLine::of(Event::PeerNotNamed { server, incarnation, is_second }, &[], Path::new("")));
+        assert!(is_restart(&anew.key) && !is_restart(&second.key));
         assert_eq!([anew.key, second.key], ["peer_started_anew.1", "peer_second.1"]);
         let (mut log, now) = (EventLog::default(), LocalTime::default());
         assert_eq!([(); 4].map(|()| log.admits(anew.kind, now)), [true, true, true, false]);

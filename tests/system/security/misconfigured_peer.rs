@@ -70,7 +70,7 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
     for id in [1, 2] {
         cluster.wait_log(id, "says that it is server 3, which is alive: it is kept out");
     }
-    let words = |id| format!("server {id} keeps this process out: another one is the server with this id, and lives");
+    let words = |id| format!("server {id} keeps this process out: another process with this server id is running");
     wait_for("it to say who keeps it out", || [1, 2].iter().all(|id| said().contains(&words(id))).then_some(()));
     assert!(!said().contains("server 3 ready"), "{}", said());
     wait_for("all three to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true).then_some(()));
