@@ -66,7 +66,7 @@ fn call(request: &Request, tx: TxId, ids: &[NodeId], data: &[u8]) -> Result<Vec<
     let is_interrupted = || SIGNALS.get().is_some_and(Interrupt::is_set);
     interruptible(is_interrupted, || client.call_with(token, tx, ids, data)).map_err(|error| match error {
         _ if is_interrupted() => {
-            Error::unreachable(with_retry("interrupted, but it may be applied", request, tx, token))
+            Error::unreachable(with_retry("interrupted, but the transaction may be applied", request, tx, token))
         }
         CallError::Send(error) => explained(error, request, tx, Some(token)),
         CallError::Outcome(error) => without_outcome(error, request, tx, token),

@@ -37,20 +37,20 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Say whether a configuration and its key are right, and this host's server would start
+    /// Check that a configuration and its key are valid, and that this host's server would start
     #[command(after_help = CHECK_EXAMPLE)]
     Check(File),
-    /// Print every setting in force, with its unit and where it comes from
+    /// Print every setting in effect, with its unit and where it comes from
     #[command(after_help = SHOW_EXAMPLES)]
     Show(Show),
 }
 
 #[derive(Debug, clap::Args)]
 struct File {
-    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    /// The configuration file [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The same, as other commands take it
+    /// Another way to give FILE, as in the other commands
     #[arg(long, value_name = "FILE", conflicts_with = "file")]
     config: Option<PathBuf>,
     /// Override a setting; may be given several times

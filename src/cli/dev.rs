@@ -25,8 +25,8 @@ const EXAMPLES: &str = "Examples:
   ordain dev --base-port 7100
   ordain dev --json --exit-with-stdin
 
-It prints how to reach the cluster once that orders, and runs until Ctrl-C or SIGTERM. Then it removes its files: every run \
-is a new order with a new key. A server that you kill stays down.";
+It prints how to reach the cluster as soon as the cluster is ready, and runs until Ctrl-C or SIGTERM. Then it removes \
+its files: every run is a new order with a new key. A server that you kill stays down.";
 
 /// How often it looks for signals and for servers that have ended.
 const LOOK_EVERY: Span = Span::millis(50);
@@ -41,10 +41,10 @@ const SNIPPETS: [(&str, &str); 3] = [
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Servers: 1, 3, 5 or 7
+    /// The number of servers: 1, 3, 5 or 7
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = count)]
     servers: u8,
-    /// The first of two UDP ports for each server [default: ports that are free]
+    /// The first UDP port; each server uses two [default: any free ports]
     #[arg(long, value_name = "PORT", value_parser = |text: &str| number(text, 1..=u16::MAX))]
     base_port: Option<u16>,
     /// Override a setting of the servers; may be given several times

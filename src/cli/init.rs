@@ -24,35 +24,36 @@ use crate::{keygen, out};
 const EXAMPLES: &str = "Examples:
   ordain init d                                   three servers on this host, ports 7100 to 7105
   ordain init d --hosts 10.0.0.1,10.0.0.2,10.0.0.3   one server on each host, ports 7100 and 7101
-  ordain init /etc/ordain --production --hosts a,b,c   the same, and an empty disk never begins an order
+  ordain init /etc/ordain --production --hosts a,b,c   the same, with the settings for production
 
-The journal lets the order survive a power cut of all servers, and costs each answer a sync of a disk. It is on with \
---hosts, unless all of them are the loopback.";
+The journal lets the order survive a power cut of all servers, but each answer waits for a disk sync. It is on by \
+default with --hosts, unless all hosts are loopback addresses.";
 
 /// What `ordain init` takes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The directory to write ordain.toml and cluster.key to; made if it is not there
+    /// The directory to write ordain.toml and cluster.key to; it is created if necessary
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// How many servers, all on this host's loopback: 1, 3, 5 or 7
+    /// The number of servers: 1, 3, 5 or 7. All listen on this host's loopback address
     #[arg(long, value_name = "N", default_value_t = 3, conflicts_with = "hosts", value_parser = |text: &str| number(text, 0..=u8::MAX))]
     servers: u8,
     /// The servers' hosts, separated by commas: IP addresses or host names
     #[arg(long, value_name = "A,B,C")]
     hosts: Option<Vec<String>>,
-    /// First port; a server uses two, and servers on one host get consecutive ports
+    /// The first UDP port. Each server uses two, and servers on one host get consecutive ports
     #[arg(long, value_name = "PORT", default_value_t = template::BASE_PORT, value_parser = |text: &str| number(text, 1..=u16::MAX))]
     base_port: u16,
-    /// Turn the journal on, also on the loopback
+    /// Turn the journal on, even for servers on the loopback address
     #[arg(long)]
     journal: bool,
-    /// Leave the journal off, also on real hosts
+    /// Leave the journal off, even with --hosts or --production
     #[arg(long, conflicts_with = "journal")]
     no_journal: bool,
-    /// For a system of record: the journal is on, clients have only the rights that you give them, and only
-    /// `ordain new-instance` lets servers begin with number 1
+    /// Use the settings for production. The journal is on. Encryption is required, so clients of release 0.1.0 are
+    /// refused. Clients have only the rights that you give them. You must run `ordain new-instance` for each server
+    /// before its first start, so that empty disks never begin a new order by accident
     #[arg(long)]
     production: bool,
 }

@@ -64,7 +64,7 @@ enum Command {
     Copy {
         /// An archive or a copy of one, or a state directory
         source: PathBuf,
-        /// Where to
+        /// The directory to copy into
         dir: PathBuf,
         /// Keep only the newest archive files in DIR, up to this size, such as 500GiB
         #[arg(long, value_name = "SIZE", value_parser = size)]

@@ -23,9 +23,9 @@ const EXAMPLES: &str = "Examples:
   ordain keygen --client tx-host-1 --participant 12 --config d/ordain.toml 12.key
   ordain keygen --monitor nagios --config d/ordain.toml nagios.key
 
-The first makes a new cluster key, from which the others are derived. The second key is for a Tx host, and authenticates \
-that host only. The third is for participant 12, which uses it to verify what that Tx host forwards. The fourth is \
-for `ordain status --key` and `ordain top --key`, and can do nothing else.
+The first makes a new cluster key, from which the others are derived. The second key is for a Tx host (a client that \
+sends transactions), and authenticates that host only. The third is for participant 12, which uses it to verify what \
+that Tx host forwards. The fourth is for `ordain status --key` and `ordain top --key`, and can do nothing else.
 
 --write, --read, --act and --admin each replace the principal's entry in that list of the configuration, and reload the \
 servers of this host. A participant needs --read and --act.";
@@ -37,13 +37,14 @@ pub struct Args {
     /// The file to create; never overwritten
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Derive the key of this principal instead: 1 to 32 characters out of A-Z a-z 0-9 . _ -
+    /// Create the key of this principal (a named client) instead of a cluster key. The name has 1 to 32 characters out
+    /// of A-Z a-z 0-9 . _ -
     #[arg(long, value_name = "NAME", group = "derived")]
     client: Option<String>,
-    /// Derive a key that can only read status instead, for the monitor of this name: 1 to 24 such characters
+    /// Create a key that can only read the status, for the monitor of this name. The name has 1 to 24 such characters
     #[arg(long, value_name = "NAME", group = "derived", conflicts_with = "participant", value_parser = monitor)]
     monitor: Option<String>,
-    /// Derive the key between that principal and this participant instead, for the participant
+    /// With --client: create the key with which this participant verifies what that client forwards to it
     #[arg(long, value_name = "ID", requires = "client")]
     participant: Option<u32>,
     /// The configuration with the cluster key [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]

@@ -85,15 +85,15 @@ macro_rules! commands {
 
 commands! {
     "For developers" {
-        /// Run a cluster on this machine, load it, verify the order
+        /// Run a cluster on this machine, put it under load, and verify the order
         Demo(demo),
-        /// Keep a cluster up on this machine, to develop and test clients against
+        /// Run a temporary cluster on this machine, for developing and testing clients
         Dev(dev),
         /// Send one transaction to a service, and print its result
         Call(call),
-        /// Order one transaction
+        /// Send one transaction, and print its place in the order
         Order(order),
-        /// Read what was ordered: a transaction, a participant's sequence, the stream
+        /// Read what was ordered: one transaction, those of a participant, or all
         Query(query),
         /// Register participants, whose transactions are then kept until they are acknowledged
         Participant(participant),
@@ -101,41 +101,41 @@ commands! {
     "For operators" {
         /// Write the configuration and the key of a new cluster
         Init(init),
-        /// Check a configuration, or show what is in force
+        /// Check a configuration, or show the settings in effect
         Config(config),
         /// Run one server
         Serve(serve),
-        /// Show whether the cluster orders, and the state of each server, running or dead
+        /// Show whether the cluster is ordering transactions, and the state of each server
         Status(status),
-        /// Show the status live
+        /// Show the status, and keep it up to date
         Top(top),
-        /// Stop a whole cluster on purpose; the order is kept
+        /// Stop all servers gracefully, and keep the order
         Stop(stop),
-        /// Make a cluster key, or the key of one principal
+        /// Create a cluster key, or the key of one principal (a named client)
         Keygen(keygen),
         /// Change the cluster key while the cluster runs, or revoke a principal
         Key(key),
-        /// Verify or export a journal or a backup, offline
+        /// Check, export or copy a journal, an archive or a backup
         Journal(journal),
         /// Write a backup of a running cluster
         Backup(backup),
-        /// Go on from a backup or a surviving journal, or change the number of servers
+        /// Restore a cluster from a backup or a surviving journal, or change the number of servers
         Restore(restore),
-        /// Give this host's server the successor that `ordain restore --out` has written
+        /// Install the file that `ordain restore --out` wrote, for this host's server
         InstallSuccessor(install_successor),
-        /// After an instance is lost: let this host's server help to form a new one
+        /// Let this host's server begin a new, empty order: at the first install, or after the order was lost
         NewInstance(new_instance),
-        /// Check how this host is tuned, tune it, undo it
+        /// Tune this host for low latency, check its tuning, or undo it
         Tune(tune),
     }
     "For testers" {
         /// Generate load, and report throughput and latency
         Load(load),
-        /// Show, merge, compare and draw interval logs of latencies
+        /// Show, merge, compare and plot latency logs (HdrHistogram interval logs)
         Hist(hist),
-        /// Check that traces taken together keep the contract
+        /// Check the traces of clients for violations of the order's guarantees
         Verify(verify),
-        /// Try to break the order: real servers and clients under simulated faults
+        /// Test the real server and client code under simulated faults
         Sim(sim),
     }
     "For packagers" {
@@ -144,7 +144,8 @@ commands! {
     }
 }
 
-/// Ordain: one global order for transactions, with dense numbers, no leader, and no loss while a majority is up.
+/// Ordain puts transactions into one total order without gaps. It has no leader, and loses nothing while a majority of
+/// its servers is up.
 #[derive(Debug, clap::Parser)]
 #[command(name = "ordain", version = VERSION.as_str(), arg_required_else_help = true, after_help = AFTER_HELP)]
 struct Cli {
@@ -184,8 +185,8 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 const AFTER_HELP: &str = "Example:
   ordain init d && ordain config check d/ordain.toml
 
-Exit status: 0 done; 1 the answer is no; 2 usage or configuration; 69 no quorum, no answer in time, or \
-another failure that may pass; 77 permission.";
+Exit status: 0 done; 1 a check failed, or a request was refused; 2 wrong usage or configuration; 69 no quorum, no \
+answer in time, or another temporary failure; 77 permission denied.";
 
 /// Like [`main`], for a program that was built from the commit with this hash. Any other text means that it is unknown.
 #[must_use]
@@ -251,7 +252,7 @@ fn refused(error: &clap::Error, command: &str) -> ExitCode {
 }
 
 /// Hint added to an error if an argument ends with a comma: a shell splits `--hosts a, b, c` into four words.
-const LIST: &str = "; a list is one word: a,b,c without spaces, or with quotes around it";
+const LIST: &str = "; a list is one word: write a,b,c without spaces, or put quotes around it";
 
 /// The longest command that the arguments begin with, such as `ordain config show`, and whether it takes `--key`.
 fn command(words: impl Iterator<Item = OsString>) -> (String, bool) {

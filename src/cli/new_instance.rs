@@ -21,19 +21,26 @@ const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee
   ordain new-instance --config d/ordain.toml --id 1 --vacant 3     a first start without server 3
 
-Run this once for each server of a cluster from `ordain init --production`. Run it again only if no majority of the servers remembers the order any more, as every server's log then says (`lost`), or to end \
-an order on purpose. A clean stop does not call for it, nor does a crash with the journal on: the servers continue the order \
-when they are started.
+An instance is one order, numbered from 1, and has an id of its own. After `ordain init --production`, run this \
+command once for each server, before its first start.
 
-A new instance begins empty; to go on from a survivor or a backup instead, see `ordain restore --help`. First save what a \
-server that was not restarted still holds: `ordain backup FILE --server N`. Then stop all servers, run this for each with the id of the lost instance, and start them. Numbers start again from 1, and clients are notified. \
---vacant leaves out servers whose hosts are gone for good, the same list for every server; you thereby assert that these \
-hosts remember nothing that matters. They may join later.
+Run it again only to end an order on purpose, or if a majority of the servers has lost its state; every server's log \
+then says that the instance is lost. You do not need it after a clean stop, or after a crash with the journal on: the \
+servers continue the order when they are started.
 
-The server's journal, or the state of its clean stop, is moved to a directory aside-TIME in \
-journal.dir. Nothing is deleted. Without --yes you are asked, on a terminal.
+A new instance begins empty. To continue from a surviving server or a backup instead, see `ordain restore --help`. If \
+a server was not restarted, first save its state with `ordain backup FILE --server N`. Then stop all servers, run this \
+command for each with --yes and the id of the lost instance, and start them. Numbers start again from 1, and clients \
+are notified.
 
-Exit status: 0 done; 1 the server runs; 2 not confirmed, or a file that is not this server's; 77 permission.";
+--vacant leaves out servers whose hosts are permanently gone. Give every server the same list. You thereby assert that \
+these hosts hold no state that you need. They may join later.
+
+The server's journal, or the state of its clean stop, is moved to a directory aside-TIME in journal.dir. Nothing is \
+deleted. Without --yes, the command asks for confirmation if it runs in a terminal.
+
+Exit status: 0 done; 1 the server is still running; 2 you did not confirm, or a file belongs to another server; 77 \
+permission.";
 
 /// What `ordain new-instance` takes.
 #[derive(Debug, clap::Args)]
@@ -41,7 +48,7 @@ Exit status: 0 done; 1 the server runs; 2 not confirmed, or a file that is not t
 pub struct Args {
     #[command(flatten)]
     server: OneServer,
-    /// Servers to leave out, at most as many as may be down: their hosts are gone for good
+    /// Begin without these servers, whose hosts are permanently gone. A majority must remain
     #[arg(long, value_name = "M,...", num_args = 1.., value_parser = |text: &str| ids(text, &(1..=7), 7))]
     vacant: Vec<Ids>,
     #[command(flatten)]
@@ -60,13 +67,13 @@ enum Refused {
          --yes {held}. Before you stop a server that still holds records, save them: `ordain backup FILE --server N`"
     )]
     Unconfirmed { id: ServerId, held: String, on_disk: &'static str },
-    #[error("server {id} belongs to instance {held}, not to {named}; nothing was changed")]
+    #[error("server {id} belongs to instance {held}, not to {named}; nothing was changed. Check the id that you gave")]
     Other { id: ServerId, held: String, named: String },
     #[error("--vacant: there is no server {got}; this cluster has servers 1 to {servers}")]
     NoSuchServer { got: u32, servers: usize },
-    #[error("--vacant: {0} is this server itself")]
+    #[error("--vacant: {0} is this server itself; list only other servers")]
     Itself(u32),
-    #[error("--vacant: {got} servers; a cluster of {servers} does without {most} at most")]
+    #[error("--vacant: {got} servers; a cluster of {servers} can begin without {most} at most: it needs a majority")]
     TooMany { got: usize, servers: usize, most: usize },
 }
 

@@ -28,9 +28,10 @@ const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001 --history 16 --json
   ordain order --config d/ordain.toml --participants 4200000001 --tx 000102030405060708090a0b0c0d0e0f
 
-If the request was sent and no answer comes in time, it prints the command to retry with. That command gets the first place, or a refusal once \
-the servers can no longer tell; never a second place. The same --tx without its --retry-token is safe only while the servers \
-remember the id. Exit status: 0 ordered; 1 refused; 69 no answer in time; 77 the key may not do this.";
+If the request was sent and no answer comes in time, it prints the command to retry with. That command gets the \
+transaction's original place, or a refusal if the servers no longer know it. It never orders the transaction twice. \
+The same --tx without its --retry-token is safe only while the servers remember the id. Exit status: 0 ordered; 1 \
+refused; 69 no answer in time; 77 the key may not do this.";
 
 /// What `ordain order` takes.
 #[derive(Debug, clap::Args)]
@@ -41,13 +42,15 @@ pub struct Args {
     /// How many earlier transactions to list for each participant
     #[arg(long, value_name = "DEPTH", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
     history: u8,
-    /// Then wait as long again for each participant's outcome of this number [default: 0], and print a line for each
+    /// Also wait up to --timeout for each participant's outcome (its reply), and print it. NUMBER selects one of
+    /// several outcomes [default: 0]
     #[arg(long, value_name = "NUMBER", num_args = 0..=1, default_missing_value = "0")]
     outcome: Option<u8>,
     /// Print a provisional place at once (insurance.mode = deadline), and the place again once it is final
     #[arg(long)]
     provisional: bool,
-    /// Print one trace line; with --provisional, one more before it for a provisional place
+    /// Print one line of JSON, as `ordain verify` reads it. With --provisional, a provisional place gets its own line
+    /// first
     #[arg(long)]
     json: bool,
 }
@@ -59,15 +62,15 @@ pub(crate) struct Request {
     pub(crate) target: Target,
     #[command(flatten)]
     pub(crate) expected: Expected,
-    /// The transaction's id; a random one if not given
+    /// The transaction's id, as 32 hexadecimal digits or a UUID [default: a random id]
     #[arg(long, value_name = "HEX32", value_parser = tx_id)]
     pub(crate) tx: Option<TxId>,
-    /// Makes a retry of --tx idempotent: the token that the first attempt printed, or INSTANCE-NUMBER with any earlier
-    /// order number
+    /// Make a retry of --tx idempotent. Give the token that the first attempt printed, or INSTANCE-NUMBER with any
+    /// earlier order number
     #[arg(long, value_name = "TOKEN", requires = "tx")]
     pub(crate) retry_token: Option<RetryToken>,
-    /// The participants: ids from 0 to 4294967295, up to 64 of them, such as 1,2,3 or 1-3; for a test, ids from
-    /// 4200000001 on
+    /// The ids of up to 64 participants, from 0 to 4294967295, such as 1,2,3 or 1-3. Ids from 4200000001 on are
+    /// reserved for tests
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
     /// The transaction's data, up to 1,024 bytes. Its participants get it by subscription
@@ -76,7 +79,7 @@ pub(crate) struct Request {
     /// Read the data from a file, or with `-` from standard input
     #[arg(long, value_name = "FILE", conflicts_with = "data")]
     data_file: Option<PathBuf>,
-    /// How long to try
+    /// How long to wait for an answer, retries included
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     pub(crate) timeout: Span,
 }

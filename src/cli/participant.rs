@@ -26,11 +26,11 @@ const EXAMPLES: &str = "Examples:
 
 The servers keep every transaction that names a registered participant, until it is acknowledged: in its backlog in \
 memory, and beyond that in their archives. Once those are full, or the backlog has reached a quota, transactions that \
-name that participant are refused as `backlogged`, and no others. \
-The key needs `act.allowed` to acknowledge, and `admin.allowed` to add or remove; both follow `read.allowed` by default.
+name that participant are refused as `backlogged`. Other transactions are not affected. The key needs `act.allowed` to \
+acknowledge, and `admin.allowed` to add or remove; both follow `read.allowed` by default.
 
-Exit status: 0 done, also if it was so already; 1 the servers decline, or the participant is not registered; 2 usage; \
-69 no answer in time: a change may have taken effect, and is safe to repeat; 77 permission.";
+Exit status: 0 done, or there was nothing to change; 1 the servers refuse, or the participant is not registered; 2 \
+usage; 69 no answer in time: a change may have taken effect, and is safe to repeat; 77 permission.";
 
 const ADD: &str = "Examples:
   ordain participant add 7 --config d/ordain.toml
@@ -38,11 +38,12 @@ const ADD: &str = "Examples:
   ordain participant add 7 --cursor replica-2 --drop-after 30s --config d/ordain.toml
   ordain participant add all --cursor audit --after 0 --config d/ordain.toml
 
-Add a participant before its first transaction. Otherwise its backlog begins with as many of its latest retained \
-transactions as fill half of it. All backlogs together must fit `ledger.backlog`.
+Add a participant before its first transaction. If you add it later, its backlog begins with its latest retained \
+transactions, up to half of the space that the backlog may use. All backlogs together must fit in `ledger.backlog`.
 
-Give each replica a named cursor. The backlog is kept for the slowest. Without --cursor, you add the cursor without a name, \
-which must be acknowledged like any other. To change the quota that named cursors share, name any of them.";
+A cursor records how far one reader has acknowledged. Give each replica a named cursor: the servers keep a transaction \
+until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, which must be acknowledged \
+too. To change the quota that named cursors share, name any of them.";
 
 const ACK: &str = "Example:
   ordain participant ack 7 340 --config d/ordain.toml
@@ -53,15 +54,24 @@ once they are past retention.";
 const LIST: &str = "Example:
   ordain participant list --config d/ordain.toml --json
 
-With --json, one object a cursor: participant, or null for the whole order; cursor, its name; drop_after_s, or null; \
-acked and last, sequence numbers; transactions and bytes in its backlog; \
-quota_bytes; share of the quota (0.5 is half); full: the next transaction may be refused; age_s of the oldest \
-transaction, by this host's clock, or null; archived: the archives keep what the backlog cannot.";
+--json prints one object for each cursor, with these fields:
+  participant   the participant's id, or null for the whole order
+  cursor        the cursor's name
+  drop_after_s  the value of --drop-after, or null
+  acked, last   the last sequence number acknowledged, and the last one ordered
+  transactions  the number of transactions in its backlog
+  bytes         the size of its backlog
+  quota_bytes   its quota
+  share         the share of the quota that is used (0.5 is half)
+  full          whether the next transaction may be refused
+  age_s         the age of the oldest transaction, by this host's clock, or null
+  archived      whether the archives keep what does not fit in the backlog";
 
 const REMOVE: &str = "Example:
   ordain participant remove 7 --config d/ordain.toml
 
-Its sequence goes on, but it loses the transactions that it has not applied once they are past retention.";
+The participant's sequence numbers continue, but the servers no longer keep transactions for it. It loses those that \
+it has not applied once they are past retention.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -77,15 +87,15 @@ enum Command {
     Add {
         #[command(flatten)]
         which: Which,
-        /// The most that is kept for it, such as 4MiB; or none, to lift that [default: as it is; for a new one, none, or
-        /// without archives a sixteenth of ledger.backlog]
+        /// The maximum size of the participant's backlog, such as 4MiB, or `none` for no quota [default: unchanged; a
+        /// new participant has none, or a sixteenth of ledger.backlog if there are no archives]
         #[arg(long, value_name = "SIZE", value_parser = quota)]
         quota: Option<u64>,
         /// Start a new cursor after this sequence number [default: at the slowest cursor]
         #[arg(long, value_name = "SEQ", requires = "cursor", value_parser = |text: &str| number(text, 0..=u64::MAX))]
         after: Option<u64>,
-        /// Let a full backlog drop the cursor once it has stood still for this long, if it stops others; or never
-        /// [default: its present rule, or never]
+        /// Drop the cursor if it has not advanced for this long, and its full backlog blocks other cursors; or `never`
+        /// [default: unchanged; never for a new cursor]
         #[arg(long, value_name = "TIME", requires = "cursor", value_parser = drop_after)]
         drop_after: Option<Span>,
         #[command(flatten)]
@@ -111,7 +121,7 @@ enum Command {
         #[command(flatten)]
         at: At,
     },
-    /// End a participant's registration or remove a cursor, and free what only it needs
+    /// End a participant's registration or remove a cursor, and free the transactions that were kept only for it
     #[command(after_help = REMOVE)]
     Remove {
         #[command(flatten)]
@@ -127,7 +137,7 @@ struct Which {
     /// The participant's id, or all for the whole order
     #[arg(value_parser = sequence, requires_if("all", "cursor"))]
     id: CursorId,
-    /// The cursor's name, such as replica-2 [default: the one without a name]
+    /// The cursor's name, such as replica-2 [default: the unnamed cursor]
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     cursor: Option<String>,
 }

@@ -35,9 +35,9 @@ const EXAMPLES: &str = "Examples:
 A transaction's data is printed last, in quotes and escaped. With --json it is `data`, in base64, and `sender` is the id of \
 the principal that sent it; both are left out if there is no data. `ts` is above 2^53: read it as a whole number of 64 bits, which JavaScript and jq before 1.7 do not.
 
-A server returns what it has delivered: another may be a moment ahead or behind, but never contradicts it. Exit status: 0 done; \
-1 there is no such record, or what was asked for is past retention (then it says where the retained records begin); 69 no answer \
-in time.";
+One server may be a moment ahead of another or behind it, but their answers never contradict each other. Exit status: \
+0 done; 1 there is no such record, or what was asked for is past retention (then it says where the retained records \
+begin); 69 no answer in time.";
 
 /// What `ordain query` takes.
 #[derive(Debug, clap::Args)]
@@ -49,7 +49,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// The place and the data of one transaction
+    /// Print the place and the data of one transaction
     #[command(after_help = "Example:\n  ordain query tx 000102030405060708090a0b0c0d0e0f --config d/ordain.toml")]
     Tx {
         /// The transaction's id
@@ -58,7 +58,7 @@ enum What {
         #[command(flatten)]
         at: At,
     },
-    /// A participant's transactions, in its sequence's order
+    /// Print a participant's transactions, in order
     #[command(
         after_help = "Example:\n  ordain query participant 7 --from 340 --limit 100 --config d/ordain.toml --json"
     )]
@@ -66,7 +66,7 @@ enum What {
         /// The participant's id
         #[arg(value_name = "ID", value_parser = |text: &str| number(text, 0..=u32::MAX))]
         id: u32,
-        /// The first sequence number wanted; the oldest retained if not given
+        /// Begin at this sequence number [default: the oldest that is retained]
         #[arg(long, value_name = "SEQ", value_parser = first)]
         from: Option<u64>,
         #[command(flatten)]
@@ -74,10 +74,10 @@ enum What {
         #[command(flatten)]
         at: At,
     },
-    /// All transactions, in the one order
+    /// Print all transactions, in order
     #[command(after_help = "Example:\n  ordain query stream --follow --config d/ordain.toml --server 2 --json")]
     Stream {
-        /// The first order number wanted; the oldest retained if not given
+        /// Begin at this order number [default: the oldest that is retained]
         #[arg(long, value_name = "ORDER", value_parser = first)]
         from: Option<u64>,
         #[command(flatten)]
@@ -89,13 +89,13 @@ enum What {
 
 #[derive(Debug, clap::Args)]
 struct Limit {
-    /// Begin at a time: in UTC, such as 2026-12-26T14:03:20, or so long ago, such as 15min
+    /// Begin at a time in UTC, such as 2026-12-26T14:03:20, or this long ago, such as 15min
     #[arg(long, value_name = "TIME", value_parser = since, conflicts_with = "from")]
     since: Option<Timestamp>,
     /// Maximum number of records; all if not given
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     limit: Option<u64>,
-    /// Subscribe: keep printing new records, until interrupted, at the limit, or no server answers for --timeout
+    /// Keep printing new records until you interrupt it, --limit is reached, or no server answers for --timeout
     #[arg(long)]
     follow: bool,
 }
@@ -110,7 +110,7 @@ struct At {
     /// The server to ask; any that answers if not given
     #[arg(long, value_name = "N", value_parser = server_id)]
     server: Option<ServerId>,
-    /// How long to try
+    /// How long to wait for an answer, retries included
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     timeout: Span,
     /// Print one JSON object a line

@@ -23,10 +23,37 @@ const EXAMPLES: &str = "Examples:
   ordain sim --seed 7 --schedules 1 --servers 5 --faults loss
   ordain sim --mode deadline
 
-The second replays one schedule, bit for bit; in the third, provisional answers are confirmed or corrected.
+A schedule is one simulated run of a cluster, determined by its seed. The second example replays one schedule exactly. \
+In the third, servers give provisional answers, and later confirm or correct them.
 
-Exit status 1: an invariant did not hold; the seed and the command that replays it are printed. Or a run of 1000 schedules \
-or more, with --mode deadline and --faults all, had too few provisional answers, or too few wrong ones, to show anything.";
+The values of --faults:
+  none   Nothing fails, but clocks are inaccurate.
+  loss   Datagrams are lost, duplicated, delayed and reordered. Links fail in
+         one direction, the network partitions, servers pause, and clocks step
+         back.
+  crash  Like loss, without link failures and pauses. A minority of the servers
+         may be killed, and stays down.
+  all    Like loss, and each schedule adds its own subset of these faults:
+         - Servers are killed and restart without state, pause repeatedly, or
+           are asked to stop at any moment. A minority may stay broken.
+         - Clocks also step ahead.
+         - The failure timeout is too short, so that live servers are suspected,
+           and several lead an epoch change at once.
+         - Clients overload the servers.
+         - Servers fall behind the retained frames, through long pauses,
+           flapping or lossy links, or many epochs.
+         - Servers with journals lose power, singly or all at once. Their disks
+           freeze, fail, or return to an earlier state.
+         - Servers are far apart, or act as older releases.
+  long   Like all, but longer. Memory fills up repeatedly, and several servers
+         are killed at once.
+  far    Like all, but always with round trips of 0.02 to 200 ms.
+
+With any value, some schedules have data, registered participants and subscribers.
+
+Exit status 1: an invariant did not hold; the seed and the command that replays it are printed. The status is also 1 \
+if a run of 1000 schedules or more, with --mode deadline and --faults all, had too few provisional answers, or too few \
+wrong ones, to test them.";
 
 /// What `ordain sim` takes.
 #[derive(Debug, clap::Args)]
@@ -35,23 +62,14 @@ pub struct Args {
     /// How many servers: 1, 3, 5 or 7
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
     servers: usize,
-    /// How many schedules [default: 1000; with --mode deadline 20000, so that enough answers need correcting]
+    /// How many schedules (simulated runs) to play [default: 1000; with --mode deadline 20000, so that enough answers
+    /// need correcting]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     schedules: Option<u64>,
-    /// Seed of all schedules; the first uses it unchanged [default: the environment's ORDAIN_SEED, else new]
+    /// The seed that all schedules are derived from; the first uses it unchanged [default: $ORDAIN_SEED, or a new one]
     #[arg(long, value_name = "S", value_parser = |text: &str| number(text, 0..=u64::MAX))]
     seed: Option<u64>,
-    /// Which faults to inject. loss: datagrams are lost, duplicated, delayed and reordered; links fail one way, the
-    /// network partitions, servers pause, clocks step back. crash: loss without link failures and pauses, and up to f
-    /// servers are killed and stay down. all: loss; servers are killed and restart without state, some pause
-    /// repeatedly, clocks also step ahead; the failure timeout is often too short, so that live servers are suspected
-    /// and several lead an epoch change at once; clients overload the servers; servers fall behind the retained frames,
-    /// through long pauses, flapping or lossy links, or many epochs, and are asked to stop at any moment; some are far
-    /// apart; some have journals, and lose their power, one or all, while disks freeze, fail and are set back; some
-    /// act as older releases; a minority may stay broken. Each schedule has its own subset of these.
-    /// long: all, for longer, with memory that fills up repeatedly, and several servers killed at once. far:
-    /// all, always with round trips of 0.02 to 200 ms. With any of them, some schedules have data, registered
-    /// participants and subscribers [default: loss; with --mode deadline all]
+    /// Which faults to inject; see the list below [default: loss; with --mode deadline all]
     #[arg(long, value_enum)]
     faults: Option<Faults>,
     /// How to handle a silent server: exclude it by an epoch change (quorum), or answer provisionally in time
@@ -178,8 +196,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 /// ORDAIN_SEED, if it is set: a number.
 fn seed_of_environment() -> Result<Option<u64>, Error> {
     let Ok(text) = std::env::var("ORDAIN_SEED") else { return Ok(None) };
-    let seed =
-        text.parse().map_err(|_| Error::usage(format!("ORDAIN_SEED={text:?} is no number: unset it, or 0..2^64-1")))?;
+    let seed = text.parse().map_err(|_| {
+        Error::usage(format!("ORDAIN_SEED={text:?} is no number: unset it, or give a number from 0 to 2^64-1"))
+    })?;
     Ok(Some(seed))
 }
 

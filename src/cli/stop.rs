@@ -31,12 +31,13 @@ use crate::status::verdict::absence::{Absence, CHECK_THIS_HOST, heard_by};
 const HELP: &str = "Example:
   ordain stop --all --config d/ordain.toml
 
-The order is kept, with the journal on or off: each server writes its state to disk as its process ends. This command waits \
-for the processes of this host only: let the others end before you power their hosts off. Started again, they continue with the next number; to begin anew from 1 instead, run \
-`ordain new-instance` for each. A server of a version without a journal loses its state, and if a majority does, the order \
-ends. To restart a cluster without a pause, restart one server at a time, each when `ordain status --check` passes.
+The order is kept, with the journal on or off: each server writes its state to disk as its process ends. This command \
+waits for the processes of this host only: let the others end before you power their hosts off. When you start the \
+servers again, they continue with the next number. To begin again from 1 instead, run `ordain new-instance` for each. \
+A server of a version without a journal loses its state, and if a majority does, the order ends. To restart a cluster \
+without a pause, restart one server at a time, each when `ordain status --check` passes.
 
-Nothing is stopped while a majority has too little room to save its state.
+Nothing is stopped while a majority of the servers has too little disk space to save its state.
 
 A server of another instance that answers at one of the addresses is left running.
 

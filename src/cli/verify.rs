@@ -20,11 +20,12 @@ const EXAMPLES: &str = "Examples:
   ordain verify --shared mine.trace
   ordain verify run.trace --records got.jsonl
 
-Give the traces of all clients of one time together. A number that is in none of them may be another client's or may have \
-been skipped; the traces cannot tell, so the order is not verified in full. Say which it is with --shared or --strict. \
-Numbers before the smallest one seen are taken for earlier runs, unless --from says where the traces begin.
+Give the traces of all clients that ran at the same time. A number that is in none of them may be another client's or \
+may have been skipped; the traces cannot tell, so the order is not verified in full. Say which it is with --shared or \
+--strict. Numbers before the smallest one seen are taken for earlier runs, unless --from says where the traces begin.
 
-Exit status 1: contradictions, something that could not be checked (but see --shared), or nothing that was ordered.";
+Exit status 1: the traces contradict each other, something could not be checked (but see --shared), or nothing was \
+ordered.";
 
 /// What `ordain verify` takes.
 #[derive(Debug, clap::Args)]
@@ -33,19 +34,20 @@ pub struct Args {
     /// Traces written by `ordain load --trace`, `ordain demo --trace` or `ordain order --json`
     #[arg(value_name = "TRACE", required = true)]
     traces: Vec<PathBuf>,
-    /// The order number the traces begin at
+    /// The order number at which the traces begin
     #[arg(long, value_name = "ORDER", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     from: Option<u64>,
-    /// No other client used the cluster meanwhile: every missing number is a contradiction
+    /// Assume that no other client used the cluster meanwhile, so that every missing number is a violation
     #[arg(long, conflicts_with = "shared")]
     strict: bool,
-    /// Other clients used the cluster too: exit status 0 if these traces are whole and all that can be checked holds
+    /// Assume that other clients used the cluster too. The exit status is 0 if these traces are complete and pass every
+    /// possible check
     #[arg(long)]
     shared: bool,
-    /// The traces were taken on different hosts: compare times only within each
+    /// Compare times only within each trace, because the traces were taken on different hosts
     #[arg(long)]
     clock_per_trace: bool,
-    /// The fewest records that the servers retained: histories may end where the next step is older. That is
+    /// The smallest number of records that the servers retained; a history may omit older transactions. Give
     /// `ledger.retain_entries`, or fewer if `retain_parts` or `retain_data` ran out first (metric `ordain_records_used`)
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     retained: Option<u64>,

@@ -206,7 +206,7 @@ fn values_are_read_as_people_write_them() {
     );
     assert_eq!(ordain(dir.path(), &["init", "v6", "--hosts", "fd00::1,fd00::2,fd00::3"]).status, 0);
     assert!(fs::read_to_string(dir.path().join("v6/ordain.toml")).unwrap().contains("\npayload = 1452"));
-    refused(dir.path(), &["init", "f", "--hosts", "a,", "b,", "c"], 2, &["a list is one word: a,b,c"]);
+    refused(dir.path(), &["init", "f", "--hosts", "a,", "b,", "c"], 2, &["a list is one word: write a,b,c"]);
 }
 
 #[test]

@@ -168,7 +168,7 @@ fn refused(args: &[&str], part: &str) {
 
 #[test]
 fn demo_refuses_what_it_cannot_show() {
-    refused(&["demo", "--duration", "0s"], "in no time");
+    refused(&["demo", "--duration", "0s"], "the duration must be above zero");
     refused(&["demo", "--servers", "2"], "1, 3, 5 or 7");
     refused(&["demo", "--servers", "1", "--crash"], "give --servers 3");
     refused(&["demo", "--set", "insurance.mod=off"], "insurance.mode");

@@ -50,7 +50,7 @@ pub(crate) fn run(from: &Path, to: &Path, most: Option<u64>) -> Result<(), Error
     let own = &holding.journals[holding.own()].journal;
     if own.found().files == 0 || !own.path().starts_with(from) {
         return Err(Error::no(format!(
-            "{} has no archive's files and no journal; give archive.dir, a state directory, or journal.dir",
+            "{} has neither archive files nor a journal; give archive.dir, a state directory, or journal.dir",
             from.display()
         )));
     } else if most.is_some() {

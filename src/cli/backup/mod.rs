@@ -31,8 +31,9 @@ const HELP: &str = "Examples:
   ordain backup /mnt/copies --keep 14      names the file by the time, and deletes old ones
   ordain backup - | gpg --encrypt --recipient ops > monday.backup.gpg
 
-The file holds what the servers keep at one position of the order: records, data, sequences, remembered ids, registrations \
-and backlogs. That position is after every answer from before the command. Ordering goes on meanwhile.
+The file holds what the servers keep at one position of the order: records, data, sequences, remembered ids, \
+registrations and backlogs. It includes every transaction that was answered before the command began. Ordering \
+continues during the backup.
 
 It needs the cluster key. The file is not encrypted, and only its owner may read it. It holds the revocations that this host knows, but no keys and no configuration: \
 back those up too. In a pipe, check the exit status of this command, as with `set -o pipefail`: what it has written is useless \
@@ -49,9 +50,9 @@ const SYNC_EVERY: usize = 512 << 10;
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// The file to create, a directory for a file that is named by the time, or - for standard output
+    /// The file to create; or a directory, in which the file is named after the current time; or - for standard output
     file: PathBuf,
-    /// In a directory, then delete the oldest backups, so that this many are left
+    /// If FILE is a directory, delete its oldest backups afterwards, so that this many remain
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=100_000_usize))]
     keep: Option<usize>,
     /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]

@@ -48,13 +48,13 @@ const SESSIONS: usize = 256;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Servers: 1, 3, 5 or 7
+    /// The number of servers: 1, 3, 5 or 7
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers::count)]
     servers: u8,
-    /// Requests a second
+    /// How many requests to send a second
     #[arg(long, value_name = "R", default_value_t = 5_000.0, value_parser = |text: &str| rate(text, 0.1, 10e6))]
     rate: f64,
-    /// The measured time
+    /// How long to measure
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     duration: Span,
     /// Kill one server half-way, restart it later, and report how long answers paused
@@ -63,7 +63,7 @@ pub struct Args {
     /// Override a setting of the servers; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
-    /// Keep one JSON line a request, for `ordain verify`
+    /// Write one JSON line for each request to this file, for `ordain verify`
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
     /// Print one JSON object
@@ -73,7 +73,7 @@ pub struct Args {
 
 fn duration(text: &str) -> Result<Span, String> {
     let time = span(text)?;
-    if time == Span::default() { Err("nothing can be shown in no time; give e.g. 10s".to_owned()) } else { Ok(time) }
+    if time == Span::default() { Err("the duration must be above zero, such as 10s".to_owned()) } else { Ok(time) }
 }
 
 #[derive(Serialize)]

@@ -45,7 +45,7 @@ impl Servers {
         stop: &Interrupt,
     ) -> Result<Self, Error> {
         if base_port.is_some_and(|port| port.checked_add(template::PORTS * u16::from(n) - 1).is_none()) {
-            return Err(Error::usage("the ports from the base port on do not suffice"));
+            return Err(Error::usage("there are too few ports above the base port; choose a lower --base-port"));
         }
         let hosts = vec![Ipv4Addr::LOCALHOST; usize::from(n)];
         let files = Files::create(command, &hosts, base_port, &[("ledger.profile", "laptop")]);

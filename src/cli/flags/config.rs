@@ -80,7 +80,8 @@ impl From<Faults> for Error {
 pub(crate) fn warn_if_open(config: &Config) {
     if config.settings().cluster.auth == Auth::None {
         out::warning(format_args!(
-            "ordain: warning: {}: auth = \"none\": whoever reaches a port can order, and forge the order",
+            "ordain: warning: {}: auth = \"none\": whoever reaches a port can order transactions, and forge the order; \
+             remove this setting unless you trust the whole network",
             config.path().display()
         ));
     }

@@ -20,8 +20,8 @@ const REST_WAIT: Span = Span::millis(20);
 /// The flag that names the cluster's instance.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Expected {
-    /// The cluster's instance, as `ordain status --details` shows it; one server of it is then enough. Without it, a
-    /// majority of the servers must name one
+    /// The instance id to expect, as `ordain status --details` shows it. With it, one server's answer is enough;
+    /// without it, a majority of the servers must agree on the id
     #[arg(long, value_name = "ID", value_parser = parse)]
     pub(crate) instance: Option<Instance>,
 }

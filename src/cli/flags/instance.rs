@@ -10,7 +10,7 @@ use crate::out;
 /// The flag `--yes`, which means the same for every command.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Confirmed {
-    /// Confirm that these instances have ended for good: none of their servers will run them again
+    /// Confirm that the instances with these ids have ended permanently: no server will run them again
     #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = parse)]
     pub(crate) yes: Vec<Instance>,
 }

@@ -36,17 +36,17 @@ use crate::out;
 /// The flags that select a cluster.
 #[derive(Debug, clap::Args)]
 pub struct Target {
-    /// The configuration; its cluster key gives the key of principal `local` [default: $ORDAIN_CONFIG, or
-    /// /etc/ordain/ordain.toml]
+    /// The configuration file. Without --key, the command uses its cluster key, and acts as the principal `local`
+    /// [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE", conflicts_with = "servers")]
     pub config: Option<PathBuf>,
     /// Override a setting of the configuration; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "servers")]
     pub set: Vec<String>,
-    /// The servers' client addresses, all of them, in the order of their ids; the port is 7101 if not given
+    /// Instead of --config: the client addresses of all servers, in the order of their ids. The default port is 7101
     #[arg(long, value_name = "HOST:PORT,...", num_args = 1.., requires = "key")]
     pub servers: Vec<String>,
-    /// A principal's key file, made by `ordain keygen --client`
+    /// The key file of a principal (a named client), made by `ordain keygen --client`
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
 }
@@ -54,10 +54,10 @@ pub struct Target {
 /// One server of this host: what `serve` and `new-instance` are about.
 #[derive(Debug, clap::Args)]
 pub struct OneServer {
-    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    /// The configuration file [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Which server, 1..n; without it, the one whose address is this host's
+    /// The server's id, from 1 [default: the server that has an address of this host]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=7_u8))]
     pub(crate) id: Option<u8>,
     /// Override a setting; may be given several times
@@ -121,7 +121,10 @@ impl Target {
         let mut names = Resolver::new(hosts.clone());
         let servers = reachable(names.all(LOOKUP_TIMEOUT), |at| hosts[at].0.clone())?;
         if !matches!(servers.len(), 1 | 3 | 5 | SERVERS_MAX) {
-            return Err(Error::usage(format!("--servers: {} addresses; a cluster has 1, 3, 5 or 7", servers.len())));
+            return Err(Error::usage(format!(
+                "--servers: {} addresses; a cluster has 1, 3, 5 or 7 servers, so list them all",
+                servers.len()
+            )));
         }
         let payload_max = config.as_ref().map_or(PAYLOAD_DEFAULT, |config| config.settings().wire.payload);
         let cluster = Cluster { payload_max, ..Cluster::new(servers, &identity) };

@@ -16,9 +16,9 @@ const EXAMPLES: &str = "Examples:
   ordain hist diff a.hlog b.hlog
   ordain hist diff --before old-*.hlog --after new-*.hlog
 
-Two single logs show a difference, but not whether it is more than noise: that takes at least 5 runs a side. Alternate them \
-(old, new, old, new, ..), so that whatever else changes on the machine affects both sides alike. Equal sides are called slower \
-at most once in 200 times. Exit status 1: the later runs are slower.";
+Two single logs show a difference, but not whether it is more than noise: that takes at least 5 runs a side. Alternate \
+them (old, new, old, new, ..), so that whatever else changes on the machine affects both sides alike. If nothing has \
+changed, a slowdown is falsely reported at most once in 200 times. Exit status 1: the later runs are slower.";
 
 /// Written by hand, because the generated usage would allow more than two logs without a flag.
 const USAGE: &str = "ordain hist diff [OPTIONS] <BEFORE> <AFTER>

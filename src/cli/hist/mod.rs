@@ -40,7 +40,7 @@ enum Command {
     Show(show::Args),
     /// Tell whether later runs are slower than earlier ones, beyond the noise between runs
     Diff(diff::Args),
-    /// Make one log of several that were written at the same time
+    /// Merge logs that were written at the same time into one
     Merge(Merge),
     /// Plot the latency distribution, and latency over time
     Plot(Plot),
@@ -50,12 +50,12 @@ enum Command {
 #[command(after_help = "Example:
   ordain hist merge a.hlog b.hlog -o both.hlog
 
-What the logs have for the same second, and the same tag, becomes one row.")]
+Rows of the same second and the same tag are merged into one.")]
 struct Merge {
     /// Interval logs
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// The new log
+    /// The file to write the merged log to
     #[arg(short, long, value_name = "OUT")]
     output: PathBuf,
     #[command(flatten)]
@@ -72,7 +72,7 @@ struct Plot {
     /// Interval logs
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// The picture, as SVG; without it, it goes to stdout
+    /// The SVG file to write [default: standard output]
     #[arg(short, long, value_name = "OUT")]
     output: Option<PathBuf>,
     #[command(flatten)]

@@ -16,13 +16,14 @@ use crate::out;
 /// The flags that choose a part of the logs.
 #[derive(Debug, clap::Args)]
 pub(super) struct Part {
-    /// Only rows from this time on: since the beginning (90s, 2m), or UTC (14:03, 14:03:20, 2026-12-26T14:03)
+    /// Use only rows from this time on: a time since the log began (90s, 2m), or a time in UTC (14:03, 14:03:20,
+    /// 2026-12-26T14:03)
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) from: Option<Time>,
-    /// Only rows before this time, which is written like that of --from
+    /// Use only rows before this time, which is written as for --from
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) to: Option<Time>,
-    /// Only rows with one of these tags, such as `order` in a server's log; `-` means rows without a tag
+    /// Use only rows with one of these tags, such as `order` in a server's log; `-` means rows without a tag
     #[arg(long, value_name = "TAG,..", value_delimiter = ',')]
     tag: Vec<String>,
 }

@@ -20,16 +20,16 @@ use crate::status::collect::Source;
 #[derive(Debug, clap::Args)]
 #[group(requires = "client", conflicts_with_all = ["participant", "monitor"])]
 pub(crate) struct Grants {
-    /// Let it name these participants in transactions: like 7,8,100-199, or all, or none
+    /// Let the client send transactions to these participants, such as 7,8,100-199, or all, or none
     #[arg(long, value_name = "IDS", value_parser = ids)]
     write: Option<String>,
-    /// Let it read their transactions
+    /// Let the client read the transactions of these participants
     #[arg(long, value_name = "IDS", value_parser = ids)]
     read: Option<String>,
-    /// Let it act for them: acknowledge their transactions, and give their outcomes
+    /// Let the client act for these participants: acknowledge their transactions, and give their outcomes
     #[arg(long, value_name = "IDS", value_parser = ids)]
     act: Option<String>,
-    /// Let it register and remove them, and set their quotas
+    /// Let the client register and remove these participants, and set their quotas
     #[arg(long, value_name = "IDS", value_parser = ids)]
     admin: Option<String>,
 }

@@ -73,7 +73,7 @@ enum Step {
     End {
         #[command(flatten)]
         which: Which,
-        /// For how long every server must have seen no old key; choose more than any client stays idle
+        /// Require that no server has seen an old key for this long. Choose a time longer than any client stays idle
         #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = span)]
         quiet_for: Span,
         /// Take the servers' keys from `ordain status --json` on standard input, if this host cannot reach them
@@ -83,14 +83,14 @@ enum Step {
         #[arg(long)]
         force: bool,
     },
-    /// Refuse a principal's or monitor's present key; `ordain keygen` then makes it a new one
+    /// Revoke the current key of a principal or monitor; `ordain keygen` can then create a new one
     #[command(after_help = HELP)]
     Revoke {
-        /// The principal or monitor
+        /// The name of the principal or monitor
         name: String,
         #[command(flatten)]
         which: Which,
-        /// Revoke the name although no key of it is known
+        /// Revoke the name even if no key is known to have been made for it
         #[arg(long)]
         force: bool,
     },
@@ -102,7 +102,7 @@ enum Step {
         /// Reload only the server with this process id
         #[arg(long, value_name = "PID")]
         pid: Option<u32>,
-        /// Even if that undoes a revocation, or cuts a server off from its peers
+        /// Reload even if that undoes a revocation, or cuts a server off from its peers
         #[arg(long)]
         force: bool,
     },
@@ -110,7 +110,7 @@ enum Step {
 
 #[derive(Debug, clap::Args)]
 struct Which {
-    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    /// The configuration file [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Override a setting; may be given several times

@@ -63,8 +63,8 @@ fn unanswered(name: &str, cause: &io::Error) -> Error {
     match cause.kind() {
         ErrorKind::PermissionDenied => Error::permission(format!("{name}: {cause}")),
         ErrorKind::ConnectionRefused => Error::unreachable(format!(
-            "{name} takes no reload: it is starting, has ended, or runs in another network namespace. If it runs an older \
-             release, restart it instead, once `ordain status --check` succeeds"
+            "{name} takes no reload request: it is starting, has ended, or runs in another network namespace. If it \
+             runs an older release, restart it instead, once `ordain status --check` succeeds"
         )),
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::unreachable(format!(
             "{name} has not answered in time, and may still take the keys; check its disk, and `ordain status`"

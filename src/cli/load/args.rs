@@ -22,8 +22,9 @@ const EXAMPLES: &str = "Examples:
 The transactions of a load are real. They take order numbers, and push older records out of retention. Each participant id \
 stays in the servers' table (ledger.participants), and each of --clients holds a session while the load runs.
 
-Latency counts from when each request was due, so that a stall shows, until it was answered, provisionally or not. \
-Exit status 1: a number was given twice, all was refused, a target was missed, or the run was interrupted; 69: nothing was answered.";
+Latency is measured from the time at which a request was due to be sent, so that stalls are included, until its first \
+answer, even a provisional one. Exit status 1: an order number was assigned twice, all requests were refused, a target \
+was missed, or the run was interrupted; 69: nothing was answered.";
 
 /// What `ordain load` takes.
 #[derive(Debug, clap::Args)]
@@ -33,57 +34,60 @@ pub struct Args {
     pub(super) target: Target,
     #[command(flatten)]
     pub(super) expected: Expected,
-    /// Requests a second, or `max`: search for the highest rate that meets the targets, and confirm it
+    /// How many requests to send a second, or `max` to search for the highest rate that meets the targets, and confirm
+    /// it
     #[arg(long, value_name = "R|max")]
     pub(super) rate: Rate,
-    /// The measured time; with `max`, of the whole search
+    /// How long to measure; with --rate max, how long the whole search takes
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = span)]
     pub(super) duration: Span,
-    /// Warm-up at the same rate, which is not measured
+    /// How long to send at the same rate before measuring
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span)]
     pub(super) warmup: Span,
-    /// Sessions; each has up to 64 requests in flight, and those of earlier runs count until ledger.session_ttl
+    /// The number of client sessions, each with up to 64 requests in flight. Sessions of earlier runs count against the
+    /// servers' limits until ledger.session_ttl has passed
     #[arg(long, value_name = "C", default_value_t = 64, value_parser = |text: &str| number(text, 1..=1_u32 << 20))]
     pub(super) clients: u32,
-    /// Participants of a transaction
+    /// How many participants each transaction has
     #[arg(long, value_name = "LO..HI", default_value = "1..3")]
     pub(super) participants: Range,
-    /// How many participants there are
+    /// How many different participant ids to draw from
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = |text: &str| number(text, 1..=1_u32 << 24))]
     pub(super) participant_space: u32,
-    /// Name participants reserved for tests, from 4200000001 on, not from 1; load.test_ids in the configuration does so
-    /// too
+    /// Use the participant ids that are reserved for tests, from 4200000001 on, instead of ids from 1. The setting
+    /// load.test_ids does the same
     #[arg(long)]
     pub(super) test_ids: bool,
-    /// How participants are drawn: all alike, or the k-th with weight 1 / k^S
+    /// How participants are drawn: uniformly, or the k-th with weight 1 / k^S
     #[arg(long, value_name = "uniform|zipf:S", default_value = "uniform", value_parser = skew)]
     pub(super) skew: Skew,
-    /// History depth
+    /// How many earlier transactions each answer lists for each participant
     #[arg(long, value_name = "H", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
     pub(super) history: u8,
-    /// Bytes of data in each transaction, up to 1,024. The first such transaction keeps older builds out of the cluster
+    /// Bytes of data in each transaction, up to 1,024. Once a transaction has had data, servers of releases without
+    /// that feature cannot join
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = |text: &str| number(text, 0..=DATA_MAX))]
     pub(super) data_bytes: usize,
-    /// Have the transactions ordered as they are sent, in one session with as many in flight as --clients have. This
-    /// keeps older builds out of the cluster
+    /// Have the transactions ordered in the order of sending. This uses one session, with as many requests in flight as
+    /// all --clients would have. Afterwards, servers of releases without that feature cannot join
     #[arg(long)]
     pub(super) in_order: bool,
-    /// The server first asked; retries may go elsewhere
+    /// The server to send to, or `spread` for all of them; retries may go to another
     #[arg(long, value_name = "N|spread", default_value = "spread", value_parser = choice)]
     pub(super) server: Choice,
-    /// Requests in one datagram at most; `auto`: what fits
+    /// The maximum number of requests in one datagram, or `auto` for as many as fit
     #[arg(long, value_name = "K|auto", default_value = "auto", value_parser = per_datagram)]
     pub(super) per_datagram: PerDatagram,
     /// Coalesce datagrams to one server in the network stack (GSO, GRO): both ways, only when sending, or never
     #[arg(long, value_name = "both|send|off", default_value = "both", value_parser = offload)]
     pub(super) offload: Coalesce,
-    /// The generator's own network path, as engine.path is a server's; af_xdp needs root, or capabilities
+    /// The load generator's network I/O backend, like engine.path for a server; af_xdp needs root, or capabilities
     #[arg(long, value_name = "auto|io_uring|plain|af_xdp", default_value = "auto", value_parser = path)]
     pub(super) path: Path,
     /// Poll instead of sleeping, which takes a whole processor
     #[arg(long)]
     pub(super) spin: bool,
-    /// How the start times of requests are spread
+    /// The distribution of the requests' start times
     #[arg(long, value_name = "poisson|uniform", default_value = "poisson", value_parser = arrival)]
     pub(super) arrival: Arrival,
     /// How long to wait for a request's answer
@@ -92,7 +96,7 @@ pub struct Args {
     /// Write latencies second by second, in the HdrHistogram log format
     #[arg(long, value_name = "FILE")]
     pub(super) hist: Option<PathBuf>,
-    /// Write one JSON line a request, for `ordain verify`
+    /// Write one JSON line for each request, for `ordain verify`
     #[arg(long, value_name = "FILE")]
     pub(super) trace: Option<PathBuf>,
     /// Write a self-contained HTML page with the results, charts, settings and machine
@@ -105,7 +109,8 @@ pub struct Args {
     /// unanswered; with `max`: 100%]
     #[arg(long, value_name = "PERCENT")]
     target_ordered: Option<Share>,
-    /// Repeats starts and participants of an earlier run; sessions and transactions are new in every run
+    /// Repeat the start times and participants of the run with this seed. Sessions and transaction ids are new in every
+    /// run
     #[arg(long, value_name = "S", value_parser = |text: &str| number(text, 0..=u64::MAX))]
     pub(super) seed: Option<u64>,
     /// Print one JSON object

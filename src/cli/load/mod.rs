@@ -151,13 +151,15 @@ fn plan(args: &Args) -> Result<(Plan, Names, Option<Config>), Error> {
     let Range(least, most) = args.participants;
     if usize::try_from(args.participant_space).is_ok_and(|space| space < most) {
         let space = args.participant_space;
-        return Err(Error::usage(format!("--participant-space {space}: fewer than the {most} of --participants")));
+        return Err(Error::usage(format!(
+            "--participant-space {space}: fewer than the {most} of --participants; raise it to at least {most}"
+        )));
     }
     if let Choice::Server(server) = args.server {
         check_server(&cluster, server)?;
     }
     if args.duration == Span::default() {
-        return Err(Error::usage("--duration: nothing can be measured in no time"));
+        return Err(Error::usage("--duration: the time must be above zero, such as 10s"));
     }
     let run = seed();
     let plan = Plan {

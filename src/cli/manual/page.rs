@@ -150,6 +150,7 @@ fn paragraph(page: &mut Roff, text: &str) {
         {
             Some((term, "")) => page.control("TP", []).text([bold(term)]),
             Some((term, meaning)) => page.control("TP", []).text([bold(term)]).text([roman(meaning.trim())]),
+            None if line.trim().starts_with("- ") => page.control("br", []).text([roman(line.trim())]),
             None => page.text([roman(line.trim())]),
         };
     }

@@ -44,12 +44,12 @@ const HELP: &str = "Examples:
 Run this on each host, with the file that `ordain restore --out` has written, and then start the server. A server that the \
 configuration no longer lists is retired. Old journals are moved to aside-TIME in journal.dir; nothing is deleted.
 
-You may interrupt and repeat it. Once the successor has begun, a server that lacks its state fetches that from the others, \
-which must run. Before that, the file is good for an hour, and for one install of each server. A receipt of each install \
-stays in the state directory, beside the configuration, and in FILE.installed.
+You may interrupt and repeat it. Once the successor has begun, a server that lacks its state fetches that from the \
+others, which must run. Before that, the file is valid for an hour, and can be installed once for each server. A \
+receipt of each install stays in the state directory, beside the configuration, and in FILE.installed.
 
-Exit status: 0 the server is ready to start; 1 a server runs, or the install could give a number twice; 2 usage, or not \
-confirmed; 77 permission.";
+Exit status: 0 the server is ready to start; 1 a server is still running, or installing could assign an order number \
+twice; 2 usage, or not confirmed; 77 permission.";
 
 /// How long a first state may be installed from a file.
 const FILE_TTL: Span = Span::secs(3_600);
@@ -57,7 +57,7 @@ const FILE_TTL: Span = Span::secs(3_600);
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct Args {
-    /// The successor's file, or - for standard input
+    /// The file that `ordain restore --out` wrote, or - for standard input
     file: PathBuf,
     #[command(flatten)]
     server: OneServer,
@@ -69,7 +69,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     let (site, (header, own)) = (Site::new(args.server.load()?)?, file::read(&args.file)?);
     if header.parent == Instance::NONE {
         return Err(Error::usage(format!(
-            "{0}: a backup, and no successor's file; write one with `ordain restore {0} --out FILE`",
+            "{0}: this is a backup, not a successor's file; write one with `ordain restore {0} --out FILE`",
             args.file.display()
         )));
     }

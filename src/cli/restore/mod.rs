@@ -48,9 +48,13 @@ With servers on several hosts, restore once, copy the file, and install it on ea
   ordain restore monday.backup --yes 00c0ffee00c0ffee --out successor
   ordain install-successor successor --id 2
 
-A successor is a new instance that continues its parent from a cut: the last number of the newest source. A copy of an archive takes that on, to its end or to --to. It has the servers \
-of the configuration, however many the parent had. It keeps numbers, sequences, remembered ids, registrations, backlogs and \
-revocations. A client that has got beyond the cut gets an error that names it.
+A restore creates a successor: a new instance that continues the order of the old one, its parent. The last order \
+number that it keeps is called the cut, and is the last number in the newest source. If you also give a copy of an \
+archive, the cut moves to the archive's end, or to --to.
+
+The successor has the servers that the configuration lists, however many the parent had. It keeps numbers, sequences, \
+remembered ids, registrations, backlogs and revocations. A client that has seen a number beyond the cut gets an error \
+that names the cut.
 
 All servers of the parent must be stopped, and stay so. If one has survived and still runs, first save what it has: `ordain \
 backup FILE --server N`. Old journals are moved to aside-TIME in journal.dir; nothing is deleted. If the command is \
@@ -58,25 +62,28 @@ interrupted, repeat it. The runbook is docs/operate/recovery.md.
 
 Given only a successor's file, it does what `ordain install-successor` does, unless --yes names that successor.
 
-Exit status: 0 done; 1 a server runs, or the sources do not suffice; 2 usage, or not confirmed; 77 permission.";
+Exit status: 0 done; 1 a server is still running, or the sources do not suffice; 2 usage, or not confirmed; 77 \
+permission.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// Backups, directories of them, state directories or journals of the parent, of which the newest counts, and copies of its archives; - is standard input
+    /// What to restore from: backups, directories of backups, state directories or journals, of which the newest is
+    /// used, and copies of archives; - is standard input
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
     server: OneServer,
     #[command(flatten)]
     confirmed: Confirmed,
-    /// Lose nothing, or fail. You assert that the sources are the journals that a majority left when it last ran
+    /// Fail unless no transaction is lost. You assert that the sources are the latest journals of a majority of the
+    /// servers
     #[arg(long)]
     lossless: bool,
     /// End with this order number, or with the last transaction at or before this time in UTC [default: the end]
     #[arg(long, value_name = "NUMBER|TIME", value_parser = Point::parse, conflicts_with = "lossless")]
     to: Option<Point>,
-    /// Only write the file of the successor, to install on each host; - is standard output
+    /// Only write the restored state to this file, for `ordain install-successor` on each host; - is standard output
     #[arg(long, value_name = "FILE", conflicts_with = "id")]
     out: Option<PathBuf>,
 }

@@ -39,9 +39,9 @@ const EXAMPLES: &str = "Examples:
 With ORDAIN_HOLD=true in the environment, it starts no server and only waits for SIGTERM. That keeps a container \
 alive while `ordain restore` works on its volume.
 
-Exit status: 0 stopped gracefully; 1 it runs already, or failed while it ran; 2 usage or configuration; 77 permission; \
-69 a failure that may pass, such as a busy port or too little free memory, or it stopped with requests unanswered or its state unsaved. Starting \
-it again helps after 1 and 69, never after 2 and 77.";
+Exit status: 0 stopped gracefully; 1 the server is already running, or failed while it ran; 2 usage or configuration; \
+77 permission; 69 a temporary failure, such as a busy port or too little free memory, or it stopped with requests \
+unanswered or its state unsaved. Starting it again helps after 1 and 69, never after 2 and 77.";
 
 /// What `ordain serve` takes.
 #[derive(Debug, clap::Args)]

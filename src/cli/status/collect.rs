@@ -38,19 +38,19 @@ const MOVED_MS: f64 = 2_000.0;
 /// The flags that select the servers.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Files {
-    /// The configuration: all its servers are shown [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    /// The configuration file, whose servers are all shown [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE", conflicts_with = "files")]
     config: Option<PathBuf>,
     /// Override a setting of the configuration; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "files")]
     set: Vec<String>,
-    /// Without a configuration: the servers' client addresses, all of them, in the order of their ids
+    /// Instead of --config: the client addresses of all servers, in the order of their ids
     #[arg(long, value_name = "HOST:PORT,...", num_args = 1.., requires = "key", conflicts_with_all = ["config", "set", "files"])]
     servers: Vec<String>,
     /// Ask with a monitor's key, made by `ordain keygen --monitor`, instead of the cluster key
     #[arg(long, value_name = "FILE", conflicts_with = "files")]
     key: Option<PathBuf>,
-    /// Stats files: show only these servers, and ask none
+    /// Read only these stats files, and query no server
     #[arg(value_name = "STATSFILE")]
     files: Vec<PathBuf>,
 }

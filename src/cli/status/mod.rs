@@ -47,23 +47,26 @@ const HELP: &str = "Examples:
   ordain status --config d/ordain.toml --check
   ordain status d/state-1/server-1.stats --json
 
-With --config: whether the cluster orders, and a line for each server, wherever
-it runs: its last order number, orders and answers a second, latency, and D (the
-failure timeout). Latencies are of the last full second, from a request's
-timestamp until it was ordered. Servers on this host are read from
+The command says whether the cluster is ordering transactions, and prints a line
+for each server: its last order number, orders and answers a second, latency,
+and D (the failure timeout). Latencies are of the last full second, from a
+request's timestamp until it was ordered. Servers on this host are read from
 `server-N.stats` in their `state_dir`; the others are queried, with the cluster
-key. A dead server shows its last metrics, at most 0.1 s older than its end.
-Where a journal is on, a second table shows how far each disk is behind and what
-a sync takes. An `heir` has read the order from its disk after a restart, and
-waits to be a member again. Where participants are registered, a table shows the
-eight that have used the most of their quotas.
+key. A dead server shows its metrics from at most 0.1 s before it ended.
 
---check prints one line and exits with 0: it orders, and any one server may be
-stopped; 1: it orders, but something is wrong, which the line names; 69: it does
-not order, or too few servers answer to tell; 77: this user may not read the key
-or the stats files. A limit that is near is named, and exits with 0; so do
-journals that would not survive a power cut, and a registered participant that
-is near its quota or backlogged. A full backlog of the whole order exits with 1.
+If a journal is on, a second table shows how far each disk is behind, and how
+long a sync takes. An `heir` is a server that has read the order from its disk
+after a restart, and waits to be a member again. If participants are registered,
+a table shows the eight that have used the most of their quotas.
+
+--check prints one line, and exits with:
+  0   The cluster orders, and any one server may be stopped. The line may still
+      warn of a limit that is near, of journals that would not survive a power
+      cut, or of a registered participant that is near its quota or backlogged.
+  1   The cluster orders, but has a problem, which the line names. That includes
+      a full backlog of the whole order.
+  69  The cluster does not order, or too few servers answer to tell.
+  77  This user may not read the key or the stats files.
 
 What --json prints for each server; a name's suffix is its unit, and null means
 unknown:
@@ -168,9 +171,12 @@ unknown:
                  nothing before it; answer_wait: from delivery until packed into
                  a datagram. The first and the last are 0.0 where one worker
                  thread runs both roles: it reads the clock once a turn
-  loop           each worker thread's turns: idle, busy, or pressed (more came
-                 in than a turn takes, or an output queue was full);
-                 longest_turn_us is of the busy ones";
+  loop           each worker thread's turns (passes through its event loop).
+                 idle: it found no work; busy: it did; pressed: busy turns that
+                 left input waiting or found an output queue full, so many of
+                 them mean overload; longest_turn_us: the longest busy turn
+  errors         the distinct errors and warnings in its log. Restarts are
+                 listed too (started_anew, peer_started_anew), and are normal";
 
 /// How long an unhealthy state must last before `--check` reports it: an epoch change takes less.
 const CHECK_TIMEOUT: Span = Span::millis(1_500);
@@ -181,14 +187,14 @@ const CHECK_TIMEOUT: Span = Span::millis(1_500);
 pub struct Args {
     #[command(flatten)]
     files: Files,
-    /// One JSON object a server, each on a line of its own
+    /// Print one line of JSON for each server
     #[arg(long)]
     json: bool,
-    /// Everything that is known of each server
+    /// Also print everything that is known about each server
     #[arg(long, conflicts_with = "json")]
     details: bool,
-    /// Print one line; exit status 0: all is well; 1: it orders, but something is wrong; 69: it does not order, or
-    /// that is not known; 77: no permission to tell
+    /// Print one line for a health check. The exit status is 0 if all is well, 1 if the cluster orders but has a
+    /// problem, 69 if it does not order or that is unknown, and 77 if permission is denied
     #[arg(long, conflicts_with_all = ["details", "files"])]
     check: bool,
 }

@@ -41,7 +41,7 @@ const EXAMPLES: &str = "Examples:
   ordain top --config d/ordain.toml --pages 10 > ten-seconds.txt
 
 Keys: up and down, or 1 to 7, choose a server; left and right, or Tab, choose what
-is shown of it; q ends. Where there is no terminal, a page follows the other.
+is shown of it; q quits. Without a terminal, each update is printed as a new page.
 What the metrics mean: `ordain status --help`.";
 
 /// Maximum number of columns, and of lines, that are drawn.

@@ -139,7 +139,7 @@ fn vacant_server_slots_are_left_out_and_filled_later() {
     (1..=3).for_each(|id| state(&cluster, id, "lost"));
     (1..=3).for_each(|id| cluster.kill(id));
     for (words, said) in
-        [("4", "there is no server 4"), ("1", "1 is this server itself"), ("2,3", "does without 1 at most")]
+        [("4", "there is no server 4"), ("1", "1 is this server itself"), ("2,3", "can begin without 1 at most")]
     {
         let (code, text) = new_instance(&cluster, 1, &["--yes", &id_of, "--vacant", words]);
         assert_eq!(code, Some(2), "{text}");
