@@ -127,8 +127,8 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     } else if report.files == 0 {
         let missing = if dir.exists() { "" } else { ": that path does not exist" };
         return Err(Error::no(format!(
-            "there is no journal in {}{missing}; give a server's journal.dir or state directory. With the journal off, there \
-             is one only after a clean stop",
+            "there is no journal in {}, and no file of an archive{missing}; give a server's journal.dir, archive.dir or \
+             state directory. With the journal off, there is a journal only after a clean stop",
             report.dir
         )));
     } else {

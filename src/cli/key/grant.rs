@@ -94,7 +94,11 @@ impl Grants {
                     return Err(unfit(&format!("is `{list}`; first set it to `none`, or to those who need it")));
                 }
                 if right == Right::Act && list == INHERIT && ids.is_some() {
-                    warnings.push(format!("{name} can give no outcomes until {key} is set to those who need it"));
+                    let fix = format!(
+                        "add the section [act] with the line: allowed = \"{name}={}\"",
+                        ids.unwrap_or_default()
+                    );
+                    warnings.push(format!("{name} can give no outcomes until {key} names all who need it; {fix}"));
                 }
                 warnings
                     .extend(is_given.then(|| format!("{key} is `{list}`, so {name} may have more than you gave it")));
@@ -126,7 +130,7 @@ impl Edit {
         file::replace(path, |path: &Path| Ok(Config::text(path).is_ok_and(|text| text == self.before)), &self.after)
             .map_err(|cause| Error::io(format!("no key was made: {}", path.display()), &cause))?;
         let reload = || {
-            let running = reload::of_this_host(config, &Source::cluster(path, &[])?.collect().servers);
+            let running = reload::of_this_host(config, &Source::quietly(path, &[])?.collect().servers);
             reload::all(&running.unwrap_or_default(), &config.keyring()?, false)
         };
         if let Err(error) = reload() {

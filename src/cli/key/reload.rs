@@ -16,7 +16,7 @@ use crate::out;
 use crate::status::report::Report;
 
 pub(super) const ROLL_OUT: &str = "Copy the file to every host that has it, and reload each server: `systemctl reload 'ordain@*'`, or \
-                        `ordain key reload`";
+                        `ordain key reload`. On Kubernetes, update the secret instead";
 
 /// The name of each server that runs on this host, and its process id if that is known.
 pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<(String, Option<u32>)>, Error> {

@@ -96,11 +96,17 @@ pub(crate) struct ServerReports {
 impl Source {
     /// The cluster of the configuration at `path`, with the overrides in `set`.
     pub(crate) fn cluster(path: &Path, set: &[String]) -> Result<Self, Error> {
-        let config = load(path, set)?;
-        let cluster = Target::of_config(path, set).connector().map(|(it, _)| it.probed()).inspect_err(|error| {
+        let source = Self::quietly(path, set)?;
+        if let Self::Cluster(_, Err(error)) = &source {
             out::note(format_args!("ordain: {error}; only servers of this host are shown"));
-        });
-        Ok(Self::Cluster(Box::new(config), cluster))
+        }
+        Ok(source)
+    }
+
+    /// The same for a command that wants only the servers of this host, and need not reach the others.
+    pub(crate) fn quietly(path: &Path, set: &[String]) -> Result<Self, Error> {
+        let config = load(path, set)?;
+        Ok(Self::Cluster(Box::new(config), Target::of_config(path, set).connector().map(|(it, _)| it.probed())))
     }
 
     /// Where the servers are asked, if they are.

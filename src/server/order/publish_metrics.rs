@@ -108,7 +108,7 @@ impl Order {
             known_until = Some(known_until.map_or(promise, |least: Timestamp| least.min(promise)));
         }
         metrics.known_until_ns.set(known_until.map_or(0, Timestamp::get));
-        for (at, cell) in metrics.path_bytes.iter().enumerate() {
+        for (at, cell) in metrics.path_bytes.iter().enumerate().take(self.out.others.len() + 1) {
             let server = ServerId::from_index(at).unwrap_or_default();
             cell.set(wide(replica.carried_to(server)));
             metrics.set_aside[at].set(Slow::code(replica.why_set_aside(server)).into());

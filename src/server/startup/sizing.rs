@@ -33,6 +33,7 @@ use super::retry::with_retries;
 use super::{EVENTS, StartError};
 use crate::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
 use crate::config::thread_map::{EGRESS, Map, Part, WorkerPlan};
+use crate::config::value::is_loopback;
 use crate::config::{Config, schema, shared};
 use crate::messages::{Outgoing, PageSlot, QuerySlot, Reply, RequestSlot};
 use crate::order::peer_resolver::{NOWHERE, PeerAddresses, PeerResolver, track_peers};
@@ -316,8 +317,11 @@ impl<'a> Plan<'a> {
     /// The addresses at which metrics are served. Servers on the same host use consecutive ports.
     pub(super) fn metrics(&self) -> Vec<SocketAddr> {
         let (configured, server) = (&self.config.settings().metrics, self.config.server(self.id));
-        let before =
-            self.config.servers().iter().take(self.id.index()).filter(|other| other.host == server.host).count();
+        let shares_address = |host: &str| {
+            host == server.host
+                || (configured.listen == schema::Listen::Loopback && is_loopback(host) && is_loopback(&server.host))
+        };
+        let before = self.config.servers().iter().take(self.id.index()).filter(|it| shares_address(&it.host)).count();
         let Some(port) = u16::try_from(configured.port + before).ok().filter(|_| configured.port > 0) else {
             return Vec::new();
         };

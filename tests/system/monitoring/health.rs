@@ -37,6 +37,16 @@ fn assert_harmless(text: &str) {
     }
 }
 
+#[test]
+fn servers_on_several_loopback_addresses_have_their_own_metrics_ports_and_no_series_of_absent_peers() {
+    let cluster = Cluster::prepare(3, &[LAPTOP, &metrics_setting(3)]).at(|id| [127, 0, 0, id].into()).started();
+    let port = metrics_port(&cluster, 1);
+    assert_eq!([2, 3].map(|id| metrics_port(&cluster, id)), [port + 1, port + 2]);
+    let of_peer = |peer| gauge(port, &format!("ordain_path_bytes{{server=\"1\",peer=\"{peer}\""));
+    wait_for("the path to server 3", || of_peer(3));
+    assert_eq!(of_peer(4), None);
+}
+
 /// A file system in the mount namespace of a shell, which thaws it when its input ends, even if the test is killed.
 struct Disk(Running, PathBuf);
 

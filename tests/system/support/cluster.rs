@@ -88,7 +88,7 @@ impl Cluster {
         }
     }
 
-    fn at(mut self, address: fn(u8) -> Ipv4Addr) -> Self {
+    pub(crate) fn at(mut self, address: fn(u8) -> Ipv4Addr) -> Self {
         let line = |host: Ipv4Addr| format!("host = \"{host}\"");
         let mut text = fs::read_to_string(self.config()).unwrap();
         for id in self.ids() {

@@ -49,9 +49,16 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     let is_lost = |server: &&Report| is_live(server) && server.state == Some("lost");
     let lost = servers.iter().find(is_lost)?;
     let (id, instance) = (lost.id.unwrap_or(0), lost.instance.as_deref().unwrap_or("unknown"));
+    let has_parent = |server: &Report| is_live(server) && of_order(server, "parent").is_some_and(|parent| parent != 0);
+    let install = if servers.iter().any(has_parent) {
+        "if you have just restored, stop the servers that lack the successor, and give it to them with `ordain \
+         install-successor`; otherwise "
+    } else {
+        ""
+    };
     Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() >= majority_of(servers.len()) {
         format!(
-            "the memory of instance {instance} is lost; first check journal.dir on every server, and that its disk is mounted: \
+            "the memory of instance {instance} is lost; {install}first check journal.dir on every server, and that its disk is mounted: \
              the logs say where they looked. If that is right, before you stop a server, save what it holds: see `ordain \
              restore --help`, or to begin again at number 1, `ordain \
              new-instance --help`"
@@ -152,7 +159,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     }
     if text.is_empty() {
         return format!(
-            "{live} servers run, and too few are in touch with each other: check whether UDP gets through between them"
+            "{live} servers run, and too few are in touch with each other: if this lasts, check whether UDP gets through between them"
         );
     }
     format!(

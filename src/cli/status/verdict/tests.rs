@@ -173,6 +173,17 @@ fn a_lost_order_and_a_broken_network_are_told_apart() {
     assert!(line.contains("UDP"), "{line}");
 }
 
+#[test]
+fn a_half_done_restore_and_a_rollback_are_not_blamed_on_disks_or_the_network() {
+    let mut restored = up(1, "lost");
+    restored.metrics.insert("order".into(), serde_json::json!({"parent": 7}));
+    let (_, line) = said(&[restored, up(2, "lost"), up(3, "lost")]);
+    assert!(line.contains("install-successor"), "{line}");
+    let built = |id, state, commit: &str| Report { commit: Some(commit.into()), ..up(id, state) };
+    let (_, line) = said(&[built(1, "member", "new"), built(2, "no_quorum", "old"), built(3, "member", "new")]);
+    assert!(line.contains("server 2 has another build"), "{line}");
+}
+
 /// Every mix of servers about which nothing is certain, with at most one that has ended or is lost.
 #[test]
 fn nothing_is_to_be_stopped_or_given_up_without_evidence() {

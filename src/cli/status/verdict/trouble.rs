@@ -91,7 +91,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
             return Some(format!("server {id} is far behind, and copies the order: stop no other until it is done"));
         }
         _ if weak.is_some() => return weak,
-        Some("no_quorum") if server.commit.is_none() && all.iter().any(|other| other.commit.is_some()) => {
+        Some("no_quorum") if all.iter().any(|other| other.commit.is_some() && other.commit != server.commit) => {
             return Some(format!(
                 "server {id} has another build, and is in touch with too few others: upgrade it if their logs say that it is \
                  kept out; otherwise {}",
