@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the package on three hosts with a real systemd; has them order, lose a server, change keys, upgrade, reboot,
-# restart all at once, and be rid of it.
+# restart all at once, and be rid of it. Before that, it runs the README's commands on three such hosts.
 # The hosts are containers in network namespaces of their own. Needs root, and Debian's systemd-container and mmdebstrap.
 #   run.sh PROGRAM      the ordain to package, such as target/debug/ordain
 # Where it cannot run it says why, and fails if ORDAIN_TEST_REQUIRED is set. ORDAIN_TEST_RATE: requests a second.
@@ -89,7 +89,7 @@ cable() {
   ip link add e0 netns "$tag-$1" type veth peer name "p$1" netns "$tag-switch"
   ip -n "$tag-switch" link set "p$1" master br0 up
   ip -n "$tag-$1" link set e0 up
-  ip -n "$tag-$1" addr add "10.79.0.$2/24" dev e0
+  ip -n "$tag-$1" addr add "10.0.0.$2/24" dev e0
 }
 cable client 10
 for host in 1 2 3; do cable $host $host; done
@@ -114,15 +114,61 @@ boot() {
     </dev/null >>"$dir/console" 2>&1 &
   container[$host]=$!
 }
+new_hosts() {
+  for host in 1 2 3; do
+    assemble $host
+    boot $host
+  done
+  for host in 1 2 3; do until_true 60 "host $host is up" is_up $host; done
+  say "three hosts are up"
+}
+
+# ---- the README's commands, as they stand there; only the build is left out, and the load is shorter ----
+mapfile -t readme < <(awk '/^## / { here = $0 == "## Install under systemd" }
+  /^```/ { if (here && inside) exit; inside = here; next } inside' README.md)
+[ ${#readme[@]} = 5 ] || fail "the README has ${#readme[@]} commands for systemd, and this test runs 5"
+typed() { on "$1" bash -c "cd && $2" >"$work/typed-$1" 2>&1 || fail "host $1: $2: $(cat "$work/typed-$1")"; }
+new_hosts
+# The hosts have no checkout. So the first line runs here: its `cargo` gives PROGRAM, and its `dpkg` is each host's.
+# shellcheck disable=SC2317,SC2329 # `eval` calls them.
+old=$(
+  export CARGO_TARGET_DIR=$work/target program
+  cargo() { [ "$*" = "build --profile dist --locked" ] && install -D "$program" "$CARGO_TARGET_DIR/dist/ordain"; }
+  export -f cargo
+  dpkg() {
+    for host in 1 2 3; do
+      cp "$2" "$work/$host/root/root/" || return
+      typed "$host" "dpkg $1 $(basename "$2")"
+    done
+    echo "$2"
+  }
+  eval "${readme[0]}"
+) || fail "${readme[0]}"
+typed 1 "${readme[1]}"
+etc=$work/1/root/etc/ordain
+for host in 2 3; do cp -p "$etc/ordain.toml" "$etc/cluster.key" "$work/$host/root/etc/ordain/"; done
+# Each `systemctl` returns when all three servers run.
+starts=()
 for host in 1 2 3; do
-  assemble $host
-  boot $host
+  typed $host "${readme[2]//1/$host}" &
+  starts+=($!)
 done
-for host in 1 2 3; do until_true 60 "host $host is up" is_up $host; done
-say "three hosts are up"
+for start in "${starts[@]}"; do wait "$start"; done
+verdict=$(cut -s -d '"' -f 2 <<<"${readme[3]}")
+has_verdict() { on 1 bash -c "${readme[3]}" | grep -F "$verdict"; }
+until_true 60 "the status says '${verdict:?the README quotes none}'" has_verdict
+typed 1 "${readme[4]/--duration 30s/--duration 2s}"
+typed 1 "ordain hist plot load.hlog -o load.svg"
+say "the README's commands install a cluster that orders"
+for host in 1 2 3; do
+  kill -KILL "${leader[$host]}"
+  wait "${container[$host]}" || true
+  umount "$work/$host/root"
+  rm -r "${work:?}/$host"
+done
+new_hosts
 
 # ---- install ----
-old=$(systemd/package.sh --binary "$program" --version 1.0.0)
 new=$(systemd/package.sh --binary "$program" --version 1.0.1)
 for host in 1 2 3; do cp "$old" "$new" "$work/$host/root/root/"; done
 install() { on "$1" dpkg -i "/root/$(basename "$2")"; }
@@ -147,8 +193,7 @@ told() {
 log_has() { on "$1" journalctl -u "ordain@$2" -p "${4:-debug}" -o cat | grep -e "$3" >/dev/null; }
 told 1 1 'ordain init'
 begun=$(now)
-on 1 ordain init /etc/ordain --production --hosts 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null 2>&1
-etc=$work/1/root/etc/ordain
+on 1 ordain init /etc/ordain --production --hosts 10.0.0.1,10.0.0.2,10.0.0.3 >/dev/null 2>&1
 sed -i 's/^# profile = "standard"/profile = "laptop"/' "$etc/ordain.toml"
 for host in 2 3; do cp -p "$etc/ordain.toml" "$etc/cluster.key" "$work/$host/root/etc/ordain/"; done
 chmod 644 "$etc/cluster.key"
