@@ -1,0 +1,244 @@
+"""The commands and programs of the README, the concepts and the tutorials, taken from those pages. Needs root.
+
+Only the slow builds are not run: `SHIM` serves them with the program and the wheel under test.
+"""
+
+import contextlib
+import os
+import re
+import runpy
+import select
+import shlex
+import shutil
+import sqlite3
+import subprocess
+import sys
+import time
+import uuid
+from pathlib import Path
+
+import ordain
+import pytest
+from test_serve import replica
+
+ROOT = Path(__file__).parents[4]
+README, CONCEPTS = "README.md", "docs/README.md"
+QUICKSTART, WAREHOUSE, BANK = (f"docs/start/{name}.md" for name in ("quickstart", "replicated-service", "postgres"))
+TIMEOUT = 120
+
+SHIM = f"""#!/bin/sh -e
+case "${{0##*/}} $*" in
+  "cargo build --release") mkdir -p target/release; ln -s "$ORDAIN" target/release/ordain ;;
+  "cargo run --release -- "*) shift 3; exec "$ORDAIN" "$@" ;;
+  "python3 -m venv venv") "{sys.executable}" -m venv --without-pip venv; ln -s "$0" venv/bin/pip ;;
+  "pip install src/bindings/python")
+    test -f "$2/pyproject.toml"; ln -s "{Path(ordain.__file__).parent}" "${{0%/bin/pip}}"/lib/python*/site-packages ;;
+  *) echo "the test has no shim for: ${{0##*/}} $*" >&2; exit 127 ;;
+esac
+"""
+
+# What is tested outside this file: a page, a pattern for its code, the file that tests it, and the words that do so.
+ELSEWHERE = [
+    (README, r"dpkg -i .*", "tests/systemd/run.sh", "## Install under systemd"),
+    (README, r"ordain hist", "tests/systemd/run.sh", "ordain hist plot"),
+    (WAREHOUSE, r"(def tables|import os\n).*", "src/bindings/python/tests/test_warehouse.py", WAREHOUSE),
+    (BANK, r"(///?|let|CREATE) .*", "tests/tidy.rs", "fn the_code_of_the_postgres_tutorial_is_that_of_the_example"),
+    # These take minutes, or need a browser, so CI runs them with other options.
+    (README, r"cargo test", ".ci/run", "cargo test --workspace"),
+    (README, r"cargo doc --open", ".ci/run", "cargo doc -p ordain"),
+    (README, r"cargo bench -p ordain-bench -- summary --quick --rounds 3", ".ci/run", "for name in summary "),
+    (BANK, r"sudo apt-get install postgresql", ".ci/run", "apt-get install -y -qq postgresql"),
+    (BANK, r"cargo run --release --example postgres|kill -9", ".ci/run", "examples/postgres --quick"),
+]
+CLAIMS = []
+
+
+def code_of(page):
+    """Its fenced blocks, and the commands in its prose."""
+    fence = re.compile(r"^ *(```+|~~~+)[^\n]*\n(.*?)^ *\1", re.DOTALL | re.MULTILINE)
+    text = (ROOT / page).read_text()
+    command = r"(ordain|cargo|pip|python3?|mdbook|kill|systemctl|sudo|dpkg|\S*/\S+)\s"
+    inline = [it for it in re.findall(r"`([^`]+)`", fence.sub("", text)) if re.match(command, it)]
+    return [block for _, block in fence.findall(text)] + list(dict.fromkeys(inline))
+
+
+def find(page, start):
+    found = [it for it in code_of(page) if it.startswith(start)]
+    assert len(found) == 1, f"{page} has {len(found)} pieces of code that begin with {start!r}"
+    return found[0]
+
+
+def claims(page, *starts):
+    """Gives a test, as `code`, the blocks and inline commands of a page that begin with these words."""
+    CLAIMS.extend((page, start) for start in starts)
+    return pytest.mark.parametrize("code", [[(page, start) for start in starts]], ids=[page], indirect=True)
+
+
+@pytest.fixture
+def code(request):
+    return [find(*claim) for claim in request.param]
+
+
+def is_tested_elsewhere(page, text):
+    def matches(part):
+        return any(it == page and re.fullmatch(pattern, part, re.DOTALL) for it, pattern, *_ in ELSEWHERE)
+
+    return matches(text) or all(matches(line.partition("#")[0].strip()) for line in text.splitlines())
+
+
+def test_all_code_of_the_pages_has_a_test():
+    pages = [README, CONCEPTS, *(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/start/*.md"))]
+    left = {(page, it) for page in pages for it in code_of(page)} - {(it[0], find(*it)) for it in CLAIMS}
+    assert not [it for it in left if not is_tested_elsewhere(*it)], "claim it for a test, or add it to ELSEWHERE"
+    assert not [(file, words) for *_, file, words in ELSEWHERE if words not in (ROOT / file).read_text()]
+
+
+def until(holds):
+    deadline = time.monotonic() + TIMEOUT
+    while not (result := holds()):
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+    return result
+
+
+class Shell:
+    def __init__(self, bash, folder):
+        self.bash, self.folder, self.typed = bash, folder, 0
+
+    def enter(self, line):
+        """Returns the exit status and the output. A job goes on writing to the file `self.output`."""
+        print("$", line, file=sys.stderr, flush=True)
+        self.typed += 1
+        self.output = self.folder / f"output-{self.typed}"
+        print(f"eval {shlex.quote(line)} </dev/null >{self.output}; echo $?", file=self.bash.stdin, flush=True)
+        assert select.select([self.bash.stdout], [], [], TIMEOUT)[0], f"this does not end: {line}"
+        return int(self.bash.stdout.readline()), self.output.read_text()
+
+    def run(self, block):
+        """Enters each line, and holds it to its comment. Returns the output of the last."""
+        for line in block.splitlines():
+            if word := re.search(r'# repeat until it says "(.*)"', line):
+                until(lambda line=line, word=word: word[1] in re.findall(r"\w+", self.enter(line)[1]))
+            status, output = self.enter(line)
+            assert status == 0, f"{line}\n{output}"
+            if "# prints:" in line:
+                assert output.strip() == line.partition("# prints:")[2].strip()
+            # A reader types the next command later than a killed process frees its ports.
+            if line.startswith("kill -9 "):
+                self.enter(line.replace("kill -9", "wait"))
+        return output
+
+    def install(self):
+        """What the pages other than the quickstart take for granted."""
+        self.run("cargo build --release && python3 -m venv venv && PATH=$PWD/target/release:$PWD/venv/bin:$PATH")
+
+    def paste_export_of(self, dev):
+        self.run(f"{dev} &")
+        self.run(until(lambda: re.search(r"^export .*\n", self.output.read_text(), re.MULTILINE))[0])
+
+
+@pytest.fixture
+def shell(tmp_path):
+    """A bash with job control, in a stand-in for a checkout. It has its own ports, and all its jobs end with it."""
+    (tmp_path / "src").symlink_to(ROOT / "src")
+    (shims := tmp_path / "shims").mkdir()
+    for name in "cargo", "python3":
+        (shims / name).write_text(SHIM)
+        (shims / name).chmod(0o755)
+    env = {"PATH": f"{shims}:{os.environ['PATH']}", "TMPDIR": tmp_path, "ORDAIN": os.environ["ORDAIN"]}
+    command = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child", "bash"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, cwd=tmp_path, env=env, **pipes) as bash:
+        try:
+            shell = Shell(bash, tmp_path)
+            shell.run("set -m; ip link set lo up")
+            yield shell
+            bash.communicate("exit\n", timeout=5)
+        finally:
+            bash.kill()
+
+
+@claims(README, "cargo run")
+def test_the_demo_verifies_its_order(shell, code):
+    demo = [line for line in code[0].splitlines() if not is_tested_elsewhere(README, line)]
+    assert shell.run("\n".join(demo)).endswith("order verified\n")
+
+
+@claims(README, "ordain dev", "pip install", "import os", "use ordain")
+def test_the_rust_caller_gets_the_first_visit_from_the_python_service(shell, code):
+    dev, install, service, caller = code
+    crate, target = shell.folder / "caller", ROOT / "target/readme"
+    (crate / "src").mkdir(parents=True)
+    (crate / "src/main.rs").write_text(caller)
+    (crate / "Cargo.toml").write_text(
+        'package = { name = "caller", edition = "2024" }\nprofile.dev.debug = false\n[workspace]\n'
+        f'[dependencies]\nordain = {{ path = "{ROOT}", default-features = false }}\n'
+    )
+    shutil.copy(ROOT / "Cargo.lock", crate)
+    subprocess.run(["cargo", "build", "--quiet", "--target-dir", target], cwd=crate, check=True)
+    (shell.folder / "visits.py").write_text(service)
+    shell.install()
+    shell.paste_export_of(dev)
+    shell.run(f"{install}\npython visits.py a &\npython visits.py b &")
+    printed = re.search(r"This caller prints `(.*?)`", (ROOT / README).read_text())[1]
+    assert shell.run(shlex.quote(f"{target}/debug/caller")) == f"{printed}\n"
+
+
+@claims(README, "mdbook serve")
+def test_the_book_is_served(shell, code):
+    tools = ROOT / "target/book-tools/bin"
+    if not tools.exists() and "ORDAIN_TEST_REQUIRED" not in os.environ:
+        pytest.skip("NOT TESTED: .ci/book installs mdbook")
+    shutil.copytree(ROOT / "docs", shell.folder / "docs")
+    shell.run(f"PATH={shlex.quote(str(tools))}:$PATH {code[0]} &")
+    get = r"(exec 3<>/dev/tcp/localhost/3000; printf 'GET /start/quickstart.html HTTP/1.0\r\n\r\n' >&3; cat <&3)"
+    until(lambda: "notes.py" in shell.enter(get)[1])
+
+
+@claims(CONCEPTS, "result = ")
+def test_the_call_of_the_concepts_returns_the_outcome_of_the_first_participant(cluster, code, tmp_path):
+    (tmp_path / "call.py").write_text(code[0])
+    with contextlib.ExitStack() as stack:
+        for shard in 12, 30:
+            db = stack.enter_context(contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)))
+            stack.enter_context(replica(cluster, db, lambda db, call, shard=shard: b"paid at %d" % shard, shard))
+        names = {"client": stack.enter_context(ordain.Client(*cluster.address, timeout=60)), "uuid": uuid}
+        assert runpy.run_path(tmp_path / "call.py", names)["result"] == b"paid at 12"
+
+
+@claims(QUICKSTART, "cargo build", "import sqlite3", "python3 -m venv", "kill -9", "kill %%", "ordain stop")
+def test_the_quickstart(shell, code):
+    start, service, call, crash, *end = code
+    shell.run(start)
+    (shell.folder / "notes.py").write_text(service)
+    shell.run(call + crash)
+    until(lambda: shell.enter("ordain status --check --config d/ordain.toml")[0] == 0)
+    shell.run("\n".join(end))
+    until(lambda: not shell.run("jobs -r"))
+
+
+@claims(WAREHOUSE, "ordain dev", "python service.py", "done: ", "python -c")
+def test_the_warehouse_answers_from_each_of_its_replicas(shell, code):
+    dev, start, printed, add_c = code
+    start_a, _, call = start.splitlines()
+    shell.install()
+    shell.run("pip install src/bindings/python")
+    shell.paste_export_of(dev)
+    shell.run("cp -r src/bindings/python/examples/warehouse . && cd warehouse")
+    assert shell.run(start) == printed
+    assert shell.run(f"kill -9 %?'replica a'\n{call}") == "done: now 7\ndone: now 4\ndone: now 1\n"
+    assert shell.run(f"kill -9 %?'replica b'\n{start_a}\n{call}") == "done: now 6\ndone: now 3\ndone: now 0\n"
+    assert shell.run(f"{add_c}kill -9 %?'replica a'\n{call}") == printed
+
+
+@claims(BANK, "ordain keygen")
+def test_the_bank_gets_its_keys_and_registers_a_shard(shell, code):
+    rights = re.search(r"set \[`(act.allowed)`\]\S+\sto\s`(.*?)`", (ROOT / BANK).read_text())
+    serve = f"ordain serve --config d/ordain.toml --set journal.on=true --set '{rights[1]}={rights[2]}'"
+    shell.install()
+    shell.run(f"ordain init d\nfor id in 1 2 3; do {serve} --id $id & done")
+    until(lambda: shell.enter("ordain status --check --config d/ordain.toml")[0] == 0)
+    shell.run(code[0])
+    servers = "--servers 127.0.0.1:7101,127.0.0.1:7103,127.0.0.1:7105"
+    shell.run(f"ordain order {servers} --key teller-1.key --participants 1 --data transfer")
+    assert re.search(r"^ *1 ", shell.run(f"ordain participant list {servers} --key shard-1.key"), re.MULTILINE)
