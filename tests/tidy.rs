@@ -86,14 +86,16 @@ fn no_folder_is_a_heap() {
     assert!(counts.is_empty(), "more than {FILES_MAX} files; give a mechanism its own folder: {counts:#?}");
 }
 
-/// The product code of each file of `src/protocol`, without comments and tests, by its module's path from the crate's
-/// root.
-fn protocol_modules() -> BTreeMap<String, String> {
+/// The product code of each file of the crate in `src/<folder>`, without comments and tests, by its module's path. The
+/// crate's root has the folder's first name.
+fn modules_of(folder: &str) -> BTreeMap<String, String> {
+    let top = folder.split('/').next().unwrap();
     let module = |(path, text): (PathBuf, String)| {
-        let name = path.strip_prefix(root().join("src")).ok()?.with_extension("").to_str()?.replace('/', "::");
+        let inside = path.strip_prefix(root().join("src").join(folder)).ok()?.with_extension("");
+        let name = format!("{top}::{}", inside.to_str()?.replace('/', "::"));
         let product = text.split("#[cfg(test)]\nmod tests {").next()?;
         let code: Vec<&str> = product.lines().filter_map(|line| line.split("//").next()).collect();
-        let is_product = name.starts_with("protocol::") && !name.ends_with("::tests") && !name.ends_with("::compat");
+        let is_product = !name.contains("::tests") && !name.ends_with("::compat");
         is_product.then(|| (name.trim_end_matches("::mod").trim_end_matches("::lib").to_owned(), code.join("\n")))
     };
     sources().into_iter().filter_map(module).collect()
@@ -158,11 +160,16 @@ fn circles(modules: &BTreeMap<String, String>) -> Vec<String> {
 }
 
 #[test]
-fn files_of_the_protocol_import_in_no_circle() {
-    let modules = protocol_modules();
-    assert!(imports("protocol::replica", &modules).len() > 10, "imports are not recognised");
-    let circles = circles(&modules);
-    assert!(circles.is_empty(), "keep state and `impl Replica` in separate files:\n{}", circles.join("\n"));
+fn files_import_in_no_circle() {
+    assert!(imports("protocol::replica", &modules_of("protocol")).len() > 10, "imports are not recognised");
+    let bindings = ["core", "c", "java", "python"].map(|language| format!("bindings/{language}/src"));
+    let mut found = Vec::new();
+    for folder in ["protocol", "client", "cli"].into_iter().chain(bindings.iter().map(String::as_str)) {
+        let modules = modules_of(folder);
+        assert!(modules.len() > 4, "{folder} has only {} files", modules.len());
+        found.extend(circles(&modules).iter().map(|circle| format!("{folder}: {circle}")));
+    }
+    assert!(found.is_empty(), "move what both files need into one below them:\n{}", found.join("\n"));
 }
 
 /// The files outside `replica/` that may add methods to `Replica`: the steps of the protocol itself. A mechanism is a struct
@@ -174,12 +181,17 @@ const REPLICA_STEPS: &str = "
 
 #[test]
 fn only_steps_of_the_protocol_are_methods_of_the_replica() {
-    let modules = protocol_modules();
+    let modules = modules_of("protocol");
     let extends = |code: &str| code.lines().any(|line| line.starts_with("impl") && line.contains(" Replica<"));
     let found =
         modules.iter().filter(|(_, code)| extends(code)).filter_map(|(name, _)| name.strip_prefix("protocol::"));
     let outside: BTreeSet<&str> = found.filter(|name| name.split("::").next() != Some("replica")).collect();
     assert_eq!(outside, REPLICA_STEPS.split_whitespace().collect());
+    let is_above = |name: &str| matches!(name.split("::").nth(1), Some("replica" | "restore"));
+    for (name, _) in modules.iter().filter(|(name, code)| !is_above(name) && !extends(code)) {
+        let upward = imports(name, &modules).into_iter().find(|it| it.split("::").nth(1) == Some("replica"));
+        assert_eq!(upward, None, "the mechanism {name} lies below the replica");
+    }
 }
 
 #[test]

@@ -231,13 +231,9 @@ def test_the_warehouse_answers_from_each_of_its_replicas(shell, code):
     assert shell.run(f"{add_c}kill -9 %?'replica a'\n{call}") == printed
 
 
-@claims(BANK, "ordain keygen")
-def test_the_bank_gets_its_keys_and_registers_a_shard(shell, code):
-    rights = re.search(r"set \[`(act.allowed)`\]\S+\sto\s`(.*?)`", (ROOT / BANK).read_text())
-    serve = f"ordain serve --config d/ordain.toml --set journal.on=true --set '{rights[1]}={rights[2]}'"
+@claims(BANK, "ordain init")
+def test_the_bank_gets_its_keys_and_registers_its_shards(shell, code):
     shell.install()
-    shell.run(f"ordain init d\nfor id in 1 2 3; do {serve} --id $id & done")
-    until(lambda: shell.enter("ordain status --check --config d/ordain.toml")[0] == 0)
     shell.run(code[0])
     servers = "--servers 127.0.0.1:7101,127.0.0.1:7103,127.0.0.1:7105"
     shell.run(f"ordain order {servers} --key teller-1.key --participants 1 --data transfer")
