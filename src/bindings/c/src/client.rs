@@ -10,7 +10,7 @@ use ordain_binding::{Code, Error, Request, Result, drive};
 use crate::config::{COptions, Config, configured};
 use crate::object::Object;
 use crate::outcomes::{CTicket, write_ticket};
-use crate::{CError, Earlier, Out, Part, Wait, cleared, given, report, string, utf8};
+use crate::{CError, Earlier, Out, Part, Wait, cleared, given, report, slice, string, utf8};
 
 #[repr(C)]
 pub struct CRequest {
@@ -22,15 +22,6 @@ pub struct CRequest {
     history: u32,
     retry_token: *const c_char,
     user: u64,
-}
-
-pub(crate) unsafe fn slice<'a, T>(pointer: *const T, len: usize, name: &str) -> Result<&'a [T]> {
-    if len == 0 {
-        Ok(&[])
-    } else {
-        // SAFETY: the caller's array has `len` elements.
-        given(unsafe { pointer.as_ref().map(|_| std::slice::from_raw_parts(pointer, len)) }, name)
-    }
 }
 
 impl CRequest {

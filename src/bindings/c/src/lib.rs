@@ -69,6 +69,15 @@ fn cleared<'a, T>(out: Out<'a, *const T>, name: &str) -> Result<&'a mut *const T
     Ok(given(out, name)?.write(std::ptr::null()))
 }
 
+unsafe fn slice<'a, T>(pointer: *const T, len: usize, name: &str) -> Result<&'a [T]> {
+    if len == 0 {
+        Ok(&[])
+    } else {
+        // SAFETY: the caller's array has `len` elements.
+        given(unsafe { pointer.as_ref().map(|_| std::slice::from_raw_parts(pointer, len)) }, name)
+    }
+}
+
 unsafe fn string<'a>(pointer: *const c_char) -> Option<&'a CStr> {
     // SAFETY: the caller's strings end with a zero.
     (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) })

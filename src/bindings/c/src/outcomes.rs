@@ -6,10 +6,9 @@ use ordain_binding::ordain::types::PARTICIPANTS_MAX;
 use ordain_binding::ordain::{NodeId, OutcomeError, Outcomes, Span, Ticket, TxId};
 use ordain_binding::{Code, Error, Result};
 
-use crate::client::slice;
 use crate::config::{COptions, Config, configured};
 use crate::object::Object;
-use crate::{CError, Out, Part, Wait, cleared, given, report, text};
+use crate::{CError, Out, Part, Wait, cleared, given, report, slice, text};
 
 const OUTCOME_MAX: usize = ordain_binding::ordain::wire::data::relay::OUTCOME_MAX;
 /// What earlier headers promised. A program that was built with one may copy an outcome into so many bytes.

@@ -4,9 +4,11 @@
 //! array of bytes and returns one, and a call carries many requests and results. `codec` has the layout.
 //! **Safety.** A handle is the address of an [`Object`]. `ordain.Handle` frees it once no thread uses it.
 
+mod arrays;
 mod client;
 mod codec;
 mod objects;
+mod operation;
 mod outcomes;
 mod serve;
 
@@ -19,6 +21,7 @@ use std::ptr::null_mut;
 use jni_sys::{JNIEnv, jbyteArray, jclass, jint, jlong, jobject};
 use ordain_binding::catch;
 
+use self::arrays::{bytes_of, new_array};
 use self::codec::{Input, Output};
 use self::objects::Object;
 
@@ -62,27 +65,6 @@ pub unsafe extern "system" fn Java_ordain_Native_serve(
         let bytes = bytes_of(env, input, len);
         let done = catch(|| serve::JavaHost { env, service }.serve(&mut Input(&bytes)));
         if ((**env).v1_2.ExceptionCheck)(env) { null_mut() } else { new_array(env, &Output::new().finish(done)) }
-    }
-}
-
-unsafe fn bytes_of(env: *mut JNIEnv, array: jbyteArray, len: jint) -> Vec<u8> {
-    let mut bytes = vec![0_u8; usize::try_from(len).unwrap_or(0)];
-    // SAFETY: `bytes` has room for `len` bytes, and the caller's array has as many.
-    unsafe { ((**env).v1_1.GetByteArrayRegion)(env, array, 0, len, bytes.as_mut_ptr().cast()) };
-    bytes
-}
-
-/// Null if the JVM has no memory.
-unsafe fn new_array(env: *mut JNIEnv, bytes: &[u8]) -> jbyteArray {
-    let Ok(len) = jint::try_from(bytes.len()) else { return null_mut() };
-    // SAFETY: the environment is valid, and the new array has `len` bytes, like `bytes`.
-    unsafe {
-        let jni = &(**env).v1_1;
-        let array = (jni.NewByteArray)(env, len);
-        if !array.is_null() {
-            (jni.SetByteArrayRegion)(env, array, 0, len, bytes.as_ptr().cast());
-        }
-        array
     }
 }
 

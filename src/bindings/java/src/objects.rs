@@ -9,6 +9,7 @@ use ordain_binding::{ClientOptions, Error, Guarded, Query, Result, cursor_option
 
 use crate::client::Driver;
 use crate::codec::{Input, Output};
+use crate::operation::{no_check, unknown};
 use crate::outcomes;
 
 /// The operations, as `ordain.Native` numbers them.
@@ -46,15 +47,6 @@ pub(crate) enum Object {
     Outcomes(SharedOutcomes),
     Reader(Box<Exclusive<Reader>>),
     Registry(Box<Exclusive<Registry>>),
-}
-
-/// The JVM handles signals on threads of its own.
-pub(crate) fn no_check() -> Result<()> {
-    Ok(())
-}
-
-pub(crate) fn unknown(operation: i32) -> Error {
-    Error::argument(format_args!("operation {operation}: the jar and its native library do not match"))
 }
 
 pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {

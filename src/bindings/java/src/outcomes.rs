@@ -4,7 +4,7 @@ use ordain_binding::ordain::{Span, Ticket};
 use ordain_binding::shared::SharedOutcomes;
 
 use crate::codec::{Input, Output};
-use crate::objects::{no_check, unknown};
+use crate::operation::{no_check, unknown};
 
 pub(crate) const OPEN: i32 = 50;
 pub(crate) const TICKET: i32 = 51;

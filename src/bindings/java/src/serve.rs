@@ -10,8 +10,8 @@ use ordain_binding::serve::{End, Host, Verdict, serve};
 use ordain_binding::shared::connector;
 use ordain_binding::{Code, Error, Result};
 
+use crate::arrays::{bytes_of, new_array};
 use crate::codec::{Input, Output};
-use crate::{bytes_of, new_array};
 
 /// The steps, as `ordain.Service` numbers them.
 const EXECUTE: u32 = 1;

@@ -1,11 +1,14 @@
 //! Calls the Rust client from Python: without the GIL if the call waits, open to signals, and with its warnings logged.
 use std::cell::Cell;
+use std::path::Path;
 
-use ordain_binding::shared::warnings;
+use ordain_binding::ordain::Connector;
+use ordain_binding::shared::{self, warnings};
 use ordain_binding::{Code, Error, Result, interruptible};
 use pyo3::prelude::*;
+use pyo3::types::PyString;
 
-use crate::convert::exception;
+use crate::convert::{exception, number_or, wrong_type};
 
 thread_local! {
     /// What a signal handler has raised during this thread's call.
@@ -48,4 +51,17 @@ pub(crate) fn blocking<R: Send>(py: Python<'_>, call: impl FnOnce() -> Result<R>
 /// Like [`blocking`], for a call that waits inside the Rust client.
 pub(crate) fn checked<R: Send>(py: Python<'_>, call: impl FnOnce() -> Result<R> + Send) -> PyResult<R> {
     blocking(py, || interruptible(|| check().is_err(), call))
+}
+
+/// `servers` is one string or several. Names are resolved without the GIL.
+pub(crate) fn connector(
+    servers: &Bound<'_, PyAny>,
+    key: &Path,
+    instance: Option<&Bound<'_, PyAny>>,
+) -> PyResult<Connector> {
+    let instance = number_or(instance, "instance", 0)?;
+    let list =
+        if servers.is_instance_of::<PyString>() { servers.extract().map(|one| vec![one]) } else { servers.extract() };
+    let list: Vec<String> = list.map_err(|_| wrong_type(servers, "servers", "a str or a sequence of str"))?;
+    checked(servers.py(), || shared::connector(&list.join(","), key, instance))
 }

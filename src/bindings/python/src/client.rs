@@ -7,8 +7,8 @@ use ordain_binding::{Error, Request, ordain};
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 
-use crate::calls::{blocking, check, checked, returned};
-use crate::convert::{connector, exception, number, number_or, options, tx_id, wait, wrong_type};
+use crate::calls::{blocking, check, checked, connector, returned};
+use crate::convert::{exception, number, number_or, options, tx_id, wait, wrong_type};
 use crate::results::{Ended, Place, User, outcomes};
 
 /// The arguments of a request, in the types of Rust.

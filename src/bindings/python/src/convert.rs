@@ -1,15 +1,11 @@
 //! Converts arguments and errors.
-use std::path::Path;
-
-use ordain_binding::ordain::{Connector, Options, Span, TxId};
-use ordain_binding::{ClientOptions, Error, shared};
+use ordain_binding::ordain::{Options, Span, TxId};
+use ordain_binding::{ClientOptions, Error};
 use pyo3::exceptions::{PyOverflowError, PyTypeError};
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBytes, PyString, PyType};
-
-use crate::calls::checked;
+use pyo3::types::{PyBytes, PyType};
 
 /// Longer waits are as good as endless, and could overflow a deadline.
 const WAIT_MAX_S: f64 = 1e9;
@@ -85,19 +81,6 @@ pub(crate) fn tx_id(value: &Bound<'_, PyAny>) -> PyResult<TxId> {
 
 pub(crate) fn uuid(py: Python<'_>, tx: TxId) -> PyResult<Bound<'_, PyAny>> {
     uuid_class(py)?.call1((py.None(), PyBytes::new(py, &tx.bytes())))
-}
-
-/// `servers` is one string or several. Names are resolved without the GIL.
-pub(crate) fn connector(
-    servers: &Bound<'_, PyAny>,
-    key: &Path,
-    instance: Option<&Bound<'_, PyAny>>,
-) -> PyResult<Connector> {
-    let instance = number_or(instance, "instance", 0)?;
-    let list =
-        if servers.is_instance_of::<PyString>() { servers.extract().map(|one| vec![one]) } else { servers.extract() };
-    let list: Vec<String> = list.map_err(|_| wrong_type(servers, "servers", "a str or a sequence of str"))?;
-    checked(servers.py(), || shared::connector(&list.join(","), key, instance))
 }
 
 pub(crate) fn options(py: Python<'_>, timeout: f64, in_flight_max: usize) -> PyResult<Options> {

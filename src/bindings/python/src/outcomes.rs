@@ -9,9 +9,9 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyType;
 
-use crate::calls::{blocking, check, returned};
+use crate::calls::{blocking, check, connector, returned};
 use crate::client::bytes;
-use crate::convert::{self, connector, exception, named, number_or, wait};
+use crate::convert::{self, exception, named, number_or, wait};
 
 /// The id of a question, with its outcome or its error.
 type Ended = (u32, Vec<u8>, Option<PyErr>);

@@ -8,8 +8,8 @@ use ordain_binding::{Error, Query};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
-use crate::calls::{blocking, check, checked, returned};
-use crate::convert::{connector, number, number_or, options, tx_id, wait, wrong_type};
+use crate::calls::{blocking, check, checked, connector, returned};
+use crate::convert::{number, number_or, options, tx_id, wait, wrong_type};
 use crate::results::{Batch, Transaction, bookmark, transactions};
 
 #[pyfunction]

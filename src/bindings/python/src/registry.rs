@@ -7,8 +7,8 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyType;
 
-use crate::calls::{blocking, check, returned};
-use crate::convert::{connector, named, number, options, wait};
+use crate::calls::{blocking, check, connector, returned};
+use crate::convert::{named, number, options, wait};
 
 fn backlog(py: Python<'_>, state: BacklogState) -> PyResult<Bound<'_, PyAny>> {
     static BACKLOG: PyOnceLock<Py<PyType>> = PyOnceLock::new();

@@ -7,8 +7,8 @@ use ordain_binding::{Code, Error, Result};
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 
-use crate::calls::{blocking, check};
-use crate::convert::{connector, number, wait};
+use crate::calls::{blocking, check, connector};
+use crate::convert::{number, wait};
 use crate::results::Transaction;
 
 struct PyHost {

@@ -10,7 +10,8 @@ use ordain::types::LocalTime;
 use ordain::{Client, Handle, Options, Place, Span, TxId};
 
 use super::socket::{Driven, Shared, Turn};
-use super::{Check, warnings};
+use super::waiting::Check;
+use super::warnings;
 use crate::arguments::Request;
 use crate::error::{Code, Error, Result};
 

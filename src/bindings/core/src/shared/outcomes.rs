@@ -5,8 +5,8 @@ use ordain::engine::clock;
 use ordain::types::LocalTime;
 use ordain::{Connector, NodeId, Outcomes, Question, Span};
 
-use super::Check;
 use super::socket::{Driven, Shared, Turn};
+use super::waiting::Check;
 use crate::error::{Error, Result};
 
 fn open(outcomes: &mut Option<Outcomes>) -> Result<&mut Outcomes> {

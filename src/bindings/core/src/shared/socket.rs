@@ -14,7 +14,7 @@ use ordain::Span;
 use ordain::engine::{clock, poll};
 use ordain::types::LocalTime;
 
-use super::{CHECK_EVERY, Check, duration, lock};
+use super::waiting::{CHECK_EVERY, Check, duration, lock};
 use crate::error::{Error, Result};
 use crate::guarded::{Guarded, Owner};
 

@@ -6,7 +6,8 @@ use ordain::types::LocalTime;
 use ordain::{Batch, Span, Subscription};
 
 use super::socket::{Driven, Shared, Turn};
-use super::{Check, warnings};
+use super::waiting::Check;
+use super::warnings;
 use crate::error::{Error, Result};
 
 /// A transaction that comes this soon after opening saves the program an empty batch.
