@@ -22,7 +22,7 @@ mod _native {
     #[pymodule_export]
     use super::registry::Registry;
     #[pymodule_export]
-    use super::results::{Batch, Outcome, Place, Reply, Transaction};
+    use super::results::{Batch, Place, Reply, SendOutcome, Transaction};
     #[pymodule_export]
     use super::serve::_serve;
 }

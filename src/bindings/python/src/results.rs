@@ -80,8 +80,9 @@ impl Place {
     }
 }
 
-#[pyclass(frozen, module = "ordain")]
-pub(crate) struct Outcome {
+/// How a send has ended.
+#[pyclass(frozen, name = "Outcome", module = "ordain")]
+pub(crate) struct SendOutcome {
     tx: Id,
     #[pyo3(get)]
     user: Py<PyAny>,
@@ -133,12 +134,12 @@ pub(crate) type User = (Option<Py<PyAny>>, bool);
 
 #[derive(IntoPyObject)]
 pub(crate) enum Ended {
-    Send(Outcome),
+    Send(SendOutcome),
     Call(Reply),
 }
 
-pub(crate) fn outcomes(py: Python<'_>, ended: Vec<shared::Outcome<User>>) -> PyResult<Vec<Ended>> {
-    let outcomes = ended.into_iter().map(|shared::Outcome { tx, user, result, reply }| {
+pub(crate) fn outcomes(py: Python<'_>, ended: Vec<shared::Finished<User>>) -> PyResult<Vec<Ended>> {
+    let outcomes = ended.into_iter().map(|shared::Finished { tx, user, result, reply }| {
         let (user, is_call) = user.unwrap_or_default();
         let (tx, user, result) =
             (tx.bytes(), user.unwrap_or_else(|| py.None()), result.map_err(|it| error_fields(&it)));
@@ -146,16 +147,16 @@ pub(crate) fn outcomes(py: Python<'_>, ended: Vec<shared::Outcome<User>>) -> PyR
             (Ok(place), Some(reply)) => {
                 Ended::Call(Reply { tx, user, place: Some(place), result: reply.map_err(|it| error_fields(&it)) })
             }
-            (Ok(place), None) => Ended::Send(Outcome { tx, user, result: Ok(Py::new(py, Place::from(place))?) }),
+            (Ok(place), None) => Ended::Send(SendOutcome { tx, user, result: Ok(Py::new(py, Place::from(place))?) }),
             (Err(error), _) if is_call => Ended::Call(Reply { tx, user, place: None, result: Err(error) }),
-            (Err(error), _) => Ended::Send(Outcome { tx, user, result: Err(error) }),
+            (Err(error), _) => Ended::Send(SendOutcome { tx, user, result: Err(error) }),
         })
     });
     outcomes.collect()
 }
 
 #[pymethods]
-impl Outcome {
+impl SendOutcome {
     #[new]
     fn new(tx: Id, user: Py<PyAny>, place: Option<Py<Place>>, error: Option<ErrorFields>) -> Self {
         Self { tx, user, result: place.ok_or(error.unwrap_or_default()) }

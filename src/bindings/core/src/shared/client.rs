@@ -32,7 +32,7 @@ pub enum Channel {
 }
 
 /// How a request has ended.
-pub struct Outcome<U> {
+pub struct Finished<U> {
     /// Its transaction.
     pub tx: TxId,
     /// What was submitted with it.
@@ -45,7 +45,7 @@ pub struct Outcome<U> {
 
 struct Queue<U> {
     in_flight: usize,
-    outcomes: Vec<Outcome<U>>,
+    outcomes: Vec<Finished<U>>,
     /// A request was refused for backpressure, whose end is to end the next poll.
     was_held_back: bool,
 }
@@ -70,7 +70,7 @@ struct Failures {
 }
 
 impl Failures {
-    fn add<U>(&mut self, outcome: &Outcome<U>) {
+    fn add<U>(&mut self, outcome: &Finished<U>) {
         let Err(error) = &outcome.result else { return };
         self.count += 1;
         self.named.extend((self.count <= NAMED_MAX).then(|| outcome.tx.to_string()));
@@ -139,7 +139,7 @@ impl<U> State<U> {
             let Some((_, channel, user)) = self.requests.remove(&sent.user) else { continue };
             let result = sent.result.map_err(|error| reason.cloned().unwrap_or_else(|| error.into()));
             let reply = sent.outcome.map(|it| it.map_err(|error| reason.cloned().unwrap_or_else(|| error.into())));
-            let outcome = Outcome { tx: sent.tx, user, result, reply };
+            let outcome = Finished { tx: sent.tx, user, result, reply };
             if let Some(queue) = self.queues.get_mut(&channel) {
                 queue.in_flight -= 1;
                 queue.outcomes.push(outcome);
@@ -260,7 +260,7 @@ impl<U: Send + 'static> SharedClient<U> {
     }
 
     /// Sends a request and waits until it has ended, all within the timeout.
-    pub fn send(&self, request: &Request<'_>, check: Check) -> Result<Outcome<U>> {
+    pub fn send(&self, request: &Request<'_>, check: Check) -> Result<Finished<U>> {
         let until = clock::monotonic().plus(self.timeout);
         let number = self.sends.fetch_add(1, Ordering::Relaxed);
         let channel = Channel::Blocked(number);
@@ -278,7 +278,7 @@ impl<U: Send + 'static> SharedClient<U> {
     }
 
     /// Waits at most `wait` for outcomes of a channel, or for the end of backpressure.
-    pub fn poll(&self, channel: Channel, wait: Span, check: Check) -> Result<Vec<Outcome<U>>> {
+    pub fn poll(&self, channel: Channel, wait: Span, check: Check) -> Result<Vec<Finished<U>>> {
         self.shared.wait(Turn::Any, clock::monotonic().plus(wait), check, |state, is_late| {
             let (has_room, is_closing) = (!self.has_line() && !state.is_held_back(), state.is_closing);
             let queue = state.queue(channel);
@@ -306,7 +306,7 @@ impl<U: Send + 'static> SharedClient<U> {
     }
 
     /// For the program's exit: waits like [`Self::close`], but closes only if there is a failure to report.
-    pub fn finish(&self, check: Check) -> Vec<Outcome<U>> {
+    pub fn finish(&self, check: Check) -> Vec<Finished<U>> {
         let until = clock::monotonic().plus(self.timeout.min(CLOSE_WAIT));
         let is_well = self.shared.wait(Turn::Any, until, check, |state, is_late| {
             if state.has_polled_requests() {
@@ -320,7 +320,7 @@ impl<U: Send + 'static> SharedClient<U> {
 
     /// Refuses new requests, waits at most `wait` for those in flight, and gives up the rest. Warns of failures that
     /// nobody has collected. Returns the uncollected outcomes of channel 0.
-    pub fn close(&self, wait: Option<Span>, check: Check) -> Vec<Outcome<U>> {
+    pub fn close(&self, wait: Option<Span>, check: Check) -> Vec<Finished<U>> {
         let (now, wait) = (clock::monotonic(), wait.unwrap_or(self.timeout.min(CLOSE_WAIT)));
         let text = "the client was closed before an answer came; the transaction may still be ordered, so retry it with \
                     the same id";

@@ -21,7 +21,7 @@ use std::path::Path;
 
 use ordain::{Connector, Identity, Instance};
 
-pub use self::client::{Channel, Outcome, SharedClient, retry_token};
+pub use self::client::{Channel, Finished, SharedClient, retry_token};
 pub use self::exclusive::Exclusive;
 pub use self::outcomes::SharedOutcomes;
 pub use self::subscription::SharedSubscription;
