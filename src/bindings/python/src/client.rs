@@ -9,7 +9,7 @@ use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 
 use crate::calls::{blocking, check, checked, connector, returned};
 use crate::convert::{exception, number, number_or, options, tx_id, wait, wrong_type};
-use crate::results::{Ended, Place, User, outcomes};
+use crate::results::{Ended, Place, outcomes};
 
 /// The arguments of a request, in the types of Rust.
 struct Arguments<'py> {
@@ -61,7 +61,7 @@ pub(crate) fn bytes<'py>(data: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyByte
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
-pub(crate) struct Client(SharedClient<User>);
+pub(crate) struct Client(SharedClient<Py<PyAny>>);
 
 #[pymethods]
 impl Client {
@@ -122,38 +122,24 @@ impl Client {
         retry_token: Option<&str>,
         user: Option<Py<PyAny>>,
     ) -> PyResult<bool> {
-        self._offer(tx, participants, data, history, retry_token, (user, false))
+        self._submit_to(0, tx, participants, data, history, retry_token, user, false, false)
     }
 
-    fn _offer(
-        &self,
-        tx: &Bound<'_, PyAny>,
-        participants: &Bound<'_, PyAny>,
-        data: Option<&Bound<'_, PyAny>>,
-        history: Option<&Bound<'_, PyAny>>,
-        retry_token: Option<&str>,
-        user: User,
-    ) -> PyResult<bool> {
-        let arguments = Arguments::of(tx, participants, data, history)?;
-        returned(
-            tx.py(),
-            self.0.try_submit(&arguments.request(retry_token, user.1), Channel::Polled(0), &mut Some(user)),
-        )
-    }
-
-    /// The lowest bit of the channel says that these are calls.
+    #[expect(clippy::too_many_arguments, reason = "a tuple would cost Python an allocation for each request")]
     fn _submit_to(
         &self,
         channel: u64,
         tx: &Bound<'_, PyAny>,
         participants: &Bound<'_, PyAny>,
         data: Option<&Bound<'_, PyAny>>,
-        user: Option<Py<PyAny>>,
+        history: Option<&Bound<'_, PyAny>>,
+        retry_token: Option<&str>,
+        mut user: Option<Py<PyAny>>,
+        is_call: bool,
         wait: bool,
     ) -> PyResult<bool> {
-        let (arguments, is_call) = (Arguments::of(tx, participants, data, None)?, channel & 1 == 1);
-        let (request, channel, mut user) =
-            (arguments.request(None, is_call), Channel::Polled(channel), Some((user, is_call)));
+        let arguments = Arguments::of(tx, participants, data, history)?;
+        let (request, channel) = (arguments.request(retry_token, is_call), Channel::Polled(channel));
         if wait {
             return blocking(tx.py(), || self.0.submit(&request, channel, user, check)).map(|()| true);
         }

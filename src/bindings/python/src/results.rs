@@ -129,27 +129,21 @@ impl Reply {
     }
 }
 
-/// What is submitted with a request: the program's value, and whether it is a call.
-pub(crate) type User = (Option<Py<PyAny>>, bool);
-
 #[derive(IntoPyObject)]
 pub(crate) enum Ended {
     Send(SendOutcome),
     Call(Reply),
 }
 
-pub(crate) fn outcomes(py: Python<'_>, ended: Vec<shared::Finished<User>>) -> PyResult<Vec<Ended>> {
+pub(crate) fn outcomes(py: Python<'_>, ended: Vec<shared::Finished<Py<PyAny>>>) -> PyResult<Vec<Ended>> {
     let outcomes = ended.into_iter().map(|shared::Finished { tx, user, result, reply }| {
-        let (user, is_call) = user.unwrap_or_default();
-        let (tx, user, result) =
-            (tx.bytes(), user.unwrap_or_else(|| py.None()), result.map_err(|it| error_fields(&it)));
-        Ok(match (result, reply) {
-            (Ok(place), Some(reply)) => {
-                Ended::Call(Reply { tx, user, place: Some(place), result: reply.map_err(|it| error_fields(&it)) })
+        let (tx, user) = (tx.bytes(), user.unwrap_or_else(|| py.None()));
+        Ok(match (result.map_err(|it| error_fields(&it)), reply) {
+            (place, Some(reply)) => {
+                Ended::Call(Reply { tx, user, place: place.ok(), result: reply.map_err(|it| error_fields(&it)) })
             }
             (Ok(place), None) => Ended::Send(SendOutcome { tx, user, result: Ok(Py::new(py, Place::from(place))?) }),
-            (Err(error), _) if is_call => Ended::Call(Reply { tx, user, place: None, result: Err(error) }),
-            (Err(error), _) => Ended::Send(SendOutcome { tx, user, result: Err(error) }),
+            (Err(error), None) => Ended::Send(SendOutcome { tx, user, result: Err(error) }),
         })
     });
     outcomes.collect()

@@ -39,7 +39,7 @@ pub struct Finished<U> {
     pub user: Option<U>,
     /// Its place, or why it has none.
     pub result: Result<Place>,
-    /// For a call that has a place: the participant's result, or why that did not come.
+    /// For a call: the participant's result, or why that did not come.
     pub reply: Option<Result<Vec<u8>>>,
 }
 
@@ -52,7 +52,8 @@ struct Queue<U> {
 
 struct State<U> {
     client: Option<Client>,
-    requests: HashMap<u64, (Handle, Channel, Option<U>)>,
+    /// The last field says that it is a call.
+    requests: HashMap<u64, (Handle, Channel, Option<U>, bool)>,
     queues: BTreeMap<Channel, Queue<U>>,
     submitted: u64,
     in_flight_max: usize,
@@ -109,7 +110,7 @@ impl<U> State<U> {
     }
 
     fn has_polled_requests(&self) -> bool {
-        self.requests.values().any(|(_, channel, _)| matches!(channel, Channel::Polled(_)))
+        self.requests.values().any(|(_, channel, ..)| matches!(channel, Channel::Polled(_)))
     }
 
     fn is_held_back(&self) -> bool {
@@ -126,7 +127,7 @@ impl<U> State<U> {
             Some(Err(error)) if error.code != Code::Full => return Err(error),
             _ => return Ok(false),
         };
-        self.requests.insert(id, (handle, channel, user.take()));
+        self.requests.insert(id, (handle, channel, user.take(), request.is_call));
         self.submitted += 1;
         let queue = self.queue(channel);
         (queue.in_flight, queue.was_held_back) = (queue.in_flight + 1, false);
@@ -136,9 +137,10 @@ impl<U> State<U> {
     /// Moves results to their channels. `reason` replaces their errors.
     fn collect(&mut self, reason: Option<&Error>) {
         while let Some(sent) = self.client.as_mut().and_then(Client::next_sent) {
-            let Some((_, channel, user)) = self.requests.remove(&sent.user) else { continue };
+            let Some((_, channel, user, is_call)) = self.requests.remove(&sent.user) else { continue };
             let result = sent.result.map_err(|error| reason.cloned().unwrap_or_else(|| error.into()));
             let reply = sent.outcome.map(|it| it.map_err(|error| reason.cloned().unwrap_or_else(|| error.into())));
+            let reply = reply.or_else(|| result.as_ref().err().filter(|_| is_call).cloned().map(Err));
             let outcome = Finished { tx: sent.tx, user, result, reply };
             if let Some(queue) = self.queues.get_mut(&channel) {
                 queue.in_flight -= 1;
@@ -151,7 +153,7 @@ impl<U> State<U> {
 
     fn give_up(&mut self, is_chosen: impl Fn(Channel) -> bool, reason: Option<&Error>) {
         let Some(client) = &mut self.client else { return };
-        let chosen = self.requests.values().filter(|(_, channel, _)| is_chosen(*channel));
+        let chosen = self.requests.values().filter(|(_, channel, ..)| is_chosen(*channel));
         chosen.for_each(|(handle, ..)| client.give_up(*handle));
         self.collect(reason);
     }

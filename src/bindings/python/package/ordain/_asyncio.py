@@ -177,7 +177,7 @@ class AsyncClient:
             nonlocal ids
             try:
                 ids = ids if isinstance(ids, (list, tuple, str, bytes)) else list(ids)
-                is_taken = self._native._offer(tx, ids, data, history, token, (future, is_call))
+                is_taken = self._native._submit_to(0, tx, ids, data, history, token, future, is_call, False)
             except BaseException:
                 # With `in_order`, the requests behind this one must not pass it.
                 self._native._stop()

@@ -25,8 +25,8 @@ _LINGER = 0.001
 _LONG_WAIT = 60
 # How long closing waits for the last acknowledgement.
 ACK_WAIT = 2.0
-# An odd channel is one of calls.
-_channels = itertools.count(2, 2)
+# Channel 0 is that of `submit`.
+_channels = itertools.count(1)
 _open: "weakref.WeakValueDictionary[int, Client | Subscription]" = weakref.WeakValueDictionary()
 
 
@@ -101,13 +101,15 @@ class Client(_native.Client, _Closing):
         `transactions` raises, the outcomes of all before it are yielded first. If you leave the loop early, those in
         flight go on, and this thread's next call discards their outcomes.
         """
-        return self._many(transactions, next(_channels))
+        return self._many(transactions, next(_channels), is_call=False)
 
     def call_many(self, transactions: Iterable[tuple[UUID, Iterable[int], Data]]) -> Iterator[Reply]:
         """Like `send_many`, for calls: each is yielded once its first participant has given its result."""
-        return self._many(transactions, next(_channels) + 1)
+        return self._many(transactions, next(_channels), is_call=True)
 
-    def _many(self, transactions: Iterable[tuple[UUID, Iterable[int], Data]], channel: int) -> Iterator[Any]:
+    def _many(
+        self, transactions: Iterable[tuple[UUID, Iterable[int], Data]], channel: int, is_call: bool
+    ) -> Iterator[Any]:
         latest = vars(self._latest)
         latest["channel"] = channel
         pending, due = 0, 0.0
@@ -131,7 +133,7 @@ class Client(_native.Client, _Closing):
         try:
             for index, (tx, ids, data) in enumerate(transactions):
                 participants = ids if isinstance(ids, sequences) else list(ids)
-                while not submit(channel, tx, participants, data, index, not pending):
+                while not submit(channel, tx, participants, data, None, None, index, is_call, not pending):
                     yield from collect(0.05)
                 pending += 1
                 if now() >= due:

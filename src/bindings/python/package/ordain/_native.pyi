@@ -155,10 +155,16 @@ class Client:
         Returns the outcomes of `submit` that were not collected, and logs a warning if any of them is an error.
         """
     def _submit_to(
-        self, channel: int, tx: UUID, participants: Iterable[int], data: Data, user: object, wait: bool
-    ) -> bool: ...
-    def _offer(
-        self, tx: UUID, ids: Iterable[int], data: Data, history: int, token: str | None, user: tuple[object, bool]
+        self,
+        channel: int,
+        tx: UUID,
+        participants: Iterable[int],
+        data: Data,
+        history: int | None,
+        retry_token: str | None,
+        user: object,
+        is_call: bool,
+        wait: bool,
     ) -> bool: ...
     def _poll(self, channel: int, timeout: float | None) -> list[Any]: ...
     def _finish(self) -> None: ...
