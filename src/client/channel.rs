@@ -4,9 +4,10 @@
 //! turn it off. Only with `ALLOW_CLEAR`, and while none requires it, a server that does not ask gets them in clear.
 //! **Not here**: asking before a transaction is sent. Callers do that after `CLEAR_TTL`.
 
-use ordain_types::{Principal, ServerId, ServerSet, Span};
+use ordain_types::{Principal, Refusal, ServerId, ServerSet, Span};
 use ordain_wire::auth::PrincipalKey;
 use ordain_wire::bulk::Extras;
+use ordain_wire::client::{Fault, Refused};
 use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces, is_encrypted};
 use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Opened, PAYLOAD_MIN, body_max, open_server};
 
@@ -106,6 +107,11 @@ impl Channel {
             self.asked = if self.allows_clear { self.asked.max(said) } else { Encryption::Required };
         }
     }
+}
+
+/// Whether a server could not read a datagram, as one of an older release cannot read newer messages.
+pub(crate) fn is_unreadable(refused: &Refused) -> bool {
+    (refused.reason, refused.detail) == (Refusal::Malformed, Fault::Unreadable.code())
 }
 
 #[cfg(test)]

@@ -12,8 +12,9 @@ use ordain_types::{Instance, Refusal, ServerId};
 use ordain_wire::PAYLOAD_DEFAULT;
 use ordain_wire::auth::PrincipalKey;
 
-use super::instance_quorum::InstanceVotes;
-use super::sans_io::Machine;
+use crate::instance_quorum::InstanceVotes;
+use crate::sans_io::machine::Machine;
+pub use crate::sans_io::types::RefusedSession;
 
 /// Where a cluster's servers are, and the identity with which a client talks to them.
 #[derive(Clone, Debug)]
@@ -28,9 +29,6 @@ pub struct Cluster {
     /// (`docs/operate/networks.md`).
     pub payload_max: usize,
 }
-
-/// Why a server refused a session, and the instance that it reported as lost, if any.
-pub type RefusedSession = (Refusal, Option<Instance>);
 
 /// Why each server did not open a session. `Display` prints it for an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,8 +15,3 @@ impl super::trace::Writer {
         std::fs::File::create(path).map(Self::begin)
     }
 }
-
-pub(super) mod old_pages {
-    /// The most records that a FOLLOW of a released client asks for.
-    pub const CREDIT_MAX: u32 = 65_536;
-}

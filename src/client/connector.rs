@@ -5,15 +5,12 @@ use std::net::SocketAddr;
 use std::{fmt, io};
 
 use ordain_keys::Identity;
-use ordain_types::{Instance, NodeId, SERVERS_MAX, Span, majority_of, typed};
-use ordain_wire::data::cursor::CursorId;
+use ordain_types::{Instance, SERVERS_MAX, majority_of, typed};
 
-use super::cluster::Cluster;
-use super::names::{self, Host, Names};
-use super::query::{QueryError, Reader};
-use super::subscription::{Bookmark, Subscription, SubscriptionError};
-use super::tx_host::{AsyncClient, Client, OpenError, Options, OrderError, Provisional};
-use super::warnings::Warnings;
+use crate::cluster::Cluster;
+use crate::names::{self, Host, Names};
+use crate::tx_host::error::OpenError;
+use crate::warnings::Warnings;
 
 /// Opens clients, subscriptions and readers that follow their servers' host names.
 ///
@@ -36,10 +33,10 @@ pub struct Connector {
     #[doc(hidden)]
     pub cluster: Cluster,
     /// Empty if all servers were given by address.
-    hosts: Vec<Host>,
-    has_threads: bool,
+    pub(super) hosts: Vec<Host>,
+    pub(super) has_threads: bool,
     /// A warning for each name that did not resolve.
-    missing: Vec<String>,
+    pub(super) missing: Vec<String>,
     pub(super) instance: Instance,
     pub(super) warnings: Warnings,
     pub(super) is_in_order: bool,
@@ -139,9 +136,9 @@ impl Connector {
     /// Makes each client keep its order: no transaction is ordered after one that the same client sent later, however
     /// many are in flight.
     ///
-    /// If one fails, so do all behind it, until the program calls [`Client::resume`]. Such a client stays with one server
-    /// while that works, always [insists](Options::insist), and gets no provisional places. Its first transaction keeps
-    /// older releases out of the cluster.
+    /// If one fails, so do all behind it, until the program calls [`Client::resume`](crate::Client::resume). Such a
+    /// client stays with one server while that works, always [insists](crate::Options::insist), and gets no provisional
+    /// places. Its first transaction keeps older releases out of the cluster.
     #[must_use]
     pub fn in_order(self) -> Self {
         Self { is_in_order: true, ..self }
@@ -160,95 +157,12 @@ impl Connector {
         &self.cluster
     }
 
-    /// Creates a client, and waits until it has a session.
-    ///
-    /// # Errors
-    /// As [`Client::connect`].
-    pub fn connect(&self, options: Options) -> Result<Client, OrderError> {
-        self.client(options)?.await_session()
-    }
-
-    /// Creates a client without waiting for the servers.
-    ///
-    /// # Errors
-    /// As [`Client::open`].
-    pub fn client(&self, options: Options) -> Result<Client, OpenError> {
-        let instance = if options.instance == Instance::NONE { self.instance } else { options.instance };
-        Client::open_with(self, Options { instance, ..options })
-    }
-
-    /// Creates a client for async code, without waiting for the servers.
-    ///
-    /// # Errors
-    /// As [`AsyncClient::open`].
-    pub fn async_client(&self, options: Options) -> Result<AsyncClient, OrderError> {
-        Ok(AsyncClient::start(self.client(Options { provisional: Provisional::Hold, ..options })?)?)
-    }
-
-    /// Subscribes to a participant's transactions after a bookmark, or with `None` to the whole order. It does not wait
-    /// for a server. For async code, there is [`Subscription::into_async`].
-    ///
-    /// # Errors
-    /// As [`Subscription::open`], and if the bookmark is of another sequence, or not of the expected instance.
-    pub fn subscribe(&self, participant: Option<NodeId>, after: Bookmark) -> Result<Subscription, SubscriptionError> {
-        self.subscribe_at(CursorId::unnamed(participant), after)
-    }
-
-    /// Like [`Connector::subscribe`], but acknowledgements move this [cursor](crate::Registry::add_cursor). The bookmark
-    /// alone says where reading begins, and may be another replica's.
-    ///
-    /// # Errors
-    /// As [`Connector::subscribe`].
-    pub fn subscribe_at(&self, cursor: CursorId, after: Bookmark) -> Result<Subscription, SubscriptionError> {
-        let participant = cursor.participant();
-        let mut position = after.position_in(participant)?;
-        if position.instance == Instance::NONE {
-            position.instance = self.instance;
-        } else if ![Instance::NONE, position.instance].contains(&self.instance) {
-            return Err(SubscriptionError::OtherInstance { expected: position.instance, running: self.instance });
-        }
-        Ok(Subscription::open_with(self, participant, position, None, false)?.knowing(cursor, after.landmark))
-    }
-
-    /// Creates a reader whose calls fail after `timeout` without an answer. A [`Registry`](crate::Registry) is made
-    /// from one.
-    ///
-    /// # Errors
-    /// As [`Reader::new`].
-    pub fn reader(&self, timeout: Span) -> Result<Reader, QueryError> {
-        Reader::open_with(self, None, timeout)
-    }
-
     /// The names for a new object to follow.
     #[doc(hidden)]
     #[must_use]
     pub fn names(&self) -> Names {
         self.missing.iter().for_each(|missing| self.warnings.say(format_args!("{missing}; the others are asked")));
         Names::new(self.hosts.iter().cloned(), self.has_threads)
-    }
-
-    /// Finds out at which of their addresses the servers answer, for a command that asks each of them only once.
-    #[doc(hidden)]
-    pub fn probed(mut self) -> Self {
-        use super::instance_quorum::InstanceVotes;
-        let most = self.hosts.iter().map(|host| host.addresses.len()).max().unwrap_or(0).min(8);
-        let (mut votes, wait) = (InstanceVotes::new(self.hosts.len()), Span::millis(300 * most as u64));
-        if most > 1
-            && let Ok(mut reader) = (Self { has_threads: false, ..self.clone() }).reader(wait)
-            && reader.ask_all(&mut votes, wait, InstanceVotes::is_complete).is_ok()
-            && let Some((first, _)) = votes.heard().next()
-        {
-            let found = &reader.cluster().servers;
-            let is_ipv4 = found[first.index()].is_ipv4();
-            let mut servers = in_family(&self.hosts, is_ipv4).unwrap_or(self.cluster.servers);
-            for at in votes.heard().map(|(server, _)| server.index()) {
-                if found[at].is_ipv4() == servers[at].is_ipv4() {
-                    servers[at] = found[at];
-                }
-            }
-            self.cluster.servers = servers;
-        }
-        self
     }
 }
 
@@ -267,7 +181,7 @@ fn parse(servers: &str) -> Result<Vec<Host>, String> {
     typed::list(servers).map(|server| host(server).ok_or_else(|| invalid(server))).collect()
 }
 
-fn in_family(hosts: &[Host], is_ipv4: bool) -> Option<Vec<SocketAddr>> {
+pub(crate) fn in_family(hosts: &[Host], is_ipv4: bool) -> Option<Vec<SocketAddr>> {
     let nobody = |host: &Host| host.addresses.is_empty().then_some(names::unspecified(is_ipv4));
     hosts.iter().map(|host| host.in_family(is_ipv4).or_else(|| nobody(host))).collect()
 }

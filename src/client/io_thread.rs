@@ -4,6 +4,7 @@ use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::panic::AssertUnwindSafe;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 
 /// Dropping it tells the thread to end, and waits until it has.
@@ -40,4 +41,9 @@ impl Drop for IoThread {
         // Waking a task may drop it, and so the owner, on the thread itself.
         drop(self.thread.take().filter(|it| it.thread().id() != thread::current().id()).map(JoinHandle::join));
     }
+}
+
+/// Ignores poison: after a panic of a client's thread, callers get errors and no panic of their own.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -13,7 +13,7 @@ use ordain_os::resolver::resolve_all;
 use ordain_os::{clock, poll};
 use ordain_types::{LocalTime, ServerId, Span, majority_of};
 
-use super::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// A server is silent once two datagrams to it have had no reply, the first for this long.
 const SILENT_AFTER: Span = Span::millis(200);

@@ -16,10 +16,10 @@ use ordain_wire::encryption::ClientHead;
 use ordain_wire::stop::Stop;
 use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
 
-use super::channel::Channel;
-use super::cluster::Cluster;
-use super::instance_quorum::InstanceVotes;
-use super::query::Reader;
+use crate::channel::Channel;
+use crate::cluster::Cluster;
+use crate::instance_quorum::InstanceVotes;
+use crate::query::reader::Reader;
 
 /// How long to wait for a server's first reply.
 pub const REPLY_TIMEOUT: Span = Span::secs(2);
@@ -85,7 +85,7 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
     let (begun, mut ask_at, mut buffer) = (clock::monotonic(), LocalTime::default(), vec![0; PAYLOAD_MAX]);
     let (channel, mut plain) = (Channel::new(principal, cluster.key), vec![0; PAYLOAD_MAX]);
     // Servers echo the session, so a recorded STOP_WORD of another run is not accepted.
-    let session = SessionId { nonce: super::seed(), ..SessionId::default() };
+    let session = SessionId { nonce: crate::random::seed(), ..SessionId::default() };
     loop {
         let now = clock::monotonic();
         let waited = now.since(begun);

@@ -8,8 +8,12 @@ use std::fmt;
 use ordain_types::{Instance, ParticipantSeq};
 use ordain_wire::records::{Lookup, Page};
 
-use super::{GateError, Participant, Place};
-use crate::query::{QueryError, Reader, Record};
+use super::error::GateError;
+use super::participant::Participant;
+use super::place::Place;
+use crate::query::error::QueryError;
+use crate::query::pages::Record;
+use crate::query::reader::Reader;
 
 /// Why [`Participant::fetch`] or [`Participant::catch_up`] failed.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::fmt;
 
 use ordain_types::{Instance, NodeId, ParticipantSeq, TxId};
 
-use super::Place;
+use super::place::Place;
 
 /// Why a [`Participant`](crate::Participant) rejected a response. Errors that [stop the gate](GateError::stops) are
 /// contradictions: what was applied may be wrong, and no later response can repair that.

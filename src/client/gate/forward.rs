@@ -8,15 +8,15 @@ use std::slice::Iter;
 use ordain_types::{OrderNo, TxId};
 use ordain_wire::forward::{ForwardHead, Forwarded};
 
-use super::{Place, Response};
-use crate::tx_host;
+use super::place::{Place, Response};
+use crate::tx_host::place;
 
 /// Builds the forward of transaction `tx` for the participant of `part`, from the place that the client returned.
 #[must_use]
 pub fn forwarded<'a>(
     tx: TxId,
-    place: &tx_host::Place,
-    part: &tx_host::PlacePart<'a>,
+    place: &place::Place,
+    part: &place::PlacePart<'a>,
 ) -> Forwarded<Copied<Iter<'a, (OrderNo, TxId)>>> {
     Forwarded {
         seq: part.seq,

@@ -11,13 +11,15 @@ use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of};
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 
+use super::error::OutcomeError;
+use super::id_map::IdMap;
+use super::limits::{BACKOFF, OPEN_MAX};
 use super::pieces::Pieces;
+use super::ticket::Ticket;
 use super::watch::Watches;
-use super::{BACKOFF, IdMap, OutcomeError, Ticket};
 use crate::outbox::Outbox;
 use crate::warnings::SILENCE;
 
-pub(super) const OPEN_MAX: usize = 1 << 20;
 const BURST: usize = 1_024;
 const EARLY_MAX: usize = 16_384;
 const FIRST_PAUSE_MAX: Span = Span::millis(100);

@@ -14,9 +14,12 @@ use std::task::{Poll, Waker};
 use ordain_os::{clock, poll};
 use ordain_types::{LocalTime, NodeId, Span};
 
-use super::{BACKOFF, OutcomeError, Outcomes, Question, Ticket};
-use crate::io_thread::{IoThread, must_end};
-use crate::lock;
+use super::blocking::Outcomes;
+use super::error::OutcomeError;
+use super::limits::BACKOFF;
+use super::responder::Question;
+use super::ticket::Ticket;
+use crate::io_thread::{IoThread, lock, must_end};
 
 /// [`Outcomes`] for async programs, under any runtime. Any number of tasks may share it, and dropping a future loses
 /// nothing. A background thread answers from recent outcomes, also while no task waits.
@@ -63,7 +66,7 @@ impl Drop for Asked<'_> {
 }
 
 impl AsyncOutcomes {
-    pub(super) fn start(outcomes: Outcomes) -> io::Result<Self> {
+    fn start(outcomes: Outcomes) -> io::Result<Self> {
         let (socket, (askers, listeners, sleeps_until, given_at)) =
             (outcomes.as_fd().try_clone_to_owned()?, Default::default());
         let shared =
@@ -182,4 +185,14 @@ fn drive(shared: &Mutex<Shared>, socket: &OwnedFd, woken: &UnixStream) -> io::Re
         poll::any_readable([socket.as_fd(), woken.as_fd()], until)?;
     }
     Ok(())
+}
+
+impl Outcomes {
+    /// Hands it to a background thread, for async code.
+    ///
+    /// # Errors
+    /// If the system refuses a thread or a descriptor.
+    pub fn into_async(self) -> io::Result<AsyncOutcomes> {
+        AsyncOutcomes::start(self)
+    }
 }

@@ -6,7 +6,7 @@ use ordain_types::{NodeId, SERVERS_MAX};
 use ordain_wire::auth::NameError;
 use ordain_wire::data::relay::OUTCOME_MAX;
 
-use super::asker::OPEN_MAX;
+use super::limits::OPEN_MAX;
 
 /// Why an outcome did not come, or could not be given. None of these undoes the transaction.
 #[non_exhaustive]

@@ -2,292 +2,31 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | [`Outcomes`]: the socket, and waiting |
+//! | `blocking` | [`Outcomes`]: the socket, and waiting |
 //! | `async_outcomes` | [`AsyncOutcomes`]: a thread that drives one |
 //! | `sides`, `asker`, `responder` | the logic, without I/O |
 //! | `watch` | results that come without a question |
 //! | `pieces` | joins a long outcome |
 //! | `id_map` | the maps of these |
+//! | `limits` | their backoff, and how many questions may be open |
 //! | `ticket`, `error` | what the caller gets |
 
 mod asker;
 mod async_outcomes;
-mod error;
-mod id_map;
+pub(crate) mod blocking;
+pub(crate) mod error;
+pub(crate) mod id_map;
+mod limits;
 mod pieces;
 mod responder;
-mod sides;
+pub(crate) mod sides;
 #[cfg(test)]
 mod tests;
-mod ticket;
+pub(crate) mod ticket;
 mod watch;
 
-use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
-use std::time::Duration;
-
-use ordain_os::net::gather::Gather;
-use ordain_os::{clock, poll};
-use ordain_types::{LocalTime, NodeId, SERVERS_MAX, ServerSet, Span};
-use ordain_wire::client::ToClient;
-
 pub use self::async_outcomes::AsyncOutcomes;
+pub use self::blocking::Outcomes;
 pub use self::error::OutcomeError;
-pub(crate) use self::id_map::IdMap;
 pub use self::responder::Question;
-pub(crate) use self::sides::Sides;
 pub use self::ticket::Ticket;
-use crate::Connector;
-use crate::channel::CLEAR_TTL;
-use crate::query::link::{Buffers, Heard, Link};
-use crate::warnings::Warnings;
-
-/// The first pause before a question or a renewal is repeated, and the longest between renewals.
-const BACKOFF: (Span, Span) = (Span::millis(20), Span::millis(500));
-
-/// Waits for the outcomes of transactions, and gives those of one participant. `docs/develop/outcomes.md` is the guide.
-///
-/// An outcome is up to 1,024 bytes, and a transaction can have several at each participant, by number. This type has no
-/// thread, and works only during its calls. A participant that also waits for other things uses
-/// [`Outcomes::into_async`], or an event loop.
-#[derive(Debug)]
-pub struct Outcomes {
-    link: Link,
-    buffers: Buffers,
-    out: Gather,
-    sides: Sides,
-    warnings: Warnings,
-    /// When a server was last heard.
-    heard: Option<LocalTime>,
-}
-
-impl Connector {
-    /// Opens [`Outcomes`], without waiting for a server. With a participant it is also a *responder*, which gives that
-    /// participant's outcomes, and needs `act.allowed` for it.
-    ///
-    /// # Errors
-    /// If no socket can be created, or the number of servers or the principal's name is invalid.
-    pub fn outcomes(&self, participant: Option<NodeId>) -> Result<Outcomes, OutcomeError> {
-        let servers = &self.cluster.servers;
-        if !(1..=SERVERS_MAX).contains(&servers.len()) {
-            return Err(OutcomeError::Servers(servers.len()));
-        }
-        let link = Link::open::<OutcomeError>(self, servers[0])?;
-        let (sides, warnings) = (Sides::new(servers.len(), participant), self.warnings.clone());
-        Ok(Outcomes { buffers: link.buffers(), out: link.gather(), link, sides, warnings, heard: None })
-    }
-}
-
-impl Outcomes {
-    /// Waits until a participant gives this outcome, through failures of servers and of that participant.
-    ///
-    /// # Errors
-    /// If it has not come within `timeout`, or cannot come.
-    pub fn wait(
-        &mut self,
-        ticket: &Ticket,
-        participant: NodeId,
-        number: u8,
-        timeout: Span,
-    ) -> Result<Vec<u8>, OutcomeError> {
-        let id = self.ask(ticket, participant, number, timeout)?;
-        let ended = self.drive_until(LocalTime::NEVER, |it| it.take(id));
-        self.cancel(id);
-        ended?.unwrap_or(Err(OutcomeError::Timeout))
-    }
-
-    /// Queues a question, and returns an id for it. [`Outcomes::poll`] sends it, and [`Outcomes::next_outcome`] returns
-    /// its one result.
-    ///
-    /// # Errors
-    /// If the transaction does not name the participant, or too many questions are open.
-    pub fn ask(
-        &mut self,
-        ticket: &Ticket,
-        participant: NodeId,
-        number: u8,
-        timeout: Span,
-    ) -> Result<u32, OutcomeError> {
-        self.sides.questions.ask(ticket.clone(), participant, number, clock::monotonic().plus(timeout))
-    }
-
-    /// Forgets a question, and its result.
-    pub fn cancel(&mut self, id: u32) {
-        self.sides.questions.cancel(id);
-    }
-
-    /// The id and result of a question that has ended. It does no I/O.
-    pub fn next_outcome(&mut self) -> Option<(u32, Result<Vec<u8>, OutcomeError>)> {
-        self.sides.questions.ended.pop_first()
-    }
-
-    /// Gives an outcome to those who wait for it, and keeps it in memory for a while. It does not block. Store the
-    /// [transaction's ticket](crate::Transaction::ticket) with the outcome, to give it again for a later [`Question`].
-    ///
-    /// # Errors
-    /// If the outcome is invalid, or a majority of the servers refuses this responder.
-    pub fn give(&mut self, ticket: &Ticket, number: u8, outcome: &[u8]) -> Result<(), OutcomeError> {
-        self.give_all([(ticket, number, outcome)])
-    }
-
-    /// Gives several outcomes, which share datagrams.
-    ///
-    /// # Errors
-    /// As [`Outcomes::give`]. Those before an invalid one are given.
-    pub fn give_all<'a>(
-        &mut self,
-        all: impl IntoIterator<Item = (&'a Ticket, u8, &'a [u8])>,
-    ) -> Result<(), OutcomeError> {
-        let given = all.into_iter().try_for_each(|(ticket, number, bytes)| self.queue(ticket, number, Ok(bytes)));
-        self.flush();
-        given.and(self.check())
-    }
-
-    /// Gives a failure in place of an outcome. Those who wait get [`OutcomeError::Failed`] with the first 1,024 bytes
-    /// of `reason`.
-    ///
-    /// # Errors
-    /// As [`Outcomes::give`].
-    pub fn fail(&mut self, ticket: &Ticket, number: u8, reason: &str) -> Result<(), OutcomeError> {
-        self.queue(ticket, number, Err(reason))?;
-        self.flush();
-        self.check()
-    }
-
-    /// Gives an outcome or a failure, which the next [`Outcomes::poll`] sends.
-    #[doc(hidden)]
-    pub fn queue(&mut self, ticket: &Ticket, number: u8, outcome: Result<&[u8], &str>) -> Result<(), OutcomeError> {
-        let responder = self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?;
-        responder.give(clock::monotonic(), (ticket, number), outcome, &mut self.sides.outbox)
-    }
-
-    /// Fails for as long as a majority of the servers refuses this responder.
-    #[doc(hidden)]
-    pub fn check(&self) -> Result<(), OutcomeError> {
-        self.sides.refusal().map_or(Ok(()), Err)
-    }
-
-    /// A question that only the program's storage can answer, the lowest order number first. It does no I/O.
-    ///
-    /// # Errors
-    /// If this is no responder, or for as long as a majority of the servers refuses it.
-    pub fn next_question(&mut self) -> Result<Option<Question>, OutcomeError> {
-        self.check()?;
-        Ok(self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?.questions.pop_first())
-    }
-
-    /// Sends, receives and answers. Waits at most `wait` until there is an outcome or a question to collect.
-    ///
-    /// # Errors
-    /// If the socket failed, or the wait was interrupted.
-    pub fn poll(&mut self, wait: Span) -> io::Result<()> {
-        let is_ready = |it: &mut Self| (!it.sides.questions.ended.is_empty() || it.has_question()).then_some(());
-        self.drive_until(clock::monotonic().plus(wait), is_ready).map(drop)
-    }
-
-    /// For event loops: how long to wait for [the descriptor](AsFd) before the next [`Outcomes::poll`], once all is
-    /// collected. `None` is no limit.
-    #[must_use]
-    pub fn sleep_max(&self) -> Option<Duration> {
-        (self.due() != LocalTime::NEVER).then(|| Duration::from_nanos(self.due().since(clock::monotonic()).get()))
-    }
-
-    /// Hands it to a background thread, for async code.
-    ///
-    /// # Errors
-    /// If the system refuses a thread or a descriptor.
-    pub fn into_async(self) -> io::Result<AsyncOutcomes> {
-        AsyncOutcomes::start(self)
-    }
-
-    /// The result of one question, if that has ended.
-    #[doc(hidden)]
-    pub fn take(&mut self, id: u32) -> Option<Result<Vec<u8>, OutcomeError>> {
-        self.sides.questions.ended.remove(&id)
-    }
-
-    /// Whether [`Outcomes::take`] has a result.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_ended(&self, id: u32) -> bool {
-        self.sides.questions.ended.contains_key(&id)
-    }
-
-    /// When it has something to send.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn due(&self) -> LocalTime {
-        if self.sides.outbox.has_news {
-            return LocalTime::default();
-        }
-        self.sides.questions.due().min(self.sides.responder.as_ref().map_or(LocalTime::NEVER, |it| it.renew_at))
-    }
-
-    /// Whether [`Outcomes::next_question`] has a question or a refusal.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_question(&self) -> bool {
-        self.sides.responder.as_ref().is_some_and(|it| !it.questions.is_empty()) || self.sides.refusal().is_some()
-    }
-
-    fn drive_until<T>(&mut self, until: LocalTime, find: impl Fn(&mut Self) -> Option<T>) -> io::Result<Option<T>> {
-        loop {
-            let now = self.receive()?;
-            self.send(now);
-            let found = find(self);
-            if found.is_some() || now >= until {
-                return Ok(found);
-            }
-            poll::readable(self.as_fd(), self.due().min(until))?;
-        }
-    }
-
-    fn send(&mut self, now: LocalTime) {
-        self.sides.questions.poll(now, &mut self.sides.outbox);
-        self.sides.overdue(self.heard.is_some()).into_iter().for_each(|text| self.warnings.say(text));
-        if let Some(responder) = &mut self.sides.responder {
-            responder.poll(now, self.link.cluster.servers.len(), &mut self.sides.outbox);
-            if self.warnings.is_due(responder.silence) {
-                let fix = "check the servers, their addresses, the key and `act.allowed`";
-                self.warnings.say(format_args!("no server takes the outcomes of participant {}; {fix}", responder.id));
-            }
-        }
-        self.flush();
-    }
-
-    /// The messages name participants, so they wait until a server has said whether to encrypt. A responder hears the
-    /// servers whenever it has something to answer.
-    pub(crate) fn flush(&mut self) {
-        let (now, has_news) = (clock::monotonic(), std::mem::take(&mut self.sides.outbox.has_news));
-        let is_current = |at| self.link.is_encrypted() || self.sides.responder.is_some() || now.since(at) < CLEAR_TTL;
-        if self.heard.is_some_and(is_current) {
-            self.link.send_relays(&mut self.out, &mut self.sides.outbox, now);
-        } else if has_news {
-            ServerSet::all(self.link.cluster.servers.len()).into_iter().for_each(|server| self.link.greet(server));
-        }
-    }
-
-    fn receive(&mut self) -> io::Result<LocalTime> {
-        let (now, listed) = (clock::monotonic(), self.link.cluster.servers.len());
-        self.link.receive_all(&mut self.buffers, |server, heard| {
-            match heard {
-                Heard::Messages(_, messages) => messages.for_each(|(_, message)| match message {
-                    ToClient::Opened(opened) => self.warnings.check_list(listed, opened.servers),
-                    _ => self.sides.on_message(now, server, &message),
-                }),
-                Heard::OtherVersion(_) => self.sides.on_older(server),
-                Heard::Challenge => {}
-                Heard::Nothing => return,
-            }
-            self.heard = Some(now);
-        })?;
-        Ok(now)
-    }
-}
-
-/// The socket, for `poll` or `epoll`: see [`Outcomes::sleep_max`].
-impl AsFd for Outcomes {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.link.as_fd()
-    }
-}

@@ -1,7 +1,7 @@
 //! Joins the pieces of an outcome, which come in any order and from any replica.
 use ordain_wire::data::relay::{Piece, Relay, Verb};
 
-use super::OutcomeError;
+use super::error::OutcomeError;
 
 #[derive(Debug, Default)]
 pub(super) struct Pieces {

@@ -9,8 +9,11 @@ use ordain_types::{LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet
 use ordain_wire::data::relay::{Asker, BYTES_MAX, OUTCOME_MAX, Piece, Relay, Subject, Verb};
 use ordain_wire::history::Landmark;
 
+use super::error::OutcomeError;
+use super::id_map::IdMap;
+use super::limits::BACKOFF;
+use super::ticket::Ticket;
 use super::watch::Watchers;
-use super::{BACKOFF, IdMap, OutcomeError, Ticket};
 use crate::outbox::Outbox;
 
 const KEPT_MAX: usize = 16_384;

@@ -3,11 +3,11 @@ use ordain_types::{LocalTime, NodeId, Refusal, ServerId, ServerSet, Span, majori
 use ordain_wire::client::ToClient;
 use ordain_wire::data::relay::{Relay, Verb};
 
-use super::OutcomeError;
 use super::asker::{Overdue, Questions};
+use super::error::OutcomeError;
 use super::responder::Responder;
+use crate::channel::is_unreadable;
 use crate::outbox::Outbox;
-use crate::query::is_unreadable;
 
 #[derive(Debug)]
 pub(crate) struct Sides {
@@ -21,7 +21,7 @@ pub(crate) struct Sides {
 
 impl Sides {
     pub(crate) fn new(servers: usize, participant: Option<NodeId>) -> Self {
-        let (questions, responder) = (Questions::new(servers, crate::seed()), participant.map(Responder::new));
+        let (questions, responder) = (Questions::new(servers, crate::random::seed()), participant.map(Responder::new));
         Self { servers, questions, responder, outbox: Outbox::default(), older: ServerSet::EMPTY }
     }
 

@@ -3,7 +3,8 @@ use ordain_types::{LocalTime, NodeId, Principal, ServerId, Span, TxId};
 use ordain_wire::client::ToClient;
 use ordain_wire::data::relay::{Asker, Relay, Verb};
 
-use super::{OutcomeError, Sides, Ticket};
+use super::sides::Sides;
+use super::{OutcomeError, Ticket};
 
 const ID: NodeId = NodeId::new(7);
 const SENDER: u64 = 5;

@@ -8,8 +8,9 @@ use std::str::FromStr;
 use ordain_types::{NodeId, OrderNo, PARTICIPANTS_MAX, Principal, Timestamp, TxId};
 use ordain_wire::history::Landmark;
 
-use super::OutcomeError;
-use crate::{Place, Transaction};
+use super::error::OutcomeError;
+use crate::subscription::batch::Transaction;
+use crate::tx_host::place::Place;
 
 /// Names an ordered transaction, to ask for its outcome or to give one. It comes from [`Place::ticket`] or
 /// [`Transaction::ticket`], and is no secret. Its text is opaque ASCII, which the clients of all languages read.

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use ordain_types::{LocalTime, NodeId, Principal, ServerId, Span};
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 
-use super::IdMap;
+use super::id_map::IdMap;
 use crate::outbox::Outbox;
 
 const WATCHES_MAX: usize = 1_024;

@@ -9,8 +9,10 @@ use ordain_wire::backup::{Backup, BackupRows};
 use ordain_wire::client::ToClient;
 use ordain_wire::transfer::{RttEstimator, Transfer};
 
+use super::error::QueryError;
 use super::link::Heard;
-use super::{BATCH, PAGE_SIZES, QueryError, Reader, SLOTS, is_unreadable};
+use super::reader::{BATCH, PAGE_SIZES, Reader, SLOTS};
+use crate::channel::is_unreadable;
 
 /// Few, since clients' requests wait behind them.
 const IN_FLIGHT: u64 = 16;

@@ -6,9 +6,9 @@
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp};
 use ordain_wire::records::Lookup;
 
-use super::{QueryError, Reader};
-use crate::subscription::Bookmark;
-use crate::subscription::batch::Position;
+use super::error::QueryError;
+use super::reader::Reader;
+use crate::subscription::bookmark::{Bookmark, Position};
 
 impl Reader {
     /// The bookmark just before a participant's first transaction at `time` or later; with `None`, before the first of

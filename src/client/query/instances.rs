@@ -10,8 +10,10 @@ use ordain_wire::PAYLOAD_MAX;
 use ordain_wire::client::{Open, Refused, ToClient};
 use ordain_wire::history::Landmark;
 
+use super::error::QueryError;
 use super::link::Heard;
-use super::{QueryError, Reader, Received, sum};
+use super::reader::{Reader, Received, sum};
+use crate::connector::{Connector, in_family};
 use crate::instance_quorum::InstanceVotes;
 
 /// The first and the longest pause before silent servers are asked again.
@@ -112,5 +114,30 @@ impl Reader {
         }
         let (request, reason) = (RequestNo::default(), Refusal::NotMember);
         Ok(Received::Refused(Refused { request, retry_after_us: 0, reason, is_final: false, detail: 0 }))
+    }
+}
+
+impl Connector {
+    /// Finds out at which of their addresses the servers answer, for a command that asks each of them only once.
+    #[doc(hidden)]
+    pub fn probed(mut self) -> Self {
+        let most = self.hosts.iter().map(|host| host.addresses.len()).max().unwrap_or(0).min(8);
+        let (mut votes, wait) = (InstanceVotes::new(self.hosts.len()), Span::millis(300 * most as u64));
+        if most > 1
+            && let Ok(mut reader) = (Self { has_threads: false, ..self.clone() }).reader(wait)
+            && reader.ask_all(&mut votes, wait, InstanceVotes::is_complete).is_ok()
+            && let Some((first, _)) = votes.heard().next()
+        {
+            let found = &reader.cluster().servers;
+            let is_ipv4 = found[first.index()].is_ipv4();
+            let mut servers = in_family(&self.hosts, is_ipv4).unwrap_or(self.cluster.servers);
+            for at in votes.heard().map(|(server, _)| server.index()) {
+                if found[at].is_ipv4() == servers[at].is_ipv4() {
+                    servers[at] = found[at];
+                }
+            }
+            self.cluster.servers = servers;
+        }
+        self
     }
 }

@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 use crate::connector::Connector;
 use crate::names::Names;
 use crate::outbox::{Outbox, Path};
-use crate::seed;
+use crate::random::seed;
 
 /// The receive buffer that is asked for.
 const BUFFER: usize = 4 << 20;

@@ -5,9 +5,12 @@
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use ordain_wire::records::RecordsView;
 
+use crate::trace::line::{comma, hex, number};
+
+/// The most records that a FOLLOW of a released client asks for.
 #[cfg(not(test))]
 #[doc(hidden)]
-pub use crate::compat::old_pages::*;
+pub const CREDIT_MAX: u32 = 65_536;
 
 /// What the servers retain of an ordered transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,4 +70,33 @@ impl Joiner {
     pub(super) const fn is_partial(&self) -> bool {
         self.partial.is_some()
     }
+}
+
+impl Record {
+    /// Appends it as one JSON line.
+    pub fn write_to(&self, out: &mut Vec<u8>) {
+        write_place(out, (self.order, self.ts, self.tx), self.parts.iter().copied());
+        out.extend_from_slice(b"}\n");
+    }
+}
+
+/// Appends the JSON object of a place, without its closing brace.
+#[doc(hidden)]
+pub fn write_place(
+    out: &mut Vec<u8>,
+    (order, ts, tx): (OrderNo, Timestamp, TxId),
+    parts: impl Iterator<Item = (NodeId, ParticipantSeq)>,
+) {
+    number(out, b"{\"order\":", order.get());
+    number(out, b",\"ts\":", ts.get());
+    out.extend_from_slice(b",\"tx\":\"");
+    hex(out, &tx.bytes());
+    out.extend_from_slice(b"\",\"parts\":[");
+    for (at, (id, seq)) in parts.enumerate() {
+        out.extend_from_slice(comma(at));
+        number(out, b"{\"id\":", u64::from(id.get()));
+        number(out, b",\"seq\":", seq.get());
+        out.push(b'}');
+    }
+    out.push(b']');
 }

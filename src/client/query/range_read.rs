@@ -13,6 +13,10 @@ use ordain_wire::transfer::{RttEstimator, Transfer};
 
 use super::pages::{Joiner, Record};
 
+/// One server is given this long to answer before another is asked, or [`TIMEOUTS`] RTOs if that is longer.
+pub(super) const SERVER_TIMEOUT: Span = Span::millis(250);
+pub(super) const TIMEOUTS: u64 = 4;
+
 /// The queries in flight on a short path: half of what a server lets one principal queue by default.
 const QUERIES_IN_FLIGHT: u64 = 32;
 /// The timeout until a round trip is measured.
@@ -139,7 +143,7 @@ impl Retry {
     pub(super) fn answered(&self, now: LocalTime, round_trip: &mut RttEstimator) {
         if self.tries == 1 || (self.tries > 1 && !round_trip.is_measured()) {
             // A longer wait comes from a pause of either process.
-            round_trip.sample(now.since(self.first).min(super::SERVER_TIMEOUT));
+            round_trip.sample(now.since(self.first).min(SERVER_TIMEOUT));
         }
     }
 }

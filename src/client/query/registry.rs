@@ -11,12 +11,14 @@ use std::fmt;
 use ordain_os::{clock, poll};
 use ordain_types::{Instance, NodeId, ParticipantSeq, ServerSet, Span, majority_of};
 use ordain_wire::command::{BacklogState, Change, Declined, NO_QUOTA, QUOTA_MIN, REGISTERED_MAX};
-use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead, BacklogsView};
+use ordain_wire::data::backlog::{Action, Backlog};
 use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::snapshot::CELL;
 
+use super::error::QueryError;
 use super::range_read::Retry;
-use super::{QueryError, Reader, Received, is_unreadable, sum};
+use super::reader::{Backlogs, Reader, Received, sum};
+use crate::channel::is_unreadable;
 use crate::cluster::Cluster;
 
 /// How long [`Registry::open`] lets a call wait.
@@ -198,20 +200,6 @@ fn missing(id: CursorId) -> RegistryError {
     id.participant().filter(|_| !id.is_named()).map_or(RegistryError::NoCursor(id), RegistryError::NotRegistered)
 }
 
-/// A BACKLOGS.
-#[derive(Default)]
-pub(super) struct Reply {
-    head: BacklogsHead,
-    more: bool,
-    states: Vec<BacklogState>,
-}
-
-impl Reply {
-    pub(super) fn of(view: &BacklogsView<'_>) -> Self {
-        Self { head: view.head, more: view.more, states: view.states().collect() }
-    }
-}
-
 /// Registers participants with the servers, which then keep their transactions until they are acknowledged.
 ///
 /// A registered participant can stay away for any time and miss nothing: the servers' archives keep what their memory
@@ -386,7 +374,7 @@ impl Registry {
     fn change<T>(
         &mut self,
         id: CursorId,
-        mut reply: Reply,
+        mut reply: Backlogs,
         change_since: impl Fn(u64) -> Change,
         outcome: impl Fn(Option<BacklogState>) -> Option<T>,
     ) -> Result<T, RegistryError> {
@@ -443,7 +431,7 @@ impl Registry {
     }
 
     /// The first step of a change. It warns if a cursor's name seems to be left out.
-    fn show(&mut self, id: CursorId, advice: &str) -> Result<Reply, RegistryError> {
+    fn show(&mut self, id: CursorId, advice: &str) -> Result<Backlogs, RegistryError> {
         let shown = self.ask(id, Action::Show)?;
         if shown.head.default_quota == 0 {
             self.reader.connector.warnings.say(format_args!("{id} has only named cursors: {advice}"));
@@ -451,12 +439,12 @@ impl Registry {
         Ok(shown)
     }
 
-    fn ask(&mut self, id: CursorId, action: Action) -> Result<Reply, RegistryError> {
+    fn ask(&mut self, id: CursorId, action: Action) -> Result<Backlogs, RegistryError> {
         self.request(Backlog::about(0, id, action))
     }
 
     /// Gets one reply, from any server that is not behind those before it.
-    fn request(&mut self, mut message: Backlog) -> Result<Reply, RegistryError> {
+    fn request(&mut self, mut message: Backlog) -> Result<Backlogs, RegistryError> {
         let (seen, mut older) = (self.seen, ServerSet::EMPTY);
         self.reader.id = self.reader.id.wrapping_add(Backlog::IDS_APART);
         let reply = self.reader.with_failover(|reader, left| {

@@ -9,8 +9,12 @@ use ordain_wire::data::cursor::CursorId;
 use ordain_wire::history::Landmark;
 use ordain_wire::records::Lookup;
 
-use super::{QueryError, Reader, Record};
-use crate::subscription::{Position, Subscription, SubscriptionError};
+use super::error::QueryError;
+use super::pages::Record;
+use super::reader::Reader;
+use crate::subscription::blocking::Subscription;
+use crate::subscription::bookmark::Position;
+use crate::subscription::error::SubscriptionError;
 
 /// The longest that a poll waits for a new record.
 const POLL_WAIT: Span = Span::millis(50);

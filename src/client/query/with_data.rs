@@ -1,27 +1,26 @@
-//! [`Reader::read`]: reads records with their data.
+//! Joins the pages of [`Reader::read`](crate::Reader::read) into records with their data.
 //!
-//! **How.** It is [`Reader::page`] with READ in place of QUERY. Each page of transactions is turned into a page of
-//! records, so that selective repeat and failover work on it as on any other, and the data is set aside until the end.
+//! **How.** It is [`Reader::page`](crate::Reader::page) with READ in place of QUERY. Each page of transactions is
+//! turned into a page of records, so that selective repeat and failover work on it as on any other, and the data is set
+//! aside until the end.
 //! **Older servers** cannot read READ, and get QUERY. No transaction has data while one of them is a member.
 
 use std::collections::BTreeMap;
 
-use ordain_types::{OrderNo, ParticipantSeq, Principal};
+use ordain_types::{OrderNo, Principal};
 use ordain_wire::data::read::{Read, Transactions};
 use ordain_wire::records::{Lookup, Page, Query, RECORDS_HEAD_LEN, RecordsWriter};
-use ordain_wire::transaction::{self, TRANSACTION_MAX};
+use ordain_wire::transaction::TRANSACTION_MAX;
 
-use super::{QueryError, Reader};
-use crate::subscription::Bookmark;
-use crate::subscription::batch::{Batch, Position, split};
+use crate::subscription::batch::split;
 
-/// The state of one call of [`Reader::read`].
+/// The state of one call of [`Reader::read`](crate::Reader::read).
 #[derive(Debug)]
 pub(super) struct WithData {
     lookup: Lookup,
     /// The beginnings of transactions that are longer than a page, by number, and whether those before are gone.
     begun: BTreeMap<u64, (Vec<u8>, bool)>,
-    data: BTreeMap<OrderNo, (Principal, Vec<u8>)>,
+    pub(super) data: BTreeMap<OrderNo, (Principal, Vec<u8>)>,
     /// How often one of `begun` has grown.
     pub(super) pieces: u64,
 }
@@ -82,42 +81,5 @@ impl WithData {
         let len = writer.finish(&Page { gone_below, ..page.page() });
         records.truncate(len);
         Step::Records(records)
-    }
-}
-
-impl Reader {
-    /// Whether the server that answered last runs a release without data and subscriptions.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn is_older(&self) -> bool {
-        self.is_older
-    }
-
-    /// Like [`Reader::page`], but returns whole transactions, with their data. The page says where to continue. It also
-    /// works with servers of a release without data.
-    ///
-    /// # Errors
-    /// As [`Reader::page`].
-    pub fn read(&mut self, lookup: Lookup, limit: u16) -> Result<(Batch, Page), QueryError> {
-        let mut records = Vec::new();
-        self.with_data = Some(WithData::new(lookup));
-        let page = self.page(lookup, limit, &mut records);
-        let data = self.with_data.take().map(|read| read.data).unwrap_or_default();
-        let page = page?;
-        let (mut bytes, mut buffer) = (Vec::new(), [0; TRANSACTION_MAX]);
-        for record in &records {
-            let (sender, data) = data.get(&record.order).map_or((Principal::new(0), &[][..]), |(by, data)| (*by, data));
-            let (head, parts) = ((record.order, record.ts, record.tx), record.parts.iter().copied());
-            bytes.extend_from_slice(transaction::write(&mut buffer, head, parts, sender, data));
-        }
-        let last = match lookup {
-            Lookup::Tx(_) => records.last().map_or(0, |record| record.order.get()),
-            _ => page.from.saturating_sub(1).saturating_add(records.len() as u64),
-        };
-        let participant = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
-        let bookmark = Bookmark::new(participant, Position::new(self.instance, ParticipantSeq::new(last)));
-        let bookmark =
-            records.last().map_or(bookmark, |it| bookmark.after(ParticipantSeq::new(last), it.order, it.ts, it.tx));
-        Ok((Batch::new(bytes, records.len(), bookmark), page))
     }
 }

@@ -4,7 +4,7 @@
 //! one list by age. Its answer usually removes it from the middle of both. So both are doubly linked by index, and
 //! nothing is searched, moved or allocated.
 //! **Invariants.** A slot is in the free list or holds a request; never both.
-//! **Not here**: when a request moves ([`super::Machine`]).
+//! **Not here**: when a request moves ([`Machine`](super::machine::Machine)).
 
 use ordain_types::prefetch::prefetch_bytes;
 use ordain_types::{
@@ -109,7 +109,7 @@ pub(super) enum Queue {
     Nowhere,
     /// Waiting to be sent to the server in `asked`.
     Out,
-    /// Waiting for an answer from the server in `asked`, at this backoff level. At level [`super::CONFIRMING`], waiting
+    /// Waiting for an answer from the server in `asked`, at this backoff level. At level `CONFIRMING`, waiting
     /// for that server to confirm or correct its provisional answer.
     Wait(u8),
     /// Temporarily refused and waiting for a retry, at this level of backoff.

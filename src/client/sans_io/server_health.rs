@@ -1,7 +1,7 @@
 //! Tracks each server: when it was last heard, how long its answers take, and when it counts as silent.
 //!
 //! **The failover timeout.** An attempt times out after twice the server's longest response time of the last one to two
-//! seconds ([`WINDOW`]), clamped to [`super::Config::notice_min`] and [`super::Config::notice_max`]. For a distant
+//! seconds ([`WINDOW`]), clamped to [`Config::notice_min`] and [`Config::notice_max`]. For a distant
 //! server the maximum rises above its usual response time. If the server got one attempt, the response time is exact.
 //! If it got two, the time counts from the first, which errs towards waiting longer. If another server answered first,
 //! the time waited until then counts. So retries do not slow a slow cluster further, and a failure in a fast one is
@@ -22,9 +22,9 @@
 //!
 //! **Not here**: which server is asked next (`retries`).
 
-use ordain_types::{LocalTime, RoundTrip, ServerId, Span};
+use ordain_types::{LocalTime, RoundTrip, Span};
 
-use super::{Config, Machine};
+use super::types::Config;
 
 /// The longest response time is taken over the current and the previous window of this length.
 const WINDOW: Span = Span::secs(1);
@@ -159,34 +159,6 @@ impl ServerHealth {
         }
         self.retries += 1;
         Ok(())
-    }
-}
-
-impl Machine {
-    /// Records the server's response time for the first answer to a request, and a lower bound for the other servers
-    /// asked.
-    #[inline(always)]
-    pub(super) fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
-        let flight = self.pool.get(slot);
-        let asked_unless_lost = |at: ServerId, health: &ServerHealth| {
-            let may_be_lost = flight.attempts > 1 && !flight.refused.contains(at);
-            flight.asked_at(at).filter(|sent| !(may_be_lost && health.has_answered_past(*sent)))
-        };
-        let health = &mut self.health[server.index()];
-        if let Some(sent) = asked_unless_lost(server, health) {
-            health.measure(now, now.since(sent));
-        }
-        if flight.attempts <= 1 {
-            return;
-        }
-        for slower in [flight.first, flight.asked].into_iter().filter(|slower| *slower != server) {
-            let health = &mut self.health[slower.index()];
-            if let Some(sent) = asked_unless_lost(slower, health) {
-                // A silent server was only probed for liveness, which says nothing about its response time.
-                let was_silent = health.silent_since.is_some_and(|since| since <= sent);
-                health.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
-            }
-        }
     }
 }
 

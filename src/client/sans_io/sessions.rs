@@ -3,7 +3,7 @@
 //! **Why a window by number.** The ledger forgets a request number once one `window` higher was ordered. So a number is
 //! used only when the one `window` below it is finished, regardless of those between.
 //! **Invariants.** A session with an open window is in `ready` or is `current`, exactly once.
-//! **Not here**: sending ([`super::Machine`]).
+//! **Not here**: sending ([`Machine`](super::machine::Machine)).
 
 use std::collections::{HashMap, VecDeque};
 

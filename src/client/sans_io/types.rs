@@ -4,17 +4,16 @@ use std::error::Error;
 use std::fmt;
 
 use ordain_types::{
-    Cause, HISTORY_MAX, Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, RequestNo, ServerId, SessionId, Span,
-    TxId, WINDOW,
+    Cause, Cut, HISTORY_MAX, Instance, LocalTime, NodeId, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, ServerId,
+    SessionId, Span, TxId, WINDOW,
 };
 use ordain_wire::answer::AnswerView;
 use ordain_wire::auth::PrincipalKey;
 use ordain_wire::{DropReason, PAYLOAD_DEFAULT, Participants};
 
-use super::Loss;
 use crate::instance_quorum::OtherOrder;
 use crate::retry_token::RetryToken;
-use crate::trace::{Earlier, Line, Outcome, Part};
+use crate::trace::line::{Earlier, Line, Outcome, Part};
 
 /// Which server a client sends its requests to first. It fails over to the others in either case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +24,7 @@ pub enum Choice {
     Spread,
 }
 
-/// The settings of a [`super::Machine`].
+/// The settings of a [`Machine`](super::machine::Machine).
 #[derive(Clone, Debug)]
 pub struct Config {
     /// How many servers there are, 1..[`ordain_types::SERVERS_MAX`].
@@ -230,7 +229,7 @@ pub struct Verdict {
 /// A request that ended, or was answered provisionally.
 #[derive(Clone, Copy, Debug)]
 pub struct Completion<'a> {
-    /// What [`super::Machine::submit`] returned.
+    /// What [`Machine::submit`](super::machine::Machine::submit) returned.
     pub handle: Handle,
     /// The caller's own value.
     pub user: u64,
@@ -260,7 +259,8 @@ pub struct Completion<'a> {
     pub said: Option<Refusal>,
     /// The status of its provisional answer, if it got one.
     pub early: Option<Early>,
-    /// What to pass to [`super::Machine::submit_with`] for a retry; `None` if the next attempt counts as the first.
+    /// What to pass to [`Machine::submit_with`](super::machine::Machine::submit_with) for a retry; `None` if the next
+    /// attempt counts as the first.
     pub token: Option<RetryToken>,
     /// Why the servers can no longer tell, if they were restored or rolled back.
     #[doc(hidden)]
@@ -302,7 +302,7 @@ impl Completion<'_> {
     }
 }
 
-/// An event that a [`super::Machine`] reports.
+/// An event that a [`Machine`](super::machine::Machine) reports.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
     /// A request ended.
@@ -361,4 +361,16 @@ pub struct Counters {
     pub corrected: u64,
     /// Requests that got two different certain places; zero unless the cluster is broken.
     pub duplicates: u64,
+}
+
+/// Why a server refused a session, and the instance that it reported as lost, if any.
+pub type RefusedSession = (Refusal, Option<Instance>);
+
+/// Why the cluster cannot tell a request's place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Loss {
+    BeyondCut(Cut),
+    /// The order lacks the transaction that had this number.
+    RolledBack(OrderNo),
 }

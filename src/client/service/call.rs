@@ -7,8 +7,8 @@ use std::ops::Deref;
 use ordain_types::NodeId;
 use ordain_wire::data::relay::OUTCOME_MAX;
 
-use super::StoreError;
-use crate::Transaction;
+use super::store::StoreError;
+use crate::subscription::batch::Transaction;
 
 /// Why a service's function returns no result. Its effects are undone.
 #[derive(Debug)]

@@ -26,11 +26,17 @@ use ordain_wire::data::relay::OUTCOME_MAX;
 pub use self::call::{Call, Failure};
 use self::call::{Verdicts, check_length};
 pub use self::store::{Commit, Record, Store, StoreError};
+use crate::connector::Connector;
+use crate::outcomes::blocking::Outcomes;
+use crate::outcomes::error::OutcomeError;
+use crate::outcomes::ticket::Ticket;
+use crate::query::error::QueryError;
+use crate::query::registry::{CursorOptions, Registry, RegistryError};
+use crate::subscription::batch::{Batch, Transaction};
+use crate::subscription::blocking::Subscription;
+use crate::subscription::bookmark::Bookmark;
+use crate::subscription::error::SubscriptionError;
 use crate::warnings::Warnings;
-use crate::{
-    Batch, Bookmark, Connector, CursorOptions, OutcomeError, Outcomes, QueryError, Registry, RegistryError,
-    Subscription, SubscriptionError, Ticket, Transaction,
-};
 
 const BATCH_MAX: usize = 1_000;
 /// The numbers of the outcomes that a service gives.

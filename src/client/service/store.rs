@@ -8,7 +8,8 @@ use std::str::FromStr;
 
 use ordain_types::{OrderNo, Timestamp};
 
-use crate::{Bookmark, Ticket};
+use crate::outcomes::ticket::Ticket;
+use crate::subscription::bookmark::Bookmark;
 
 /// Any error of a [`Store`]. It stops the replica.
 pub type StoreError = Box<dyn Error + Send + Sync>;

@@ -15,10 +15,12 @@ use std::task::{Poll, Waker};
 use ordain_os::poll;
 use ordain_types::{LocalTime, NodeId, ServerId, Span};
 
-use super::{Batch, Bookmark, Position, Subscription, SubscriptionError};
+use super::batch::Batch;
+use super::blocking::Subscription;
+use super::bookmark::{Bookmark, Position};
+use super::error::SubscriptionError;
 use crate::cluster::Cluster;
-use crate::io_thread::{IoThread, must_end};
-use crate::lock;
+use crate::io_thread::{IoThread, lock, must_end};
 
 /// A [`Subscription`] for async programs, under any runtime.
 ///
@@ -71,7 +73,7 @@ impl AsyncSubscription {
         Ok(Self::start(Subscription::of_order(cluster, position)?)?)
     }
 
-    pub(super) fn start(subscription: Subscription) -> io::Result<Self> {
+    fn start(subscription: Subscription) -> io::Result<Self> {
         let socket = subscription.as_fd().try_clone_to_owned()?;
         let shared = Shared { subscription, task: None, sleeps_until: LocalTime::default(), failure: None };
         let shared = Arc::new(Mutex::new(shared));
@@ -182,4 +184,14 @@ fn turn(shared: &mut Shared) -> io::Result<(Option<Waker>, LocalTime)> {
     let task = shared.task.take_if(|_| is_ready);
     shared.sleeps_until = shared.subscription.machine.due();
     Ok((task, shared.sleeps_until))
+}
+
+impl Subscription {
+    /// Hands the subscription to a background thread, for async code.
+    ///
+    /// # Errors
+    /// If the system refuses a thread or a descriptor.
+    pub fn into_async(self) -> io::Result<AsyncSubscription> {
+        AsyncSubscription::start(self)
+    }
 }

@@ -1,33 +1,11 @@
-//! What a subscriber is handed: batches of transactions, and the position to save after each.
+//! What a subscriber is handed: batches of transactions, and the bookmark to save after each.
 
 use std::fmt;
 
-use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
 use ordain_wire::transaction::TransactionView;
 
-use super::bookmark::Bookmark;
-
-/// How far a subscriber has come, as two numbers of 64 bits without a sign. A [`Bookmark`] is easier to store, and
-/// also shows if the cluster was rolled back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Position {
-    /// The instance of the order. [`Instance::NONE`] accepts the one that a majority of the servers runs.
-    pub instance: Instance,
-    /// The number of the last transaction applied; 0 if there is none. For the whole order, this is its order number.
-    pub seq: ParticipantSeq,
-}
-
-impl Position {
-    /// Before the first transaction, of whichever instance the cluster runs. Both its numbers are 0.
-    pub const START: Self = Self::new(Instance::NONE, ParticipantSeq::new(0));
-
-    /// The position after the transaction `seq` of this instance.
-    #[must_use]
-    pub const fn new(instance: Instance, seq: ParticipantSeq) -> Self {
-        Self { instance, seq }
-    }
-}
+use super::bookmark::{Bookmark, Position};
 
 /// An ordered transaction, with its data.
 #[derive(Clone, Copy, Debug, Eq)]

@@ -1,4 +1,4 @@
-//! [`Bookmark`]: a position as opaque text.
+//! How far a subscriber has come: a [`Position`], or as opaque text a [`Bookmark`].
 //!
 //! **Format.** `b1-INSTANCE-SEQUENCE-NUMBER[-LANDMARK]-CHECKSUM`. The sequence is `pID`, `all` or `any`. The checksum is
 //! the first 8 hexadecimal digits of the BLAKE3 hash of what precedes its hyphen. A format that says more gets another
@@ -11,7 +11,29 @@ use std::str::FromStr;
 use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use ordain_wire::history::Landmark;
 
-use super::{Position, SubscriptionError};
+use super::error::SubscriptionError;
+
+/// How far a subscriber has come, as two numbers of 64 bits without a sign. A [`Bookmark`] is easier to store, and
+/// also shows if the cluster was rolled back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Position {
+    /// The instance of the order. [`Instance::NONE`] accepts the one that a majority of the servers runs.
+    pub instance: Instance,
+    /// The number of the last transaction applied; 0 if there is none. For the whole order, this is its order number.
+    pub seq: ParticipantSeq,
+}
+
+impl Position {
+    /// Before the first transaction, of whichever instance the cluster runs. Both its numbers are 0.
+    pub const START: Self = Self::new(Instance::NONE, ParticipantSeq::new(0));
+
+    /// The position after the transaction `seq` of this instance.
+    #[must_use]
+    pub const fn new(instance: Instance, seq: ParticipantSeq) -> Self {
+        Self { instance, seq }
+    }
+}
 
 /// How far a subscriber has come, in which sequence and in which history. Store its text with the effects of the
 /// transactions, in one commit.

@@ -28,13 +28,13 @@ use ordain_wire::transfer::RttEstimator;
 use ordain_wire::{BodyWriter, Full, OVERHEAD, PAYLOAD_MIN};
 
 use super::ack::Acks;
-use super::batch::{Batch, Position};
-use super::bookmark::Bookmark;
+use super::batch::Batch;
+use super::bookmark::{Bookmark, Position};
 use super::error::SubscriptionError;
 use super::search::{Obstacle, Search};
 use super::stream::{Invalid, Stream};
+use crate::channel::is_unreadable;
 use crate::instance_quorum::InstanceVotes;
-use crate::query::is_unreadable;
 use crate::sans_io::path_mtu::SizeLimit;
 
 /// The id of READs and acknowledgements. No subscription has it.

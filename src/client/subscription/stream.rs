@@ -13,8 +13,8 @@ use ordain_wire::history::Landmark;
 use ordain_wire::transaction::TransactionView;
 use ordain_wire::transfer::RttEstimator;
 
-use super::batch::{Batch, Position, split};
-use super::bookmark::Bookmark;
+use super::batch::{Batch, split};
+use super::bookmark::{Bookmark, Position};
 
 /// Missing bytes, from the cursor under which it is kept.
 #[derive(Clone, Copy, Debug)]

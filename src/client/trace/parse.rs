@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, RequestNo, SessionId, Timestamp, TxId};
 use serde::{Deserialize, Deserializer};
 
-use super::{DataHash, Earlier, Extra, Line, Outcome, Part};
+use super::line::{DIGITS, DataHash, Earlier, Extra, Line, Outcome, Part};
 
 const ONE_LINE: &str = "several requests on one line: write each on a line of its own, as `jq -c .[]` does";
 
@@ -349,8 +349,8 @@ impl Line {
 const VALUES: [u8; 256] = {
     let (mut values, mut digit) = ([0xff; 256], 0_u8);
     while digit < 16 {
-        values[super::DIGITS[digit as usize] as usize] = digit;
-        values[super::DIGITS[digit as usize].to_ascii_uppercase() as usize] = digit;
+        values[DIGITS[digit as usize] as usize] = digit;
+        values[DIGITS[digit as usize].to_ascii_uppercase() as usize] = digit;
         digit += 1;
     }
     values

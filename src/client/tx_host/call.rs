@@ -8,9 +8,14 @@ use std::fmt;
 use ordain_os::clock;
 use ordain_types::{LocalTime, NodeId, TxId};
 
-use super::{Ask, Client, Handle, SendError, Sent};
-use crate::outcomes::{IdMap, OutcomeError, Sides};
+use super::client::Client;
+use super::open_calls::Call;
+use super::place::Sent;
+use super::send_error::SendError;
+use crate::outcomes::error::OutcomeError;
+use crate::outcomes::sides::Sides;
 use crate::retry_token::RetryToken;
+use crate::sans_io::types::{Ask, Handle};
 
 /// Why a call returned no result.
 #[non_exhaustive]
@@ -45,43 +50,6 @@ impl Sent {
     pub fn into_result(self) -> Result<Vec<u8>, CallError> {
         self.result?;
         Ok(self.outcome.transpose()?.unwrap_or_default())
-    }
-}
-
-#[derive(Debug)]
-struct Call {
-    deadline: LocalTime,
-    has_data: bool,
-    /// Its question, once it has a place.
-    question: Option<u32>,
-}
-
-/// A request that has ended. It is large, and is moved several times.
-type Ended = Box<(Sent, Option<RetryToken>)>;
-
-/// The calls in flight.
-#[derive(Debug, Default)]
-pub(super) struct Calls {
-    all: IdMap<Handle, Call>,
-    /// The requests that have ended in this turn, and those that wait for their results, by question.
-    sent: Vec<Ended>,
-    asked: IdMap<u32, Ended>,
-}
-
-impl Calls {
-    #[inline]
-    pub(super) fn has(&self, handle: Handle) -> bool {
-        !self.all.is_empty() && self.all.contains_key(&handle)
-    }
-
-    pub(super) fn on_sent(&mut self, sent: Sent, token: Option<RetryToken>) {
-        self.sent.push(Box::new((sent, token)));
-    }
-
-    /// How many have a place, and wait for their result.
-    #[inline]
-    pub(super) fn waiting(&self) -> usize {
-        self.asked.len()
     }
 }
 

@@ -3,7 +3,10 @@
 use ordain_os::clock;
 use ordain_types::{Span, TxId};
 
-use super::{Calls, Client, SendError, Sent};
+use super::client::Client;
+use super::open_calls::Calls;
+use super::place::Sent;
+use super::send_error::SendError;
 
 /// The longest that dropping a client waits for its requests.
 const DROP_WAIT: Span = Span::secs(5);

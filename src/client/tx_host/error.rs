@@ -12,9 +12,9 @@ use ordain_wire::auth::NameError;
 use ordain_wire::client::Fault;
 
 use crate::cluster::SessionRefusals;
-use crate::human;
+use crate::duration::human;
 use crate::instance_quorum::OtherOrder;
-use crate::sans_io::{SubmitError, Verdict};
+use crate::sans_io::types::{SubmitError, Verdict};
 
 /// Why a client could not be created.
 pub enum OpenError {

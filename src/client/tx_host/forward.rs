@@ -9,8 +9,8 @@ use ordain_types::NodeId;
 use ordain_wire::PAYLOAD_MIN;
 use ordain_wire::forward::{ForwardHead, ForwardWriter, PutError};
 
-use super::{Place, PlacePart};
-use crate::gate::forwarded;
+use super::place::{Place, PlacePart};
+use crate::gate::forward::forwarded;
 
 impl Place {
     /// Forwards this place to its participants: calls `send` with each participant and a message for it, authenticated

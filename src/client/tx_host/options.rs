@@ -2,11 +2,12 @@
 use ordain_types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Span, WINDOW};
 use ordain_wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
-#[cfg(doc)]
-use super::{AsyncClient, Client, Done, OrderError, Place, Proof};
-use super::{Choice, IN_FLIGHT_MAX, OpenError};
+use super::error::OpenError;
 use crate::cluster::Cluster;
-use crate::sans_io;
+use crate::sans_io::types::{Choice, Config};
+
+/// Most requests in flight of one client.
+pub const IN_FLIGHT_MAX: usize = 1 << 16;
 
 /// The allowed range of [`Options::timeout`].
 const TIMEOUT: (Span, Span) = (Span::millis(1), Span::secs(3_600));
@@ -22,10 +23,12 @@ pub enum Provisional {
     /// Wait until the place is certain, and report only that.
     #[default]
     Hold,
-    /// Report the place at once, as a [`Done`] with [`Place::provisional`] set. Exactly one more `Done` with the same
-    /// handle follows. Its [`Done::early`] says whether the place was right ([`Proof::Confirmed`]), wrong
-    /// ([`Proof::Corrected`]: the true place or refusal is in [`Done::result`]), or still unknown at the timeout
-    /// ([`Proof::Open`]: retry with the same id). [`Client::order`] still returns only certain places.
+    /// Report the place at once, as a [`Done`](crate::Done) with [`Place::provisional`](crate::Place::provisional) set.
+    /// Exactly one more `Done` with the same handle follows. Its [`Done::early`](crate::Done::early) says whether the
+    /// place was right ([`Proof::Confirmed`](crate::Proof::Confirmed)), wrong
+    /// ([`Proof::Corrected`](crate::Proof::Corrected): the true place or refusal is in
+    /// [`Done::result`](crate::Done::result)), or still unknown at the timeout ([`Proof::Open`](crate::Proof::Open):
+    /// retry with the same id). [`Client::order`](crate::Client::order) still returns only certain places.
     ///
     /// **Use a provisional place only for work that can be undone.** You may forward it to the participants, whose
     /// gates pass the flag on, and have them lock, execute and prepare in that order. Do not report the transaction as
@@ -62,7 +65,7 @@ pub enum Provisional {
     PassOn,
 }
 
-/// The settings of a [`Client`] or an [`AsyncClient`].
+/// The settings of a [`Client`](crate::Client) or an [`AsyncClient`](crate::AsyncClient).
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Maximum number of requests in flight plus uncollected results, 1 to 65,536. Default: 1,024.
@@ -81,8 +84,8 @@ pub struct Options {
     /// true.
     pub insist: bool,
     /// The instance that the program knows from an earlier run. One server of that instance is then enough to connect,
-    /// and a majority of another causes [`OrderError::InstanceChanged`]. Default: [`Instance::NONE`], with which the
-    /// client waits until a majority of the servers report the same instance.
+    /// and a majority of another causes [`OrderError::InstanceChanged`](crate::OrderError::InstanceChanged). Default:
+    /// [`Instance::NONE`], with which the client waits until a majority of the servers report the same instance.
     pub instance: Instance,
     /// The minimum and maximum failover timeout, each 100 us to 60 s: how long the client waits for a server before it
     /// tries another. Between them, the timeout adapts to the server's response times. For a distant server the maximum
@@ -117,7 +120,7 @@ fn within_time(what: &'static str, got: Span, (least, most): (Span, Span)) -> Re
 }
 
 impl Options {
-    pub(super) fn config(&self, cluster: &Cluster) -> Result<sans_io::Config, OpenError> {
+    pub(super) fn config(&self, cluster: &Cluster) -> Result<Config, OpenError> {
         let within = |what, got, (least, most)| {
             let fits = (least..=most).contains(&got);
             if fits { Ok(got) } else { Err(OpenError::Limit { what, got, least, most }) }
@@ -126,7 +129,7 @@ impl Options {
         if !(1..=SERVERS_MAX).contains(&servers) {
             return Err(OpenError::Servers(servers));
         }
-        let mut config = sans_io::Config::new(servers, cluster.name.clone(), cluster.key, crate::seed());
+        let mut config = Config::new(servers, cluster.name.clone(), cluster.key, crate::random::seed());
         config.choice = self.choice;
         if let Choice::Server(server) = self.choice {
             within("choice", usize::from(server.id()), (1, servers))?;

@@ -9,10 +9,11 @@ use ordain_types::{
 };
 use ordain_wire::answer::AnswerView;
 
-use super::{OrderError, SendError};
-use crate::OutcomeError;
-use crate::sans_io::{Completion, Early, End, Handle, Proof};
-use crate::trace::{Earlier, Line, Outcome, Part};
+use super::error::OrderError;
+use super::send_error::SendError;
+use crate::outcomes::error::OutcomeError;
+use crate::sans_io::types::{Completion, Early, End, Handle, Proof};
+use crate::trace::line::{Earlier, Line, Outcome, Part};
 
 /// A transaction's place: its number in the total order, and its number in the sequence of each participant.
 #[derive(Clone, Debug, PartialEq, Eq)]

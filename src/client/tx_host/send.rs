@@ -1,239 +1,12 @@
-//! Sends transactions with their data through a [`Client`], and says precisely why one was not ordered.
+//! Sends transactions with their data through a [`Client`].
 
-use std::error::Error;
-use std::{fmt, io};
+use ordain_types::{NodeId, TxId};
 
-use ordain_types::{Cause, Cut, DATA_MAX, Instance, NodeId, OrderNo, TxId};
-use ordain_wire::client::Fault;
-
-use super::{Ask, Client, Handle, OrderError, Place, Sent, SubmitError};
+use super::client::Client;
+use super::place::{Place, Sent};
+use super::send_error::SendError;
 use crate::retry_token::RetryToken;
-use crate::sans_io::{Completion, Loss, Verdict};
-
-/// Why [`Client::send`] returned no place. Each variant says what to do.
-///
-/// If [`SendError::is_undecided`] is true, the transaction **may have been ordered**: retry with the same id, participants
-/// and data. [`OrderError`] has the rules.
-#[non_exhaustive]
-pub enum SendError {
-    /// This participant is registered, and the transactions that it has not acknowledged fill its quota. Nothing was
-    /// ordered. Retry once it has caught up; transactions that do not name it are not affected.
-    Backlogged(NodeId),
-    /// The transactions that a cursor of the whole order has not acknowledged fill its quota. Nothing was ordered. Retry
-    /// once it has caught up.
-    OrderBacklogged,
-    /// The servers do not let this principal name these participants (`write.allowed`). Nothing was ordered.
-    Forbidden,
-    /// The data is longer than 1,024 bytes. Nothing was ordered.
-    #[non_exhaustive]
-    DataTooLong {
-        /// The length of the data, in bytes.
-        len: usize,
-    },
-    /// A server runs a release that does not carry data. Nothing was ordered. Upgrade all servers.
-    DataUnsupported,
-    /// The client keeps its order, and an earlier transaction has failed. Nothing was ordered. Deal with that one, call
-    /// [`Client::resume`], and send this one again.
-    OutOfTurn,
-    /// A server runs a release that does not keep a sender's order. Nothing was ordered. Upgrade all servers.
-    InOrderUnsupported,
-    /// The request was not submitted; nothing was sent.
-    Submit(SubmitError),
-    /// An error that a transaction without data can have too. Never [`OrderError::Submit`].
-    Order(OrderError),
-    /// The cluster was restored, and does not know the transaction at its cut. The token is from before the restore, or
-    /// the client knows of places beyond the cut. Participants may have applied those: reconcile them, call
-    /// [`Client::accept_instance`], and send with a new token. `docs/develop/restores.md` is the guide.
-    #[non_exhaustive]
-    BeyondCut {
-        /// What the cluster has kept.
-        cut: Cut,
-        /// The instance that it runs now.
-        running: Instance,
-    },
-    /// The cluster lacks a transaction that the client or the token knows of: its disks were rolled back. Alert an
-    /// operator, and go on as after [`SendError::BeyondCut`].
-    #[non_exhaustive]
-    RolledBack {
-        /// The order number that the transaction had. Earlier ones may be lost too.
-        seen: OrderNo,
-        /// The instance that the cluster runs.
-        running: Instance,
-    },
-    /// An earlier attempt through this client has ended undecided, so the transaction may have a place, whatever this
-    /// error of the latest attempt says.
-    StillUndecided(Box<SendError>),
-}
-
-impl SendError {
-    /// The error of the latest attempt alone.
-    #[must_use]
-    pub fn into_latest(self) -> Self {
-        if let Self::StillUndecided(latest) = self { *latest } else { self }
-    }
-
-    /// The reason as traces name it, without the participant.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn cause(&self) -> Option<Cause> {
-        match self {
-            Self::Backlogged(_) => Some(Cause::Backlogged(0)),
-            Self::OrderBacklogged => Some(Cause::OrderBacklogged),
-            Self::Forbidden => Some(Cause::Forbidden),
-            Self::DataTooLong { .. } => Some(Cause::DataTooLong),
-            Self::DataUnsupported => Some(Cause::DataUnsupported),
-            Self::OutOfTurn => Some(Cause::OutOfTurn),
-            Self::InOrderUnsupported => Some(Cause::InOrderUnsupported),
-            Self::StillUndecided(latest) => Self::cause(latest),
-            Self::Submit(_) | Self::Order(_) | Self::BeyondCut { .. } | Self::RolledBack { .. } => None,
-        }
-    }
-
-    /// Checks the length of the data before it is copied.
-    #[doc(hidden)]
-    pub const fn check(data: &[u8]) -> Result<(), Self> {
-        if data.len() > DATA_MAX { Err(Self::DataTooLong { len: data.len() }) } else { Ok(()) }
-    }
-
-    /// The error for a request that was refused.
-    pub(super) fn of(verdict: Verdict, request: &Completion<'_>) -> Self {
-        let precise = Cause::of(verdict.refusal, verdict.detail).and_then(|cause| match cause {
-            Cause::Backlogged(index) => request.participants.iter().nth(index.into()).map(Self::Backlogged),
-            Cause::OrderBacklogged => Some(Self::OrderBacklogged),
-            Cause::Forbidden => Some(Self::Forbidden),
-            Cause::DataTooLong => Some(Self::DataTooLong { len: request.data_len.into() }),
-            Cause::DataUnsupported => Some(Self::DataUnsupported),
-            Cause::OutOfTurn => Some(Self::OutOfTurn),
-            Cause::InOrderUnsupported => Some(Self::InOrderUnsupported),
-            _ => None,
-        });
-        precise.unwrap_or_else(|| OrderError::from_verdict(verdict, request.server).into())
-    }
-
-    pub(super) const fn of_loss(loss: Loss, running: Instance) -> Self {
-        match loss {
-            Loss::BeyondCut(cut) => Self::BeyondCut { cut, running },
-            Loss::RolledBack(seen) => Self::RolledBack { seen, running },
-        }
-    }
-
-    /// The nearest error that [`Client::order`] can return. Not a `From`, so that `?` never drops the reason unnoticed.
-    pub(super) fn nearest(self) -> OrderError {
-        match self {
-            Self::Backlogged(_) | Self::OrderBacklogged => OrderError::ParticipantsFull,
-            Self::DataTooLong { .. } => OrderError::Malformed(Some(Fault::DataTooLong)),
-            Self::Forbidden | Self::DataUnsupported | Self::InOrderUnsupported => OrderError::Malformed(None),
-            Self::OutOfTurn => OrderError::RequestDiffers,
-            Self::Submit(error) => OrderError::Submit(error),
-            Self::Order(error) => error,
-            Self::StillUndecided(latest) if latest.may_mend() => OrderError::Deadline(None),
-            Self::StillUndecided(latest) => latest.nearest(),
-            Self::BeyondCut { running, .. } | Self::RolledBack { running, .. } => OrderError::InstanceChanged(running),
-        }
-    }
-
-    /// Whether the transaction may have been ordered despite the error. See [`OrderError::is_undecided`].
-    #[must_use]
-    pub const fn is_undecided(&self) -> bool {
-        matches!(self, Self::Order(error) if error.is_undecided())
-            || matches!(self, Self::BeyondCut { .. } | Self::RolledBack { .. } | Self::StillUndecided(_))
-    }
-
-    /// Whether the error is retryable: the same request may succeed later. If not, the program, the configuration or the
-    /// servers' release must change.
-    #[must_use]
-    pub fn may_mend(&self) -> bool {
-        match self {
-            Self::Backlogged(_) | Self::OrderBacklogged => true,
-            Self::Forbidden | Self::DataTooLong { .. } | Self::DataUnsupported => false,
-            // A loop that only repeats the call would never end.
-            Self::OutOfTurn | Self::InOrderUnsupported => false,
-            Self::BeyondCut { .. } | Self::RolledBack { .. } => false,
-            Self::Submit(error) => OrderError::Submit(*error).may_mend(),
-            Self::Order(error) => error.may_mend(),
-            Self::StillUndecided(latest) => latest.may_mend(),
-        }
-    }
-}
-
-impl fmt::Display for SendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Backlogged(id) => write!(
-                f,
-                "participant {id} is backlogged: the transactions that it has not acknowledged fill its quota; retry \
-                 once it has caught up (see `ordain participant list`)"
-            ),
-            Self::OrderBacklogged => write!(
-                f,
-                "the whole order is backlogged: the transactions that one of its cursors has not acknowledged fill its \
-                 quota; retry once that has caught up or is removed (see `ordain participant list`)"
-            ),
-            Self::Forbidden => write!(
-                f,
-                "forbidden: this key may not name these participants; use another key, or add its principal to \
-                 write.allowed on the servers"
-            ),
-            Self::DataTooLong { len } => write!(f, "{len} bytes of data; a transaction carries at most {DATA_MAX}"),
-            Self::DataUnsupported => write!(
-                f,
-                "the cluster does not carry data yet: a server runs an older release; upgrade all servers, or send no \
-                 data"
-            ),
-            Self::OutOfTurn => write!(
-                f,
-                "not ordered, because an earlier transaction of this client has failed: collect all results, call \
-                 resume, and send again from the first failure on"
-            ),
-            Self::InOrderUnsupported => write!(
-                f,
-                "the cluster does not keep a sender's order yet: a server runs an older release; upgrade all servers"
-            ),
-            Self::BeyondCut { cut, running } => write!(
-                f,
-                "the cluster was restored as instance {running} from {cut}, and this transaction has no place up to \
-                 there; any place beyond the cut is lost: undo those at the participants, then send it with a new \
-                 client, a new token and the same id"
-            ),
-            Self::RolledBack { seen, .. } => write!(
-                f,
-                "the cluster was rolled back: it lacks the transaction that had order number {seen}; alert an operator, \
-                 and reconcile the participants. Only if they do not have this transaction, send it with a new client, \
-                 a new token and the same id"
-            ),
-            Self::Submit(error) => write!(f, "{error}"),
-            Self::Order(error) => write!(f, "{error}"),
-            Self::StillUndecided(latest) => write!(
-                f,
-                "an earlier attempt may have a place, so neither commit nor abort the transaction; this one has \
-                 failed: {}",
-                latest.to_string().trim_start_matches("not ordered, because ")
-            ),
-        }
-    }
-}
-
-impl Error for SendError {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        if let Self::Order(error) = self { error.source() } else { None }
-    }
-}
-
-ordain_types::debug_as_text!(SendError);
-
-ordain_types::error_from!(SendError: Submit(SubmitError));
-
-impl From<OrderError> for SendError {
-    fn from(error: OrderError) -> Self {
-        if let OrderError::Submit(error) = error { Self::Submit(error) } else { Self::Order(error) }
-    }
-}
-
-impl From<io::Error> for SendError {
-    fn from(error: io::Error) -> Self {
-        Self::Order(error.into())
-    }
-}
+use crate::sans_io::types::{Ask, Handle};
 
 impl Client {
     /// Orders a transaction together with its data, and returns its certain place within
@@ -251,7 +24,8 @@ impl Client {
     /// Like [`Client::send`], with the token from before the transaction's first attempt ([`Client::retry_token`]).
     ///
     /// # Errors
-    /// As [`Client::send`]. [`OrderError::InstanceChanged`] if the token is of an unrelated instance: get a new one.
+    /// As [`Client::send`]. [`OrderError::InstanceChanged`](crate::OrderError::InstanceChanged) if the token is of an
+    /// unrelated instance: get a new one.
     pub fn send_with(
         &mut self,
         token: RetryToken,
@@ -277,7 +51,7 @@ impl Client {
     ///
     /// # Errors
     /// The request was not queued: [`SendError::DataTooLong`], [`SendError::OutOfTurn`] or [`SendError::Submit`].
-    /// [`SubmitError::Full`] is backpressure: see [`Client::held_back`].
+    /// [`SubmitError::Full`](crate::SubmitError::Full) is backpressure: see [`Client::held_back`].
     pub fn try_send(&mut self, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
         SendError::check(data)?;
         self.check_turn(ask.tx)?;
@@ -287,7 +61,8 @@ impl Client {
     /// Like [`Client::try_send`], with the token from before the transaction's first attempt.
     ///
     /// # Errors
-    /// As [`Client::try_send`]. [`SubmitError::InstanceChanged`] if the token is of another instance.
+    /// As [`Client::try_send`]. [`SubmitError::InstanceChanged`](crate::SubmitError::InstanceChanged) if the token is
+    /// of another instance.
     pub fn try_send_with(&mut self, token: RetryToken, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
         SendError::check(data)?;
         self.check_turn(ask.tx)?;

@@ -4,8 +4,12 @@ use std::io;
 
 use ordain_types::{LocalTime, NodeId, TxId};
 
-use super::{Ask, Client, Done, Handle, OrderError, Place, SendError, SubmitError};
+use super::client::Client;
+use super::error::OrderError;
+use super::place::{Done, Place};
+use super::send_error::SendError;
 use crate::retry_token::RetryToken;
+use crate::sans_io::types::{Ask, Handle, SubmitError};
 
 /// # Older calls
 /// They stay supported, but carry no data, and their errors are less precise.

@@ -1,7 +1,5 @@
 //! Copies bytes from and to the JVM's arrays.
 
-use std::io::Write as _;
-use std::os::fd::FromRawFd as _;
 use std::ptr::null_mut;
 
 use jni_sys::{JNIEnv, jbyteArray, jint};

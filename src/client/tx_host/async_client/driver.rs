@@ -5,24 +5,48 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::Receiver;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender};
+use std::sync::{Arc, Mutex};
 
 use ordain_os::{clock, poll};
 use ordain_types::{LocalTime, NodeId, Span, TxId};
 
 use super::oneshot::Reply;
-use super::{Shared, lock};
-use crate::io_thread::{IoThread, must_end};
+use crate::io_thread::{IoThread, lock, must_end};
 use crate::retry_token::RetryToken;
+use crate::sans_io::types::{Ask, Handle};
+use crate::tx_host::client::Client;
 use crate::tx_host::close::failure;
-use crate::tx_host::{Ask, Client, Handle, SendError, Sent};
+use crate::tx_host::place::Sent;
+use crate::tx_host::send_error::SendError;
 
 /// Requests submitted before answers have their turn.
 const SUBMIT_BATCH: usize = 256;
 /// The longest that closing waits for requests whose futures were dropped. It blocks a thread of the runtime.
 const CLOSE_WAIT: Span = Span::secs(2);
+
+/// What the tasks and the thread share.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) client: Mutex<Client>,
+    pub(super) timeout: Span,
+    pub(super) queue: SyncSender<Call>,
+    pub(super) queue_full: AtomicU64,
+    /// Set while the thread is sure to check the queue again, so that a burst of requests writes one byte.
+    pub(super) is_woken: AtomicBool,
+    /// Only if the client keeps its order.
+    pub(super) tail: Option<Mutex<Tail>>,
+}
+
+/// What has happened behind the last call in the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tail {
+    Nothing,
+    /// A call has failed without getting into the queue.
+    Failed,
+    Resumed,
+}
 
 /// What a task asks for.
 #[expect(clippy::large_enum_variant, reason = "nearly all are requests, which a box would cost an allocation")]

@@ -13,19 +13,24 @@ mod oneshot;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{self, SyncSender, TrySendError};
+use std::sync::mpsc::{self, TrySendError};
 use std::sync::{Arc, Mutex};
 
 use ordain_os::clock;
-use ordain_types::{Instance, NodeId, Span, TxId};
+use ordain_types::{Instance, NodeId, TxId};
 
-use self::driver::{Call, Request};
-use super::{CallError, Client, Counters, Options, OrderError, Place, SendError, Sent, SubmitError};
+use self::driver::{Call, Request, Shared, Tail};
+use super::call::CallError;
+use super::client::{Client, Counters};
+use super::error::OrderError;
+use super::options::{Options, Provisional};
+use super::place::{Place, Sent};
+use super::send_error::SendError;
 use crate::cluster::Cluster;
 use crate::connector::Connector;
-use crate::io_thread::IoThread;
-use crate::lock;
+use crate::io_thread::{IoThread, lock};
 use crate::retry_token::RetryToken;
+use crate::sans_io::types::SubmitError;
 
 /// A client for async programs, under any runtime.
 ///
@@ -48,27 +53,6 @@ use crate::retry_token::RetryToken;
 /// ```
 #[derive(Clone, Debug)]
 pub struct AsyncClient(Arc<Shared>, Arc<IoThread>);
-
-#[derive(Debug)]
-struct Shared {
-    client: Mutex<Client>,
-    timeout: Span,
-    queue: SyncSender<Call>,
-    queue_full: AtomicU64,
-    /// Set while the thread is sure to check the queue again, so that a burst of requests writes one byte.
-    is_woken: AtomicBool,
-    /// Only if the client keeps its order.
-    tail: Option<Mutex<Tail>>,
-}
-
-/// What has happened behind the last call in the queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tail {
-    Nothing,
-    /// A call has failed without getting into the queue.
-    Failed,
-    Resumed,
-}
 
 /// Has the client keep the token of a call whose future is dropped, because nobody learns how that call ends.
 struct Abandoned<'a> {
@@ -94,7 +78,7 @@ impl AsyncClient {
         Connector::from(cluster).async_client(options)
     }
 
-    pub(crate) fn start(client: Client) -> io::Result<Self> {
+    fn start(client: Client) -> io::Result<Self> {
         let (queue, queued) = mpsc::sync_channel(client.in_flight_max);
         let shared = Arc::new(Shared {
             timeout: client.timeout,
@@ -301,5 +285,15 @@ impl AsyncClient {
     pub fn queue_full(&self) -> u64 {
         // Relaxed: only a count.
         self.0.queue_full.load(Ordering::Relaxed)
+    }
+}
+
+impl Connector {
+    /// Creates a client for async code, without waiting for the servers.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::open`].
+    pub fn async_client(&self, options: Options) -> Result<AsyncClient, OrderError> {
+        Ok(AsyncClient::start(self.client(Options { provisional: Provisional::Hold, ..options })?)?)
     }
 }

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 
-use super::lock;
+use crate::io_thread::lock;
 use crate::retry_token::RetryToken;
-use crate::tx_host::SendError;
+use crate::tx_host::send_error::SendError;
 
 struct Slot<T> {
     result: Option<Result<T, SendError>>,

@@ -22,16 +22,16 @@
 
 use ordain_types::{LocalTime, RequestNo, ServerId, Span};
 
-use super::credits::CREDIT_TTL;
-use super::in_flight::Queue;
-use super::retry_budget::{ELSEWHERE, HERE};
-use super::server_health::RETRIES_SPAN;
-use super::{CONFIRMING, Choice, LEVELS, Machine, SubmitError, backoff, next, server};
+use super::{Machine, next, server};
+use crate::sans_io::backoff::{CONFIRMING, LEVELS, REFUSED_LEVELS, backoff};
+use crate::sans_io::credits::CREDIT_TTL;
+use crate::sans_io::in_flight::Queue;
+use crate::sans_io::retry_budget::{ELSEWHERE, HERE};
+use crate::sans_io::server_health::RETRIES_SPAN;
+use crate::sans_io::types::{Choice, SubmitError};
 
 /// Number of attempts at a live server before the request moves to another.
 const ATTEMPTS_HERE: u8 = 3;
-/// Queues of refused requests: each waits twice as long as the one before, the first for a millisecond.
-pub(super) const REFUSED_LEVELS: usize = 10;
 
 impl Machine {
     /// All servers in round-robin order, starting with `first`.

@@ -8,18 +8,14 @@
 //! old datagram changes nothing. Nothing that a server of another instance says ends a request or opens a session.
 //! The client never goes back to an ancestor of its instance (`history`).
 
-pub(super) mod history;
-
 use ordain_types::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
 use ordain_wire::client::{ToClient, parse_to_client};
 use ordain_wire::history::Ancestry;
 use ordain_wire::{ClientEnvelope, DropReason};
 
-use super::{End, Event, Machine, Verdict};
+use super::{Machine, RETIRED_MAX};
 use crate::instance_quorum::InstanceVotes;
-
-/// Number of former instances remembered in order to drop their late datagrams.
-pub(super) const RETIRED_MAX: usize = 8;
+use crate::sans_io::types::{End, Event, Verdict};
 
 impl Machine {
     /// The instance that each server named last.

@@ -14,7 +14,7 @@ use ordain_wire::answer::{
 use ordain_wire::bytes::HEAD_LEN;
 
 /// Maximum number of answers being reassembled at once.
-pub(in crate::sans_io) const SLOTS: u8 = 64;
+pub(super) const SLOTS: u8 = 64;
 const WHOLE_LEN_MAX: usize = HEAD_LEN + ANSWER_HEAD_LEN + PARTICIPANTS_MAX * PART_LEN_MAX;
 const STEPS: usize = PARTICIPANTS_MAX * HISTORY_MAX;
 
@@ -53,7 +53,7 @@ impl AnswerSource for Slot {
 
 /// Answers being reassembled. A slot's memory is allocated on first use and then kept.
 #[derive(Debug, Default)]
-pub(in crate::sans_io) struct Reassembler {
+pub(super) struct Reassembler {
     slots: Vec<Slot>,
     free: Vec<u8>,
     whole: Vec<u8>,
@@ -64,7 +64,7 @@ impl Reassembler {
     ///
     /// # Errors
     /// If parts that are not provisional contradict each other.
-    pub(in crate::sans_io) fn add(
+    pub(super) fn add(
         &mut self,
         held: &mut Option<u8>,
         from: ServerId,
@@ -104,7 +104,7 @@ impl Reassembler {
     }
 
     /// The answer in `at`, if all its parts have come.
-    pub(in crate::sans_io) fn whole(&mut self, at: u8) -> Option<AnswerView<'_>> {
+    pub(super) fn whole(&mut self, at: u8) -> Option<AnswerView<'_>> {
         let slot = &self.slots[usize::from(at)];
         if !slot.assembly.is_whole() {
             return None;
@@ -118,7 +118,7 @@ impl Reassembler {
     }
 
     /// Frees the slot when its request has finished.
-    pub(in crate::sans_io) fn release(&mut self, at: u8) {
+    pub(super) fn release(&mut self, at: u8) {
         self.free.push(at);
     }
 }

@@ -10,18 +10,10 @@ use ordain_types::{Cut, Instance, OrderNo, Refusal, Span, Timestamp};
 use ordain_wire::client::Refused;
 use ordain_wire::history::{Ancestry, Fit, History, HistoryView, Landmark};
 
+use super::Machine;
 use crate::retry_token::RetryToken;
 use crate::sans_io::in_flight::Queue;
-use crate::sans_io::{Machine, Verdict};
-
-/// Why the cluster cannot tell a request's place.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
-pub enum Loss {
-    BeyondCut(Cut),
-    /// The order lacks the transaction that had this number.
-    RolledBack(OrderNo),
-}
+use crate::sans_io::types::{Loss, Verdict};
 
 impl Machine {
     /// Lets new transactions be ordered again after a loss.
@@ -36,13 +28,13 @@ impl Machine {
 
     /// A token of the history that the client follows.
     #[inline(always)]
-    pub(in crate::sans_io) fn token_since(&self, since: OrderNo) -> RetryToken {
+    pub(super) fn token_since(&self, since: OrderNo) -> RetryToken {
         RetryToken::new(self.instance, since).knowing(self.latest.landmark)
     }
 
     /// Handles the HISTORY that came with an OPENED of the client's instance.
     #[cold]
-    pub(in crate::sans_io) fn on_history(&mut self, history: &HistoryView<'_>) {
+    pub(super) fn on_history(&mut self, history: &HistoryView<'_>) {
         self.ancestry = history.ancestry();
         let History { asked, newest, fit } = history.head;
         let is_current = asked == self.latest.landmark;
@@ -59,7 +51,7 @@ impl Machine {
 
     /// The order lacks a landmark of the client's own.
     #[cold]
-    pub(in crate::sans_io) fn on_rollback(&mut self, lost: Landmark) {
+    pub(super) fn on_rollback(&mut self, lost: Landmark) {
         self.latest.landmark = lost;
         self.pin_tokens();
         self.note_loss();
@@ -96,7 +88,7 @@ impl Machine {
 
     /// The landmark for a request's next attempt.
     #[inline(never)]
-    pub(in crate::sans_io) fn landmark_for(&mut self, slot: u32) -> Landmark {
+    pub(super) fn landmark_for(&mut self, slot: u32) -> Landmark {
         // The earlier cut counts, as in `takes_answer`. Otherwise the servers would repeat an answer that is not taken.
         let last = |token| self.cut_for(token).map_or(u64::MAX, |cut| cut.order.get());
         let is_stricter = |lost: &RetryToken| {
@@ -117,7 +109,7 @@ impl Machine {
     /// Whether to take the answer to a request that has named its token's landmark in place of the client's. If not, its
     /// number may be one that the program knows for another transaction, and its retry is refused.
     #[inline(never)]
-    pub(in crate::sans_io) fn takes_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
+    pub(super) fn takes_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
         if let Some(lost) = self.latest.on_unchecked_answer(order, ts) {
             self.on_rollback(lost);
         }
@@ -129,7 +121,7 @@ impl Machine {
     /// Whether an answer from before a cut is newer than a later place that the program knows. The ancestor was then
     /// rolled back before its restore, which the servers cannot tell. So the client records that refusal itself.
     #[inline(never)]
-    pub(in crate::sans_io) fn refuses_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
+    pub(super) fn refuses_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
         let contradicts = |known: &RetryToken| order <= known.landmark.order && known.landmark.is_before(ts);
         let Some(known) = self.before_loss.filter(contradicts) else { return false };
         let (refusal, detail) = (Refusal::WindowExceeded, Refused::ROLLED_BACK);
@@ -140,7 +132,7 @@ impl Machine {
 
     /// The loss for which a request with this token was refused, if any.
     #[inline(never)]
-    pub(in crate::sans_io) fn loss_of(&self, slot: u32, token: RetryToken) -> Option<Loss> {
+    pub(super) fn loss_of(&self, slot: u32, token: RetryToken) -> Option<Loss> {
         match self.pool.get(slot).last_refusal.filter(|verdict| verdict.refusal == Refusal::WindowExceeded)?.detail {
             Refused::BEYOND_CUT => self.cut_for(token).map(Loss::BeyondCut),
             Refused::ROLLED_BACK => Some(Loss::RolledBack(token.landmark.order)),

@@ -9,10 +9,12 @@ use ordain_os::simulated::Fix;
 use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
 use ordain_wire::client::Refused;
 
-use super::credits::Credits;
-use super::in_flight::Queue;
-use super::sessions::State;
-use super::{CONFIRMING, End, Event, MOVES_MAX, Machine, Verdict, next};
+use super::{MOVES_MAX, Machine, next};
+use crate::sans_io::backoff::CONFIRMING;
+use crate::sans_io::credits::Credits;
+use crate::sans_io::in_flight::Queue;
+use crate::sans_io::sessions::State;
+use crate::sans_io::types::{End, Event, Verdict};
 
 /// Servers remember a session at least this long after its use: `ledger.session_ttl` is no shorter, and they add
 /// another second.

@@ -11,13 +11,13 @@
 use ordain_os::simulated::Fix;
 use ordain_types::{Cause, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span, WINDOW};
 use ordain_wire::auth::NameError;
-use ordain_wire::client::{Fault, Refused};
 
-use super::in_flight::{InFlight, Pool, Queue};
-use super::{Config, End, Event, LEVELS, Machine, SubmitError, Verdict, backoff};
+use super::Machine;
+use crate::sans_io::backoff::{LEVELS, backoff};
+use crate::sans_io::in_flight::{InFlight, Pool, Queue};
+use crate::sans_io::sender_order::SenderOrder;
+use crate::sans_io::types::{Config, End, Event, SubmitError, Verdict};
 
-/// What an answer adds to the window. This bounds the retransmissions for each answer, however much is lost.
-const GROWTH: u64 = 3;
 /// How long the head first waits if a server has yet to deliver its predecessor.
 const LAG: Span = Span::micros(500);
 /// A session that has used half of its numbers is replaced at its next failure. Without failures the rest last for ever.
@@ -25,47 +25,6 @@ const WORN: RequestNo = RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + (1 << 5
 
 /// A server with credit, or when to look again; and a session and number.
 type Route = (Result<ServerId, LocalTime>, Option<(u32, RequestNo)>);
-
-#[derive(Debug, Default)]
-pub(super) struct SenderOrder {
-    pub(super) is_on: bool,
-    /// A request has failed, and the program has not resumed.
-    is_stopped: bool,
-    /// A request has failed, and no new chain has begun.
-    is_broken: bool,
-    /// The server that answered last.
-    server: Option<ServerId>,
-    /// How many requests may be sent, counted from the head.
-    window: u64,
-    first_held: Option<u32>,
-    /// When a server has credit for that one.
-    pub(super) due: Option<LocalTime>,
-}
-
-impl SenderOrder {
-    #[inline(always)]
-    pub(super) const fn on_answers(&mut self, server: ServerId, count: u32) {
-        if self.is_on {
-            (self.server, self.window) = (Some(server), self.window.saturating_add(GROWTH * count as u64));
-        }
-    }
-
-    /// What a refusal means to this client.
-    pub(super) fn understand(&self, refused: Refused) -> Refused {
-        let is_older = (refused.reason, refused.detail) == (Refusal::Malformed, Fault::BadFlags.code())
-            || Cause::of(refused.reason, refused.detail) == Some(Cause::InOrderUnsupported);
-        let (reason, detail) = match refused.reason {
-            _ if !self.is_on => return refused,
-            // The session is yet to become valid. In another, no new chain could fence off what was sent in this one.
-            Refusal::SessionUnknown if !refused.is_final => (Refusal::Overloaded, 0),
-            _ if !is_older => return refused,
-            // Since the first answer, older builds are kept out.
-            _ if self.server.is_some() => (Refusal::NotMember, 0),
-            _ => (Cause::InOrderUnsupported.refusal(), Cause::InOrderUnsupported.detail()),
-        };
-        Refused { reason, detail, is_final: false, ..refused }
-    }
-}
 
 impl Machine {
     /// Like [`Machine::new`], for a client whose requests are ordered as they are submitted. It has as many in flight,

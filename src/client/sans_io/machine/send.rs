@@ -11,9 +11,11 @@ use ordain_wire::history::Landmark;
 use ordain_wire::since::put_since;
 use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial};
 
-use super::in_flight::{InFlight, Queue};
-use super::{Choice, LEVELS, Machine, backoff, next};
+use super::{Machine, next};
 use crate::outbox::{Outbox, Path};
+use crate::sans_io::backoff::{LEVELS, backoff};
+use crate::sans_io::in_flight::{InFlight, Queue};
+use crate::sans_io::types::Choice;
 
 impl Machine {
     /// Writes one datagram for `server` into `buf`, with as much as fits; returns its length, 0 if there is nothing.

@@ -3,16 +3,15 @@
 //! **Runs.** Requests that were sent together are mostly answered together, and lie side by side in the lists. For such
 //! a *run*, lists, credit, session and server health are updated once. Anything unusual ends the run.
 
-pub(super) mod reassembly;
-
 use ordain_types::{LocalTime, OrderNo, ServerId, SessionId};
 use ordain_wire::DropReason;
 use ordain_wire::answer::AnswerView;
 use ordain_wire::client::ToClientMessages;
 use ordain_wire::history::Landmark;
 
-use super::in_flight::{InFlight, Queue};
-use super::{End, Event, Machine};
+use super::Machine;
+use crate::sans_io::in_flight::{InFlight, Queue};
+use crate::sans_io::types::{End, Event};
 
 /// Whether this is the whole and certain answer to a request that has had only its first attempt, and no other reply.
 #[inline(always)]

@@ -1,6 +1,7 @@
 //! Opens and ends sessions: OPEN and END.
 //!
-//! The client opens one session at the start ([`super::Config::sessions_at_once`]), and more as requests need them, a
+//! The client opens one session at the start
+//! ([`Config::sessions_at_once`](crate::sans_io::types::Config::sessions_at_once)), and more as requests need them, a
 //! little before all windows are full. A request that arrives sooner waits for its session.
 //!
 //! **Why the nonce stays.** An OPEN that times out goes to the next server with the same nonce, so that the first
@@ -16,9 +17,10 @@ use ordain_wire::client::{Open, OpenedSession, put_end, put_session};
 use ordain_wire::encryption::{ClientHead, NONCE_LEN};
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, body_max};
 
-use super::idempotency::LatestOrder;
-use super::sessions::State;
-use super::{Machine, backoff, next};
+use super::{Machine, next};
+use crate::sans_io::backoff::{LEVELS, backoff};
+use crate::sans_io::latest_order::LatestOrder;
+use crate::sans_io::sessions::State;
 
 impl Machine {
     /// Starts to open as many sessions as the requests need.
@@ -91,7 +93,7 @@ impl Machine {
             self.queue_open(session);
             late = true;
         }
-        self.open_attempts = self.open_attempts.saturating_add(u8::from(late)).min(super::LEVELS);
+        self.open_attempts = self.open_attempts.saturating_add(u8::from(late)).min(LEVELS);
     }
 
     /// Writes the OPENs that are due at a server, behind the landmark that asks for its HISTORY.

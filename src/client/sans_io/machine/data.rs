@@ -8,15 +8,16 @@
 //! session. The refusal then belongs to one request, and the usual rules say whether it proves anything (`refusals`).
 //! **Not here**: the memory for the data (`in_flight`), and the size of datagrams (`path_mtu`).
 
-use ordain_types::{Cause, DATA_MAX, LocalTime, Refusal, ServerId, SessionId, Timestamp};
+use ordain_types::{Cause, DATA_MAX, LocalTime, ServerId, SessionId, Timestamp};
 use ordain_wire::BodyWriter;
 use ordain_wire::bytes::Full;
-use ordain_wire::client::{Fault, Refused};
+use ordain_wire::client::Refused;
 use ordain_wire::data::send::SendView;
 
-use super::in_flight::Queue;
-use super::{Ask, Event, Handle, Machine, SubmitError};
+use super::Machine;
 use crate::retry_token::RetryToken;
+use crate::sans_io::in_flight::Queue;
+use crate::sans_io::types::{Ask, Event, Handle, SubmitError};
 
 impl Machine {
     /// Like [`Machine::submit`], or [`Machine::submit_with`] if there is a token, for a transaction with data. The data
@@ -88,9 +89,4 @@ impl Machine {
         let refused = Refused { request: flight.request, retry_after_us: 0, reason, is_final: false, detail };
         self.on_refused(now, server, self.sessions.get(flight.session).id, &refused, sink);
     }
-}
-
-/// Whether a server says that it could not read a datagram.
-pub(super) fn is_unreadable(refused: &Refused) -> bool {
-    refused.reason == Refusal::Malformed && refused.detail == Fault::Unreadable.code()
 }

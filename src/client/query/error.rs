@@ -1,0 +1,89 @@
+//! Why a query failed, and what to do about it.
+
+use std::error::Error;
+use std::{fmt, io};
+
+use ordain_types::{Instance, Refusal, ServerId};
+use ordain_wire::VERSION;
+use ordain_wire::auth::NameError;
+
+/// Why a query failed; each variant says what to do.
+pub enum QueryError {
+    /// No server answered in time, or too few to agree on the instance. Check the addresses, the servers and the key,
+    /// and retry later.
+    Unreachable,
+    /// The server is joining or leaving the cluster, so it cannot answer. Try another, or retry later.
+    NotMember(ServerId),
+    /// The server has too many readers. Try another, or retry later.
+    Overloaded(ServerId),
+    /// The next record is past retention. Start again at `from`; earlier records are no longer available.
+    Gone {
+        /// The oldest available number.
+        from: u64,
+    },
+    /// The cluster lost its state and began a new order: everything read before is void.
+    InstanceChanged(Instance),
+    /// A server uses another wire version. Use the client of its release.
+    Version {
+        /// Which server.
+        server: ServerId,
+        /// Its version.
+        version: u8,
+    },
+    /// The server refused the query. `malformed` means that this principal may not read that: see the servers'
+    /// `read.allowed`. Any other refusal is a bug.
+    Refused(ServerId, Refusal),
+    /// The principal's name is invalid.
+    Name(NameError),
+    /// The socket failed.
+    Io(io::Error),
+}
+
+impl fmt::Display for QueryError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable => write!(
+                f,
+                "no server answered in time: none is running, none is reachable at its address and client port (7101 \
+                 by default, not the peer port), or the key does not match theirs; a reader that was given no instance \
+                 needs a majority of the servers"
+            ),
+            Self::NotMember(server) => {
+                write!(f, "server {server} is not a member of the cluster at the moment; try another, or retry later")
+            }
+            Self::Overloaded(server) => write!(f, "server {server} has too many readers; try another, or retry later"),
+            Self::Gone { from } => write!(f, "past retention: records are available from {from} on"),
+            Self::InstanceChanged(instance) => {
+                write!(
+                    f,
+                    "the cluster began a new order (instance {instance}), or was restored: what was read before may be void"
+                )
+            }
+            Self::Version { server, version } => {
+                write!(f, "server {server} uses wire version {version}, this client {VERSION}")
+            }
+            Self::Refused(server, Refusal::Malformed) => write!(
+                f,
+                "server {server} does not let this principal read that; an operator can allow it in `read.allowed`, \
+                 unless the key is a monitor's, which can only read status"
+            ),
+            Self::Refused(server, refusal) => write!(f, "server {server} refuses the query as {refusal}"),
+            Self::Name(error) => write!(f, "{error}"),
+            Self::Io(error) => write!(f, "socket: {error}"),
+        }
+    }
+}
+
+impl Error for QueryError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            Self::Name(error) => error.source(),
+            Self::Io(error) => Some(error),
+            _ => None,
+        }
+    }
+}
+
+ordain_types::error_from!(QueryError: Name(NameError), Io(io::Error));
+
+ordain_types::debug_as_text!(QueryError);

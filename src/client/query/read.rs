@@ -1,0 +1,48 @@
+//! [`Reader::read`]: reads records with their data. `with_data` says how.
+
+use ordain_types::{ParticipantSeq, Principal};
+use ordain_wire::records::{Lookup, Page};
+use ordain_wire::transaction::{self, TRANSACTION_MAX};
+
+use super::error::QueryError;
+use super::reader::Reader;
+use super::with_data::WithData;
+use crate::subscription::batch::Batch;
+use crate::subscription::bookmark::{Bookmark, Position};
+
+impl Reader {
+    /// Whether the server that answered last runs a release without data and subscriptions.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_older(&self) -> bool {
+        self.is_older
+    }
+
+    /// Like [`Reader::page`], but returns whole transactions, with their data. The page says where to continue. It also
+    /// works with servers of a release without data.
+    ///
+    /// # Errors
+    /// As [`Reader::page`].
+    pub fn read(&mut self, lookup: Lookup, limit: u16) -> Result<(Batch, Page), QueryError> {
+        let mut records = Vec::new();
+        self.with_data = Some(WithData::new(lookup));
+        let page = self.page(lookup, limit, &mut records);
+        let data = self.with_data.take().map(|read| read.data).unwrap_or_default();
+        let page = page?;
+        let (mut bytes, mut buffer) = (Vec::new(), [0; TRANSACTION_MAX]);
+        for record in &records {
+            let (sender, data) = data.get(&record.order).map_or((Principal::new(0), &[][..]), |(by, data)| (*by, data));
+            let (head, parts) = ((record.order, record.ts, record.tx), record.parts.iter().copied());
+            bytes.extend_from_slice(transaction::write(&mut buffer, head, parts, sender, data));
+        }
+        let last = match lookup {
+            Lookup::Tx(_) => records.last().map_or(0, |record| record.order.get()),
+            _ => page.from.saturating_sub(1).saturating_add(records.len() as u64),
+        };
+        let participant = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
+        let bookmark = Bookmark::new(participant, Position::new(self.instance, ParticipantSeq::new(last)));
+        let bookmark =
+            records.last().map_or(bookmark, |it| bookmark.after(ParticipantSeq::new(last), it.order, it.ts, it.tx));
+        Ok((Batch::new(bytes, records.len(), bookmark), page))
+    }
+}

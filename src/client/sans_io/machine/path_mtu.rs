@@ -1,0 +1,85 @@
+//! Feeds the evidence of attempts and answers into the datagram size of each path.
+
+use ordain_types::{LocalTime, ServerId};
+use ordain_wire::PAYLOAD_MIN;
+
+use super::Machine;
+use crate::sans_io::in_flight::InFlight;
+use crate::sans_io::path_mtu::{BACKOFF_MAX, PathMtu};
+
+impl Machine {
+    /// Records the longest datagram that the kernel sends to a server without fragments.
+    pub(crate) fn path_carries(&mut self, server: ServerId, bytes: usize, now: LocalTime) {
+        let ceiling = (bytes < self.config.payload_max).then(|| (bytes.max(PAYLOAD_MIN), now.plus(BACKOFF_MAX)));
+        let PathMtu { outbound, inbound, .. } = &mut self.mtu[server.index()];
+        (outbound.ceiling, inbound.ceiling) = (ceiling, ceiling);
+    }
+
+    /// Whether to send the next datagram to this server without coalescing. A path that loses long datagrams also loses
+    /// coalesced ones.
+    #[must_use]
+    pub fn sends_alone(&self, server: ServerId) -> bool {
+        let PathMtu { outbound, inbound, .. } = &self.mtu[server.index()];
+        outbound.level + inbound.level > 0 || self.next_is_retry(server)
+    }
+
+    /// The longest datagram for the next attempt of a request at this server.
+    pub(super) fn size_limit(&self, server: ServerId, flight: &InFlight) -> usize {
+        self.mtu[server.index()].outbound.below(self.config.payload_max, flight.size_steps())
+    }
+
+    /// Records an answer or a refusal, which shows that the data of a request got through.
+    #[inline]
+    pub(super) fn on_data_arrived(&mut self, now: LocalTime, slot: u32) {
+        let flight = self.pool.get(slot);
+        if flight.data_len > 0 {
+            flight.once.into_iter().for_each(|server| self.mtu[server.index()].on_data_arrived(flight, now));
+        }
+    }
+
+    /// Records an answer. If the request was sent only once, datagrams of its length get through.
+    #[inline]
+    pub(super) fn confirm_size(&mut self, now: LocalTime, server: ServerId, slot: u32) {
+        self.on_data_arrived(now, slot);
+        let flight = self.pool.get(slot);
+        if flight.attempts == 1 && flight.asked == server {
+            self.health[server.index()].note_answer(flight.resent);
+            let mtu = &mut self.mtu[server.index()];
+            mtu.unanswered_since = None;
+            mtu.outbound.on_delivered(flight.datagram_len.into(), self.config.payload_max);
+        }
+    }
+
+    /// Notes whether this retry may be the last. Half of the time is kept in hand, as the budget can delay the next.
+    /// A free retry is as urgent, since all others wait for its reply.
+    pub(super) fn note_urgency(&mut self, slot: u32, server: ServerId, now: LocalTime) {
+        let next_retry = now.plus(self.attempt_timeout(server, 1));
+        let flight = self.pool.get_mut(slot);
+        flight.is_urgent =
+            self.budget.is_free_for(slot) || next_retry.since(flight.submitted).get() >= self.config.timeout.get() / 2;
+    }
+
+    /// Records a retry because a live server did not answer: the datagram may have been too long in either direction.
+    pub(super) fn suspect_size(&mut self, slot: u32, now: LocalTime) {
+        let flight = self.pool.get(slot);
+        let at = flight.asked.index();
+        if flight.was_held && flight.attempts > 1 && self.mtu[at].is_lost(&self.health[at], flight.resent, now) {
+            self.mtu[at].outbound.step_down(u32::MAX, now);
+            self.mtu[at].inbound.step_down(u32::MAX, now);
+        }
+        if !self.health[at].avoid && self.mtu[at].is_lost(&self.health[at], flight.resent, now) {
+            // Followers are held, not retried. But those in the head's datagram are lost too, and only they show its size.
+            let slots =
+                std::iter::successors(Some(slot), |slot| self.pool.ages.after(*slot).filter(|_| self.order.is_on));
+            let mut before = 0;
+            for lost in slots.map(|slot| self.pool.get(slot)) {
+                if lost.resent != flight.resent || std::mem::replace(&mut before, lost.datagram_len) > lost.datagram_len
+                {
+                    break;
+                }
+                self.mtu[at].outbound.missed(lost.datagram_len.into(), now);
+                self.mtu[at].inbound.missed(usize::MAX, now);
+            }
+        }
+    }
+}

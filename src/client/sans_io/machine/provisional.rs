@@ -1,0 +1,80 @@
+//! Provisional answers (`insurance.mode = deadline`), and how each becomes certain.
+//!
+//! The client reports the first provisional answer to a request at once ([`Event::Provisional`]), and no later one.
+//! The request stays in flight: it keeps its number, its share of the session's window and its slot until the answer is
+//! certain. Its server then sends CONFIRMED, or CORRECTED with the true answer. If the server falls silent, or sends
+//! neither within [`Config::confirm_wait`](crate::sans_io::types::Config::confirm_wait), the client asks another server
+//! with the same request number. That server has the answer in its ledger as soon as it has delivered the transaction.
+//!
+//! **Why CONFIRMED is not always enough.** It names a request, not an answer. So it counts only if this server was
+//! asked once and gave the answer that was reported; otherwise the client asks the server for the answer itself.
+//! Answers are compared in full, because two with the same order number may have different histories.
+
+use ordain_types::{LocalTime, RequestNo, ServerId, ServerSet, SessionId};
+use ordain_wire::answer::AnswerView;
+
+use super::Machine;
+use crate::sans_io::backoff::CONFIRMING;
+use crate::sans_io::in_flight::Queue;
+use crate::sans_io::provisional::{Provisional, digest};
+use crate::sans_io::types::{End, Event};
+
+impl Machine {
+    /// Handles a provisional answer. The first one is always whole; later ones may be parts.
+    pub(super) fn on_provisional(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        slot: u32,
+        view: &AnswerView<'_>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        let digest = if view.is_whole() { digest(view) } else { 0 };
+        let mut early = self.pool.get(slot).early.unwrap_or_else(|| {
+            let kept = self.store.keep(view);
+            Provisional { reported: now, digest, kept, same: ServerSet::default(), others: ServerSet::default() }
+        });
+        let is_same = view.is_whole() && early.digest == digest;
+        if is_same {
+            early.same.insert(server)
+        } else {
+            early.others.insert(server)
+        }
+        if self.pool.get_mut(slot).early.replace(early).is_none() {
+            self.counters.provisional += 1;
+            sink(Event::Provisional(self.completion(slot, End::Ordered(*view))));
+        }
+        // From now on, wait for this server to confirm or correct it.
+        self.dequeue(slot);
+        let flight = self.pool.get_mut(slot);
+        (flight.asked, flight.expires) = (server, now.plus(self.config.confirm_wait));
+        self.enqueue(slot, Queue::Wait(CONFIRMING));
+    }
+
+    /// Handles CONFIRMED: this server's provisional answer to the request was right.
+    pub(super) fn on_confirmed(
+        &mut self,
+        server: ServerId,
+        session: SessionId,
+        request: RequestNo,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        let Some(slot) = self.sessions.find(session).and_then(|known| self.sessions.flight(known, request)) else {
+            self.counters.late += 1;
+            return;
+        };
+        let flight = self.pool.get_mut(slot);
+        let asked_once = !flight.again.contains(server);
+        let meant =
+            |early: &&mut Provisional| asked_once && early.same.contains(server) && !early.others.contains(server);
+        let Some(kept) = flight.early.as_mut().filter(meant).and_then(|early| early.kept.take()) else {
+            // The place is now certain at this server, so asking again returns a certain answer.
+            return self.resend(slot, server);
+        };
+        let mut store = std::mem::take(&mut self.store);
+        let view = store.view(kept).confirmed();
+        self.finish(slot, End::Ordered(view), view.head().order, sink);
+        store.release(kept);
+        self.store = store;
+    }
+}

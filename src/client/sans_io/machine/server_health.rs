@@ -1,0 +1,34 @@
+//! Judges servers by their health.
+
+use ordain_types::{LocalTime, ServerId, Span};
+
+use super::Machine;
+use crate::sans_io::server_health::ServerHealth;
+
+impl Machine {
+    /// Records the server's response time for the first answer to a request, and a lower bound for the other servers
+    /// asked.
+    #[inline(always)]
+    pub(super) fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
+        let flight = self.pool.get(slot);
+        let asked_unless_lost = |at: ServerId, health: &ServerHealth| {
+            let may_be_lost = flight.attempts > 1 && !flight.refused.contains(at);
+            flight.asked_at(at).filter(|sent| !(may_be_lost && health.has_answered_past(*sent)))
+        };
+        let health = &mut self.health[server.index()];
+        if let Some(sent) = asked_unless_lost(server, health) {
+            health.measure(now, now.since(sent));
+        }
+        if flight.attempts <= 1 {
+            return;
+        }
+        for slower in [flight.first, flight.asked].into_iter().filter(|slower| *slower != server) {
+            let health = &mut self.health[slower.index()];
+            if let Some(sent) = asked_unless_lost(slower, health) {
+                // A silent server was only probed for liveness, which says nothing about its response time.
+                let was_silent = health.silent_since.is_some_and(|since| since <= sent);
+                health.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
+            }
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! The state of a sender that keeps its order. `machine::in_order` drives it.
+
+use ordain_types::{Cause, LocalTime, Refusal, ServerId};
+use ordain_wire::client::{Fault, Refused};
+
+/// What an answer adds to the window. This bounds the retransmissions for each answer, however much is lost.
+const GROWTH: u64 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct SenderOrder {
+    pub(super) is_on: bool,
+    /// A request has failed, and the program has not resumed.
+    pub(super) is_stopped: bool,
+    /// A request has failed, and no new chain has begun.
+    pub(super) is_broken: bool,
+    /// The server that answered last.
+    pub(super) server: Option<ServerId>,
+    /// How many requests may be sent, counted from the head.
+    pub(super) window: u64,
+    pub(super) first_held: Option<u32>,
+    /// When a server has credit for that one.
+    pub(super) due: Option<LocalTime>,
+}
+
+impl SenderOrder {
+    #[inline(always)]
+    pub(super) const fn on_answers(&mut self, server: ServerId, count: u32) {
+        if self.is_on {
+            (self.server, self.window) = (Some(server), self.window.saturating_add(GROWTH * count as u64));
+        }
+    }
+
+    /// What a refusal means to this client.
+    pub(super) fn understand(&self, refused: Refused) -> Refused {
+        let is_older = (refused.reason, refused.detail) == (Refusal::Malformed, Fault::BadFlags.code())
+            || Cause::of(refused.reason, refused.detail) == Some(Cause::InOrderUnsupported);
+        let (reason, detail) = match refused.reason {
+            _ if !self.is_on => return refused,
+            // The session is yet to become valid. In another, no new chain could fence off what was sent in this one.
+            Refusal::SessionUnknown if !refused.is_final => (Refusal::Overloaded, 0),
+            _ if !is_older => return refused,
+            // Since the first answer, older builds are kept out.
+            _ if self.server.is_some() => (Refusal::NotMember, 0),
+            _ => (Cause::InOrderUnsupported.refusal(), Cause::InOrderUnsupported.detail()),
+        };
+        Refused { reason, detail, is_final: false, ..refused }
+    }
+}
