@@ -92,7 +92,8 @@ impl fmt::Display for GateError {
         match self {
             Self::OtherInstance { me, ours, told } => write!(
                 f,
-                "participant {me}: response from instance {told}, but this gate has {ours}: the numbering restarted"
+                "participant {me}: a response is from instance {told}, but this gate has {ours}, so the numbering \
+                 restarted; reconcile the participant, and create a new gate"
             ),
             Self::TwoTransactions { me, seq, held, told } => write!(
                 f,
@@ -104,7 +105,8 @@ impl fmt::Display for GateError {
             }
             Self::NotRising { me, earlier, later } => write!(
                 f,
-                "participant {me}: place {} has order {}, and the later place {} order {}",
+                "participant {me}: place {} has order {}, and the later place {} has order {}, but order numbers must \
+                 rise; check who forwards these places",
                 earlier.seq, earlier.order, later.seq, later.order
             ),
             Self::Malformed { me, seq, what } => write!(
@@ -118,7 +120,8 @@ impl fmt::Display for GateError {
             ),
             Self::PastRetention { me, needed, from } => write!(
                 f,
-                "participant {me}: place {needed} is needed next, but the servers retain only places from {from} on"
+                "participant {me}: place {needed} is needed next, but the servers retain only places from {from} on; \
+                 restore the participant from a newer copy"
             ),
         }
     }

@@ -72,9 +72,16 @@ impl fmt::Display for OutcomeError {
             ),
             Self::Unsupported => f.write_str("the servers run a release without outcomes; upgrade them"),
             Self::NotNamed(id) => write!(f, "participant {id} is not in this transaction; use one that it names"),
-            Self::NoParticipant => f.write_str("this can only ask; to give outcomes, open it with a participant"),
-            Self::TooLong(len) => write!(f, "an outcome of {len} bytes; at most {OUTCOME_MAX}, so give it in several"),
-            Self::Changed => f.write_str("this outcome was given with other bytes; give a later one another number"),
+            Self::NoParticipant => f.write_str(
+                "this object was opened without a participant, so it can only ask; to give outcomes, open it with a \
+                 participant"),
+            Self::TooLong(len) => write!(
+                f,
+                "an outcome of {len} bytes is too long; split it into numbered outcomes of at most {OUTCOME_MAX} \
+                 bytes"),
+            Self::Changed => f.write_str(
+                "this outcome was already given with other bytes, and cannot change; give the new bytes under \
+                 another number"),
             Self::Full => write!(f, "{OPEN_MAX} questions are open; collect or cancel some"),
             Self::InvalidTicket => {
                 f.write_str("this is not a ticket, or was cut short; use the text of a place's or transaction's ticket")

@@ -52,7 +52,10 @@ impl fmt::Display for QueryError {
                 write!(f, "server {server} is not a member of the cluster at the moment; try another, or retry later")
             }
             Self::Overloaded(server) => write!(f, "server {server} has too many readers; try another, or retry later"),
-            Self::Gone { from } => write!(f, "past retention: records are available from {from} on"),
+            Self::Gone { from } => write!(
+                f,
+                "these records are past retention; read from {from} on, the oldest that the servers still have"
+            ),
             Self::InstanceChanged(instance) => {
                 write!(
                     f,
@@ -60,7 +63,11 @@ impl fmt::Display for QueryError {
                 )
             }
             Self::Version { server, version } => {
-                write!(f, "server {server} uses wire version {version}, this client {VERSION}")
+                write!(
+                    f,
+                    "server {server} uses wire version {version}, this client {VERSION}; use the client of the \
+                 servers' release"
+                )
             }
             Self::Refused(server, Refusal::Malformed) => write!(
                 f,

@@ -121,7 +121,7 @@ impl fmt::Display for RegistryError {
             ),
             Self::QuotaTooSmall { least } => write!(f, "a quota must be at least {least} bytes"),
             Self::Undecided => {
-                write!(f, "the change was not in force in time, but may be later: check `ordain status`, and try again")
+                write!(f, "the change did not take effect in time, but still may; check `ordain status`, and try again")
             }
             Self::NoCursor(id) => write!(f, "there is no {id}; `ordain participant list` shows all cursors"),
             Self::Gone(after) => write!(
@@ -130,10 +130,13 @@ impl fmt::Display for RegistryError {
                  or add the cursor without a start and copy another replica's state"
             ),
             Self::StartAhead(after) => {
-                write!(f, "the sequence has not reached number {after}: check whose position it is")
+                write!(f, "the sequence has not reached number {after}; check the start that the cursor was given")
             }
             Self::Unnamed => {
-                write!(f, "give the cursor a name: one of the whole order needs it, and so do a start and a rule")
+                write!(
+                    f,
+                    "give the cursor a name: it needs one to follow the whole order, or to have a start or a rule"
+                )
             }
             Self::OrderForbidden => write!(
                 f,

@@ -79,9 +79,9 @@ impl fmt::Display for ServeError {
                 write!(f, "{error}, or run `ordain participant add {id} --cursor NAME` with this replica's name")
             }
             Self::Cursor(error) => write!(f, "cannot add the replica's cursor: {error}"),
-            Self::Outcome(OutcomeError::Changed) => {
-                f.write_str("the function gave another verdict when it ran again; make it deterministic")
-            }
+            Self::Outcome(OutcomeError::Changed) => f.write_str(
+                "the function gave another verdict when it ran again for the same transaction; make it deterministic",
+            ),
             Self::Outcome(error) => write!(f, "{error}"),
             Self::Io(error) => write!(f, "socket: {error}"),
         }

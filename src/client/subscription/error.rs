@@ -129,10 +129,10 @@ fn write_servers(f: &mut fmt::Formatter<'_>, count: usize) -> fmt::Result {
 fn write_other_instance(f: &mut fmt::Formatter<'_>, expected: Instance, running: Instance) -> fmt::Result {
     write!(
         f,
-        "the position is of instance {expected}, but the cluster runs instance {running}, which does not show that \
-         it has the transaction there; check the addresses. If the cluster was restored, take the participant \
-         back, with its effects, to an earlier bookmark that is accepted (`ordain status --details` shows the \
-         cut). If it began a new order, only an empty participant may read that"
+        "the position is of instance {expected}, but the cluster runs instance {running}, and cannot confirm that it \
+         has the same transaction at that position; check the addresses. If the cluster was restored, take the \
+         participant back, with its effects, to an earlier bookmark that is accepted (`ordain status --details` shows \
+         the cut). If it began a new order, only an empty participant may read that"
     )
 }
 

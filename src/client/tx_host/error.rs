@@ -159,12 +159,21 @@ impl fmt::Display for OrderError {
             ),
             Self::NoSession(said) if said.lacks_majority() => write!(f, "{said}"),
             Self::NoSession(said) => write!(f, "no server can order: {said}; their logs say what they wait for"),
-            Self::Overloaded(wait) if wait.get() == 0 => {
-                f.write_str("overloaded: the servers, or this client's `in_flight_max`, had no room in time; retry")
-            }
+            Self::Overloaded(wait) if wait.get() == 0 => f.write_str(
+                "overloaded: the servers had no room in time, or this client already had `in_flight_max` requests in \
+                 flight; retry later, or send fewer at once",
+            ),
             Self::Overloaded(wait) => write!(f, "overloaded: retry in {}", human(*wait)),
-            Self::NoQuorum => write!(f, "no quorum: retry later"),
-            Self::NotMember => write!(f, "no server reached is a member of the cluster; retry later"),
+            Self::NoQuorum => write!(
+                f,
+                "no quorum: the servers cannot reach a majority of the cluster; retry later, and check `ordain \
+                 status`"
+            ),
+            Self::NotMember => write!(
+                f,
+                "no server that answered is a member of the cluster at the moment; retry later, and check `ordain \
+                 status`"
+            ),
             Self::WindowExceeded => write!(
                 f,
                 "the servers can no longer tell whether the transaction has a place: its first attempt is past retention, \
@@ -180,8 +189,8 @@ impl fmt::Display for OrderError {
             ),
             Self::ParticipantsFull => write!(
                 f,
-                "too many participant ids: raise ledger.participants; or a registered participant is backlogged: see \
-                 `ordain participant list`"
+                "either there are too many participant ids, or a registered participant is backlogged; see `ordain \
+                 participant list`, and if none is backlogged, raise ledger.participants"
             ),
             Self::RequestDiffers => {
                 write!(f, "the request number was used for another transaction: create a new client")
@@ -192,14 +201,18 @@ impl fmt::Display for OrderError {
             Self::Malformed(Some(fault)) => write!(f, "not allowed: {}", fault.text()),
             Self::Malformed(None) => write!(
                 f,
-                "not allowed: write.allowed forbids this key these participants, or the cluster does not carry data yet; \
-                 `send` and `next_sent` give the precise reason"
+                "not allowed: either write.allowed does not let this key name these participants, or the cluster does \
+                 not carry data yet; use `send` or `next_sent` to learn which"
             ),
             Self::InstanceChanged(instance) => {
                 write!(f, "{}", OtherOrder(*instance))
             }
             Self::Version { server, version } => {
-                write!(f, "server {server} uses wire version {version}, this client {VERSION}")
+                write!(
+                    f,
+                    "server {server} uses wire version {version}, this client {VERSION}; use the client of the \
+                 servers' release"
+                )
             }
             Self::Submit(error) => write!(f, "{error}"),
             Self::Open(error) => write!(f, "{error}"),

@@ -193,8 +193,8 @@ impl fmt::Display for SendError {
             Self::BeyondCut { cut, running } => write!(
                 f,
                 "the cluster was restored as instance {running} from {cut}, and this transaction has no place up to \
-                 there; any place beyond the cut is lost: undo those at the participants, then send it with a new \
-                 client, a new token and the same id"
+                 there. Every place beyond the cut is lost, so undo those transactions at the participants. Then send \
+                 this one with a new client, a new token and the same id"
             ),
             Self::RolledBack { seen, .. } => write!(
                 f,

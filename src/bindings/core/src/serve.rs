@@ -90,7 +90,8 @@ impl Sql<'_> {
         let others = format!("SELECT participant FROM ordain_progress WHERE participant >= 0 AND participant <> {id}");
         if let Some(other) = self.host.query(&others)? {
             return Err(Error::argument(format_args!(
-                "this database is participant {other}'s; give participant {id} an empty one, or a copy of one of its own"
+                "this database is participant {other}'s; give participant {id} an empty database, or a copy from one \
+                 of its own replicas"
             )));
         }
         match self.host.query(&read(i64::from(id)))? {

@@ -63,7 +63,9 @@ pub(crate) fn wrong_type(value: &Bound<'_, PyAny>, name: &str, wanted: &str) -> 
 pub(crate) fn wait(py: Python<'_>, seconds: Option<f64>) -> PyResult<Span> {
     match seconds.unwrap_or(WAIT_MAX_S) {
         seconds if seconds >= 0.0 => Ok(Span::new((seconds.min(WAIT_MAX_S) * 1e9) as u64)),
-        seconds => Err(exception(py, &Error::argument(format_args!("timeout {seconds}: give seconds, from 0")))),
+        seconds => {
+            Err(exception(py, &Error::argument(format_args!("timeout {seconds} is invalid; give 0 or more seconds"))))
+        }
     }
 }
 
@@ -85,8 +87,10 @@ pub(crate) fn uuid(py: Python<'_>, tx: TxId) -> PyResult<Bound<'_, PyAny>> {
 
 pub(crate) fn options(py: Python<'_>, timeout: f64, in_flight_max: usize) -> PyResult<Options> {
     if !(0.001..=3_600.0).contains(&timeout) || in_flight_max == 0 {
-        let text =
-            format_args!("timeout {timeout}, in_flight_max {in_flight_max}; allowed: 0.001 to 3600 s, and from 1");
+        let text = format_args!(
+            "timeout {timeout} or in_flight_max {in_flight_max} is out of range; give a timeout of 0.001 to 3600 \
+                 s, and an in_flight_max of at least 1"
+        );
         return Err(exception(py, &Error::argument(text)));
     }
     Ok(ClientOptions { timeout_ms: (timeout * 1e3).ceil() as u64, in_flight_max }.into())
