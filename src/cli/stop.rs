@@ -103,6 +103,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             }
             Outcome::Stopped => out::line(format_args!("server {id} has stopped"))?,
             Outcome::StillThere => left.push(format!("server {id} ({address}) is still draining")),
+            Outcome::Silent
+                if is_own(server, own) && processes.get(&id).is_some_and(|it| it.life() != Life::Running) =>
+            {
+                out::line(format_args!("server {id} has stopped"))?;
+            }
             Outcome::Silent if is_own(server, own) => left.push(format!("server {id} ({address}) no longer answers")),
             Outcome::Silent => left.push(passed_over(id, server, address)),
         }

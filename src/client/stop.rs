@@ -32,6 +32,9 @@ const ASK_EVERY: Span = Span::millis(50);
 /// A stopping server that is silent for this long counts as stopped.
 const ENDED_AFTER: Span = Span::millis(400);
 
+/// A server that has given its token, and is then silent for this long, is no longer waited for.
+const GONE_AFTER: Span = Span::secs(5);
+
 /// What became of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -39,7 +42,7 @@ pub enum Outcome {
     Stopped,
     /// It announced that it would stop, but still replies.
     StillThere,
-    /// It never replied: it is not running, is unreachable, or has another key.
+    /// It never replied, or fell silent before it agreed. It is not running, is unreachable, or has another key.
     Silent,
 }
 
@@ -92,10 +95,10 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
         // Send the first stop only when all servers have sent their tokens, or have had time to.
         let may_stop = waited >= REPLY_TIMEOUT
             || replies.iter().all(|server| server.word.is_some() || server.ends || server.is_spared);
-        let is_over = |server: &StopReplies| match (server.ends, server.word) {
-            (true, _) => now.since(server.heard) >= ENDED_AFTER,
-            (false, None) => waited >= REPLY_TIMEOUT || server.is_spared,
-            (false, Some(_)) => false,
+        let is_over = |server: &StopReplies| match outcome(server, now) {
+            Outcome::Stopped => true,
+            Outcome::Silent => waited >= REPLY_TIMEOUT || server.is_spared,
+            Outcome::StillThere => false,
         };
         if waited >= END_MAX || replies.iter().all(is_over) {
             return Ok(replies.iter().map(|server| outcome(server, now)).collect());
@@ -134,6 +137,20 @@ fn outcome(server: &StopReplies, now: LocalTime) -> Outcome {
     match (server.ends, server.word) {
         (true, _) if now.since(server.heard) >= ENDED_AFTER => Outcome::Stopped,
         (false, None) => Outcome::Silent,
+        // It has ended for another reason, or its last replies were lost.
+        (false, Some(_)) if now.since(server.heard) >= GONE_AFTER => Outcome::Silent,
         _ => Outcome::StillThere,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_ends_between_its_token_and_the_stop_is_not_said_to_drain() {
+        let server = StopReplies { word: Some(7), ..StopReplies::default() };
+        let after = |span| outcome(&server, server.heard.plus(span));
+        assert_eq!([ENDED_AFTER, GONE_AFTER].map(after), [Outcome::StillThere, Outcome::Silent]);
     }
 }
