@@ -21,6 +21,7 @@ const BENCHMARKS: [(&str, Measure, &str); 21] = [
     ("crossing", runs::crossing::run, "the paper's crossing point: Ordain against ordering among the participants"),
     ("archive", runs::archive::run, "what the archive costs, and how fast it is read"),
     ("data", runs::data::run, "what data and subscribers cost"),
+    ("figures", runs::figures::run, "measures all published figures, and writes them into the README and the manual"),
     ("journal", runs::journal::run, "what the journal costs, beside etcd, and how fast it is read"),
     ("light", runs::light::run, "latency and processor time at 1,000 a second, beside bare sockets"),
     ("networks", runs::networks::run, "distance, loss and a slow server on an emulated network (as root)"),
@@ -31,7 +32,6 @@ const BENCHMARKS: [(&str, Measure, &str); 21] = [
     ("recovery", runs::recovery::run, "how long a backup takes, what it costs clients, and the pause of a resize"),
     ("saturation", runs::saturation::run, "peak throughput by window, packing and number of servers"),
     ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),
-    ("summary", runs::summary::run, "rate and latency: bare, with data, and with the journal"),
     ("tail", runs::journal::tail::run, "the longest waits through ten checkpoints, beside the host's own stalls"),
 ];
 

@@ -60,7 +60,7 @@ impl Store for Memory {
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let (python, duration) = (tempfile::tempdir()?, Span::millis(if args.quick { 1_000 } else { 3_000 }));
-    output(Command::new("sh").args(["-c", BUILD, "sh"]).arg(python.path()).current_dir(ROOT))?;
+    install_python(python.path())?;
     let (mut runs, mut engine) = (BTreeMap::<&str, Vec<Metrics>>::new(), String::new());
     for round in 0..usize::try_from(args.rounds(1, 5))? {
         for language in ["rust", "python"] {
@@ -95,6 +95,18 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: json!("sends"), metrics })
 }
 
+/// Makes a virtual environment with the Python package in `dir`.
+pub(super) fn install_python(dir: &Path) -> Result<(), Failure> {
+    output(Command::new("sh").args(["-c", BUILD, "sh"]).arg(dir).current_dir(ROOT)).map(drop)
+}
+
+/// The rate of calls from Python, or their median one at a time, on a fresh cluster after a warm-up.
+pub(super) fn sustained(python: &Path, is_many: bool, duration: Span) -> Result<f64, Failure> {
+    let cluster = Cluster::start(3, &[("engine.waiting", "park")])?;
+    let call = |duration| in_python(&cluster, python, (true, is_many), duration);
+    with_replica(&cluster, || call(Span::new(duration.get() / 4)).and_then(|_| call(duration)))
+}
+
 fn with_replica(cluster: &Cluster, measure: impl FnOnce() -> Result<f64, Failure>) -> Result<f64, Failure> {
     let cursor = CursorId::new(Some(SERVICE[0]), "bench")?;
     let (mut service, is_done) =
@@ -121,7 +133,9 @@ fn in_python(
     duration: Span,
 ) -> Result<f64, Failure> {
     let key = cluster.config().with_file_name("bench.key");
-    Identity::derive(&read_cluster(&key.with_file_name("cluster.key"))?, "bench")?.create(&key)?;
+    if !key.exists() {
+        Identity::derive(&read_cluster(&key.with_file_name("cluster.key"))?, "bench")?.create(&key)?;
+    }
     let servers: Vec<String> = cluster.addresses().servers.iter().map(ToString::to_string).collect();
     let mut command = process::command(python.join("bin/python"));
     command.args(["bench/bindings/bench.py", if is_many { "many" } else { "one" }]).current_dir(ROOT);

@@ -292,25 +292,46 @@ fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Metrics, Count
     Ok((metrics, counted))
 }
 
+/// Both sweeps.
+struct Sweeps {
+    plain: Pace,
+    slowed: Pace,
+    /// The normal servers come first.
+    swept: Vec<(&'static Variant, Vec<Point>)>,
+    engine: String,
+}
+
+impl Sweeps {
+    fn measure(loads: &[f64], args: &Args) -> Result<Self, Failure> {
+        let steady_loads: Vec<f64> = loads.iter().copied().filter(|load| *load <= STEADY).collect();
+        let (mut plain, engine) = Pace::of(0, steady_loads, args)?;
+        if !args.quick {
+            let a_second: f64 = plain.loads.iter().map(|load| load * plain.saturation).sum();
+            plain.duration = seconds((ENTRIES / a_second).clamp(3.0, 20.0));
+        }
+        let points = plain.sweep(&PLAIN_SERVERS)?;
+        let (slowed, _) = Pace::of(SLOW_US, loads.to_vec(), args)?;
+        let variants = if args.quick { &VARIANTS[..1] } else { &VARIANTS[..] };
+        let mut swept = vec![(&PLAIN_SERVERS, points)];
+        for variant in variants {
+            swept.push((variant, slowed.sweep(variant)?));
+        }
+        Ok(Self { plain, slowed, swept, engine })
+    }
+}
+
+/// The sweeps at fewer loads, without crashes. Returns the results of normal servers, and the plot of all.
+pub(super) fn brief(args: &Args) -> Result<(Value, String), Failure> {
+    let swept = Sweeps::measure(&[0.1, 0.5, STEADY, 1.2], args)?.swept;
+    Ok((steady(&swept[0].1), drawn(&swept)))
+}
+
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let loads: &[f64] = if args.quick { &LOADS_QUICK } else { &LOADS };
     let bare = Floor::commit(u16::from(SERVERS))?.open(1_000.0, Span::millis(1_000))?;
-    let steady_loads: Vec<f64> = loads.iter().copied().filter(|load| *load <= STEADY).collect();
-    let (mut plain, engine) = Pace::of(0, steady_loads, args)?;
-    if !args.quick {
-        let a_second: f64 = plain.loads.iter().map(|load| load * plain.saturation).sum();
-        plain.duration = seconds((ENTRIES / a_second).clamp(3.0, 20.0));
-    }
-    let points = plain.sweep(&PLAIN_SERVERS)?;
-    let reached = steady(&points);
-    let (slowed, _) = Pace::of(SLOW_US, loads.to_vec(), args)?;
-    let variants = if args.quick { &VARIANTS[..1] } else { &VARIANTS[..] };
-    let mut swept = vec![(&PLAIN_SERVERS, points)];
-    for variant in variants {
-        swept.push((variant, slowed.sweep(variant)?));
-    }
+    let Sweeps { plain, slowed, swept, engine } = Sweeps::measure(loads, args)?;
     let mut crashes = Map::new();
-    for variant in variants.iter().filter(|variant| variant.crashes) {
+    for variant in swept.iter().map(|(variant, _)| variant).filter(|variant| variant.crashes) {
         crashes.insert(variant.name.to_owned(), crashed(&slowed, variant, args)?);
     }
     if let Some(path) = &args.plot {
@@ -322,7 +343,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         ("slow_us".to_owned(), json!(SLOW_US)),
         ("saturation_per_s".to_owned(), json!(round(plain.saturation))),
         ("saturation_slowed_per_s".to_owned(), json!(round(slowed.saturation))),
-        ("steady".to_owned(), reached),
+        ("steady".to_owned(), steady(&swept[0].1)),
         (VERDICT.to_owned(), table(&swept, &crashes).into()),
         ("crash".to_owned(), Value::Object(crashes)),
         ("variants".to_owned(), Value::Object(shown.collect())),

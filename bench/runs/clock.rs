@@ -162,8 +162,7 @@ fn start(waiting: &str) -> Result<(Cluster, Watch, Value), Failure> {
 }
 
 /// Idle for a while, then under load.
-fn steady(waiting: &str, args: &Args, engine: &mut String) -> Result<Value, Failure> {
-    let span = if args.quick { Span::millis(3_600) } else { Span::secs(20) };
+pub(super) fn steady(waiting: &str, span: Span, engine: &mut String) -> Result<Value, Failure> {
     let (cluster, mut watch, trusted_ms) = start(waiting)?;
     *engine = cluster.engine();
     let until = clock::monotonic().plus(Span::secs(1));
@@ -239,8 +238,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut metrics = Map::new();
     metrics.insert("drift_ppm".to_owned(), json!(DRIFT_PPM));
     metrics.insert("faults".to_owned(), json!(FAULTS));
+    let span = if args.quick { Span::millis(3_600) } else { Span::secs(20) };
     for waiting in ["park", "hybrid"] {
-        metrics.insert(waiting.to_owned(), steady(waiting, args, &mut engine)?);
+        metrics.insert(waiting.to_owned(), steady(waiting, span, &mut engine)?);
     }
     for (name, signal) in [("reference_killed", "-KILL"), ("reference_stopped", "-STOP")] {
         metrics.insert(name.to_owned(), lose(signal)?);

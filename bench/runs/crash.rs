@@ -30,7 +30,7 @@ use crate::support::metrics::{Metrics, Spread, count, judged, spread, spreads};
 use crate::support::network_namespace::Links;
 use crate::support::{Args, Failure, Found, process};
 
-const RATE: u32 = 2_000;
+pub(super) const RATE: u32 = 2_000;
 /// The default request rate while a server is cut off.
 const CUT_RATE: u32 = 20_000;
 /// The target time from the end of a cut until all servers are members again.
@@ -40,7 +40,7 @@ const SHAPE: Shape = Shape { sessions: 64, ..PLAIN };
 /// The server that is lost.
 const VICTIM: u8 = 1;
 /// How long delays are measured before the loss.
-const SETTLE: Span = Span::secs(4);
+pub(super) const SETTLE: Span = Span::secs(4);
 /// How long the load continues after the loss.
 const AFTER: Span = Span::millis(1_500);
 /// The longest gap that any loss may cause on a host like this, in ms.
@@ -51,7 +51,7 @@ const PAUSE_MS: u32 = 20;
 
 /// How a server is lost.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Loss {
+pub(super) enum Loss {
     Kill,
     Stop,
     Pause,
@@ -133,7 +133,7 @@ fn judge(loss: Loss, runs: &[Metrics]) -> Value {
 }
 
 /// One cluster, one load, one loss.
-fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> Result<Metrics, Failure> {
+pub(super) fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> Result<Metrics, Failure> {
     let cluster = Cluster::start(SERVERS, &[("engine.waiting", "park"), ("ledger.profile", "laptop")])?;
     *engine = cluster.engine();
     let path = cluster.config().with_file_name("trace");

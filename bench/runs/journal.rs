@@ -6,7 +6,7 @@
 //! **Not here**: the disk alone (`disk`), etcd (`etcd`), reading a journal (`restart`), long waits (`tail`).
 
 mod disk;
-mod etcd;
+pub(super) mod etcd;
 pub(super) mod restart;
 pub(crate) mod tail;
 
@@ -30,7 +30,7 @@ const SERVERS: u8 = 3;
 const RATE: u32 = 1_000;
 const TMPFS: &str = "/dev/shm";
 /// `journal_state` of a journal that has failed.
-const FAILED: f64 = 4.0;
+pub(super) const FAILED: f64 = 4.0;
 const CASES: [&str; 5] = ["off", "tmpfs", "disk", "disk_alone", "etcd"];
 
 /// The metrics of each case, round by round.

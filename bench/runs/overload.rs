@@ -15,15 +15,18 @@ mod step;
 mod sweep;
 
 use ordain::types::Span;
+use ordain_workload::load::Phase;
 use serde_json::{Map, Value, json};
 
 use self::samples::Samples;
 use self::sweep::Kind;
 use crate::support::args::OverloadPart as Part;
+use crate::support::cluster::Cluster;
 use crate::support::floor::Floor;
-use crate::support::metrics::spreads;
+use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::{Metrics, count, spreads};
 use crate::support::targets::Targets;
-use crate::support::{Args, Failure, Found, load};
+use crate::support::{Args, Failure, Found};
 
 const SERVERS: u8 = 3;
 /// The extra busy time per entry.
@@ -72,9 +75,24 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&[bare])}), metrics })
 }
 
+/// What slow servers order in a second.
+pub(super) fn capacity(args: &Args) -> Result<f64, Failure> {
+    load::capacity(SERVERS, &slowed(&[]), WINDOW, (if args.quick { 1 } else { 3 }, Span::millis(500)))
+}
+
+/// Offers fresh slow servers one rate from 512 sessions, with or without flow control.
+pub(super) fn sustained(rate: f64, is_controlled: bool, duration: Span) -> Result<Metrics, Failure> {
+    let cluster = Cluster::start(SERVERS, &slowed(&[("flow.enabled", &is_controlled.to_string())]))?;
+    let mut generator = load::generator(&cluster, Shape { sessions: 512, timeout: sweep::TIMEOUT, ..PLAIN })?;
+    let report = load::run(&mut generator, Phase { rate, warmup: Span::new(duration.get() / 10), duration })?;
+    let mut metrics = load::latencies(&report);
+    metrics.extend([("ordered_per_s", report.ordered_per_s), ("unanswered", count(report.unanswered))]);
+    Ok(metrics)
+}
+
 /// Runs one round of all selected parts.
 fn round(args: &Args, is_wanted: &dyn Fn(Part) -> bool, samples: &mut Samples) -> Result<(), Failure> {
-    let capacity = load::capacity(SERVERS, &slowed(&[]), WINDOW, (if args.quick { 1 } else { 3 }, Span::millis(500)))?;
+    let capacity = capacity(args)?;
     samples.add(CAPACITY, [("per_s", capacity)])?;
     if let Some(before) = args.before.as_deref().filter(|_| is_wanted(Part::Cost)) {
         cost::measure(before, capacity, args, samples)?;

@@ -27,18 +27,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let fewer = if args.quick { args.records / 10 } else { args.records }.max(1_000);
     let (mut runs, mut engine) = ([Vec::new(), Vec::new(), Vec::new()], String::new());
     for _ in 0..args.rounds(1, 3) {
-        for (is_on, runs) in ["false", "true"].into_iter().zip(&mut runs) {
-            let dir = scratch(&disk)?;
-            let journals = format!("{}/{{id}}", std::path::absolute(dir.path())?.display());
-            let mut cluster = filled(3, args.records, &[("journal.on", is_on), ("journal.dir", &journals)])?;
-            let mut metrics = beside_clients(&cluster, duration)?;
-            still_writes(&cluster)?;
-            metrics.extend([
-                ("resize_up_s", resize(&mut cluster, 5, dir.path())?),
-                ("resize_down_s", resize(&mut cluster, 3, dir.path())?),
-            ]);
-            runs.push(metrics);
-            engine = cluster.engine();
+        for (is_on, runs) in [false, true].into_iter().zip(&mut runs) {
+            runs.push(back_up_and_resize(&disk, is_on, (args.records, duration), &mut engine)?);
         }
         let alone = |records| backup(&filled(1, records, &[])?.config());
         let (small, large) = (alone(fewer)?, alone(10 * fewer)?);
@@ -65,6 +55,26 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         ("targets".to_owned(), targets.into_value()),
     ]);
     Ok(Found { engine, waiting: "park", floor: json!({}), metrics })
+}
+
+/// Backs up a fresh cluster with so many records, beside clients that run for so long, and then resizes it.
+pub(super) fn back_up_and_resize(
+    disk: &Path,
+    has_journal: bool,
+    (records, duration): (u64, Span),
+    engine: &mut String,
+) -> Result<Metrics, Failure> {
+    let dir = scratch(disk)?;
+    let journals = format!("{}/{{id}}", std::path::absolute(dir.path())?.display());
+    let mut cluster = filled(3, records, &[("journal.on", &has_journal.to_string()), ("journal.dir", &journals)])?;
+    let mut metrics = beside_clients(&cluster, duration)?;
+    still_writes(&cluster)?;
+    metrics.extend([
+        ("resize_up_s", resize(&mut cluster, 5, dir.path())?),
+        ("resize_down_s", resize(&mut cluster, 3, dir.path())?),
+    ]);
+    *engine = cluster.engine();
+    Ok(metrics)
 }
 
 /// Servers that retain exactly so many records.

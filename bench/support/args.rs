@@ -12,12 +12,12 @@ pub(crate) struct Args {
     /// One line, for programs; otherwise indented, for people
     #[arg(long)]
     pub(crate) json: bool,
-    /// Fewer and shorter rounds: ends within 40 s (networks, tail: two minutes)
+    /// Fewer and shorter rounds: ends within 40 s (networks, tail: two minutes; figures: five)
     #[arg(long)]
     pub(crate) quick: bool,
     /// The `ordain` that is measured [default: target/dist/ordain]
     #[arg(long, value_name = "FILE")]
-    pub(super) ordain: Option<PathBuf>,
+    pub(crate) ordain: Option<PathBuf>,
     /// Rounds of everything that is interleaved
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rounds: Option<u32>,
@@ -46,13 +46,13 @@ pub(crate) struct Args {
     /// A checkout of another commit, whose `ordain` and library are built and measured in turns with today's (production)
     #[arg(long, value_name = "DIR", conflicts_with = "before")]
     pub(crate) against: Option<PathBuf>,
-    /// Measure these cases alone (production) [default: all]
+    /// Measure these cases or sections alone (production, figures) [default: all]
     #[arg(long, value_name = "CASE,..", value_delimiter = ',')]
     pub(crate) cases: Vec<String>,
     /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload, stages)
     #[arg(long, value_name = "FILE")]
     pub(crate) before_stages: Option<PathBuf>,
-    /// A directory on the disk that is measured (journal, production, summary, tail) [default: that of this program, under target/]
+    /// A directory on the disk that is measured (figures, journal, production, tail) [default: that of this program, under target/]
     #[arg(long, value_name = "DIR")]
     disk: Option<PathBuf>,
     /// Records that a restarted server reads (journal), or that a ledger has (recovery, tail)

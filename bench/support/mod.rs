@@ -83,7 +83,7 @@ pub(crate) fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Fail
         "schema": 1,
         "bench": bench,
         "quick": args.quick,
-        "commit": commit(),
+        "commit": commit(&[]),
         "ordain": args.ordain,
         "kernel": output_of("uname", &["-r"]),
         "processor": processor(),
@@ -113,12 +113,15 @@ pub(crate) fn output_of(program: &str, arguments: &[&str]) -> String {
 }
 
 /// Not by `git describe --dirty`, which rewrites git's index: cargo would then link `ordain` again, for minutes.
-fn commit() -> String {
-    let changes = output_of("git", &["--no-optional-locks", "status", "--porcelain", "--untracked-files=no"]);
+/// `pathspecs` limit the files whose changes count.
+pub(crate) fn commit(pathspecs: &[&str]) -> String {
+    let status = ["--no-optional-locks", "status", "--porcelain", "--untracked-files=no", "--"];
+    let changes = output_of("git", &[&status, pathspecs].concat());
     output_of("git", &["rev-parse", "HEAD"]) + if changes.is_empty() { "" } else { "-dirty" }
 }
 
-fn processor() -> String {
+/// The processor's model; empty if Linux does not name it.
+pub(crate) fn processor() -> String {
     let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = text.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     model.map_or_else(String::new, |(_, model)| model.to_owned())

@@ -44,14 +44,14 @@ const END_HEADERS: u8 = 4;
 const FIRST_HEADERS: &[u8] = b"\x83\x86\x44\x14/etcdserverpb.KV/Put\x41\x04etcd\x5f\x10application/grpc";
 const LATER_HEADERS: &[u8] = b"\x83\x86\xc0\xbf\xbe";
 
-pub(super) fn version() -> Result<String, Failure> {
+pub(crate) fn version() -> Result<String, Failure> {
     let said = output_of("etcd", &["--version"]);
     let version = said.lines().find_map(|line| line.strip_prefix("etcd Version: "));
     Ok(version.ok_or("etcd is not installed: apt-get install etcd-server")?.to_owned())
 }
 
 /// The latency at `rate`, then the highest rate, of a fresh cluster with its data in `dir`.
-pub(super) fn measure(dir: &Path, rate: u32, duration: Span) -> Result<Metrics, Failure> {
+pub(crate) fn measure(dir: &Path, rate: u32, duration: Span) -> Result<Metrics, Failure> {
     let (members, leader) = start(dir)?;
     let warmup = Span::new(duration.get() / 4);
     let mut connections = (0..CONNECTIONS).map(|_| Connection::open(leader)).collect::<io::Result<Vec<_>>>()?;

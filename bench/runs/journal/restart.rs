@@ -123,7 +123,8 @@ fn recovered(log: &str) -> Option<Metrics> {
     ]))
 }
 
-fn power_cut(cluster: &mut Cluster, dir: &Path) -> Result<Metrics, Failure> {
+/// Cuts the power of all servers under load. `dir` has their journals.
+pub(crate) fn power_cut(cluster: &mut Cluster, dir: &Path) -> Result<Metrics, Failure> {
     let (path, addresses) = (cluster.config().with_file_name("trace"), cluster.addresses().clone());
     let (report, times) = std::thread::scope(|scope| {
         let ((begin, begun), path) = (mpsc::channel(), &path);

@@ -8,6 +8,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
+use ordain::types::Span;
 use ordain_engine::clock;
 use ordain_server::launch::Ports;
 use tempfile::TempDir;
@@ -16,7 +17,7 @@ use super::client::DATA_BYTES;
 use super::side::Turn;
 use crate::runs::journal::scratch;
 use crate::support::cluster::WAIT_MAX;
-use crate::support::metrics::count;
+use crate::support::metrics::{Metrics, count};
 use crate::support::process::{self, Meter, Process};
 use crate::support::{Failure, output_of};
 
@@ -33,8 +34,17 @@ pub(super) struct JetStream {
 }
 
 /// Its version, if it is installed.
-pub(super) fn version() -> Option<String> {
+pub(crate) fn version() -> Option<String> {
     Some(output_of("nats-server", &["--version"])).filter(|version| !version.is_empty())
+}
+
+/// The rate of a fresh cluster with its files under `dir`, after a warm-up.
+pub(crate) fn sustained(dir: &Path, stretch: Span) -> Result<Metrics, Failure> {
+    let (mut cluster, millis) = (JetStream::start(dir)?, stretch.get() / 1_000_000);
+    cluster.turn(millis / 4)?;
+    let turn = cluster.turn(millis)?;
+    let cpu_us = (turn.servers + turn.clients) / turn.transactions / 1e3;
+    Ok(Metrics::from([("per_s", turn.transactions * 1e9 / turn.took), ("cpu_us", cpu_us)]))
 }
 
 impl JetStream {

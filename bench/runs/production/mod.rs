@@ -7,18 +7,19 @@
 //! **Limits**: one host has all processes, and the three journals share a disk.
 
 pub(crate) mod client;
-mod jetstream;
+pub(super) mod jetstream;
 mod side;
 
 use std::fmt::Write as _;
 use std::path::Path;
 
+use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
 use self::jetstream::JetStream;
 use self::side::{Build, Side, Turn};
 use super::journal::file_system;
-use crate::support::metrics::{Spread, count, round};
+use crate::support::metrics::{Metrics, Spread, count, round};
 use crate::support::{Args, Failure, Found, VERDICT};
 
 const TURN_MS: u64 = 500;
@@ -114,6 +115,19 @@ impl Case {
         }
         Ok(turns)
     }
+}
+
+/// Runs the clients in this mode on one cluster on the disk. Returns the figures of each stretch after the first, which
+/// fills the ledgers and the archives.
+pub(super) fn sustained(mode: &'static str, disk: &Path, stretch: Span, rounds: u32) -> Result<Vec<Metrics>, Failure> {
+    let (case, build) =
+        (Case { name: mode, clients: Clients::Library(mode), is_on_disk: true, ..SUBSCRIBERS }, Build::today()?);
+    let (mut side, millis) = (Side::start(&build, case, disk)?, stretch.get() / 1_000_000);
+    if mode != LIGHT.name {
+        side.turn(millis)?;
+    }
+    let runs = (0..rounds).map(|_| Ok(case.figures(&[side.turn(millis)?]).into_iter().collect())).collect();
+    side.still_writes().and(runs)
 }
 
 fn object(figures: impl IntoIterator<Item = (&'static str, f64)>) -> Value {

@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
 
 use ordain_server::launch::{Ports, Servers, serve};
+use ordain_stats::file_name;
+use ordain_stats::read::Snapshot;
 use tempfile::TempDir;
 
 use super::client::{self, DATA_BYTES, PARTICIPANTS};
 use super::{Case, Clients};
-use crate::runs::journal::scratch;
+use crate::runs::journal::{FAILED, scratch};
 use crate::support::cluster::WAIT_MAX;
 use crate::support::metrics::count;
 use crate::support::process::{self, Process};
@@ -103,7 +105,9 @@ pub(super) struct Side<'a> {
 impl<'a> Side<'a> {
     /// Starts all, with the journals under `journals`, and warms it up.
     pub(super) fn start(build: &'a Build, case: Case, journals: &Path) -> Result<Self, Failure> {
-        let (dir, journals, ports) = (tempfile::tempdir()?, scratch(journals)?, Ports::reserve()?);
+        // The archives are in it.
+        let dir = if case.is_on_disk { scratch(journals)? } else { tempfile::tempdir()? };
+        let (journals, ports) = (scratch(journals)?, Ports::reserve()?);
         let (servers, first, journal) = (Servers::new(3, dir.path()), ports.first(), journals.path().join("{id}"));
         let mut side =
             Self { build, case, library: None, offer: 0.0, servers, dir, _journals: journals, _ports: ports };
@@ -166,6 +170,18 @@ impl<'a> Side<'a> {
         found
             .map(|(ordered, per_s)| (ordered, ordered / per_s * 1e9))
             .ok_or_else(|| "`load` has ordered nothing".into())
+    }
+
+    /// Fails if a journal has failed, since the servers then go on without it, and faster.
+    pub(super) fn still_writes(&self) -> Result<(), Failure> {
+        for id in self.servers.ids() {
+            let stats = Snapshot::read(&self.dir.path().join(format!("c/state-{id}")).join(file_name(id)))?;
+            let state = stats.block("order").and_then(|order| order.value("journal_state"));
+            if count(state.ok_or("no journal_state in the stats")?) >= FAILED {
+                return Err(format!("a journal failed; server {id} said: {}", self.servers.log(id)).into());
+            }
+        }
+        Ok(())
     }
 
     /// What has been used so far.

@@ -1,0 +1,154 @@
+//! `figures`: measures every published figure, and writes the tables and plots of the README and the manual.
+//!
+//! **How.** First, all sections check their tools and make their builds. Then each is measured, and written at once into
+//! its region of a page. One that fails keeps its region, which names its own commit, and does not stop the others.
+//! **Invariants**: a rate comes from an unbroken [`STRETCH`] after a warm-up. A number that was not measured is an error.
+//! With `--quick` or `--ordain`, only a copy of the pages is written.
+//! **Not here**: what is measured (`sections`), what that needs (`needs`), regions and numbers as text (`text`).
+
+mod needs;
+mod sections;
+mod text;
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use ordain::types::Span;
+use ordain_engine::clock;
+use serde_json::{Map, json};
+
+use self::needs::Need;
+use self::sections::SECTIONS;
+use super::bindings::ROOT;
+use super::journal::file_system;
+use crate::support::process::Machine;
+use crate::support::{self, Args, Failure, Found, VERDICT, output_of};
+
+const README: &str = "README.md";
+const PAGE: &str = "docs/reference/figures.md";
+const IMAGES: &str = "docs/images";
+const STRETCH: Span = Span::secs(10);
+
+/// One region of a page.
+struct Section {
+    /// Its name in `--cases` and in the page's marks.
+    name: &'static str,
+    page: &'static str,
+    /// How many rounds a full run has, unless the benchmark has no rounds or chooses them itself.
+    rounds: Option<u32>,
+    needs: &'static [Need],
+    /// Returns the region's text, and writes its plot.
+    measure: fn(&Run<'_>) -> Result<String, Failure>,
+}
+
+/// What a section is measured with.
+struct Run<'a> {
+    args: &'a Args,
+    rounds: u32,
+    stretch: Span,
+    disk: &'a Path,
+    images: &'a Path,
+    /// The virtual environment of [`Need::Python`].
+    python: &'a Path,
+}
+
+pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
+    if let Some(unknown) = args.cases.iter().find(|name| SECTIONS.iter().all(|section| section.name != *name)) {
+        let known = SECTIONS.map(|section| section.name).join(", ");
+        return Err(format!("there is no section `{unknown}`; there are {known}").into());
+    }
+    let is_wanted = |section: &&Section| args.cases.is_empty() || args.cases.iter().any(|name| name == section.name);
+    let wanted: Vec<&Section> = SECTIONS.iter().filter(is_wanted).collect();
+    let root = if args.quick || args.ordain.is_some() { copy_pages()? } else { Path::new(ROOT).canonicalize()? };
+    for section in &wanted {
+        rewritten(&root, section, "")?;
+    }
+    let (disk, images, python) = (std::path::absolute(args.disk()?)?, root.join(IMAGES), tempfile::tempdir()?);
+    let conditions = conditions(&disk)?;
+    needs::provide(&wanted, python.path())?;
+    let (stretch, mut failed) = (if args.quick { Span::secs(1) } else { STRETCH }, Vec::new());
+    for section in &wanted {
+        writeln!(io::stderr(), "measuring {}", section.name)?;
+        let rounds = section.rounds.map(|full| args.rounds(1, full));
+        let run =
+            Run { args, rounds: rounds.unwrap_or(1), stretch, disk: &disk, images: &images, python: python.path() };
+        let (machine, begun) = (Machine::now(), clock::monotonic());
+        match (section.measure)(&run) {
+            Ok(found) => {
+                let region = format!("{found}\n\n{}", stamp(rounds, &conditions, &machine)?);
+                fs::write(root.join(section.page), rewritten(&root, section, &region)?)?;
+                let took = clock::monotonic().since(begun).get() / Span::secs(1).get();
+                let others = machine.others().ok_or("/proc/stat cannot be read")?;
+                writeln!(io::stderr(), "\n{region}\n\nthat took {took} s; other programs used {others:.2} CPUs\n")?;
+            }
+            Err(failure) => {
+                writeln!(io::stderr(), "{} has failed: {failure}\n", section.name)?;
+                failed.push(section.name);
+            }
+        }
+    }
+    if !failed.is_empty() {
+        let failed = failed.join(",");
+        return Err(
+            format!("some sections failed, and were left as they were; repeat them with --cases {failed}").into()
+        );
+    }
+    let metrics = Map::from_iter([
+        ("sections".to_owned(), wanted.iter().map(|section| section.name).collect()),
+        (VERDICT.to_owned(), json!(format!("the pages and plots are in {}", root.display()))),
+    ]);
+    Ok(Found { engine: "auto".to_owned(), waiting: "park", floor: json!({}), metrics })
+}
+
+/// Copies the pages to a directory beside this program, and returns it.
+fn copy_pages() -> Result<PathBuf, Failure> {
+    let copy = std::env::current_exe()?.with_file_name("figures-trial");
+    fs::create_dir_all(copy.join(IMAGES))?;
+    fs::create_dir_all(copy.join(PAGE).with_file_name(""))?;
+    for page in [README, PAGE] {
+        fs::copy(Path::new(ROOT).join(page), copy.join(page))?;
+    }
+    Ok(copy)
+}
+
+/// The text of a section's page, with this in its region.
+fn rewritten(root: &Path, section: &Section, region: &str) -> Result<String, Failure> {
+    let page = fs::read_to_string(root.join(section.page)).map_err(|error| error.to_string());
+    Ok(page
+        .and_then(|page| text::rewrite(&page, section.name, region))
+        .map_err(|why| format!("{}: {why}", section.page))?)
+}
+
+/// The commit, the date and the machine.
+fn conditions(disk: &Path) -> Result<String, Failure> {
+    let known = |what: &str, text: &str| match text {
+        "" => Err(format!("{what} is unknown, and every table must name it")),
+        text => Ok(text.to_owned()),
+    };
+    // What an earlier run has written does not change what is measured.
+    let commit =
+        support::commit(&[README, PAGE, IMAGES].map(|path| format!(":!{path}")).each_ref().map(String::as_str));
+    let changes = if commit.ends_with("-dirty") { " with uncommitted changes" } else { "" };
+    let commit = known("the commit (git rev-parse HEAD)", commit.get(..8).unwrap_or_default())?;
+    let date = known("the date (date)", &output_of("date", &["-u", "+%F"]))?;
+    let processor = known("the processor's model (/proc/cpuinfo)", &support::processor())?;
+    // The rest of a kernel's release may name its builder's host.
+    let kernel =
+        known("the kernel (uname -r)", output_of("uname", &["-r"]).split(['-', '+']).next().unwrap_or_default())?;
+    let system = file_system(disk);
+    let system = known("the file system of --disk (findmnt)", system["file_system"].as_str().unwrap_or_default())?;
+    let cpus = std::thread::available_parallelism()?;
+    Ok(format!("commit `{commit}`{changes} on {date}, with {cpus} CPUs ({processor}), Linux {kernel} and {system}"))
+}
+
+/// The sentences below a section's figures.
+fn stamp(rounds: Option<u32>, conditions: &str, since: &Machine) -> Result<String, Failure> {
+    let how = match rounds {
+        None => "Measured".to_owned(),
+        Some(1) => "One round, measured".to_owned(),
+        Some(rounds) => format!("Medians of {rounds} rounds with their ranges, measured"),
+    };
+    let stolen = since.stolen().ok_or("/proc/stat cannot be read")?;
+    Ok(text::wrap(&format!("*{how} at {conditions}. Steal time was {stolen:.2} CPUs.*")))
+}

@@ -1,0 +1,379 @@
+//! What each section measures, and its table. The page explains the methods, so a change here may need one there.
+
+use std::fs;
+
+use ordain::types::Span;
+use serde_json::Value;
+
+use super::needs::Need::{self, Example, Program};
+use super::needs::{apart, example};
+use super::text::{cell, cell_at, number, rounded, table, whole, wrap};
+use super::{PAGE, README, Run, Section};
+use crate::runs::bindings::output;
+use crate::runs::corosync::Corosync;
+use crate::runs::crash::{self, Loss};
+use crate::runs::journal::{self, etcd, restart, scratch, still_writes};
+use crate::runs::production::{self, jetstream};
+use crate::runs::redis::{Asked, Redis};
+use crate::runs::{calls, case2, clock, crossing, networks, overload, recovery};
+use crate::support::args::NetworksPart;
+use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::floor::Floor;
+use crate::support::gauges::Gauges;
+use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::Metrics;
+use crate::support::process::{self, Process, wait_for};
+use crate::support::{Failure, ordain};
+
+type Text = Result<String, Failure>;
+
+const fn section(
+    name: &'static str,
+    rounds: Option<u32>,
+    needs: &'static [Need],
+    measure: fn(&Run<'_>) -> Text,
+) -> Section {
+    Section { name, page: PAGE, rounds, needs, measure }
+}
+
+const PEERS: [Need; 6] = [
+    Program("redis-server", "redis-server"),
+    Program("redis-cli", "redis-tools"),
+    Program("etcd", "etcd-server"),
+    Program("nats-server", "nats-server"),
+    Need::Root,
+    Need::Corosync,
+];
+
+/// Those that are compared follow each other, since a host drifts.
+pub(super) const SECTIONS: [Section; 15] = [
+    Section { page: README, ..section("production", Some(3), &[], production) },
+    section("peak", Some(1), &[], peak),
+    section("peers", Some(1), &PEERS, peers),
+    section("light", Some(1), &[], light),
+    section("python", Some(1), &[Program("python3", "python3-venv"), Need::Python], python),
+    section(
+        "instructions",
+        None,
+        &[Program("valgrind", "valgrind"), Example("ordain-measure", "budget")],
+        instructions,
+    ),
+    section("crashes", Some(3), &[], crashes),
+    section("latency", None, &[], latency),
+    section("overload", Some(1), &[], overload),
+    section("networks", Some(1), &[Need::Root], networks),
+    section("recovery", Some(1), &[], recovery),
+    section("postgres", None, &[Need::Postgres, Example("ordain", "postgres")], postgres),
+    section("crossing", Some(3), &[], crossing),
+    section("case2", None, &[], case2),
+    section("clock", None, &[], clock),
+];
+
+/// Requests a second of the light load.
+const LIGHT: u32 = 1_000;
+const PARK: (&str, &str) = ("engine.waiting", "park");
+
+impl Run<'_> {
+    /// Measures every case in each round. Returns each case with its rounds.
+    fn interleaved<Case: Copy, const N: usize>(
+        &self,
+        cases: [Case; N],
+        mut measure: impl FnMut(Case) -> Result<Metrics, Failure>,
+    ) -> Result<[(Case, Vec<Metrics>); N], Failure> {
+        let mut all = cases.map(|case| (case, Vec::new()));
+        for _ in 0..self.rounds {
+            all.iter_mut().try_for_each(|(case, runs)| measure(*case).map(|metrics| runs.push(metrics)))?;
+        }
+        Ok(all)
+    }
+
+    fn repeated(&self, measure: impl Fn() -> Result<Metrics, Failure>) -> Result<Vec<Metrics>, Failure> {
+        (0..self.rounds).map(|_| measure()).collect()
+    }
+}
+
+/// A label, and these metrics, each divided by its unit.
+fn row(label: &str, runs: &[Metrics], metrics: &[(&str, f64)]) -> Text {
+    metrics.iter().try_fold(label.to_owned(), |row, (name, unit)| Ok(format!("{row} | {}", cell(runs, name, *unit)?)))
+}
+
+fn production(run: &Run<'_>) -> Text {
+    let measure = |mode| production::sustained(mode, run.disk, run.stretch, run.rounds);
+    let cases = [
+        ("subscribers", "two subscribers read and acknowledge it"),
+        ("calls", "it is a call: the sender waits for a participant's result"),
+        ("sends", "nobody reads it"),
+    ];
+    let rows = cases.map(|(mode, label)| row(label, &measure(mode)?, &[("per_s", 1.0), ("cpu_ns", 1e3)]));
+    let rates = table("after a transaction is ordered | transactions a second | CPU time of each, us", rows)?;
+    let light = measure("light")?;
+    let (answer, subscriber) = (cell(&light, "answer_p50_us", 1e3)?, cell(&light, "subscriber_p50_us", 1e3)?);
+    let latency = format!(
+        "One at a time, at up to 1,000 a second, the median latency is {answer} ms to the answer, and {subscriber} ms \
+         to a subscriber."
+    );
+    Ok(format!("{rates}\n\n{}", wrap(&latency)))
+}
+
+fn peak(run: &Run<'_>) -> Text {
+    // After the label: the servers, and how many of data, encryption, journal and archive they have.
+    let cases = [
+        ("bare: no data, encryption, journal or archive", 3, 0),
+        ("with 256 bytes of data", 3, 1),
+        ("with data and encryption", 3, 2),
+        ("with data, encryption and the journal", 3, 3),
+        ("with data, encryption, the journal and the archive", 3, 4),
+        ("bare, 5 servers", 5, 0),
+        ("bare, 7 servers", 7, 0),
+    ];
+    let all = run.interleaved(cases, |(_, servers, features)| {
+        let dir = scratch(run.disk)?;
+        let archives = format!("{}/archive-{{id}}", dir.path().display());
+        let settings =
+            [(2, ("encryption", "required")), (4, ("archive.size", "256MiB")), (4, ("archive.dir", &*archives))];
+        let settings: Vec<_> = settings.into_iter().filter(|(from, _)| features >= *from).map(|(_, it)| it).collect();
+        let cluster = match servers {
+            3 => journal::start(dir.path(), features >= 3, &settings)?,
+            _ => Cluster::start(servers, &[PARK])?,
+        };
+        let shape = Shape { data_bytes: if features >= 1 { 256 } else { 0 }, ..PLAIN };
+        let metrics = load::closed(&cluster, shape, run.stretch)?;
+        still_writes(&cluster).map(|()| metrics)
+    })?;
+    let rows = all.map(|((label, ..), runs)| row(label, &runs, &[("ordered_per_s", 1.0), ("cpu_us", 1.0)]));
+    table("setting | transactions a second | CPU time of each, us", rows)
+}
+
+fn peers(run: &Run<'_>) -> Text {
+    let (redis, corosync) = (Redis::start()?, Corosync::start()?);
+    let (stretch, seconds) = (run.stretch, std::time::Duration::from_nanos(run.stretch.get()).as_secs_f64());
+    let in_redis = |asked, pipelined| {
+        redis.run(asked, pipelined, Span::new(stretch.get() / 10)).and_then(|_| redis.run(asked, pipelined, stretch))
+    };
+    let in_etcd = || {
+        let mut metrics = etcd::measure(scratch(run.disk)?.path(), LIGHT, stretch)?;
+        metrics.insert("per_s", metrics["ordered_per_s"]);
+        Ok(metrics)
+    };
+    let in_corosync = || {
+        let (large, small) = (corosync.run(1_024, 0, seconds)?, corosync.run(64, 0, seconds)?);
+        Ok(if large["per_s"] > small["per_s"] { large } else { small })
+    };
+    let nats = jetstream::version().ok_or("nats-server names no version")?.replace("nats-server: v", "");
+    let rows = [
+        (format!("Redis {}, `INCR` | bare", redis.version()), run.repeated(|| in_redis(Asked::Incr, 328))?),
+        (format!("Redis {}, a script | bare", redis.version()), run.repeated(|| in_redis(Asked::Script, 16))?),
+        (format!("corosync {} | bare", corosync.version()), run.repeated(in_corosync)?),
+        (format!("etcd {} | with the journal", etcd::version()?), run.repeated(in_etcd)?),
+        (
+            format!("NATS JetStream {nats} | with the journal"),
+            run.repeated(|| jetstream::sustained(run.disk, stretch))?,
+        ),
+    ];
+    let rows = rows.map(|(label, runs)| row(&label, &runs, &[("per_s", 1.0), ("cpu_us", 1.0)]));
+    table("system | Ordain's nearest setting | requests a second | CPU time of each, us", rows)
+}
+
+fn light(run: &Run<'_>) -> Text {
+    let all = run.interleaved([("Ordain", true), ("bare sockets", false)], |(_, is_ordain)| {
+        if is_ordain {
+            load::open(&Cluster::start(3, &[PARK])?, Shape { sessions: 12, ..PLAIN }, LIGHT.into(), run.stretch)
+        } else {
+            Floor::commit(3)?.open(LIGHT.into(), run.stretch)
+        }
+    })?;
+    let metrics = [("latency_p50_us", 1.0), ("latency_p99_us", 1.0), ("cpu_us", 1.0)];
+    let rows = all.map(|((label, _), runs)| row(label, &runs, &metrics));
+    table("at 1,000 a second | p50, us | p99, us | CPU time of each, us", rows)
+}
+
+fn python(run: &Run<'_>) -> Text {
+    let measure = |is_many| calls::sustained(run.python, is_many, run.stretch);
+    let runs = run.repeated(|| Ok(Metrics::from([("per_s", measure(true)?), ("p50_us", measure(false)?)])))?;
+    let rows = [row("Python", &runs, &[("per_s", 1.0), ("p50_us", 1.0)])];
+    table("caller | calls a second, 4,096 in flight | p50 of one call at a time, us", rows)
+}
+
+fn instructions(_: &Run<'_>) -> Text {
+    let found = serde_json::from_slice(&output(example("run", "ordain-measure", "budget")?.args(["--", "--json"]))?)?;
+    Ok(format!("A transaction takes {} instructions.", whole(number(&found, "/budgets/all/found")?)))
+}
+
+fn crashes(run: &Run<'_>) -> Text {
+    let settle = if run.args.quick { run.stretch } else { crash::SETTLE };
+    let all = run.interleaved([("killed", Loss::Kill), ("frozen", Loss::Stop)], |(_, loss)| {
+        crash::lose(loss, crash::RATE.into(), settle, &mut String::new())
+    })?;
+    let metrics = ["d_ms", "stall_ms", "stall_own_ms", "unanswered"].map(|name| (name, 1.0));
+    let rows = all.map(|((label, _), runs)| row(label, &runs, &metrics));
+    let pauses = table("a server is | D, ms | pause for the others' clients, ms | for its own, ms | unanswered", rows)?;
+    let cuts = run.repeated(|| {
+        let dir = scratch(run.disk)?;
+        let mut cluster = journal::start(dir.path(), true, &[])?;
+        restart::fill(&cluster, run.args.records)?;
+        restart::power_cut(&mut cluster, dir.path())
+    })?;
+    let (records, first) = (records(run), cell(&cuts, "first_answer_ms", 1e3)?);
+    let cut =
+        format!("After a power cut with {records} records, the first new answer comes {first} s after the restart.");
+    Ok(format!("{pauses}\n\n{}", wrap(&cut)))
+}
+
+fn records(run: &Run<'_>) -> String {
+    whole(crate::support::metrics::count(run.args.records))
+}
+
+/// The plot's captions say that a server was killed at mark 2, and was back at mark 3. A stall of the host may add a mark.
+fn latency(run: &Run<'_>) -> Text {
+    for _ in 0..3 {
+        let cluster = &mut Cluster::start(3, &[PARK])?;
+        let (dir, server_log) = (cluster.config().with_file_name(""), cluster.stats(1).with_file_name("server-1.hlog"));
+        let command = |words: &str| {
+            let mut command = process::command(ordain());
+            command.args(words.split(' ')).current_dir(&dir);
+            command
+        };
+        let words = "load --config ordain.toml --rate 20000 --warmup 0s --duration 10s --hist load.hlog";
+        let mut load = Process::start(&mut command(words), &dir.join("load.log"))?;
+        wait_for(Span::secs(4), || false);
+        let was_calm = Gauges::open(cluster)?.most("epochs") < 1.0;
+        cluster.signal(3, "-KILL")?;
+        wait_for(Span::secs(2), || false);
+        cluster.restart(3)?;
+        wait_for(WAIT_MAX, || load.ended().is_some());
+        if !load.ended().is_some_and(|status| status.success()) {
+            return Err(format!("ordain load said: {}", fs::read_to_string(dir.join("load.log"))?).into());
+        }
+        let plot = output(command("hist plot --tag=-,order,majority,promise load.hlog").arg(server_log))?;
+        let plot = String::from_utf8(plot)?;
+        let has_mark = |mark, event| plot.lines().any(|line| line.starts_with(mark) && line.contains(event));
+        if was_calm && has_mark("2: ", "suspected") && has_mark("3: ", "admit") {
+            fs::write(run.images.join("latency.svg"), plot)?;
+            return Ok("![Latency by percentile and over time](../images/latency.svg)".to_owned());
+        }
+    }
+    Err("in three tries, marks 2 and 3 were not the kill and the return: use a quieter host".into())
+}
+
+fn overload(run: &Run<'_>) -> Text {
+    let capacity = overload::capacity(run.args)?;
+    let all = run.interleaved([(0.8, "on"), (3.0, "on"), (10.0, "on"), (10.0, "off")], |(times, control)| {
+        overload::sustained(capacity * times, control == "on", run.stretch)
+    })?;
+    let metrics = [("ordered_per_s", 1.0), ("latency_p99_us", 1e3), ("unanswered", 1.0)];
+    let rows = all.map(|((times, control), runs)| row(&format!("{times} | {control}"), &runs, &metrics));
+    table("offered, times the capacity | flow control | ordered a second | their p99, ms | unanswered", rows)
+}
+
+fn networks(run: &Run<'_>) -> Text {
+    let mut args = run.args.clone();
+    (args.only, args.rounds, args.before) = (vec![NetworksPart::Distance], Some(run.rounds), None);
+    let found = Value::Object(apart(|| Ok(networks::run(&args)?.metrics))?);
+    let rows = [1, 20, 100, 200].map(|ms| {
+        let at = |metric| format!("/cases/round_trip_{ms}ms/{metric}");
+        if number(&found, &at("served/min"))? < 0.95 {
+            return Err(format!("at {ms} ms, too few requests were ordered for a median").into());
+        }
+        let of = |metric| cell_at(&found, &at(metric), run.rounds);
+        Ok(format!("{ms} | {} | {}", of("above_client_ms")?, of("crash_pause_ms")?))
+    });
+    table("round trip between servers, ms | p50 less the client's own round trip, ms | pause after a kill, ms", rows)
+}
+
+fn recovery(run: &Run<'_>) -> Text {
+    let size = (run.args.records, Span::new(run.stretch.get() / 2));
+    let runs = run.repeated(|| recovery::back_up_and_resize(run.disk, true, size, &mut String::new()))?;
+    let rows = [
+        ("a backup, s", "backup_s", 1.0),
+        ("the clients' p99 before it, ms", "p99_before_us", 1e3),
+        ("their p99 during backups, ms", "p99_during_us", 1e3),
+        ("pause for a resize from 3 servers to 5, s", "resize_up_s", 1.0),
+        ("pause for a resize from 5 servers to 3, s", "resize_down_s", 1.0),
+    ];
+    let rows = rows.map(|(label, name, unit)| row(label, &runs, &[(name, unit)]));
+    table(&format!("with {} records | result", records(run)), rows)
+}
+
+fn postgres(run: &Run<'_>) -> Text {
+    let mut example = example("run", "ordain", "postgres")?;
+    let said = String::from_utf8(output(example.arg("--").args(run.args.quick.then_some("--quick")))?)?;
+    let rows = said.lines().skip_while(|line| !line.starts_with("clients ")).skip(1).map_while(|line| {
+        let numbers: Vec<f64> = line.split("target").next()?.split_whitespace().flat_map(str::parse).collect();
+        let [clients, accounts, _, their_p99, _, our_p99, times] = numbers[..] else { return None };
+        Some(Ok(format!("{clients} | {} | {times:.1} | {our_p99:.1} | {their_p99:.1}", whole(accounts))))
+    });
+    let rows: Vec<_> = rows.collect();
+    if rows.len() != 3 {
+        return Err(format!("the example printed no table of three workloads: {said}").into());
+    }
+    table(
+        "clients | accounts | Ordain's rate, times that of two-phase commit | Ordain's p99, ms | the other's p99, ms",
+        rows,
+    )
+}
+
+fn crossing(run: &Run<'_>) -> Text {
+    let (mut args, plot) = (run.args.clone(), tempfile::NamedTempFile::new()?);
+    (args.rounds, args.plot) = (Some(run.rounds), Some(plot.path().to_owned()));
+    let found = Value::Object(crossing::run(&args)?.metrics);
+    let of = |list: &str, is_meant: &dyn Fn(&Value) -> bool, pointer: &str| {
+        let meant = found[list].as_array().and_then(|all| all.iter().find(|it| is_meant(it)));
+        cell_at(meant.ok_or_else(|| format!("a row of {list} was not measured"))?, pointer, run.rounds)
+    };
+    let sizes: &[f64] = if args.quick { &[2.0, 10.0] } else { &[2.0, 4.0, 6.0, 10.0] };
+    let rows = sizes.iter().map(|nodes| {
+        let ratio = |sweep: &str, metric| {
+            of("table", &|it| it["sweep"] == sweep && it["nodes"] == *nodes, &format!("/ordain_to_skeen/{metric}"))
+        };
+        let (paper, batched) = (ratio("paper", "per_s")?, ratio("batched", "per_s")?);
+        Ok(format!("{nodes} | {paper} | {batched} | {}", ratio("idle", "latency_p50_us")?))
+    });
+    let ratios =
+        table("nodes a transaction | rate, unbatched as in the paper | rate, batched | p50 at light load", rows)?;
+    let point = |rate| match found.pointer(&format!("/crossings/paper/{rate}/nodes")) {
+        Some(Value::Null) => Ok("at no size that was tried".to_owned()),
+        _ => number(&found, &format!("/crossings/paper/{rate}/nodes")).map(|nodes| format!("from {nodes:.1} nodes")),
+    };
+    let stall = |killed: &str, side: &str| {
+        of("stalls", &|it| it["killed"] == killed && it["side"] == side, "/figures/longest_ms")
+    };
+    let deaths =
+        [("between its transactions", "node_between_its_transactions"), ("while it sends", "node_while_it_sends")];
+    let rows = deaths
+        .map(|(label, killed)| Ok(format!("{label} | {} | {}", stall(killed, "skeen")?, stall(killed, "ordain")?)));
+    let stalls = table("a node dies | longest wait of unrelated transactions: baseline, ms | with Ordain, ms", rows)?;
+    let points = wrap(&format!(
+        "Unbatched, Ordain is ahead {} as measured, and {} as derived for dedicated machines.",
+        point("measured")?,
+        point("dedicated")?
+    ));
+    fs::write(run.images.join("crossing.svg"), fs::read(&plot)?)?;
+    Ok(format!(
+        "{ratios}\n\n{points}\n\n![Ordain's throughput as a multiple of the baseline's](../images/crossing.svg)\n\n{stalls}"
+    ))
+}
+
+fn case2(run: &Run<'_>) -> Text {
+    let (found, plot) = case2::brief(run.args)?;
+    let (misses, judged) = (whole(number(&found, "/found")?), whole(number(&found, "/judged")?));
+    let sentence = wrap(&format!(
+        "At up to 80 % of the peak rate, {misses} of {judged} deliveries were misses. With 95 % confidence, their share \
+         is below {:.1e}.",
+        number(&found, "/case2/rate_max")?
+    ));
+    fs::write(run.images.join("case2.svg"), plot)?;
+    Ok(format!("{sentence}\n\n![Deadline misses by load, for several settings of D](../images/case2.svg)"))
+}
+
+fn clock(run: &Run<'_>) -> Text {
+    let found = clock::steady("park", run.stretch, &mut String::new())?;
+    let rows = [("idle", "idle"), ("20,000 requests a second", "under_load")].map(|(label, part)| {
+        let of = |name| number(&found, &format!("/{part}/{name}"));
+        if of("samples")? < 1.0 || of("eps_us/p99")? <= 0.0 {
+            return Err("no clock was trusted".into());
+        }
+        let (error, bound) = (rounded(of("error_us/p99")?), rounded(of("eps_us/p99")?));
+        Ok(format!("{label} | {error} | {bound} | {} | {}", whole(of("samples")?), whole(of("violations")?)))
+    });
+    table("load | p99 of the error, us | p99 of its bound, us | samples | samples beyond the bound", rows)
+}
