@@ -53,7 +53,10 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         for at in 0..empty.len() {
             for (program, runs) in &mut sides {
                 let (name, case, runs) = &mut runs[at];
-                let found = measure(program, (name, *case), round, bare["latency_p50_us"] / 1e3, &mut engine);
+                // A namespace takes only one emulated network.
+                let found = support::apart(|| {
+                    measure(program, (name, *case), round, bare["latency_p50_us"] / 1e3, &mut engine)
+                });
                 runs.push(found.map_err(|failure| format!("{name}: {failure}"))?);
             }
         }

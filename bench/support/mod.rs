@@ -106,6 +106,12 @@ pub(crate) fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Fail
     Ok(())
 }
 
+/// Runs `work` in a thread of its own, so that only that thread moves to another network namespace.
+pub(crate) fn apart<T: Send>(work: impl FnOnce() -> Result<T, Failure> + Send) -> Result<T, Failure> {
+    let done = std::thread::scope(|scope| scope.spawn(|| work().map_err(|failure| failure.to_string())).join());
+    Ok(done.map_err(|_| "it panicked")??)
+}
+
 /// What a program prints, trimmed; empty if it cannot be run.
 pub(crate) fn output_of(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();

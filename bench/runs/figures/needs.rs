@@ -3,15 +3,15 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::{env, fs, thread};
+use std::{env, fs};
 
 use super::Section;
 use crate::runs::bindings::ROOT;
 use crate::runs::calls;
 use crate::runs::corosync::Corosync;
-use crate::support::Failure;
 use crate::support::network_namespace::Links;
 use crate::support::wan::Wan;
+use crate::support::{Failure, apart};
 
 pub(super) enum Need {
     /// A program in `PATH`, and Debian's package of it.
@@ -74,12 +74,6 @@ impl Need {
 
 fn is_in_path(program: &str) -> bool {
     env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join(program).is_file())
-}
-
-/// Runs `work` in a thread of its own, so that only that thread moves to another network namespace.
-pub(super) fn apart<T: Send>(work: impl FnOnce() -> Result<T, Failure> + Send) -> Result<T, Failure> {
-    let done = thread::scope(|scope| scope.spawn(|| work().map_err(|failure| failure.to_string())).join());
-    Ok(done.map_err(|_| "it panicked")??)
 }
 
 /// `cargo build` or `cargo run` of an example as it ships, in the target directory of this program.

@@ -6,7 +6,7 @@ use ordain::types::Span;
 use serde_json::Value;
 
 use super::needs::Need::{self, Example, Program};
-use super::needs::{apart, example};
+use super::needs::example;
 use super::text::{cell, cell_at, number, rounded, table, whole, wrap};
 use super::{PAGE, README, Run, Section};
 use crate::runs::bindings::output;
@@ -225,6 +225,7 @@ fn records(run: &Run<'_>) -> String {
 
 /// The plot's captions say that a server was killed at mark 2, and was back at mark 3. A stall of the host may add a mark.
 fn latency(run: &Run<'_>) -> Text {
+    let mut marks = Vec::new();
     for _ in 0..3 {
         let cluster = &mut Cluster::start(3, &[PARK])?;
         let (dir, server_log) = (cluster.config().with_file_name(""), cluster.stats(1).with_file_name("server-1.hlog"));
@@ -235,8 +236,8 @@ fn latency(run: &Run<'_>) -> Text {
         };
         let words = "load --config ordain.toml --rate 20000 --warmup 0s --duration 10s --hist load.hlog";
         let mut load = Process::start(&mut command(words), &dir.join("load.log"))?;
-        wait_for(Span::secs(4), || false);
-        let was_calm = Gauges::open(cluster)?.most("epochs") < 1.0;
+        wait_for(Span::secs(3), || false);
+        let was_calm = Gauges::open(cluster)?.most("epoch") < 1.0;
         cluster.signal(3, "-KILL")?;
         wait_for(Span::secs(2), || false);
         cluster.restart(3)?;
@@ -244,15 +245,19 @@ fn latency(run: &Run<'_>) -> Text {
         if !load.ended().is_some_and(|status| status.success()) {
             return Err(format!("ordain load said: {}", fs::read_to_string(dir.join("load.log"))?).into());
         }
-        let plot = output(command("hist plot --tag=-,order,majority,promise load.hlog").arg(server_log))?;
+        // The legend shows each log's path.
+        fs::copy(server_log, dir.join("server-1.hlog"))?;
+        let plot = output(&mut command("hist plot --tag=-,order,majority,promise load.hlog server-1.hlog"))?;
         let plot = String::from_utf8(plot)?;
-        let has_mark = |mark, event| plot.lines().any(|line| line.starts_with(mark) && line.contains(event));
+        marks = plot.lines().filter(|line| line.contains(" s, epoch ")).map(str::to_owned).collect();
+        let has_mark = |mark, event| marks.iter().any(|line| line.starts_with(mark) && line.contains(event));
         if was_calm && has_mark("2: ", "suspected") && has_mark("3: ", "admit") {
             fs::write(run.images.join("latency.svg"), plot)?;
             return Ok("![Latency by percentile and over time](../images/latency.svg)".to_owned());
         }
     }
-    Err("in three tries, marks 2 and 3 were not the kill and the return: use a quieter host".into())
+    Err(format!("three times, marks 2 and 3 were not the kill and the return: use a quieter host; last: {marks:?}")
+        .into())
 }
 
 fn overload(run: &Run<'_>) -> Text {
@@ -260,15 +265,19 @@ fn overload(run: &Run<'_>) -> Text {
     let all = run.interleaved([(0.8, "on"), (3.0, "on"), (10.0, "on"), (10.0, "off")], |(times, control)| {
         overload::sustained(capacity * times, control == "on", run.stretch)
     })?;
-    let metrics = [("ordered_per_s", 1.0), ("latency_p99_us", 1e3), ("unanswered", 1.0)];
-    let rows = all.map(|((times, control), runs)| row(&format!("{times} | {control}"), &runs, &metrics));
+    let rows = all.map(|((times, control), runs)| {
+        let has_latency = runs.iter().all(|run| run["ordered_per_s"] > 0.0);
+        let p99 = if has_latency { cell(&runs, "latency_p99_us", 1e3)? } else { "none".to_owned() };
+        let (ordered, unanswered) = (cell(&runs, "ordered_per_s", 1.0)?, cell(&runs, "unanswered", 1.0)?);
+        Ok(format!("{times} | {control} | {ordered} | {p99} | {unanswered}"))
+    });
     table("offered, times the capacity | flow control | ordered a second | their p99, ms | unanswered", rows)
 }
 
 fn networks(run: &Run<'_>) -> Text {
     let mut args = run.args.clone();
     (args.only, args.rounds, args.before) = (vec![NetworksPart::Distance], Some(run.rounds), None);
-    let found = Value::Object(apart(|| Ok(networks::run(&args)?.metrics))?);
+    let found = Value::Object(networks::run(&args)?.metrics);
     let rows = [1, 20, 100, 200].map(|ms| {
         let at = |metric| format!("/cases/round_trip_{ms}ms/{metric}");
         if number(&found, &at("served/min"))? < 0.95 {
