@@ -46,7 +46,7 @@ ELSEWHERE = [
     # These take minutes, or need a browser, so CI runs them with other options.
     (README, r"cargo test", ".ci/run", "cargo test --workspace"),
     (README, r"cargo doc --open", ".ci/run", "cargo doc -p ordain"),
-    (README, r"cargo bench -p ordain-bench -- summary --quick --rounds 3", ".ci/run", "for name in summary "),
+    (README, r"cargo bench -p ordain-bench -- figures", ".ci/run", "ordain-bench -- figures --quick"),
     (BANK, r"sudo apt-get install postgresql", ".ci/run", "apt-get install -y -qq postgresql"),
     (BANK, r"cargo run --release --example postgres|kill -9", ".ci/run", "examples/postgres --quick"),
 ]
