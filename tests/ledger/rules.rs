@@ -252,8 +252,9 @@ fn hashes_of_the_last_numbers_can_be_asked_for() {
 #[test]
 fn hash_and_fingerprint_are_what_they_were() {
     let mut ledger = Ledger::new(Limits::laptop());
-    Ask { ids: &[3, 1, 2], ..Ask::default() }.to(&mut ledger);
-    Ask { ids: &[2], request: 2, tx: 2, ..Ask::default() }.to(&mut ledger);
+    // As from frames without runs, which older releases send.
+    Ask { ids: &[3, 1, 2], ..Ask::default() }.with(|entry| ledger.deliver(entry));
+    Ask { ts: START + 1, ids: &[2], request: 2, tx: 2, ..Ask::default() }.with(|entry| ledger.deliver(entry));
     assert_eq!(ledger.hash(), 14_518_329_680_740_486_346);
     assert_eq!(Limits::default().fingerprint(), 9_981_221_730_398_969_596);
 }
