@@ -117,8 +117,8 @@ class Shell:
     def run(self, block):
         """Enters each line, and holds it to its comment. Returns the output of the last."""
         for line in block.splitlines():
-            if word := re.search(r'# repeat until it says "(.*)"', line):
-                until(lambda line=line, word=word: word[1] in re.findall(r"\w+", self.enter(line)[1]))
+            if word := re.search(r'# repeat until it begins with "(.*)"', line):
+                until(lambda line=line, word=word: self.enter(line)[1].startswith(word[1]))
             status, output = self.enter(line)
             assert status == 0, f"{line}\n{output}"
             if "# prints:" in line:

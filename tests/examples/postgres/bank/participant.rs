@@ -158,7 +158,7 @@ impl Shard {
             let question = self.outcomes.next_question().await?;
             let key = (question.order, if question.number == CREDITED { Side::Credit } else { Side::Debit });
             if question.order > self.stored.get() {
-                // Not committed yet, and nor is any later one. The next commits will answer them all.
+                // This transfer and all later transfers are uncommitted. Each gives its outcomes when it commits.
                 tokio::time::sleep(Duration::from_millis(20)).await;
             } else if !self.open.borrow().contains(&key)
                 && let Some((ticket, paid)) = self.store.paid(key).await?
