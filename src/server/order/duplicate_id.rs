@@ -20,6 +20,8 @@ const SILENCE: Span = Span::secs(2);
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Claim {
     member: Incarnation,
+    /// When a datagram last proved the member alive. Its heir's do not count, since an heir is no member yet.
+    pub(super) member_heard: LocalTime,
     first: LocalTime,
     last: LocalTime,
 }
@@ -45,9 +47,9 @@ impl Order {
         }
         let member = self.replica.configuration().and_then(|held| held.incarnation(from.server));
         let Some(member) = member.filter(|member| *member != from.incarnation) else { return };
-        let (at, metrics) = (from.server.index(), &self.out.metrics);
-        if self.claims[at].note(member, LocalTime::new(metrics.heard_ns[at].get()), now) {
-            SecondProcess::publish(from.server, source, now, metrics);
+        let claim = &mut self.claims[from.server.index()];
+        if claim.note(member, claim.member_heard, now) {
+            SecondProcess::publish(from.server, source, now, &self.out.metrics);
         }
     }
 }

@@ -654,6 +654,7 @@ impl Order {
             self.clock.heard(engine, envelope.from, envelope.inc, envelope.sent, envelope.eps_ns);
             let metrics = &self.out.metrics;
             metrics.heard_ns[at].set(now.local.get());
+            self.claims[at].member_heard = now.local;
             // Nobody echoes an heir.
             let hears = if self.replica.is_heir() { now.local } else { self.replica.last_heard_by(envelope.from) };
             metrics.hears_ns[at].set(hears.get());
