@@ -84,6 +84,17 @@ impl Archives {
         Ok((archives, others))
     }
 
+    /// Adds the copies in the directories directly under `dir`, which is where a schedule keeps them beside its backups.
+    pub(super) fn add_below(&mut self, dir: &Path) -> Result<(), Error> {
+        let entries = fs::read_dir(dir).map_err(|cause| Error::io(dir.display(), &cause))?;
+        // Only root can read `lost+found`.
+        let mut inner: Vec<_> = entries.flatten().map(|it| it.path()).filter(|it| fs::read_dir(it).is_ok()).collect();
+        inner.retain(|path| self.0.iter().all(|(known, _)| known.canonicalize().ok() != path.canonicalize().ok()));
+        inner.sort();
+        self.0.extend(Self::among(&inner)?.0.0);
+        Ok(())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

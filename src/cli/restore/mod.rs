@@ -50,7 +50,8 @@ With servers on several hosts, restore once, copy the file, and install it on ea
 
 A restore creates a successor: a new instance that continues the order of the old one, its parent. The last order \
 number that it keeps is called the cut, and is the last number in the newest source. If you also give a copy of an \
-archive, the cut moves to the archive's end, or to --to.
+archive, the cut moves to the archive's end, or to --to. For a directory of backups, that includes the copies in it \
+and in the directories directly under it.
 
 The successor has the servers that the configuration lists, however many the parent had. It keeps numbers, sequences, \
 remembered ids, registrations, backlogs and revocations. A client that has seen a number beyond the cut gets an error \
@@ -165,6 +166,7 @@ impl Restore<'_> {
     fn read(&self, only: Option<Instance>) -> Result<(Sources, Archives), Error> {
         let (mut archives, mut others) = Archives::among(&self.args.sources)?;
         let folders: Vec<_> = self.args.sources.iter().filter(|dir| !folder::list(dir).is_empty()).collect();
+        folders.iter().try_for_each(|dir| archives.add_below(dir))?;
         others.retain(|it| !folders.contains(&it));
         // Until a successor has a backup of its own, its file takes the place of its parent's.
         if !folders.is_empty() && others.iter().all(|it| successor_in(it).is_none()) {
@@ -251,7 +253,7 @@ impl Restore<'_> {
         let Some(out) = &args.out else { return self.install_here(&header, archives, successor) };
         if !archives.is_empty() {
             out::note(
-                "ordain: before the servers start, also copy the archive's files into archive.dir of at least one",
+                "ordain: before the servers start, also copy the archive's files into archive.dir of at least one server",
             );
         }
         let (begun, command) = (save(&successor(), &header, out)?, self.command(out));

@@ -288,6 +288,11 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
     fs::remove_dir_all(dir(&cluster, 1)).unwrap();
     fs::remove_dir_all(cluster.config().with_file_name("state-1")).unwrap();
     run(&cluster, "restore copies --config ordain.toml", 2, "8000");
+    let (nested, old) = (copies.with_file_name("nested"), "ordain-2002-01-01T000000Z.backup");
+    fs::create_dir(&nested).unwrap();
+    fs::copy(copies.join(old), nested.join(old)).unwrap();
+    run(&cluster, "journal copy copies nested/archive", 0, "0 deleted");
+    run(&cluster, "restore nested --config ordain.toml", 2, "8000");
     let restore = format!("restore copies --config ordain.toml --yes {}", places[0].instance);
     run(&cluster, &format!("{restore} --to 1000 --out early"), 0, "after number 1000");
     run(&cluster, &format!("{restore} --to 1000 --out early"), 2, "it is done");
