@@ -202,7 +202,10 @@ pub fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|command| command == "serve") {
         let _serve_reports_a_failure = ordain_server::supervisor::sighup::catch();
     }
-    let cli = match definition().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
+    let cli = match manual::examples::for_pasting(definition())
+        .try_get_matches()
+        .and_then(|matches| Cli::from_arg_matches(&matches))
+    {
         Ok(cli) => cli,
         Err(error) => return refused(&guided(error), &command(std::env::args_os().skip(1)).0),
     };
@@ -222,12 +225,16 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Suggests `serve` to a user who tries `start` or `run`; the parser's own suggestions go by spelling and miss it.
+/// Suggests our name for a command that other programs have; the parser's own suggestions go by spelling and miss it.
 fn guided(mut error: clap::Error) -> clap::Error {
     let tried = error.get(ContextKind::InvalidSubcommand);
-    if matches!(tried, Some(ContextValue::String(word)) if word == "start" || word == "run") {
-        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec!["serve".to_owned()]));
-    }
+    let meant = match tried.map(ToString::to_string).as_deref() {
+        Some("start" | "run") => "serve",
+        Some("version") => "--version",
+        Some("completion" | "completions") => "manual",
+        _ => return error,
+    };
+    error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![meant.to_owned()]));
     error
 }
 

@@ -220,7 +220,15 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             let (id, mut registry) = (which.get()?, at.registry()?);
             require_name(&mut registry, id)?;
             registry.remove_cursor(id)?;
-            out::line(format_args!("{id} is no longer registered"))?;
+            let others = registry.cursors().unwrap_or_default();
+            let own = others.iter().filter(|state| state.cursor.participant() == id.participant());
+            let names: Vec<_> = own.map(|state| state.cursor.name()).collect();
+            if id.is_named() || names.is_empty() {
+                out::line(format_args!("{id} is no longer registered"))?;
+            } else {
+                let names = names.join(", ");
+                out::line(format_args!("{id} has lost its unnamed cursor, and stays registered for these: {names}"))?;
+            }
         }
     }
     Ok(Status::Done.into())

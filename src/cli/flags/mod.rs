@@ -188,7 +188,7 @@ fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String)
 /// Reads a server's id.
 pub(super) fn server_id(text: &str) -> Result<ServerId, String> {
     let id = typed::value(text).parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_index);
-    id.ok_or_else(|| "allowed: a server's id from 1".to_owned())
+    id.ok_or_else(|| "allowed: a server's id from 1 to 7".to_owned())
 }
 
 /// Checks that the cluster has the server that `--server` names.

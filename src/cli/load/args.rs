@@ -177,7 +177,7 @@ fn choice(text: &str) -> Result<Choice, String> {
     match server_id(text) {
         Ok(server) => Ok(Choice::Server(server)),
         Err(_) if text == "spread" => Ok(Choice::Spread),
-        Err(_) => Err("allowed: spread, or a server's id from 1".to_owned()),
+        Err(_) => Err("allowed: spread, or a server's id from 1 to 7".to_owned()),
     }
 }
 

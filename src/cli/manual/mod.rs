@@ -11,6 +11,7 @@ use clap_complete::Shell;
 use crate::error::Error;
 use crate::out;
 
+pub(crate) mod examples;
 mod page;
 
 const EXAMPLES: &str = "Examples:

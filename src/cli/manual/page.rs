@@ -7,10 +7,7 @@
 use clap::{Arg, Command};
 use roff::{Inline, Roff, bold, italic, roman};
 
-use crate::out::wrap;
-
-/// What man(1) leaves of 80 columns for an example.
-const WIDTH: usize = 71;
+use super::examples::for_shell;
 
 /// The name of a command's page, such as `ordain-tune-check`.
 pub(super) fn name(command: &Command) -> &str {
@@ -119,25 +116,13 @@ fn option(page: &mut Roff, arg: &Arg) {
     }
 }
 
-/// An example as a shell takes it: its comment above it, and a long command continued by backslashes.
 fn example(page: &mut Roff, line: &str) {
-    let (command, comment) = line.trim().split_once("  ").unwrap_or((line.trim(), ""));
+    let (comment, command) = for_shell(line);
     page.control("PP", []).control("nf", []);
-    for line in wrap(comment.split_whitespace().skip_while(|word| *word == "#"), WIDTH - 2) {
-        page.text([roman(format!("# {line}"))]);
+    for line in comment {
+        page.text([roman(line)]);
     }
-    // An option stays on the line of its value.
-    let mut words: Vec<String> = Vec::new();
-    for word in command.split(' ') {
-        match words.last_mut() {
-            Some(last) if last.starts_with('-') && !last.contains(' ') && !word.starts_with('-') => {
-                *last += &format!(" {word}")
-            }
-            _ => words.push(word.to_owned()),
-        }
-    }
-    let width = if command.len() <= WIDTH { WIDTH } else { WIDTH - 6 };
-    page.text([bold(wrap(words.iter().map(String::as_str), width).join(" \\\n    "))]).control("fi", []);
+    page.text([bold(command.join("\n"))]).control("fi", []);
 }
 
 fn paragraph(page: &mut Roff, text: &str) {

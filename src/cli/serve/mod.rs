@@ -20,6 +20,7 @@ use ordain_server::config::schema::Profile;
 use ordain_server::config::value::{Field as _, Kind};
 use ordain_server::startup::{StartError, permissions, retry, start_unless};
 use ordain_server::supervisor::{End, sighup, supervise};
+use ordain_stats::commit::Commit;
 use ordain_stats::file::FileError;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -39,7 +40,7 @@ const EXAMPLES: &str = "Examples:
 With ORDAIN_HOLD=true in the environment, it starts no server and only waits for SIGTERM. That keeps a container \
 alive while `ordain restore` works on its volume.
 
-Exit status: 0 stopped gracefully; 1 the server is already running, or failed while it ran; 2 usage or configuration; \
+Exit status: 0 stopped gracefully; 1 another process uses its state directory, or it failed while it ran; 2 usage or configuration; \
 77 permission; 69 a temporary failure, such as a busy port or too little free memory, or it stopped with requests \
 unanswered or its state unsaved. Starting it again helps after 1 and 69, never after 2 and 77.";
 
@@ -178,6 +179,8 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         }
         started => started.inspect_err(|_| log.finish())?,
     };
+    let commit = Commit::own().hash().unwrap_or_else(|| "unknown".to_owned());
+    tracing::info!("this is Ordain {}, commit {commit}", env!("CARGO_PKG_VERSION"));
     let id = server.id;
     server.reload.listen(Arc::new(move |rings| of_peers(&config, id, rings)));
     huge_pages::lock();

@@ -339,7 +339,7 @@ impl Subscription {
         })?;
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
         if self.machine.acks.take_lack_of_name() {
-            self.warn("acknowledgements move nothing, since the participant has only named cursors: subscribe with the name of this replica's");
+            self.warn("acknowledgements move nothing, since the participant has only named cursors: subscribe with the name of this replica's cursor");
         }
         if self.warnings.is_due(self.machine.unserved()) {
             self.warn(self.machine.why_unserved());

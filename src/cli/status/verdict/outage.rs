@@ -143,7 +143,8 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     }
     let (live, needed) = (servers.iter().filter(|server| is_live(server)).count(), majority_of(servers.len()));
     if live < needed {
-        return format!("{text}; {needed} of {} are needed, and {live} runs: {}", servers.len(), too_few_fix(servers));
+        let run = if live == 1 { "runs" } else { "run" };
+        return format!("{text}; {needed} of {} are needed, and {live} {run}: {}", servers.len(), too_few_fix(servers));
     }
     if servers.iter().filter(|server| is_live(server)).all(|server| server.state == Some("draining")) {
         return "the servers are being stopped".to_owned();
