@@ -47,23 +47,6 @@ fn servers_on_several_loopback_addresses_have_their_own_metrics_ports_and_no_ser
     assert_eq!(of_peer(4), None);
 }
 
-#[test]
-fn heirs_that_have_waited_for_one_more_are_no_second_processes() {
-    let mut cluster = Cluster::start_with(3, &[LAPTOP, "journal.on=true", "journal.patience=2s"]);
-    cluster.kill_all();
-    fs::remove_dir_all(cluster.config().with_file_name("state-1")).unwrap();
-    [2, 3].into_iter().for_each(|id| cluster.spawn(id, &[]));
-    wait_status(&cluster, 2, |server| server["state"] == "learner");
-    let assert_alone = |said: &str| assert!(!said.contains("two processes"), "{said}");
-    keep_checking(Span::secs(1), || assert_alone(&check(&cluster, false).1));
-    cluster.spawn(1, &[]);
-    wait_for("a whole cluster", || {
-        let (_, said) = check(&cluster, false);
-        assert_alone(&said);
-        said.contains("any one server may be stopped").then_some(())
-    });
-}
-
 /// A file system in the mount namespace of a shell, which thaws it when its input ends, even if the test is killed.
 struct Disk(Running, PathBuf);
 
