@@ -234,7 +234,7 @@ def test_the_service_of_the_readme_outlives_a_replica(cluster, tmp_path):
             stack.enter_context(it)
             stack.callback(it.kill)
         for visit, it in enumerate(replicas, 1):
-            assert client.call(uuid.uuid4(), [7], b"Ada") == b"visit %d" % visit
+            assert client.call(uuid.uuid4(), [7], b"home") == b"visit %d" % visit
             it.kill()
 
 
