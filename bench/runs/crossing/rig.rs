@@ -8,7 +8,7 @@ use super::Failure;
 use super::plan::Plan;
 use super::service::{Access, Service};
 use super::skeen::Skeen;
-use super::trial::{self, Outcome, Servers};
+use super::trial::{self, Servers, TrialResult};
 use super::tx::NODES;
 use crate::support::cluster::{Cluster, WAIT_MAX};
 use crate::support::metrics::count;
@@ -47,7 +47,7 @@ impl Rig {
         Ok(count(snapshot.block("order").and_then(|order| order.value("d_ns")).ok_or("no D in the stats")?) / 1e6)
     }
 
-    pub(super) fn run(&mut self, side: Side, plan: &Plan) -> Result<Outcome, Failure> {
+    pub(super) fn run(&mut self, side: Side, plan: &Plan) -> Result<TrialResult, Failure> {
         if plan.crash.is_some() && !process::wait_for(WAIT_MAX, || self.cluster.is_whole()) {
             return Err("not all servers are members".into());
         }

@@ -26,7 +26,7 @@ pub(super) struct Servers<'a> {
     pub(super) kill: &'a dyn Fn() -> Result<(), Failure>,
 }
 
-pub(super) struct Outcome {
+pub(super) struct TrialResult {
     pub(super) course: Course,
     pub(super) finished: Vec<Finished>,
     /// Costs of a transaction.
@@ -39,7 +39,7 @@ pub(super) fn run<P: Protocol + Send>(
     plan: &Plan,
     servers: &Servers<'_>,
     protocol: impl Fn(u8) -> Result<P, Failure>,
-) -> Result<Outcome, Failure> {
+) -> Result<TrialResult, Failure> {
     let sockets = (0..NODES).map(|_| link::bind()).collect::<Result<Vec<_>, _>>()?;
     let (addresses, key): (Vec<_>, _) = (sockets.iter().map(|socket| socket.local()).collect(), keys::generate()?);
     let mut nodes = Vec::new();
@@ -71,7 +71,7 @@ pub(super) fn run<P: Protocol + Send>(
         ("retransmitted", each(sum(&|node| node.link.retransmitted))),
         ("mean_nodes", each(finished.iter().map(|done| done.tx.participants().iter().count() as u64).sum())),
     ]);
-    Ok(Outcome { course, costs, dropped: sum(&|node| node.replica.local.dropped), finished })
+    Ok(TrialResult { course, costs, dropped: sum(&|node| node.replica.local.dropped), finished })
 }
 
 /// Runs the nodes to their end. Returns the nanoseconds of processor time of each.
@@ -100,7 +100,7 @@ fn play<P: Protocol + Send>(
     })
 }
 
-impl Outcome {
+impl TrialResult {
     /// The median, p99 and the maximum of the latency of the chosen transactions, in microseconds.
     pub(super) fn latencies_us(&self, is_chosen: impl Fn(&Finished) -> bool) -> [f64; 3] {
         let chosen = self.finished.iter().filter(|finished| is_chosen(finished));
