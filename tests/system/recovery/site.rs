@@ -126,13 +126,14 @@ impl Site {
     /// Runs the commands under this heading of the runbook, in the place of systemd too. Returns what they print.
     #[track_caller]
     pub(super) fn follow(&mut self, heading: &str) -> String {
-        let section = RUNBOOK.split_once(&format!("# {heading}\n")).unwrap().1.split("\n#").next().unwrap();
+        let section = RUNBOOK.split_once(&format!("# {heading}\n")).unwrap().1.split("\n##").next().unwrap();
         let commands = section.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
         let port = (self.ports.first() + Ports::COUNT - 2).to_string();
         let here = [("/var/lib/ordain/", ""), ("/etc/ordain/", ""), ("79a438a57ffd58d2", "$ID"), ("7300", &port)];
         let (mut said, mut background) = (String::new(), Vec::new());
         for line in here.iter().fold(commands.to_owned(), |all, (from, to)| all.replace(from, to)).lines() {
             match line {
+                _ if line.starts_with('#') => {}
                 "systemctl stop ordain@N" => assert!(self.servers.terminate_all(TIMEOUT)),
                 "systemctl start --no-block ordain@N" => self.start_all(),
                 _ if line.starts_with("systemctl") => panic!("no stand-in for `{line}`"),
