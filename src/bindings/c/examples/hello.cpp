@@ -18,7 +18,7 @@ int main() {
     check(ordain_subscribe(&config, participant, nullptr, &feed, &error)); // nullptr: from the start
     check(ordain_next_batch(feed, 1000, 5000, &batch, &error));
     for (auto tx = batch->transactions; tx != batch->transactions + batch->count; tx++)
-                std::cout << tx->seq << ": " << std::string(tx->data, tx->data + tx->data_len) << '\n';
+        std::cout << tx->seq << ": " << std::string(tx->data, tx->data + tx->data_len) << '\n';
     check(ordain_ack(feed, batch->position, &error));
     ordain_subscription_close(feed);
     ordain_client_close(client);
