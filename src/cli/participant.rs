@@ -220,10 +220,9 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             let (id, mut registry) = (which.get()?, at.registry()?);
             require_name(&mut registry, id)?;
             registry.remove_cursor(id)?;
-            let others = registry.cursors().unwrap_or_default();
-            let own = others.iter().filter(|state| state.cursor.participant() == id.participant());
-            let names: Vec<_> = own.map(|state| state.cursor.name()).collect();
-            if id.is_named() || names.is_empty() {
+            let left = if id.is_named() { Vec::new() } else { registry.cursors().unwrap_or_default() };
+            let names = cursor_names(&left, id);
+            if names.is_empty() {
                 out::line(format_args!("{id} is no longer registered"))?;
             } else {
                 let names = names.join(", ");
@@ -244,13 +243,17 @@ fn require_name(registry: &mut Registry, id: CursorId) -> Result<(), Error> {
         // The command itself explains a refusal more precisely.
         listed => listed.unwrap_or_default(),
     };
-    let own = all.iter().filter(|state| state.cursor.participant() == id.participant());
-    let names: Vec<_> = own.map(|state| state.cursor.name()).collect();
+    let names = cursor_names(&all, id);
     if names.is_empty() || names.contains(&"") {
         return Ok(());
     }
     let names = names.join(", ");
     Err(Error::no(format!("{id} has only named cursors, which share its quota; give --cursor with one of: {names}")))
+}
+
+/// The names of all cursors of the participant that `id` belongs to. The unnamed cursor's is empty.
+fn cursor_names(all: &[BacklogState], id: CursorId) -> Vec<&str> {
+    all.iter().filter(|state| state.cursor.participant() == id.participant()).map(|state| state.cursor.name()).collect()
 }
 
 fn show(state: &BacklogState) -> Result<(), Error> {

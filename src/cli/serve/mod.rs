@@ -20,7 +20,6 @@ use ordain_server::config::schema::Profile;
 use ordain_server::config::value::{Field as _, Kind};
 use ordain_server::startup::{StartError, permissions, retry, start_unless};
 use ordain_server::supervisor::{End, sighup, supervise};
-use ordain_stats::commit::Commit;
 use ordain_stats::file::FileError;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -179,8 +178,7 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         }
         started => started.inspect_err(|_| log.finish())?,
     };
-    let commit = Commit::own().hash().unwrap_or_else(|| "unknown".to_owned());
-    tracing::info!("this is Ordain {}, commit {commit}", env!("CARGO_PKG_VERSION"));
+    tracing::info!("this is Ordain {}", *crate::VERSION);
     let id = server.id;
     server.reload.listen(Arc::new(move |rings| of_peers(&config, id, rings)));
     huge_pages::lock();
