@@ -24,6 +24,7 @@
 //! | 65536 | has lost its vote to its disk, for now or for good |
 //! | 131072 | supports data and commands in entries, and their rows in snapshots |
 //! | 262144 | supports all that is new in the release after `8ceff1d` |
+//! | 524288 | supports all that is new in the release after `0f955e9` |
 //! | 1048576 | supports RECOVERED and SET_BACK |
 //! | 4194304 | supports PROFILE, and leaves it to all members together to set the limits of data |
 //! | 16777216 | has a vote in an epoch change that waits for its disk |
@@ -114,8 +115,14 @@ impl Features {
     /// All that is new in the release after `8ceff1d`.
     #[doc(hidden)]
     pub const AFTER_8CEFF1D: Self = Self(1 << 18);
+    /// All that is new in the release after `0f955e9`.
+    #[doc(hidden)]
+    pub const AFTER_0F955E9: Self = Self(1 << 19);
     /// All features that this release supports.
-    pub const ALL: Self = Self::OF_8CEFF1D.with(Self::AFTER_8CEFF1D);
+    pub const ALL: Self = Self::OF_0F955E9.with(Self::AFTER_0F955E9);
+    /// Those of release `0f955e9`.
+    #[doc(hidden)]
+    pub const OF_0F955E9: Self = Self::OF_8CEFF1D.with(Self::AFTER_8CEFF1D);
     /// Those of release `8ceff1d`, the last that gave each feature a bit.
     #[doc(hidden)]
     pub const OF_8CEFF1D: Self = Self(
@@ -304,7 +311,7 @@ mod tests {
     #[test]
     fn the_released_bits_are_frozen_and_a_release_adds_one() {
         assert_eq!(Features::OF_8CEFF1D.0, 0x3452_1faf);
-        assert_eq!(Features::ALL.without(Features::OF_8CEFF1D).0.count_ones(), 1);
+        assert_eq!(Features::ALL.without(Features::OF_0F955E9).0.count_ones(), 1);
     }
 
     #[test]

@@ -134,7 +134,7 @@ impl World {
     pub(super) fn start_archive(&mut self, roles: &mut Roles, speaks: Features) {
         let Some(Archives { of, random, .. }) = &mut self.archives else { return };
         let archive = &mut of[roles.sender().server.index()];
-        let is_on = !std::mem::take(&mut archive.is_off) && speaks.has(Features::ALL);
+        let is_on = !std::mem::take(&mut archive.is_off) && speaks.has(Features::AFTER_8CEFF1D);
         archive.worker = is_on.then(|| start(roles, archive.files.clone(), archive.size, random));
     }
 

@@ -30,7 +30,8 @@ const OF_84588E9: Features = OF_13F2B22
     .with(Features::JOURNAL)
     .with(Features::DATA);
 /// From `713c5e6` to the present build.
-const BUILDS: [Features; 5] = [Features::NOTHING, OF_13F2B22, OF_84588E9, Features::OF_8CEFF1D, Features::ALL];
+const BUILDS: [Features; 6] =
+    [Features::NOTHING, OF_13F2B22, OF_84588E9, Features::OF_8CEFF1D, Features::OF_0F955E9, Features::ALL];
 
 /// The build that each server runs.
 #[derive(Debug)]
@@ -39,7 +40,7 @@ pub(crate) struct Releases([Features; SERVERS_MAX]);
 impl Releases {
     /// The builds of the first processes. One server has the oldest, and so do most others.
     pub(crate) fn draw(random: &mut fastrand::Rng, servers: usize, may_be_older: bool) -> Self {
-        let oldest = if may_be_older { random.usize(0..8).min(BUILDS.len() - 1) } else { BUILDS.len() - 1 };
+        let oldest = if may_be_older { random.usize(0..10).min(BUILDS.len() - 1) } else { BUILDS.len() - 1 };
         let mut builds = [Features::ALL; SERVERS_MAX];
         builds[..servers].fill_with(|| BUILDS[if random.bool() { oldest } else { random.usize(oldest..BUILDS.len()) }]);
         builds[random.usize(0..servers)] = BUILDS[oldest];
