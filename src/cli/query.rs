@@ -89,7 +89,7 @@ enum What {
 
 #[derive(Debug, clap::Args)]
 struct Limit {
-    /// Begin at a time in UTC, such as 2026-12-26T14:03:20, or this long ago, such as 15min
+    /// Begin at a time, such as 2026-12-26T14:03:20 in UTC or 2026-12-26T15:03:20+01:00, or this long ago, such as 15min
     #[arg(long, value_name = "TIME", value_parser = since, conflicts_with = "from")]
     since: Option<Timestamp>,
     /// Maximum number of records; all if not given

@@ -1,4 +1,4 @@
-//! Times as people give them to `--from` and `--to`, and as messages name them. All are UTC.
+//! Times as people give them to `--from` and `--to`, and as messages name them. One without an offset is UTC.
 
 use std::ops::Range;
 
@@ -20,17 +20,17 @@ pub enum Time {
 }
 
 impl Time {
-    /// Reads `14:03`, `14:03:20.5` or `2026-12-26T14:03:20Z`.
+    /// Reads `14:03`, `14:03:20.5`, `2026-12-26`, or a time by RFC 3339, such as `2026-12-26T15:03:20+01:00`. It also
+    /// takes what `date` and databases print: a space for the `T`, a comma for the point, and offsets like `+01` or `-0500`.
     pub fn of_clock(text: &str) -> Option<Self> {
-        let text = text.trim_end_matches("UTC").trim_end().trim_end_matches('Z');
-        let Some((date, time)) = text.split_once(['T', ' ']) else { return of_day(text).map(Self::OfDay) };
-        let date: Vec<u64> = date.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        let [year, month, day] = date[..] else { return None };
-        let months = || YEARS.flat_map(|year| (1..=12).map(move |month| (year, month)));
-        let before = months().take_while(|earlier| *earlier < (year, month)).map(|(year, month)| days(year, month));
-        let exists = YEARS.contains(&year) && (1..=12).contains(&month) && (1..=days(year, month)).contains(&day);
-        let midnight = exists.then(|| (before.sum::<u64>() + day - 1) * DAY)?;
-        Some(Self::At(Timestamp::new(midnight + of_day(time)?.get())))
+        let text = text.trim().to_ascii_uppercase();
+        let (date, clock) = text.split_once(['T', ' ']).unwrap_or((&text, "00:00"));
+        if date.contains(':') {
+            let time = since_midnight_utc(&text)?.rem_euclid(DAY.cast_signed());
+            return Some(Self::OfDay(Span::new(time.cast_unsigned())));
+        }
+        let time = midnight(date)?.checked_add_signed(since_midnight_utc(clock)?)?;
+        Some(Self::At(Timestamp::new(time)))
     }
 
     /// The moment that it means in a log which counts from `zero`. `dated` is what the logs cover by the wall clock.
@@ -58,12 +58,68 @@ impl Time {
     }
 }
 
-fn of_day(text: &str) -> Option<Span> {
-    let (hour, rest) = text.split_once(':')?;
-    let (minute, second) = rest.split_once(':').unwrap_or((rest, "0"));
-    let (hour, minute): (u64, u64) = (hour.parse().ok()?, minute.parse().ok()?);
-    let second = u64::try_from(std::time::Duration::try_from_secs_f64(second.parse().ok()?).ok()?.as_nanos()).ok()?;
-    (hour < 24 && minute < 60 && second < 60 * SECOND).then(|| Span::new((hour * 60 + minute) * 60 * SECOND + second))
+/// A number of nothing but digits.
+fn digits(text: &str) -> Option<u64> {
+    if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
+}
+
+/// When a day such as `2026-12-26` begins.
+fn midnight(date: &str) -> Option<u64> {
+    let numbers: Vec<u64> = date.split('-').map(digits).collect::<Option<_>>()?;
+    let [year, month, day] = numbers[..] else { return None };
+    if !YEARS.contains(&year) || !(1..=12).contains(&month) || !(1..=days(year, month)).contains(&day) {
+        return None;
+    }
+    let months = YEARS.flat_map(|year| (1..=12).map(move |month| (year, month)));
+    let earlier_months = months.take_while(|earlier| *earlier < (year, month));
+    let earlier_days: u64 = earlier_months.map(|(year, month)| days(year, month)).sum();
+    Some((earlier_days + day - 1) * DAY)
+}
+
+/// Reads a time of day with its offset, which may move it into the day before or after.
+fn since_midnight_utc(text: &str) -> Option<i64> {
+    let text = text.trim_end_matches("UTC").trim_end();
+    let (clock, ahead) = if let Some((clock, offset)) = text.split_once('+') {
+        (clock, offset_of(offset)?)
+    } else if let Some((clock, offset)) = text.split_once('-') {
+        (clock, -offset_of(offset)?)
+    } else {
+        (text.trim_end_matches('Z'), 0)
+    };
+    Some(of_day(clock.trim_end())?.cast_signed() - ahead)
+}
+
+/// Reads `01`, `0130` or `01:30`.
+fn offset_of(text: &str) -> Option<i64> {
+    let (hours, minutes) = match text.len() {
+        2 => (text, "00"),
+        4 => text.split_at_checked(2)?,
+        5 => text.split_once(':')?,
+        _ => return None,
+    };
+    Some(hours_and_minutes(hours, minutes)?.cast_signed())
+}
+
+fn hours_and_minutes(hours: &str, minutes: &str) -> Option<u64> {
+    let hours = digits(hours).filter(|hours| *hours < 24)?;
+    let minutes = digits(minutes).filter(|minutes| *minutes < 60)?;
+    Some((hours * 60 + minutes) * 60 * SECOND)
+}
+
+fn of_day(text: &str) -> Option<u64> {
+    let (hours, rest) = text.split_once(':')?;
+    let (minutes, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
+    let (seconds, fraction) = seconds.split_once(['.', ',']).unwrap_or((seconds, "0"));
+    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let within_minute = match digits(seconds)? {
+        seconds @ 0..60 => seconds * SECOND + digits(&format!("{fraction:0<9.9}"))?,
+        // Timestamps do not count a leap second.
+        60 if minutes == "59" => 60 * SECOND - 1,
+        _ => return None,
+    };
+    Some(hours_and_minutes(hours, minutes)? + within_minute)
 }
 
 const fn days(year: u64, month: u64) -> u64 {
@@ -80,14 +136,66 @@ pub const fn is_dated(at: Timestamp) -> bool {
     at.get() > 365 * DAY
 }
 
-/// Writes a time as [`Time::of_clock`] reads it.
+/// Writes a time by RFC 3339, so that [`Time::of_clock`] reads it back to the nanosecond.
+#[must_use]
+pub fn rfc3339(at: Timestamp) -> String {
+    match at.get() % SECOND {
+        0 => format!("{}Z", utc(at)),
+        nanoseconds => format!("{}.{nanoseconds:09}Z", utc(at)),
+    }
+}
+
+/// Writes a time in UTC to the second, without an offset.
 #[must_use]
 pub fn utc(at: Timestamp) -> String {
-    let (mut year, mut month, mut day) = (YEARS.start, 1, at.get() / DAY);
+    let mut year = YEARS.start;
+    let mut month = 1;
+    let mut day = at.get() / DAY;
     while day >= days(year, month) {
         day -= days(year, month);
-        (year, month) = if month == 12 { (year + 1, 1) } else { (year, month + 1) };
+        year += month / 12;
+        month = month % 12 + 1;
     }
     let second = at.get() % DAY / SECOND;
     format!("{year}-{month:02}-{:02}T{:02}:{:02}:{:02}", day + 1, second / 3_600, second / 60 % 60, second % 60)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_read_in_the_forms_that_tools_print() {
+        for (text, expected) in [
+            ("2026-12-26T14:03:20", "2026-12-26T14:03:20Z"),
+            ("2026-12-26t14:03:20z", "2026-12-26T14:03:20Z"),
+            ("2026-12-26 14:03 UTC", "2026-12-26T14:03:00Z"),
+            ("2026-12-26", "2026-12-26T00:00:00Z"),
+            ("2026-12-26T14:03:20+05:30", "2026-12-26T08:33:20Z"),
+            ("2026-12-26 14:03:20.25+00", "2026-12-26T14:03:20.250000000Z"),
+            ("2026-12-31T22:00:00-0500", "2027-01-01T03:00:00Z"),
+            ("2028-03-01T00:30:00+01:00", "2028-02-29T23:30:00Z"),
+            ("2026-12-26 14:03:20 +0000 UTC", "2026-12-26T14:03:20Z"),
+            ("2026-12-26T14:03:59,9999999999-00:00", "2026-12-26T14:03:59.999999999Z"),
+            ("2016-12-31T23:59:60Z", "2016-12-31T23:59:59.999999999Z"),
+        ] {
+            let Some(Time::At(time)) = Time::of_clock(text) else { panic!("{text}") };
+            assert_eq!(rfc3339(time), expected);
+            assert_eq!(Time::of_clock(expected), Some(Time::At(time)));
+        }
+        assert_eq!(Time::of_clock("00:30+01:00"), Some(Time::OfDay(Span::secs(23 * 3_600 + 1_800))));
+        assert_eq!(Time::of_clock("01:00UTC"), Some(Time::OfDay(Span::secs(3_600))));
+    }
+
+    #[test]
+    fn a_time_without_exactly_one_meaning_is_refused() {
+        for clock in
+            ["", "14", "24:00", "14:03:60", "14:03+1", "14:03+24:00", "14:03Z+01", "14:03 CET", "14:03+1\u{e9}1"]
+        {
+            assert_eq!(Time::of_clock(&format!("2026-12-26T{clock}")), None, "{clock}");
+        }
+        for text in ["", "2026-02-29", "26-12-2026", "1970-01-01T00:00+01:00"] {
+            assert_eq!(Time::of_clock(text), None, "{text}");
+        }
+    }
 }

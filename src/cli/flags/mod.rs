@@ -300,7 +300,7 @@ pub fn tx_id(text: &str) -> Result<TxId, String> {
 }
 
 /// How a time is written.
-pub(crate) const DATE: &str = "a date and a time in UTC, such as 2026-12-26T14:03:20";
+pub(crate) const DATE: &str = "a date and a time, such as 2026-12-26T14:03:20 in UTC or 2026-12-26T15:03:20+01:00";
 
 pub(crate) fn date(text: &str) -> Option<Timestamp> {
     if let Time::At(time) = Time::of_clock(text.trim())? { Some(time) } else { None }
