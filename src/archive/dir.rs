@@ -53,6 +53,17 @@ impl Dir {
         self.path.join(name.to_string())
     }
 
+    /// Does something with a file's path. In the directory of a running server, it follows an open file that has been closed.
+    fn with_path<T>(&mut self, name: &Name, action: impl Fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
+        match action(self.path_of(name)) {
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound && self.is_read_only && !name.has_index() => {
+                let closed = self.list()?.into_iter().find(|other| other.closes(name)).ok_or(cause)?;
+                action(self.path_of(&closed))
+            }
+            result => result,
+        }
+    }
+
     fn hold(&mut self) -> io::Result<()> {
         let identity = |found: fs::Metadata| (found.dev(), found.ino());
         let held = self.lock.as_ref().and_then(|dir| dir.metadata().ok()).map(identity);
@@ -122,12 +133,15 @@ impl Files for Dir {
     }
 
     fn size(&mut self, name: &Name) -> io::Result<u64> {
-        Ok(fs::metadata(self.path_of(name))?.len())
+        let found = self.with_path(name, fs::metadata)?;
+        Ok(if found.is_file() { found.len() } else { 0 })
     }
 
     fn read(&mut self, name: &Name, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         if !self.reading.iter().rev().any(|(of, _)| of == name) {
-            let file = File::open(self.path_of(name))?;
+            // Opening a pipe would otherwise wait for a writer.
+            let open = |path| OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path);
+            let file = self.with_path(name, open)?;
             self.reading.drain(..self.reading.len().saturating_sub(HANDLES - 1));
             self.reading.push((*name, file));
         }

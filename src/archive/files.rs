@@ -37,7 +37,11 @@ impl Fault {
     }
 
     pub(crate) fn of_read(name: &Name, cause: io::Error) -> Self {
-        if cause.raw_os_error() == Some(nix::libc::EIO) { Self::Damaged(*name) } else { Self::Io(cause) }
+        match cause.raw_os_error() {
+            // The last two come from a pipe or a directory with a file's name.
+            Some(nix::libc::EIO | nix::libc::ESPIPE | nix::libc::EISDIR) => Self::Damaged(*name),
+            _ => Self::Io(cause),
+        }
     }
 }
 

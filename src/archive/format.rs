@@ -2,7 +2,8 @@
 //!
 //! **Why a checksum for each transaction.** A reader of one participant then reads nothing but its own.
 //! **Why it covers salt and offset.** After a crash, a file may show blocks of another file, or its own in other places.
-//! The index has the inverted salt, so that none of its pages passes for a transaction.
+//! The origin and the index have the inverted salt, so that neither passes for a transaction.
+//! **Why the origin needs no new version.** Every release finds the first record by the index, or by its checksum.
 
 use ordain_types::TxId;
 use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView, len_of};
@@ -12,6 +13,8 @@ use crate::name::Name;
 
 const MAGIC: [u8; 8] = *b"ORDAINAR";
 const VERSION: u32 = 1;
+/// No file is larger: a server closes one at 32 MiB.
+pub(crate) const FILE_MAX: u32 = 33 << 20;
 pub(crate) const HEADER_LEN: u32 = 24;
 pub(crate) const CHECK_LEN: usize = 4;
 pub(crate) const RECORD_MAX: usize = CHECK_LEN + TRANSACTION_MAX;
@@ -32,16 +35,25 @@ fn salted(hash: u64, salt: u64) -> u32 {
     ((hash ^ salt).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
 }
 
+/// A length or a count within a file.
+pub(crate) fn narrow(count: usize) -> u32 {
+    u32::try_from(count).expect("a file is far smaller")
+}
+
+fn checksum(salt: u32, offset: u32, bytes: &[u8]) -> [u8; CHECK_LEN] {
+    salted(xxh3_64(bytes), u64::from(salt) << 32 | u64::from(offset)).to_le_bytes()
+}
+
 /// Writes the checksum of a block that lies at `offset` into its first bytes.
 pub(crate) fn seal(salt: u32, offset: u32, block: &mut [u8]) {
     let (check, bytes) = block.split_at_mut(CHECK_LEN);
-    check.copy_from_slice(&salted(xxh3_64(bytes), u64::from(salt) << 32 | u64::from(offset)).to_le_bytes());
+    check.copy_from_slice(&checksum(salt, offset, bytes));
 }
 
 /// The bytes of such a block after its checksum, if that is right.
 pub(crate) fn unseal(salt: u32, offset: u32, block: &[u8]) -> Option<&[u8]> {
     let (check, bytes) = block.split_first_chunk()?;
-    (salted(xxh3_64(bytes), u64::from(salt) << 32 | u64::from(offset)) == u32::from_le_bytes(*check)).then_some(bytes)
+    (checksum(salt, offset, bytes) == *check).then_some(bytes)
 }
 
 /// The length of the record that `bytes` begin with, checksum included.
@@ -55,9 +67,13 @@ pub(crate) fn view(transaction: &[u8]) -> Option<TransactionView<'_>> {
 
 /// The transaction of the record that `bytes` begin with, if that is sound and belongs at this offset of this file.
 pub(crate) fn record<'a>(name: &Name, offset: u32, bytes: &'a [u8]) -> Option<(&'a [u8], TransactionView<'a>)> {
-    let block = bytes.get(..record_len(bytes)?)?;
-    let view = view(&block[CHECK_LEN..]).filter(|it| (name.first..=name.most()).contains(&it.order.get()))?;
-    Some((unseal(name.salt, offset, block)?, view))
+    // A scan tries every byte of a damaged stretch, so the cheapest test comes first.
+    let order = u64::from_le_bytes(*bytes.get(CHECK_LEN..)?.first_chunk()?);
+    if order < name.first || order > name.most() {
+        return None;
+    }
+    let encoded = unseal(name.salt, offset, bytes.get(..record_len(bytes)?)?)?;
+    Some((encoded, view(encoded)?))
 }
 
 pub(crate) fn hash_of(salt: u32, tx: TxId) -> u32 {

@@ -8,6 +8,7 @@
 //! | `format`, `name` | the bytes of a file, and its name |
 //! | `files`, `dir`, `memory` | what the archive needs of a disk; a directory; the simulator's disk |
 //! | `writer`, `segment`, `scan` | writing one file; looking something up in one; reading all of one |
+//! | `origin`, `piece`, `chain` | which history a file continues; what it holds; which files are of one history |
 //! | `store` | all files: loading, appending, deleting, filling holes and reading |
 //! | `jobs`, `worker` | what passes between the threads; the archive's thread |
 //! | `offline` | reading a copy of the files, for the commands |
@@ -16,6 +17,7 @@
 //! (`server::order::archive`).
 #![expect(missing_docs, clippy::missing_errors_doc, reason = "an internal crate; its errors are those of the disk")]
 
+pub mod chain;
 mod dir;
 mod files;
 mod format;
@@ -23,6 +25,8 @@ mod jobs;
 mod memory;
 mod name;
 pub mod offline;
+mod origin;
+mod piece;
 mod scan;
 mod segment;
 mod store;

@@ -1,4 +1,6 @@
-//! The name of a file, which says what it holds. So a start reads no file, and a copy needs no catalogue.
+//! The name of a file, which says what it should hold, so that a copy needs no catalogue.
+//!
+//! **Not here**: what it does hold (`piece`), and of which history (`chain`).
 
 use std::fmt;
 
@@ -47,9 +49,31 @@ impl Name {
             salt: u32::from_str_radix(salt, 16).ok()?,
             kind,
         };
-        let is_range = (1..1 << 62).contains(&name.first)
-            && (name.last.wrapping_sub(name.first) < u64::from(u32::MAX) || (name.last == 0 && kind != Kind::Closed));
-        (is_range && name.to_string() == text).then_some(name)
+        // Only one spelling counts, or two files could have one name.
+        (name.has_valid_numbers() && name.to_string() == text).then_some(name)
+    }
+
+    fn has_valid_numbers(&self) -> bool {
+        if !(1..1 << 62).contains(&self.first) {
+            return false;
+        }
+        if self.last == 0 {
+            return self.kind != Kind::Closed;
+        }
+        self.first <= self.last && self.last - self.first < u64::from(u32::MAX)
+    }
+
+    /// Whether its server has closed it. It may have been set aside since.
+    #[must_use]
+    pub fn has_index(&self) -> bool {
+        self.last != 0 && self.kind != Kind::Open
+    }
+
+    /// Whether this is the name that an open file has got by being closed.
+    #[must_use]
+    pub fn closes(&self, open: &Self) -> bool {
+        let is_same_file = (self.first, self.instance, self.salt) == (open.first, open.instance, open.salt);
+        is_same_file && self.kind == Kind::Closed && open.kind == Kind::Open
     }
 
     /// The last order number that it may hold.

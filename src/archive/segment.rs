@@ -6,8 +6,11 @@ use ordain_types::{NodeId, TxId};
 use ordain_wire::transaction::TransactionView;
 
 use crate::files::{Fault, Files};
-use crate::format::{self, HEADER_LEN, Layout, MARK_EVERY, PAGE_LEN, PAGE_WORDS, RECORD_MAX, RUN_WORDS, TRAILER_LEN};
+use crate::format::{
+    self, FILE_MAX, HEADER_LEN, Layout, MARK_EVERY, PAGE_LEN, PAGE_WORDS, RECORD_MAX, RUN_WORDS, TRAILER_LEN,
+};
 use crate::name::Name;
+use crate::origin::Mark;
 use crate::writer::{Run, Writer};
 
 /// A record that begins within so many bytes of the one before is fetched by the same read.
@@ -20,31 +23,56 @@ pub(crate) struct Segment<'a, F> {
     /// The index of an open file.
     writer: Option<&'a Writer>,
     /// The page of the index that was read last, and its number.
-    page: (Vec<u8>, usize),
+    page: Vec<u8>,
+    page_number: Option<usize>,
 }
 
 impl<'a, F: Files> Segment<'a, F> {
     pub(crate) fn of_writer(files: &'a mut F, writer: &'a Writer) -> Self {
         let layout = Layout { end: writer.len, ..Layout::default() };
-        Self { files, name: writer.name, layout, writer: Some(writer), page: (Vec::new(), usize::MAX) }
+        Self { files, name: writer.name, layout, writer: Some(writer), page: Vec::new(), page_number: None }
     }
 
     /// Opens a closed file of this size.
     pub(crate) fn open(files: &'a mut F, name: Name, size: u64) -> Result<Self, Fault> {
-        let mut it = Self { files, name, layout: Layout::default(), writer: None, page: (Vec::new(), usize::MAX) };
-        let offset = size.checked_sub(TRAILER_LEN as u64).and_then(|offset| u32::try_from(offset).ok());
-        let (offset, mut bytes) = (offset.ok_or(Fault::Damaged(name))?, Vec::new());
-        it.read(offset, TRAILER_LEN, &mut bytes)?;
-        let trailer = format::unseal(!name.salt, offset, &bytes).ok_or(Fault::Damaged(name))?;
-        let [end, participants, parts] = [0, 1, 2].map(|at| format::word(trailer, at));
-        let count = u32::try_from(name.last + 1 - name.first).unwrap_or(u32::MAX);
-        it.layout = Layout { end, count, participants, parts };
-        it.read(0, HEADER_LEN as usize, &mut bytes)?;
-        let is_small = [count, participants, parts].iter().all(|it| *it < 1 << 24);
-        let fits = bytes == format::header(&name) && is_small && it.layout.file_len() == size;
-        fits.then_some(it).ok_or(Fault::Damaged(name))
+        let damaged = Fault::Damaged(name);
+        if !name.has_index() || !(TRAILER_LEN as u64..=FILE_MAX.into()).contains(&size) {
+            return Err(damaged);
+        }
+        let mut segment =
+            Self { files, name, layout: Layout::default(), writer: None, page: Vec::new(), page_number: None };
+        let mut header = Vec::new();
+        segment.read(0, HEADER_LEN as usize, &mut header)?;
+        segment.layout = segment.read_trailer(size)?;
+        if header != format::header(&name) || segment.layout.file_len() != size {
+            return Err(damaged);
+        }
+        Ok(segment)
     }
 
+    fn read_trailer(&mut self, size: u64) -> Result<Layout, Fault> {
+        let offset = u32::try_from(size - TRAILER_LEN as u64).map_err(|_| self.damaged())?;
+        let mut bytes = Vec::new();
+        self.read(offset, TRAILER_LEN, &mut bytes)?;
+        let trailer = format::unseal(!self.name.salt, offset, &bytes).ok_or(self.damaged())?;
+        let layout = Layout {
+            end: format::word(trailer, 0),
+            count: u32::try_from(self.name.last + 1 - self.name.first).unwrap_or(u32::MAX),
+            participants: format::word(trailer, 1),
+            parts: format::word(trailer, 2),
+        };
+        // Larger counts would overflow the places in the index.
+        if layout.count.max(layout.participants).max(layout.parts) >= 1 << 24 {
+            return Err(self.damaged());
+        }
+        Ok(layout)
+    }
+
+    const fn damaged(&self) -> Fault {
+        Fault::Damaged(self.name)
+    }
+
+    /// The offset after the last record.
     pub(crate) const fn end(&self) -> u32 {
         self.layout.end
     }
@@ -52,7 +80,7 @@ impl<'a, F: Files> Segment<'a, F> {
     fn read(&mut self, offset: u32, len: usize, into: &mut Vec<u8>) -> Result<(), Fault> {
         into.resize(len, 0);
         let read = self.files.read(&self.name, offset.into(), into).map_err(|it| Fault::of_read(&self.name, it))?;
-        (read == len).then_some(()).ok_or(Fault::Damaged(self.name))
+        if read == len { Ok(()) } else { Err(self.damaged()) }
     }
 
     /// Reads up to `len` bytes of records.
@@ -60,21 +88,47 @@ impl<'a, F: Files> Segment<'a, F> {
         self.read(offset, len.min(self.layout.end.saturating_sub(offset) as usize), into)
     }
 
-    fn word(&mut self, at: u32) -> Result<u32, Fault> {
-        let (number, left) = (at as usize / PAGE_WORDS, self.layout.words().saturating_sub(at as usize));
-        let offset = u32::try_from(self.layout.end as usize + number * PAGE_LEN).ok().filter(|_| left > 0);
-        let offset = offset.ok_or(Fault::Damaged(self.name))?;
-        if self.page.1 != number {
-            let (mut bytes, _) = std::mem::replace(&mut self.page, (Vec::new(), usize::MAX));
-            self.read(offset, 4 * (1 + PAGE_WORDS.min(at as usize % PAGE_WORDS + left)), &mut bytes)?;
-            format::unseal(!self.name.salt, offset, &bytes).ok_or(Fault::Damaged(self.name))?;
-            self.page = (bytes, number);
+    /// A word of the index.
+    fn word(&mut self, index: u32) -> Result<u32, Fault> {
+        let index = index as usize;
+        if index >= self.layout.words() {
+            return Err(self.damaged());
         }
-        Ok(format::word(&self.page.0, 1 + at as usize % PAGE_WORDS))
+        self.load_page(index / PAGE_WORDS)?;
+        // A page begins with its checksum.
+        Ok(format::word(&self.page, 1 + index % PAGE_WORDS))
+    }
+
+    fn load_page(&mut self, number: usize) -> Result<(), Fault> {
+        if self.page_number == Some(number) {
+            return Ok(());
+        }
+        let offset = self.layout.end + format::narrow(number * PAGE_LEN);
+        let words = PAGE_WORDS.min(self.layout.words() - number * PAGE_WORDS);
+        let mut page = std::mem::take(&mut self.page);
+        self.page_number = None;
+        self.read(offset, format::CHECK_LEN + 4 * words, &mut page)?;
+        format::unseal(!self.name.salt, offset, &page).ok_or(self.damaged())?;
+        self.page = page;
+        self.page_number = Some(number);
+        Ok(())
     }
 
     pub(crate) fn check_index(&mut self) -> Result<(), Fault> {
-        (0..u32::MAX).take(self.layout.words()).step_by(PAGE_WORDS).try_for_each(|at| self.word(at).map(drop))
+        for number in 0..self.layout.words().div_ceil(PAGE_WORDS) {
+            self.load_page(number)?;
+        }
+        Ok(())
+    }
+
+    /// The mark of one of its transactions.
+    pub(crate) fn mark_at(&mut self, order: u64) -> Result<Mark, Fault> {
+        let mut mark = None;
+        self.by_order((order, 8 << 10), &mut Vec::new(), &mut |bytes, transaction| {
+            mark = Some(Mark::of_parsed(bytes, transaction));
+            false
+        })?;
+        mark.ok_or(self.damaged())
     }
 
     /// Passes about `len` bytes of transactions to `each`, from an order number on, until that returns false.
@@ -86,23 +140,27 @@ impl<'a, F: Files> Segment<'a, F> {
     ) -> Result<(), Fault> {
         let index = u32::try_from(order - self.name.first).unwrap_or(u32::MAX);
         let (mut next, mut offset) = match self.writer {
-            Some(writer) => (order, writer.ids[index as usize].1),
+            Some(writer) => (order, writer.ids[index as usize].offset),
             None => (order - u64::from(index % MARK_EVERY), self.word(index / MARK_EVERY)?),
         };
+        // The index leads to an earlier record, so it may take several reads to come to the one that is wanted.
         while next <= order {
             self.read_records(offset, len + RECORD_MAX, buf)?;
             let mut left = &buf[..];
             while left.len() >= RECORD_MAX || format::record_len(left).is_some_and(|len| len <= left.len()) {
                 let found = format::record(&self.name, offset, left).filter(|(_, it)| it.order.get() == next);
-                let (bytes, it) = found.ok_or(Fault::Damaged(self.name))?;
-                if next >= order && !each(bytes, &it) {
+                let (bytes, transaction) = found.ok_or(self.damaged())?;
+                if next >= order && !each(bytes, &transaction) {
                     return Ok(());
                 }
                 let len = format::CHECK_LEN + bytes.len();
-                (left, next, offset) = (&left[len..], next + 1, offset + u32::try_from(len).unwrap_or(0));
+                left = &left[len..];
+                next += 1;
+                offset += format::narrow(len);
             }
             if left.len() == buf.len() {
-                return Err(Fault::Damaged(self.name));
+                // The records end before the number that the name promises.
+                return Err(self.damaged());
             }
         }
         Ok(())
@@ -115,13 +173,13 @@ impl<'a, F: Files> Segment<'a, F> {
         buf: &mut Vec<u8>,
         each: &mut dyn FnMut(&[u8], &TransactionView<'_>) -> bool,
     ) -> Result<(), Fault> {
-        let close = offsets.chunk_by(|one, next| next.wrapping_sub(*one) <= NEAR);
+        let close = offsets.chunk_by(|one, next| one <= next && next - one <= NEAR);
         for group in close.flat_map(|group| group.chunks(64)) {
             self.read_records(group[0], (group[group.len() - 1] - group[0]) as usize + RECORD_MAX, buf)?;
             for offset in group {
                 let bytes = buf.get((offset - group[0]) as usize..).unwrap_or_default();
-                let (bytes, it) = format::record(&self.name, *offset, bytes).ok_or(Fault::Damaged(self.name))?;
-                if !each(bytes, &it) {
+                let (bytes, transaction) = format::record(&self.name, *offset, bytes).ok_or(self.damaged())?;
+                if !each(bytes, &transaction) {
                     return Ok(());
                 }
             }
@@ -129,11 +187,13 @@ impl<'a, F: Files> Segment<'a, F> {
         Ok(())
     }
 
+    /// A participant's transactions in this file.
     pub(crate) fn run(&mut self, id: NodeId) -> Result<Option<Run>, Fault> {
         if let Some(writer) = self.writer {
             return Ok(writer.runs.get(&id.get()).copied());
         }
-        let (mut low, mut high) = (0, self.layout.participants);
+        let mut low = 0;
+        let mut high = self.layout.participants;
         while low < high {
             let middle = low + (high - low) / 2;
             let at = self.layout.runs_at() + RUN_WORDS * middle;
@@ -162,10 +222,11 @@ impl<'a, F: Files> Segment<'a, F> {
 
     /// The offsets of the transactions that may have this id, rising.
     pub(crate) fn candidates(&mut self, tx: TxId) -> Result<Vec<u32>, Fault> {
-        let (hash, mut found) = (format::hash_of(self.name.salt, tx), Vec::new());
+        let hash = format::hash_of(self.name.salt, tx);
         if let Some(writer) = self.writer {
-            return Ok(writer.ids.iter().filter(|(own, _)| *own == hash).map(|(_, offset)| *offset).collect());
+            return Ok(writer.ids.iter().filter(|id| id.hash == hash).map(|id| id.offset).collect());
         }
+        let mut found = Vec::new();
         let bucket = self.layout.buckets_at() + self.layout.bucket(hash);
         for entry in self.word(bucket)?..self.word(bucket + 1)?.min(self.layout.count) {
             let at = self.layout.ids_at() + 2 * entry;

@@ -6,10 +6,12 @@ use std::io;
 
 use hashbrown::HashMap;
 use ordain_types::{NodeId, Timestamp};
+use ordain_wire::transaction::TransactionView;
 
 use crate::files::Files;
-use crate::format::{self, CHECK_LEN, HEADER_LEN, Layout, MARK_EVERY, PAGE_LEN, PAGE_WORDS, RUN_WORDS};
+use crate::format::{self, CHECK_LEN, Layout, MARK_EVERY, PAGE_LEN, PAGE_WORDS, RUN_WORDS, narrow};
 use crate::name::{Kind, Name};
+use crate::origin::Origin;
 
 /// It bounds the memory of the index.
 const PARTS_MAX: usize = 1 << 18;
@@ -29,6 +31,21 @@ impl Run {
     }
 }
 
+/// The hash of a transaction's id, and where its record is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Id {
+    pub(crate) hash: u32,
+    pub(crate) offset: u32,
+}
+
+/// One participant of one transaction.
+#[derive(Clone, Copy, Debug)]
+struct Part {
+    offset: u32,
+    /// Where the participant's part before it is among all.
+    previous: u32,
+}
+
 #[derive(Debug)]
 pub(crate) struct Writer {
     pub(crate) name: Name,
@@ -37,23 +54,29 @@ pub(crate) struct Writer {
     pub(crate) last: u64,
     pub(crate) ts: Timestamp,
     pub(crate) synced: u64,
-    /// The hash of each transaction's id, and its offset.
-    pub(crate) ids: Vec<(u32, u32)>,
+    /// One for each transaction, in their order.
+    pub(crate) ids: Vec<Id>,
+    /// By participant.
     pub(crate) runs: HashMap<u32, Run>,
-    /// The offset of each part, and where the participant's part before it is.
-    parts: Vec<(u32, u32)>,
-}
-
-fn narrow(count: usize) -> u32 {
-    u32::try_from(count).expect("a file is far smaller")
+    parts: Vec<Part>,
 }
 
 impl Writer {
-    pub(crate) fn create(files: &mut impl Files, name: Name) -> io::Result<Self> {
+    pub(crate) fn create(files: &mut impl Files, name: Name, origin: &Origin) -> io::Result<Self> {
+        assert!(name.kind == Kind::Open && name.first > 0, "{name} cannot be written");
+        let beginning = [format::header(&name), origin.encode(&name)].concat();
         files.create(&name)?;
-        files.append(&name, &format::header(&name))?;
-        let ((ts, ids, runs, parts), last) = (Default::default(), name.first - 1);
-        Ok(Self { name, len: HEADER_LEN, last, ts, synced: last, ids, runs, parts })
+        files.append(&name, &beginning)?;
+        Ok(Self {
+            name,
+            len: narrow(beginning.len()),
+            last: name.first - 1,
+            ts: Timestamp::default(),
+            synced: name.first - 1,
+            ids: Vec::new(),
+            runs: HashMap::new(),
+            parts: Vec::new(),
+        })
     }
 
     /// No less than the size of the closed file, with one more record of this length.
@@ -72,31 +95,43 @@ impl Writer {
         size: u64,
         restarts: &mut dyn FnMut(NodeId),
     ) -> io::Result<usize> {
-        let mut at = 0;
-        while let Some(len) = format::record_len(&records[at..])
-            && let Some(block) = records.get_mut(at..at + len)
-            && let Some(it) = format::view(&block[CHECK_LEN..])
-            && it.order.get() == self.last + 1
-            && (self.ids.is_empty() || (self.size_with(len, it.parts().len()) <= size && self.parts.len() < PARTS_MAX))
+        let mut taken = 0;
+        while let Some(len) = format::record_len(&records[taken..])
+            && let Some(block) = records.get_mut(taken..taken + len)
+            && let Some(transaction) = format::view(&block[CHECK_LEN..])
         {
-            self.ids.push((format::hash_of(self.name.salt, it.tx), self.len));
-            for (id, seq) in it.parts() {
-                let run = self.runs.entry(id.get()).or_default();
-                if run.end() != seq.get() {
-                    *run = Run { first: seq.get(), ..Run::default() };
-                }
-                if seq.get() == 1 {
-                    restarts(id);
-                }
-                self.parts.push((self.len, run.at));
-                (run.count, run.at) = (run.count + 1, narrow(self.parts.len() - 1));
+            let has_room = self.size_with(len, transaction.parts().len()) <= size && self.parts.len() < PARTS_MAX;
+            // A file takes its first record whatever its size, or the caller would open files without end.
+            if transaction.order.get() != self.last + 1 || !(has_room || self.ids.is_empty()) {
+                break;
             }
-            (self.last, self.ts) = (it.order.get(), it.ts);
+            self.add_to_index(&transaction, restarts);
             format::seal(self.name.salt, self.len, block);
-            (self.len, at) = (self.len + narrow(len), at + len);
+            self.len += narrow(len);
+            taken += len;
         }
-        files.append(&self.name, &records[..at])?;
-        Ok(at)
+        files.append(&self.name, &records[..taken])?;
+        Ok(taken)
+    }
+
+    /// Notes the transaction whose record comes next in the file.
+    fn add_to_index(&mut self, transaction: &TransactionView<'_>, restarts: &mut dyn FnMut(NodeId)) {
+        let offset = self.len;
+        self.ids.push(Id { hash: format::hash_of(self.name.salt, transaction.tx), offset });
+        for (participant, seq) in transaction.parts() {
+            let run = self.runs.entry(participant.get()).or_default();
+            if run.end() != seq.get() {
+                *run = Run { first: seq.get(), ..Run::default() };
+            }
+            if seq.get() == 1 {
+                restarts(participant);
+            }
+            self.parts.push(Part { offset, previous: run.at });
+            run.count += 1;
+            run.at = narrow(self.parts.len() - 1);
+        }
+        self.last = transaction.order.get();
+        self.ts = transaction.ts;
     }
 
     pub(crate) fn sync(&mut self, files: &mut impl Files) -> io::Result<()> {
@@ -109,8 +144,9 @@ impl Writer {
 
     /// The offsets of a run, from its last to its first.
     pub(crate) fn backwards(&self, run: Run) -> impl Iterator<Item = u32> {
-        let parts = std::iter::successors(Some(self.parts[run.at as usize]), |(_, at)| Some(self.parts[*at as usize]));
-        parts.take(run.count as usize).map(|(offset, _)| offset)
+        let last = self.parts[run.at as usize];
+        let parts = std::iter::successors(Some(last), |part| Some(self.parts[part.previous as usize]));
+        parts.take(run.count as usize).map(|part| part.offset)
     }
 
     fn index(&self) -> (Layout, Vec<u32>) {
@@ -119,15 +155,19 @@ impl Writer {
         let parts = runs.iter().map(|(_, run)| run.count).sum();
         let layout = Layout { end: self.len, count: narrow(self.ids.len()), participants: narrow(runs.len()), parts };
         let mut words = Vec::with_capacity(layout.words());
-        words.extend(self.ids.iter().step_by(MARK_EVERY as usize).map(|(_, offset)| *offset));
+        words.extend(self.ids.iter().step_by(MARK_EVERY as usize).map(|id| id.offset));
 
         // A counting sort of the ids by bucket.
         let mut starts = vec![0; layout.buckets() as usize + 1];
-        self.ids.iter().for_each(|(hash, _)| starts[layout.bucket(*hash) as usize + 1] += 1);
-        (1..starts.len()).for_each(|bucket| starts[bucket] += starts[bucket - 1]);
+        for id in &self.ids {
+            starts[layout.bucket(id.hash) as usize + 1] += 1;
+        }
+        for bucket in 1..starts.len() {
+            starts[bucket] += starts[bucket - 1];
+        }
         words.extend(&starts);
         words.resize(layout.runs_at() as usize, 0);
-        for &(hash, offset) in &self.ids {
+        for &Id { hash, offset } in &self.ids {
             let next = &mut starts[layout.bucket(hash) as usize];
             words[(layout.ids_at() + 2 * *next) as usize..][..2].copy_from_slice(&[hash, offset]);
             *next += 1;
@@ -144,6 +184,7 @@ impl Writer {
             words.extend(self.backwards(run));
             words[start..].reverse();
         }
+        assert_eq!(words.len(), layout.words(), "the index has the size that its trailer states");
         (layout, words)
     }
 
@@ -151,12 +192,15 @@ impl Writer {
     pub(crate) fn close(self, files: &mut impl Files) -> io::Result<(Name, u64)> {
         let (layout, words) = self.index();
         let mut bytes = Vec::with_capacity((words.len() / PAGE_WORDS + 2) * PAGE_LEN);
-        for page in words.chunks(PAGE_WORDS).chain([&[layout.end, layout.participants, layout.parts][..]]) {
+        let trailer = [layout.end, layout.participants, layout.parts];
+        for page in words.chunks(PAGE_WORDS).chain([&trailer[..]]) {
             let start = bytes.len();
-            bytes.extend([0; CHECK_LEN].into_iter().chain(page.iter().flat_map(|word| word.to_le_bytes())));
+            bytes.extend([0; CHECK_LEN]);
+            bytes.extend(page.iter().flat_map(|word| word.to_le_bytes()));
             format::seal(!self.name.salt, self.len + narrow(start), &mut bytes[start..]);
         }
         files.append(&self.name, &bytes)?;
+        // The final name promises a whole file, so the sync comes first.
         files.sync(&self.name)?;
         let closed = Name { last: self.last, ts: self.ts, kind: Kind::Closed, ..self.name };
         files.rename(&self.name, &closed)?;

@@ -129,7 +129,7 @@ impl<F: Files> Store<F> {
     fn open_file(&mut self, which: usize, first: u64) -> Result<(), Fault> {
         let (instance, salt) = (self.view.instance, self.random.u32(..));
         let name = Name { first, last: 0, ts: Default::default(), instance, salt, kind: Kind::Open };
-        self.held.writers[which] = Some(Writer::create(&mut self.files, name)?);
+        self.held.writers[which] = Some(Writer::create(&mut self.files, name, &Default::default())?);
         self.held.used.insert(self.place_of(first), Entry { name, last: first - 1, ts: name.ts, size: 0 });
         if which == HEAD {
             self.held.opened_at = self.view.now;

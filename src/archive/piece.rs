@@ -1,0 +1,103 @@
+//! What one file holds, by its contents. Its name is only a claim.
+
+use std::ops::{ControlFlow, RangeInclusive};
+
+use crate::files::{Fault, Files};
+use crate::name::{Kind, Name};
+use crate::origin::{Mark, Origin};
+use crate::scan;
+use crate::segment::Segment;
+
+/// The sound transactions of one file, up to some number. There is at least one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Piece {
+    /// Which of several directories has the file.
+    pub source: usize,
+    pub name: Name,
+    pub size: u64,
+    pub origin: Origin,
+    pub first: Mark,
+    pub last: Mark,
+    /// Its order numbers, rising. Damage splits them, but between the ends of a closed file only a scan finds it.
+    pub runs: Vec<RangeInclusive<u64>>,
+}
+
+impl Piece {
+    /// Reads the ends of a closed file, and all of any other. Numbers after `through` are left out.
+    pub fn read(files: &mut impl Files, name: Name, through: u64) -> Result<Option<Self>, Fault> {
+        if through < name.first {
+            return Ok(None);
+        }
+        if !name.has_index() || name.kind == Kind::Damaged {
+            return Self::scan(files, name, through);
+        }
+        match Self::read_ends(files, name, through) {
+            Err(Fault::Damaged(_)) => Self::scan(files, name, through),
+            result => result.map(Some),
+        }
+    }
+
+    fn read_ends(files: &mut impl Files, name: Name, through: u64) -> Result<Self, Fault> {
+        let size = files.size(&name)?;
+        let mut segment = Segment::open(files, name, size)?;
+        let first = segment.mark_at(name.first)?;
+        let last = segment.mark_at(name.last.min(through))?;
+        let origin = Origin::read(files, name)?;
+        Ok(Self { source: 0, name, size, origin, first, last, runs: vec![first.order..=last.order] })
+    }
+
+    /// Reads every transaction up to `through`.
+    pub(crate) fn scan(files: &mut impl Files, name: Name, through: u64) -> Result<Option<Self>, Fault> {
+        let size = files.size(&name)?;
+        let mut first = None;
+        let mut last = Mark::default();
+        let mut runs: Vec<RangeInclusive<u64>> = Vec::new();
+        scan::for_each(files, name, size, &mut |bytes, transaction| {
+            if transaction.order.get() > through {
+                return ControlFlow::Break(());
+            }
+            last = Mark::of_parsed(bytes, transaction);
+            first.get_or_insert(last);
+            match runs.last_mut() {
+                Some(run) if run.end() + 1 == last.order => *run = *run.start()..=last.order,
+                _ => runs.push(last.order..=last.order),
+            }
+            ControlFlow::Continue(())
+        })?;
+        let Some(first) = first else { return Ok(None) };
+        let origin = match Origin::read(files, name) {
+            Err(Fault::Damaged(_)) => Origin::default(),
+            result => result?,
+        };
+        Ok(Some(Self { source: 0, name, size, origin, first, last, runs }))
+    }
+
+    #[must_use]
+    pub fn has(&self, order: u64) -> bool {
+        self.runs.iter().any(|run| run.contains(&order))
+    }
+
+    /// The transactions of its history that are known without another read, the newest first.
+    pub(crate) fn marks(&self) -> Vec<Mark> {
+        let mut marks: Vec<Mark> = self.origin.marks().chain([self.first, self.last]).collect();
+        marks.sort_by_key(|mark| std::cmp::Reverse(mark.order));
+        marks.dedup();
+        marks
+    }
+
+    /// Its transaction with this number, if that can be read.
+    pub(crate) fn mark_at(&self, files: &mut impl Files, order: u64) -> Result<Option<Mark>, Fault> {
+        if !self.has(order) {
+            return Ok(None);
+        }
+        if let Some(end) = [self.first, self.last].into_iter().find(|end| end.order == order) {
+            return Ok(Some(end));
+        }
+        match Self::read(files, self.name, order) {
+            Ok(shorter) => Ok(shorter.map(|piece| piece.last).filter(|last| last.order == order)),
+            // A running server has deleted it since. What is gone contradicts nothing.
+            Err(fault) if fault.has_vanished() => Ok(None),
+            Err(fault) => Err(fault),
+        }
+    }
+}
