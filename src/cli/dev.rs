@@ -120,13 +120,21 @@ fn ready(servers: &Servers) -> Result<Ready, Error> {
     Ok(Ready { servers: addresses, key, config: servers.files.config(), instance, pids: servers.processes.pids() })
 }
 
+/// Scripts that cut a path out of these lines expect quotes even around a plain one.
+fn in_quotes(path: &std::path::Path) -> String {
+    let word = out::quoted(path);
+    if word.contains('\'') { word } else { format!("'{word}'") }
+}
+
 fn text(ready: &Ready) -> String {
     let snippets = SNIPPETS.map(|(how, program)| format!("--- {how}\n{program}\n")).concat();
-    let (servers, key, config) = (ready.servers.join(","), ready.key.display(), ready.config.display());
+    let servers = ready.servers.join(",");
+    let key = in_quotes(&ready.key);
+    let config = in_quotes(&ready.config);
     format!(
         "{snippets}--- The cluster orders, until Ctrl-C. In another shell:\n\
-         export ORDAIN_SERVERS={servers} ORDAIN_KEY='{key}'\n\
-         ordain order --config '{config}' --participants 12 --data hello\n\
-         ordain status --config '{config}'\n"
+         export ORDAIN_SERVERS={servers} ORDAIN_KEY={key}\n\
+         ordain order --config {config} --participants 12 --data hello\n\
+         ordain status --config {config}\n"
     )
 }

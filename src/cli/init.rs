@@ -141,25 +141,28 @@ fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
     if args.production {
         out::note(format_args!(
             "No client has a right yet. Give each its key and its rights: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",
-            config.display()
+            out::quoted(&config)
         ));
         out::note(format_args!(
             "Before the first start of server N, and never in a start script, run on its host: ordain new-instance --config {} --id N",
-            config.display()
+            out::quoted(&config)
         ));
     }
     match args.hosts {
-        None => out::note(format_args!("Start each server N with: ordain serve --config {} --id N", config.display())),
+        None => {
+            out::note(format_args!("Start each server N with: ordain serve --config {} --id N", out::quoted(&config)))
+        }
         Some(_) if args.dir == Path::new("/etc/ordain") => out::note(
             "Copy both files to every host, the key with mode 600, and start server N on host N: systemctl enable --now ordain@N",
         ),
         Some(_) => out::note(format_args!(
             "Copy both files to every host, the key with mode 600, and run there: ordain serve --config {}",
-            config.display()
+            out::quoted(&config)
         )),
     }
     if args.hosts.is_some() {
-        let (config, id) = (config.display(), NodeId::FIRST_TEST);
+        let config = out::quoted(&config);
+        let id = NodeId::FIRST_TEST;
         out::note(format_args!(
             "Then try it with an id reserved for tests: ordain order --config {config} --participants {id}"
         ));

@@ -251,7 +251,7 @@ fn refused(error: &clap::Error, command: &str) -> ExitCode {
             Status::Usage.into()
         }
         _ => {
-            let list = if std::env::args().any(|word| word.ends_with(',')) { LIST } else { "" };
+            let list = if std::env::args_os().any(|word| word.as_encoded_bytes().ends_with(b",")) { LIST } else { "" };
             out::error(format_args!("ordain: {}{list}", one_line(&text, command)));
             Status::Usage.into()
         }

@@ -74,8 +74,8 @@ pub(crate) struct Request {
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
     /// The transaction's data, up to 1,024 bytes. Its participants get it by subscription
-    #[arg(long, value_name = "TEXT")]
-    data: Option<String>,
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    data: Option<OsString>,
     /// Read the data from a file, or with `-` from standard input
     #[arg(long, value_name = "FILE", conflicts_with = "data")]
     data_file: Option<PathBuf>,
@@ -118,7 +118,7 @@ fn participants(ids: &[u32]) -> Result<Vec<NodeId>, Error> {
 /// The data that the arguments give; empty if they give none.
 fn data(args: &Request) -> Result<Vec<u8>, Error> {
     let Some(path) = &args.data_file else {
-        let data = args.data.clone().unwrap_or_default().into_bytes();
+        let data = args.data.clone().unwrap_or_default().into_encoded_bytes();
         SendError::check(&data).map_err(|error| Error::usage(format!("--data: {error}")))?;
         return Ok(data);
     };
@@ -281,15 +281,20 @@ pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: R
     if args.tx.is_some() && args.retry_token.is_none() {
         out::note("ordain: if this id was asked for before, use the --retry-token of that first attempt instead");
     }
-    if args.data_file.as_deref().is_some_and(is_stdin) {
-        out::note("ordain: give the retry the same data on standard input");
+    match &args.data_file {
+        Some(path) if is_stdin(path) => out::note("ordain: give the retry the same data on standard input"),
+        // A pipe or a descriptor cannot be read again.
+        Some(path) if !path.is_file() || path.starts_with("/dev") => {
+            out::note("ordain: give the retry the same data with --data-file")
+        }
+        _ => {}
     }
     format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token))
 }
 
 /// The command as it was typed, with the id and the token if it had none, quoted for a shell.
 fn retry_command(typed: impl Iterator<Item = OsString>, args: &Request, tx: TxId, token: RetryToken) -> String {
-    let quoted = |word: OsString| out::quoted(&word.to_string_lossy());
+    let quoted = |word: OsString| out::quoted(&word);
     let tx = args.tx.is_none().then(|| format!("--tx {tx}"));
     let token = args.retry_token.is_none().then(|| format!("--retry-token {token}"));
     typed.map(quoted).chain(token).chain(tx).collect::<Vec<_>>().join(" ")

@@ -130,7 +130,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let when = when_to_begin_anew(fate);
         out::note(format_args!(
             "ordain: {when}, run for each server N, on its host: ordain new-instance --config {} --id N --yes {instance}",
-            path.display()
+            out::quoted(&path)
         ));
     }
     if !left.is_empty() {

@@ -123,6 +123,10 @@ pub enum KeyError {
     },
 }
 
+fn quoted(path: &Path) -> String {
+    ordain_types::shell::word(path.as_os_str().as_encoded_bytes())
+}
+
 impl fmt::Display for KeyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -131,20 +135,20 @@ impl fmt::Display for KeyError {
                 "{}: no such key file; copy it from another host of the cluster. For a new cluster, make one with \
                  `ordain keygen {}` and copy it to every host",
                 path.display(),
-                path.display()
+                quoted(path)
             ),
             Self::MissingPrincipal(path) => write!(
                 f,
                 "{}: no such key file; make one with `ordain keygen --client NAME --config FILE {}` on a host of \
                  the cluster",
                 path.display(),
-                path.display()
+                quoted(path)
             ),
             Self::Exposed { path, mode } => write!(
                 f,
                 "{}: mode {mode:04o} lets others at the key; run `chmod 600 {}`. {SHARING}",
                 path.display(),
-                path.display()
+                quoted(path)
             ),
             Self::Length { path, got } => write!(
                 f,
@@ -234,9 +238,17 @@ pub fn generate() -> Result<ClusterKey, KeyError> {
 #[doc(hidden)]
 #[must_use]
 pub fn nonces() -> Nonces {
-    // A sandbox may forbid the system call after the program has started.
-    let half = || u128::from(getrandom::u64().unwrap_or_else(|_| RandomState::new().hash_one(std::process::id())));
-    Nonces::starting_at(half() << 64 | half())
+    Nonces::starting_at(u128::from(random_bits()) << 64 | u128::from(random_bits()))
+}
+
+/// Random bits from the system. The process keeps no state for them, so a fork shares none with its parent.
+#[doc(hidden)]
+#[must_use]
+pub fn random_bits() -> u64 {
+    // A sandbox may forbid the system call after the program has started. A fork inherits the hasher's keys, and in a
+    // container may have a sibling's pid, so the time is hashed too.
+    getrandom::u64()
+        .unwrap_or_else(|_| RandomState::new().hash_one((std::process::id(), std::time::UNIX_EPOCH.elapsed().ok())))
 }
 
 /// Reads a cluster key, after checking the file's permissions.

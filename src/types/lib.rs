@@ -8,6 +8,7 @@
 //! | `participants` | a transaction's list of participants |
 //! | `refusal`, `cause` | why a server refuses a request |
 //! | `server_set` | sets of servers, and the size of a majority |
+//! | `shell` | quoting for the commands that messages offer |
 //! | `round_trip`, `prefetch`, `mutation` | a windowed minimum; a cache hint; the hook for mutation tests |
 //!
 //! **Budget**: 260 instructions an entry for numbers, ids and lists of participants (`bench/budget.rs`).
@@ -31,6 +32,8 @@ mod random;
 mod refusal;
 mod round_trip;
 mod server_set;
+#[doc(hidden)]
+pub mod shell;
 #[doc(hidden)]
 pub mod typed;
 

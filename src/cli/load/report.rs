@@ -42,7 +42,7 @@ impl Page<'_> {
     /// The page as HTML.
     pub(super) fn html(&self) -> Result<String, PlotError> {
         let report = &self.result.report;
-        let command: Vec<String> = std::env::args().collect();
+        let command: Vec<String> = std::env::args_os().map(|word| crate::out::quoted(&word)).collect();
         let title = if report.ordered > 0 {
             let (rate, p99) = (report.ordered_per_s, report.latency_us.p99 / 1_000.0);
             let not = match report.offered.saturating_sub(report.ordered) {

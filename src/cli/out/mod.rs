@@ -7,6 +7,7 @@
 //! or a file reaches a terminal: it is written as JSON writes it, `\u001b`, so that JSON stays JSON.
 
 use std::borrow::Cow;
+use std::ffi::OsStr;
 use std::fmt;
 use std::io::{self, Write as _};
 
@@ -88,9 +89,8 @@ fn write_stdout(text: &str) -> Result<(), Broken> {
 }
 
 /// A word of a command, as a shell takes it.
-pub(super) fn quoted(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./,:=@".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+pub(super) fn quoted(word: &(impl AsRef<OsStr> + ?Sized)) -> String {
+    ordain_types::shell::word(word.as_ref().as_encoded_bytes())
 }
 
 /// Fills lines of at most `width` characters with `words`. A longer word gets a line of its own.

@@ -70,7 +70,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     if header.parent == Instance::NONE {
         return Err(Error::usage(format!(
             "{0}: this is a backup, not a successor's file; write one with `ordain restore {0} --out FILE`",
-            args.file.display()
+            out::quoted(&args.file)
         )));
     }
     Install { site: &site, server: &args.server, yes: &args.confirmed.yes, header: &header, file: &args.file }
@@ -130,7 +130,8 @@ impl<'a> Install<'a> {
     }
 
     fn anew(&self) -> String {
-        let (file, instance) = (self.file.display(), self.header.instance);
+        let file = out::quoted(self.file);
+        let instance = self.header.instance;
         format!("To restore again, with this file as a backup: `ordain restore {file} --yes {instance} --out NEW_FILE`")
     }
 

@@ -196,12 +196,12 @@ impl Restore<'_> {
 
     /// The command that installs a file, with this one's configuration.
     fn command(&self, file: &Path) -> String {
-        let words = [file.to_string_lossy(), "--config".into(), self.site.config.path().to_string_lossy()];
-        let sets = self.args.server.set.iter().flat_map(|set| ["--set".into(), set.into()]);
-        words
-            .into_iter()
-            .chain(sets)
-            .fold("ordain install-successor".to_owned(), |all, word| all + " " + &out::quoted(&word))
+        let config = out::quoted(self.site.config.path());
+        let mut command = format!("ordain install-successor {} --config {config}", out::quoted(file));
+        for setting in &self.args.server.set {
+            command += &format!(" --set {}", out::quoted(setting));
+        }
+        command
     }
 
     /// Finishes an interrupted restore, if this command asks for no more than that gives.

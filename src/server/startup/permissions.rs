@@ -54,22 +54,24 @@ pub fn make_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+fn quoted(path: &Path) -> String {
+    ordain_types::shell::word(path.as_os_str().as_encoded_bytes())
+}
+
 /// Adds owner, mode and fix to `error`, if it is a denied access to `path`, which everybody may read.
 pub(crate) fn explain_public(error: io::Error, path: &Path) -> io::Error {
-    explain(error, path, |at, found, _| {
-        format!("chmod {} {}", if found.is_dir() { "a+x" } else { "a+r" }, at.display())
-    })
+    explain(error, path, |at, found, _| format!("chmod {} {}", if found.is_dir() { "a+x" } else { "a+r" }, quoted(at)))
 }
 
 /// The same for `path`, which is the state directory `dir` or a file in it.
 #[must_use]
 pub fn explain_state(error: io::Error, path: &Path, dir: &Path) -> io::Error {
     let is_hidden = fs::metadata(dir).is_err_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
-    explain(error, path, |at, found, me| match (at.starts_with(dir), at.display()) {
+    explain(error, path, |at, found, me| match (at.starts_with(dir), quoted(at)) {
         (true, at) if found.uid() == geteuid().as_raw() => format!("chmod u+rwX {at}"),
         (true, at) => format!("chown {me} {at}"),
         (false, at) if is_hidden => format!("chmod a+x {at}"),
-        (false, _) => format!("install -d -o {me} {}", dir.display()),
+        (false, _) => format!("install -d -o {me} {}", quoted(dir)),
     })
 }
 
