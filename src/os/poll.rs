@@ -128,7 +128,7 @@ pub fn readable(fd: BorrowedFd<'_>, until: LocalTime) -> io::Result<bool> {
 /// # Errors
 /// If polling the descriptors fails.
 pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) -> io::Result<bool> {
-    if let Some(waited) = super::simulated::wait(N > 0, until) {
+    if let Some(waited) = super::simulated::wait(&fds, until) {
         return waited;
     }
     let (now, interrupt) = (clock::monotonic(), INTERRUPT.get());

@@ -35,15 +35,14 @@ pub struct Udp(Kind);
 #[derive(Debug)]
 enum Kind {
     Real(UdpSocket),
-    /// That of a simulated host. It has no descriptor, and lends one that no simulated wait looks at.
-    Simulated(io::Stdin),
+    Simulated(simulated::Socket),
 }
 
 impl Udp {
     /// Asks for a receive buffer of `bytes`, and also returns the size that it has got.
     pub fn bind(address: SocketAddr, bytes: usize) -> io::Result<(Self, usize)> {
-        if simulated::is_running() {
-            return Ok((Self(Kind::Simulated(io::stdin())), bytes.min(64 << 10)));
+        if let Some(socket) = simulated::Socket::bind() {
+            return Ok((Self(Kind::Simulated(socket)), bytes.min(64 << 10)));
         }
         let socket = UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
@@ -62,7 +61,7 @@ impl Udp {
     pub fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<usize> {
         match &self.0 {
             Kind::Real(socket) => socket.send_to(datagram, to),
-            Kind::Simulated(_) => Ok(simulated::send(to, datagram).map_or(0, |_| datagram.len())),
+            Kind::Simulated(socket) => Ok(socket.send(to, datagram).map_or(0, |()| datagram.len())),
         }
     }
 
@@ -71,7 +70,7 @@ impl Udp {
     pub fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         match &self.0 {
             Kind::Real(socket) => socket.recv_from(buffer),
-            Kind::Simulated(_) => simulated::receive(buffer).ok_or_else(|| io::ErrorKind::WouldBlock.into()),
+            Kind::Simulated(socket) => socket.receive(buffer).ok_or_else(|| io::ErrorKind::WouldBlock.into()),
         }
     }
 }
@@ -80,7 +79,7 @@ impl AsFd for Udp {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match &self.0 {
             Kind::Real(socket) => socket.as_fd(),
-            Kind::Simulated(unused) => unused.as_fd(),
+            Kind::Simulated(socket) => socket.as_fd(),
         }
     }
 }
