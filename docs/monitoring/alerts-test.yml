@@ -232,6 +232,26 @@ tests:
               summary: The servers belong to 2 instances of the order.
               description: Do not stop any server yet. One may belong to another cluster; `ordain status` shows which.
 
+  - name: a replica stops, and is repaired
+    interval: 1m
+    input_series:
+      - {series: 'ordain_backlog_transactions{job="ordain",server="1",participant="7",cursor="b"}', values: "0x9"}
+      - series: 'ordain_backlog_transactions{job="ordain",server="1",participant="7",cursor="stopped.b"}'
+        values: "_x3 0x2 stale"
+      - series: 'ordain_backlog_transactions{job="ordain",server="2",participant="7",cursor="stopped.b"}'
+        values: "_x3 0x2 stale"
+    alert_rule_test:
+      - {eval_time: 2m, alertname: OrdainReplicaStopped}
+      - eval_time: 4m
+        alertname: OrdainReplicaStopped
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain, participant: "7", replica: b}
+            exp_annotations:
+              summary: Replica b of participant 7 has stopped.
+              description: >-
+                Its log says why. Fix that and start it again, from a copy of a peer's database if its data differs.
+      - {eval_time: 8m, alertname: OrdainReplicaStopped}
+
   - name: one registered participant stops, and another keeps up
     interval: 5s
     input_series:

@@ -213,7 +213,11 @@ groups:
           summary: Server {{ $labels.server }} has found a damaged file in its archive.
           description: It fetches the transactions from the others. Check its disk.
       - alert: OrdainParticipantLags
-        expr: max by (job, participant, cursor) (ordain_backlog_age_seconds{job="ordain"}) > 300
+        # A replica's own cursor shows its lag. The one for its votes stays a few behind, even while it is idle.
+        expr: |
+          max by (job, participant, cursor) (
+            ordain_backlog_age_seconds{job="ordain", cursor!~"(stopped|votes)[.].*"}
+          ) > 300
         for: 1m
         labels:
           severity: warning
@@ -222,6 +226,20 @@ groups:
             Participant {{ $labels.participant }}{{ with $labels.cursor }} (cursor {{ . }}){{ end }}
             is {{ $value | humanizeDuration }} behind.
           description: Check that it runs, and that it acknowledges what it has applied.
+      - alert: OrdainReplicaStopped
+        # A replica that stops adds the cursor stopped.NAME, and removes it once it gets further.
+        expr: |
+          group by (job, participant, replica) (
+            label_replace(
+              ordain_backlog_transactions{job="ordain", participant!="all", cursor=~"stopped[.].*"},
+              "replica", "$1", "cursor", "stopped[.](.*)"
+            )
+          )
+        labels:
+          severity: critical
+        annotations:
+          summary: Replica {{ $labels.replica }} of participant {{ $labels.participant }} has stopped.
+          description: Its log says why. Fix that and start it again, from a copy of a peer's database if its data differs.
       - alert: OrdainCursorDropped
         expr: |
           max by (job) (ordain_cursors_dropped{job="ordain"})

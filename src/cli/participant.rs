@@ -220,8 +220,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             let (id, mut registry) = (which.get()?, at.registry()?);
             require_name(&mut registry, id)?;
             registry.remove_cursor(id)?;
-            let left = if id.is_named() { Vec::new() } else { registry.cursors().unwrap_or_default() };
-            let names = cursor_names(&left, id);
+            let names = sibling_names(&mut registry, id).unwrap_or_default();
             if names.is_empty() {
                 out::line(format_args!("{id} is no longer registered"))?;
             } else {
@@ -235,25 +234,25 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
 
 /// Fails if no cursor is named, although the participant has only named ones.
 fn require_name(registry: &mut Registry, id: CursorId) -> Result<(), Error> {
-    if id.is_named() {
-        return Ok(());
-    }
-    let all = match registry.cursors() {
+    let names = match sibling_names(registry, id) {
         Err(RegistryError::Query(error)) => return Err(error.into()),
         // The command itself explains a refusal more precisely.
         listed => listed.unwrap_or_default(),
     };
-    let names = cursor_names(&all, id);
-    if names.is_empty() || names.contains(&"") {
+    if names.is_empty() || names.iter().any(String::is_empty) {
         return Ok(());
     }
     let names = names.join(", ");
     Err(Error::no(format!("{id} has only named cursors, which share its quota; give --cursor with one of: {names}")))
 }
 
-/// The names of all cursors of the participant that `id` belongs to. The unnamed cursor's is empty.
-fn cursor_names(all: &[BacklogState], id: CursorId) -> Vec<&str> {
-    all.iter().filter(|state| state.cursor.participant() == id.participant()).map(|state| state.cursor.name()).collect()
+/// If `id` has no name, the names of all cursors of its participant. The unnamed cursor's is empty.
+fn sibling_names(registry: &mut Registry, id: CursorId) -> Result<Vec<String>, RegistryError> {
+    let cursors = match id.participant() {
+        Some(participant) if !id.is_named() => registry.cursors_of(participant)?,
+        _ => Vec::new(),
+    };
+    Ok(cursors.iter().map(|state| state.cursor.name().to_owned()).collect())
 }
 
 fn show(state: &BacklogState) -> Result<(), Error> {

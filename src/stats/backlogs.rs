@@ -2,13 +2,15 @@
 //!
 //! **Limits**: a server reports the [`FULLEST`] cursors, so the size of its metrics does not depend on how many
 //! participants are registered. They include all that a verdict or an alert needs: the whole order if it is near its
-//! quota, the oldest cursor, and a full backlog if there is one. `ordain participant list` shows all.
+//! quota, the oldest cursor, and a stopped replica and a full backlog if there are any.
+//! `ordain participant list` shows all.
 use std::time::Duration;
 
 use ordain_protocol::ledger::data::backlog::cells_of;
 use ordain_types::{NodeId, Timestamp};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::votes;
 use ordain_wire::snapshot::CELL;
 use ordain_wire::transaction::TRANSACTION_MAX;
 use serde::{Serialize, Serializer};
@@ -86,14 +88,28 @@ fn share(state: &BacklogState) -> u64 {
 #[derive(Default)]
 struct Ranking([Option<(Rank, BacklogState)>; FULLEST]);
 
-/// Whether it stops all, is full, is nearly full; and its share of the quota.
-type Rank = ([bool; 3], u64);
+/// How much a cursor matters. An earlier field outweighs all later ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    stops_all: bool,
+    is_stopped: bool,
+    is_full: bool,
+    is_near: bool,
+    share: u64,
+}
 
 impl Ranking {
     fn offer(&mut self, state: BacklogState, is_slowest: bool) {
-        let stops_all = is_slowest && state.cursor.participant().is_none() && is_near(state.bytes, state.quota);
-        let is_full = state.quota.saturating_sub(state.bytes) < ROOM_LEAST;
-        let rank = ([stops_all, is_slowest && is_full, is_slowest && is_near(state.bytes, state.quota)], share(&state));
+        let is_near = is_slowest && is_near(state.bytes, state.quota);
+        // Many stopped replicas must not hide a full backlog.
+        let has_room_for_stopped = || self.0.iter().flatten().filter(|(rank, _)| rank.is_stopped).count() < FULLEST / 2;
+        let rank = Rank {
+            stops_all: is_near && state.cursor.participant().is_none(),
+            is_stopped: votes::is_stopped(state.cursor) && has_room_for_stopped(),
+            is_full: is_slowest && state.quota.saturating_sub(state.bytes) < ROOM_LEAST,
+            is_near,
+            share: share(&state),
+        };
         if let Some(at) = self.0.iter().position(|other| other.is_none_or(|(other, _)| other < rank)) {
             self.0[at..].rotate_right(1);
             self.0[at] = Some((rank, state));
@@ -113,11 +129,16 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
             Some(before) => ranking.offer(slowest.replace(before).unwrap_or(state), false),
             None => {}
         }
-        if last_of.replace(of) != Some(of) {
-            (count, quotas) = (count + u64::from(of.is_some()), quotas + state.quota);
+        // Vote sequences have room of their own.
+        if last_of != Some(of) && !votes::is_vote_cursor(state.cursor) {
+            last_of = Some(of);
+            count += u64::from(of.is_some());
+            quotas += state.quota;
         }
         cursors += 1;
-        if state.oldest.is_some_and(|ts| oldest.is_none_or(|it| it.oldest > Some(ts))) {
+        // A replica's own cursor shows its lag. The one for its votes stays a few behind, even while it is idle.
+        let is_companion = votes::service_of_companion(state.cursor).is_some();
+        if !is_companion && state.oldest.is_some_and(|ts| oldest.is_none_or(|it| it.oldest > Some(ts))) {
             oldest = Some(state);
         }
     }
@@ -272,6 +293,19 @@ mod tests {
         assert_eq!((order.registered_participants.get(), order.backlog_quotas_bytes.get()), (21, 2_016 << 10));
         publish([state(4, 0, 16)].into_iter(), NOW, &order);
         assert_eq!(read().iter().map(|lag| (lag.participant, lag.age_s)).collect::<Vec<_>>(), [(Some(4), None)]);
+    }
+
+    #[test]
+    fn stopped_replicas_and_full_backlogs_do_not_hide_each_other() {
+        let mut ranking = Ranking::default();
+        for id in 0..20 {
+            let mut stopped = state(100 + id, 0, 16);
+            stopped.cursor = CursorId::new(Some(stopped.id), "stopped.a").unwrap();
+            ranking.offer(state(id, 16, 16), true);
+            ranking.offer(stopped, false);
+        }
+        let stopped = ranking.0.iter().flatten().filter(|(_, state)| votes::is_stopped(state.cursor));
+        assert_eq!(stopped.count(), FULLEST / 2);
     }
 
     #[test]

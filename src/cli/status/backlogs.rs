@@ -2,6 +2,7 @@
 //!
 //! **Not here**: what is near a quota ([`ordain_stats::backlogs`]).
 use ordain_stats::backlogs::{Lag, lacks_memory, size};
+use ordain_wire::data::votes;
 
 use super::condition::is_member;
 use super::fields::backlogs::Offer;
@@ -24,6 +25,24 @@ pub(super) fn warning(servers: &[Report]) -> Option<String> {
 pub(super) fn trouble(servers: &[Report]) -> Option<String> {
     let why = Lag::warning(&[fullest(servers).find(stops_all)?])?;
     Some(format!("any transaction may be refused, because {why}"))
+}
+
+/// The trouble, if replicas of services have stopped.
+pub(super) fn stopped_replicas(servers: &[Report]) -> Option<String> {
+    let mut stopped = Vec::new();
+    for lag in fullest(servers) {
+        if let Some(name) = votes::stopped_replica(&lag.cursor) {
+            stopped.push(format!("replica {name} of participant {} has stopped", lag.sequence()));
+        }
+    }
+    if stopped.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "{}: its log says why. Fix that and start it again, from a copy of a healthy replica's database if its data \
+         differs, or retire it with `ordain participant remove ID --cursor NAME`",
+        stopped.join(", and ")
+    ))
 }
 
 fn fullest(servers: &[Report]) -> impl Iterator<Item = Lag> {

@@ -6,6 +6,7 @@
 //! | `range_read` | many queries in flight, with selective repeat |
 //! | `subscriber` | [`Subscriber`]: the records of a [`crate::Subscription`] |
 //! | `registry` | [`Registry`]: adds, lists and removes registered participants |
+//! | `votes` | adds a replica's cursor to its service's vote sequence |
 //! | [`pages`] | joins pages into records |
 //! | `read`, `with_data` | [`Reader::read`]: the same, with the transactions' data |
 //! | `by_time` | [`Reader::bookmark_before`]: where to start reading at a time |
@@ -38,6 +39,8 @@ pub(crate) mod registry;
 mod subscriber;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod votes;
 mod with_data;
 
 // The released name.

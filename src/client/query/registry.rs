@@ -227,7 +227,7 @@ fn missing(id: CursorId) -> RegistryError {
 /// ```
 #[derive(Debug)]
 pub struct Registry {
-    reader: Reader,
+    pub(super) reader: Reader,
     /// The most entries that a server has reported as delivered.
     seen: u64,
 }
@@ -373,6 +373,26 @@ impl Registry {
         }
     }
 
+    /// The cursors of one participant, by name. It reads only the pages that have them.
+    #[doc(hidden)]
+    pub fn cursors_of(&mut self, participant: NodeId) -> Result<Vec<BacklogState>, RegistryError> {
+        let is_own = |state: &BacklogState| state.cursor.participant() == Some(participant);
+        let mut own: Vec<BacklogState> = Vec::new();
+        loop {
+            // Each page begins with the last cursor of the one before.
+            let from = own.pop().map_or(participant.into(), |last| last.cursor);
+            let page = match self.request(Backlog::long(0, from, Action::List)) {
+                Err(RegistryError::Unsupported) => return Ok(self.ask(participant.into(), Action::Show)?.states),
+                page => page?,
+            };
+            let goes_on = page.more && page.states.last().is_some_and(is_own);
+            own.extend(page.states.into_iter().filter(is_own));
+            if !goes_on {
+                return Ok(own);
+            }
+        }
+    }
+
     /// Repeats a change until `outcome` accepts the participant's state. `reply` is from before the first attempt.
     fn change<T>(
         &mut self,
@@ -442,7 +462,7 @@ impl Registry {
         Ok(shown)
     }
 
-    fn ask(&mut self, id: CursorId, action: Action) -> Result<Backlogs, RegistryError> {
+    pub(super) fn ask(&mut self, id: CursorId, action: Action) -> Result<Backlogs, RegistryError> {
         self.request(Backlog::about(0, id, action))
     }
 
@@ -471,7 +491,7 @@ impl Registry {
         if reply.head.declined == Some(Declined::Forbidden) {
             let participant = message.subject().participant().ok_or(RegistryError::OrderForbidden)?;
             return Err(match message.action {
-                Action::Change(Change::Ack { .. }) => RegistryError::MayNotAct(participant),
+                Action::Change(Change::Ack { .. }) | Action::EnableVotes => RegistryError::MayNotAct(participant),
                 Action::Change(_) => RegistryError::MayNotAdminister(participant),
                 _ => RegistryError::Forbidden(participant),
             });

@@ -94,6 +94,7 @@ impl Ledger {
         assert!(ts >= self.time, "delivered {ts} after {}", self.time);
         (self.time, self.required) = (ts, self.required.with(features));
         self.counters.delivered += 1;
+        self.data.has_votes |= features.has(Features::AFTER_0F955E9);
         if features.has(Features::AFTER_8CEFF1D) && !self.data.is_extended {
             self.data.extend(ts, self.counters.delivered);
         }

@@ -462,6 +462,7 @@ impl SnapshotLoader {
             }
             Row::Required(features) => {
                 (ledger.required, ledger.data.is_extended) = (*features, features.has(Features::AFTER_8CEFF1D));
+                ledger.data.has_votes = features.has(Features::AFTER_0F955E9);
                 Features::ALL.has(*features).then_some(()).ok_or(SnapshotError::DoesNotFit("feature"))
             }
             Row::Ids(count) => {

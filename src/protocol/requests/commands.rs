@@ -9,10 +9,10 @@ use alloc::boxed::Box;
 use alloc::vec;
 
 use ordain_types::{LocalTime, Span};
-use ordain_wire::data::cursor::CURSORS_MAX;
 
 use super::barriers::Barriers;
 use crate::ledger::DataLimits;
+use crate::ledger::data::votes::CURSOR_SLOTS;
 use crate::membership::features::Consent;
 
 const ACK_EVERY: Span = Span::millis(200);
@@ -36,7 +36,7 @@ pub(crate) struct Commands {
 }
 
 impl Commands {
-    pub(crate) const BYTES: usize = CURSORS_MAX * size_of::<LocalTime>();
+    pub(crate) const BYTES: usize = CURSOR_SLOTS * size_of::<LocalTime>();
 
     pub(crate) fn new() -> Self {
         Self {
@@ -46,7 +46,7 @@ impl Commands {
             runs: Consent::Never,
             waits_for_archives: false,
             has_placed: false,
-            ack_at: vec![LocalTime::default(); CURSORS_MAX].into(),
+            ack_at: vec![LocalTime::default(); CURSOR_SLOTS].into(),
         }
     }
 

@@ -14,6 +14,7 @@ use ordain_keys::LOCAL;
 use ordain_protocol::ledger::Ledger;
 use ordain_types::{NodeId, Participants, Principal, typed};
 use ordain_wire::auth::principal_id;
+use ordain_wire::data::votes;
 use ordain_wire::records::Lookup;
 
 use super::value::{Field, Value};
@@ -26,11 +27,62 @@ const EVERYTHING: RangeInclusive<u32> = 0..=u32::MAX;
 
 /// The participants that each principal may use: disjoint ranges, sorted. The default allows everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Allowed(Option<Arc<Ranges>>);
+pub struct Allowed {
+    ranges: Option<Arc<Ranges>>,
+    /// Those who have the right for a vote sequence without being listed.
+    voters: Option<Arc<Voters>>,
+}
+
+/// Who may use which vote sequence.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Voters {
+    responders: Allowed,
+    /// The reserved ids that the lists use for ordinary participants.
+    taken: Vec<RangeInclusive<u32>>,
+}
+
+impl Voters {
+    pub(crate) fn new(responders: Allowed, lists: &[Allowed]) -> Self {
+        let mut taken = Vec::new();
+        for list in lists {
+            for (principal, ids) in list.ranges.as_deref().unwrap_or_default() {
+                let Some(service) = votes::service_of(NodeId::new(*ids.end())) else { continue };
+                // A right for all reserved ids, or for a service and its votes, is no sign of another use.
+                let has_all = ids.contains(&votes::FIRST_SEQUENCE.get()) && ids.contains(&u32::MAX);
+                if !has_all && !list.names(*principal, service) {
+                    taken.push(ids.clone());
+                }
+            }
+        }
+        Self { responders, taken }
+    }
+
+    /// The service for whose votes an id is reserved, unless the id is taken.
+    pub(crate) fn service_of(&self, id: NodeId) -> Option<NodeId> {
+        let service = votes::service_of(id)?;
+        let is_taken = self.taken.iter().any(|ids| ids.contains(&id.get()));
+        if is_taken { None } else { Some(service) }
+    }
+
+    /// Whether an id is the vote sequence of a service whose outcomes this principal may give.
+    pub(crate) fn may_use(&self, principal: Principal, id: NodeId) -> bool {
+        self.service_of(id).is_some_and(|service| self.responders.names(principal, service))
+    }
+}
 
 impl Allowed {
     pub(crate) fn only_local() -> Self {
-        Self(Some(principal_id(LOCAL).into_iter().map(|local| (local, EVERYTHING)).collect()))
+        let ranges = principal_id(LOCAL).into_iter().map(|local| (local, EVERYTHING)).collect();
+        Self { ranges: Some(ranges), voters: None }
+    }
+
+    /// Extends the right to these voters, each for its own vote sequences.
+    pub(crate) fn include(&mut self, voters: Arc<Voters>) {
+        self.voters = Some(voters);
+    }
+
+    fn is_voter(&self, principal: Principal, id: NodeId) -> bool {
+        self.voters.as_ref().is_some_and(|voters| voters.may_use(principal, id))
     }
 
     /// Reads the text of the setting.
@@ -66,13 +118,13 @@ impl Allowed {
             }
             touches
         });
-        Ok(Self(Some(ranges.into())))
+        Ok(Self { ranges: Some(ranges.into()), voters: None })
     }
 
     /// The same for lists that mean the same. It is never 0, and exact as a floating-point number.
     pub(crate) fn digest(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
-        for (principal, ids) in self.0.as_deref().unwrap_or_default() {
+        for (principal, ids) in self.ranges.as_deref().unwrap_or_default() {
             hasher.update(&principal.get().to_le_bytes());
             hasher.update(&ids.start().to_le_bytes()).update(&ids.end().to_le_bytes());
         }
@@ -82,31 +134,31 @@ impl Allowed {
     /// Whether this list allows all that `other` does.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        let Some(all) = &self.0 else { return true };
+        let Some(all) = &self.ranges else { return true };
         let has = |(principal, ids): &(Principal, RangeInclusive<u32>)| {
             ranges_of(all, *principal).iter().any(|(_, own)| own.contains(ids.start()) && own.contains(ids.end()))
         };
-        other.0.as_ref().is_some_and(|other| other.iter().all(has))
+        other.ranges.as_ref().is_some_and(|other| other.iter().all(has))
     }
 
     /// Whether everybody may do everything.
     #[inline]
     pub(crate) const fn is_open(&self) -> bool {
-        self.0.is_none()
+        self.ranges.is_none()
     }
 
     /// Whether a principal may name all of these in a transaction.
     #[inline]
     pub(crate) fn permits_naming(&self, principal: Principal, participants: Participants<'_>) -> bool {
-        self.0.as_ref().is_none_or(|all| has_all(all, principal, participants))
+        self.ranges.as_ref().is_none_or(|all| has_all(all, principal, participants))
     }
 
     /// Whether a principal may read this. A transaction that it may not read is refused and not called unknown: its Tx
     /// host would conclude that it was never ordered.
     pub(crate) fn permits(&self, principal: Principal, lookup: Lookup, ledger: &Ledger) -> bool {
-        let Some(all) = &self.0 else { return true };
+        let Some(all) = &self.ranges else { return true };
         let own = ranges_of(all, principal);
-        let has = |id| contains(own, id);
+        let has = |id| contains(own, id) || self.is_voter(principal, id);
         match lookup {
             Lookup::Participant(id, _) => has(id),
             Lookup::Tx(tx) => {
@@ -119,8 +171,11 @@ impl Allowed {
 
     /// Whether a principal's ranges include this participant, or with `None` all.
     pub(crate) fn names(&self, principal: Principal, id: impl Into<Option<NodeId>>) -> bool {
-        let Some(own) = self.0.as_ref().map(|all| ranges_of(all, principal)) else { return true };
-        id.into().map_or_else(|| own.iter().any(|(_, ids)| *ids == EVERYTHING), |id| contains(own, id))
+        let Some(own) = self.ranges.as_ref().map(|all| ranges_of(all, principal)) else { return true };
+        match id.into() {
+            Some(id) => contains(own, id) || self.is_voter(principal, id),
+            None => own.iter().any(|(_, ids)| *ids == EVERYTHING),
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 
 use ordain_flow::Cost;
 use ordain_wire::client::{RequestView, ToServerMessages};
+use ordain_wire::data::votes;
 use ordain_wire::frame::TailEntry;
 
 use crate::order::delivery_budget::{LONGEST_ANSWER, slots};
@@ -30,6 +31,7 @@ pub(super) fn take_tail(
             let continues = count < most
                 && request.get() == head.request.get().wrapping_add(count as u64 + 1)
                 && (depth, retry) == (head.depth, head.retry)
+                && !votes::any_reserved(participants)
                 && (own == shape || class(own) == class(shape));
             if continues && let Some(written) = (TailEntry { tx, participants, data }).write(&mut space[len..]) {
                 (count, len) = (count + 1, len + written);

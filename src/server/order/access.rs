@@ -4,8 +4,9 @@ use ordain_types::LocalTime;
 
 use super::{Order, Out, Replica, Waiter, wide};
 use crate::messages::RequestSlot;
-use crate::rights::Right;
 use crate::rights::denials::Why;
+use crate::rights::votes::Objection;
+use crate::rights::{Right, Rights};
 
 /// Grows by at most one with each request that is admitted.
 fn admitted(replica: &Replica<Waiter>) -> u64 {
@@ -24,25 +25,43 @@ impl Order {
     }
 }
 
-/// Handles a request whose principal lacks the right. Returns false if the replica must answer it all the same.
+/// What has become of a request whose rights were in doubt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    /// It is allowed, or the replica must answer it all the same.
+    Submit,
+    /// It was refused, or is left unanswered for now.
+    Denied,
+}
+
+/// Judges a request that `write.allowed` does not permit, or that names an id which is reserved for votes.
 #[cold]
-pub(super) fn forbid(
+pub(super) fn judge(
     replica: &mut Replica<Waiter>,
     now: LocalTime,
     new: &Submission<'_>,
     slot: &RequestSlot,
     waiter: Waiter,
     out: &mut Out,
-) -> bool {
+) -> Access {
     let Request { principal, participants, .. } = new.request;
-    if !out.guard.may_forbid(now, (principal, participants), (admitted(replica), wide(replica.under_way()))) {
-        return true;
+    let objection = |rights: &Rights| rights.objection(principal, participants, new.data, replica.ledger());
+    let why = match objection(&out.guard.rights) {
+        None => return Access::Submit,
+        Some(Objection::Lacks(right, id)) => Why::Lacks(right, Some(id)),
+        Some(Objection::VoteSequence { service, since }) => {
+            out.guard.note_vote_sequence(principal, since, admitted(replica));
+            Why::Lacks(Right::Act, Some(service))
+        }
+    };
+    let is_granted_by = |rights: &Rights| objection(rights).is_none();
+    if !out.guard.may_forbid(now, principal, is_granted_by, admitted(replica), wide(replica.under_way())) {
+        return Access::Denied;
     }
     out.forbidden_packet = slot.arrival().packet;
-    let is_refused = replica.forbid(new, waiter, out);
-    if is_refused {
-        let id = participants.iter().find(|id| !out.guard.rights.to(Right::Write).names(principal, *id));
-        out.guard.denials.note(now, principal, waiter.reply.address, Why::Lacks(Right::Write, id));
+    if !replica.forbid(new, waiter, out) {
+        return Access::Submit;
     }
-    is_refused
+    out.guard.denials.note(now, principal, waiter.reply.address, why);
+    Access::Denied
 }

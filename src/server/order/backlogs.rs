@@ -9,6 +9,7 @@
 //! **Not here**: what a change does (`protocol`).
 use std::sync::Arc;
 
+use ordain_protocol::replica::Outbox as _;
 use ordain_types::{Instance, LocalTime, OrderNo, Refusal, RequestNo, Span, Timestamp};
 use ordain_wire::client::Refused;
 use ordain_wire::command::{Change, Declined};
@@ -136,7 +137,8 @@ impl Order {
             Action::Change(Change::Ack { .. }) => {
                 message.cursor.is_some_and(|id| self.replica.ledger().backlog(id).is_none())
             }
-            action => !matches!(action, Action::Change(_)),
+            Action::Change(_) | Action::EnableVotes => false,
+            _ => true,
         }
     }
 
@@ -194,6 +196,10 @@ impl Order {
         });
     }
 
+    fn lacks_memory(&mut self, cursor: CursorId, add: Change) -> bool {
+        self.replica.ledger().growth_for_add(cursor, add).is_some_and(|bytes| !self.out.has_memory(bytes))
+    }
+
     #[inline(never)]
     fn answer_backlog(&mut self, now: Now, pending: &Pending) {
         let Pending { waiter, message: message @ Backlog { id, action, .. }, next, .. } = *pending;
@@ -204,6 +210,11 @@ impl Order {
         let lacks = |right| (!rights.to(right).names(principal, participant)).then_some(right);
         let missing = match action {
             Action::List => None,
+            Action::EnableVotes if participant.is_some_and(|id| rights.may_respond(principal, id)) => None,
+            Action::EnableVotes => Some(Right::Act),
+            Action::Change(change) if rights.is_replicas_change(principal, cursor, change, self.replica.ledger()) => {
+                None
+            }
             // Acknowledging 0 changes nothing: that is how a subscription asks what is in force.
             Action::Change(Change::Ack { seq }) if seq.get() > 0 => lacks(Right::Act),
             Action::Show | Action::Change(Change::Ack { .. }) => (!may_see(participant)).then_some(Right::Read),
@@ -215,10 +226,15 @@ impl Order {
                 Some(Declined::Forbidden)
             }
             Action::List | Action::Show => None,
+            Action::EnableVotes => self.replica.require_votes(now).err(),
             Action::Change(_) if waiter.reply.trust != Trust::Proved => Some(Declined::Forbidden),
             // The client asks again.
             Action::Change(Change::Add { .. } | Change::AddCursor { .. }) if self.prepare_for_cursors(now).is_err() => {
                 None
+            }
+            // Once it is ordered, a server without the memory could deliver nothing more.
+            Action::Change(add @ (Change::Add { .. } | Change::AddCursor { .. })) if self.lacks_memory(cursor, add) => {
+                Some(Declined::NoMemory)
             }
             Action::Change(change) => {
                 let declined =

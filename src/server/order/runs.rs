@@ -3,10 +3,12 @@
 use ordain_protocol::replica::{Consent, Now, Replica, Request, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Participants, RequestNo};
+use ordain_wire::data::votes;
 use ordain_wire::frame::Tail;
 use ordain_wire::history::Landmark;
 
-use super::{Order, Out, Waiter, access};
+use super::access::{self, Access};
+use super::{Order, Out, Waiter};
 use crate::config::schema::Runs;
 use crate::messages::{Reply, RequestSlot, Trust};
 use crate::rights::Right;
@@ -70,14 +72,14 @@ fn submit_part(
         }
     }
     let writers = out.guard.rights.to(Right::Write);
-    if !writers.is_open() {
-        if writers.permits_naming(principal, head.request.participants) {
-            tail.limit(tail.clone().take_while(|it| writers.permits_naming(principal, it.participants)).count());
-        } else if access::forbid(replica, now.local, &{ *head }, slot, waiter, out) {
+    // Only a head can name a reserved id, since ingress ends a run before such a request.
+    if votes::any_reserved(head.request.participants) || !writers.permits_naming(principal, head.request.participants) {
+        if access::judge(replica, now.local, &{ *head }, slot, waiter, out) == Access::Denied {
             return 0;
-        } else {
-            tail.limit(0);
         }
+        tail.limit(0);
+    } else if !writers.is_open() {
+        tail.limit(tail.clone().take_while(|it| writers.permits_naming(principal, it.participants)).count());
     }
     if let Some(since) = slot.since.filter(|since| since.get() < replica.ledger().retained_from().get().wrapping_sub(1))
         && out.late.is_some()

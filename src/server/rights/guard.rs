@@ -12,10 +12,10 @@
 use std::sync::Arc;
 
 use ordain_engine::ring::{Consumer, ring};
-use ordain_types::{LocalTime, Participants, Principal, Span};
+use ordain_types::{LocalTime, Principal, Span};
 
+use super::Rights;
 use super::denials::Denials;
-use super::{Right, Rights};
 
 /// How long a copy of a request is taken to be on its way at most.
 const COPIES_LIVE: Span = Span::secs(1);
@@ -32,6 +32,8 @@ pub(crate) struct Guard {
     /// The principals that were forbidden something: ever, and before the last change. Several may share a bit.
     forbidden: u64,
     forbidden_before: u64,
+    /// The latest entry that made an id a vote sequence, among the ids that somebody was forbidden.
+    newest_vote_sequence: u64,
 }
 
 const fn bit(principal: Principal) -> u64 {
@@ -46,8 +48,17 @@ impl Default for Guard {
 
 impl Guard {
     pub(crate) fn new(rights: Arc<Rights>, incoming: Consumer<Option<Arc<Rights>>>, denials: Denials) -> Self {
-        let (next, copies_until, admitted_before, forbidden, forbidden_before) = Default::default();
-        Self { rights, denials, incoming, next, copies_until, admitted_before, forbidden, forbidden_before }
+        Self {
+            rights,
+            denials,
+            incoming,
+            next: None,
+            copies_until: LocalTime::default(),
+            admitted_before: None,
+            forbidden: 0,
+            forbidden_before: 0,
+            newest_vote_sequence: 0,
+        }
     }
 
     #[inline]
@@ -69,43 +80,64 @@ impl Guard {
         self.forbidden_before & bit(principal) == 0
     }
 
-    /// Whether a request that lacks the right to write may be told so now. Requests in flight end in their order.
+    /// A principal is about to be forbidden an id that became a vote sequence at the entry `since`. That was a change of
+    /// rights too, and so will be the removal of the sequence's last cursor, which may come at any time.
+    pub(crate) const fn note_vote_sequence(&mut self, principal: Principal, since: u64, admitted: u64) {
+        if since > self.newest_vote_sequence {
+            self.newest_vote_sequence = since;
+            self.admitted_before = Some(admitted);
+        }
+        self.forbidden_before |= bit(principal);
+    }
+
+    /// Whether a request that lacks a right may be told so now. Requests in flight end in their order.
     pub(crate) fn may_forbid(
         &mut self,
         now: LocalTime,
-        (principal, participants): (Principal, Participants<'_>),
-        (admitted, in_flight): (u64, u64),
+        principal: Principal,
+        is_granted_by: impl Fn(&Rights) -> bool,
+        admitted: u64,
+        in_flight: u64,
     ) -> bool {
-        self.admitted_before.take_if(|before| in_flight <= admitted.saturating_sub(*before));
-        let is_granted =
-            self.next.as_ref().is_some_and(|(next, _)| next.to(Right::Write).permits_naming(principal, participants));
-        (self.copies_until, self.forbidden) = (now.plus(COPIES_LIVE), self.forbidden | bit(principal));
-        !is_granted && self.admitted_before.is_none()
+        if self.admitted_before.is_some_and(|before| in_flight <= admitted.saturating_sub(before)) {
+            self.admitted_before = None;
+        }
+        self.copies_until = now.plus(COPIES_LIVE);
+        self.forbidden |= bit(principal);
+        let is_granted_soon = self.next.as_ref().is_some_and(|(next, _)| is_granted_by(next));
+        !is_granted_soon && self.admitted_before.is_none()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::NodeId;
+
     use super::*;
     use crate::config::acl::Allowed;
+    use crate::rights::Right;
 
     #[test]
     fn no_request_is_both_forbidden_and_admitted_around_a_change() {
         let rights =
             |text| Arc::new(Rights { lists: [(); 4].map(|()| Allowed::read(text).unwrap()), ..Rights::default() });
-        let of = |name| (Principal::of(name).unwrap(), Participants::new(&[7, 0, 0, 0]));
+        let of = |name| Principal::of(name).unwrap();
+        let writes = |name| move |rights: &Rights| rights.to(Right::Write).names(of(name), NodeId::new(7));
         let ms = |ms: u64| LocalTime::new(ms * 1_000_000);
         let (mut new, incoming) = ring(1);
         let mut guard = Guard::new(rights("old=7"), incoming, Denials::default());
-        assert!(guard.may_forbid(ms(100), of("new"), (5, 2)));
+        assert!(guard.may_forbid(ms(100), of("new"), writes("new"), 5, 2));
         new.push(Some(rights("new=7"))).unwrap();
         assert!(guard.change(ms(200), 5).is_none() && guard.is_changing());
-        assert!(!guard.may_forbid(ms(300), of("new"), (5, 2)) && guard.may_forbid(ms(900), of("other"), (5, 2)));
+        assert!(
+            !guard.may_forbid(ms(300), of("new"), writes("new"), 5, 2)
+                && guard.may_forbid(ms(900), of("other"), writes("other"), 5, 2)
+        );
         assert!(guard.change(ms(1_099), 5).is_none());
-        assert!(guard.admits_overtaken(of("new").0));
+        assert!(guard.admits_overtaken(of("new")));
         assert!(guard.change(ms(1_100), 5).is_some(), "other refusals do not put it off");
-        assert!(!guard.admits_overtaken(of("new").0) && guard.admits_overtaken(of("old").0));
-        assert!(!guard.may_forbid(ms(9_000), of("old"), (8, 4)), "one from before is in flight");
-        assert!(guard.may_forbid(ms(9_000), of("old"), (8, 3)));
+        assert!(!guard.admits_overtaken(of("new")) && guard.admits_overtaken(of("old")));
+        assert!(!guard.may_forbid(ms(9_000), of("old"), writes("old"), 8, 4), "one from before is in flight");
+        assert!(guard.may_forbid(ms(9_000), of("old"), writes("old"), 8, 3));
     }
 }

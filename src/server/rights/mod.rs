@@ -1,23 +1,26 @@
 //! What each principal may do, for which participants.
 //!
 //! - `guard` holds the rights in `order`, and changes them safely; `reload` brings it new ones from the configuration.
+//! - `votes` says who may vote for a service, and use its vote sequence.
 //! - `denials` names in the log whom the server refuses or drops.
 //!
-//! **Invariants**: `local` has every right. No right implies another, unless its setting says `inherit`.
+//! **Invariants**: `local` has every right. Apart from votes, no right implies another, unless its setting says `inherit`.
 //! **Not here**: the form of a list ([`crate::config::acl`]).
 use std::io::Read as _;
+use std::sync::Arc;
 
 use ordain_keys::{decode, regular};
 use ordain_os::simulated::Fix;
 use ordain_types::{NodeId, Principal};
 
-use crate::config::acl::{self, Allowed};
+use crate::config::acl::{self, Allowed, Voters};
 use crate::config::schema::Settings;
 use crate::config::{Config, FILE_BYTES_MAX, Row};
 
 pub(crate) mod denials;
 pub(crate) mod guard;
 pub(crate) mod reload;
+pub(crate) mod votes;
 
 /// Something that a principal may do for a participant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -66,6 +69,7 @@ pub struct Rights {
     lists: [Allowed; Right::ALL.len()],
     /// Who may give outcomes. A false one can create money, so this never follows from the right to read.
     responders: Allowed,
+    voters: Arc<Voters>,
 }
 
 impl Rights {
@@ -75,14 +79,21 @@ impl Rights {
         let act = settings.act.allowed.as_ref().unwrap_or(&settings.read.allowed);
         let admin = settings.admin.allowed.as_ref().unwrap_or(act);
         let responders = settings.act.allowed.clone().unwrap_or_else(Allowed::only_local);
-        Self { lists: [&settings.write.allowed, &settings.read.allowed, act, admin].map(Clone::clone), responders }
+        Self::of_lists([&settings.write.allowed, &settings.read.allowed, act, admin].map(Clone::clone), responders)
+    }
+
+    /// From the lists in the order of [`Right::ALL`], and those who may give outcomes.
+    pub(crate) fn of_lists(mut lists: [Allowed; Right::ALL.len()], responders: Allowed) -> Self {
+        let voters = Arc::new(Voters::new(responders.clone(), &lists));
+        lists[Right::Read as usize].include(Arc::clone(&voters));
+        Self { lists, responders, voters }
     }
 
     /// For the simulator: only these may write, and only `responder` may give outcomes.
     pub(crate) fn of_writers(writers: Allowed) -> Self {
-        let mut rights = Self { responders: Allowed::parse("responder=all").unwrap_or_default(), ..Self::default() };
-        rights.lists[Right::Write as usize] = writers;
-        rights
+        let mut lists: [Allowed; Right::ALL.len()] = Default::default();
+        lists[Right::Write as usize] = writers;
+        Self::of_lists(lists, Allowed::parse("responder=all").unwrap_or_default())
     }
 
     /// Who has this right.

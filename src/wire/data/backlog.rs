@@ -23,6 +23,9 @@ pub enum Action {
     List,
     /// A change, and the participant's state.
     Change(Change),
+    /// Puts votes in force for a replica of the participant, once all servers support them.
+    #[doc(hidden)]
+    EnableVotes,
 }
 
 /// BACKLOG: shows or changes a participant's registration.
@@ -94,6 +97,7 @@ impl Backlog {
     pub fn long_payload(&self) -> [u8; Self::LONG_LEN] {
         let (action, value, seen, more): (u8, u64, u64, _) = match self.action {
             Action::Show => (1, 0, 0, [None; 2]),
+            Action::EnableVotes => (7, 0, 0, [None; 2]),
             Action::List => (2, 0, 0, [None; 2]),
             Action::Change(Change::Add { quota, seen }) => (3, quota, seen, [None; 2]),
             Action::Change(Change::Remove { seen }) => (4, 0, seen, [None; 2]),
@@ -128,8 +132,10 @@ impl Backlog {
                     (after.checked_sub(1).map(ParticipantSeq::new), rule.checked_sub(1).map(Span::new));
                 Action::Change(Change::AddCursor { quota, seen, after, drop_after })
             }
+            (7, 0, 0, [0, 0]) if is_long => Action::EnableVotes,
+            (7, ..) if is_long => return Err(r.not_zero("a field that the action does not use")),
             (1..=5, ..) => return Err(r.not_zero("a field that the action does not use")),
-            (other, ..) => return Err(r.range("action", other, 1, 5 + usize::from(is_long))),
+            (other, ..) => return Err(r.range("action", other, 1, if is_long { 7 } else { 5 })),
         };
         r.end()?;
         Ok(Self { id, participant, action, cursor })

@@ -9,7 +9,7 @@ use crate::bytes::{Fields, Reader};
 
 /// Maximum number of cursors in a cluster, named or not.
 pub const CURSORS_MAX: usize = 4_096;
-const NAME_MAX: usize = 32;
+pub(super) const NAME_MAX: usize = 32;
 
 /// Names a cursor: a position in a participant's sequence or in the whole order, after which the servers keep everything.
 ///

@@ -6,3 +6,5 @@ pub mod read;
 #[doc(hidden)]
 pub mod relay;
 pub mod send;
+#[doc(hidden)]
+pub mod votes;

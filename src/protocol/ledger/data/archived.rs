@@ -65,8 +65,9 @@ impl DataState {
     /// The quota of a participant that is added without one, in cells. With archives it is only a buffer, so it
     /// shrinks to leave room for many more.
     pub(super) fn default_quota(&self, limits: DataLimits) -> u64 {
-        let free = limits.backlog.saturating_sub(super::backlog::narrow(self.backlogs.quotas()) * CELL);
-        let share = DataLimits { backlog: free / (16 + self.backlogs.all().len()) * 16, ..limits };
+        let pool = self.pool_of(None);
+        let free = limits.backlog.saturating_sub(super::backlog::narrow(pool.quotas) * CELL);
+        let share = DataLimits { backlog: free / (16 + pool.backlogs) * 16, ..limits };
         (if self.service.is_archiving { share } else { limits }.default_quota() / CELL) as u64
     }
 

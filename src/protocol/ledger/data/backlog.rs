@@ -7,16 +7,16 @@
 //! transaction ([`ordain_wire::transaction`]) takes whole cells. Each cell begins with the low half of its sequence
 //! number, so a binary search finds any transaction. Cells are numbered as they are written, the same at all servers.
 //! **Invariants**: a backlog has every number after `gone.seq`, up to its participant's last.
-//! **Limits**: [`REGISTERED_MAX`] backlogs. Adding, resizing or removing one moves the used cells of those after it.
+//! **Limits**: [`BACKLOG_SLOTS`] backlogs. Adding, resizing or removing one moves the used cells of those after it.
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use ordain_types::prefetch::prefetch_item;
 use ordain_types::{NodeId, OrderNo, Timestamp};
-use ordain_wire::command::REGISTERED_MAX;
 use ordain_wire::snapshot::{BacklogRow, CELL, Cap, CursorRow, Mark};
 use ordain_wire::transaction::{TRANSACTION_MAX, len_of};
 
+use super::votes::BACKLOG_SLOTS;
 use crate::mutations::Mutation;
 
 const TAG_LEN: usize = 4;
@@ -38,7 +38,7 @@ pub const fn cells_of(len: usize) -> u64 {
 }
 
 pub(super) const fn bytes(limit: usize) -> usize {
-    limit + REGISTERED_MAX * (size_of::<Backlog>() + size_of::<(BacklogRow, u64)>())
+    limit + BACKLOG_SLOTS * (size_of::<Backlog>() + size_of::<(BacklogRow, u64)>())
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a backlog has fewer than 2^32 transactions")]
@@ -109,8 +109,8 @@ impl Backlogs {
         let cells = self.arena.len().max(limit / CELL);
         self.arena.reserve_exact(cells - self.arena.len());
         self.arena.resize(cells, [0; CELL]);
-        self.all.reserve_exact(REGISTERED_MAX - self.all.len());
-        self.kept.reserve_exact(REGISTERED_MAX - self.kept.len());
+        self.all.reserve_exact(BACKLOG_SLOTS - self.all.len());
+        self.kept.reserve_exact(BACKLOG_SLOTS - self.kept.len());
     }
 
     pub(super) const fn capacity(&self) -> usize {
@@ -133,6 +133,11 @@ impl Backlogs {
     /// The sum of all quotas, in cells.
     pub(super) fn quotas(&self) -> u64 {
         self.all.last().map_or(0, |last| last.start as u64 + last.row.quota)
+    }
+
+    /// The same for the backlogs before this index.
+    pub(super) fn quotas_before(&self, index: usize) -> u64 {
+        self.all.get(index).map_or(self.quotas(), |backlog| backlog.start as u64)
     }
 
     /// Where a participant's backlog is among all, or would be.

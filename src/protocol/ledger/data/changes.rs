@@ -135,7 +135,7 @@ impl Ledger {
         let (backlogs, cells) = (&self.data.backlogs, |bytes: usize| (bytes / CELL) as u64);
         let (backlog, rule) = (backlogs.get(id.participant()), self.data.cursors.get(id).map(|it| it.drop_after));
         let (before, used, was_capped) = backlog.map_or((0, 0, false), |it| (it.row.quota, it.used(), it.cap.is_set));
-        let usual = || backlog.map_or_else(|| self.data.default_quota(limits), |_| before);
+        let usual = || backlog.map_or_else(|| self.data.first_quota(id, limits), |_| before);
         let (quota, is_capped) = match bytes {
             0 => (usual(), was_capped),
             NO_QUOTA if self.is_archiving() => (usual(), false),
@@ -143,17 +143,18 @@ impl Ledger {
         };
         let (is_new, drop_after) = (rule.is_none(), drop_after.or(rule).unwrap_or_default());
         let after = after.filter(|_| is_new).map(ParticipantSeq::get);
+        let pool = self.data.pool_of(id.participant());
         if (quota, is_capped, Some(drop_after)) == (before, was_capped, rule) {
             Ok(None)
         } else if seen < backlog.map_or(self.data.removed_at, |backlog| backlog.row.changed_at) {
             Err(Declined::Stale)
+        } else if self.data.is_orphan(id) {
+            Err(Declined::NotRegistered)
         } else if quota < used.max(cells(QUOTA_MIN)) {
             Err(Declined::QuotaTooSmall)
-        } else if (backlog.is_none() && backlogs.all().len() == REGISTERED_MAX)
-            || (is_new && self.data.cursors.all.len() == CURSORS_MAX)
-        {
+        } else if (backlog.is_none() && pool.backlogs >= REGISTERED_MAX) || (is_new && pool.cursors >= CURSORS_MAX) {
             Err(Declined::TooMany)
-        } else if quota > before && backlogs.quotas() - before + quota > cells(limits.backlog) {
+        } else if quota > before && pool.quotas - before + quota > cells(limits.backlog) {
             Err(Declined::NoMemory)
         } else {
             let reach = after.map(|after| self.reach_for(id.participant(), after, quota - used, archived));
@@ -214,6 +215,7 @@ impl Ledger {
             {
                 data.cursors.all.remove(own);
                 data.on_removal(at, self.counters.delivered);
+                data.remove_companions(it.id, self.counters.delivered);
             }
             (Change::Ack { seq }, Ok(at), Ok(own)) => data.ack(at, own, (seq.get(), it), data.service_time(self.time)),
             (Change::Remove { .. } | Change::Ack { .. }, ..) => {}
@@ -264,6 +266,7 @@ impl Ledger {
         data.backlogs.cap_mut(at).is_set = is_capped;
         data.cursors.reindex();
         data.follow_new_cursors(at);
+        data.share_rule(it.id);
     }
 
     /// Resizes a backlog, or makes an empty one. Returns where it is among all.

@@ -3,15 +3,17 @@
 //! **Why two indices.** An acknowledgement must find the slowest cursor, and a transaction those that were idle.
 //! Neither may cost a pass over the thousands that one participant can have.
 //! **In force** from the first command for a named cursor, for good. Until then snapshots are those of an older build.
-//! **Limits**: [`CURSORS_MAX`] in all.
+//! **Limits**: [`CURSOR_SLOTS`] in all.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use ordain_types::NodeId;
-use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::{Cap, CursorRow};
+
+use super::votes::CURSOR_SLOTS;
 
 /// What cursors are sorted by first: the whole order comes last.
 fn rank(of: Option<NodeId>) -> u64 {
@@ -36,15 +38,16 @@ pub(super) struct Cursors {
 }
 
 impl Cursors {
-    pub(super) const BYTES: usize =
-        CURSORS_MAX * (size_of::<(CursorRow, CursorRow, Cap)>() + size_of::<(CursorId, [u16; 2])>()) + CURSORS_MAX / 8;
+    pub(super) const BYTES: usize = CURSOR_SLOTS
+        * (size_of::<(CursorRow, CursorRow, Cap)>() + size_of::<(CursorId, [u16; 2])>())
+        + CURSOR_SLOTS / 8;
 
     pub(super) fn reserve(&mut self) {
-        self.all.reserve_exact(CURSORS_MAX - self.all.len());
-        self.tree.reserve_exact(2 * CURSORS_MAX - self.tree.len());
-        self.moved.reserve_exact(CURSORS_MAX / 64 - self.moved.len());
-        self.last_dropped.reserve_exact(CURSORS_MAX - self.last_dropped.len());
-        self.kept.0.reserve_exact(CURSORS_MAX - self.kept.0.len());
+        self.all.reserve_exact(CURSOR_SLOTS - self.all.len());
+        self.tree.reserve_exact(2 * CURSOR_SLOTS - self.tree.len());
+        self.moved.reserve_exact(CURSOR_SLOTS / 64 - self.moved.len());
+        self.last_dropped.reserve_exact(CURSOR_SLOTS - self.last_dropped.len());
+        self.kept.0.reserve_exact(CURSOR_SLOTS - self.kept.0.len());
     }
 
     pub(super) fn clear(&mut self) {
@@ -135,7 +138,7 @@ impl Cursors {
     /// Removes some cursors of a backlog, and counts them as dropped.
     pub(super) fn drop_where(&mut self, of: Option<NodeId>, mut goes: impl FnMut(&CursorRow) -> bool) {
         for cursor in self.all.extract_if(self.range(of), |it| goes(it)) {
-            if self.last_dropped.len() == CURSORS_MAX {
+            if self.last_dropped.len() == CURSOR_SLOTS {
                 self.last_dropped.pop_front();
             }
             self.last_dropped.push_back(cursor.id);

@@ -6,6 +6,7 @@
 
 use ordain_types::{Cause, NodeId, Participants, Refusal, Span, Timestamp};
 use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::votes;
 use ordain_wire::snapshot::CursorRow;
 use ordain_wire::transaction::transaction_len;
 
@@ -76,13 +77,16 @@ impl DataState {
             return Room::None;
         }
         // Unless one replica keeps up, dropping another helps nobody, and the participant could lose transactions.
-        let others = || own.iter().filter(|it| !is_in_the_way(it) && backlog.held_by(it) <= row.quota / 2);
+        let running = own.iter().filter(|it| !(self.has_votes && votes::is_stopped(it.id)));
+        let others = || running.clone().filter(|it| !is_in_the_way(it) && backlog.held_by(it) <= row.quota / 2);
         let is_alive = |it: &CursorRow| !self.is_extended || it.acked == row.end || now.since(it.moved_at) < ALIVE;
         if !row.is_order && !others().any(is_alive) {
             return if others().next().is_some() { Room::Soon } else { Room::None };
         }
+        let before = self.cursors.all.len();
         self.cursors.drop_where(of, is_in_the_way);
         self.on_removal(at, position);
+        self.remove_companions_of_dropped(before - self.cursors.all.len(), position);
         Room::Now
     }
 

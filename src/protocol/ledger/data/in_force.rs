@@ -65,10 +65,10 @@ impl Ledger {
         self.records.expire_data();
     }
 
-    /// The quotas of all registered participants together, in bytes.
+    /// The quotas of all registered participants together, in bytes. Vote sequences do not count.
     #[must_use]
     pub fn quotas(&self) -> u64 {
-        self.data.backlogs.quotas() * CELL as u64
+        self.data.pool_of(None).quotas * CELL as u64
     }
 
     /// Whether the limit in force allows more data than the ring holds.

@@ -14,6 +14,7 @@
 //! | `cursors`, `keeping`, `dropping` | who still needs them; what is kept for them; what happens when a backlog is full |
 //! | `archived` | what a majority has archived leaves the backlogs |
 //! | `commands`, `changes` | the entries; how they add, acknowledge and remove cursors |
+//! | `votes` | room for vote sequences, and the cursors that accompany a replica's own |
 //! | `rows` | all of this in a snapshot |
 
 pub(super) mod archived;
@@ -30,3 +31,4 @@ pub(super) mod rows;
 pub(super) mod state;
 #[cfg(test)]
 mod tests;
+pub(crate) mod votes;

@@ -6,8 +6,7 @@
 //! it. So the sender leaves it out, and says how much is `gone`. The receiver counts such cells until it delivers that
 //! ack itself, but never reads them.
 use ordain_types::{DATA_MAX, Principal, Timestamp};
-use ordain_wire::command::REGISTERED_MAX;
-use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::{
     BacklogRow, CELL, Cap, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row, ServiceRow,
 };
@@ -16,6 +15,7 @@ use super::backlog::{Backlogs, narrow};
 use super::changes::FIRST_CELL;
 use super::limits::{DataLimits, smallest};
 use super::state::DataState;
+use super::votes::{BACKLOG_SLOTS, CURSOR_SLOTS};
 use crate::ledger::records::Record;
 use crate::ledger::state::Ledger;
 use crate::mutations::RemovedRule;
@@ -211,7 +211,7 @@ impl DataLoader {
         let backlogs = &mut ledger.data.backlogs;
         let (count, room) = (backlogs.all().len(), (backlogs.capacity() / CELL) as u64 - backlogs.quotas());
         let is_next =
-            self.is_filled(backlogs) && backlogs.index(row.participant()) == Err(count) && count < REGISTERED_MAX;
+            self.is_filled(backlogs) && backlogs.index(row.participant()) == Err(count) && count < BACKLOG_SLOTS;
         let is_valid = may_be_gone(row, row.gone)
             && row.acked.precedes(row.end)
             && row.end.seq == last
@@ -233,7 +233,7 @@ impl DataLoader {
     /// The cursors that follow replace those that the backlogs came with.
     pub(crate) fn cursors(&mut self, ledger: &mut Ledger, count: u64, dropped: u64) -> Option<()> {
         let cursors = &mut ledger.data.cursors;
-        (self.row.is_some() && !cursors.are_named && narrow(count) <= CURSORS_MAX).then_some(())?;
+        (self.row.is_some() && !cursors.are_named && narrow(count) <= CURSOR_SLOTS).then_some(())?;
         cursors.all.clear();
         (self.cursors, cursors.are_named, cursors.dropped) = (count, true, dropped);
         Some(())

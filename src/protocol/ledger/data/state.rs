@@ -18,6 +18,8 @@ pub(crate) struct DataState {
     pub(super) cursors: Cursors,
     /// The format of `archived` is in force.
     pub(crate) is_extended: bool,
+    /// The rules of `votes` are in force.
+    pub(crate) has_votes: bool,
     pub(super) service: ServiceRow,
     /// `service` when the current snapshot began, if that has the format.
     pub(super) kept_service: Option<ServiceRow>,
@@ -26,6 +28,7 @@ pub(crate) struct DataState {
 impl DataState {
     pub(crate) fn clear(&mut self) {
         (self.limits, self.offers, self.removed_at, self.is_extended, self.service) = Default::default();
+        self.has_votes = false;
         self.backlogs.clear();
         self.cursors.clear();
     }

@@ -66,6 +66,12 @@ impl<W: Copy> Replica<W> {
         Err(Declined::NotNow)
     }
 
+    /// Puts the rules for vote sequences in force (R-COMPANIONS).
+    #[doc(hidden)]
+    pub fn require_votes(&mut self, now: Now) -> Result<(), Declined> {
+        self.require(now, Features::AFTER_0F955E9)
+    }
+
     /// Whether runs are in force (R-RUN).
     #[must_use]
     #[inline]

@@ -1,0 +1,103 @@
+//! Finds out whether a service can have a vote sequence, and adds a replica's cursor to it.
+
+use std::fmt;
+
+use ordain_os::{clock, poll};
+use ordain_types::{NodeId, ParticipantSeq, Span};
+use ordain_wire::command::{BacklogState, Declined};
+use ordain_wire::data::backlog::Action;
+use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::votes::{self, FIRST_SEQUENCE};
+use ordain_wire::records::Lookup;
+
+use super::registry::{CursorOptions, Registry, RegistryError};
+
+/// The pause between two requests to put votes in force.
+const ENABLE_EVERY: Span = Span::millis(5);
+
+/// Whether a replica follows a vote sequence.
+#[derive(Clone, Copy, Debug)]
+pub enum Joined {
+    /// It has this cursor there.
+    Yes(BacklogState),
+    /// Its service has none.
+    No(NoVotes),
+}
+
+/// Why a service has no vote sequence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoVotes {
+    /// The sequence's id would not fit into 32 bits.
+    IdTooLarge,
+    /// The sequence's id is an ordinary participant.
+    IdInUse,
+    /// A server runs a release without votes. This passes with its upgrade.
+    OldServers,
+}
+
+impl fmt::Display for NoVotes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let largest = u32::MAX - FIRST_SEQUENCE.get();
+        match self {
+            Self::IdTooLarge => write!(f, "only ids up to {largest} have a vote sequence; give the service such an id"),
+            Self::IdInUse => write!(
+                f,
+                "the id of its vote sequence, which is its own plus {FIRST_SEQUENCE}, is in use as a participant or in \
+                 a list of rights; give the service another id"
+            ),
+            Self::OldServers => f.write_str("a server runs a release without votes; upgrade all servers"),
+        }
+    }
+}
+
+impl Registry {
+    /// Adds the cursor that keeps the votes for a replica, whose own cursor must exist.
+    #[doc(hidden)]
+    pub fn join_votes(&mut self, replica: CursorId) -> Result<Joined, RegistryError> {
+        let sequence = replica.participant().and_then(votes::sequence_of);
+        let Some((sequence, cursor)) = sequence.zip(votes::vote_cursor(replica)) else {
+            return Ok(Joined::No(NoVotes::IdTooLarge));
+        };
+        match self.enable_votes(replica) {
+            Err(RegistryError::Unsupported) => return Ok(Joined::No(NoVotes::OldServers)),
+            other => other?,
+        }
+        if self.is_in_use(sequence, cursor)? {
+            return Ok(Joined::No(NoVotes::IdInUse));
+        }
+        self.add_cursor(cursor, CursorOptions::default()).map(Joined::Yes)
+    }
+
+    /// Waits until votes are in force. From then on, no member admits a vote from a key without the right.
+    fn enable_votes(&mut self, replica: CursorId) -> Result<(), RegistryError> {
+        let until = clock::monotonic().plus(self.reader.timeout);
+        loop {
+            match self.ask(replica, Action::EnableVotes)?.head.declined {
+                None => return Ok(()),
+                Some(Declined::Unsupported) => return Err(RegistryError::Unsupported),
+                Some(_) if clock::monotonic() >= until => return Err(RegistryError::Undecided),
+                Some(_) => self.reader.fail_over(),
+            }
+            poll::pause(ENABLE_EVERY).map_err(super::error::QueryError::Io)?;
+        }
+    }
+
+    /// Whether the id of a vote sequence is an ordinary participant.
+    fn is_in_use(&mut self, sequence: NodeId, own: CursorId) -> Result<bool, RegistryError> {
+        match self.ask(own, Action::Show) {
+            // This key may act for the service, so the lists of rights have given the id to somebody else.
+            Err(RegistryError::Forbidden(_)) => return Ok(true),
+            other => other?,
+        };
+        let cursors = self.cursors_of(sequence)?;
+        if cursors.iter().any(|state| votes::is_vote_cursor(state.cursor)) {
+            return Ok(false);
+        }
+        // It may hold the votes of replicas that were removed, or of another shard.
+        let (oldest, page) = self.reader.read(Lookup::Participant(sequence, ParticipantSeq::new(1)), 1)?;
+        Ok(match oldest.iter().next() {
+            Some(transaction) => votes::voter(transaction.parts().map(|(id, _)| id), transaction.data).is_none(),
+            None => page.gone_below || !cursors.is_empty(),
+        })
+    }
+}
