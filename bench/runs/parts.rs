@@ -21,7 +21,8 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: TAGS,
         budget_in: None,
-        paths: "keys/ types/principal.rs wire/aegis.rs wire/auth.rs wire/bulk.rs wire/encryption.rs wire/envelope.rs",
+        paths: "keys/ types/principal.rs wire/aegis.rs wire/aegis_without_avx.rs wire/auth.rs wire/bulk.rs
+                wire/encryption.rs wire/envelope.rs",
     },
     Part { name: "client", budget_in: Some("src/client/sans_io/mod.rs"), paths: "client/ workload/" },
     Part {

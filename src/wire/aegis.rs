@@ -8,7 +8,12 @@
 //! counters and random numbers. The MAC of the text differs whenever the text does. `docs/operate/security.md` has the
 //! argument.
 //! **Not here**: who reads it, and the envelope (`encryption`).
+#[cfg(feature = "aegis")]
+use aegis::aegis128l::{Aegis128L, Aegis128LMac};
+
 use super::DropReason;
+#[cfg(feature = "aegis")]
+use super::{ENVELOPE_LEN, aegis_without_avx as without_avx, auth::TAG_LEN};
 
 /// Bytes of a nonce.
 pub const NONCE_LEN: usize = 16;
@@ -42,15 +47,24 @@ impl Keys {
     /// Encrypts the messages of a datagram whose envelope is written, and fills in its nonce and tag. `salt` keeps equal
     /// datagrams from looking equal.
     pub fn seal(&self, datagram: &mut [u8], salt: u128) {
-        use aegis::aegis128l::{Aegis128L, Aegis128LMac};
-
-        use super::auth::TAG_LEN;
         let (text, trailer) = datagram.split_at_mut(datagram.len() - NONCE_LEN - TAG_LEN);
-        let mut mac = Aegis128LMac::<NONCE_LEN>::new_with_nonce(&self.nonces, &salt.to_le_bytes());
-        mac.update(text);
-        let (nonce, (envelope, messages)) = (mac.finalize(), text.split_at_mut(super::ENVELOPE_LEN));
-        let tag = Aegis128L::<TAG_LEN>::new(&self.cipher, &nonce).encrypt_in_place(messages, envelope);
+        let nonce = self.nonce_for(text, &salt.to_le_bytes());
+        let (envelope, messages) = text.split_at_mut(ENVELOPE_LEN);
+        let tag = if without_avx::is_needed() {
+            without_avx::encrypt(&self.cipher, &nonce, envelope, messages)
+        } else {
+            Aegis128L::<TAG_LEN>::new(&self.cipher, &nonce).encrypt_in_place(messages, envelope)
+        };
         trailer.copy_from_slice([nonce, tag].as_flattened());
+    }
+
+    fn nonce_for(&self, text: &[u8], salt: &[u8; 16]) -> [u8; NONCE_LEN] {
+        if without_avx::is_needed() {
+            return without_avx::mac(&self.nonces, salt, text);
+        }
+        let mut mac = Aegis128LMac::<NONCE_LEN>::new_with_nonce(&self.nonces, salt);
+        mac.update(text);
+        mac.finalize()
     }
 
     /// Decrypts `messages` in place.
@@ -61,7 +75,10 @@ impl Keys {
         nonce: &[u8; NONCE_LEN],
         tag: &[u8; 16],
     ) -> Result<(), DropReason> {
-        let cipher = aegis::aegis128l::Aegis128L::new(&self.cipher, nonce);
+        if without_avx::is_needed() {
+            return without_avx::decrypt(&self.cipher, nonce, envelope, messages, tag);
+        }
+        let cipher = Aegis128L::new(&self.cipher, nonce);
         cipher.decrypt_in_place(messages, tag, envelope).or(Err(DropReason::Tag))
     }
 }

@@ -40,6 +40,8 @@ extern crate alloc;
 
 pub mod address_validation;
 pub mod aegis;
+#[cfg(feature = "aegis")]
+mod aegis_without_avx;
 pub mod answer;
 pub mod anti_replay;
 #[doc(hidden)]
