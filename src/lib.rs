@@ -56,8 +56,9 @@
 // | `stats` | the metrics, and the mapped file that they live in | `protocol`, `types`, `wire` |
 // | `hist` | interval logs of latencies: write, read, merge, compare, plot | `types` |
 // | `engine` | pinned workers, rings, io_uring, plain sockets and AF_XDP | `os`, `stats`, `types` |
-// | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `hist`, `os`, `protocol`, `types`, `wire` |
-// | `archive` | the archive on disk: its files, their indices, and the thread that writes and reads them | `hist`, `os`, `types`, `wire` |
+// | `disk` | writes past the page cache | `os` |
+// | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `disk`, `hist`, `os`, `protocol`, `types`, `wire` |
+// | `archive` | the archive on disk: its files, their indices, and the thread that writes and reads them | `disk`, `hist`, `os`, `types`, `wire` |
 // | `sim` | deterministic simulation of servers and clients, with checkers | `archive`, `client`, `clock`, `flow`, `journal`, `keys`, `os`, `protocol`, `server`, `types`, `wire` |
 // | `client` | the client library: sessions, retries, failover, queries, the participant's gate | `keys`, `os`, `types`, `wire` |
 // | `workload` | the load generator, and the verifier of traces | `client`, `engine`, `hist`, `os`, `types`, `wire` |

@@ -1,24 +1,24 @@
 //! The archive's directory on a real disk.
 //!
-//! **Why it advises the kernel.** A sync of a second's transactions would hold up the journal's syncs, so writeback
-//! starts at once. Only the newest files stay in the page cache, whose pages are then used again.
+//! **When bytes are written.** Under load, appends are gathered into large direct writes. A short append shows that the
+//! load is light. It is written at once, so that other processes see it without waiting for the next sync.
 //! **Limits**: [`HANDLES`] open files, however many there are.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, Seek as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::statvfs::statvfs;
+use ordain_disk::DirectFile;
 use ordain_os::sandbox;
 
 use crate::files::Files;
 use crate::name::Name;
 
 const HANDLES: usize = 16;
-/// So many bytes are written back together.
-const WRITEBACK: i64 = 256 << 10;
+/// Shorter appends are written at once.
+const GATHERED_MIN: usize = 8 << 10;
 /// The archive leaves a twentieth of its disk to the journal and the logs, but no more than this.
 const RESERVE_MAX: u64 = 1 << 30;
 
@@ -29,18 +29,22 @@ pub struct Dir {
     /// The directory itself, which is locked.
     lock: Option<File>,
     has_new_name: bool,
-    writing: Vec<(Name, File)>,
-    reading: Vec<(Name, File)>,
-    /// The file that was closed last.
-    closed: Option<Name>,
+    writing: Vec<(Name, DirectFile)>,
+    reading: Vec<(Name, DirectFile)>,
 }
 
 impl Dir {
     /// A server's own. It is created and locked at its first use, and again if it vanishes.
     #[must_use]
     pub fn new(path: &Path) -> Self {
-        let (lock, has_new_name, writing, reading) = Default::default();
-        Self { path: path.to_owned(), is_read_only: false, lock, has_new_name, writing, reading, closed: None }
+        Self {
+            path: path.to_owned(),
+            is_read_only: false,
+            lock: None,
+            has_new_name: false,
+            writing: Vec::new(),
+            reading: Vec::new(),
+        }
     }
 
     /// A copy, or the directory of a server that may be running.
@@ -94,26 +98,43 @@ impl Dir {
         Ok(())
     }
 
-    fn written(&self, name: &Name) -> io::Result<&File> {
-        self.writing.iter().find(|(of, _)| of == name).map(|(_, file)| file).ok_or(io::ErrorKind::NotFound.into())
+    fn written(&mut self, name: &Name) -> io::Result<&mut DirectFile> {
+        let index = index_of(&self.writing, name).ok_or(io::ErrorKind::NotFound)?;
+        Ok(&mut self.writing[index].1)
+    }
+
+    fn readable(&mut self, name: &Name) -> io::Result<&mut DirectFile> {
+        // Only its writer has the newest bytes of an open file.
+        if let Some(index) = index_of(&self.writing, name) {
+            return Ok(&mut self.writing[index].1);
+        }
+        if let Some(index) = index_of(&self.reading, name) {
+            return Ok(&mut self.reading[index].1);
+        }
+        // Opening a pipe would otherwise wait for a writer.
+        let open = |path| OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path);
+        let file = self.with_path(name, open)?;
+        self.reading.truncate(HANDLES - 1);
+        self.reading.insert(0, (*name, DirectFile::new(file)));
+        Ok(&mut self.reading[0].1)
     }
 
     fn forget(&mut self, name: &Name) {
-        self.writing.retain(|(of, _)| of != name);
-        self.reading.retain(|(of, _)| of != name);
+        self.writing.retain(|(open, _)| open != name);
+        self.reading.retain(|(open, _)| open != name);
     }
+}
+
+fn index_of(handles: &[(Name, DirectFile)], name: &Name) -> Option<usize> {
+    handles.iter().position(|(open, _)| open == name)
 }
 
 /// What root creates in the directory of a service must stay usable for that. Nobody else may give a file away.
 fn hand_over(file: &File, dir: &Path) {
     if let (Ok(0), Ok(dir)) = (file.metadata().map(|it| it.uid()), fs::metadata(dir)) {
-        let _it_stays_with_root = fchown(file, Some(dir.uid()), Some(dir.gid()));
+        // If this fails the file stays with root, and the service's error names it.
+        _ = fchown(file, Some(dir.uid()), Some(dir.gid()));
     }
-}
-
-/// Starts the writeback of the dirty pages in a range, and drops the clean ones. A length of 0 is the whole file.
-fn advise(file: &File, offset: i64, len: i64) {
-    let _only_advice = posix_fadvise(file, offset, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
 }
 
 impl Files for Dir {
@@ -134,60 +155,42 @@ impl Files for Dir {
 
     fn size(&mut self, name: &Name) -> io::Result<u64> {
         let found = self.with_path(name, fs::metadata)?;
-        Ok(if found.is_file() { found.len() } else { 0 })
+        let on_disk = if found.is_file() { found.len() } else { 0 };
+        match self.written(name) {
+            Ok(file) if file.pending_len() > 0 => Ok(file.position()),
+            _ => Ok(on_disk),
+        }
     }
 
     fn read(&mut self, name: &Name, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        if !self.reading.iter().rev().any(|(of, _)| of == name) {
-            // Opening a pipe would otherwise wait for a writer.
-            let open = |path| OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path);
-            let file = self.with_path(name, open)?;
-            self.reading.drain(..self.reading.len().saturating_sub(HANDLES - 1));
-            self.reading.push((*name, file));
-        }
-        let (_, file) = self.reading.iter().rfind(|(of, _)| of == name).ok_or(io::ErrorKind::NotFound)?;
-        let mut len = 0;
-        while len < buf.len() {
-            match file.read_at(&mut buf[len..], offset + len as u64) {
-                Ok(0) => break,
-                Ok(more) => len += more,
-                Err(cause) if cause.kind() == io::ErrorKind::Interrupted => {}
-                Err(cause) => return Err(cause),
-            }
-        }
-        Ok(len)
+        self.readable(name)?.read_at(buf, offset)
     }
 
     fn create(&mut self, name: &Name) -> io::Result<()> {
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.path_of(name))?;
+        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(self.path_of(name))?;
         hand_over(&file, &self.path);
-        self.writing.push((*name, file));
+        self.writing.push((*name, DirectFile::new(file)));
         self.has_new_name = true;
         Ok(())
     }
 
     fn append(&mut self, name: &Name, bytes: &[u8]) -> io::Result<()> {
-        let mut file = self.written(name)?;
-        file.write_all(bytes)?;
-        let (end, len) = (file.stream_position()?.cast_signed(), i64::try_from(bytes.len()).unwrap_or(0));
-        let [from, to] = [end - len, end].map(|offset| offset / WRITEBACK * WRITEBACK);
-        if from < to {
-            advise(file, from, to - from);
+        let file = self.written(name)?;
+        file.append(bytes)?;
+        if bytes.len() < GATHERED_MIN {
+            file.flush()?;
         }
         Ok(())
     }
 
     fn sync(&mut self, name: &Name) -> io::Result<()> {
-        self.written(name)?.sync_data()?;
+        self.written(name)?.sync()?;
         if self.has_new_name { self.sync_names() } else { Ok(()) }
     }
 
     fn rename(&mut self, from: &Name, to: &Name) -> io::Result<()> {
         self.forget(from);
         fs::rename(self.path_of(from), self.path_of(to))?;
-        if let Some(Ok(before)) = self.closed.replace(*to).map(|name| File::open(self.path_of(&name))) {
-            advise(&before, 0, 0);
-        }
         self.sync_names()
     }
 

@@ -2,8 +2,6 @@
 //!
 //! **Why a subdirectory.** `journal.dir` may be a mount point with other things in it. Our files are in `segments/`
 //! below it, so one atomic rename discards them all, or moves them aside.
-//! **Why `fdatasync`.** O_DIRECT measured no faster (`docs/reference/journal-format.md`), and not every file system has
-//! it.
 //! **Invariants**: only the owner has access. No link below `journal.dir` is followed. What root creates gets the owner
 //! of its directory, so the service can use it. Names change only in the directories that were opened, since a disk may
 //! be mounted over their paths at any time.
@@ -23,6 +21,7 @@ use nix::fcntl::{
 };
 use nix::sys::stat::Mode;
 use nix::unistd::{UnlinkatFlags, Whence, geteuid, lseek, unlinkat};
+use ordain_disk::DirectFile;
 use ordain_hist::time::utc;
 use ordain_os::{clock, sandbox};
 
@@ -80,10 +79,25 @@ pub struct Dir {
 #[derive(Debug)]
 struct Current {
     number: u64,
-    file: File,
+    direct: DirectFile,
     len: u64,
     /// All sectors before this offset have been written.
     written: u64,
+}
+
+impl Current {
+    /// Writes the blocks that were gathered, and [`ZEROS`] after them if those will make the next syncs faster.
+    fn flush(&mut self) -> io::Result<()> {
+        let end = self.direct.position();
+        let is_short = (1..=ZEROS.len() / 16).contains(&self.direct.pending_len());
+        if is_short && end > self.written {
+            // Somebody may have cut the file short.
+            let left = usize::try_from(self.len.saturating_sub(end)).unwrap_or(usize::MAX);
+            self.direct.append(&ZEROS[..left.min(ZEROS.len())])?;
+            self.written = self.direct.position();
+        }
+        self.direct.flush()
+    }
 }
 
 impl Dir {
@@ -142,7 +156,8 @@ impl Dir {
     /// Allocates the holes that a sparse copy leaves in the files, and the blocks that a clone shares.
     pub fn reserve(&mut self) -> io::Result<()> {
         for (file, len) in self.list_again()? {
-            let (file, len) = (&self.file(file)?.file, u32::try_from(len).unwrap_or(u32::MAX));
+            let file = self.file(file)?.direct.file();
+            let len = u32::try_from(len).unwrap_or(u32::MAX);
             if file.metadata()?.blocks() * 512 < len.into() {
                 allocate(file, len)?;
             }
@@ -163,14 +178,19 @@ impl Dir {
     }
 
     fn file(&mut self, number: u64) -> io::Result<&mut Current> {
-        if let Some(current) = self.current.take().filter(|current| current.number == number) {
+        if let Some(current) = self.current.take_if(|current| current.number == number) {
             return Ok(self.current.insert(current));
         }
+        self.flush()?;
         let flags = self.access | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
         let file = File::from(openat(self.segments()?, file_name(number).as_str(), flags, Mode::empty())?);
         let len = file.metadata()?.len();
         let written = if self.reused.remove(&number) { len } else { 0 };
-        Ok(self.current.insert(Current { number, file, len, written }))
+        let direct = match self.current.take() {
+            Some(previous) => previous.direct.followed_by(file),
+            None => DirectFile::new(file),
+        };
+        Ok(self.current.insert(Current { number, direct, len, written }))
     }
 
     /// Removes what is left of a discarded journal.
@@ -216,7 +236,8 @@ impl Dir {
 
 impl Volume for Dir {
     fn written_len(&mut self, file: u64) -> Option<u32> {
-        let (file, mut end) = (&self.file(file).ok()?.file, 0);
+        let file = self.file(file).ok()?.direct.file();
+        let mut end = 0;
         loop {
             match lseek(file, end, Whence::SeekData) {
                 Err(Errno::ENXIO) => return end.try_into().ok(),
@@ -226,9 +247,9 @@ impl Volume for Dir {
     }
 
     fn release(&mut self, file: u64, offset: u32) -> io::Result<()> {
-        let Current { file, len, .. } = self.file(file)?;
+        let Current { direct, len, .. } = self.file(file)?;
         let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        Ok(fallocate(&*file, flags, offset.into(), len.cast_signed() - i64::from(offset))?)
+        Ok(fallocate(direct.file(), flags, offset.into(), len.cast_signed() - i64::from(offset))?)
     }
 
     fn move_aside(&mut self) -> io::Result<Option<PathBuf>> {
@@ -269,7 +290,8 @@ impl Storage for Dir {
             self.sweep()?;
             // After a failed sync, the page cache may show data that the disk does not have, and will never get.
             for &(file, _) in &files {
-                let _only_advice = posix_fadvise(&self.file(file)?.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+                // A file system without a cache may refuse the advice.
+                _ = posix_fadvise(self.file(file)?.direct.file(), 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
             }
         }
         Ok(files)
@@ -289,23 +311,26 @@ impl Storage for Dir {
     }
 
     fn read(&mut self, file: u64, offset: u32, bytes: &mut [u8]) -> io::Result<()> {
-        let read = self.file(file)?.file.read_exact_at(bytes, offset.into());
-        self.progress.note(read)
-    }
-
-    fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()> {
-        let (current, end) = (self.file(file)?, u64::from(offset) + bytes.len() as u64);
-        current.file.write_all_at(bytes, offset.into())?;
-        if end > current.written && bytes.len() <= ZEROS.len() / 16 {
-            let zeros = usize::try_from(current.len - end).map_or(ZEROS.len(), |left| left.min(ZEROS.len()));
-            current.file.write_all_at(&ZEROS[..zeros], end)?;
-            current.written = end + zeros as u64;
+        let read = self.file(file)?.direct.read_at(bytes, offset.into());
+        if self.progress.note(read)? < bytes.len() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(())
     }
 
+    fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()> {
+        let direct = &mut self.file(file)?.direct;
+        direct.seek(offset.into())?;
+        direct.append(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.current.as_mut().map_or(Ok(()), Current::flush)
+    }
+
     fn sync(&mut self, file: u64) -> io::Result<()> {
-        let synced = self.file(file)?.file.sync_data();
+        self.flush()?;
+        let synced = self.file(file)?.direct.sync();
         self.progress.note(synced)
     }
 

@@ -28,6 +28,11 @@ pub trait Storage {
     /// Writes whole sectors within a file's length. May also overwrite the sectors after them with zeros.
     fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()>;
 
+    /// Makes all writes outlive this process. Until then, or until a sync, they may be gathered in its memory.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Makes all writes to a file durable, also those of an earlier process.
     fn sync(&mut self, file: u64) -> io::Result<()>;
 

@@ -259,7 +259,9 @@ impl<S: Storage> Writer<S> {
             }
             writer.sync_blocks()?;
             writer.make_room(0)?;
-            writer.put_block(&[])
+            writer.put_block(&[])?;
+            // No sync follows, but the seal must outlive a kill of this process.
+            writer.files.storage.flush()
         })
     }
 

@@ -1,33 +1,11 @@
-#![expect(unsafe_code, reason = "installs a seccomp filter, as a container does")]
 //! What Ordain needs from a host, and gives it: io_uring, locked memory, isolated processors, man pages, one program.
 use std::fs;
-use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use crate::support::data::{assert_holds, connect, send};
+use crate::support::seccomp::{refuse_direct_writes, refusing};
 use crate::support::{Cluster, ordain};
 use crate::untested::not_tested;
-
-/// The program, under a filter that answers one system call with `errno`.
-fn refusing(call: libc::c_long, errno: i32) -> Command {
-    let step = |code: u32, jf, k| libc::sock_filter { code: code.try_into().unwrap(), jt: 0, jf, k };
-    let mut steps = [
-        step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
-        step(libc::BPF_JMP | libc::BPF_JEQ, 1, call.try_into().unwrap()),
-        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ERRNO | errno.unsigned_abs()),
-        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
-    ];
-    let install = move || {
-        let filter = libc::sock_fprog { len: 4, filter: steps.as_mut_ptr() };
-        nix::sys::prctl::set_no_new_privs()?;
-        // SAFETY: the filter points to as many steps as it says.
-        let status = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const filter) };
-        if status == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
-    };
-    let mut command = ordain();
-    // SAFETY: it makes two system calls and allocates nothing.
-    unsafe { command.pre_exec(install) };
-    command
-}
 
 #[test]
 fn without_io_uring_the_cause_and_the_fix_are_reported() {
@@ -58,6 +36,21 @@ fn what_a_sandbox_refuses_is_done_without_and_logged_once() {
         assert!(ordered.status.success(), "{words}: {ordered:?}");
         assert_eq!(cluster.log(1).matches(words).count(), 1, "{}", cluster.log(1));
     }
+}
+
+#[test]
+fn without_direct_writes_the_journal_goes_through_the_page_cache() {
+    let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop", "journal.on=true"]);
+    let mut server = ordain();
+    refuse_direct_writes(&mut server);
+    cluster.spawn_by(server, 1, &[]);
+    cluster.wait_log(1, "ready: instance");
+    send(&mut connect(&cluster, "local"), 1, 2, 500).unwrap();
+    cluster.wait_log(1, "refuses O_DIRECT");
+    cluster.kill_all();
+    cluster.spawn(1, &[]);
+    cluster.wait_log(1, "ready: instance");
+    assert_holds(&cluster, 1, &[500]);
 }
 
 #[ignore = "long"]

@@ -23,6 +23,7 @@ pub(crate) const NO_ARCHIVE: &str = "archive.size=0";
 pub(crate) const UNLIMITED: &str = "flow.enabled=false";
 
 /// A cluster of real processes; they end with it. They use the loopback, unless `ORDAIN_TEST_PATH` is `af_xdp`.
+/// With `ORDAIN_TEST_PAGE_CACHE` set, their disks refuse direct writes.
 /// Any other value of that is their `engine.path`.
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
@@ -145,6 +146,9 @@ impl Cluster {
     pub(crate) fn spawn_by(&mut self, command: Command, id: u8, more: &[&str]) {
         let settings: Vec<&str> = self.settings.iter().map(String::as_str).chain(more.iter().copied()).collect();
         let mut command = serve(command, &self.config(), id, &settings);
+        if std::env::var_os("ORDAIN_TEST_PAGE_CACHE").is_some() {
+            super::seccomp::refuse_direct_writes(&mut command);
+        }
         let mut spawn = || self.servers.spawn(id, &mut command).unwrap();
         match self.hosts.get(usize::from(id) - 1) {
             Some(host) => host.within(spawn),

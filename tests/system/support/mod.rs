@@ -17,6 +17,7 @@ pub(crate) mod probes;
 mod raw_client;
 pub(crate) mod releases;
 pub(crate) mod routed;
+pub(crate) mod seccomp;
 pub(crate) mod service_manager;
 pub(crate) mod status;
 pub(crate) mod survival;
