@@ -19,6 +19,8 @@ const FILE_BYTES_MIN: u32 = 64 << 10;
 const FILE_BYTES_MAX: u32 = 16 << 20;
 /// The longest file that is allocated while records wait. On tmpfs, each MiB takes about a millisecond.
 const GROWTH_MAX: u32 = 2 << 20;
+/// The first and the last file are partly unused, and one is spare.
+const UNUSED_FILES: u64 = 3;
 
 /// How much of the disk a journal takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +40,14 @@ impl Space {
     pub fn new(size: u64, checkpoint: u64) -> Self {
         let needed = size.saturating_add(checkpoint.saturating_mul(2));
         let file_bytes = file_bytes(needed / 16);
-        // The first and the last file are partly unused, and one is spare.
-        Self { reserved: needed.saturating_add(3 * u64::from(file_bytes)), file_bytes }
+        Self { reserved: needed.saturating_add(UNUSED_FILES * u64::from(file_bytes)), file_bytes }
+    }
+
+    /// The room of each of the two checkpoints, if `size` bytes go between them.
+    #[must_use]
+    pub fn checkpoint_room(self, size: u64) -> u64 {
+        let usable = self.reserved.saturating_sub(UNUSED_FILES * u64::from(self.file_bytes));
+        usable.saturating_sub(size) / 2
     }
 
     /// What a journal whose files have `allocated` bytes must add to them.

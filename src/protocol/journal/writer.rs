@@ -12,7 +12,7 @@ use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN};
 use ordain_wire::snapshot::Row;
 
 use super::checkpoint::{Checkpoint, SLICE_MAX, SLICE_MIN, put_head};
-use super::record::{HEAD_LEN, Kind};
+use super::record::{HEAD_LEN, Kind, Record};
 use super::stagger::{Claims, Turn};
 use super::sync_marks::SyncMarks;
 use crate::configuration::Configuration;
@@ -28,13 +28,15 @@ use crate::mutations::{Mutation, RemovedRule};
 const SLICES_UNSYNCED: usize = 4;
 /// The slices in one turn of a checkpoint that must hurry.
 const SLICES_HURRIED: usize = 8;
+/// Between two checkpoints go other records of so many times a checkpoint's size, as far as there is room.
+const DISTANCE_IN_CHECKPOINTS: u64 = 4;
 
 /// The settings of the journal.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Whether votes wait for the disk. If not, the state is saved only at a stop.
     pub is_on: bool,
-    /// A checkpoint begins after at most so many bytes of other records.
+    /// A checkpoint begins after at most so many bytes of other records, unless checkpoints are large.
     pub checkpoint_bytes: u64,
     /// R-ONE-MORE: how long a bare majority with heirs waits for another server; `None`: for ever.
     pub patience: Option<Span>,
@@ -132,6 +134,10 @@ pub struct Journal {
     turn: Turn,
     /// The bytes since the last checkpoint, without the rows of the one that is being written.
     since_checkpoint: u64,
+    /// The length of the last complete checkpoint's rows.
+    last_checkpoint_bytes: u64,
+    /// The disk space that is reserved for each checkpoint.
+    checkpoint_room: u64,
     /// The last checkpoint could wait no longer, and so began perhaps together with others.
     has_missed_turn: bool,
     /// No checkpoint has ended since one was abandoned.
@@ -294,8 +300,7 @@ impl Journal {
             true => {
                 is_current
                     && self.checkpoint.is_none()
-                    && (matches!(self.turn, Turn::Granted | Turn::Taken)
-                        || self.since_checkpoint >= self.options.checkpoint_bytes)
+                    && (matches!(self.turn, Turn::Granted | Turn::Taken) || self.since_checkpoint >= self.distance())
             }
             false => self.synced == self.appended,
         };
@@ -426,13 +431,34 @@ impl Journal {
         self.since_checkpoint += total.saturating_sub(core::mem::replace(&mut self.padding, total));
     }
 
-    /// The last quarter of `checkpoint_bytes` is for taking turns. So no peer can make this journal outgrow its space.
+    pub(crate) fn set_checkpoint_room(&mut self, bytes: u64) {
+        self.checkpoint_room = bytes;
+    }
+
+    /// Counts a record of the checkpoint that is being recovered.
+    pub(crate) fn on_checkpoint_record(&mut self, record: Record<'_>) {
+        if record.kind == Kind::Rows {
+            self.last_checkpoint_bytes += record.body.len() as u64;
+        }
+    }
+
+    /// The most bytes between the last checkpoint and the next. It grows with their size, so that a large state is not
+    /// written again and again. It grows only into the room that the last one has left unused, so it needs no more disk.
+    #[inline]
+    fn distance(&self) -> u64 {
+        let configured = self.options.checkpoint_bytes;
+        let unused_room = self.checkpoint_room.saturating_sub(self.last_checkpoint_bytes);
+        let wanted = DISTANCE_IN_CHECKPOINTS * self.last_checkpoint_bytes;
+        wanted.clamp(configured, configured.saturating_add(unused_room))
+    }
+
+    /// The last quarter of the distance is for taking turns. So no peer can make this journal outgrow its space.
     /// Servers for which that was too short get half, to get out of step at once.
     #[inline]
     pub(crate) fn wants_turn(&self) -> bool {
-        let size = self.options.checkpoint_bytes;
-        let for_turns = if self.has_missed_turn { size / 2 } else { size / 4 };
-        self.since_checkpoint >= size - for_turns && self.checkpoint.is_none()
+        let distance = self.distance();
+        let for_turns = if self.has_missed_turn { distance / 2 } else { distance / 4 };
+        self.since_checkpoint >= distance - for_turns && self.checkpoint.is_none()
     }
 
     /// R-STAGGER. Without `claims`, this server has no use for a turn now.
@@ -457,7 +483,7 @@ impl Journal {
     /// Whether a checkpoint goes before other work: votes wait for it, it is long overdue, or a second attempt.
     fn is_checkpoint_urgent(&self) -> bool {
         self.whole_at.is_none()
-            || self.since_checkpoint / 2 >= self.options.checkpoint_bytes
+            || self.since_checkpoint / 2 >= self.distance()
             || (self.has_abandoned && self.checkpoint.is_some())
     }
 
@@ -495,7 +521,7 @@ impl Journal {
         let skips_votes = self.mutation.is(RemovedRule::CheckpointWithoutVotes);
         self.ballots = if skips_votes { votes.ballots() } else { Ballots::default() };
         self.profiles = 0;
-        self.has_missed_turn = self.since_checkpoint >= self.options.checkpoint_bytes;
+        self.has_missed_turn = self.since_checkpoint >= self.distance();
         if !self.has_turn() {
             self.turn = Turn::Taken;
         }
@@ -515,12 +541,8 @@ impl Journal {
             let may_append = size >= SLICE_MIN && unsynced < room && (hurries || unsynced < SLICES_UNSYNCED * size);
             let Some(checkpoint) = self.checkpoint.as_mut().filter(|_| may_append) else { return false };
             if checkpoint.is_written() {
-                self.append(Kind::CheckpointEnd, &[], out);
-                self.whole_at.get_or_insert(self.appended);
-                self.has_abandoned = false;
-                (self.checkpoint, self.has_state, self.since_checkpoint) = (None, true, 0);
-                (self.checkpoints, self.turn) = (self.checkpoints + 1, Turn::Unclaimed);
-                ledger.end_snapshot();
+                self.last_checkpoint_bytes = checkpoint.bytes();
+                self.end_checkpoint(ledger, out);
                 return false;
             }
             match checkpoint.next_slice(ledger, &mut self.buffer[..size]) {
@@ -530,5 +552,18 @@ impl Journal {
             }
         }
         true
+    }
+
+    fn end_checkpoint<W>(&mut self, ledger: &mut Ledger, out: &mut impl Outbox<W>) {
+        let is_appended = self.append(Kind::CheckpointEnd, &[], out);
+        assert!(is_appended, "there was room for a whole slice");
+        self.whole_at.get_or_insert(self.appended);
+        self.has_state = true;
+        self.has_abandoned = false;
+        self.checkpoint = None;
+        self.since_checkpoint = 0;
+        self.checkpoints += 1;
+        self.turn = Turn::Unclaimed;
+        ledger.end_snapshot();
     }
 }

@@ -101,6 +101,7 @@ impl<W: Copy> Replica<W> {
         let (now, out) = (Now { clock: Timestamp::default(), local: now, heard: now }, &mut Silent(has_memory));
         let (mut loader, mut is_loaded) = (SnapshotLoader::new(), Ok(false));
         read(&mut |record| {
+            self.journal.on_checkpoint_record(record);
             is_loaded = self.load_checkpoint(now, record, &mut loader, out);
             is_loaded == Ok(false)
         });

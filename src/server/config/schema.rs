@@ -481,7 +481,8 @@ settings! {
         /// The directory of a server's journal, or of the state that it writes at a clean stop. `{id}` stands for its
         /// id, and a leading `{state_dir}` for that setting. To change it, stop the server and move the directory.
         dir: PathBuf = "{state_dir}/journal", Local, Kind::Path;
-        /// The most that goes between two checkpoints. More takes more disk space, and longer to read at a start.
+        /// How much goes between two checkpoints, unless they are larger than a quarter of this. More takes more disk
+        /// space, and longer to read at a start.
         size: u64 = "256MiB" / "16MiB", Local, Kind::Bytes { min: MIB, max: 1 << 40 };
         /// After a restart of most servers, how long a bare majority waits for one more server, which would expose a
         /// journal that was restored from a backup. It then trusts its journals. `never`: it waits until one comes.

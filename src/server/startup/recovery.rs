@@ -220,6 +220,7 @@ impl<'a> Recovery<'a> {
                     stats.warn("journal_unreserved", &self.unreserved(&format!("its files have holes ({cause})")));
                 }
                 let space = self.space(journal.found(), settings, &mut |key, text| stats.warn(key, &text));
+                replica.set_checkpoint_room(space.checkpoint_room(self.plan.journal().size));
                 Some(Job::Write(Box::new(journal.into_writer(space, rng)?)))
             }
             journal => journal.map(|journal| Job::Discard(journal.into_storage())),

@@ -200,3 +200,37 @@ fn s234_a_checkpoint_hurries_before_its_records_are_dropped() {
     // The first began after a gap, and the last may be unfinished.
     assert!(begun > 3 && begun <= ended, "{begun} checkpoints have begun, and {ended} have ended");
 }
+
+#[test]
+fn large_checkpoints_are_further_apart_as_far_as_their_room_allows() {
+    const SIZE: u64 = 2_000;
+    // Returns the size of a late checkpoint, and the distance from it to the next.
+    let measure = |room: u64| {
+        let mut sim = cluster(3, Options { checkpoint_bytes: SIZE, ..ON }, None);
+        sim.replicas[C].set_checkpoint_room(room);
+        for request in 1..=1_500 {
+            ask(&mut sim, A, request);
+            sim.step(all);
+        }
+        let mut measured = None;
+        let mut rows = 0;
+        let mut distance = 0;
+        for (_, record) in sim.disks[C].records(0) {
+            match record.kind {
+                Kind::Checkpoint => {
+                    measured = Some((rows, distance));
+                    rows = 0;
+                }
+                Kind::Rows => rows += record.body.len() as u64,
+                Kind::CheckpointEnd => distance = 0,
+                _ => distance += record.body.len() as u64,
+            }
+        }
+        measured.unwrap()
+    };
+    let (rows, distance) = measure(1 << 30);
+    assert!(rows > SIZE && (2 * rows..=4 * rows).contains(&distance), "{distance} bytes after {rows}");
+    let room = 2 * rows;
+    let (rows, distance) = measure(room);
+    assert!(distance > SIZE && rows + distance <= SIZE + room, "{distance} bytes after {rows}, in {room}");
+}

@@ -17,6 +17,12 @@ impl<W: Copy> Replica<W> {
         *self.journal = Journal::new(options, self.settings.mutation());
     }
 
+    /// Says how much disk space is reserved for each checkpoint. What one leaves of that may delay the next.
+    #[doc(hidden)]
+    pub fn set_checkpoint_room(&mut self, bytes: u64) {
+        self.journal.set_checkpoint_room(bytes);
+    }
+
     /// Changes how long a bare majority with heirs waits; for simulations.
     pub fn set_patience(&mut self, patience: Option<Span>) {
         self.journal.set_patience(patience);

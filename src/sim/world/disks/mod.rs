@@ -247,6 +247,7 @@ impl World {
         let (is_on, me) = (disks.random.u32(0..4) < disks.on_of_four, ServerId::from_index(server).unwrap_or_default());
         let is_on = is_on && knows_journals(node);
         node.replica.set_journal(Options { is_on, checkpoint_bytes: disks.checkpoint_bytes, patience });
+        node.replica.set_checkpoint_room(2 * disks.checkpoint_bytes);
         disk.files.fail_after(None);
         let StateDir { remembered: instance, lineage, is_empty } = disk.state;
         let (known, now) = (Known { is_on, has_peers, instance, lineage }, node.clock.read(self.now).local);
