@@ -9,7 +9,7 @@ use super::backlog::expect;
 use crate::support::data::{connect, data_of, servers};
 use crate::support::keys::command;
 use crate::support::outage::{JOURNAL, wait_all_durable};
-use crate::support::releases::{FOURTH, only};
+use crate::support::releases::{FIFTH, FOURTH, each_since, only};
 use crate::support::status::{metric, text, wait_all_safe, wait_status};
 use crate::support::{Cluster, NO_ARCHIVE, STEADY, UNLIMITED, ordain, replace, tx_id, wait_for};
 
@@ -217,6 +217,29 @@ fn a_cluster_of_the_last_release_gets_archives_by_a_rolling_restart_and_its_read
         send(&mut client, 401..=10 * RETAINED);
         let read = old().args(["query", "participant", "7", "--config"]).arg(cluster.config()).output().unwrap();
         assert_eq!(text(&read.stdout).lines().count() as u64, 10 * RETAINED, "{}", text(&read.stderr));
+    });
+}
+
+#[ignore = "long"]
+#[test]
+fn the_archives_of_a_release_stay_whole_through_an_upgrade_and_a_rollback() {
+    each_since(FIFTH, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
+        cluster.ids().for_each(|id| cluster.spawn_by(old(), id, &[]));
+        cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+        let mut client = connect(&cluster, "local");
+        let mut places = send(&mut client, 1..=3 * RETAINED);
+        for program in [&ordain, old] {
+            for id in cluster.ids() {
+                replace(&mut cluster, id, program(), &[]);
+                let sent = places.len() as u64;
+                places.extend(send(&mut client, sent + 1..=sent + 2 * RETAINED));
+            }
+            assert_brings(&mut subscribe(&cluster), &places);
+        }
+        for id in cluster.ids() {
+            assert_eq!(crate::support::status::metric(&cluster, id, "archive_damaged"), 0);
+        }
     });
 }
 

@@ -7,6 +7,7 @@
 //! | 84588e9 | journal and saved state, with data and backlogs |
 //! | 8ceff1d | journal with runs and named cursors, backup, successor, `lineage`, marker, `revoked` |
 //!
+//! `data/archive.rs` has the archives since 0f955e9.
 //! `tests/client/released.rs` has the bookmarks, tickets and retry tokens that programs store.
 use std::fs;
 use std::process::Command;

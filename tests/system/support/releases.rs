@@ -14,6 +14,8 @@ pub(crate) const FIRST: &str = "713c5e6";
 pub(crate) const THIRD: &str = "84588e9";
 /// The first release with runs, named cursors, a sender's order, outcomes, encryption and backups.
 pub(crate) const FOURTH: &str = "8ceff1d";
+/// The first release with the archive and services.
+pub(crate) const FIFTH: &str = "0f955e9";
 
 /// Runs `test` for `first` and every later release. It gets a function that makes a command of that release.
 #[track_caller]
