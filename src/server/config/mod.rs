@@ -19,6 +19,7 @@
 //! **Not here**: key files (`keys`), names resolved to addresses (`server_list`).
 
 pub mod acl;
+mod defaults;
 pub mod environment;
 pub mod error;
 pub mod flow_weights;
@@ -44,6 +45,7 @@ use ordain_wire::auth::ClusterKey;
 use ordain_wire::encryption::Encryption;
 use toml::de::{DeTable, DeValue};
 
+use self::defaults::Defaults;
 use self::error::{ConfigFault, Faults, ValueSource};
 use self::schema::{Auth, SETTINGS, Scope, Settings, find, nearest};
 use self::server_list::{Server, ServerRows};
@@ -498,9 +500,9 @@ impl Reader<'_> {
     /// The value in force for each row of the table. An invalid value is recorded as an error and the default stays.
     fn values(&mut self) -> Vec<(Value, Origin)> {
         let mut found: Vec<Option<(Value, Origin)>> = vec![None; SETTINGS.len()];
-        let profile = self.written.iter().rfind(|written| written.key == "ledger.profile");
-        let profile = profile.zip(find("ledger.profile")).and_then(|(written, (_, row))| row.kind.parse(&written.text));
-        let laptop = profile == Some(Value::Word("laptop".to_owned()));
+        let defaults = Defaults::selected_by(|key| {
+            self.written.iter().rfind(|written| written.key == key).map(|written| written.text.as_str())
+        });
         for Written { key, text, place } in std::mem::take(&mut self.written) {
             let Some((index, setting)) = find(&key) else {
                 self.faults.push(unknown(&key, place));
@@ -510,10 +512,7 @@ impl Reader<'_> {
                 Ok(value) => value,
                 Err(why) => {
                     let (value, allowed) = (literal(&text), setting.kind.allowed());
-                    let mend = format!(
-                        "the default is {}",
-                        literal(setting.laptop.filter(|_| laptop).unwrap_or(setting.default))
-                    );
+                    let mend = format!("the default is {}", literal(defaults.of(setting)));
                     self.faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
                     continue;
                 }
@@ -526,10 +525,8 @@ impl Reader<'_> {
             found[index] = Some((value, origin));
         }
         let in_force = SETTINGS.iter().zip(found).map(|(setting, found)| {
-            let (text, origin) = match setting.laptop {
-                Some(text) if laptop => (text, Origin::Profile),
-                _ => (setting.default, Origin::Default),
-            };
+            let text = defaults.of(setting);
+            let origin = if defaults.is_laptop && setting.laptop.is_some() { Origin::Profile } else { Origin::Default };
             found
                 .unwrap_or_else(|| (setting.kind.parse(text).expect("a test reads every default of the table"), origin))
         });
@@ -728,6 +725,15 @@ mod tests {
         assert!(report.contains("engine.test.slow = 20us") && report.contains("enabled = true"), "{report}");
         assert!(parse(ONE, &["engine.test.slow=20us", "engine.test.enabled=true"]).is_ok());
         assert!(faults(&format!("{ONE}[clock.tset]\noffset = \"1s\"\n"), &[])[0].contains("clock.tset"));
+    }
+
+    #[test]
+    fn with_an_archive_less_data_is_retained_unless_more_is_set() {
+        let retained_mib = |set: &[&str]| parse(ONE, set).unwrap().settings().ledger.retain_data >> 20;
+        assert_eq!(retained_mib(&["archive.size=0"]), 64);
+        assert_eq!(retained_mib(&["archive.size=1GiB"]), 16);
+        assert_eq!(retained_mib(&["archive.size=1GiB", "ledger.profile=laptop"]), 8);
+        assert_eq!(retained_mib(&["archive.size=1GiB", "ledger.retain_data=64MiB"]), 64);
     }
 
     #[test]

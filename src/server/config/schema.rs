@@ -454,6 +454,7 @@ settings! {
         retain_parts: usize = "3000000" / "500000", Agreed, Kind::Count { min: 1_000, max: 1 << 30, unit: "participants" };
         /// How much data all retained records may have together. At this limit, records are discarded early. The
         /// smallest value among the servers is in force. It falls below what is retained only once all are set lower.
+        /// With an archive, the standard profile's default is 16MiB.
         retain_data: usize = "64MiB" / "8MiB", Local, bytes(DataLimits::RETAIN_DATA);
         /// Memory for the transactions that registered participants have not acknowledged: the most that their quotas
         /// may add up to. The smallest value among the servers is in force, but never less than the quotas.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use super::defaults::Defaults;
 use super::schema::{SECTIONS, SETTINGS, Setting};
 use super::value::{literal, quoted};
 
@@ -68,7 +69,7 @@ pub fn entries(hosts: &[String], base_port: u16) -> Option<Vec<Entry>> {
 /// The file's text. `set` are keys with a value other than the default.
 #[must_use]
 pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
-    let is_laptop = set.contains(&("ledger.profile", "laptop"));
+    let defaults = Defaults::selected_by(|wanted| set.iter().find(|(key, _)| *key == wanted).map(|(_, text)| *text));
     let mut out = String::from(
         "# Ordain: the configuration of one cluster. Copy this file and the key, unchanged, to every host.\n\
          # Lines that begin with `#` show defaults; remove the `#` to change one. Durations: 50us, 10ms, 60s; sizes: 1472,\n\
@@ -98,7 +99,7 @@ pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
                 );
             }
         }
-        shown.into_iter().for_each(|setting| write_setting(&mut out, setting, value(setting), is_laptop));
+        shown.into_iter().for_each(|setting| write_setting(&mut out, setting, value(setting), defaults));
         if name.is_empty() {
             servers(&mut out, entries);
         }
@@ -119,12 +120,14 @@ fn comment(out: &mut String, help: &[&str]) {
 }
 
 /// Writes one setting with the default of this file's profile, and notes the other profile's default.
-fn write_setting(out: &mut String, setting: &Setting, value: Option<&str>, is_laptop: bool) {
+fn write_setting(out: &mut String, setting: &Setting, value: Option<&str>, defaults: Defaults) {
     comment(out, setting.help);
-    let (default, other) = match setting.laptop {
-        Some(laptop) if is_laptop => (laptop, format!("; {} in the standard profile", setting.default)),
-        Some(laptop) => (setting.default, format!("; {laptop} in the laptop profile")),
-        None => (setting.default, String::new()),
+    let default = defaults.of(setting);
+    let standard = Defaults { is_laptop: false, ..defaults }.of(setting);
+    let other = match setting.laptop {
+        Some(_) if defaults.is_laptop => format!("; {standard} in the standard profile"),
+        Some(laptop) => format!("; {laptop} in the laptop profile"),
+        None => String::new(),
     };
     line(out, format_args!("# ({}{other})", setting.kind.allowed()));
     match value {
@@ -219,8 +222,8 @@ mod tests {
     #[test]
     fn defaults_shown_are_those_of_the_profile() {
         let entries = entries(&hosts(&["a"]), 7100).unwrap();
-        for profile in ["standard", "laptop"] {
-            let text = render(&entries, &[("ledger.profile", profile)]);
+        for (profile, archive) in [("standard", "0"), ("standard", "1GiB"), ("laptop", "0")] {
+            let text = render(&entries, &[("ledger.profile", profile), ("archive.size", archive)]);
             let in_force = Config::parse(Path::new("ordain.toml"), &text, &[]).unwrap();
             let bare: Vec<&str> = text.lines().map(|line| if is_setting(line) { &line[2..] } else { line }).collect();
             let shown = Config::parse(Path::new("ordain.toml"), &bare.join("\n"), &[]).unwrap();
