@@ -238,7 +238,7 @@ fn the_archives_of_a_release_stay_whole_through_an_upgrade_and_a_rollback() {
             assert_brings(&mut subscribe(&cluster), &places);
         }
         for id in cluster.ids() {
-            assert_eq!(crate::support::status::metric(&cluster, id, "archive_damaged"), 0);
+            assert_eq!(metric(&cluster, id, "archive_damaged"), 0);
         }
     });
 }
