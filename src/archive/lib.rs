@@ -9,6 +9,7 @@
 //! | `files`, `dir`, `memory` | what the archive needs of a disk; a directory; the simulator's disk |
 //! | `writer`, `segment`, `scan` | writing one file; looking something up in one; reading all of one |
 //! | `origin`, `piece`, `chain` | which history a file continues; what it holds; which files are of one history |
+//! | `numbers`, `holdings` | sets of order numbers; which of them cursors need, and which are held |
 //! | `store` | all files: loading, appending, deleting, filling holes and reading |
 //! | `jobs`, `worker` | what passes between the threads; the archive's thread |
 //! | `offline` | reading a copy of the files, for the commands |
@@ -21,9 +22,11 @@ pub mod chain;
 mod dir;
 mod files;
 mod format;
+pub mod holdings;
 mod jobs;
 mod memory;
 mod name;
+mod numbers;
 pub mod offline;
 mod origin;
 mod piece;

@@ -1,8 +1,8 @@
-//! ARCHIVE, FETCH and FETCHED: servers tell each other what their archives hold, and fill each other's holes.
+//! ARCHIVE, HOLDING, FETCH and FETCHED: servers tell each other what their archives hold, and fill each other's holes.
 //!
 //! They travel in datagrams of their own, and only to a process with [`Features::AFTER_8CEFF1D`](crate::Features).
 
-use ordain_types::OrderNo;
+use ordain_types::{NodeId, OrderNo, Timestamp, majority_of};
 
 use crate::WireError;
 use crate::bytes::{BodyWriter, Field, Fields, Full, Raw, Reader, fixed_message};
@@ -16,7 +16,7 @@ pub enum Health {
     Off = 0,
     /// It stores the order.
     Working = 1,
-    /// It has no room, and cursors need its oldest file. It can be read.
+    /// It has no room, and can be read. In ARCHIVE, this also stands for a disk that fails only to write.
     Full = 2,
     /// Its disk has returned an error.
     Failed = 3,
@@ -48,6 +48,93 @@ impl Field for Health {
     }
 }
 
+/// What cursors need of the archives, because no ledger has it any more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ArchiveNeed {
+    /// They need nothing before this timestamp.
+    pub since: Timestamp,
+    /// They need nothing after this number.
+    pub last: OrderNo,
+    /// The participant of the oldest cursor; `None` for the whole order.
+    pub participant: Option<NodeId>,
+    /// The first number that the oldest cursor needs, in its own sequence.
+    pub first_seq: u64,
+    /// The last number that it needs of the archives, in that sequence.
+    pub last_seq: u64,
+}
+
+/// How much one archive has of what cursors need. The numbers are also the values of the gauge `archive_keeping`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Keeping {
+    /// It has all, or nothing is needed.
+    Whole = 0,
+    /// It lacks some, and is fetching them.
+    Fetching = 1,
+    /// It may lack some, and cannot get them now: it has no room, its disk has failed, or a server does not answer.
+    Partial = 2,
+    /// It lacks some, and all other archives have said that they do too.
+    Lost = 3,
+    /// The server has no archive.
+    Off = 4,
+    /// The server is not heard, or has not read its files.
+    #[default]
+    Unknown = 5,
+}
+
+impl Keeping {
+    /// All of them, by number.
+    pub const ALL: [Self; 6] = [Self::Whole, Self::Fetching, Self::Partial, Self::Lost, Self::Off, Self::Unknown];
+}
+
+impl Field for Keeping {
+    const LEN: usize = 1;
+
+    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+        let code: u8 = r.field(name)?;
+        Self::ALL.get(usize::from(code)).copied().ok_or_else(|| r.range(name, code, 0, Self::ALL.len() - 1))
+    }
+
+    fn write(self, f: &mut Fields<'_>) {
+        f.field(self as u8);
+    }
+}
+
+/// How safely all archives together keep what cursors need. The numbers are the values of the gauge `archive_custody`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Custody {
+    /// A majority has all, or nothing is needed. Only then may a server be stopped.
+    #[default]
+    Safe = 0,
+    /// An archive is fetching some. That passes by itself.
+    Fetching = 1,
+    /// Less than a majority is known to have all.
+    Scarce = 2,
+    /// Some of it is in no archive that is on.
+    Lost = 3,
+}
+
+impl Custody {
+    /// All of them, by number.
+    pub const ALL: [Self; 4] = [Self::Safe, Self::Fetching, Self::Scarce, Self::Lost];
+
+    /// Judges the archives of all servers, while cursors need something of them (R-HELD).
+    #[must_use]
+    pub fn of(archives: &[Keeping]) -> Self {
+        let count = |keeping| archives.iter().filter(|it| **it == keeping).count();
+        let whole = count(Keeping::Whole);
+        if count(Keeping::Fetching) > 0 {
+            // Even if a majority is whole: fetching reads their files, and may yet find one damaged.
+            Self::Fetching
+        } else if whole >= majority_of(archives.len()) {
+            Self::Safe
+        } else if count(Keeping::Off) == archives.len() || (whole == 0 && count(Keeping::Lost) > 0) {
+            Self::Lost
+        } else {
+            Self::Scarce
+        }
+    }
+}
+
 fixed_message! {
     /// ARCHIVE: the state of the sender's archive (R-ARCHIVED).
     ///
@@ -73,6 +160,20 @@ fixed_message! {
 }
 
 fixed_message! {
+    /// HOLDING: follows ARCHIVE in its datagram, to a process with `Features::AFTER_0F955E9` (R-HELD).
+    ///
+    /// Replayed: as ARCHIVE.
+    Holding = 56, 17 {
+        /// How much the archive has of what cursors need.
+        keeping: Keeping,
+        /// It changes when the archive gets older transactions. What it has said that it lacks then no longer counts.
+        revision: u64,
+        /// It has nothing after this number. All bits are set while it stores the order.
+        newest: OrderNo,
+    }
+}
+
+fixed_message! {
     /// FETCH: requests a burst of FETCHED.
     ///
     /// Replayed: the burst goes once more to the server that asked.
@@ -93,7 +194,8 @@ fixed_message! {
 ///         | id, u32 | ends burst | number, u64 | offset, u16 | bytes |
 /// ```
 ///
-/// Without bytes, it says that the sender has nothing before that number. Replayed: the bytes stay true.
+/// Without bytes, it says that the sender has nothing before that number, or with the number 0 that it cannot tell at the
+/// moment. Replayed: the bytes stay true.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetched<'a> {
     /// That of the FETCH.
@@ -113,11 +215,13 @@ impl Fetched<'_> {
     pub const FIXED_LEN: usize = 15;
 }
 
-/// One of the three.
+/// A message between archives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArchiveMessage<'a> {
     /// ARCHIVE.
     Report(Report),
+    /// HOLDING.
+    Holding(Holding),
     /// FETCH.
     Fetch(Fetch),
     /// FETCHED.
@@ -129,7 +233,7 @@ impl<'a> ArchiveMessage<'a> {
     #[inline]
     #[must_use]
     pub const fn is_in(body: &[u8]) -> bool {
-        matches!(body, [Report::KIND..=Fetched::KIND, ..])
+        matches!(body, [Report::KIND..=Holding::KIND, ..])
     }
 
     /// Appends it to a body.
@@ -139,6 +243,7 @@ impl<'a> ArchiveMessage<'a> {
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         match self {
             Self::Report(message) => message.put(body),
+            Self::Holding(message) => message.put(body),
             Self::Fetch(message) => message.put(body),
             Self::Fetched(Fetched { id, ends_burst, from, bytes }) => {
                 let mut f = body.message(Fetched::KIND, 0, Fetched::FIXED_LEN + bytes.len())?;
@@ -152,14 +257,42 @@ impl<'a> ArchiveMessage<'a> {
     pub(super) fn read(raw: &Raw<'a>) -> Option<Result<Self, WireError>> {
         let fetched = || {
             let mut r = Reader::new(raw.kind, raw.payload);
-            let (id, ends_burst, from) = (r.field("id")?, r.field("ends burst")?, r.field("from")?);
+            let id = r.field("id")?;
+            let ends_burst = r.field("ends burst")?;
+            let from = r.field("from")?;
             Ok(Self::Fetched(Fetched { id, ends_burst, from, bytes: r.rest() }))
         };
         match raw.kind {
             Report::KIND => Some(Report::read(raw.payload).map(Self::Report)),
+            Holding::KIND => Some(Holding::read(raw.payload).map(Self::Holding)),
             Fetch::KIND => Some(Fetch::read(raw.payload).map(Self::Fetch)),
             Fetched::KIND => Some(fetched()),
             _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Custody;
+    use super::Keeping::{Fetching, Lost, Off, Partial, Unknown, Whole};
+
+    #[test]
+    fn custody_is_safe_only_while_a_majority_has_all_and_none_fetches() {
+        for (archives, custody) in [
+            (&[Whole][..], Custody::Safe),
+            (&[Whole, Whole, Off], Custody::Safe),
+            (&[Whole, Whole, Unknown], Custody::Safe),
+            (&[Whole, Whole, Fetching], Custody::Fetching),
+            (&[Whole, Partial, Unknown], Custody::Scarce),
+            (&[Whole, Off, Off], Custody::Scarce),
+            (&[Whole, Lost, Lost], Custody::Scarce),
+            (&[Whole, Whole, Partial, Partial, Off], Custody::Scarce),
+            (&[Unknown, Unknown, Off], Custody::Scarce),
+            (&[Lost, Partial, Off], Custody::Lost),
+            (&[Off, Off, Off], Custody::Lost),
+        ] {
+            assert_eq!(Custody::of(archives), custody, "{archives:?}");
         }
     }
 }

@@ -19,7 +19,7 @@
 //! | 46 | RECOVERED | [`Recovered`] | 47 | SET_BACK | [`SetBack`] |
 //! | 96 | PAD | [`super::bulk`] | 28 | SNAP_RANGE | [`SnapRange`] |
 //! | 44, 45 | PING, PONG | [`super::ping`] | 29 | HELD | [`Held`] |
-//! | 52 | PROFILE | [`Profile`] | 53, 54, 55 | ARCHIVE, FETCH, FETCHED | `archive` |
+//! | 52 | PROFILE | [`Profile`] | 53 to 56 | ARCHIVE, FETCH, FETCHED, HOLDING | `archive` |
 //!
 //! `aux` is zero in all of them. Fields follow each other as in the diagrams, without padding. A **stream** is 8 bytes:
 //! server index `k` u8, three zeros, `g` u32.

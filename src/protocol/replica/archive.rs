@@ -47,6 +47,13 @@ impl<W: Copy> Replica<W> {
             && self.state.features.of(server).features.has(Features::AFTER_8CEFF1D)
     }
 
+    /// Whether it also reads HOLDING.
+    #[must_use]
+    pub fn speaks_of_holdings(&self, server: ServerId) -> bool {
+        self.settings.supports(Features::AFTER_0F955E9)
+            && self.state.features.of(server).features.has(Features::AFTER_0F955E9)
+    }
+
     /// Whether the ledger has come past all that a predecessor of this process has delivered.
     #[must_use]
     pub fn is_past_predecessor(&self) -> bool {

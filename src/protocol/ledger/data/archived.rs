@@ -12,6 +12,7 @@
 
 use ordain_types::{NodeId, OrderNo, Participants, Timestamp};
 use ordain_wire::Features;
+use ordain_wire::archive::ArchiveNeed;
 use ordain_wire::snapshot::{CELL, CursorRow, Mark};
 use ordain_wire::transaction::transaction_len;
 
@@ -134,6 +135,29 @@ impl Ledger {
     #[must_use]
     pub fn left_to_archives(&self) -> Option<Timestamp> {
         self.data.backlogs.all().iter().filter_map(|it| self.data.slowest_in_archive(it)).map(|it| it.oldest).min()
+    }
+
+    /// What cursors need of the archives alone, if anything.
+    #[must_use]
+    pub fn archive_need(&self) -> Option<ArchiveNeed> {
+        let mut oldest: Option<(&Backlog, &CursorRow)> = None;
+        let mut in_memory_from = OrderNo::default();
+        for backlog in self.data.backlogs.all() {
+            let Some(cursor) = self.data.slowest_in_archive(backlog) else { continue };
+            let head = self.data.backlogs.head_after(backlog, backlog.row.acked);
+            in_memory_from = in_memory_from.max(head.map_or(self.retained_from(), |(order, _)| order));
+            if oldest.is_none_or(|(_, known)| cursor.oldest < known.oldest) {
+                oldest = Some((backlog, cursor));
+            }
+        }
+        let (backlog, cursor) = oldest?;
+        Some(ArchiveNeed {
+            since: cursor.oldest,
+            last: OrderNo::new(in_memory_from.min(self.retained_from()).get().saturating_sub(1)),
+            participant: backlog.row.participant(),
+            first_seq: cursor.acked.seq + 1,
+            last_seq: backlog.row.acked.seq,
+        })
     }
 
     /// Whether a cursor with a rule needs the archives.

@@ -311,7 +311,7 @@ impl Order {
             (ArchiveMessage::Report(report), _) => archive.peers.note(from.server, report, came),
             (ArchiveMessage::Fetch(fetch), Some(_)) => archive.serving[from.server.index()] = Some((fetch, came)),
             (ArchiveMessage::Fetched(it), Some(feed)) => archive.fetcher.on_fetched(from.server, &it, feed, came),
-            (_, None) => {}
+            (ArchiveMessage::Holding(_), _) | (_, None) => {}
         }
         archive.due = archive.due.min(archive.polled.0.plus(POLL_EVERY));
     }
