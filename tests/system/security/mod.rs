@@ -13,3 +13,4 @@ mod other_cluster;
 mod peer_replay;
 mod quota;
 mod rights;
+mod votes;

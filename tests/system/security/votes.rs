@@ -1,0 +1,90 @@
+//! What servers do for the votes of services: rights, a replica's further cursors, and the report of a stop.
+use ordain::{Client, CursorId, CursorOptions, NodeId, Registry, RegistryError, SendError, Span, TxId};
+use ordain_client::query::votes::{Joined, NoVotes};
+use ordain_client::{Ask, Connector};
+use ordain_wire::data::votes::{self, MAGIC};
+
+use crate::support::data::{connect, servers};
+use crate::support::probes::wait_check;
+use crate::support::{Cluster, STEADY};
+
+const RIGHTS: [&str; 5] = [
+    STEADY,
+    "write.allowed=caller=all",
+    "read.allowed=seven=7, caller=7",
+    "act.allowed=seven=7",
+    "admin.allowed=none",
+];
+const SEQUENCE: u32 = 4_250_000_007;
+const TIMEOUT: Span = Span::secs(60);
+
+fn registry(cluster: &Cluster, name: &str) -> Registry {
+    Connector::from(servers(cluster, name)).reader(TIMEOUT).unwrap().into()
+}
+
+fn add_replica(cluster: &Cluster) -> CursorId {
+    let replica = CursorId::new(Some(NodeId::new(7)), "a").unwrap();
+    registry(cluster, "local").add_cursor(replica, CursorOptions::default()).unwrap();
+    replica
+}
+
+/// Sends the transactions in one datagram, so that they can form a run. Returns how many were forbidden.
+fn forbidden(client: &mut Client, transactions: &[&[u32]], data: &[u8]) -> usize {
+    for ids in transactions {
+        let participants: Vec<_> = ids.iter().copied().map(NodeId::new).collect();
+        let ask = Ask { tx: TxId::random().unwrap(), participants: &participants, depth: 0, user: 0 };
+        client.try_send(&ask, data).unwrap();
+    }
+    let mut results = Vec::new();
+    while results.len() < transactions.len() {
+        client.poll(Span::millis(10)).unwrap();
+        results.extend(std::iter::from_fn(|| client.next_sent()).map(|sent| sent.result));
+    }
+    assert!(results.iter().all(|result| matches!(result, Ok(_) | Err(SendError::Forbidden))), "{results:?}");
+    results.iter().filter(|result| result.is_err()).count()
+}
+
+#[test]
+fn only_a_services_keys_vote_and_use_its_sequence() {
+    let cluster = Cluster::start_with(1, &RIGHTS);
+    let mut caller = connect(&cluster, "caller");
+    assert_eq!(forbidden(&mut caller, &[&[7], &[SEQUENCE], &[7]], &MAGIC), 1);
+
+    let replica = add_replica(&cluster);
+    assert!(matches!(registry(&cluster, "caller").join_votes(replica), Err(RegistryError::MayNotAct(_))));
+    assert!(matches!(registry(&cluster, "seven").join_votes(replica), Ok(Joined::Yes(_))));
+    assert_eq!(forbidden(&mut caller, &[&[7], &[7, SEQUENCE]], b"no vote"), 1);
+
+    let mut seven = connect(&cluster, "seven");
+    assert_eq!(forbidden(&mut seven, &[&[SEQUENCE], &[SEQUENCE, SEQUENCE + 1]], &MAGIC), 0);
+    assert_eq!(forbidden(&mut seven, &[&[SEQUENCE + 1, SEQUENCE], &[SEQUENCE, 7]], &MAGIC), 2);
+}
+
+#[test]
+fn a_reserved_id_that_is_in_use_stays_an_ordinary_participant() {
+    let cluster = Cluster::start_with(1, &RIGHTS);
+    let mut caller = connect(&cluster, "caller");
+    assert_eq!(forbidden(&mut caller, &[&[SEQUENCE]], b"before"), 0);
+    let joined = registry(&cluster, "seven").join_votes(add_replica(&cluster));
+    assert!(matches!(joined, Ok(Joined::No(NoVotes::IdInUse))), "{joined:?}");
+    assert_eq!(forbidden(&mut caller, &[&[SEQUENCE]], b"after"), 0);
+}
+
+#[test]
+fn a_stopped_replica_fails_the_check_until_it_is_retired() {
+    let cluster = Cluster::start_with(1, &RIGHTS);
+    let replica = add_replica(&cluster);
+    let mut seven = registry(&cluster, "seven");
+    seven.join_votes(replica).unwrap();
+    seven.add_cursor(votes::stopped_cursor(replica), CursorOptions::default()).unwrap();
+    let of_nobody = CursorId::new(replica.participant(), "stopped.b").unwrap();
+    assert!(matches!(seven.add_cursor(of_nobody, CursorOptions::default()), Err(RegistryError::MayNotAdminister(_))));
+    for is_remote in [false, true] {
+        wait_check(&cluster, is_remote, 1, &["replica a of participant 7 has stopped", "participant remove"]);
+    }
+
+    let mut operator = registry(&cluster, "local");
+    operator.remove_cursor(replica).unwrap();
+    assert_eq!(operator.cursors().unwrap(), []);
+    wait_check(&cluster, false, 0, &["orders"]);
+}
