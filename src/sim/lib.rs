@@ -209,6 +209,8 @@ use std::fmt;
 
 mod check;
 mod clock;
+mod coroutine;
+mod journaled;
 mod model;
 #[cfg(test)]
 mod mutations;

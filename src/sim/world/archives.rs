@@ -67,7 +67,7 @@ impl std::fmt::Debug for Archives {
 }
 
 /// Gives a process an archive of this size, with few and small buffers.
-pub(super) fn start(roles: &mut Roles, files: Memory, size: u64, random: &mut fastrand::Rng) -> Worker<Memory> {
+pub(crate) fn start(roles: &mut Roles, files: Memory, size: u64, random: &mut fastrand::Rng) -> Worker<Memory> {
     let buffers = Buffers { count: [4, 8][random.usize(0..2)], bytes: [4 << 10, 16 << 10][random.usize(0..2)] };
     let limits = Limits { size, age: Some(Span::secs(3_600)) };
     let (link, worker) = ordain_archive::link(files, limits, random.u64(..), buffers.jobs());

@@ -13,7 +13,7 @@ use crate::{Faults, Schedule};
 
 /// What an address stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Endpoint {
+pub(crate) enum Endpoint {
     /// A server's socket for its peers, after so many moves.
     ForPeers(usize, u16),
     ForClients(usize),
@@ -23,7 +23,7 @@ pub(super) enum Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn address(self) -> SocketAddr {
+    pub(crate) fn address(self) -> SocketAddr {
         let (kind, index, port) = match self {
             Self::ForPeers(server, moves) => (1, server, moves + 1),
             Self::ForClients(server) => (2, server, 1),
@@ -34,7 +34,7 @@ impl Endpoint {
         ([127, kind, high, low], port).into()
     }
 
-    pub(super) fn at(address: SocketAddr) -> Self {
+    pub(crate) fn at(address: SocketAddr) -> Self {
         let [_, kind, high, low] = if let IpAddr::V4(ip) = address.ip() { ip.octets() } else { [0; 4] };
         let index = u16::from_le_bytes([low, high]).into();
         match kind {

@@ -37,12 +37,12 @@ use super::outbox::StepOutput;
 use super::workload::Workload;
 use super::{Faults, Mode, Schedule, Tally};
 
-mod archives;
+pub(crate) mod archives;
 mod bursts;
 mod conditions;
 mod crashes;
 mod data;
-mod datagrams;
+pub(crate) mod datagrams;
 pub(crate) mod disasters;
 mod disks;
 mod distances;
@@ -50,7 +50,7 @@ pub(crate) mod faults;
 mod memory;
 mod replays;
 pub(crate) mod rights;
-mod servers;
+pub(crate) mod servers;
 mod slow;
 mod slow_disks;
 mod storms;
@@ -519,7 +519,7 @@ impl World {
 }
 
 /// Draws the servers' settings. Tables are small, so that they fill up and a schedule is cheap.
-fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
+pub(crate) fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
     let payload = [PAYLOAD_MIN, 640, 1_472][rng.usize(0..3)];
     let body_max = ordain_wire::body_max(payload);
     let limits = Limits {

@@ -59,7 +59,7 @@ impl Server {
     }
 }
 
-pub(super) fn clock_settings(settings: &Settings) -> ordain_clock::Settings {
+pub(crate) fn clock_settings(settings: &Settings) -> ordain_clock::Settings {
     let mutation = Mutation::NONE;
     #[cfg(test)]
     let mutation = crate::mutations::of_clock().unwrap_or(mutation);

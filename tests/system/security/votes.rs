@@ -8,13 +8,8 @@ use crate::support::data::{connect, servers};
 use crate::support::probes::wait_check;
 use crate::support::{Cluster, STEADY};
 
-const RIGHTS: [&str; 5] = [
-    STEADY,
-    "write.allowed=caller=all",
-    "read.allowed=seven=7, caller=7",
-    "act.allowed=seven=7",
-    "admin.allowed=none",
-];
+const RIGHTS: [&str; 5] =
+    [STEADY, "write.allowed=caller=all", "read.allowed=seven=7, caller=7", "act.allowed=seven=7", "admin.allowed=none"];
 const SEQUENCE: u32 = 4_250_000_007;
 const TIMEOUT: Span = Span::secs(60);
 

@@ -19,17 +19,16 @@ use ordain_types::{Instance, NodeId, SERVERS_MAX, ServerSet, majority_of};
 use ordain_wire::history::{Ancestry, Landmark};
 use ordain_wire::transaction::TransactionView;
 
-use self::servers::Server;
 use self::users::User;
 use super::datagrams::Endpoint;
 use crate::check::{Broken, hold};
+use crate::journaled::{MS, Server, Transit};
 use crate::net::{Network, OUTSIDE};
 use crate::{Faults, SERVERS, Schedule, Tally};
 
 const SALT: u64 = 0x6469_7361_7374_6572;
 /// One schedule in so many has disasters.
 const ONE_IN: u32 = 64;
-const MS: u64 = 1_000_000;
 /// The longest wait for anything.
 const LIVENESS_NS: u64 = 20_000 * MS;
 /// The participant that is registered.
@@ -41,13 +40,6 @@ type Order = Vec<(Landmark, Vec<NodeId>)>;
 /// A participant's transactions, or all.
 fn sequence(order: &Order, of: Option<NodeId>) -> impl Iterator<Item = Landmark> {
     order.iter().filter(move |(_, ids)| of.is_none_or(|id| ids.contains(&id))).map(|(landmark, _)| *landmark)
-}
-
-/// A datagram in transit.
-struct Transit {
-    from: SocketAddr,
-    to: Endpoint,
-    bytes: Rc<[u8]>,
 }
 
 /// A cluster and its users.

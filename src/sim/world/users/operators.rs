@@ -1,12 +1,10 @@
 //! Operators: each makes one call of a [`Registry`] or a [`Reader`], and repeats it until it has an outcome.
 //!
 //! These calls block, so each runs as a coroutine, which its waits suspend.
-use std::cell::Cell;
-
-use corosensei::{Coroutine, CoroutineResult, Yielder};
+use corosensei::CoroutineResult;
 use ordain_client::query::Record;
 use ordain_client::{Batch, CursorOptions, QueryError, Reader, Registry, RegistryError};
-use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, ServerId, Span, updated};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, ServerId, Span, updated};
 use ordain_wire::command::{BacklogState, NO_QUOTA, QUOTA_MIN};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::records::{Lookup, Page};
@@ -14,6 +12,7 @@ use ordain_wire::records::{Lookup, Page};
 use super::{NO_TIMEOUT, Process, Program, World};
 use crate::check::told::Asked;
 use crate::check::{Broken, hold};
+use crate::coroutine::{Running, suspend};
 use crate::world::data::WATCHED;
 
 const KIB: u64 = 1 << 10;
@@ -30,7 +29,7 @@ pub(super) enum Call {
 }
 
 #[derive(Debug)]
-enum Returned {
+pub(super) enum Returned {
     /// The registration of one participant, or of all.
     Registered(Asked, Vec<BacklogState>),
     Records(Lookup, Page, Vec<Record>),
@@ -75,52 +74,11 @@ impl Call {
     }
 }
 
-thread_local! {
-    /// That of the coroutine which is running.
-    static YIELDER: Cell<*const Yielder<(), LocalTime>> = const { Cell::new(std::ptr::null()) };
-}
-
-#[expect(unsafe_code, reason = "the library's waits cannot be handed the yielder")]
-fn suspend(until: LocalTime) {
-    let yielder = YIELDER.replace(std::ptr::null());
-    // SAFETY: it is set only while its coroutine runs, on whose stack it lives.
-    unsafe { yielder.as_ref() }.expect("only a coroutine waits").suspend(until);
-    YIELDER.set(yielder);
-}
-
-/// A call that has begun.
-pub(super) struct Running(Coroutine<(), LocalTime, Result<Returned, RegistryError>>);
-
-impl Running {
-    fn new(call: Call, reader: Box<Reader>) -> Self {
-        struct Clear;
-        impl Drop for Clear {
-            fn drop(&mut self) {
-                YIELDER.set(std::ptr::null());
-            }
-        }
-        Self(Coroutine::new(move |yielder, ()| {
-            YIELDER.set(yielder);
-            let _clear = Clear;
-            call.make(*reader)
-        }))
-    }
-}
-
-/// A release build cannot unwind the call. It ends by itself, since the waits of a process that ends are interrupted.
-impl Drop for Running {
-    fn drop(&mut self) {
-        while !self.0.done() {
-            self.0.resume(());
-        }
-    }
-}
-
 #[derive(Default)]
 pub(super) struct Operator {
     number: usize,
     call: Option<Call>,
-    pub(super) running: Option<Running>,
+    pub(super) running: Option<Running<Result<Returned, RegistryError>>>,
     /// How many entries were in the order when the call began.
     began: u64,
     tries: u32,
@@ -183,9 +141,10 @@ impl World {
             let server = ServerId::from_index(self.rng.usize(0..self.servers.len())).filter(|_| it.tries == 1);
             let timeout = if server.is_some() { Span::millis(30 * process.speed) } else { NO_TIMEOUT };
             let reader = process.host.run(|| Reader::open_with(&process.connector, server, timeout));
-            Running::new(call, Box::new(reader.expect("the server exists")))
+            let reader = Box::new(reader.expect("the server exists"));
+            Running::new(move || call.make(*reader))
         });
-        let step = process.host.run(|| running.0.resume(()));
+        let step = process.host.run(|| running.resume());
         self.transmit(process, |_, _| Ok(()))?;
         match step {
             CoroutineResult::Yield(until) => return Ok(process.when(until)),
