@@ -96,8 +96,12 @@ pub use ordain_client::{
 };
 #[doc(inline)]
 pub use ordain_client::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
+#[doc(hidden)]
+pub use ordain_client::{BatchLost, FailCallError, KEEP_RESULTS, VerdictError, Verdicts};
 #[doc(inline)]
-pub use ordain_client::{Call, CallError, Commit, Failure, Record, ServeError, Service, Store, StoreError};
+pub use ordain_client::{
+    Call, CallError, Commit, Difference, Failure, Record, ServeError, Service, Store, StoreError, StoredId,
+};
 #[doc(inline)]
 pub use ordain_keys::{Forwarding, Identity, KeyError};
 #[doc(inline)]

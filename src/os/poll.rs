@@ -92,10 +92,10 @@ impl Interrupter {
         call()
     }
 
-    /// Like [`wait`], for at most three descriptors.
+    /// Like [`wait`], for at most four descriptors.
     fn wait(&self, fds: &[BorrowedFd<'_>], timeout: Duration) -> nix::Result<libc::c_int> {
         let fd = |at| PollFd::new(fds.get(at).copied().unwrap_or(self.0.woken.as_fd()), PollFlags::POLLIN);
-        let mut all: [_; 4] = std::array::from_fn(fd);
+        let mut all: [_; 5] = std::array::from_fn(fd);
         let ready = wait(&mut all[..=fds.len()], timeout)?;
         let is_woken = all[fds.len()].any() == Some(true) && self.0.woken.recv(&mut [0]).is_ok();
         Ok(ready - libc::c_int::from(is_woken))
@@ -140,7 +140,7 @@ pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) 
     let timeout = Duration::from_nanos(until.since(now).min(WAIT_MAX).get());
     // A client may be closed by a destructor, when the thread's own variables are gone.
     let watched = WATCHED.try_with(|watched| watched.borrow().clone()).ok().flatten();
-    let ready = match watched.filter(|_| N <= 3 && !timeout.is_zero()) {
+    let ready = match watched.filter(|_| N <= 4 && !timeout.is_zero()) {
         Some(watched) if watched.take() => return Err(io::ErrorKind::Interrupted.into()),
         Some(watched) => watched.wait(&fds, timeout),
         None => wait(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), timeout),

@@ -223,6 +223,44 @@ pub enum Fix {
     ConfirmAck,
     /// A new reference drops the rate that it had estimated as a follower.
     ResetRate,
+    /// A service's replica gives a result only when it is durable.
+    AnswerAfterCommit,
+    /// A vote is void if its service has voted on one of its calls.
+    FirstVoteCounts,
+    /// A replica votes only when its earlier calls are decided.
+    VoteInTurn,
+    /// A replica reads the votes before it applies a call.
+    ReadVotesFirst,
+    /// A replica stops if its function fails for a call that has succeeded.
+    StopDespiteYes,
+    /// A replica stops if it has applied a call that has failed.
+    StopAfterFailedCall,
+    /// A replica stops if its results are not those of the vote.
+    CompareDigests,
+    /// A replica stops if an earlier process still votes under its name.
+    FindNamesake,
+    /// A replica votes for the calls that it has committed at once.
+    VoteAfterCommit,
+    /// A replica whose function fails waits for its peers before it votes no.
+    DoubtFirst,
+    /// A replica that has read a doubt votes before it commits.
+    HeedDoubt,
+    /// A replica that doubts asks for the result, since a peer may not vote.
+    AskPeers,
+    /// A replica that doubts votes no if its peers stay silent.
+    EndDoubt,
+    /// A replica doubts only if its store can write.
+    TestWrite,
+    /// Shards that commit together wait for each other's votes.
+    CommitTogether,
+    /// A replica's second cursor keeps the votes that it or a peer may need.
+    KeepVotes,
+    /// A replica stores the last vote on which its commits rest.
+    StoreVotePosition,
+    /// A replica does not apply a repeated id.
+    ApplyIdOnce,
+    /// A replica drops the calls in its hand that a restore has lost.
+    CheckHeldCalls,
 }
 
 impl Fix {

@@ -14,9 +14,47 @@ use crate::subscription::bookmark::Bookmark;
 /// Any error of a [`Store`]. It stops the replica.
 pub type StoreError = Box<dyn Error + Send + Sync>;
 
+/// Why a service's function returns no result. Its effects are undone.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Failure {
+    /// The call fails, unless another replica applies it. Its caller then gets this reason.
+    Call(String),
+    /// Something is surely wrong with this replica alone, such as a full disk. It stops, and tries again after a restart.
+    Store(StoreError),
+}
+
+impl From<String> for Failure {
+    fn from(reason: String) -> Self {
+        Self::Call(reason)
+    }
+}
+
+impl From<&str> for Failure {
+    fn from(reason: &str) -> Self {
+        Self::Call(reason.to_owned())
+    }
+}
+
+/// As a [`StoreError`]: the store has rolled back calls that were kept. The replica goes on from [`Store::bookmark`].
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct BatchLost;
+
+impl fmt::Display for BatchLost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the store has rolled back the calls since its last commit")
+    }
+}
+
+impl Error for BatchLost {}
+
 /// Where a replica keeps its effects, its results and its bookmark, so that one commit makes all three durable.
 ///
 /// Effects that are not committed must not outlast the process. A copy of a store starts a new replica.
+///
+/// A store works without the methods that have defaults. With [`Store::find_ids`] it applies an id once, with
+/// [`Store::votes`] it notices a decision that a restore has lost, and with [`Store::test_write`] its outage fails no call.
 pub trait Store {
     /// The bookmark of the last commit; [`Bookmark::START`] before the first.
     ///
@@ -38,7 +76,32 @@ pub trait Store {
         Ok(())
     }
 
-    /// Undoes the effects since the savepoint.
+    /// Like [`Store::keep`], for a store that commits each call by itself. `so_far` has all since the last
+    /// [`Store::commit`], and ends with this call. It need not be durable before the next one.
+    ///
+    /// # Errors
+    /// [`Failure::Call`] if [`Store::check`] would have returned that. [`Store::undo`] follows.
+    fn keep_call(&mut self, _so_far: &Commit<'_>) -> Result<(), Failure> {
+        self.keep().map_err(Failure::Store)
+    }
+
+    /// Checks that the effects since the savepoint could be committed, before the replica votes for them.
+    ///
+    /// # Errors
+    /// [`Failure::Call`] if they break a deferred constraint.
+    fn check(&mut self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Shows that the store can write, after a call has failed and was undone. Earlier calls must stay kept.
+    ///
+    /// # Errors
+    /// If it cannot. The replica then stops, and does not blame the call.
+    fn test_write(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Undoes the effects since the savepoint, also those of a function that has succeeded.
     ///
     /// # Errors
     /// If the store has failed.
@@ -55,6 +118,45 @@ pub trait Store {
     /// # Errors
     /// If it cannot be read.
     fn find(&mut self, order: OrderNo) -> Result<Option<Record>, StoreError>;
+
+    /// The committed [ids](Commit::ids) that have one of these keys, in any order. Implement it at all replicas of a
+    /// service, or at none.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    fn find_ids(&mut self, _keys: &[i64]) -> Result<Vec<StoredId>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    /// [`Commit::votes`] of the last commit; empty before the first.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    fn votes(&mut self) -> Result<String, StoreError> {
+        Ok(String::new())
+    }
+}
+
+/// What a replica stores of a call's id, to know it when it comes again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredId {
+    /// A hash of the id, by which [`Store::find_ids`] looks it up. It is not negative.
+    pub key: i64,
+    /// A hash of the id, the sender, the participants and the data. It is not negative.
+    pub request: i64,
+    /// The call's order number.
+    pub order: OrderNo,
+    /// The call's timestamp.
+    pub ts: Timestamp,
+}
+
+impl StoredId {
+    /// From its stored fields.
+    #[must_use]
+    pub const fn new(key: i64, request: i64, order: OrderNo, ts: Timestamp) -> Self {
+        Self { key, request, order, ts }
+    }
 }
 
 /// What a [`Store`] commits together with the effects.
@@ -65,8 +167,12 @@ pub struct Commit<'a> {
     pub bookmark: Bookmark,
     /// The new records, each with its transaction's timestamp. There may be none.
     pub records: &'a [(Timestamp, Record)],
-    /// If given, the records with an earlier timestamp have expired, and are to be deleted.
+    /// If given, the records and ids with an earlier timestamp have expired, and are to be deleted.
     pub expire_before: Option<Timestamp>,
+    /// The new ids, at most one for each record. One may replace an earlier one with the same key.
+    pub ids: &'a [StoredId],
+    /// The replica's position among its service's votes: up to 255 ASCII characters without quotes. It seldom changes.
+    pub votes: &'a str,
 }
 
 /// What a replica has made of one transaction. Store it as its text, which is ASCII without quotes.

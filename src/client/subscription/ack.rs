@@ -44,7 +44,7 @@ pub(super) struct Acks {
     /// The cursor has none, and its participant has only named ones. The caller was told so.
     lacks_name: bool,
     is_warned: bool,
-    is_urgent: bool,
+    pub(super) is_urgent: bool,
     has_backlog: bool,
     /// The highest number whose refusal the caller was told.
     reported: ParticipantSeq,

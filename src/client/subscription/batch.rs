@@ -68,12 +68,20 @@ impl Batch {
 
     /// The transactions, in their order.
     pub fn iter(&self) -> impl Iterator<Item = Transaction<'_>> {
-        let first = self.position().seq.get() - self.len as u64;
-        split(&self.bytes).zip(1..).map(move |((view, _), count)| {
-            let TransactionView { order, ts, tx, sender, data, .. } = view;
-            let seq = ParticipantSeq::new(first + count);
-            Transaction { order, ts, tx, seq, sender, data, view, bookmark: self.bookmark.after(seq, order, ts, tx) }
-        })
+        split(&self.bytes).enumerate().map(|(index, (view, _))| self.numbered(index, view))
+    }
+
+    /// The transaction with this index, which begins at `offset` bytes, and the offset of the next.
+    pub(crate) fn at(&self, index: usize, offset: usize) -> Option<(Transaction<'_>, usize)> {
+        let (view, len) = split(&self.bytes[offset..]).next()?;
+        Some((self.numbered(index, view), offset + len))
+    }
+
+    fn numbered<'a>(&self, index: usize, view: TransactionView<'a>) -> Transaction<'a> {
+        let TransactionView { order, ts, tx, sender, data, .. } = view;
+        let before = self.position().seq.get() - self.len as u64;
+        let seq = ParticipantSeq::new(before + 1 + index as u64);
+        Transaction { order, ts, tx, seq, sender, data, view, bookmark: self.bookmark.after(seq, order, ts, tx) }
     }
 
     /// The number of transactions.

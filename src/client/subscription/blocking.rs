@@ -156,13 +156,11 @@ impl Subscription {
     pub(crate) fn is_accepted(&mut self) -> Result<bool, SubscriptionError> {
         let now = self.receive()?;
         self.send(now);
-        if self.is_ready() && !self.machine.has_transactions() {
-            self.take(1)?;
-        }
+        self.check()?;
         Ok(self.server().is_some() || self.machine.has_transactions())
     }
 
-    pub(super) fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
+    pub(crate) fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
         self.bad_ack.take().map_or(Ok(()), Err)?;
         if self.machine.acks.take_refusal() {
             return Err(self.machine.acks.refusal());
@@ -175,7 +173,7 @@ impl Subscription {
     }
 
     /// Whether [`Self::take`] has transactions or an error.
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.machine.is_ready() || self.bad_ack.is_some() || self.machine.acks.has_new_refusal() || self.is_too_silent()
     }
 
@@ -254,6 +252,44 @@ impl Subscription {
     /// [`SubscriptionError::Unconfirmed`] if it gave up.
     pub fn close(mut self, wait: Span) -> Result<(), SubscriptionError> {
         self.finish(wait)
+    }
+
+    /// Ends the subscription without waiting for its acknowledgement, which a new one is going to repeat.
+    pub(crate) fn abandon(&mut self) {
+        self.is_closed = true;
+        for outgoing in self.machine.close() {
+            self.transmit(&outgoing);
+        }
+    }
+
+    /// Works without returning transactions, and fails if the cluster has lost one that it has returned.
+    pub(crate) fn keep_up(&mut self) -> Result<(), SubscriptionError> {
+        let now = self.receive()?;
+        self.send(now);
+        self.machine.check_history()
+    }
+
+    /// Returns the error that [`Self::take`] would, unless transactions come before it.
+    pub(crate) fn check(&mut self) -> Result<(), SubscriptionError> {
+        if self.is_ready() && !self.machine.has_transactions() {
+            self.take(1)?;
+        }
+        Ok(())
+    }
+
+    /// For how long no server with a quorum has served it.
+    pub(crate) const fn unserved(&self) -> Span {
+        self.machine.unserved()
+    }
+
+    /// Whether the backlog holds a good part of its quota.
+    pub(crate) const fn is_backlog_filling(&self) -> bool {
+        self.machine.acks.is_urgent
+    }
+
+    /// When it has something to send.
+    pub(crate) fn due(&self) -> LocalTime {
+        self.machine.due()
     }
 
     fn finish(&mut self, wait: Span) -> Result<(), SubscriptionError> {

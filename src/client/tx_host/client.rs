@@ -603,7 +603,7 @@ impl Client {
 
     /// Sends until nothing is left or the socket would block. A failed send counts as a lost datagram, so another
     /// server is asked.
-    pub(super) fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         let Self { machine, cluster, socket, sides, out, send_at, counters, names, .. } = self;
         let now = clock::monotonic();
         loop {

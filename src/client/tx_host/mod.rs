@@ -20,15 +20,15 @@ mod send;
 
 mod async_client;
 mod call;
-mod client;
+pub(crate) mod client;
 mod close;
 pub(crate) mod error;
 mod forward;
 mod open_calls;
-mod options;
+pub(crate) mod options;
 pub(crate) mod place;
 mod retry_tokens;
-mod send_error;
+pub(crate) mod send_error;
 mod undecided;
 mod without_data;
 

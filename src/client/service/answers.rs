@@ -1,0 +1,122 @@
+//! Gives a replica's results and verdicts, and asks for those of others.
+use std::collections::{BTreeMap, VecDeque};
+
+use ordain_types::{NodeId, OrderNo, Span};
+
+use super::error::ServeError;
+use super::store::{Record, Store};
+use crate::outcomes::blocking::Outcomes;
+use crate::outcomes::error::OutcomeError;
+use crate::outcomes::ticket::Ticket;
+use crate::subscription::batch::Transaction;
+
+/// The numbers of the outcomes that a service gives.
+pub(super) const RESULT: u8 = 0;
+pub(super) const VERDICT: u8 = 1;
+/// The most records that are looked up between two batches.
+const LOOKUPS_MAX: usize = 1_000;
+
+/// An outcome, or the reason of the failure in its place.
+type Outcome = Result<Vec<u8>, String>;
+
+#[derive(Debug)]
+enum Question {
+    Open(u32),
+    Answered(Outcome),
+}
+
+#[derive(Debug)]
+pub(super) struct Answers {
+    pub(super) outcomes: Outcomes,
+    /// Committed records that are yet to be given, oldest first.
+    pub(super) committed: VecDeque<Record>,
+    /// The questions about the current call, by participant and number.
+    questions: BTreeMap<(NodeId, u8), Question>,
+    /// The current call's verdict, if that has left. It is stored only with the result.
+    sent_verdict: Option<(Ticket, Vec<u8>)>,
+}
+
+impl Answers {
+    pub(super) const fn new(outcomes: Outcomes) -> Self {
+        Self { outcomes, committed: VecDeque::new(), questions: BTreeMap::new(), sent_verdict: None }
+    }
+
+    /// An outcome of the current call, once it has come. The first use asks for it.
+    pub(super) fn ask(
+        &mut self,
+        call: &Transaction<'_>,
+        participant: NodeId,
+        number: u8,
+    ) -> Result<Option<Outcome>, OutcomeError> {
+        let key = (participant, number);
+        let id = match self.questions.get(&key) {
+            Some(Question::Answered(outcome)) => return Ok(Some(outcome.clone())),
+            Some(Question::Open(id)) => *id,
+            None => self.outcomes.ask(&call.ticket(), participant, number, Span::new(u64::MAX))?,
+        };
+        let outcome = match self.outcomes.take(id) {
+            None => None,
+            Some(Ok(bytes)) => Some(Ok(bytes)),
+            Some(Err(OutcomeError::Failed(reason))) => Some(Err(reason)),
+            Some(Err(error)) => {
+                self.questions.remove(&key);
+                return Err(error);
+            }
+        };
+        self.questions.insert(key, outcome.clone().map_or(Question::Open(id), Question::Answered));
+        Ok(outcome)
+    }
+
+    pub(super) fn send_verdict(&mut self, ticket: Ticket, verdict: Vec<u8>) -> Result<(), OutcomeError> {
+        self.outcomes.queue(&ticket, VERDICT, Ok(&verdict))?;
+        self.sent_verdict = Some((ticket, verdict));
+        Ok(())
+    }
+
+    pub(super) fn sent_verdict(&self) -> Option<&Vec<u8>> {
+        self.sent_verdict.as_ref().map(|(_, verdict)| verdict)
+    }
+
+    /// Forgets the current call.
+    pub(super) fn end_call(&mut self) {
+        self.sent_verdict = None;
+        while let Some((_, question)) = self.questions.pop_first() {
+            if let Question::Open(id) = question {
+                self.outcomes.cancel(id);
+            }
+        }
+    }
+
+    pub(super) fn give(&mut self, record: &Record) -> Result<(), OutcomeError> {
+        self.outcomes.queue(&record.ticket, RESULT, record.result())?;
+        if record.ticket.participants.len() > 1 {
+            self.outcomes.queue(&record.ticket, VERDICT, record.verdict())?;
+        }
+        Ok(())
+    }
+
+    /// Gives the new results up to `through`, and answers the questions that the responder's memory cannot.
+    pub(super) fn answer(&mut self, store: &mut dyn Store, through: OrderNo) -> Result<(), ServeError> {
+        while self.committed.front().is_some_and(|record| record.order() <= through)
+            && let Some(record) = self.committed.pop_front()
+        {
+            self.give(&record)?;
+        }
+        for _ in 0..LOOKUPS_MAX {
+            let Some(question) = self.outcomes.next_question()? else { break };
+            if let Some((ticket, verdict)) = &self.sent_verdict
+                && ticket.order() == question.order
+            {
+                self.outcomes.queue(ticket, VERDICT, Ok(verdict))?;
+            } else if question.number <= VERDICT
+                && question.order <= through
+                && let Some(record) = store.find(question.order)?
+            {
+                let outcome = if question.number == RESULT { record.result() } else { record.verdict() };
+                self.outcomes.queue(&record.ticket, question.number, outcome)?;
+            }
+        }
+        self.outcomes.flush();
+        Ok(())
+    }
+}

@@ -1,0 +1,154 @@
+//! Compares what a replica has made of its calls with the votes (R-FOLLOW), without I/O.
+//!
+//! A call is *settled* once it is decided, and the replica agrees.
+//! **Invariant**: the unsettled calls are consecutive, and end with the last that the replica has finished.
+//! **Limits**: [`UNSETTLED_MAX`] calls.
+use std::collections::VecDeque;
+
+use ordain_os::simulated::Fix;
+use ordain_types::OrderNo;
+
+use super::error::{Difference, ServeError};
+use super::store::Record;
+use super::tally::{Decision, Successes, Tally};
+use super::vote::{Body, CallNo, Rejection, YES_MAX, hash, put_words};
+
+pub(super) const UNSETTLED_MAX: usize = 4 * YES_MAX;
+
+/// What a replica has made of a call.
+#[derive(Clone, Debug)]
+pub(super) enum Effect {
+    /// With its result's digest.
+    Applied(u64),
+    /// The same, or it was a repeat that got its original's result. A record alone does not tell.
+    Answered(u64),
+    Rejected(Rejection),
+}
+
+impl Effect {
+    const fn digest(&self) -> Option<u64> {
+        match self {
+            Self::Applied(digest) | Self::Answered(digest) => Some(*digest),
+            Self::Rejected(_) => None,
+        }
+    }
+}
+
+/// The digest of a call's result and verdict.
+pub(super) fn digest(record: &Record) -> u64 {
+    let result = record.result().unwrap_or_default();
+    let verdict = record.verdict().unwrap_or_default();
+    let mut bytes = Vec::with_capacity(16 + result.len() + verdict.len());
+    put_words(&mut bytes, &[record.order().get(), result.len() as u64]);
+    bytes.extend(result);
+    bytes.extend(verdict);
+    hash(&bytes)
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Audit {
+    settled: CallNo,
+    unsettled: VecDeque<(CallNo, Effect)>,
+}
+
+impl Audit {
+    /// Takes the calls up to this one for settled.
+    pub(super) const fn after(settled: CallNo) -> Self {
+        Self { settled, unsettled: VecDeque::new() }
+    }
+
+    pub(super) const fn settled(&self) -> CallNo {
+        self.settled
+    }
+
+    pub(super) fn unsettled(&self) -> usize {
+        self.unsettled.len()
+    }
+
+    pub(super) fn oldest(&self) -> Option<CallNo> {
+        self.unsettled.front().map(|(call, _)| *call)
+    }
+
+    pub(super) fn push(&mut self, call: CallNo, effect: Effect) {
+        assert!(self.unsettled.back().is_none_or(|(last, _)| last.seq.next() == call.seq), "calls have no gap");
+        assert!(self.unsettled.len() < UNSETTLED_MAX, "a batch begins only if there is room");
+        self.unsettled.push_back((call, effect));
+    }
+
+    /// Settles as many calls as the votes allow. Differences up to `trusted` are passed over.
+    pub(super) fn settle(&mut self, tally: &Tally, trusted: OrderNo) -> Result<(), ServeError> {
+        while let Some((oldest, effect)) = self.unsettled.front() {
+            let (count, compared) = match tally.decision(*oldest) {
+                Decision::Open | Decision::Awaits(_) => break,
+                Decision::Unvoted => (1, Ok(())),
+                Decision::No(rejection) => (1, compare_with_no(*oldest, effect, &rejection)),
+                Decision::Yes(successes) => {
+                    let count = usize::try_from(successes.last.get() - oldest.seq.get() + 1).unwrap_or(usize::MAX);
+                    if count > self.unsettled.len() {
+                        break;
+                    }
+                    (count, self.compare_with_yes(count, successes))
+                }
+            };
+            if oldest.order > trusted {
+                compared?;
+            }
+            self.settled = self.unsettled[count - 1].0;
+            self.unsettled.drain(..count);
+        }
+        Ok(())
+    }
+
+    /// Compares the oldest `count` calls, with which the yes ends.
+    fn compare_with_yes(&self, count: usize, successes: Successes) -> Result<(), ServeError> {
+        let mut sum = 0_u64;
+        for (call, effect) in self.unsettled.range(..count) {
+            if let Effect::Rejected(Rejection::Failed { reason, .. }) = effect {
+                if Fix::StopDespiteYes.is_undone() {
+                    return Ok(());
+                }
+                return Err(ServeError::Differs { order: call.order, how: Difference::Raised(reason.clone()) });
+            }
+            sum = sum.wrapping_add(effect.digest().unwrap_or_default());
+        }
+        // After a start, the yes may begin with calls whose results have expired.
+        let is_whole = self.unsettled[0].0.seq == successes.first;
+        if is_whole && sum != successes.digest && !Fix::CompareDigests.is_undone() {
+            return Err(ServeError::Differs {
+                order: self.unsettled[count - 1].0.order,
+                how: Difference::OtherResults,
+            });
+        }
+        Ok(())
+    }
+
+    /// Whether the service has yet to vote on the oldest unsettled call.
+    pub(super) fn owes_vote(&self, tally: &Tally) -> bool {
+        self.oldest().is_some_and(|call| tally.decision(call) == Decision::Open)
+    }
+
+    /// The vote on the oldest unsettled calls.
+    pub(super) fn next_vote(&self, tally: &Tally) -> Option<Body> {
+        let (first, effect) = self.unsettled.front()?;
+        if let Effect::Rejected(rejection) = effect {
+            return Some(tally.next_for_no(*first, rejection));
+        }
+        let mut last = *first;
+        let mut sum = 0_u64;
+        for (call, effect) in self.unsettled.iter().take(YES_MAX) {
+            // A yes that covered a vetoed call would be void.
+            let Some(digest) = effect.digest().filter(|_| tally.own_vote(*call).is_none()) else { break };
+            last = *call;
+            sum = sum.wrapping_add(digest);
+        }
+        Some(Body::Yes { first: first.seq, last, digest: sum })
+    }
+}
+
+fn compare_with_no(call: CallNo, effect: &Effect, rejection: &Rejection) -> Result<(), ServeError> {
+    match (effect, rejection) {
+        (Effect::Rejected(_), _) | (Effect::Answered(_), Rejection::Repeats(_)) => Ok(()),
+        _ if Fix::StopAfterFailedCall.is_undone() => Ok(()),
+        _ => Err(ServeError::Differs { order: call.order, how: Difference::AppliedFailedCall }),
+    }
+}

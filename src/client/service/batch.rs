@@ -1,0 +1,153 @@
+//! The calls since a replica's last commit, and the ids that they may repeat (R-SERVE, R-ID-ONCE).
+use std::collections::HashMap;
+
+use ordain_os::simulated::Fix;
+use ordain_types::{Span, Timestamp};
+
+use super::settings::Progress;
+use super::store::{Commit, Failure, Record, Store, StoreError, StoredId};
+use super::vote::{hash, put_words};
+use crate::subscription::batch::{Batch, Transaction};
+use crate::subscription::bookmark::Bookmark;
+
+/// The longest time between two deletions of expired results.
+const EXPIRE_EVERY: Span = Span::secs(60);
+
+/// A hash that SQL's signed integers can hold.
+fn short_hash(bytes: &[u8]) -> i64 {
+    (hash(bytes) >> 1).cast_signed()
+}
+
+pub(super) fn key_of(call: &Transaction<'_>) -> i64 {
+    short_hash(&call.tx.bytes())
+}
+
+pub(super) fn id_of(call: &Transaction<'_>) -> StoredId {
+    let mut request = Vec::with_capacity(32 + 8 * call.parts().len() + call.data.len());
+    request.extend(call.tx.bytes());
+    put_words(&mut request, &[call.sender.unwrap_or_default().get(), call.parts().len() as u64]);
+    for (participant, _) in call.parts() {
+        put_words(&mut request, &[participant.get().into()]);
+    }
+    request.extend(call.data);
+    StoredId::new(key_of(call), short_hash(&request), call.order, call.ts)
+}
+
+/// The stored ids that these calls have too, the newest for each key.
+pub(super) fn find_ids(store: &mut dyn Store, calls: &Batch) -> Result<HashMap<i64, StoredId>, StoreError> {
+    let keys: Vec<_> = calls.iter().map(|call| key_of(&call)).collect();
+    let mut found = store.find_ids(&keys)?;
+    found.sort_unstable_by_key(|id| id.order);
+    Ok(found.into_iter().map(|id| (id.key, id)).collect())
+}
+
+#[derive(Debug)]
+pub(super) struct OpenBatch {
+    /// After the last finished call. While the batch is not open, that is committed.
+    pub(super) progress: Progress,
+    /// The text of `progress.votes`.
+    votes: String,
+    records: Vec<(Timestamp, Record)>,
+    ids: Vec<StoredId>,
+    /// The earlier calls that those in hand may repeat, by key.
+    pub(super) originals: HashMap<i64, StoredId>,
+    /// The store has been used since its last commit.
+    pub(super) is_open: bool,
+    expired_at: Timestamp,
+}
+
+impl OpenBatch {
+    pub(super) fn after(progress: Progress) -> Self {
+        Self {
+            progress,
+            votes: progress.votes.map(|position| position.to_string()).unwrap_or_default(),
+            records: Vec::new(),
+            ids: Vec::new(),
+            originals: HashMap::new(),
+            is_open: false,
+            expired_at: Timestamp::default(),
+        }
+    }
+
+    pub(super) fn records(&self) -> &[(Timestamp, Record)] {
+        &self.records
+    }
+
+    /// Notes that the next call's commit rests on this vote.
+    pub(super) fn rest_on(&mut self, vote: Bookmark) {
+        if let Some(position) = &mut self.progress.votes
+            && position.basis.position().seq < vote.position().seq
+            && !Fix::StoreVotePosition.is_undone()
+        {
+            position.basis = vote;
+            self.votes = position.to_string();
+        }
+    }
+
+    /// Finishes a call that has no effects.
+    pub(super) fn add_rejected(&mut self, call: &Transaction<'_>, record: Record, id: Option<StoredId>) {
+        self.is_open = true;
+        self.records.push((call.ts, record));
+        self.progress.bookmark = call.bookmark();
+        if let Some(id) = id {
+            self.ids.push(id);
+            self.originals.insert(id.key, id);
+        }
+    }
+
+    /// Finishes a call whose function has just succeeded, unless the store refuses its effects.
+    pub(super) fn keep(
+        &mut self,
+        store: &mut dyn Store,
+        call: &Transaction<'_>,
+        record: Record,
+        id: StoredId,
+    ) -> Result<(), Failure> {
+        assert!(self.is_open, "the function has run");
+        self.records.push((call.ts, record));
+        self.ids.push(id);
+        if let Err(failure) = store.keep_call(&Commit { bookmark: call.bookmark(), ..self.so_far() }) {
+            self.records.pop();
+            self.ids.pop();
+            return Err(failure);
+        }
+        self.progress.bookmark = call.bookmark();
+        self.originals.insert(id.key, id);
+        Ok(())
+    }
+
+    fn so_far(&self) -> Commit<'_> {
+        Commit {
+            bookmark: self.progress.bookmark,
+            records: &self.records,
+            expire_before: None,
+            ids: &self.ids,
+            votes: &self.votes,
+        }
+    }
+
+    /// Returns the records that have become durable.
+    pub(super) fn commit(
+        &mut self,
+        store: &mut dyn Store,
+        keep_results: Span,
+    ) -> Result<Vec<(Timestamp, Record)>, StoreError> {
+        if self.is_open {
+            let expire_before = self.next_expiry(keep_results);
+            store.commit(&Commit { expire_before, ..self.so_far() })?;
+            self.is_open = false;
+            self.ids.clear();
+        }
+        Ok(std::mem::take(&mut self.records))
+    }
+
+    /// The time before which results have expired, if it is time to delete them.
+    fn next_expiry(&mut self, keep_results: Span) -> Option<Timestamp> {
+        let newest = self.records.last()?.0;
+        if newest.since(self.expired_at) < EXPIRE_EVERY.min(keep_results) {
+            return None;
+        }
+        self.expired_at = newest;
+        Some(Timestamp::new(newest.get().saturating_sub(keep_results.get())))
+    }
+}

@@ -1,0 +1,135 @@
+//! What the cursors tell of a service's other replicas, and the cursor by which this one reports its stop.
+use std::collections::BTreeSet;
+
+use ordain_os::clock;
+use ordain_types::{LocalTime, NodeId, ParticipantSeq, Span};
+use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::votes;
+
+use super::error::ServeError;
+use super::settings::Settings;
+use crate::query::error::QueryError;
+use crate::query::registry::{CursorOptions, Registry, RegistryError};
+
+/// How often a replica that has work lists the cursors.
+const LIST_EVERY: Span = Span::secs(1);
+/// How long a replica that stops tries to report that.
+const REPORT_WAIT: Span = Span::secs(5);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Peer {
+    pub(super) cursor: CursorId,
+    pub(super) acked: ParticipantSeq,
+    /// If not, it runs a release without votes, or has never started.
+    pub(super) votes: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Peers {
+    registry: Registry,
+    own: CursorId,
+    service: NodeId,
+    listed: Vec<Peer>,
+    list_at: LocalTime,
+    /// The service's last call at the last listing.
+    pub(super) last_call: ParticipantSeq,
+    /// Whether this replica was then reported as stopped.
+    pub(super) is_reported: bool,
+    /// Cursors that have passed a call without giving its result. They belong to plain subscribers.
+    readers: BTreeSet<CursorId>,
+    /// The call for which the replica has last waited in vain, unless a peer has been heard since.
+    pub(super) silent_since: Option<ParticipantSeq>,
+}
+
+/// `None` for a failure that a later attempt can mend. One that lasts shows in the subscriptions too.
+fn or_later<T>(result: Result<T, RegistryError>) -> Result<Option<T>, ServeError> {
+    match result {
+        Err(RegistryError::Query(QueryError::Io(error))) => Err(error.into()),
+        result => Ok(result.ok()),
+    }
+}
+
+impl Peers {
+    pub(super) fn open(registry: Registry, settings: &Settings) -> Result<Self, RegistryError> {
+        let mut peers = Self {
+            registry,
+            own: settings.cursor,
+            service: settings.service,
+            listed: Vec::new(),
+            list_at: LocalTime::default(),
+            last_call: ParticipantSeq::default(),
+            is_reported: false,
+            readers: BTreeSet::new(),
+            silent_since: None,
+        };
+        peers.list()?;
+        Ok(peers)
+    }
+
+    fn list(&mut self) -> Result<(), RegistryError> {
+        let cursors = self.registry.cursors_of(self.service)?;
+        let is_peer = |cursor: CursorId| cursor.is_named() && cursor != self.own && !votes::is_stopped(cursor);
+        let others: Vec<_> = cursors.iter().filter(|state| is_peer(state.cursor)).collect();
+        let voters = match votes::sequence_of(self.service) {
+            Some(sequence) if !others.is_empty() => self.registry.cursors_of(sequence)?,
+            _ => Vec::new(),
+        };
+        self.listed.clear();
+        for state in others {
+            let votes = voters.iter().any(|voter| Some(voter.cursor) == votes::vote_cursor(state.cursor));
+            self.listed.push(Peer { cursor: state.cursor, acked: state.acked, votes });
+        }
+        self.is_reported = cursors.iter().any(|state| state.cursor == votes::stopped_cursor(self.own));
+        self.last_call = cursors.first().map_or(self.last_call, |state| state.last);
+        Ok(())
+    }
+
+    /// Lists the cursors again. `None` if the servers do not answer now.
+    pub(super) fn refresh(&mut self) -> Result<Option<&mut Self>, ServeError> {
+        let listed = or_later(self.list())?;
+        self.list_at = clock::monotonic().plus(LIST_EVERY);
+        Ok(listed.map(|()| self))
+    }
+
+    pub(super) fn is_stale(&self, now: LocalTime) -> bool {
+        now >= self.list_at
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Peer> {
+        self.listed.iter().filter(|peer| peer.votes || !self.readers.contains(&peer.cursor))
+    }
+
+    /// Whether a peer may have something to say about a doubt.
+    pub(super) fn may_answer(&self) -> bool {
+        self.iter().any(|peer| self.silent_since.is_none_or(|call| peer.acked >= call))
+    }
+
+    /// A number that grows whenever a peer comes nearer to `call`.
+    pub(super) fn progress_towards(&self, call: ParticipantSeq) -> u64 {
+        self.iter().map(|peer| peer.acked.min(call).get()).fold(0, u64::saturating_add)
+    }
+
+    /// Notes that no peer has answered a doubt about `call`.
+    pub(super) fn note_silence(&mut self, call: ParticipantSeq) {
+        self.silent_since = Some(call);
+        self.readers =
+            self.listed.iter().filter(|peer| !peer.votes && peer.acked >= call).map(|peer| peer.cursor).collect();
+    }
+
+    pub(super) fn withdraw_report(&mut self) -> Result<(), ServeError> {
+        // If this fails, the next listing shows the report again.
+        self.is_reported = false;
+        or_later(self.registry.remove_cursor(votes::stopped_cursor(self.own))).map(drop)
+    }
+}
+
+/// Makes `ordain status --check` fail.
+pub(super) fn report_stop(settings: &Settings) {
+    let report = || {
+        let mut registry = Registry::from(settings.connector.reader(REPORT_WAIT)?);
+        registry.add_cursor(votes::stopped_cursor(settings.cursor), CursorOptions::default())
+    };
+    if let Err(error) = report() {
+        settings.warn(format_args!("its stop could not be reported to the servers: {error}"));
+    }
+}

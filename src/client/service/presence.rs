@@ -1,0 +1,93 @@
+//! Keeps a replica known to the servers while its function or its store takes long, and names a call that hangs.
+//!
+//! **Why a thread.** The servers forget a responder after 3 s, and would then tell callers that no replica runs. This
+//! thread listens in its place. It gives no result and casts no vote, so the simulator does without it.
+use std::io;
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use ordain_os::{clock, poll, simulated};
+use ordain_types::{LocalTime, ParticipantSeq, Span};
+
+use super::settings::Settings;
+use crate::io_thread::{IoThread, must_end};
+use crate::warnings::Warnings;
+
+const LOOK_EVERY: Span = Span::millis(250);
+const BUSY_AFTER: Span = Span::millis(500);
+
+/// Each field is 0 if there is no such thing.
+#[derive(Debug, Default)]
+struct Activity {
+    turn_begun_at: AtomicU64,
+    running_call: AtomicU64,
+}
+
+#[derive(Debug)]
+pub(super) struct Presence {
+    activity: Arc<Activity>,
+    _thread: Option<IoThread>,
+}
+
+impl Presence {
+    pub(super) fn start(settings: &Settings) -> io::Result<Self> {
+        let activity = Arc::new(Activity::default());
+        if !settings.connector.has_threads || simulated::is_running() {
+            return Ok(Self { activity, _thread: None });
+        }
+        let watched = Arc::clone(&activity);
+        let settings = settings.clone();
+        let thread = IoThread::start("ordain-presence", move |woken| {
+            if let Err(error) = watch(&settings, &watched, woken) {
+                settings.warn(format_args!("callers may take it for absent during long calls: {error}"));
+            }
+        })?;
+        Ok(Self { activity, _thread: Some(thread) })
+    }
+
+    pub(super) fn set_turn(&self, begun_at: Option<LocalTime>) {
+        // Relaxed: `watch` reads nothing that depends on it.
+        self.activity.turn_begun_at.store(begun_at.unwrap_or_default().get(), Ordering::Relaxed);
+    }
+
+    pub(super) fn set_running(&self, call: Option<ParticipantSeq>) {
+        // Relaxed: as in `set_turn`.
+        self.activity.running_call.store(call.unwrap_or_default().get(), Ordering::Relaxed);
+    }
+}
+
+fn watch(settings: &Settings, activity: &Activity, woken: &UnixStream) -> io::Result<()> {
+    let mut stand_in = None;
+    let mut warnings = Warnings::default();
+    while !must_end(woken) {
+        let now = clock::monotonic();
+        // Relaxed: see `Presence::set_turn`.
+        let begun_at = activity.turn_begun_at.load(Ordering::Relaxed);
+        let busy_for = if begun_at == 0 { Span::default() } else { now.since(LocalTime::new(begun_at)) };
+        if busy_for < BUSY_AFTER {
+            stand_in = None;
+        } else if stand_in.is_none() {
+            stand_in = Some(settings.connector.outcomes(Some(settings.service)).map_err(io::Error::other)?);
+        }
+        // Relaxed: see `Presence::set_running`.
+        let call = activity.running_call.load(Ordering::Relaxed);
+        if warnings.is_due(busy_for) && call != 0 {
+            settings.warn(format_args!(
+                "the function has run for {} s on call {call}. If it hangs at every replica, run `ordain participant \
+                 fail {} {call}`, and restart them",
+                busy_for.get() / Span::secs(1).get(),
+                settings.service
+            ));
+        }
+        let until = now.plus(LOOK_EVERY);
+        if let Some(responder) = &mut stand_in {
+            responder.poll(Span::default())?;
+            poll::any_readable([woken.as_fd(), responder.as_fd()], until.min(responder.due()))?;
+        } else {
+            poll::readable(woken.as_fd(), until)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,495 @@
+//! A replica's loop: receives, applies a batch, commits, answers, votes and acknowledges.
+//!
+//! **Invariants**: between two turns no batch is open. Calls and votes are of one instance of the order.
+//! **Limits**: a batch has [`BATCH_MAX`] calls, and begins none after [`BATCH_TIME`].
+use std::os::fd::AsFd as _;
+
+use ordain_os::simulated::Fix;
+use ordain_os::{clock, poll};
+use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span};
+
+use super::answers::Answers;
+use super::attempt::{Attempt, Next, Program, Turn};
+use super::audit::{Audit, UNSETTLED_MAX};
+use super::batch::{OpenBatch, find_ids};
+use super::error::ServeError;
+use super::peers::report_stop;
+use super::settings::{Progress, Settings};
+use super::start::{REGISTRY_WAIT, Start, Started};
+use super::store::Store;
+use super::vote::{CallNo, YES_MAX};
+use super::voter::Voter;
+use crate::query::registry::{Registry, RegistryError};
+use crate::query::votes::{Joined, NoVotes};
+use crate::subscription::batch::{Batch, Transaction};
+use crate::subscription::blocking::Subscription;
+use crate::subscription::bookmark::Position;
+
+const BATCH_MAX: usize = YES_MAX;
+const BATCH_TIME: Span = Span::millis(100);
+/// How long an open batch waits for the votes on one call.
+const HOLD_MAX: Span = Span::millis(50);
+/// A yes waits this long for more calls, unless it has so many, or the backlog is filling up.
+const YES_AFTER: Span = Span::millis(20);
+const YES_WORTH: usize = 256;
+/// The longest sleep while something is unfinished, and otherwise. The replica's own timers are no finer.
+const BUSY_TICK: Span = Span::millis(20);
+const IDLE_TICK: Span = Span::millis(250);
+/// How often a replica without votes asks whether the servers have been upgraded.
+const REJOIN_EVERY: Span = Span::secs(10);
+/// The longest that a replica which ends waits for its last vote.
+const CLOSE_WAIT: Span = Span::secs(2);
+
+/// The calls that the subscription has returned, and which of them is next.
+#[derive(Debug)]
+struct Hand {
+    calls: Batch,
+    index: usize,
+    offset: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) settings: Settings,
+    calls: Subscription,
+    answers: Answers,
+    /// Until the replica has started. That sets the fields below.
+    start: Option<Start>,
+    instance: Instance,
+    voter: Option<Box<Voter>>,
+    audit: Audit,
+    batch: OpenBatch,
+    hand: Option<Hand>,
+    attempt: Option<Attempt>,
+    /// The last call that was committed at the start.
+    started_after: ParticipantSeq,
+    /// Doubles with each batch after a start. If a call kills the process, a few restarts bring its cursor right before it.
+    batch_max: usize,
+    yes_at: LocalTime,
+    rejoin_at: LocalTime,
+    /// The next turn has work, whether or not anything arrives.
+    has_work: bool,
+    has_stopped: bool,
+}
+
+impl Replica {
+    pub(super) fn open(mut settings: Settings, mut progress: Progress) -> Result<Self, ServeError> {
+        let calls = settings.connector.subscribe_at(settings.cursor, progress.bookmark)?;
+        let answers = Answers::new(settings.connector.outcomes(Some(settings.service))?);
+        // From here on the bookmark says which instance is expected, and follows a restore.
+        progress.bookmark = calls.bookmark();
+        settings.connector.instance = Instance::NONE;
+        // Votes need no sender's order, in which one failure would stop them all.
+        settings.connector.is_in_order = false;
+        Ok(Self {
+            settings,
+            calls,
+            answers,
+            start: Some(Start::new(progress)),
+            instance: Instance::NONE,
+            voter: None,
+            audit: Audit::default(),
+            batch: OpenBatch::after(progress),
+            hand: None,
+            attempt: None,
+            started_after: ParticipantSeq::default(),
+            batch_max: 1,
+            yes_at: LocalTime::NEVER,
+            rejoin_at: LocalTime::NEVER,
+            has_work: false,
+            has_stopped: false,
+        })
+    }
+
+    /// Does what can be done now, and returns the number of calls that it has committed.
+    pub(super) fn turn(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
+        if self.has_stopped || self.batch.is_open {
+            return Err(ServeError::Store(
+                "it has stopped amid a batch; roll it back, and open the service again".into(),
+            ));
+        }
+        self.has_work = false;
+        let error = match self.work(program) {
+            Ok(count) => return Ok(count),
+            Err(error) => error,
+        };
+        if error.is_lost_batch() {
+            self.start_again(Progress::read(program.store())?)?;
+            return Ok(0);
+        }
+        if error.is_loss() && self.start.is_none() && !self.batch.is_open {
+            // The start finds out whether the store is affected, or only what the replica had read ahead.
+            self.start_again(self.batch.progress)?;
+            return Ok(0);
+        }
+        if error.is_reported() {
+            self.has_stopped = true;
+            report_stop(&self.settings);
+        }
+        Err(error)
+    }
+
+    fn start_again(&mut self, progress: Progress) -> Result<(), ServeError> {
+        self.batch = OpenBatch::after(progress);
+        self.start = Some(Start::new(progress));
+        self.voter = None;
+        self.attempt = None;
+        self.answers.end_call();
+        self.answers.committed.clear();
+        self.read_again()
+    }
+
+    /// Drops the calls in hand, and subscribes after the last commit.
+    fn read_again(&mut self) -> Result<(), ServeError> {
+        let calls = self.settings.connector.subscribe_at(self.settings.cursor, self.batch.progress.bookmark)?;
+        self.calls.abandon();
+        self.calls = calls;
+        self.hand = None;
+        self.has_work = true;
+        Ok(())
+    }
+
+    fn on_started(&mut self, progress: Progress, started: Started) {
+        self.start = None;
+        self.instance = self.calls.position().instance;
+        self.batch = OpenBatch::after(Progress { bookmark: self.calls.bookmark(), ..progress });
+        self.started_after = progress.bookmark.position().seq;
+        self.rejoin_at = LocalTime::NEVER;
+        match started {
+            Started::Voting(voter, audit) => {
+                self.voter = Some(voter);
+                self.audit = audit;
+            }
+            Started::WithoutVotes(why) => {
+                self.settings.warn(format_args!(
+                    "it runs without votes, so replicas that differ may go unnoticed, and a late retry needs its token: {why}"
+                ));
+                self.audit = Audit::after(progress.bookmark.into());
+                self.batch_max = BATCH_MAX;
+                if why == NoVotes::OldServers {
+                    self.rejoin_at = clock::monotonic().plus(REJOIN_EVERY);
+                }
+            }
+        }
+    }
+
+    fn work(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
+        if let Some(start) = &mut self.start {
+            let Some(started) = start.poll(&self.settings, &mut self.calls, program.store())? else { return Ok(0) };
+            let progress = start.progress;
+            self.on_started(progress, started);
+        }
+        self.receive()?;
+        if self.has_other_history() || self.can_rejoin()? {
+            self.start_again(self.batch.progress)?;
+            return Ok(0);
+        }
+        self.answer(program.store())?;
+        self.acknowledge()?;
+        self.fetch(program.store())?;
+        let count = if self.may_apply()? { self.apply_batch(program)? } else { 0 };
+        self.vote_on_finished()?;
+        Ok(count)
+    }
+
+    fn skips_history_check(&self) -> bool {
+        Fix::CheckHeldCalls.is_undone() && self.hand.is_some()
+    }
+
+    fn has_other_history(&self) -> bool {
+        let of_votes = self.voter.as_ref().is_some_and(|voter| voter.has_other_history());
+        (of_votes || self.calls.position().instance != self.instance) && !self.skips_history_check()
+    }
+
+    fn can_rejoin(&mut self) -> Result<bool, ServeError> {
+        if self.rejoin_at == LocalTime::NEVER || clock::monotonic() < self.rejoin_at {
+            return Ok(false);
+        }
+        self.rejoin_at = clock::monotonic().plus(REJOIN_EVERY);
+        let reader = self.settings.connector.reader(REGISTRY_WAIT).map_err(RegistryError::Query);
+        let joined = reader.and_then(|reader| Registry::from(reader).join_votes(self.settings.cursor));
+        match joined.map_err(ServeError::of_registry) {
+            Err(error @ ServeError::Io(_)) => Err(error),
+            joined => Ok(matches!(joined, Ok(Joined::Yes(_)))),
+        }
+    }
+
+    /// Handles what has arrived, and compares the finished calls with the votes.
+    fn receive(&mut self) -> Result<(), ServeError> {
+        let kept_up = self.calls.keep_up();
+        if !self.skips_history_check() {
+            kept_up?;
+        }
+        if let Some(voter) = &mut self.voter {
+            voter.receive(&self.settings, self.audit.settled())?;
+            self.audit.settle(&voter.tally, self.settings.trust_through)?;
+        }
+        if self.may_answer() {
+            self.answers.outcomes.poll(Span::default())?;
+        }
+        Ok(())
+    }
+
+    /// A replica that does not know the votes may hold results that they have overruled.
+    fn may_answer(&self) -> bool {
+        let finished = self.batch.progress.bookmark.position().seq;
+        self.voter.as_ref().is_none_or(|voter| voter.is_served() && voter.has_read_for(finished))
+    }
+
+    fn owes_vote(&self) -> bool {
+        self.voter.as_ref().is_some_and(|voter| self.audit.owes_vote(&voter.tally))
+    }
+
+    fn answer(&mut self, store: &mut dyn Store) -> Result<(), ServeError> {
+        assert!(!self.batch.is_open, "only what is committed is answered");
+        if !self.may_answer() {
+            return Ok(());
+        }
+        let committed = CallNo::from(self.batch.progress.bookmark);
+        let through = match self.audit.oldest() {
+            // The service has voted on these calls, and the comparison is not complete.
+            Some(oldest) if !self.owes_vote() => OrderNo::new(oldest.order.get() - 1),
+            // A bookmark that was made from a bare position has no order number.
+            _ if committed.order == OrderNo::default() => OrderNo::new(u64::MAX),
+            _ => committed.order,
+        };
+        self.answers.answer(store, through)
+    }
+
+    /// Moves both cursors. The first keeps the unsettled calls, which a restart reads again.
+    fn acknowledge(&mut self) -> Result<(), ServeError> {
+        assert!(!self.batch.is_open, "only what is committed is acknowledged");
+        if self.skips_history_check() {
+            return Ok(());
+        }
+        let settled = self.audit.settled();
+        self.calls.acknowledge(Position::new(self.instance, settled.seq).into())?;
+        let Some(voter) = self.voter.as_mut().filter(|voter| voter.is_served()) else { return Ok(()) };
+        voter.acknowledge(settled)?;
+        let has_got_further = settled.seq > self.started_after || settled.seq >= voter.peers.last_call;
+        if voter.peers.is_reported && has_got_further {
+            voter.peers.withdraw_report()?;
+        }
+        Ok(())
+    }
+
+    /// R-AT-ONCE: sends the yes for the calls that were kept without one.
+    fn vote_on_finished(&mut self) -> Result<(), ServeError> {
+        let is_awaited = self.attempt.is_some() || self.batch_max < BATCH_MAX;
+        let Some(voter) = self.voter.as_mut().filter(|voter| self.audit.owes_vote(&voter.tally)) else {
+            self.yes_at = LocalTime::NEVER;
+            return Ok(());
+        };
+        if !voter.can_send() || !voter.has_read_for(self.batch.progress.bookmark.position().seq) {
+            return Ok(());
+        }
+        let now = clock::monotonic();
+        self.yes_at = self.yes_at.min(now.plus(YES_AFTER));
+        let is_due = now >= self.yes_at || self.audit.unsettled() >= YES_WORTH || self.calls.is_backlog_filling();
+        if (is_awaited || (is_due && !Fix::VoteAfterCommit.is_undone()))
+            && let Some(vote) = self.audit.next_vote(&voter.tally)
+        {
+            voter.send(vote, &[])?;
+            self.yes_at = LocalTime::NEVER;
+        }
+        Ok(())
+    }
+
+    fn fetch(&mut self, store: &mut dyn Store) -> Result<(), ServeError> {
+        // The calls that came after the start have killed no earlier process.
+        if self.voter.as_ref().is_some_and(|voter| self.audit.settled().seq >= voter.peers.last_call) {
+            self.batch_max = BATCH_MAX;
+        }
+        if self.hand.is_some() {
+            // A replica that waits must still hear that its cursor or its order is gone.
+            return Ok(self.calls.check()?);
+        }
+        let calls = self.calls.take(BATCH_MAX)?;
+        if !calls.is_empty() {
+            // Without these calls, the replica could not go on.
+            self.batch.originals = find_ids(store, &calls).inspect_err(|_| self.has_stopped = true)?;
+            self.hand = Some(Hand { calls, index: 0, offset: 0 });
+        }
+        Ok(())
+    }
+
+    fn may_apply(&mut self) -> Result<bool, ServeError> {
+        if self.hand.is_none() || self.audit.unsettled() + BATCH_MAX > UNSETTLED_MAX {
+            return Ok(false);
+        }
+        if self.skips_history_check() {
+            return Ok(true);
+        }
+        if self.batch_max < BATCH_MAX && self.attempt.is_none() {
+            if self.owes_vote() {
+                return Ok(false);
+            }
+            self.calls.wait_acked(HOLD_MAX)?;
+        }
+        // While no server confirms the calls in hand, a restore may be losing them.
+        Ok(self.calls.server().is_some())
+    }
+
+    fn apply_batch(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
+        let Some(mut hand) = self.hand.take() else { return Ok(0) };
+        let begun_at = clock::monotonic();
+        let ended = self.apply_calls(&mut hand, program, begun_at);
+        self.hand = Some(hand).filter(|hand| hand.index < hand.calls.len());
+        // An interrupted wait, or a loss that no kept call can be part of, leaves the batch sound.
+        let next = match ended {
+            Err(error) if error.is_loss() && self.batch.records().is_empty() => Err(error),
+            Err(error @ ServeError::Io(_)) => Err(error),
+            ended => Ok(ended?),
+        };
+        if let Some(attempt) = &mut self.attempt {
+            attempt.release(program.store())?;
+        }
+        let count = self.commit(program.store())?;
+        if count > 0 {
+            self.batch_max = (2 * self.batch_max).min(BATCH_MAX);
+            self.yes_at = self.yes_at.min(begun_at.plus(YES_AFTER));
+        }
+        let next = next?;
+        self.answer(program.store())?;
+        self.has_work = matches!(next, Next::Finished | Next::Commit);
+        if next == Next::ReadAgain {
+            self.read_again()?;
+        }
+        self.acknowledge()?;
+        Ok(count)
+    }
+
+    fn commit(&mut self, store: &mut dyn Store) -> Result<usize, ServeError> {
+        if Fix::AnswerAfterCommit.is_undone() {
+            for (_, record) in self.batch.records() {
+                self.answers.give(record)?;
+            }
+            self.answers.outcomes.flush();
+        }
+        let records = self.batch.commit(store, self.settings.keep_results)?;
+        let count = records.len();
+        self.answers.committed.extend(records.into_iter().map(|(_, record)| record));
+        Ok(count)
+    }
+
+    /// Returns what has ended the batch.
+    fn apply_calls(
+        &mut self,
+        hand: &mut Hand,
+        program: &mut dyn Program,
+        begun_at: LocalTime,
+    ) -> Result<Next, ServeError> {
+        while let Some((call, next_offset)) = hand.calls.at(hand.index, hand.offset) {
+            let now = clock::monotonic();
+            if self.batch.records().len() >= self.batch_max || now.since(begun_at) >= BATCH_TIME {
+                break;
+            }
+            let next = self.apply_call(call, program, now)?;
+            if next != Next::Finished {
+                return Ok(next);
+            }
+            self.attempt = None;
+            self.answers.end_call();
+            hand.index += 1;
+            hand.offset = next_offset;
+        }
+        Ok(Next::Finished)
+    }
+
+    fn apply_call(
+        &mut self,
+        call: Transaction<'_>,
+        program: &mut dyn Program,
+        now: LocalTime,
+    ) -> Result<Next, ServeError> {
+        // The calls were read again, and a rollback has put another in this place.
+        if self.attempt.as_ref().is_some_and(|attempt| attempt.landmark != call.bookmark().landmark) {
+            self.attempt = None;
+            self.answers.end_call();
+        }
+        let mut hold_until = LocalTime::NEVER;
+        loop {
+            let mut turn = Turn {
+                call,
+                attempt: self.attempt.get_or_insert_with(|| Attempt::new(&call, &self.settings.together, now)),
+                settings: &self.settings,
+                program,
+                batch: &mut self.batch,
+                audit: &mut self.audit,
+                answers: &mut self.answers,
+                voter: self.voter.as_deref_mut(),
+            };
+            match turn.step()? {
+                Next::Again => continue,
+                // This saves a sync and a second run of the function.
+                Next::AwaitVotes if self.batch.is_open => {}
+                next => return Ok(next),
+            }
+            let now = clock::monotonic();
+            hold_until = hold_until.min(now.plus(HOLD_MAX));
+            if now >= hold_until || self.has_other_history() {
+                return Ok(Next::AwaitVotes);
+            }
+            self.vote_on_finished()?;
+            self.await_datagram(hold_until)?;
+            self.receive()?;
+        }
+    }
+
+    /// Waits until the next turn has something to do, or until `until`.
+    pub(super) fn sleep(&self, until: LocalTime) -> Result<(), ServeError> {
+        if let Some(start) = &self.start {
+            return start.sleep(&self.calls, until);
+        }
+        let has_calls = self.hand.is_none() && self.calls.is_ready();
+        let has_questions = self.may_answer() && self.answers.outcomes.has_question();
+        if self.has_work || has_calls || has_questions {
+            return Ok(());
+        }
+        let tick = if self.hand.is_some() || self.audit.unsettled() > 0 { BUSY_TICK } else { IDLE_TICK };
+        self.await_datagram(until.min(clock::monotonic().plus(tick)))
+    }
+
+    fn await_datagram(&self, until: LocalTime) -> Result<(), ServeError> {
+        // A socket that `receive` does not read must not end the wait, so the first stands in for it.
+        let mut fds = [self.calls.as_fd(); 4];
+        let mut until = until.min(self.calls.due());
+        if self.may_answer() {
+            fds[1] = self.answers.outcomes.as_fd();
+            until = until.min(self.answers.outcomes.due());
+        }
+        if let Some(voter) = &self.voter {
+            fds[2..].copy_from_slice(&voter.fds());
+            until = until.min(voter.due(self.audit.settled()));
+        }
+        poll::any_readable(fds, until)?;
+        Ok(())
+    }
+
+    /// Sends the last yes, so that a later replica finds it, and the cursor shows all that is committed.
+    fn close(&mut self) -> Result<(), ServeError> {
+        let until = clock::monotonic().plus(CLOSE_WAIT);
+        while self.owes_vote() && !self.has_other_history() && clock::monotonic() < until {
+            self.yes_at = LocalTime::default();
+            self.vote_on_finished()?;
+            self.await_datagram(until.min(clock::monotonic().plus(BUSY_TICK)))?;
+            self.receive()?;
+        }
+        Ok(self.calls.acknowledge(Position::new(self.instance, self.audit.settled().seq).into())?)
+    }
+}
+
+impl Drop for Replica {
+    fn drop(&mut self) {
+        if self.start.is_some() || self.has_stopped || self.batch.is_open {
+            return;
+        }
+        // After any other error, the next start makes up for the vote.
+        if let Err(error) = self.close()
+            && error.is_reported()
+        {
+            self.settings.warn(error);
+            report_stop(&self.settings);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Finds where a reader can begin in a vote sequence.
+//!
+//! Whether a vote is void depends on the votes before it. So each message carries a [`Checkpoint`], and a reader takes the
+//! first that it can use. That works for any copy of a store, however old, whose votes the servers still have.
+use ordain_types::{NodeId, ParticipantSeq, Span};
+use ordain_wire::command::BacklogState;
+use ordain_wire::data::votes;
+
+use super::error::ServeError;
+use super::vote::{CallNo, Checkpoint, Message, YES_MAX};
+use crate::connector::Connector;
+use crate::subscription::blocking::Subscription;
+use crate::subscription::bookmark::Position;
+
+/// Subscribes after `after`, or from the oldest transaction that is retained, without a cursor.
+pub(super) fn read_retained(
+    connector: &Connector,
+    participant: NodeId,
+    after: ParticipantSeq,
+) -> Result<Subscription, ServeError> {
+    let may_skip = true;
+    Ok(Subscription::open_with(connector, Some(participant), Position::new(connector.instance, after), None, may_skip)?)
+}
+
+#[derive(Debug)]
+pub(super) struct Search {
+    connector: Connector,
+    pub(super) subscription: Subscription,
+    /// The vote sequence, where the search has begun, and where it ends.
+    sequence: NodeId,
+    begun: ParticipantSeq,
+    last: ParticipantSeq,
+    /// The reader needs the votes on the calls after this one.
+    applied: CallNo,
+    /// The number before the first message that has come.
+    retained_after: Option<ParticipantSeq>,
+    has_seen_vote: bool,
+}
+
+impl Search {
+    /// Looks first after a vote cursor, and then in all that is retained.
+    pub(super) fn open(connector: Connector, cursor: &BacklogState, applied: CallNo) -> Result<Self, ServeError> {
+        Ok(Self {
+            subscription: read_retained(&connector, cursor.id, cursor.acked)?,
+            connector,
+            sequence: cursor.id,
+            begun: cursor.acked,
+            last: cursor.last,
+            applied,
+            retained_after: None,
+            has_seen_vote: false,
+        })
+    }
+
+    /// `None` while it has to read on.
+    pub(super) fn poll(&mut self, wait: Span) -> Result<Option<Checkpoint>, ServeError> {
+        let start = ParticipantSeq::default();
+        let batch = self.subscription.next_batch(YES_MAX, wait)?;
+        let mut is_exhausted = batch.position().seq >= self.last;
+        for transaction in batch.iter() {
+            let retained_after = *self.retained_after.get_or_insert(ParticipantSeq::new(transaction.seq.get() - 1));
+            if retained_after == start {
+                return Ok(Some(Checkpoint::default()));
+            }
+            let is_own = |message: &Message| votes::sequence_of(message.service) == Some(self.sequence);
+            let Some(Message { checkpoint, .. }) = Message::of(&transaction).filter(is_own) else { continue };
+            self.has_seen_vote = true;
+            if (retained_after..transaction.seq).contains(&checkpoint.read) && checkpoint.suffices_after(self.applied) {
+                return Ok(Some(checkpoint));
+            }
+            is_exhausted |= checkpoint.voted > self.applied.seq;
+        }
+        if !is_exhausted {
+            return Ok(None);
+        }
+        if self.begun > start {
+            // The store is older than the cursor.
+            self.begun = start;
+            self.retained_after = None;
+            self.subscription = read_retained(&self.connector, self.sequence, start)?;
+            return Ok(None);
+        }
+        if self.has_seen_vote {
+            return Err(ServeError::VotesGone);
+        }
+        // The service has never voted, or all its replicas were removed long ago.
+        Ok(Some(Checkpoint { read: self.retained_after.unwrap_or(self.last), ..Checkpoint::default() }))
+    }
+}

@@ -1,0 +1,256 @@
+//! What a replica does before it applies or answers anything, and again after a restore.
+use std::os::fd::AsFd as _;
+
+use ordain_os::{clock, poll};
+use ordain_types::{Instance, LocalTime, ParticipantSeq, Span};
+use ordain_wire::data::votes;
+
+use super::audit::{Audit, Effect, UNSETTLED_MAX, digest};
+use super::batch::{find_ids, key_of};
+use super::error::ServeError;
+use super::peers::Peers;
+use super::search::{Search, read_retained};
+use super::settings::{Progress, Settings, VotePosition};
+use super::store::{Record, Store};
+use super::vote::{CallNo, Checkpoint, Rejection, YES_MAX};
+use super::voter::{Membership, Voter};
+use crate::query::error::QueryError;
+use crate::query::registry::{CursorOptions, Registry, RegistryError};
+use crate::query::votes::{Joined, NoVotes};
+use crate::subscription::blocking::Subscription;
+use crate::subscription::bookmark::Bookmark;
+use crate::subscription::error::SubscriptionError;
+use crate::warnings::Warnings;
+
+/// How long one call of the registry may take, and the pause before the next attempt to join.
+pub(super) const REGISTRY_WAIT: Span = Span::secs(1);
+const JOIN_EVERY: Span = Span::millis(50);
+
+/// The steps, in their order.
+#[derive(Debug)]
+enum Step {
+    /// Until a server accepts the bookmark. One from beyond a cut would start the cursor too late.
+    CheckBookmark,
+    /// Until one accepts the last vote on which the store rests.
+    CheckBasis(Box<Subscription>),
+    /// Adds the cursors, from this time on.
+    Join(LocalTime),
+    Search(Box<Membership>, Box<Search>),
+    /// Reads the last calls again. The replica may have died before it had compared them with the votes.
+    Recall(Box<Membership>, Checkpoint, Box<Subscription>),
+}
+
+/// How a start has ended.
+#[derive(Debug)]
+pub(super) enum Started {
+    Voting(Box<Voter>, Audit),
+    WithoutVotes(NoVotes),
+}
+
+enum Next {
+    Now(Step),
+    Later(Step),
+    Done(Started),
+}
+
+#[derive(Debug)]
+pub(super) struct Start {
+    step: Step,
+    instance: Instance,
+    pub(super) progress: Progress,
+    audit: Audit,
+    begun_at: LocalTime,
+    warnings: Warnings,
+}
+
+impl Start {
+    pub(super) fn new(progress: Progress) -> Self {
+        Self {
+            step: Step::CheckBookmark,
+            instance: Instance::NONE,
+            progress,
+            audit: Audit::default(),
+            begun_at: clock::monotonic(),
+            warnings: Warnings::default(),
+        }
+    }
+
+    /// Goes as far as it can without waiting. After an error it begins again.
+    pub(super) fn poll(
+        &mut self,
+        settings: &Settings,
+        calls: &mut Subscription,
+        store: &mut dyn Store,
+    ) -> Result<Option<Started>, ServeError> {
+        let is_accepted = calls.is_accepted()?;
+        if calls.position().instance != self.instance {
+            self.instance = calls.position().instance;
+            self.step = Step::CheckBookmark;
+        }
+        loop {
+            let next = match std::mem::replace(&mut self.step, Step::CheckBookmark) {
+                Step::CheckBookmark if is_accepted => self.after_bookmark(settings)?,
+                Step::CheckBookmark => Next::Later(Step::CheckBookmark),
+                Step::CheckBasis(votes) => self.check_basis(votes)?,
+                Step::Join(at) if clock::monotonic() < at => Next::Later(Step::Join(at)),
+                Step::Join(_) => self.join(settings)?,
+                Step::Search(membership, search) => or_begin_again(self.search(settings, membership, search))?,
+                Step::Recall(membership, checkpoint, calls) => {
+                    or_begin_again(self.recall(settings, store, membership, checkpoint, calls))?
+                }
+            };
+            match next {
+                Next::Now(step) => self.step = step,
+                Next::Later(step) => {
+                    self.step = step;
+                    return Ok(None);
+                }
+                Next::Done(started) => return Ok(Some(started)),
+            }
+        }
+    }
+
+    pub(super) fn sleep(&self, calls: &Subscription, until: LocalTime) -> Result<(), ServeError> {
+        let until = until.min(calls.due());
+        let other = match &self.step {
+            Step::CheckBookmark => return Ok(poll::readable(calls.as_fd(), until).map(drop)?),
+            Step::Join(at) => return Ok(poll::readable(calls.as_fd(), until.min(*at)).map(drop)?),
+            Step::CheckBasis(subscription) | Step::Recall(.., subscription) => subscription,
+            Step::Search(_, search) => &search.subscription,
+        };
+        if !other.is_ready() {
+            poll::any_readable([calls.as_fd(), other.as_fd()], until.min(other.due()))?;
+        }
+        Ok(())
+    }
+
+    fn after_bookmark(&self, settings: &Settings) -> Result<Next, ServeError> {
+        let basis = self.progress.votes.map_or(Bookmark::START, |position| position.basis);
+        if basis == Bookmark::START {
+            return Ok(Next::Now(Step::Join(LocalTime::default())));
+        }
+        let votes = settings.connector.subscribe(votes::sequence_of(settings.service), basis)?;
+        Ok(Next::Now(Step::CheckBasis(Box::new(votes))))
+    }
+
+    fn check_basis(&mut self, mut votes: Box<Subscription>) -> Result<Next, ServeError> {
+        match votes.is_accepted() {
+            Ok(false) => return Ok(Next::Later(Step::CheckBasis(votes))),
+            // An old vote may be past retention. It is in this history all the same.
+            Ok(true) | Err(SubscriptionError::Gone { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        if let Some(position) = &mut self.progress.votes {
+            // This names the present instance. The servers remember only a few of its ancestors.
+            position.basis = votes.bookmark();
+        }
+        Ok(Next::Now(Step::Join(LocalTime::default())))
+    }
+
+    fn join(&mut self, settings: &Settings) -> Result<Next, ServeError> {
+        let commits_together = !settings.together.shards.is_empty();
+        let needs_votes = commits_together || self.progress.votes.is_some();
+        let obstacle = match self.add_cursors(settings) {
+            Ok(Ok(membership)) => {
+                let applied = self.progress.bookmark.into();
+                let search = Search::open(settings.connector_to(self.instance), &membership.cursor, applied)?;
+                return Ok(Next::Now(Step::Search(Box::new(membership), Box::new(search))));
+            }
+            Ok(Err(why)) if !needs_votes => return Ok(Next::Done(Started::WithoutVotes(why))),
+            Ok(Err(why)) if commits_together && why != NoVotes::OldServers => {
+                return Err(ServeError::Together(format!("this service cannot commit together with others: {why}")));
+            }
+            Ok(Err(why)) => why.to_string(),
+            Err(error) if may_pass(&error) => error.to_string(),
+            Err(error) => return Err(ServeError::of_registry(error)),
+        };
+        let now = clock::monotonic();
+        if self.warnings.is_due(now.since(self.begun_at)) {
+            settings.warn(format_args!("the replica waits until {} is added: {obstacle}", settings.cursor));
+        }
+        Ok(Next::Later(Step::Join(now.plus(JOIN_EVERY))))
+    }
+
+    fn add_cursors(&mut self, settings: &Settings) -> Result<Result<Membership, NoVotes>, RegistryError> {
+        let applied = CallNo::from(self.progress.bookmark);
+        let mut registry = Registry::from(settings.connector_to(self.instance).reader(REGISTRY_WAIT)?);
+        registry.add_cursor(settings.cursor, CursorOptions::default().with_after(applied.seq))?;
+        let joined_at = clock::monotonic();
+        let cursor = match registry.join_votes(settings.cursor)? {
+            Joined::Yes(cursor) => cursor,
+            Joined::No(why) => return Ok(Err(why)),
+        };
+        let peers = Peers::open(registry, settings)?;
+        let position =
+            self.progress.votes.get_or_insert(VotePosition { ids_after: applied.order, basis: Bookmark::START });
+        Ok(Ok(Membership { instance: self.instance, cursor, joined_at, peers, ids_after: position.ids_after }))
+    }
+
+    fn search(
+        &mut self,
+        settings: &Settings,
+        membership: Box<Membership>,
+        mut search: Box<Search>,
+    ) -> Result<Next, ServeError> {
+        let Some(checkpoint) = search.poll(Span::default())? else {
+            return Ok(Next::Later(Step::Search(membership, search)));
+        };
+        let applied = CallNo::from(self.progress.bookmark);
+        let surely_settled = ParticipantSeq::new(applied.seq.get().saturating_sub(UNSETTLED_MAX as u64));
+        let after = checkpoint.voted.max(surely_settled);
+        self.audit = Audit::after(CallNo { seq: after, ..CallNo::default() });
+        let calls = read_retained(&settings.connector_to(self.instance), settings.service, after)?;
+        Ok(Next::Now(Step::Recall(membership, checkpoint, Box::new(calls))))
+    }
+
+    fn recall(
+        &mut self,
+        settings: &Settings,
+        store: &mut dyn Store,
+        membership: Box<Membership>,
+        checkpoint: Checkpoint,
+        mut calls: Box<Subscription>,
+    ) -> Result<Next, ServeError> {
+        let applied = CallNo::from(self.progress.bookmark);
+        while calls.position().seq < applied.seq {
+            let batch = calls.next_batch(YES_MAX, Span::default())?;
+            if batch.is_empty() {
+                return Ok(Next::Later(Step::Recall(membership, checkpoint, calls)));
+            }
+            let ids = find_ids(store, &batch)?;
+            for call in batch.iter().take_while(|call| call.seq <= applied.seq) {
+                let number = CallNo::from(call.bookmark());
+                let has_own_id = ids.get(&key_of(&call)).is_some_and(|id| id.order == call.order);
+                // The votes on a call that the checkpoint mentions may lie before it.
+                let record = if call.order > checkpoint.mentioned { store.find(call.order)? } else { None };
+                match record {
+                    Some(Record { result: Err(reason), verdict, .. }) => {
+                        self.audit.push(number, Effect::Rejected(Rejection::Failed { reason, verdict }));
+                    }
+                    Some(record) if has_own_id => self.audit.push(number, Effect::Applied(digest(&record))),
+                    Some(record) => self.audit.push(number, Effect::Answered(digest(&record))),
+                    None => self.audit = Audit::after(number),
+                }
+            }
+        }
+        let audit = if self.audit.unsettled() == 0 { Audit::after(applied) } else { std::mem::take(&mut self.audit) };
+        Ok(Next::Done(Started::Voting(Box::new(Voter::open(settings, *membership, checkpoint)?), audit)))
+    }
+}
+
+/// A restore amid a start voids what was read, but says nothing of the store.
+fn or_begin_again(next: Result<Next, ServeError>) -> Result<Next, ServeError> {
+    match next {
+        Err(error) if error.is_loss() => Ok(Next::Later(Step::CheckBookmark)),
+        next => next,
+    }
+}
+
+const fn may_pass(error: &RegistryError) -> bool {
+    use QueryError::{InstanceChanged, NotMember, Overloaded, Unreachable};
+    matches!(
+        error,
+        RegistryError::Undecided
+            | RegistryError::Query(Unreachable | NotMember(_) | Overloaded(_) | InstanceChanged { .. })
+    )
+}

@@ -1,0 +1,66 @@
+//! Which shards commit a call together (R-TOGETHER).
+use ordain_types::{NodeId, PARTICIPANTS_MAX, Timestamp};
+use ordain_wire::data::votes;
+
+use crate::query::votes::NoVotes;
+use crate::subscription::batch::Transaction;
+
+/// What every message about a wrong declaration advises.
+pub(super) const ADVICE: &str = "give all replicas of these shards the same `together`, with the same starting time";
+
+/// A replica's declaration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Together {
+    /// Ascending, with its own service. Empty if it commits alone.
+    pub(super) shards: Vec<NodeId>,
+    pub(super) since: Timestamp,
+}
+
+impl Together {
+    pub(super) fn new(own: NodeId, shards: &[NodeId], since: Timestamp) -> Result<Self, String> {
+        let mut shards = shards.to_vec();
+        shards.sort_unstable();
+        shards.dedup();
+        if !shards.is_empty() && !shards.contains(&own) {
+            return Err(format!("`together` lacks this replica's own participant, {own}; {ADVICE}"));
+        }
+        if shards.len() == 1 {
+            shards.clear();
+        }
+        if let Some(shard) = shards.iter().find(|shard| votes::sequence_of(**shard).is_none()) {
+            return Err(format!("participant {shard} cannot commit together with others: {}", NoVotes::IdTooLarge));
+        }
+        Ok(Self { shards, since })
+    }
+
+    /// The shards that commit this call together, ascending. Empty unless there are several.
+    pub(super) fn shards_of(&self, call: &Transaction<'_>) -> Vec<NodeId> {
+        let named = call.parts().map(|(id, _)| id);
+        let mut shards: Vec<_> = named.filter(|id| self.shards.binary_search(id).is_ok()).collect();
+        if shards.len() < 2 || call.ts < self.since {
+            shards.clear();
+        }
+        shards.sort_unstable();
+        shards
+    }
+
+    /// The shards that are told of this declaration: as many as one transaction can name beside the own.
+    pub(super) fn audience(&self) -> &[NodeId] {
+        &self.shards[..self.shards.len().min(PARTICIPANTS_MAX - 1)]
+    }
+}
+
+/// Says how a shard commits a call.
+pub(super) fn manner(shards: &[NodeId]) -> String {
+    let ids: Vec<_> = shards.iter().map(NodeId::to_string).collect();
+    if ids.is_empty() { "alone".to_owned() } else { format!("together as [{}]", ids.join(", ")) }
+}
+
+/// The reason with which a call fails if its shards' declarations differ.
+pub(super) fn mismatch(one: NodeId, its_shards: &[NodeId], other: NodeId, other_shards: &[NodeId]) -> String {
+    format!(
+        "participant {one} commits this call {}, but participant {other} {}; {ADVICE}",
+        manner(its_shards),
+        manner(other_shards)
+    )
+}

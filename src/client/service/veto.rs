@@ -1,0 +1,195 @@
+//! The operator's no, for a call that kills or hangs every replica.
+use std::error::Error;
+use std::fmt;
+
+use ordain_os::clock;
+use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span};
+use ordain_wire::command::BacklogState;
+use ordain_wire::data::votes;
+
+use super::error::ServeError;
+use super::search::{Search, read_retained};
+use super::tally::{Decision, Tally};
+use super::vote::{Author, Body, CallNo, Message, YES_MAX};
+use super::voter::random_id;
+use crate::connector::Connector;
+use crate::query::registry::{Registry, RegistryError};
+use crate::subscription::batch::Transaction;
+use crate::subscription::blocking::Subscription;
+use crate::subscription::bookmark::Position;
+use crate::tx_host::options::Options;
+
+/// Why [`Connector::fail_call`] has not failed a call.
+#[doc(hidden)]
+pub enum FailCallError {
+    /// The service's sequence does not have that number.
+    NoSuchCall,
+    /// A replica has applied the call.
+    Succeeded,
+    /// The service has voted yes, and waits for this shard.
+    Awaits(NodeId),
+    /// No replica of the service votes.
+    NoVotes,
+    /// The servers did not answer in time.
+    Timeout,
+    /// They have refused something.
+    Other(ServeError),
+}
+
+impl fmt::Display for FailCallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoSuchCall => f.write_str(
+                "the service has no call of that number, or it is past retention; `ordain participant list` shows how \
+                 far its replicas have come",
+            ),
+            Self::Succeeded => f.write_str(
+                "a replica has applied that call, so it cannot fail any more; start the replicas that cannot apply it \
+                 from a copy of that one's store",
+            ),
+            Self::Awaits(shard) => write!(
+                f,
+                "this service has voted for that call, and waits for participant {shard}; fail it there, by its number \
+                 in that sequence"
+            ),
+            Self::NoVotes => f.write_str(
+                "no replica of that participant votes, so none would follow; check the id, and upgrade its replicas",
+            ),
+            Self::Timeout => f.write_str("no answer in time, though the call may have been failed; try again"),
+            Self::Other(ServeError::Cursor(error)) => write!(f, "{error}"),
+            Self::Other(ServeError::Vote(error)) => write!(f, "{error}"),
+            Self::Other(error) => write!(f, "{error}"),
+        }
+    }
+}
+
+impl Error for FailCallError {}
+
+ordain_types::error_from!(FailCallError: Other(ServeError));
+
+ordain_types::debug_as_text!(FailCallError);
+
+impl From<RegistryError> for FailCallError {
+    fn from(error: RegistryError) -> Self {
+        Self::Other(ServeError::of_registry(error))
+    }
+}
+
+fn time_left(deadline: LocalTime) -> Result<Span, FailCallError> {
+    let left = deadline.since(clock::monotonic());
+    if left == Span::default() { Err(FailCallError::Timeout) } else { Ok(left) }
+}
+
+/// Reads a service's votes as a replica would that stands right before a call.
+struct Observer {
+    votes: Subscription,
+    tally: Tally,
+    before: CallNo,
+    deadline: LocalTime,
+}
+
+impl Observer {
+    fn open(
+        connector: &Connector,
+        service: NodeId,
+        cursor: &BacklogState,
+        call: CallNo,
+        deadline: LocalTime,
+    ) -> Result<Self, FailCallError> {
+        let before = CallNo { seq: ParticipantSeq::new(call.seq.get() - 1), order: OrderNo::new(call.order.get() - 1) };
+        let mut search = Search::open(connector.clone(), cursor, before)?;
+        let mut found = search.poll(Span::default())?;
+        let checkpoint = loop {
+            match found {
+                Some(checkpoint) => break checkpoint,
+                None => found = search.poll(time_left(deadline)?.min(Span::millis(100)))?,
+            }
+        };
+        let start = Position::new(connector.instance, checkpoint.read);
+        let votes = connector.subscribe(Some(cursor.id), start.into()).map_err(ServeError::from)?;
+        Ok(Self { votes, tally: Tally::new(service, checkpoint), before, deadline })
+    }
+
+    /// Reads until the call is decided, or through the message `last`.
+    fn decision(&mut self, call: CallNo, last: ParticipantSeq) -> Result<Decision, FailCallError> {
+        loop {
+            let decision = self.tally.decision(call);
+            if self.tally.state().read >= last || !matches!(decision, Decision::Open | Decision::Awaits(_)) {
+                return Ok(decision);
+            }
+            let batch = self.votes.next_batch(YES_MAX, time_left(self.deadline)?).map_err(ServeError::from)?;
+            for transaction in batch.iter() {
+                self.tally.add(transaction.bookmark(), Message::of(&transaction).as_ref());
+            }
+            self.tally.forget_through(self.before);
+        }
+    }
+}
+
+impl Connector {
+    /// Fails call `seq` of a service at all its replicas, and at the shards that commit it together with that service.
+    /// It is safe to repeat. The key must be allowed to read the service and to act for it.
+    #[doc(hidden)]
+    pub fn fail_call(
+        &self,
+        service: NodeId,
+        seq: ParticipantSeq,
+        reason: &str,
+        timeout: Span,
+    ) -> Result<(), FailCallError> {
+        let deadline = clock::monotonic().plus(timeout);
+        let sequence = votes::sequence_of(service).ok_or(FailCallError::NoVotes)?;
+        let mut registry = Registry::from(self.reader(timeout).map_err(RegistryError::Query)?);
+        let replicas = registry.cursors_of(service)?;
+        let voters = registry.cursors_of(sequence)?.into_iter().filter(|state| votes::is_vote_cursor(state.cursor));
+        let cursor = voters.max_by_key(|state| state.acked).ok_or(FailCallError::NoVotes)?;
+        if seq.get() == 0 || replicas.iter().all(|state| state.last < seq) {
+            return Err(FailCallError::NoSuchCall);
+        }
+
+        let connector = self.clone().with_instance(registry.instance());
+        let mut calls = read_retained(&connector, service, ParticipantSeq::new(seq.get() - 1))?;
+        let batch = calls.next_batch(1, time_left(deadline)?).map_err(ServeError::from)?;
+        if batch.position().seq < seq {
+            return Err(FailCallError::Timeout);
+        }
+        let transaction = batch.iter().find(|call| call.seq == seq).ok_or(FailCallError::NoSuchCall)?;
+        let call = CallNo::from(transaction.bookmark());
+
+        let mut observer = Observer::open(&connector, service, &cursor, call, deadline)?;
+        let mut decision = observer.decision(call, cursor.last)?;
+        if decision == Decision::Open {
+            let message = Message {
+                service,
+                shards: audience(&transaction),
+                author: Author::default(),
+                checkpoint: observer.tally.checkpoint(),
+                body: Body::Veto { call, reason: reason.to_owned() },
+            };
+            let number = send(&connector, &message, time_left(deadline)?)?;
+            decision = observer.decision(call, number)?;
+        }
+        let has_voted_no = observer.tally.own_vote(call).is_some_and(|(_, vote)| vote.says.is_err());
+        match decision {
+            Decision::No(_) => Ok(()),
+            Decision::Awaits(_) if has_voted_no => Ok(()),
+            Decision::Awaits(shard) => Err(FailCallError::Awaits(shard)),
+            Decision::Yes(_) | Decision::Unvoted => Err(FailCallError::Succeeded),
+            // A restore has lost the veto.
+            Decision::Open => Err(FailCallError::Timeout),
+        }
+    }
+}
+
+/// The operator does not know which participants commit together, so all are told. The others take no notice.
+fn audience(call: &Transaction<'_>) -> Vec<NodeId> {
+    call.parts().map(|(id, _)| id).collect()
+}
+
+/// Returns the message's number in its service's vote sequence.
+fn send(connector: &Connector, message: &Message, timeout: Span) -> Result<ParticipantSeq, ServeError> {
+    let options = Options { timeout: timeout.clamp(Span::millis(1), Span::secs(3_600)), ..Options::default() };
+    let mut client = connector.connect(options).map_err(|error| ServeError::Vote(error.into()))?;
+    let place = client.send(random_id(), &message.participants(), &message.encode()).map_err(ServeError::Vote)?;
+    Ok(place.parts().next().map(|part| part.seq).unwrap_or_default())
+}

@@ -1,0 +1,364 @@
+//! The messages of a vote sequence, and their bytes. `docs/reference/vote-format.md` has the layout.
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp};
+use ordain_wire::data::relay::OUTCOME_MAX;
+use ordain_wire::data::votes::{self, MAGIC};
+
+use crate::subscription::batch::Transaction;
+use crate::subscription::bookmark::Bookmark;
+
+const FORMAT: u8 = 1;
+/// The most bytes of an explanation that one message carries.
+pub(super) const PIECE_MAX: usize = 800;
+/// The most calls that one yes covers.
+pub(super) const YES_MAX: usize = 1_000;
+
+/// The first 64 bits of a BLAKE3 hash.
+pub(super) fn hash(bytes: &[u8]) -> u64 {
+    let whole = blake3::hash(bytes);
+    u64::from_le_bytes(std::array::from_fn(|index| whole.as_bytes()[index]))
+}
+
+/// As much of a text as fits `most` bytes.
+pub(super) fn shortened(text: &str, most: usize) -> &str {
+    &text[..text.floor_char_boundary(most)]
+}
+
+/// The state of a vote sequence after one of its messages. A reader can begin there, without the earlier ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Checkpoint {
+    /// That message's number in the vote sequence.
+    pub(super) read: ParticipantSeq,
+    /// No further vote counts for the calls up to this one.
+    pub(super) voted: ParticipantSeq,
+    /// The newest call about which something was said that `voted` does not tell, such as another shard's vote.
+    pub(super) mentioned: OrderNo,
+    /// All replicas have stored the ids of the calls after this one.
+    pub(super) ids_after: OrderNo,
+}
+
+impl Checkpoint {
+    /// As `mentioned`: no reader can begin here.
+    pub(super) const UNUSABLE: OrderNo = OrderNo::new(u64::MAX);
+
+    /// Whether the earlier messages say nothing of the calls after `call`.
+    pub(super) fn suffices_after(&self, call: CallNo) -> bool {
+        self.voted <= call.seq && self.mentioned <= call.order
+    }
+}
+
+/// Names a call, within its service and for other shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct CallNo {
+    pub(super) seq: ParticipantSeq,
+    pub(super) order: OrderNo,
+}
+
+impl From<Bookmark> for CallNo {
+    fn from(bookmark: Bookmark) -> Self {
+        Self { seq: bookmark.position().seq, order: bookmark.landmark.order }
+    }
+}
+
+/// Why a call has no effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Rejection {
+    /// It has failed, perhaps after its verdict was sent.
+    Failed { reason: String, verdict: Option<Vec<u8>> },
+    /// It has the id of this earlier call, whose result its caller gets.
+    Repeats(OrderNo),
+}
+
+impl Rejection {
+    pub(super) fn because(reason: &str) -> Self {
+        Self::Failed { reason: shortened(reason, OUTCOME_MAX).to_owned(), verdict: None }
+    }
+
+    /// The explanation that a no carries.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        match self {
+            Self::Failed { reason, verdict: None } => [&[0], reason.as_bytes()].concat(),
+            Self::Failed { reason, verdict: Some(verdict) } => {
+                let mut bytes = vec![1];
+                put_words(&mut bytes, &[verdict.len() as u64]);
+                bytes.extend(verdict);
+                bytes.extend(reason.as_bytes());
+                bytes
+            }
+            Self::Repeats(original) => [&[2][..], &original.get().to_le_bytes()].concat(),
+        }
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut fields = Fields(bytes);
+        let verdict = match fields.byte()? {
+            0 => None,
+            1 => {
+                let len = usize::try_from(fields.word()?).ok().filter(|len| *len <= OUTCOME_MAX)?;
+                Some(fields.take(len)?.to_vec())
+            }
+            2 => return fields.order().map(Self::Repeats),
+            _ => return None,
+        };
+        Some(Self::Failed { reason: fields.text()?, verdict })
+    }
+}
+
+/// What a message says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Body {
+    /// A process runs. From `since` on, it commits together with the shards that the message names.
+    Hello { since: Timestamp },
+    /// These calls succeed, and this is the sum of their results' digests.
+    Yes { first: ParticipantSeq, last: CallNo, digest: u64 },
+    /// The call has no effect. The explanation is the pieces with these hashes, and then `rest`.
+    No { call: CallNo, pieces: Vec<u64>, rest: Vec<u8> },
+    /// The function has failed at this replica.
+    Doubt { call: CallNo },
+    /// A part of an explanation that is too long for one no.
+    Piece { call: CallNo, bytes: Vec<u8> },
+    /// A shard has finished the call without voting, so its result stands for its vote.
+    Witness { call: CallNo, shard: NodeId, result: Result<(), String> },
+    /// The operator's no, which need not wait for the votes on earlier calls.
+    Veto { call: CallNo, reason: String },
+}
+
+/// The process that sends a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Author {
+    /// Its replica's name; empty for the operator.
+    pub(super) replica: String,
+    /// A random number.
+    pub(super) process: u64,
+    /// The number of its first message; 0 until it has read that.
+    pub(super) first_message: ParticipantSeq,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Message {
+    /// The service in whose name it is sent. The servers have checked that.
+    pub(super) service: NodeId,
+    /// The services in whose vote sequences it is, ascending. Empty if that is only its own.
+    pub(super) shards: Vec<NodeId>,
+    pub(super) author: Author,
+    /// How far its author had read.
+    pub(super) checkpoint: Checkpoint,
+    pub(super) body: Body,
+}
+
+impl Message {
+    /// `None` for anything else that has got into a vote sequence.
+    pub(super) fn of(transaction: &Transaction<'_>) -> Option<Self> {
+        let participants: Vec<_> = transaction.parts().map(|(id, _)| id).collect();
+        Self::decode(&participants, transaction.data)
+    }
+
+    pub(super) fn participants(&self) -> Vec<NodeId> {
+        let others = self.shards.iter().copied().filter(|shard| *shard != self.service);
+        [self.service].into_iter().chain(others).filter_map(votes::sequence_of).collect()
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let Author { replica, process, first_message } = &self.author;
+        let Checkpoint { read, voted, mentioned, ids_after } = self.checkpoint;
+        let mut bytes = MAGIC.to_vec();
+        bytes.extend([FORMAT, count(replica.len())]);
+        bytes.extend(replica.as_bytes());
+        put_words(&mut bytes, &[*process, first_message.get()]);
+        put_words(&mut bytes, &[read.get(), voted.get(), mentioned.get(), ids_after.get()]);
+        self.body.encode(&mut bytes);
+        bytes
+    }
+
+    fn decode(participants: &[NodeId], data: &[u8]) -> Option<Self> {
+        let service = votes::voter(participants.iter().copied(), data)?;
+        let mut shards: Vec<_> = participants.iter().copied().filter_map(votes::service_of).collect();
+        shards.sort_unstable();
+        if shards.len() == 1 {
+            shards.clear();
+        }
+        let mut fields = Fields(data.strip_prefix(&MAGIC)?.strip_prefix(&[FORMAT])?);
+        let name_len = fields.byte()?;
+        let replica = Fields(fields.take(name_len.into())?).text()?;
+        let author = Author { replica, process: fields.word()?, first_message: fields.seq()? };
+        let checkpoint = Checkpoint {
+            read: fields.seq()?,
+            voted: fields.seq()?,
+            mentioned: fields.order()?,
+            ids_after: fields.order()?,
+        };
+        Some(Self { service, shards, author, checkpoint, body: Body::decode(fields)? })
+    }
+}
+
+impl Body {
+    /// The call that it is about, or the last of them.
+    pub(super) const fn call(&self) -> Option<CallNo> {
+        match self {
+            Self::Hello { .. } => None,
+            Self::Yes { last: call, .. }
+            | Self::No { call, .. }
+            | Self::Doubt { call }
+            | Self::Piece { call, .. }
+            | Self::Witness { call, .. }
+            | Self::Veto { call, .. } => Some(*call),
+        }
+    }
+
+    const fn kind(&self) -> u8 {
+        match self {
+            Self::Hello { .. } => b'H',
+            Self::Yes { .. } => b'Y',
+            Self::No { .. } => b'N',
+            Self::Doubt { .. } => b'D',
+            Self::Piece { .. } => b'P',
+            Self::Witness { .. } => b'W',
+            Self::Veto { .. } => b'V',
+        }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.push(self.kind());
+        if let Some(call) = self.call() {
+            put_words(out, &[call.seq.get(), call.order.get()]);
+        }
+        match self {
+            Self::Hello { since } => put_words(out, &[since.get()]),
+            Self::Yes { first, digest, .. } => put_words(out, &[first.get(), *digest]),
+            Self::No { pieces, rest, .. } => {
+                out.push(count(pieces.len()));
+                put_words(out, pieces);
+                out.extend(rest);
+            }
+            Self::Doubt { .. } => {}
+            Self::Piece { bytes, .. } => out.extend(bytes),
+            Self::Witness { shard, result, .. } => {
+                put_words(out, &[shard.get().into()]);
+                out.push(result.is_err().into());
+                if let Err(reason) = result {
+                    out.extend(shortened(reason, PIECE_MAX).as_bytes());
+                }
+            }
+            Self::Veto { reason, .. } => out.extend(shortened(reason, PIECE_MAX).as_bytes()),
+        }
+    }
+
+    fn decode(mut fields: Fields<'_>) -> Option<Self> {
+        let kind = fields.byte()?;
+        if kind == b'H' {
+            return Some(Self::Hello { since: Timestamp::new(fields.word()?) });
+        }
+        let call = CallNo { seq: fields.seq()?, order: fields.order()? };
+        match kind {
+            b'Y' => {
+                let first = fields.seq()?;
+                let is_valid = call.seq.get().checked_sub(first.get())? < YES_MAX as u64;
+                is_valid.then_some(Self::Yes { first, last: call, digest: fields.word()? })
+            }
+            b'N' => {
+                let pieces = (0..fields.byte()?).map(|_| fields.word()).collect::<Option<_>>()?;
+                Some(Self::No { call, pieces, rest: fields.0.to_vec() })
+            }
+            b'D' => Some(Self::Doubt { call }),
+            b'P' => Some(Self::Piece { call, bytes: fields.0.to_vec() }),
+            b'W' => {
+                let shard = NodeId::new(u32::try_from(fields.word()?).ok()?);
+                let result = if fields.byte()? == 0 { Ok(()) } else { Err(fields.text()?) };
+                Some(Self::Witness { call, shard, result })
+            }
+            b'V' => Some(Self::Veto { call, reason: fields.text()? }),
+            _ => None,
+        }
+    }
+}
+
+fn count(len: usize) -> u8 {
+    u8::try_from(len).expect("a name has at most 32 bytes, and an explanation three pieces")
+}
+
+pub(super) fn put_words(out: &mut Vec<u8>, words: &[u64]) {
+    for word in words {
+        out.extend(word.to_le_bytes());
+    }
+}
+
+/// The bytes that are yet to be read.
+struct Fields<'a>(&'a [u8]);
+
+impl<'a> Fields<'a> {
+    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
+        self.0.split_off(..len)
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        self.0.split_off_first().copied()
+    }
+
+    fn word(&mut self) -> Option<u64> {
+        Some(u64::from_le_bytes(self.take(8)?.try_into().ok()?))
+    }
+
+    fn seq(&mut self) -> Option<ParticipantSeq> {
+        self.word().map(ParticipantSeq::new)
+    }
+
+    fn order(&mut self) -> Option<OrderNo> {
+        self.word().map(OrderNo::new)
+    }
+
+    fn text(self) -> Option<String> {
+        String::from_utf8(self.0.to_vec()).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::DATA_MAX;
+
+    use super::*;
+
+    const CALL: CallNo = CallNo { seq: ParticipantSeq::new(8), order: OrderNo::new(9) };
+
+    fn message(replica: &str, body: Body) -> Message {
+        let author = Author { replica: replica.to_owned(), process: 1, first_message: ParticipantSeq::new(2) };
+        let checkpoint = Checkpoint {
+            read: ParticipantSeq::new(3),
+            voted: ParticipantSeq::new(4),
+            mentioned: OrderNo::new(5),
+            ids_after: OrderNo::new(6),
+        };
+        Message { service: NodeId::new(2), shards: [1, 2].map(NodeId::new).into(), author, checkpoint, body }
+    }
+
+    #[test]
+    fn the_longest_messages_fit_a_transaction_and_no_part_is_taken_for_the_whole() {
+        for body in [
+            Body::Hello { since: Timestamp::new(7) },
+            Body::Yes { first: CALL.seq, last: CALL, digest: 7 },
+            Body::No { call: CALL, pieces: vec![1, 2], rest: vec![7; PIECE_MAX] },
+            Body::Doubt { call: CALL },
+            Body::Piece { call: CALL, bytes: vec![7; PIECE_MAX] },
+            Body::Witness { call: CALL, shard: NodeId::new(1), result: Err("x".repeat(PIECE_MAX)) },
+            Body::Veto { call: CALL, reason: "x".repeat(PIECE_MAX) },
+        ] {
+            let message = message(&"n".repeat(32), body);
+            let bytes = message.encode();
+            assert!(bytes.len() <= DATA_MAX);
+            for len in 0..=bytes.len() {
+                let decoded = Message::decode(&message.participants(), &bytes[..len]);
+                assert_eq!(decoded.as_ref() == Some(&message), len == bytes.len());
+            }
+        }
+    }
+
+    #[test]
+    fn a_yes_has_the_documented_layout() {
+        let mut expected = b"\xffvote\x9c\x17\xe5\x01\x01a".to_vec();
+        put_words(&mut expected, &[1, 2, 3, 4, 5, 6]);
+        expected.push(b'Y');
+        put_words(&mut expected, &[8, 9, 7, 10]);
+        assert_eq!(
+            message("a", Body::Yes { first: ParticipantSeq::new(7), last: CALL, digest: 10 }).encode(),
+            expected
+        );
+    }
+}

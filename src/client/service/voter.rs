@@ -1,0 +1,354 @@
+//! A replica's connection to its vote sequence: reads the messages, sends its own, and moves its second cursor.
+//!
+//! **Why sending may do nothing.** One message is in flight, until the replica has read it back. Its callers say at every
+//! turn what they still want said, so a message that is lost, refused or void needs no queue.
+//! **Limits**: it reads [`READ_AHEAD`] calls ahead, and keeps [`CHECKPOINTS_MAX`] positions for its cursor.
+use std::collections::{BTreeMap, VecDeque};
+use std::os::fd::{AsFd as _, BorrowedFd};
+
+use ordain_os::clock;
+use ordain_os::simulated::Fix;
+use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Span, TxId};
+use ordain_wire::command::BacklogState;
+
+use super::error::ServeError;
+use super::peers::Peers;
+use super::settings::Settings;
+use super::tally::Tally;
+use super::together::Together;
+use super::vote::{Author, Body, CallNo, Checkpoint, Message, YES_MAX};
+use crate::random::seed;
+use crate::sans_io::types::{Ask, SubmitError};
+use crate::subscription::blocking::Subscription;
+use crate::subscription::bookmark::Position;
+use crate::subscription::error::SubscriptionError;
+use crate::tx_host::client::Client;
+use crate::tx_host::error::OrderError;
+use crate::tx_host::options::Options;
+use crate::tx_host::send_error::SendError;
+use crate::warnings::Warnings;
+
+const READ_AHEAD: u64 = 16 * YES_MAX as u64;
+const CHECKPOINTS_MAX: usize = 1_024;
+/// When an idle process shows itself. One that dies at every start then does not fill the sequence.
+const HELLO_AFTER: Span = Span::secs(1);
+/// The pause after a message was refused.
+const RETRY_AFTER: Span = Span::millis(50);
+/// A replica that has read nothing for this long may have missed a doubt, and soon a no.
+const OUT_OF_TOUCH: Span = Span::secs(1);
+
+pub(super) fn random_id() -> TxId {
+    TxId::new((u128::from(seed()) << 64 | u128::from(seed())).to_le_bytes())
+}
+
+/// A position to which the cursor can move.
+#[derive(Clone, Copy, Debug)]
+struct Waypoint {
+    checkpoint: Checkpoint,
+    /// A call after which the checkpoint suffices, once the replica has settled one.
+    after: Option<ParticipantSeq>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct InFlight {
+    tx: TxId,
+    sent_at: LocalTime,
+}
+
+#[derive(Debug)]
+pub(super) struct Voter {
+    pub(super) tally: Tally,
+    pub(super) peers: Peers,
+    /// What other processes have declared, by their service.
+    pub(super) declarations: BTreeMap<NodeId, Together>,
+    subscription: Subscription,
+    client: Client,
+    instance: Instance,
+    service: NodeId,
+    author: Author,
+    /// This replica has the ids of the calls after this one.
+    own_ids_after: OrderNo,
+    /// The last message when the replica started.
+    last_at_start: ParticipantSeq,
+    in_flight: Option<InFlight>,
+    send_at: LocalTime,
+    hello_at: LocalTime,
+    refused_since: Option<LocalTime>,
+    warnings: Warnings,
+    read_at: LocalTime,
+    /// When it was last out of touch, until it has read back a later message of its own.
+    lost_touch_at: Option<LocalTime>,
+    waypoints: VecDeque<Waypoint>,
+    newest_waypoint: ParticipantSeq,
+    has_client_lost_history: bool,
+}
+
+/// What a replica knows of its vote sequence once it has a cursor there.
+#[derive(Debug)]
+pub(super) struct Membership {
+    pub(super) instance: Instance,
+    pub(super) cursor: BacklogState,
+    /// When the cursor was asked for.
+    pub(super) joined_at: LocalTime,
+    pub(super) peers: Peers,
+    pub(super) ids_after: OrderNo,
+}
+
+impl Voter {
+    pub(super) fn open(settings: &Settings, membership: Membership, start: Checkpoint) -> Result<Self, ServeError> {
+        let Membership { instance, cursor, joined_at, peers, ids_after } = membership;
+        let connector = settings.connector_to(instance);
+        let options = Options { in_flight_max: 16, ..Options::default() };
+        let has_news = !settings.together.shards.is_empty() || ids_after > start.ids_after;
+        Ok(Self {
+            tally: Tally::new(settings.service, start),
+            peers,
+            declarations: BTreeMap::new(),
+            subscription: connector.subscribe_at(cursor.cursor, Position::new(instance, start.read).into())?,
+            client: connector.client(options).map_err(|error| ServeError::Vote(OrderError::from(error).into()))?,
+            instance,
+            service: settings.service,
+            author: Author { replica: settings.cursor.name().to_owned(), process: seed(), ..Author::default() },
+            own_ids_after: ids_after,
+            last_at_start: cursor.last,
+            in_flight: None,
+            send_at: joined_at,
+            hello_at: if has_news { joined_at } else { joined_at.plus(HELLO_AFTER) },
+            refused_since: None,
+            warnings: connector.warnings,
+            read_at: joined_at,
+            lost_touch_at: None,
+            waypoints: VecDeque::new(),
+            newest_waypoint: start.read,
+            has_client_lost_history: false,
+        })
+    }
+
+    /// Whether the cluster was restored or rolled back. Its votes may then be about other calls than those in hand.
+    pub(super) fn has_other_history(&self) -> bool {
+        self.has_client_lost_history || self.subscription.position().instance != self.instance
+    }
+
+    pub(super) const fn is_served(&self) -> bool {
+        self.subscription.server().is_some()
+    }
+
+    /// Whether it has read the service's vote on a call, if there was one when the replica started.
+    pub(super) fn has_read_for(&self, call: ParticipantSeq) -> bool {
+        let state = self.tally.state();
+        state.read >= self.last_at_start || state.voted >= call || Fix::ReadVotesFirst.is_undone()
+    }
+
+    /// Whether it would know of a doubt that is about to become a no.
+    pub(super) fn is_in_touch(&self) -> bool {
+        self.lost_touch_at.is_none() && clock::monotonic().since(self.read_at) < OUT_OF_TOUCH
+    }
+
+    /// Whether an outage keeps it, and so perhaps its peers, from the votes.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.subscription.unserved() >= OUT_OF_TOUCH
+    }
+
+    /// All replicas have the ids of the calls after this one.
+    pub(super) fn ids_after(&self) -> OrderNo {
+        self.own_ids_after.max(self.tally.state().ids_after)
+    }
+
+    pub(super) fn fds(&self) -> [BorrowedFd<'_>; 2] {
+        [self.subscription.as_fd(), self.client.as_fd()]
+    }
+
+    pub(super) fn due(&self, settled: CallNo) -> LocalTime {
+        if self.subscription.is_ready() && self.wants_more(settled) {
+            return LocalTime::default();
+        }
+        self.subscription.due().min(self.client.deadline())
+    }
+
+    fn wants_more(&self, settled: CallNo) -> bool {
+        self.tally.state().voted.get() < settled.seq.get() + READ_AHEAD
+    }
+
+    /// Handles what has arrived, without waiting.
+    pub(super) fn receive(&mut self, settings: &Settings, settled: CallNo) -> Result<(), ServeError> {
+        let now = clock::monotonic();
+        if now.since(self.read_at) >= OUT_OF_TOUCH || self.is_cut_off() {
+            self.lost_touch_at = Some(now);
+        }
+        self.read_at = now;
+        self.drive_client(settings, now)?;
+        self.subscription.keep_up()?;
+        while self.subscription.is_ready() && self.wants_more(settled) && !self.has_other_history() {
+            let batch = self.subscription.take(YES_MAX).map_err(|error| match error {
+                SubscriptionError::Gone { .. } => ServeError::VotesGone,
+                error => error.into(),
+            })?;
+            for transaction in batch.iter() {
+                let message = Message::of(&transaction);
+                self.tally.add(transaction.bookmark(), message.as_ref());
+                self.on_read_back(transaction.tx);
+                if let Some(message) = message {
+                    self.on_message(settings, transaction.seq, message)?;
+                }
+            }
+        }
+        self.tally.forget_through(settled);
+        if now >= self.hello_at && self.tally.state().read >= self.last_at_start {
+            self.send(Body::Hello { since: settings.together.since }, settings.together.audience())?;
+        }
+        Ok(())
+    }
+
+    fn on_read_back(&mut self, tx: TxId) {
+        let Some(own) = self.in_flight.filter(|own| own.tx == tx) else { return };
+        self.in_flight = None;
+        self.refused_since = None;
+        if self.lost_touch_at.is_some_and(|lost_at| lost_at <= own.sent_at) {
+            self.lost_touch_at = None;
+        }
+    }
+
+    fn on_message(&mut self, settings: &Settings, number: ParticipantSeq, message: Message) -> Result<(), ServeError> {
+        let is_of_service = message.service == self.service;
+        let has_own_name = is_of_service && message.author.replica == self.author.replica;
+        if is_of_service {
+            self.add_waypoint(number, message.checkpoint);
+        }
+        if has_own_name && message.author.process == self.author.process {
+            if self.author.first_message == ParticipantSeq::default() {
+                self.author.first_message = number;
+            }
+            // Any message shows the process, but only a hello has its declaration.
+            if settings.together.shards.is_empty() || matches!(message.body, Body::Hello { .. }) {
+                self.hello_at = LocalTime::NEVER;
+            }
+            return Ok(());
+        }
+        if has_own_name {
+            return self.on_namesake(settings, &message);
+        }
+        if is_of_service && !message.author.replica.is_empty() {
+            self.peers.silent_since = None;
+        }
+        if let Body::Hello { since } = message.body
+            && !message.shards.is_empty()
+        {
+            self.declarations.insert(message.service, Together { shards: message.shards, since });
+        }
+        Ok(())
+    }
+
+    /// R-NAMESAKE: of two processes under one name, the later stops.
+    fn on_namesake(&mut self, settings: &Settings, message: &Message) -> Result<(), ServeError> {
+        let unknown = ParticipantSeq::default();
+        let own_first = self.author.first_message;
+        let other_first = message.author.first_message;
+        if own_first == unknown || Fix::FindNamesake.is_undone() {
+            return Ok(());
+        }
+        // A dead predecessor's message may come late, but it cannot have read one of this process.
+        let is_alive = message.checkpoint.read >= own_first;
+        if is_alive && other_first != unknown && other_first < own_first {
+            return Err(ServeError::NameInUse(settings.cursor));
+        }
+        if is_alive {
+            settings.warn("a second process has started under this name; give each replica a name of its own");
+        }
+        // The other stops when it reads a message that is sent from now on.
+        self.in_flight = None;
+        self.hello_at = LocalTime::default();
+        Ok(())
+    }
+
+    fn drive_client(&mut self, settings: &Settings, now: LocalTime) -> Result<(), ServeError> {
+        self.client.drive()?;
+        while let Some(sent) = self.client.next_sent() {
+            let Err(error) = sent.result else { continue };
+            if self.in_flight.is_some_and(|own| own.tx == sent.tx) {
+                self.in_flight = None;
+                self.send_at = now.plus(RETRY_AFTER);
+            }
+            match error {
+                SendError::BeyondCut { .. }
+                | SendError::RolledBack { .. }
+                | SendError::Order(OrderError::InstanceChanged(_)) => {
+                    self.has_client_lost_history = true;
+                }
+                SendError::Forbidden => return Err(ServeError::Vote(error)),
+                _ => {
+                    let since = *self.refused_since.get_or_insert(now);
+                    if self.warnings.is_due(now.since(since)) {
+                        settings.warn(format_args!("it waits until it can vote: {error}"));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn can_send(&self) -> bool {
+        self.in_flight.is_none() && self.client.instance() == self.instance && clock::monotonic() >= self.send_at
+    }
+
+    /// Sends a message to the own vote sequence and those of `shards`, if it can now.
+    pub(super) fn send(&mut self, body: Body, shards: &[NodeId]) -> Result<(), ServeError> {
+        if !self.can_send() {
+            return Ok(());
+        }
+        let checkpoint = Checkpoint { ids_after: self.ids_after(), ..self.tally.checkpoint() };
+        let message =
+            Message { service: self.service, shards: shards.to_vec(), author: self.author.clone(), checkpoint, body };
+        let ask = Ask { tx: random_id(), participants: &message.participants(), depth: 0, user: 0 };
+        match self.client.try_send(&ask, &message.encode()) {
+            Ok(_) => self.in_flight = Some(InFlight { tx: ask.tx, sent_at: clock::monotonic() }),
+            Err(SendError::Submit(SubmitError::Full | SubmitError::NoSession)) => {}
+            Err(SendError::Submit(SubmitError::InstanceChanged(_))) => self.has_client_lost_history = true,
+            Err(error) => return Err(ServeError::Vote(error)),
+        }
+        self.client.flush();
+        Ok(())
+    }
+
+    fn add_waypoint(&mut self, number: ParticipantSeq, checkpoint: Checkpoint) {
+        let is_newer = self.newest_waypoint < checkpoint.read && checkpoint.read < number;
+        if !is_newer || checkpoint.mentioned == Checkpoint::UNUSABLE {
+            return;
+        }
+        if self.waypoints.len() == CHECKPOINTS_MAX {
+            // The cursor then moves in longer steps.
+            self.waypoints = self.waypoints.iter().copied().step_by(2).collect();
+        }
+        self.newest_waypoint = checkpoint.read;
+        self.waypoints.push_back(Waypoint { checkpoint, after: None });
+    }
+
+    /// R-KEEP-VOTES: frees the votes that neither this replica needs after `settled`, nor a peer without a vote cursor.
+    pub(super) fn acknowledge(&mut self, settled: CallNo) -> Result<(), ServeError> {
+        let passed = self.waypoints.partition_point(|waypoint| waypoint.after.is_some());
+        for waypoint in self.waypoints.range_mut(passed..) {
+            if !waypoint.checkpoint.suffices_after(settled) && !Fix::KeepVotes.is_undone() {
+                break;
+            }
+            waypoint.after = Some(settled.seq);
+        }
+        let can_move = self.waypoints.front().is_some_and(|waypoint| waypoint.after.is_some());
+        if can_move && self.peers.is_stale(self.read_at) {
+            self.peers.refresh()?;
+        }
+        let without_cursor = self.peers.iter().filter(|peer| !peer.votes && !Fix::KeepVotes.is_undone());
+        let slowest = without_cursor.map(|peer| peer.acked).min().unwrap_or(settled.seq);
+        let count = self.waypoints.partition_point(|waypoint| waypoint.after.is_some_and(|after| after <= slowest));
+        if let Some(waypoint) = self.waypoints.drain(..count).next_back() {
+            self.subscription.acknowledge(Position::new(self.instance, waypoint.checkpoint.read).into())?;
+        }
+        Ok(())
+    }
+}
+
+/// The next start sends again whatever is lost here.
+impl Drop for Voter {
+    fn drop(&mut self) {
+        self.subscription.abandon();
+        drop(self.client.drain(Span::default()));
+    }
+}
