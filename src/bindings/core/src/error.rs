@@ -359,6 +359,8 @@ impl From<ServeError> for Error {
             ServeError::Cursor(error) => error.into(),
             ServeError::Outcome(error) => error.into(),
             ServeError::Io(error) => error.into(),
+            ServeError::Vote(error) => error.into(),
+            ServeError::Together(_) | ServeError::NameInUse(_) => Self::argument(""),
             _ => Self::new(Code::Store, ""),
         };
         Self { text, may_have_place: false, ..error }

@@ -31,25 +31,34 @@ class Transfer {
 
     static byte[] transfer(long shard, Connection db, Service.Call call) throws SQLException {
         long[] words = numbers(new String(call.data()));
-        long payer = words[0], payee = words[1], amount = words[2];
-        boolean isPaid = shard == shardOf(payer)
-                ? amount > 0 && add(db, payer, -amount)
-                : new String(call.verdictOf(shardOf(payer))).equals("paid");
-        if (isPaid && shard == shardOf(payee)) {
+        long payer = words[0];
+        long payee = words[1];
+        long amount = words[2];
+        long[] named = call.transaction().parts().stream().mapToLong(Part::id).sorted().toArray();
+        if (amount <= 0 || !Arrays.equals(named, shardsOf(words))) {
+            throw new IllegalArgumentException("bad request");
+        }
+        if (shard == shardOf(payer) && !add(db, payer, -amount)) {
+            throw new IllegalStateException("declined");
+        }
+        if (shard == shardOf(payee)) {
             add(db, payee, amount);
         }
-        return (isPaid ? "paid" : "declined").getBytes();
+        return "paid".getBytes();
+    }
+
+    static long[] shardsOf(long[] words) {
+        return Arrays.stream(words).limit(2).map(Transfer::shardOf).distinct().sorted().toArray();
     }
 
     static void pay(Client client) {
         var calls = new ArrayList<CompletableFuture<?>>();
         for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {
             String line = lines.nextLine();
-            // The payer's shard comes first: it gives the result, and the other may wait for it.
-            long[] shards = Arrays.stream(numbers(line)).limit(2).map(Transfer::shardOf).distinct().toArray();
             int index = calls.size();
-            calls.add(client.callAsync(UUID.randomUUID(), shards, line.getBytes())
-                    .thenAccept(result -> System.out.println(index + " " + new String(result))));
+            calls.add(client.callAsync(UUID.randomUUID(), shardsOf(numbers(line)), line.getBytes())
+                    .handle((result, error) -> error == null ? new String(result) : error.getMessage())
+                    .thenAccept(told -> System.out.println(index + " " + told)));
         }
         calls.forEach(CompletableFuture::join);
     }
@@ -63,7 +72,8 @@ class Transfer {
                     sql.execute("PRAGMA journal_mode = WAL");
                     sql.execute("CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance INTEGER)");
                 }
-                Service.serve(config, shard, args[2], db, (open, call) -> transfer(shard, open, call));
+                var options = new Service.Options().withTogether(1, 2);
+                Service.serve(config, shard, args[2], db, (open, call) -> transfer(shard, open, call), options);
             }
         } else if (args.length == 1 && args[0].equals("pay")) {
             try (var client = Client.connectInOrder(config.withTimeout(Duration.ofMinutes(2)))) {

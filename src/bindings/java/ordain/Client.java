@@ -59,6 +59,8 @@ public final class Client implements AutoCloseable {
     private int freeCount;
     private ByteBuffer queued = newInput();
     private boolean isWaiting;
+    /** Whether a request has failed since the last {@link #resume}. */
+    private boolean hasFailed;
     private boolean resumes;
     private boolean isClosed;
 
@@ -238,7 +240,9 @@ public final class Client implements AutoCloseable {
     /** Lets a client that keeps its order go on after a failure. Wait for all earlier futures first. */
     public void resume() {
         synchronized (state) {
-            resumes = true;
+            // Otherwise this would excuse a failure that is yet to come.
+            resumes |= hasFailed;
+            hasFailed = false;
         }
     }
 
@@ -513,6 +517,7 @@ public final class Client implements AutoCloseable {
             future.result = future.isCall ? Codec.bytes(Codec.result(results)) : null;
             return () -> future.complete(place);
         } catch (OrdainException error) {
+            hasFailed |= !future.hasPlace;
             return () -> future.completeExceptionally(error);
         }
     }

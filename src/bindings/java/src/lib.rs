@@ -51,20 +51,43 @@ pub unsafe extern "system" fn Java_ordain_Native_invoke(
 /// Runs a replica until it stops, and returns why. Returns null if an exception is pending.
 ///
 /// # Safety
-/// The JVM calls it, with an `ordain.Service`.
+/// The JVM calls it, with an `ordain.Host`.
 #[unsafe(no_mangle)]
-pub unsafe extern "system" fn Java_ordain_Native_serve(
+pub unsafe extern "system" fn Java_ordain_Native_replicate(
     env: *mut JNIEnv,
     _: jclass,
-    service: jobject,
+    host: jobject,
     input: jbyteArray,
     len: jint,
 ) -> jbyteArray {
     // SAFETY: the JVM gives a valid environment, and the caller's array has `len` bytes.
     unsafe {
         let bytes = bytes_of(env, input, len);
-        let done = catch(|| serve::JavaHost { env, service }.serve(&mut Input(&bytes)));
+        let done = catch(|| serve::JavaHost { env, host }.serve(&mut Input(&bytes)));
         if ((**env).v1_2.ExceptionCheck)(env) { null_mut() } else { new_array(env, &Output::new().finish(done)) }
+    }
+}
+
+/// Gives or reads a verdict.
+///
+/// # Safety
+/// The JVM calls it, with the address that `ordain.Service.Call` has while its function runs, and under its lock.
+#[unsafe(no_mangle)]
+pub unsafe extern "system" fn Java_ordain_Native_verdict(
+    env: *mut JNIEnv,
+    _: jclass,
+    verdicts: jlong,
+    input: jbyteArray,
+    len: jint,
+) -> jbyteArray {
+    // SAFETY: the JVM gives a valid environment, and the caller's array has `len` bytes. `JavaHost::apply` does not
+    // touch the verdicts before the call has forgotten their address.
+    unsafe {
+        let bytes = bytes_of(env, input, len);
+        let verdicts = &mut *std::ptr::with_exposed_provenance_mut(verdicts as usize);
+        let mut out = Output::new();
+        let done = catch(|| serve::verdict(verdicts, &mut Input(&bytes), &mut out));
+        new_array(env, &out.finish(done))
     }
 }
 

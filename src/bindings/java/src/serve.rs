@@ -1,47 +1,62 @@
-//! Runs a replica for `ordain.Service`, whose method `step` runs statements and the user's function.
+//! Runs a replica for `ordain.Host`, whose method `step` runs statements and the user's function.
 //!
-//! A step's input is a reply as `codec` has it, with the step's number first. It returns null for an exception that
-//! ends the program's call, and otherwise 0 and a result, or 1 and the text of the driver's exception.
+//! A step's input is a reply as `codec` has it, with the step's number first. It returns 0 and a result, or 1 and an
+//! exception: its text, then its causes. What it throws ends the program's call.
 use std::path::Path;
 
 use jni_sys::{JNIEnv, jobject, jvalue};
-use ordain_binding::ordain::{Span, Transaction};
-use ordain_binding::serve::{End, Host, Verdict, serve};
+use ordain_binding::Result;
+use ordain_binding::ordain::{OrderNo, Span, Timestamp, Transaction, Verdicts};
+use ordain_binding::serve::{Cause, Effects, Exception, Host, Options, Row, Sql, give_verdict, serve, verdict_of};
 use ordain_binding::shared::connector;
-use ordain_binding::{Code, Error, Result};
 
 use crate::arrays::{bytes_of, new_array};
 use crate::codec::{Input, Output};
 
-/// The steps, as `ordain.Service` numbers them.
+/// The steps, as `ordain.Host` numbers them.
 const EXECUTE: u32 = 1;
 const QUERY: u32 = 2;
-const FINISH: u32 = 3;
-const APPLY: u32 = 4;
-const GOES_ON: u32 = 5;
+const COMMIT: u32 = 3;
+const ROLLBACK: u32 = 4;
+const APPLY: u32 = 5;
+const GOES_ON: u32 = 6;
+/// How a step's reply begins if it has a result.
+const RETURNED: u32 = 0;
+/// The kinds of causes. Any other is fatal.
+const SQL: u32 = 1;
+const SQLITE: u32 = 2;
+const SYSTEM: u32 = 3;
+/// What `ordain.Service.Call` does with a verdict, if it does not read one.
+const GIVE: u32 = 0;
 
 /// It lives within one native call, on that call's thread.
 pub(crate) struct JavaHost {
     pub(crate) env: *mut JNIEnv,
-    pub(crate) service: jobject,
+    pub(crate) host: jobject,
+}
+
+fn request(step: u32) -> Output {
+    let mut out = Output::new();
+    out.u32(step);
+    out
+}
+
+fn fatal(text: impl std::fmt::Display) -> Exception {
+    Exception::new(text, vec![Cause::Fatal])
 }
 
 impl JavaHost {
-    fn step<R>(
-        &mut self,
-        step: u32,
-        write: impl FnOnce(&mut Output),
-        read: impl FnOnce(&mut Input<'_>) -> Result<R>,
-    ) -> Result<R> {
-        let mut out = Output::new();
-        write(out.u32(step));
-        let reply = self.call(&out.finish(Ok(()))).ok_or_else(|| Error::new(Code::Internal, "a step has thrown"))?;
+    fn step<R>(&mut self, request: Output, read: impl FnOnce(&mut Input<'_>) -> Result<R>) -> Sql<R> {
+        let reply = self.call(&request.finish(Ok(()))).ok_or_else(|| fatal("a step has thrown"))?;
         let input = &mut Input(&reply);
-        if input.u32()? == 0 { read(input) } else { Err(Error::new(Code::Store, input.text()?)) }
+        if input.u32().map_err(fatal)? == RETURNED {
+            return read(input).map_err(fatal);
+        }
+        Err(read_exception(input).unwrap_or_else(fatal))
     }
 
     fn call(&mut self, input: &[u8]) -> Option<Vec<u8>> {
-        let (env, service) = (self.env, self.service);
+        let Self { env, host } = *self;
         // SAFETY: both are valid during the native call. No function is called while an exception is pending, except
         // those that JNI allows then. The frame frees this step's references.
         unsafe {
@@ -49,9 +64,9 @@ impl JavaHost {
             if (jni.ExceptionCheck)(env) || (jni.PushLocalFrame)(env, 4) != 0 {
                 return None;
             }
-            let step = (jni.GetMethodID)(env, (jni.GetObjectClass)(env, service), c"step".as_ptr(), c"([B)[B".as_ptr());
+            let step = (jni.GetMethodID)(env, (jni.GetObjectClass)(env, host), c"step".as_ptr(), c"([B)[B".as_ptr());
             let input = (!step.is_null()).then(|| new_array(env, input)).filter(|array| !array.is_null());
-            let reply = input.map(|l| (jni.CallObjectMethodA)(env, service, step, &jvalue { l }));
+            let reply = input.map(|l| (jni.CallObjectMethodA)(env, host, step, &jvalue { l }));
             let reply = reply.filter(|reply| !(jni.ExceptionCheck)(env) && !reply.is_null());
             let bytes = reply.map(|reply| bytes_of(env, reply, (jni.GetArrayLength)(env, reply)));
             (jni.PopLocalFrame)(env, std::ptr::null_mut());
@@ -59,55 +74,90 @@ impl JavaHost {
         }
     }
 
-    /// The input is a configuration, the participant, the replica's name, and for how long results are kept.
+    /// The input is a configuration, then the options.
     pub(crate) fn serve(&mut self, input: &mut Input<'_>) -> Result<()> {
         let connector = connector(input.text()?, Path::new(input.text()?), input.u64()?)?;
-        let _a_replica_sends_no_request = (input.u64()?, input.u32()?);
-        serve(&connector, (input.u32()?, input.text()?), Span::new(input.u64()?), self)
+        // The configuration's timeout and its limit on requests are only for clients.
+        input.u64()?;
+        input.u32()?;
+        let options = Options {
+            participant: input.u32()?,
+            replica: input.text()?.into(),
+            keep_results: input.optional()?.map(Span::new),
+            together_since: Timestamp::new(input.u64()?),
+            trust_through: OrderNo::new(input.u64()?),
+            together: (0..input.u32()?).map(|_| input.participant()).collect::<Result<_>>()?,
+        };
+        serve(&connector, &options, self)
     }
 }
 
-fn optional(input: &mut Input<'_>) -> Result<Option<Vec<u8>>> {
-    Ok(if input.u32()? == 0 { None } else { Some(input.bytes()?.to_vec()) })
+/// Writes the verdict that was asked for, if it has come.
+pub(crate) fn verdict(verdicts: &mut Verdicts, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+    if input.u32()? == GIVE {
+        return give_verdict(verdicts, input.bytes()?);
+    }
+    if let Some(verdict) = verdict_of(verdicts, input.participant()?)? {
+        out.bytes(&verdict);
+    }
+    Ok(())
+}
+
+fn read_exception(input: &mut Input<'_>) -> Result<Exception> {
+    let text = input.text()?;
+    let mut causes = Vec::new();
+    while !input.0.is_empty() {
+        causes.push(match input.u32()? {
+            SQL => Cause::Sql { state: input.text()?.into(), routine: input.text()?.into() },
+            SQLITE => Cause::Sqlite { code: input.u32()?.cast_signed(), message: input.text()?.into() },
+            SYSTEM => Cause::System(input.text()?.into()),
+            _ => Cause::Fatal,
+        });
+    }
+    Ok(Exception::new(text, causes))
+}
+
+/// Each row is its number of columns, then their texts.
+fn read_rows(input: &mut Input<'_>) -> Result<Vec<Row>> {
+    let mut rows = Vec::new();
+    while !input.0.is_empty() {
+        let columns = (0..input.u32()?).map(|_| input.text().map(String::from));
+        rows.push(columns.collect::<Result<_>>()?);
+    }
+    Ok(rows)
 }
 
 impl Host for JavaHost {
-    fn execute(&mut self, sql: &str) -> Result<i64> {
-        self.step(EXECUTE, |out| _ = out.bytes(sql.as_bytes()), |input| Ok(input.u32()?.cast_signed().into()))
+    fn execute(&mut self, sql: &str) -> Sql<i64> {
+        let mut request = request(EXECUTE);
+        request.bytes(sql.as_bytes());
+        self.step(request, |input| Ok(input.u32()?.cast_signed().into()))
     }
 
-    fn query(&mut self, sql: &str) -> Result<Option<String>> {
-        let found = self.step(QUERY, |out| _ = out.bytes(sql.as_bytes()), optional)?;
-        Ok(found.map(|bytes| String::from_utf8_lossy(&bytes).into()))
+    fn query(&mut self, sql: &str) -> Sql<Vec<Row>> {
+        let mut request = request(QUERY);
+        request.bytes(sql.as_bytes());
+        self.step(request, read_rows)
     }
 
-    fn finish(&mut self, commits: bool) -> Result<()> {
-        self.step(FINISH, |out| _ = out.u32(commits.into()), |_| Ok(()))
+    fn commit(&mut self) -> Sql<()> {
+        self.step(request(COMMIT), |_| Ok(()))
     }
 
-    fn apply(&mut self, transaction: &Transaction<'_>, verdicts: &[Verdict]) -> Result<(Option<Vec<u8>>, End)> {
-        let write = |out: &mut Output| {
-            out.batch_head(transaction.bookmark(), 1);
-            out.transaction(transaction);
-            for (id, verdict) in verdicts {
-                out.u32(id.get())
-                    .u32(verdict.is_ok().into())
-                    .bytes(verdict.as_deref().unwrap_or_else(|it| it.as_bytes()));
-            }
-        };
-        self.step(APPLY, write, |input| {
-            let verdict = optional(input)?;
-            let end = match input.u32()? {
-                0 => End::Returned(input.bytes()?.to_vec()),
-                1 => End::Lacks(input.participant()?),
-                2 => End::Raised(input.text()?.into()),
-                _ => End::Fault(input.text()?.into(), input.text()?.into(), input.u32()?.cast_signed()),
-            };
-            Ok((verdict, end))
-        })
+    fn rollback(&mut self) -> Sql<()> {
+        self.step(request(ROLLBACK), |_| Ok(()))
+    }
+
+    fn apply(&mut self, transaction: &Transaction<'_>, verdicts: &mut Verdicts) -> Sql<(Vec<u8>, Effects)> {
+        let mut request = request(APPLY);
+        request.batch_head(transaction.bookmark(), 1);
+        request.transaction(transaction);
+        request.u64(std::ptr::from_mut(verdicts).expose_provenance() as u64);
+        // The function may use statements that were prepared before `serve`, and JDBC offers no way to see those.
+        self.step(request, |input| Ok((input.bytes()?.to_vec(), Effects::Any)))
     }
 
     fn goes_on(&mut self) -> Result<bool> {
-        self.step(GOES_ON, |_| {}, |input| Ok(input.u32()? == 1))
+        Ok(self.step(request(GOES_ON), |input| Ok(input.u32()? == 1))?)
     }
 }

@@ -4,6 +4,7 @@ import os
 import sqlite3
 import sys
 import uuid
+from functools import partial
 
 import ordain
 
@@ -23,19 +24,18 @@ def add(db: sqlite3.Cursor, account: int, amount: int) -> bool:
 
 def transfer(shard: int, db: sqlite3.Cursor, call: ordain.Call) -> bytes:
     payer, payee, amount = map(int, call.data.split())
-    if shard == shard_of(payer):
-        is_paid = amount > 0 and add(db, payer, -amount)
-    else:
-        is_paid = call.verdict_of(shard_of(payer)) == b"paid"
-    if is_paid and shard == shard_of(payee):
+    if amount <= 0 or {shard_of(payer), shard_of(payee)} != {part.id for part in call.parts}:
+        raise ValueError("bad request")
+    if shard == shard_of(payer) and not add(db, payer, -amount):
+        raise ValueError("declined")
+    if shard == shard_of(payee):
         add(db, payee, amount)
-    return b"paid" if is_paid else b"declined"
+    return b"paid"
 
 
-def request(line: str) -> tuple[uuid.UUID, list[int], bytes]:
-    """The payer's shard comes first: it gives the result, and the other may wait for it."""
-    shards = [shard_of(int(account)) for account in line.split()[:2]]
-    return uuid.uuid4(), list(dict.fromkeys(shards)), line.encode()
+def request(line: str) -> tuple[uuid.UUID, set[int], bytes]:
+    shards = {shard_of(int(account)) for account in line.split()[:2]}
+    return uuid.uuid4(), shards, line.encode()
 
 
 match sys.argv[1:]:
@@ -43,10 +43,13 @@ match sys.argv[1:]:
         db = sqlite3.connect(f"{shard}-{name}.db")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance INTEGER)")
-        ordain.serve(*CLUSTER, int(shard), db, lambda db, call: transfer(int(shard), db, call), replica=name)
+        ordain.serve(*CLUSTER, int(shard), db, partial(transfer, int(shard)), replica=name, together=[1, 2])
     case ["pay"]:
         with ordain.Client(*CLUSTER, timeout=120, in_order=True) as client:
             for reply in client.call_many(map(request, sys.stdin)):
-                print(reply.user, reply.result().decode(), flush=True)
+                try:
+                    print(reply.user, reply.result().decode(), flush=True)
+                except ordain.FailedError as failure:
+                    print(reply.user, failure, flush=True)
     case _:
         sys.exit(__doc__)

@@ -24,5 +24,5 @@ mod _native {
     #[pymodule_export]
     use super::results::{Batch, Place, Reply, SendOutcome, Transaction};
     #[pymodule_export]
-    use super::serve::_serve;
+    use super::serve::{_serve, Verdicts};
 }

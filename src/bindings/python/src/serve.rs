@@ -1,15 +1,50 @@
 //! `_serve`: runs a replica on the host that `ordain._serve` makes of a connection and a function.
 use std::path::PathBuf;
 
-use ordain_binding::ordain::{self, NodeId};
-use ordain_binding::serve::{End, Host, Verdict, serve};
-use ordain_binding::{Code, Error, Result};
+use ordain_binding::Result;
+use ordain_binding::ordain::{self, NodeId, OrderNo, Timestamp};
+use ordain_binding::serve::{Cause, Effects, Exception, Host, Options, Row, Sql, give_verdict, serve, verdict_of};
 use pyo3::exceptions::PyException;
+use pyo3::intern;
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 
-use crate::calls::{blocking, check, connector};
+use crate::calls::{blocking, check, connector, returned};
 use crate::convert::{number, wait};
 use crate::results::Transaction;
+
+#[pyclass(name = "_Verdicts", module = "ordain._native")]
+pub(crate) struct Verdicts(ordain::Verdicts);
+
+#[pymethods]
+impl Verdicts {
+    fn give(&mut self, py: Python<'_>, verdict: &[u8]) -> PyResult<()> {
+        returned(py, give_verdict(&mut self.0, verdict))
+    }
+
+    fn of(&mut self, participant: &Bound<'_, PyAny>) -> PyResult<Option<Vec<u8>>> {
+        let id = NodeId::new(number(participant, "participant")?);
+        returned(participant.py(), verdict_of(&mut self.0, id))
+    }
+}
+
+/// The classes of `ordain._database`.
+#[derive(FromPyObject)]
+enum PyCause {
+    Sql { state: String, routine: String },
+    Sqlite { code: i32, message: String },
+    System { strerror: String },
+}
+
+impl From<PyCause> for Cause {
+    fn from(cause: PyCause) -> Self {
+        match cause {
+            PyCause::Sql { state, routine } => Self::Sql { state, routine },
+            PyCause::Sqlite { code, message } => Self::Sqlite { code, message },
+            PyCause::System { strerror } => Self::System(strerror),
+        }
+    }
+}
 
 struct PyHost {
     host: Py<PyAny>,
@@ -18,67 +53,88 @@ struct PyHost {
 }
 
 impl PyHost {
-    fn call<R>(&mut self, method: impl FnOnce(&Bound<'_, PyAny>) -> PyResult<R>) -> Result<R> {
+    fn call<R>(&mut self, method: impl FnOnce(&Bound<'_, PyAny>) -> PyResult<R>) -> Sql<R> {
         Python::attach(|py| {
-            method(self.host.bind(py)).map_err(|raised| {
-                let is_exit = !raised.is_instance_of::<PyException>(py);
-                let error = Error::new(if is_exit { Code::Interrupted } else { Code::Store }, &raised);
-                self.exit = self.exit.take().or(is_exit.then_some(raised));
-                error
+            let host = self.host.bind(py);
+            method(host).map_err(|raised| {
+                describe(host, raised).unwrap_or_else(|exit| {
+                    let exception = Exception::new(&exit, vec![Cause::Fatal]);
+                    self.exit.get_or_insert(exit);
+                    exception
+                })
             })
         })
     }
 }
 
-/// How the function has ended: its verdict, result, the participant that it waits for, and its exception's text,
-/// SQLSTATE and SQLite code. The SQLSTATE is `None` for an exception of its own.
-type Applied = (Option<Vec<u8>>, Option<Vec<u8>>, Option<u32>, String, Option<String>, i32);
+/// The error is what ends the program.
+fn describe(host: &Bound<'_, PyAny>, raised: PyErr) -> PyResult<Exception> {
+    if !raised.is_instance_of::<PyException>(host.py()) {
+        return Err(raised);
+    }
+    let (text, causes): (String, Vec<PyCause>) = host.call_method1("describe", (raised,))?.extract()?;
+    Ok(Exception::new(text, causes.into_iter().map(Cause::from).collect()))
+}
 
 impl Host for PyHost {
-    fn execute(&mut self, sql: &str) -> Result<i64> {
-        self.call(|host| host.call_method1("execute", (sql,))?.extract())
+    fn execute(&mut self, sql: &str) -> Sql<i64> {
+        self.call(|host| host.call_method1(intern!(host.py(), "execute"), (sql,))?.extract())
     }
 
-    fn query(&mut self, sql: &str) -> Result<Option<String>> {
-        self.call(|host| host.call_method1("query", (sql,))?.extract())
+    fn query(&mut self, sql: &str) -> Sql<Vec<Row>> {
+        self.call(|host| host.call_method1(intern!(host.py(), "query"), (sql,))?.extract())
     }
 
-    fn finish(&mut self, commits: bool) -> Result<()> {
-        self.call(|host| host.call_method1("finish", (commits,)).map(drop))
+    fn commit(&mut self) -> Sql<()> {
+        self.call(|host| host.call_method0(intern!(host.py(), "commit")).map(drop))
     }
 
-    fn apply(&mut self, transaction: &ordain::Transaction<'_>, verdicts: &[Verdict]) -> Result<(Option<Vec<u8>>, End)> {
-        let verdicts: Vec<_> =
-            verdicts.iter().map(|(id, it)| (id.get(), it.as_ref().ok(), it.as_ref().err())).collect();
-        let applied: Applied =
-            self.call(|host| host.call_method1("apply", (Transaction::from(transaction), verdicts))?.extract())?;
-        let (verdict, result, lacks, text, sql_state, sqlite_code) = applied;
-        let end = match (lacks, result, sql_state) {
-            (Some(participant), ..) => End::Lacks(NodeId::new(participant)),
-            (_, Some(result), _) => End::Returned(result),
-            (.., Some(sql_state)) => End::Fault(text, sql_state, sqlite_code),
-            _ => End::Raised(text),
-        };
-        Ok((verdict, end))
+    fn rollback(&mut self) -> Sql<()> {
+        self.call(|host| host.call_method0("rollback").map(drop))
+    }
+
+    fn apply(&mut self, call: &ordain::Transaction<'_>, verdicts: &mut ordain::Verdicts) -> Sql<(Vec<u8>, Effects)> {
+        self.call(|host| {
+            let lent = Bound::new(host.py(), Verdicts(std::mem::take(verdicts)))?;
+            let applied = host.call_method1(intern!(host.py(), "apply"), (Transaction::from(call), &lent));
+            *verdicts = std::mem::take(&mut lent.try_borrow_mut()?.0);
+            let (result, statements): (Bound<'_, PyBytes>, Option<Vec<String>>) = applied?.extract()?;
+            let effects = statements.map_or(Effects::Any, |statements| Effects::of(&statements));
+            Ok((result.as_bytes().to_vec(), effects))
+        })
     }
 
     fn goes_on(&mut self) -> Result<bool> {
-        check().and_then(|()| self.call(|host| host.call_method0("goes_on")?.extract()))
+        check()?;
+        Ok(self.call(|host| host.call_method0(intern!(host.py(), "goes_on"))?.extract())?)
     }
 }
 
 #[pyfunction]
+#[expect(clippy::too_many_arguments, reason = "they are those of `ordain.serve`")]
 pub(crate) fn _serve(
     servers: &Bound<'_, PyAny>,
     key: PathBuf,
     participant: &Bound<'_, PyAny>,
-    replica: &str,
-    keep_results: f64,
+    replica: String,
+    keep_results: Option<f64>,
+    together: Vec<Bound<'_, PyAny>>,
+    together_since_ns: &Bound<'_, PyAny>,
+    trust_through: &Bound<'_, PyAny>,
     host: Py<PyAny>,
 ) -> PyResult<()> {
-    let (py, mut host) = (servers.py(), PyHost { host, exit: None });
-    let (id, keep, connector) =
-        (number(participant, "participant")?, wait(py, Some(keep_results))?, connector(servers, &key, None)?);
-    let served = blocking(py, || serve(&connector, (id, replica), keep, &mut host));
+    let py = servers.py();
+    let together = together.iter().map(|id| number(id, "a shard in together").map(NodeId::new));
+    let options = Options {
+        participant: number(participant, "participant")?,
+        replica,
+        keep_results: keep_results.map(|seconds| wait(py, Some(seconds))).transpose()?,
+        together: together.collect::<PyResult<_>>()?,
+        together_since: Timestamp::new(number(together_since_ns, "together_since_ns")?),
+        trust_through: OrderNo::new(number(trust_through, "trust_through")?),
+    };
+    let connector = connector(servers, &key, None)?;
+    let mut host = PyHost { host, exit: None };
+    let served = blocking(py, || serve(&connector, &options, &mut host));
     host.exit.map_or(served, Err)
 }

@@ -11,7 +11,7 @@ const WAITING_MAX: usize = 64;
 static WAITING: Mutex<(VecDeque<String>, u64)> = Mutex::new((VecDeque::new(), 0));
 static HAS_ANY: AtomicBool = AtomicBool::new(false);
 
-pub(super) fn push(text: &str) {
+pub(crate) fn push(text: &str) {
     let (texts, dropped) = &mut *lock(&WAITING);
     if texts.len() == WAITING_MAX {
         texts.pop_front();

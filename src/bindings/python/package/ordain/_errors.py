@@ -126,11 +126,6 @@ def closed(may_have_place: bool) -> OrdainError:
     return make(3, "closed", "this object is closed", may_have_place, False, None)
 
 
-def failed(text: str) -> OrdainError:
-    """For a verdict that another participant has failed to give."""
-    return make(28, "failed", text, True, False, None)
-
-
 def timed_out() -> OrdainError:
     """For a request that is still in flight at its deadline."""
     return make(9, "timeout", "no answer in time: it may still be ordered, so retry with the same id", True, True, None)

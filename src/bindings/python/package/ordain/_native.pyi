@@ -259,4 +259,18 @@ class Outcomes:
     def _attach(self) -> int: ...
     def _turn(self) -> tuple[list[tuple[int, bytes, OrdainError | None]], bool, float | None]: ...
 
-def _serve(servers: Servers, key: KeyFile, participant: int, replica: str, keep: float, host: object) -> None: ...
+class _Verdicts:
+    def give(self, verdict: bytes) -> None: ...
+    def of(self, participant: int) -> bytes | None: ...
+
+def _serve(
+    servers: Servers,
+    key: KeyFile,
+    participant: int,
+    replica: str,
+    keep_results: float | None,
+    together: list[int],
+    together_since_ns: int,
+    trust_through: int,
+    host: object,
+) -> None: ...

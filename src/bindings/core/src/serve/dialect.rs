@@ -1,0 +1,118 @@
+//! What differs between databases. The default methods are standard SQL, for a database that is not known.
+use super::faults::Exception;
+use super::host::{Host, Row, Sql};
+use super::statements::Effects;
+
+pub(super) const SAVEPOINT: &str = "SAVEPOINT ordain_call";
+pub(super) const RELEASE: &str = "RELEASE SAVEPOINT ordain_call";
+pub(super) const ROLL_BACK: &str = "ROLLBACK TO SAVEPOINT ordain_call";
+
+/// What remains to do for a call whose function has returned.
+pub(super) enum Kept {
+    /// Nothing. The next call could not tell this transaction from a new one.
+    Shared,
+    /// It may have left state, so it must be committed before the next call runs.
+    Last,
+    /// Only a commit can check its constraints. It can still be undone if that fails.
+    IfItCommits,
+}
+
+/// The steps of a transaction are `begin`, then for each call `savepoint` and `keep` or `undo`, then `commit`.
+pub(super) trait Dialect {
+    /// The column type of a 64-bit primary key.
+    fn key_type(&self) -> &'static str {
+        "BIGINT"
+    }
+
+    /// Prepares the first call, whatever has ended the last process. The caller commits.
+    fn recover(&mut self, _host: &mut dyn Host) -> Sql<()> {
+        Ok(())
+    }
+
+    /// Warnings about what cannot be deterministic, or cannot be undone.
+    fn hazards(&mut self, host: &mut dyn Host) -> Sql<Vec<String>>;
+
+    /// Begins a transaction with `lock`, an `UPDATE` that must change one row.
+    fn begin(&mut self, host: &mut dyn Host, lock: &str) -> Sql<()> {
+        let changed = host.execute(lock)?;
+        require_lock(changed == 1)
+    }
+
+    /// Reads the library's tables by an index, between two transactions.
+    fn look_up(&mut self, host: &mut dyn Host, query: &str) -> Sql<Vec<Row>> {
+        let rows = host.query(query)?;
+        // SQLite does not wait for its write lock in a transaction that has read.
+        host.commit()?;
+        Ok(rows)
+    }
+
+    /// Whether a constraint or trigger can roll back a whole transaction.
+    fn schema_rolls_back(&mut self, _host: &mut dyn Host) -> Sql<bool> {
+        Ok(false)
+    }
+
+    fn savepoint(&mut self, host: &mut dyn Host) -> Sql<()> {
+        host.run(SAVEPOINT)
+    }
+
+    /// Fails if the call could not be committed. It can still be undone afterwards.
+    fn check(&mut self, _host: &mut dyn Host) -> Sql<()> {
+        Ok(())
+    }
+
+    /// If this fails, so does the call.
+    fn keep(&mut self, host: &mut dyn Host, _effects: Effects) -> Sql<Kept> {
+        host.run(RELEASE)?;
+        Ok(Kept::Shared)
+    }
+
+    fn undo(&mut self, host: &mut dyn Host) -> Sql<()> {
+        host.run(ROLL_BACK)?;
+        host.run(RELEASE)
+    }
+
+    /// Rolls back the whole transaction, which may have ended already.
+    fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {
+        host.rollback()
+    }
+
+    /// Runs `writes`, and makes this and all earlier transactions durable.
+    fn commit(&mut self, host: &mut dyn Host, writes: Vec<String>) -> Sql<()> {
+        for write in &writes {
+            host.run(write)?;
+        }
+        host.commit()
+    }
+
+    /// Both steps amid a batch, where the commit need not be durable yet.
+    fn commit_and_begin(&mut self, host: &mut dyn Host, writes: Vec<String>, lock: &str) -> Sql<()> {
+        self.commit(host, writes)?;
+        self.begin(host, lock)
+    }
+}
+
+pub(super) fn require_lock(is_locked: bool) -> Sql<()> {
+    if is_locked {
+        return Ok(());
+    }
+    Err(Exception::found("another process has moved the bookmark in this database; give each replica its own"))
+}
+
+/// The warning for a part of the schema that uses `source`.
+pub(super) fn not_deterministic(place: &str, source: &str) -> String {
+    format!(
+        "{place} uses {source}, which is not deterministic, so replicas may differ; compute the value from the call, \
+         such as from its timestamp or id"
+    )
+}
+
+/// Neither SQLite nor PostgreSQL.
+pub(super) struct Unknown;
+
+impl Dialect for Unknown {
+    fn hazards(&mut self, _host: &mut dyn Host) -> Sql<Vec<String>> {
+        let text = "this database is neither SQLite nor PostgreSQL 12 or later, so calls share transactions unchecked; \
+                    use no sequences, deferred constraints or settings that last for a transaction";
+        Ok(vec![text.into()])
+    }
+}

@@ -1,0 +1,73 @@
+//! The language's side: it runs statements and the user's function, and decides nothing.
+use std::str::FromStr;
+
+use ordain::{NodeId, Transaction, VerdictError, Verdicts};
+
+use super::faults::Exception;
+use super::statements::Effects;
+use crate::error::{Code, Error, Result};
+
+/// The result of a statement.
+pub type Sql<T> = std::result::Result<T, Exception>;
+/// Each column as text. `NULL` is empty.
+pub type Row = Vec<String>;
+
+/// A connection without autocommit, and a function. PostgreSQL may be given several statements in one text.
+pub trait Host {
+    /// Runs a statement, and returns the number of rows that it has changed.
+    fn execute(&mut self, sql: &str) -> Sql<i64>;
+    /// The rows of a query, which is the last statement.
+    fn query(&mut self, sql: &str) -> Sql<Vec<Row>>;
+    /// Commits.
+    fn commit(&mut self) -> Sql<()>;
+    /// Rolls back.
+    fn rollback(&mut self) -> Sql<()>;
+    /// Runs the user's function, and returns its result.
+    fn apply(&mut self, transaction: &Transaction<'_>, verdicts: &mut Verdicts) -> Sql<(Vec<u8>, Effects)>;
+    /// Whether the replica is to go on.
+    fn goes_on(&mut self) -> Result<bool>;
+}
+
+impl dyn Host + '_ {
+    pub(super) fn run(&mut self, sql: &str) -> Sql<()> {
+        self.execute(sql).map(drop)
+    }
+
+    /// The first column of the first row.
+    pub(super) fn value(&mut self, sql: &str) -> Sql<Option<String>> {
+        Ok(self.query(sql)?.into_iter().flatten().next())
+    }
+
+    pub(super) fn rows<const N: usize>(&mut self, sql: &str) -> Sql<Vec<[String; N]>> {
+        self.query(sql)?.into_iter().map(columns).collect()
+    }
+}
+
+pub(super) fn columns<const N: usize>(row: Row) -> Sql<[String; N]> {
+    row.try_into().map_err(|row| Exception::found(format_args!("the driver gave {row:?} for {N} columns")).fatal())
+}
+
+pub(super) fn parse<T: FromStr>(text: &str) -> Sql<T> {
+    text.parse().map_err(|_| Exception::found(format_args!("the database gave `{text}` for a number")).fatal())
+}
+
+/// Gives the function's verdict.
+///
+/// # Errors
+/// What the function is to raise.
+pub fn give_verdict(verdicts: &mut Verdicts, verdict: &[u8]) -> Result<()> {
+    verdicts.give(verdict).map_err(Error::argument)
+}
+
+/// Another participant's verdict; `None` if the function must end, and run again when it has come.
+///
+/// # Errors
+/// What the function is to raise.
+pub fn verdict_of(verdicts: &mut Verdicts, participant: NodeId) -> Result<Option<Vec<u8>>> {
+    match verdicts.of(participant) {
+        Ok(verdict) => Ok(Some(verdict)),
+        Err(VerdictError::Pending(_)) => Ok(None),
+        Err(VerdictError::Failed(text)) => Err(Error { may_have_place: true, ..Error::new(Code::Failed, text) }),
+        Err(invalid) => Err(Error::argument(invalid)),
+    }
+}

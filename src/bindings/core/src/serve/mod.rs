@@ -1,0 +1,115 @@
+//! `serve` for the languages whose store is an SQL connection. Each call behaves as a database transaction of its own.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod` | the options, the loop, and warnings about the schema |
+//! | `host` | what a language provides |
+//! | `faults` | which exceptions stop a replica |
+//! | `store` | when transactions begin and end |
+//! | `tables` | the library's tables |
+//! | `dialect`, `sqlite`, `postgres` | what differs between databases |
+//! | `statements`, `sequences` | for PostgreSQL: which calls may share a transaction; undoing its sequences |
+
+mod dialect;
+mod faults;
+mod host;
+mod postgres;
+mod sequences;
+mod sqlite;
+mod statements;
+mod store;
+mod tables;
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use ordain::{Connector, CursorId, NodeId, OrderNo, Span, Timestamp};
+
+pub use self::faults::{Cause, Exception};
+pub use self::host::{Host, Row, Sql, give_verdict, verdict_of};
+pub use self::statements::Effects;
+use self::store::SqlStore;
+use crate::error::{Error, Result};
+use crate::shared::warnings;
+
+/// How often an idle replica asks whether it goes on.
+const CHECK_EVERY: Span = Span::millis(50);
+/// The shortest pause between two inspections of the schema.
+const INSPECT_EVERY: Duration = Duration::from_secs(1);
+/// The pause is also this many times as long as an inspection, so that a large schema does not slow the replica.
+const PAUSE_FACTOR: u32 = 200;
+
+/// The arguments of `serve`. See [`ordain::Service`] for their meaning.
+pub struct Options {
+    /// The service's id.
+    pub participant: u32,
+    /// The replica's name.
+    pub replica: String,
+    /// `None` for the default.
+    pub keep_results: Option<Span>,
+    /// The shards that commit together; empty if there are none.
+    pub together: Vec<NodeId>,
+    /// The timestamp from which they do.
+    pub together_since: Timestamp,
+    /// The last call whose result is not compared.
+    pub trust_through: OrderNo,
+}
+
+/// Warns once of each hazard in the schema, also of those that a migration brings.
+struct Inspector {
+    reported: BTreeSet<String>,
+    may_have_changed: bool,
+    not_before: Instant,
+}
+
+impl Inspector {
+    fn inspect_if_due(&mut self, store: &mut SqlStore<'_>) -> Sql<()> {
+        let begun = Instant::now();
+        if !self.may_have_changed || begun < self.not_before {
+            return Ok(());
+        }
+        let hazards: BTreeSet<String> = store.hazards()?.into_iter().collect();
+        for hazard in hazards.difference(&self.reported) {
+            warnings::push(hazard);
+        }
+        self.reported = hazards;
+        self.may_have_changed = false;
+        self.not_before = begun + INSPECT_EVERY.max(begun.elapsed() * PAUSE_FACTOR);
+        Ok(())
+    }
+}
+
+/// Runs a replica for as long as the host goes on. Whatever stops it, what is not committed is rolled back.
+///
+/// # Errors
+/// Why it has stopped.
+pub fn serve(connector: &Connector, options: &Options, host: &mut dyn Host) -> Result<()> {
+    if options.replica.is_empty() {
+        return Err(Error::argument("the replica's name is empty; give each replica a name of its own"));
+    }
+    let cursor = crate::cursor_id(Some(options.participant), &options.replica)?;
+    let served = crate::catch(|| run(connector, cursor, options, host));
+    let rolled_back = host.rollback();
+    served?;
+    Ok(rolled_back?)
+}
+
+fn run(connector: &Connector, cursor: CursorId, options: &Options, host: &mut dyn Host) -> Result<()> {
+    let store = SqlStore::open(host, options.participant)?;
+    let mut service = connector
+        .service(cursor, store)?
+        .keep_results(options.keep_results.unwrap_or(ordain::KEEP_RESULTS))
+        .trust_through(options.trust_through)
+        .together(&options.together, options.together_since)?;
+    let mut inspector = Inspector { reported: BTreeSet::new(), may_have_changed: true, not_before: Instant::now() };
+    loop {
+        let store = service.store();
+        inspector.inspect_if_due(store)?;
+        store.end_reading()?;
+        if !store.host.goes_on()? {
+            return Ok(());
+        }
+        let applied = service.poll(CHECK_EVERY, SqlStore::apply)?;
+        inspector.may_have_changed |= applied > 0;
+    }
+}

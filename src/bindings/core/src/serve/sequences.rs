@@ -1,0 +1,161 @@
+//! PostgreSQL's sequences, which also number `serial` and identity columns.
+//!
+//! A rollback does not take their numbers back, and a crash skips some. So their positions are noted after each call and
+//! stored with each commit, and they are set back after an undo and at the start.
+//!
+//! **Format.** `ordain_state.sequences` has a word `NAME:VALUE:IS_CALLED` for each. The name is qualified and in
+//! hexadecimal. Unlike an oid, it is the same in a copy from `pg_dump`.
+use std::collections::BTreeMap;
+
+use super::faults::Exception;
+use super::host::{Host, Sql, parse};
+use crate::shared::warnings;
+
+/// A schema with an `ordain_progress` of its own belongs to another replica.
+const LIST: &str = "SELECT encode(textsend(name), 'hex'), name, seqrelid, pg_sequence_last_value(seqrelid) \
+     FROM pg_sequence, pg_identify_object('pg_class'::regclass, seqrelid, 0) AS object (kind, space, bare, name) \
+     WHERE CASE WHEN space NOT LIKE 'pg_temp%' AND has_schema_privilege(space::regnamespace, 'USAGE') \
+       THEN has_sequence_privilege(seqrelid, 'SELECT') AND has_sequence_privilege(seqrelid, 'UPDATE') \
+         AND coalesce(to_regclass(space || '.ordain_progress') = 'ordain_progress'::regclass, true) END";
+
+/// The arguments of `setval`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Position {
+    value: i64,
+    /// Whether `value` has been given out.
+    is_called: bool,
+}
+
+struct Sequence {
+    /// Qualified, and quoted for SQL.
+    name: String,
+    oid: u32,
+    position: Position,
+}
+
+/// The sequences that this replica may set, by their names in hexadecimal.
+#[derive(Default)]
+pub(super) struct Sequences(BTreeMap<String, Sequence>);
+
+impl Sequences {
+    pub(super) fn read(host: &mut dyn Host) -> Sql<Self> {
+        let mut sequences = BTreeMap::new();
+        let mut unused = Vec::new();
+        for [key, name, oid, last] in host.rows(LIST)? {
+            let mut position = Position { value: 0, is_called: !last.is_empty() };
+            if position.is_called {
+                position.value = parse(&last)?;
+            } else {
+                // Only the sequence itself knows where it will begin.
+                unused.push(format!("SELECT '{key}'::text, last_value FROM {name}"));
+            }
+            sequences.insert(key, Sequence { name, oid: parse(&oid)?, position });
+        }
+        for queries in unused.chunks(100) {
+            for [key, first] in host.rows(&queries.join(" UNION ALL "))? {
+                if let Some(sequence) = sequences.get_mut(&key) {
+                    sequence.position.value = parse(&first)?;
+                }
+            }
+        }
+        Ok(Self(sequences))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// A query for [`Self::advance`]. It is cheaper than [`Self::read`], and enough after a call that only drew numbers.
+    pub(super) fn last_values_query(&self) -> String {
+        let values: Vec<_> = self.0.values().map(|it| format!("pg_sequence_last_value({})", it.oid)).collect();
+        format!("SELECT ARRAY[{}]::text", values.join(", "))
+    }
+
+    pub(super) fn advance(&mut self, last_values: &str) -> Sql<()> {
+        let last_values = last_values.trim_matches(['{', '}']).split(',');
+        for (sequence, last) in self.0.values_mut().zip(last_values) {
+            if last != "NULL" {
+                sequence.position = Position { value: parse(last)?, is_called: true };
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets back what an undone call has moved.
+    pub(super) fn rewind(&self, host: &mut dyn Host) -> Sql<()> {
+        for (key, now) in Self::read(host)?.0 {
+            let Some(before) = self.0.get(&key).filter(|before| before.position != now.position) else { continue };
+            let set = now.setval(before.position);
+            if now.position.is_called {
+                // `currval` fails unless this call has drawn a number. Another connection's numbers stay drawn.
+                host.run(&format!(
+                    "DO 'BEGIN PERFORM currval({}); PERFORM {set}; \
+                     EXCEPTION WHEN object_not_in_prerequisite_state THEN NULL; END'",
+                    now.oid
+                ))?;
+            } else {
+                host.query(&format!("SELECT {set}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets all back to the positions of the last commit.
+    pub(super) fn restore(&mut self, host: &mut dyn Host, stored: &str) -> Sql<()> {
+        for word in stored.split_whitespace() {
+            let [key, value, is_called] = word.split(':').collect::<Vec<_>>()[..] else {
+                return Err(Exception::found("ordain_state is damaged; start from a copy of a peer's database"));
+            };
+            let stored = Position { value: parse(value)?, is_called: parse(is_called)? };
+            let Some(sequence) = self.0.get_mut(key).filter(|it| it.position != stored) else { continue };
+            if sequence.has_rows_after(host, stored)? {
+                warnings::push(&format!(
+                    "sequence `{}` has numbered rows outside the function, so it is not set back, and replicas may \
+                     differ; insert rows only through calls",
+                    sequence.name
+                ));
+                continue;
+            }
+            host.query(&format!("SELECT {}", sequence.setval(stored)))?;
+            sequence.position = stored;
+        }
+        Ok(())
+    }
+
+    /// The text to store.
+    pub(super) fn text(&self) -> String {
+        let words = self.0.iter().map(|(key, it)| format!("{key}:{}:{}", it.position.value, it.position.is_called));
+        words.collect::<Vec<_>>().join(" ")
+    }
+}
+
+impl Sequence {
+    fn setval(&self, position: Position) -> String {
+        format!("setval({}, {}, {})", self.oid, position.value, position.is_called)
+    }
+
+    /// Whether a column that it fills has a number that it gave out after `stored`, and would give out again.
+    fn has_rows_after(&self, host: &mut dyn Host, stored: Position) -> Sql<bool> {
+        let columns = format!(
+            "SELECT attrelid::regclass::text, quote_ident(attname) FROM pg_attribute \
+             WHERE atttypid::regtype::text IN ('smallint', 'integer', 'bigint', 'numeric') \
+               AND has_table_privilege(attrelid, 'SELECT') AND (attrelid, attnum) IN ( \
+                 SELECT refobjid, refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = {0} \
+                 UNION SELECT adrelid, adnum FROM pg_depend JOIN pg_attrdef ON oid = objid \
+                   WHERE classid = 'pg_attrdef'::regclass AND refobjid = {0})",
+            self.oid
+        );
+        let Position { value, is_called } = stored;
+        for [table, column] in host.rows(&columns)? {
+            let later = format!(
+                "SELECT 1 FROM {table} WHERE {column} BETWEEN SYMMETRIC {value} AND {} \
+                 AND NOT ({is_called} AND {column} = {value}) LIMIT 1",
+                self.position.value
+            );
+            if host.value(&later)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

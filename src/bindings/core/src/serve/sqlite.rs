@@ -1,0 +1,153 @@
+//! SQLite. A commit costs many calls' time, and little lasts for a transaction, so calls share one.
+//!
+//! The exception is a deferred foreign key, which SQLite checks only at a commit. A call that may have broken one is
+//! committed at once.
+use std::collections::BTreeSet;
+
+use super::dialect::{Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, not_deterministic};
+use super::faults::Exception;
+use super::host::{Host, Row, Sql};
+use super::statements::Effects;
+
+/// Sets `last_insert_rowid()` to 0 and `changes()` to 1. They would otherwise tell of an undone call, a restart, or the
+/// library's own rows. The row does not change, so no page is written.
+const RESET_COUNTERS: &str = "REPLACE INTO ordain_counters VALUES (0)";
+const DEFERRING_TABLES: &str = "SELECT name FROM sqlite_master WHERE sql LIKE '%INITIALLY%DEFERRED%'";
+const BROKEN_KEYS: &str = "SELECT name, broken.rowid, fkid FROM sqlite_master, pragma_foreign_key_check(name) AS broken \
+     WHERE type = 'table' AND (sql LIKE '%INITIALLY%DEFERRED%' OR (SELECT * FROM pragma_defer_foreign_keys))";
+/// In capitals and without spaces. A longer one stands before any that it contains.
+const CLOCKS_AND_DICE: [&str; 10] = [
+    "CURRENT_TIMESTAMP",
+    "CURRENT_TIME",
+    "CURRENT_DATE",
+    "'NOW'",
+    "UNIXEPOCH()",
+    "JULIANDAY()",
+    "TIME()",
+    "DATE()",
+    "RANDOM()",
+    "RANDOMBLOB",
+];
+
+#[derive(Default)]
+pub(super) struct Sqlite {
+    /// No call can change this, since the pragma does nothing within a transaction.
+    enforces_keys: bool,
+    /// The version of the schema for which `has_deferred_key` holds.
+    schema_version: Option<String>,
+    has_deferred_key: bool,
+    /// Rows whose keys were broken before the replica started. They fail no commit.
+    broken_before: BTreeSet<Row>,
+}
+
+impl Sqlite {
+    fn defers_keys(&mut self, host: &mut dyn Host) -> Sql<bool> {
+        if !self.enforces_keys {
+            return Ok(false);
+        }
+        let version = host.value("PRAGMA schema_version")?;
+        if version != self.schema_version {
+            self.has_deferred_key = host.value(DEFERRING_TABLES)?.is_some();
+            self.schema_version = version;
+        }
+        Ok(self.has_deferred_key || is_on(host, "PRAGMA defer_foreign_keys")?)
+    }
+}
+
+fn is_on(host: &mut dyn Host, pragma: &str) -> Sql<bool> {
+    Ok(host.value(pragma)?.as_deref() == Some("1"))
+}
+
+fn rolls_back(definition: &str) -> bool {
+    let definition: String = definition.split_whitespace().collect();
+    definition.contains("CONFLICTROLLBACK") || definition.contains("RAISE(ROLLBACK")
+}
+
+impl Dialect for Sqlite {
+    fn key_type(&self) -> &'static str {
+        "INTEGER"
+    }
+
+    fn recover(&mut self, host: &mut dyn Host) -> Sql<()> {
+        host.run("CREATE TABLE IF NOT EXISTS ordain_counters (zero INTEGER PRIMARY KEY)")?;
+        self.enforces_keys = is_on(host, "PRAGMA foreign_keys")?;
+        if self.defers_keys(host)? {
+            self.broken_before = host.query(BROKEN_KEYS)?.into_iter().collect();
+        }
+        Ok(())
+    }
+
+    fn hazards(&mut self, host: &mut dyn Host) -> Sql<Vec<String>> {
+        let mut hazards = Vec::new();
+        for [kind, name, definition] in host.rows("SELECT type, name, upper(sql) FROM sqlite_master")? {
+            let definition: String = definition.split_whitespace().collect();
+            if let Some(source) = CLOCKS_AND_DICE.iter().find(|source| definition.contains(*source)) {
+                hazards.push(not_deterministic(&format!("{kind} `{name}`"), source));
+            }
+            if rolls_back(&definition) {
+                hazards.push(format!(
+                    "{kind} `{name}` can roll back a transaction, and what a function writes after that may not be \
+                     undone; replace ROLLBACK by ABORT"
+                ));
+            }
+        }
+        for [name] in host.rows("SELECT name FROM sqlite_temp_master WHERE type = 'table'")? {
+            hazards.push(format!("a restart loses the temporary table `{name}`; keep nothing in it between calls"));
+        }
+        for [name] in host.rows("SELECT name FROM pragma_database_list WHERE name NOT IN ('main', 'temp')")? {
+            hazards.push(format!("a crash may commit the attached database `{name}` without the rest; only read it"));
+        }
+        if host.value("PRAGMA journal_mode")?.as_deref() == Some("off") {
+            hazards.push("with journal_mode = OFF a failed call cannot be undone; use journal_mode = WAL".into());
+        }
+        Ok(hazards)
+    }
+
+    fn schema_rolls_back(&mut self, host: &mut dyn Host) -> Sql<bool> {
+        let definitions = host.query("SELECT upper(sql) FROM sqlite_master")?.concat();
+        Ok(definitions.iter().any(|definition| rolls_back(definition)))
+    }
+
+    fn savepoint(&mut self, host: &mut dyn Host) -> Sql<()> {
+        host.run(RESET_COUNTERS)?;
+        host.run(SAVEPOINT)
+    }
+
+    fn check(&mut self, host: &mut dyn Host) -> Sql<()> {
+        // This fails if the function has left a statement running, as a commit would.
+        host.run("SAVEPOINT ordain_check")?;
+        if !self.defers_keys(host)? {
+            return Ok(());
+        }
+        if host.query(BROKEN_KEYS)?.iter().any(|row| !self.broken_before.contains(row)) {
+            return Err(Exception::found("FOREIGN KEY constraint failed"));
+        }
+        Ok(())
+    }
+
+    fn keep(&mut self, host: &mut dyn Host, _effects: Effects) -> Sql<Kept> {
+        if self.defers_keys(host)? {
+            return Ok(Kept::IfItCommits);
+        }
+        host.run(RELEASE)?;
+        Ok(Kept::Shared)
+    }
+
+    fn undo(&mut self, host: &mut dyn Host) -> Sql<()> {
+        host.run(ROLL_BACK)?;
+        host.run(RELEASE)?;
+        // Another migration may get the version of one that was undone.
+        self.schema_version = None;
+        if self.enforces_keys && is_on(host, "PRAGMA defer_foreign_keys")? {
+            host.run("PRAGMA defer_foreign_keys = OFF")?;
+        }
+        Ok(())
+    }
+
+    fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {
+        self.schema_version = None;
+        // Some drivers fail unless there is a transaction to roll back. This begins one if there is none.
+        host.run(SAVEPOINT)?;
+        host.rollback()
+    }
+}

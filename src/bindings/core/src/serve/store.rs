@@ -1,0 +1,256 @@
+//! The [`Store`] on an SQL connection.
+//!
+//! **Invariants.** Every commit has the bookmark and records of exactly the calls whose effects it has. A call shares its
+//! transaction with earlier ones only if the [`Dialect`] says that it cannot tell.
+use std::collections::BTreeMap;
+
+use ordain::{BatchLost, Bookmark, Call, Commit, Failure, OrderNo, Record, Store, StoreError, StoredId, Timestamp};
+
+use super::dialect::{Dialect, Kept, Unknown};
+use super::faults::Exception;
+use super::host::{Host, Sql, columns, parse};
+use super::postgres::Postgres;
+use super::sqlite::Sqlite;
+use super::statements::Effects;
+use super::tables::{Expiry, OPEN, Tables};
+
+/// The state of the connection's transaction.
+enum State {
+    Closed,
+    /// A query may have opened one.
+    Reading,
+    /// It has locked the bookmark, and takes further calls.
+    Open,
+    /// It must be committed, with these statements, before another call runs. If none does, the batch's commit will do.
+    Full(Vec<String>),
+}
+
+pub(super) struct SqlStore<'h> {
+    pub(super) host: &'h mut dyn Host,
+    dialect: Box<dyn Dialect>,
+    tables: Tables,
+    state: State,
+    expiry: Expiry,
+    /// Those of the function's last run.
+    effects: Effects,
+    /// Whether that run has ended with an error of SQLite.
+    has_sqlite_error: bool,
+    /// The last call that was kept in the open transaction.
+    last_kept: Option<OrderNo>,
+    /// The call after this one has rolled back the transaction, so next time this one must be committed first.
+    commit_after: Option<OrderNo>,
+}
+
+/// Asks the database what it is. Each refuses the other's question.
+fn dialect_of(host: &mut dyn Host) -> Sql<Box<dyn Dialect>> {
+    let version = ask(host, "SELECT version()")?.unwrap_or_default();
+    let number = version.strip_prefix("PostgreSQL ").unwrap_or_default();
+    let major: String = number.chars().take_while(char::is_ascii_digit).collect();
+    // `COMMIT AND CHAIN` came with version 12.
+    if major.parse().is_ok_and(|major: u32| major >= 12) {
+        return Ok(Box::new(Postgres::open(host)?));
+    }
+    if ask(host, "SELECT sqlite_version()")?.is_some() {
+        return Ok(Box::new(Sqlite::default()));
+    }
+    Ok(Box::new(Unknown))
+}
+
+fn ask(host: &mut dyn Host, question: &str) -> Sql<Option<String>> {
+    match host.value(question) {
+        Err(refusal) if !refusal.is_local() => {
+            host.rollback()?;
+            Ok(None)
+        }
+        answer => answer,
+    }
+}
+
+impl<'h> SqlStore<'h> {
+    pub(super) fn open(host: &'h mut dyn Host, participant: u32) -> crate::error::Result<Self> {
+        // The program may have made its tables without a commit. The query reports it if that has failed.
+        host.query("SELECT 1")?;
+        host.commit()?;
+        let mut dialect = dialect_of(host)?;
+        let tables = Tables::open(host, participant, dialect.key_type())?;
+        dialect.recover(host)?;
+        host.commit()?;
+        Ok(Self {
+            host,
+            dialect,
+            tables,
+            state: State::Closed,
+            expiry: Expiry::Done,
+            effects: Effects::Any,
+            has_sqlite_error: false,
+            last_kept: None,
+            commit_after: None,
+        })
+    }
+
+    /// Runs the user's function.
+    pub(super) fn apply(&mut self, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
+        let mut verdicts = std::mem::take(call.verdicts_mut());
+        let applied = self.host.apply(call, &mut verdicts);
+        *call.verdicts_mut() = verdicts;
+        self.has_sqlite_error = applied.as_ref().is_err_and(Exception::is_of_sqlite);
+        let (result, effects) = applied?;
+        self.effects = effects;
+        Ok(result)
+    }
+
+    pub(super) fn hazards(&mut self) -> Sql<Vec<String>> {
+        self.note_reading();
+        self.dialect.hazards(self.host)
+    }
+
+    fn note_reading(&mut self) {
+        assert!(matches!(self.state, State::Closed | State::Reading), "the store is read only between commits");
+        self.state = State::Reading;
+    }
+
+    /// Ends the transaction of a query, so that an idle replica holds up no maintenance.
+    pub(super) fn end_reading(&mut self) -> Sql<()> {
+        if matches!(self.state, State::Reading) {
+            // A rollback would make psycopg forget its prepared statements.
+            self.host.commit()?;
+            self.state = State::Closed;
+        }
+        Ok(())
+    }
+
+    /// Makes sure of a transaction that takes another call.
+    fn begin(&mut self) -> Sql<()> {
+        match std::mem::replace(&mut self.state, State::Open) {
+            State::Open => return Ok(()),
+            State::Closed | State::Reading => self.dialect.begin(self.host, &self.tables.lock())?,
+            State::Full(writes) => self.dialect.commit_and_begin(self.host, writes, &self.tables.lock())?,
+        }
+        self.last_kept = None;
+        Ok(())
+    }
+
+    /// Fails the call if its transaction was rolled back under it.
+    fn require_open(&mut self) -> Sql<()> {
+        if self.tables.read_bookmark(self.host)?.is_some_and(|bookmark| bookmark.starts_with(OPEN)) {
+            return Ok(());
+        }
+        Err(Exception::found("the function went on after its transaction was rolled back"))
+    }
+
+    /// A call's savepoint is gone. SQLite's `ON CONFLICT ROLLBACK` does that, and is the caller's mistake.
+    fn survive_rollback(&mut self, error: &Exception) -> Result<(), StoreError> {
+        let misuse = || format!("{error}; the function must not commit, roll back, or leave a query open");
+        if !self.has_sqlite_error && !self.dialect.schema_rolls_back(self.host)? {
+            return Err(misuse().into());
+        }
+        self.dialect.abandon(self.host).map_err(|_| misuse())?;
+        self.state = State::Reading;
+        if self.tables.read_bookmark(self.host)?.as_ref() != Some(&self.tables.bookmark) {
+            return Err(misuse().into());
+        }
+        self.end_reading()?;
+        if let Some(last_kept) = self.last_kept.take() {
+            self.commit_after = Some(last_kept);
+            return Err(BatchLost.into());
+        }
+        Ok(())
+    }
+}
+
+impl Store for SqlStore<'_> {
+    fn bookmark(&mut self) -> Result<Bookmark, StoreError> {
+        Ok(self.tables.bookmark.parse()?)
+    }
+
+    fn votes(&mut self) -> Result<String, StoreError> {
+        Ok(self.tables.votes.clone())
+    }
+
+    fn savepoint(&mut self) -> Result<(), StoreError> {
+        self.begin()?;
+        Ok(self.dialect.savepoint(self.host)?)
+    }
+
+    fn check(&mut self) -> Result<(), Failure> {
+        self.dialect.check(self.host)?;
+        Ok(self.require_open()?)
+    }
+
+    fn keep_call(&mut self, so_far: &Commit<'_>) -> Result<(), Failure> {
+        let order = so_far.records.last().map(|(_, record)| record.order());
+        match self.dialect.keep(self.host, self.effects)? {
+            Kept::Shared if order != self.commit_after => self.last_kept = order,
+            Kept::Shared | Kept::Last => {
+                self.state = State::Full(self.tables.writes(so_far));
+                self.tables.note_written(so_far);
+            }
+            Kept::IfItCommits => {
+                self.require_open()?;
+                self.dialect.commit(self.host, self.tables.writes(so_far))?;
+                self.tables.note_written(so_far);
+                self.state = State::Closed;
+            }
+        }
+        Ok(())
+    }
+
+    fn undo(&mut self) -> Result<(), StoreError> {
+        match self.dialect.undo(self.host) {
+            Ok(()) => Ok(()),
+            Err(error) if error.is_local() => Err(error.into()),
+            Err(error) => self.survive_rollback(&error),
+        }
+    }
+
+    fn test_write(&mut self) -> Result<(), StoreError> {
+        self.begin()?;
+        Ok(self.tables.test_write(self.host)?)
+    }
+
+    fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
+        let mut writes = Vec::new();
+        match &mut self.state {
+            State::Full(earlier) => writes.append(earlier),
+            _ => self.begin()?,
+        }
+        if let Some(time) = commit.expire_before {
+            self.expiry = Expiry::Before(time);
+        }
+        if let Expiry::Before(time) = self.expiry {
+            self.expiry = self.tables.expire(self.host, time)?;
+        }
+        writes.extend(self.tables.writes(commit));
+        self.dialect.commit(self.host, writes)?;
+        self.tables.note_written(commit);
+        self.state = State::Closed;
+        Ok(())
+    }
+
+    fn find(&mut self, order: OrderNo) -> Result<Option<Record>, StoreError> {
+        self.note_reading();
+        let rows = self.dialect.look_up(self.host, &self.tables.record_query(order.get()))?;
+        rows.concat().first().map(|text| text.parse()).transpose()
+    }
+
+    fn find_ids(&mut self, keys: &[i64]) -> Result<Vec<StoredId>, StoreError> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.note_reading();
+        let keys = keys.iter().map(i64::to_string).collect::<Vec<_>>().join(",");
+        let query = format!("SELECT id_hash, request_hash, order_no, ts_ns FROM ordain_ids WHERE id_hash IN ({keys})");
+        // An id that has expired may be stored again before its old row is deleted.
+        let mut latest = BTreeMap::new();
+        for row in self.dialect.look_up(self.host, &query)? {
+            let [key, request, order, ts] = columns(row)?;
+            let order = OrderNo::new(parse(&order)?);
+            let id = StoredId::new(parse(&key)?, parse(&request)?, order, Timestamp::new(parse(&ts)?));
+            let known = latest.entry(id.key).or_insert(id);
+            if known.order < id.order {
+                *known = id;
+            }
+        }
+        Ok(latest.into_values().collect())
+    }
+}

@@ -1,0 +1,195 @@
+//! The library's tables in the user's database, and the statements that write them.
+//!
+//! | table | rows |
+//! |---|---|
+//! | `ordain_progress` | the participant's bookmark |
+//! | `ordain_results` | a [record](ordain::Record) for each call |
+//! | `ordain_ids` | the hashes by which a repeated id is known |
+//! | `ordain_state` | one: the position among the votes, and the positions of PostgreSQL's sequences |
+//!
+//! Release 0.1.2 knows only the first two. They keep their shape, so that it can still open the database.
+//! **Why no parameters.** Drivers mark them in different ways. All values are numbers, or ASCII without quotes.
+use ordain::{Bookmark, Commit, Timestamp};
+
+use super::host::{Host, Sql, parse};
+use crate::error::{Code, Error, Result};
+
+/// Stands before the bookmark while a transaction is open, so that it is stored only if the function commits.
+pub(super) const OPEN: &str = "open ";
+/// So that no statement exceeds SQLite's limit on its length.
+const ROWS_MAX: usize = 100;
+/// How many results one commit deletes. It is more than a batch adds, so expiry catches up.
+const EXPIRE_MAX: usize = 2_000;
+
+/// The tables of one participant.
+pub(super) struct Tables {
+    participant: u32,
+    /// The bookmark that was last written.
+    pub(super) bookmark: String,
+    /// The same for the position among the votes.
+    pub(super) votes: String,
+    /// The order number of the last call that this process has written.
+    written_through: u64,
+}
+
+impl Tables {
+    /// Creates what is missing, and leaves a transaction open that has locked the bookmark.
+    pub(super) fn open(host: &mut dyn Host, participant: u32, key_type: &str) -> Result<Self> {
+        create(host, key_type)?;
+        refuse_other_participant(host, participant)?;
+        refuse_autocommit(host, participant)?;
+        let mut tables = Self { participant, bookmark: String::new(), votes: String::new(), written_through: 0 };
+        // This waits for the last transaction of a killed process. Its commit also syncs what that process has not.
+        let lock = format!("UPDATE ordain_progress SET bookmark = bookmark WHERE participant = {participant}");
+        host.run(&lock)?;
+        if let Some(bookmark) = tables.read_bookmark(host)? {
+            tables.bookmark = bookmark;
+        } else {
+            host.run(&format!("INSERT INTO ordain_progress VALUES ({participant}, '')"))?;
+            host.run("DELETE FROM ordain_ids")?;
+            host.run("DELETE FROM ordain_state")?;
+        }
+        if tables.bookmark.starts_with(OPEN) {
+            let text = "the function has committed, so this database has effects that would be applied again; remove \
+                        that commit, and start the replica from an earlier copy or an empty database";
+            return Err(Error::new(Code::Store, text));
+        }
+        // From here on the text is known to be safe in a statement.
+        tables.bookmark.parse::<Bookmark>().map_err(|error| Error::new(Code::Store, error))?;
+        tables.read_state(host)?;
+        Ok(tables)
+    }
+
+    fn read_state(&mut self, host: &mut dyn Host) -> Sql<()> {
+        let Some(votes) = host.value("SELECT votes FROM ordain_state")? else {
+            return host.run("INSERT INTO ordain_state VALUES (1, '', '', '')");
+        };
+        self.votes = votes;
+        Ok(())
+    }
+
+    pub(super) fn read_bookmark(&self, host: &mut dyn Host) -> Sql<Option<String>> {
+        host.value(&format!("SELECT bookmark FROM ordain_progress WHERE participant = {}", self.participant))
+    }
+
+    /// The first statement of a transaction. It locks out any other replica on this database.
+    pub(super) fn lock(&self) -> String {
+        let Self { participant, bookmark, .. } = self;
+        format!(
+            "UPDATE ordain_progress SET bookmark = '{OPEN}{bookmark}' \
+             WHERE participant = {participant} AND bookmark = '{bookmark}'"
+        )
+    }
+
+    /// Writes a result and deletes it. No call has order number 0.
+    pub(super) fn test_write(&self, host: &mut dyn Host) -> Sql<()> {
+        let participant = self.participant;
+        host.run(&format!("INSERT INTO ordain_results VALUES ({participant}, 0, 0, '')"))?;
+        host.run(&format!("DELETE FROM ordain_results WHERE participant = {participant} AND order_no = 0"))
+    }
+
+    /// The statements that store `commit`, without those of its calls that are committed already.
+    pub(super) fn writes(&self, commit: &Commit<'_>) -> Vec<String> {
+        let participant = self.participant;
+        let mut writes = Vec::new();
+        let written = commit.records.partition_point(|(_, record)| record.order().get() <= self.written_through);
+        for records in commit.records[written..].chunks(ROWS_MAX) {
+            let rows = records.iter().map(|(ts, it)| format!("({participant},{},{},'{it}')", it.order().get(), ts.get()));
+            writes.push(insert("ordain_results", rows));
+        }
+        let written = commit.ids.partition_point(|id| id.order.get() <= self.written_through);
+        for ids in commit.ids[written..].chunks(ROWS_MAX) {
+            let rows = ids.iter().map(|id| format!("({},{},{},{})", id.order.get(), id.ts.get(), id.key, id.request));
+            writes.push(insert("ordain_ids", rows));
+        }
+        if commit.votes != self.votes {
+            writes.push(format!("UPDATE ordain_state SET votes = '{}'", commit.votes));
+        }
+        let bookmark = commit.bookmark;
+        writes.push(format!("UPDATE ordain_progress SET bookmark = '{bookmark}' WHERE participant = {participant}"));
+        writes
+    }
+
+    pub(super) fn note_written(&mut self, commit: &Commit<'_>) {
+        self.bookmark = commit.bookmark.to_string();
+        commit.votes.clone_into(&mut self.votes);
+        if let Some((_, last)) = commit.records.last() {
+            self.written_through = last.order().get();
+        }
+    }
+
+    /// Deletes the oldest results and ids before `time`, at most [`EXPIRE_MAX`].
+    pub(super) fn expire(&self, host: &mut dyn Host, time: Timestamp) -> Sql<Expiry> {
+        let time = time.get();
+        let expired = format!("FROM ordain_results WHERE participant = {} AND ts_ns < {time}", self.participant);
+        let oldest = format!("SELECT order_no {expired} ORDER BY ts_ns LIMIT {EXPIRE_MAX}");
+        let last = host.value(&format!("SELECT coalesce(max(order_no), 0) FROM ({oldest}) AS oldest"))?;
+        let last: u64 = parse(&last.unwrap_or_default())?;
+        // `+ 0` keeps the database from searching all expired rows by their age.
+        let step = format!("order_no <= {last} AND ts_ns + 0 < {time}");
+        host.run(&format!("DELETE FROM ordain_ids WHERE {step}"))?;
+        let deleted = host.execute(&format!("DELETE FROM ordain_results WHERE participant = {} AND {step}", self.participant))?;
+        Ok(if deleted < EXPIRE_MAX as i64 { Expiry::Done } else { Expiry::Before(Timestamp::new(time)) })
+    }
+
+    pub(super) fn record_query(&self, order: u64) -> String {
+        format!("SELECT record FROM ordain_results WHERE participant = {} AND order_no = {order}", self.participant)
+    }
+}
+
+/// Which results are still to be deleted.
+#[derive(Clone, Copy)]
+pub(super) enum Expiry {
+    Done,
+    Before(Timestamp),
+}
+
+fn insert(table: &str, rows: impl Iterator<Item = String>) -> String {
+    format!("INSERT INTO {table} VALUES {}", rows.collect::<Vec<_>>().join(","))
+}
+
+fn create(host: &mut dyn Host, key_type: &str) -> Sql<()> {
+    let statements = [
+        "CREATE TABLE IF NOT EXISTS ordain_progress (participant BIGINT PRIMARY KEY, bookmark TEXT NOT NULL)",
+        "CREATE TABLE IF NOT EXISTS ordain_results (participant BIGINT, order_no BIGINT, ts_ns BIGINT NOT NULL, \
+         record TEXT NOT NULL, PRIMARY KEY (participant, order_no))",
+        "CREATE INDEX IF NOT EXISTS ordain_results_by_age ON ordain_results (participant, ts_ns)",
+        &format!(
+            "CREATE TABLE IF NOT EXISTS ordain_ids (order_no {key_type} PRIMARY KEY, ts_ns BIGINT NOT NULL, \
+             id_hash BIGINT NOT NULL, request_hash BIGINT NOT NULL)"
+        ),
+        "CREATE INDEX IF NOT EXISTS ordain_ids_by_hash ON ordain_ids (id_hash)",
+        "CREATE TABLE IF NOT EXISTS ordain_state (one INTEGER PRIMARY KEY, votes TEXT NOT NULL, \
+         sequences TEXT NOT NULL, sequences_at TEXT NOT NULL)",
+    ];
+    for statement in statements {
+        host.run(statement)?;
+    }
+    host.commit()
+}
+
+fn refuse_other_participant(host: &mut dyn Host, own: u32) -> Result<()> {
+    let others = format!("SELECT participant FROM ordain_progress WHERE participant >= 0 AND participant <> {own}");
+    match host.value(&others)? {
+        None => Ok(()),
+        Some(other) => Err(Error::argument(format_args!(
+            "this database is participant {other}'s; give participant {own} an empty database, or a copy from one of \
+             its own replicas"
+        ))),
+    }
+}
+
+/// Such a connection would commit effects without their bookmark.
+fn refuse_autocommit(host: &mut dyn Host, participant: u32) -> Result<()> {
+    let probe = -1 - i64::from(participant);
+    let remove = format!("DELETE FROM ordain_progress WHERE participant = {probe}");
+    // An earlier attempt may have been killed with its probe in place.
+    host.run(&remove)?;
+    host.commit()?;
+    host.run(&format!("INSERT INTO ordain_progress VALUES ({probe}, '')"))?;
+    host.rollback()?;
+    if host.execute(&remove)? > 0 {
+        return Err(Error::argument("the connection commits each statement by itself; turn its autocommit off"));
+    }
+    Ok(())
+}
