@@ -51,7 +51,7 @@ def main(program: list[str], folder: Path, stack: contextlib.ExitStack) -> None:
     caller.stdin.writelines(" ".join(map(str, transfer)) + "\n" for transfer in transfers)
     caller.stdin.close()
     for count, line in enumerate(caller.stdout, 1):
-        told[int(line.split()[0])] = line.split()[1]
+        told[int(line.split()[0])] = "declined" if "declined" in line else line.split()[1]
         if count % KILL_EVERY == 0:
             victim = REPLICAS[count // KILL_EVERY % len(REPLICAS)]
             assert replicas[victim].poll() is None, f"replica {victim} has stopped"

@@ -55,8 +55,16 @@ impl Client {
         self.results.undecided.dropped
     }
 
+    /// A token for [`Client::keep_token`], which asks no server. `None` without a session.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_token(&self) -> Option<RetryToken> {
+        self.machine.last_token()
+    }
+
     /// Keeps the token of a request whose end the program will not learn.
-    pub(super) fn keep_token(&mut self, tx: TxId, token: RetryToken) {
+    #[doc(hidden)]
+    pub fn keep_token(&mut self, tx: TxId, token: RetryToken) {
         if self.machine.continues(token.instance()) {
             self.results.undecided.keep(tx, token);
         }

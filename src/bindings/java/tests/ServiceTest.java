@@ -28,10 +28,12 @@ public final class ServiceTest {
                 case "parse" -> throw new EOFException();
                 case "commit" -> db.commit();
                 case "column" -> db.createStatement().executeQuery("INSERT INTO seen VALUES (1) RETURNING one").getBytes("no");
+                case "memory" -> returns("", new byte[Integer.MAX_VALUE]);
+                case "rollback" -> sql.executeUpdate("INSERT OR ROLLBACK INTO seen VALUES (NULL)");
                 case "alone" -> call.verdictOf(2);
                 case "disk" -> {
                     if (isDiskFull) {
-                        throw new IllegalStateException(new FileSystemException("disk full"));
+                        throw new IllegalStateException(new FileSystemException("No space left on device"));
                     }
                 }
                 default -> {}
@@ -58,6 +60,40 @@ public final class ServiceTest {
         }
     }
 
+    private static void verdictsCross() throws Exception {
+        var shards = new java.util.ArrayList<Thread>();
+        for (long shard : new long[] {11, 12}) {
+            var db = DriverManager.getConnection("jdbc:sqlite::memory:");
+            shards.add(new Thread(() -> Service.serve(CONFIG, shard, "a", db, (open, call) -> {
+                call.giveVerdict(("from " + shard).getBytes());
+                return call.verdictOf(shard == 11 ? 12 : 11);
+            })));
+        }
+        shards.forEach(Thread::start);
+        try (var client = Client.connect(CONFIG)) {
+            returns("from 12", client.call(UUID.randomUUID(), new long[] {11, 12}, new byte[1]));
+        } finally {
+            shards.forEach(Thread::interrupt);
+        }
+    }
+
+    private static void signalServers(String signal) throws Exception {
+        String pids = System.getenv("ORDAIN_PIDS").replace(',', ' ');
+        new ProcessBuilder("sh", "-c", "kill -" + signal + " " + pids).start().waitFor();
+    }
+
+    private static void resumeExcusesNoLaterFailure() throws Exception {
+        try (var client = Client.connectInOrder(CONFIG)) {
+            UUID used = client.send(UUID.randomUUID(), new long[] {20}, new byte[1]).tx();
+            signalServers("STOP");
+            var refused = client.sendAsync(used, new long[] {21}, new byte[1]);
+            client.resume();
+            signalServers("CONT");
+            fails(ErrorCode.TX_DIFFERS, "", refused);
+            fails(ErrorCode.OUT_OF_TURN, "", client.sendAsync(UUID.randomUUID(), new long[] {20}, new byte[1]));
+        }
+    }
+
     public static void main(String[] args) throws Exception {
         CompletableFuture.delayedExecutor(240, TimeUnit.SECONDS).execute(() -> Runtime.getRuntime().halt(3));
         java.util.logging.LogManager.getLogManager().reset();
@@ -68,12 +104,13 @@ public final class ServiceTest {
             var first = new Request(UUID.randomUUID(), ONE, "x".getBytes()).withRetryToken(client.retryToken());
             returns("1", client.call(first));
             String[][] failures = {{"throw", "no apples"}, {"null", "NOT NULL"}, {"", "1025"}, {"alone", "not another"},
-                {"parse", "EOFException"}, {"commit", "must not call commit"}, {"column", "no such column"}};
+                {"parse", "EOFException"}, {"commit", "must not call commit"}, {"column", "no such column"},
+                {"memory", "OutOfMemoryError"}, {"rollback", "NOT NULL"}};
             for (String[] it : failures) {
                 fails(ErrorCode.FAILED, it[1], client.callAsync(UUID.randomUUID(), ONE, it[0].getBytes()));
             }
             var waiting = client.callAsync(UUID.randomUUID(), ONE, "disk".getBytes());
-            fails(ErrorCode.STORE, "disk full", replica);
+            fails(ErrorCode.STORE, "No space left on device", replica);
             isDiskFull = false;
             Thread again = new Thread(serve);
             again.start();
@@ -87,6 +124,8 @@ public final class ServiceTest {
                 returns("1", Long.toString(error.fact("last").orElseThrow()).getBytes());
             }
         }
+        verdictsCross();
+        resumeExcusesNoLaterFailure();
         System.out.println("Java's service tests passed");
     }
 }

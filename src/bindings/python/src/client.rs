@@ -183,6 +183,19 @@ impl Client {
         returned(py, self.0.with(|client| retry_token(client, false)))
     }
 
+    fn _last_token(&self, py: Python<'_>) -> PyResult<Option<String>> {
+        returned(py, self.0.with(|client| Ok(client.last_token().map(|token| token.to_string()))))
+    }
+
+    fn _keep_token(&self, tx: &Bound<'_, PyAny>, token: &str) -> PyResult<()> {
+        let id = tx_id(tx)?;
+        let kept = self.0.with(|client| {
+            client.keep_token(id, token.parse().map_err(Error::argument)?);
+            Ok(())
+        });
+        returned(tx.py(), kept)
+    }
+
     fn _no_room(&self, py: Python<'_>, tx: Option<&Bound<'_, PyAny>>) -> PyResult<PyErr> {
         let tx = tx.map(tx_id).transpose()?;
         let why = |client: &mut ordain::Client| {

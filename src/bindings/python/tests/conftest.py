@@ -1,10 +1,17 @@
+import contextlib
 import json
 import os
 import signal
+import sqlite3
 import subprocess
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import databases
+import ordain
+import psycopg
 import pytest
 
 
@@ -33,3 +40,44 @@ def cluster(request):
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as dev:
         yield Cluster(json.loads(dev.stdout.readline()))
     assert dev.returncode in (0, 69)
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    with databases.postgres() as server:
+        yield f"host=127.0.0.1 port={server.port} user=test dbname=postgres"
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def connect(request, tmp_path):
+    """Connects to a database that has only the empty table `seen`."""
+
+    def connect(autocommit=False):
+        if request.param == "sqlite":
+            level = None if autocommit else "DEFERRED"
+            db = sqlite3.connect(tmp_path / "db", timeout=60, check_same_thread=False, isolation_level=level)
+            db.execute("PRAGMA foreign_keys = ON")
+        else:
+            db = psycopg.connect(request.getfixturevalue("postgres"), autocommit=autocommit)
+        return stack.enter_context(contextlib.closing(db))
+
+    with contextlib.ExitStack() as stack:
+        if request.param == "postgres":
+            connect(autocommit=True).execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+        connect(autocommit=True).execute("CREATE TABLE seen (one INTEGER NOT NULL)")
+        yield connect
+
+
+@contextlib.contextmanager
+def replica(cluster, db, function, participant=1, name="a", **options):
+    stop = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        served = pool.submit(
+            ordain.serve, *cluster.address, participant, db, function, replica=name, stop=stop, **options
+        )
+        # A test that then waits in vain shows this.
+        served.add_done_callback(lambda _: print(f"replica {name} has ended: {served.exception()}"))
+        try:
+            yield served
+        finally:
+            stop.set()

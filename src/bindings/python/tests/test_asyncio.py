@@ -158,3 +158,20 @@ def test_a_timeout_blames_other_calls_only_if_there_were_any():
         assert await first and "within the timeout;" in str(alone) and "other calls" in str(behind)
 
     run(main())
+
+
+@pytest.mark.parametrize("cluster", [["ledger.retain_entries=1000"]], indirect=True)
+def test_the_late_repeat_of_a_cancelled_send_gets_no_second_place(cluster):
+    async def main():
+        tx = uuid4()
+        async with ordain.AsyncClient(*cluster.address, timeout=60, in_order=True) as client:
+            task = asyncio.create_task(client.send(tx, [7], b"x"))
+            await asyncio.sleep(0)
+            task.cancel()
+            for _ in range(12):
+                await asyncio.gather(*(client.send(uuid4(), [9], b"x") for _ in range(250)))
+            with pytest.raises(ordain.OrdainError) as refused:
+                await client.send(tx, [7], b"x")
+            assert refused.value.name == "window_exceeded"
+
+    run(main())

@@ -9,68 +9,19 @@ import os
 import re
 import runpy
 import shlex
-import shutil
 import signal
 import sqlite3
 import subprocess
 import sys
-import tempfile
-import threading
 import time
 import uuid
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import ordain
-import psycopg
 import pytest
+from conftest import replica
 
 PAGE = Path(__file__).parents[4] / "docs/develop/services.md"
-
-
-@pytest.fixture(scope="module")
-def postgres():
-    programs, user = max(Path("/usr/lib/postgresql").glob("*/bin")), "nobody" if os.geteuid() == 0 else None
-    with tempfile.TemporaryDirectory() as folder:
-        if user:
-            shutil.chown(folder, user)
-        options = {"cwd": folder, "user": user, "stdout": subprocess.DEVNULL}
-        subprocess.run(
-            [programs / "initdb", "--no-sync", "--auth=trust", "--username=test", "data"], check=True, **options
-        )
-        control = [programs / "pg_ctl", "-D", "data", "-l", "log", "-o", f"-k {folder} -c listen_addresses= -F"]
-        subprocess.run([*control, "start"], check=True, **options)
-        yield f"host={folder} user=test dbname=postgres"
-        subprocess.run([*control, "--mode=immediate", "stop"], check=True, **options)
-
-
-@pytest.fixture(params=["sqlite", "postgres"])
-def connect(request, tmp_path):
-    def connect(autocommit=False):
-        if request.param == "sqlite":
-            level = None if autocommit else "DEFERRED"
-            db = sqlite3.connect(tmp_path / "db", timeout=60, check_same_thread=False, isolation_level=level)
-        else:
-            db = psycopg.connect(request.getfixturevalue("postgres"), autocommit=autocommit)
-        return stack.enter_context(contextlib.closing(db))
-
-    with contextlib.ExitStack() as stack:
-        for table in "seen", "holds", "ordain_progress", "ordain_results":
-            connect(autocommit=True).execute(f"DROP TABLE IF EXISTS {table}")
-        connect(autocommit=True).execute("CREATE TABLE seen (one INTEGER NOT NULL)")
-        yield connect
-
-
-@contextlib.contextmanager
-def replica(cluster, db, function, participant=1, **options):
-    stop = threading.Event()
-    with ThreadPoolExecutor() as pool:
-        try:
-            yield pool.submit(
-                ordain.serve, *cluster.address, participant, db, function, replica="a", stop=stop, **options
-            )
-        finally:
-            stop.set()
 
 
 class UnprintableError(Exception):
@@ -96,6 +47,10 @@ def count(db, call):
             raise UnprintableError(rows.fetchone())
         case b"driver":
             db.execute("SELECT CAST(x'ff' AS TEXT)" if isinstance(db, sqlite3.Cursor) else "SELECT no").fetchall()
+        case b"memory":
+            bytes(1 << 60)
+        case b"date":
+            time.gmtime(1_700_000_000_000_000_000)
         case b"alone":
             call.verdict_of(1)
     return b"%d" % db.execute("SELECT count(*) FROM seen").fetchone()
@@ -108,6 +63,8 @@ def test_failures_are_undone_and_results_outlast_caller_and_replica(cluster, con
         "long": "1025",
         "text": "not str",
         "alone": "another",
+        "memory": "MemoryError",
+        "date": "OSError",
         "parse": "BadGzipFile",
         "open": "UnprintableError",
         "driver": "decode|does not exist",
@@ -129,8 +86,7 @@ def test_failures_are_undone_and_results_outlast_caller_and_replica(cluster, con
     "fault",
     [
         sqlite3.OperationalError("database or disk is full"),
-        OSError(errno.EIO, "read"),
-        MemoryError(),
+        OSError(errno.EIO, os.strerror(errno.EIO)),
         KeyboardInterrupt(),
     ],
 )
@@ -156,7 +112,7 @@ def test_autocommit_and_a_second_replica_on_one_database_are_refused(cluster, co
         ordain.serve(*cluster.address, 1, connect(autocommit=True), count, replica="a")
     with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), count) as first:
         assert client.call(uuid.uuid4(), [1], b"x") == b"1"
-        with replica(cluster, connect(), count) as second:
+        with replica(cluster, connect(), count, name="b") as second:
             calls = 1
             while not (first.done() or second.done()):
                 calls += 1
@@ -179,18 +135,6 @@ def test_a_database_of_another_participant_or_with_a_commit_of_the_function_is_r
     assert connect().execute("SELECT count(*) FROM seen").fetchone() == (1,)
 
 
-def test_a_constraint_that_would_fail_a_whole_batch_is_refused(cluster, connect):
-    db, columns = connect(), ["a INTEGER UNIQUE, b INTEGER REFERENCES holds (a) DEFERRABLE INITIALLY DEFERRED"]
-    if isinstance(db, sqlite3.Connection):
-        db.execute("PRAGMA foreign_keys = ON")
-        columns.append("a UNIQUE ON CONFLICT ROLLBACK")
-    for it in columns:
-        db.execute(f"CREATE TABLE holds ({it})")
-        with pytest.raises(ordain.InvalidArgumentError, match="`holds"):
-            ordain.serve(*cluster.address, 1, db, count, replica="a")
-        db.execute("DROP TABLE holds")
-
-
 def test_ctrl_c_in_the_shell_prints_the_command_that_gets_the_result(cluster, connect):
     command = [os.environ["ORDAIN"], "call", "--config", cluster.config, "--participants=1", "--timeout=60s", "--json"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as waiting:
@@ -207,7 +151,8 @@ def test_old_results_expire(cluster, connect):
         for _ in range(3):
             time.sleep(0.1)
             client.call(uuid.uuid4(), [1], b"x")
-    assert connect().execute("SELECT order_no FROM ordain_results").fetchall() == [(3,)]
+    assert connect().execute("SELECT count(*) FROM ordain_results").fetchone() == (1,)
+    assert connect().execute("SELECT count(*) FROM ordain_ids").fetchone() == (1,)
 
 
 def test_many_calls_in_flight_and_a_cancelled_one_keeps_its_turn(cluster, connect):

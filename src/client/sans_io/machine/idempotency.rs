@@ -23,7 +23,12 @@ impl Machine {
     /// A token for a transaction that has not been attempted yet. `None` while the client asks the servers for one:
     /// call again after the next datagram.
     pub fn retry_token(&mut self, now: LocalTime) -> Option<RetryToken> {
-        let is_known = self.ensure_recent(now) && self.sessions.open() > 0;
+        if self.ensure_recent(now) { self.last_token() } else { None }
+    }
+
+    /// A token from what was last heard. It is as safe as a recent one, but reaches less far.
+    pub(crate) fn last_token(&self) -> Option<RetryToken> {
+        let is_known = self.sessions.open() > 0;
         is_known.then(|| self.before_loss.unwrap_or(self.token_since(self.latest.last)))
     }
 

@@ -239,7 +239,12 @@ impl AsyncClient {
 
     /// See [`Client::resume`]. Await all earlier calls first. Here every error is a failure, also a full queue.
     pub fn resume(&self) {
-        self.0.tail.iter().for_each(|tail| *lock(tail) = Tail::Resumed);
+        let has_stopped = lock(&self.0.client).machine.is_stopped();
+        let Some(mut tail) = self.0.tail.as_ref().map(lock) else { return };
+        // Otherwise this would excuse a failure that is yet to come.
+        if has_stopped || *tail == Tail::Failed {
+            *tail = Tail::Resumed;
+        }
     }
 
     fn enqueue(&self, call: Call) -> Result<(), OrderError> {

@@ -8,8 +8,8 @@ use super::dialect::{Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, not_determini
 use super::faults::Exception;
 use super::host::{Host, Row, Sql};
 use super::sequences::Sequences;
-use super::tables::OPEN;
 use super::statements::{Effects, stateful_pattern};
+use super::tables::OPEN;
 
 const CHECK_CONSTRAINTS: &str = "SET CONSTRAINTS ALL IMMEDIATE";
 const BOOKMARK: &str = "(SELECT bookmark FROM ordain_progress WHERE participant >= 0)";
@@ -152,7 +152,9 @@ impl Dialect for Postgres {
         let found = host.query(&self.survey)?.concat();
         self.schema = if found.iter().any(|word| word == "state") { Effects::Any } else { Effects::Rows };
         self.read_sequences(host, &found)?;
-        if self.sequences.text() != self.stored_sequences && let Some(update) = self.store_sequences() {
+        if self.sequences.text() != self.stored_sequences
+            && let Some(update) = self.store_sequences()
+        {
             // Another connection has made or moved a sequence. A crash amid the next call must come back to here.
             let statements = vec!["ROLLBACK AND CHAIN".into(), update, "COMMIT AND CHAIN".into()];
             self.lock_after(host, statements, lock)?;

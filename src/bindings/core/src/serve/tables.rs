@@ -94,7 +94,8 @@ impl Tables {
         let mut writes = Vec::new();
         let written = commit.records.partition_point(|(_, record)| record.order().get() <= self.written_through);
         for records in commit.records[written..].chunks(ROWS_MAX) {
-            let rows = records.iter().map(|(ts, it)| format!("({participant},{},{},'{it}')", it.order().get(), ts.get()));
+            let rows =
+                records.iter().map(|(ts, it)| format!("({participant},{},{},'{it}')", it.order().get(), ts.get()));
             writes.push(insert("ordain_results", rows));
         }
         let written = commit.ids.partition_point(|id| id.order.get() <= self.written_through);
@@ -128,7 +129,8 @@ impl Tables {
         // `+ 0` keeps the database from searching all expired rows by their age.
         let step = format!("order_no <= {last} AND ts_ns + 0 < {time}");
         host.run(&format!("DELETE FROM ordain_ids WHERE {step}"))?;
-        let deleted = host.execute(&format!("DELETE FROM ordain_results WHERE participant = {} AND {step}", self.participant))?;
+        let deleted =
+            host.execute(&format!("DELETE FROM ordain_results WHERE participant = {} AND {step}", self.participant))?;
         Ok(if deleted < EXPIRE_MAX as i64 { Expiry::Done } else { Expiry::Before(Timestamp::new(time)) })
     }
 

@@ -92,6 +92,8 @@ class AsyncClient:
         self._timer: asyncio.Handle | None = None
         self._is_due = self._is_closing = False
         self._waiting = 0
+        # A retry token from before the requests of this turn.
+        self._token: str | None = None
         # Only the first task in line waits for the next turn.
         self._line = asyncio.Lock()
         self._first: asyncio.Future[None] | None = None
@@ -167,14 +169,15 @@ class AsyncClient:
         """Like `aclose`, from any thread. It waits only for what is in flight, and blocks the loop for at most 1 s."""
         _call_in(self._loop, lambda: self._end(_CLOSE_WAIT_BLOCKING, closed(may_have_place=True)))
 
-    def _submit(
+    async def _submit(
         self, tx: UUID, ids: Iterable[int], data: Data, history: int, token: str | None, is_call: bool
-    ) -> "asyncio.Future[Any]":
+    ) -> Any:
         loop = self._attach()
         future = loop.create_future()
+        sent_with: str | None = None
 
         def offer() -> bool:
-            nonlocal ids
+            nonlocal ids, sent_with
             try:
                 ids = ids if isinstance(ids, (list, tuple, str, bytes)) else list(ids)
                 is_taken = self._native._submit_to(0, tx, ids, data, history, token, future, is_call, False)
@@ -184,12 +187,27 @@ class AsyncClient:
                 raise
             if is_taken:
                 self._in_flight[future] = tx
+                self._token = self._token or self._native._last_token()
+                sent_with = token or self._token
+                if future.cancelled():
+                    self._keep_token(tx, sent_with)
             return is_taken
 
         if self._unsent or not offer():
             self._unsent.append((future, tx, loop.time() + self._timeout, offer))
         self._turn_soon()
-        return future
+        try:
+            return await future
+        except (asyncio.CancelledError, TimeoutError):
+            self._keep_token(tx, sent_with)
+            raise
+
+    def _keep_token(self, tx: UUID, token: str | None) -> None:
+        """The program will not learn how a request has ended, so its repeat must not get a second place."""
+        if token is not None:
+            # A closed client makes no repeat.
+            with contextlib.suppress(OrdainError):
+                self._native._keep_token(tx, token)
 
     def _offer_unsent(self, loop: asyncio.AbstractEventLoop) -> None:
         while self._unsent:
@@ -255,6 +273,7 @@ class AsyncClient:
 
     def _turn(self) -> None:
         self._is_due = False
+        self._token = None
         try:
             self._complete(self._native.poll())
             self._offer_unsent(asyncio.get_running_loop())

@@ -1,0 +1,109 @@
+"""Compares the services of two Pythons, each with the package and psycopg, in interleaved rounds.
+
+Usage: `NEW_PYTHON services.py ORDAIN OLD_PYTHON [ROUNDS [SECONDS]]`. Three servers run with the journal. Each trial has
+one replica for each shard and a new database, and each call runs an INSERT and an UPDATE.
+"""
+
+import contextlib
+import itertools
+import json
+import sqlite3
+import statistics
+import subprocess
+import sys
+import time
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import ordain
+import psycopg
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "src/bindings/behaviours"))
+import databases
+
+ACCOUNTS = 1000
+IDS = itertools.count(1)
+
+
+def replica(servers: str, key: str, url: str, own: str, *shards: str) -> None:
+    is_sqlite = url.startswith("sqlite:")
+    db: Any = sqlite3.connect(url.removeprefix("sqlite:")) if is_sqlite else psycopg.connect(url)
+    mark = "?" if is_sqlite else "%s"
+    insert = f"INSERT INTO entries VALUES ({mark})"
+    update = f"UPDATE accounts SET balance = balance + 1 WHERE id = {mark} RETURNING balance"
+
+    def book(cursor: Any, call: ordain.Call) -> bytes:
+        cursor.execute(insert, (call.order,))
+        (balance,) = cursor.execute(update, (call.order % ACCOUNTS,)).fetchone()
+        return b"%d" % balance
+
+    db.execute("CREATE TABLE entries (order_no BIGINT)")
+    db.execute("CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance INTEGER)")
+    db.execute("INSERT INTO accounts VALUES " + ", ".join(f"({account}, 0)" for account in range(ACCOUNTS)))
+    options: dict[str, Any] = {"together": map(int, shards)} if len(shards) > 1 else {}
+    ordain.serve(servers, key, int(own), db, book, replica="a", **options)
+
+
+def trial(
+    cluster: tuple[str, str], python: str, server: Any, shard_count: int, in_flight: int, seconds: float
+) -> float:
+    """Returns the calls a second."""
+    shards = list(itertools.islice(IDS, shard_count))
+
+    def requests() -> Iterator[tuple[uuid.UUID, list[int], bytes]]:
+        while time.monotonic() < begun + seconds:
+            yield uuid.uuid4(), shards, b"x"
+
+    with contextlib.ExitStack() as stack:
+        for shard in shards:
+            server.create(f"shard{shard}")
+            words = ["replica", *cluster, server.url(f"shard{shard}"), shard, *shards]
+            process = stack.enter_context(subprocess.Popen([python, __file__, *map(str, words)]))
+            stack.callback(process.kill)
+        client = stack.enter_context(ordain.Client(*cluster, timeout=60, in_flight_max=in_flight))
+        client.call(uuid.uuid4(), shards, b"x")
+        begun = time.monotonic()
+        if in_flight == 1:
+            results = [client.call(*request) for request in requests()]
+        else:
+            results = [reply.result() for reply in client.call_many(requests())]
+        return len(results) / (time.monotonic() - begun)
+
+
+def summary(rates: list[float]) -> str:
+    return f"{statistics.median(rates):,.0f} ({min(rates):,.0f} to {max(rates):,.0f})"
+
+
+def compare(program: str, old_python: str, rounds: str = "5", seconds: str = "1.5") -> None:
+    command = [program, "dev", "--json", "--exit-with-stdin", "--set=journal.on=true"]
+    with (
+        databases.sqlite() as sqlite,
+        databases.postgres(fsync="on") as postgres,
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as dev,
+    ):
+        assert dev.stdout
+        ready = json.loads(dev.stdout.readline())
+        cluster = ",".join(ready["servers"]), ready["key"]
+        print("| database | in flight | old, calls a second | new | ratio |\n|---|---|---|---|---|")
+        for server, in_flight in itertools.product([sqlite, postgres], [1, 64, 1024]):
+            old = []
+            new = []
+            for _ in range(int(rounds)):
+                old.append(trial(cluster, old_python, server, 1, in_flight, float(seconds)))
+                new.append(trial(cluster, sys.executable, server, 1, in_flight, float(seconds)))
+            ratio = statistics.median(new) / statistics.median(old)
+            print(f"| {type(server).__name__} | {in_flight} | {summary(old)} | {summary(new)} | {ratio:.2f} |")
+        together = [trial(cluster, sys.executable, sqlite, 2, 64, float(seconds)) for _ in range(int(rounds))]
+        print(f"| Sqlite, two shards together | 64 | | {summary(together)} | |")
+
+
+if __name__ == "__main__":
+    match sys.argv[1:]:
+        case "replica", *words:
+            replica(*words)
+        case words if 2 <= len(words) <= 4:
+            compare(*words)
+        case _:
+            sys.exit(__doc__)

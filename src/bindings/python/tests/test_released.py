@@ -1,0 +1,94 @@
+"""The programs and databases of release 0.1.2 go on, also beside a replica of that release."""
+
+import contextlib
+import os
+import sqlite3
+import subprocess
+import sys
+import uuid
+from pathlib import Path
+
+import databases
+import ordain
+import pytest
+from harness import wait_for
+
+SHOP = """
+import os, sqlite3, sys, ordain, psycopg
+def order(db, call):
+    if call.data == b"bad":
+        raise ValueError("bad order")
+    return b"%d" % db.execute("INSERT INTO orders DEFAULT VALUES RETURNING id").fetchall()[0]
+name, url = sys.argv[1:]
+db = sqlite3.connect(url[7:]) if url.startswith("sqlite:") else psycopg.connect(url)
+ordain.serve(os.environ["ORDAIN_SERVERS"], os.environ["ORDAIN_KEY"], 1, db, order, replica=name)
+"""
+
+
+@pytest.fixture
+def released():
+    python = os.environ.get("ORDAIN_TEST_RELEASED_PYTHON")
+    assert python, "set ORDAIN_TEST_RELEASED_PYTHON to what src/bindings/python/released prints"
+    return python
+
+
+@contextlib.contextmanager
+def running(cluster, folder, commands):
+    env = os.environ | {"ORDAIN_SERVERS": ",".join(cluster.address[0]), "ORDAIN_KEY": cluster.address[1]}
+    with contextlib.ExitStack() as stack:
+        processes = [stack.enter_context(subprocess.Popen(command, cwd=folder, env=env)) for command in commands]
+        for process in processes:
+            stack.callback(process.kill)
+        yield
+        assert [process.poll() for process in processes] == [None] * len(processes)
+
+
+def upgrade(old, new):
+    """The Pythons of the replicas a and b: one is upgraded and goes back, and then both are upgraded."""
+    return [{"a": a, "b": b} for a, b in [(old, old), (new, old), (old, old), (new, old), (new, new)]]
+
+
+@pytest.mark.parametrize("kind", [databases.sqlite, databases.postgres])
+def test_a_database_keeps_its_results_and_numbers_through_an_upgrade(cluster, tmp_path, released, kind):
+    ids = []
+
+    def are_level():
+        return all(
+            server.run(name, "SELECT count(*), max(id) FROM orders") == [f"{len(ids)}|{len(ids)}"] for name in "ab"
+        )
+
+    with kind() as server, ordain.Client(*cluster.address, timeout=60) as client:
+        for name in "ab":
+            server.create(name)
+            server.run(name, f"CREATE TABLE orders (id {server.numbered})")
+        for pythons in upgrade(released, sys.executable):
+            commands = [[python, "-c", SHOP, name, server.url(name)] for name, python in pythons.items()]
+            with running(cluster, tmp_path, commands):
+                with pytest.raises(ordain.FailedError, match="bad order"):
+                    client.call(uuid.uuid4(), [1], b"bad")
+                ids.append(uuid.uuid4())
+                for number, tx in enumerate(ids, 1):
+                    assert client.call(tx, [1], b"x") == b"%d" % number
+                wait_for("both replicas have all orders", are_level)
+
+
+def test_the_released_bank_with_verdicts_goes_on(cluster, tmp_path, released):
+    show = ["git", "show", "0f955e9:src/bindings/python/examples/transfer.py"]
+    bank = subprocess.check_output(show, cwd=Path(__file__).parent, text=True)
+    files = databases.Sqlite(tmp_path)
+    moved = 0
+
+    def are_level():
+        with contextlib.suppress(sqlite3.OperationalError):
+            found = [files.run(f"{shard}-{name}.db", "SELECT balance FROM accounts") for name in "ab" for shard in "12"]
+            return found == [[str(100 - moved)], [str(100 + moved)]] * 2
+        return False
+
+    with ordain.Client(*cluster.address, timeout=60) as client:
+        for pythons in upgrade(released, sys.executable):
+            commands = [[pythons[name], "-c", bank, "replica", shard, name] for name in "ab" for shard in "12"]
+            with running(cluster, tmp_path, commands):
+                assert client.call(uuid.uuid4(), [1, 2], b"0 1 500") == b"declined"
+                assert client.call(uuid.uuid4(), [1, 2], b"0 1 10") == b"paid"
+                moved += 10
+                wait_for("all replicas have the transfer", are_level)

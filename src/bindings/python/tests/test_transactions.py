@@ -1,0 +1,188 @@
+"""Each call behaves as a database transaction of its own, however a replica batches them."""
+
+import re
+import sqlite3
+import uuid
+
+import ordain
+import psycopg
+import pytest
+from conftest import replica
+from harness import wait_for
+
+on_postgres = pytest.mark.parametrize("connect", ["postgres"], indirect=True)
+on_sqlite = pytest.mark.parametrize("connect", ["sqlite"], indirect=True)
+ONE = "INSERT INTO seen VALUES (1)"
+COUNT = "SELECT count(*) FROM seen"
+TENANT = "SELECT coalesce(current_setting('app.tenant', true), '')"
+CHILDREN = "CREATE TABLE child (id INTEGER UNIQUE, parent INTEGER REFERENCES child (id) DEFERRABLE INITIALLY %s)"
+NUMBERED = "CREATE TABLE numbered (id INTEGER GENERATED ALWAYS AS IDENTITY)"
+DRAW = "INSERT INTO numbered DEFAULT VALUES RETURNING id"
+
+
+def run_sql(db, call):
+    for statement in call.data.decode().split(" & "):
+        db.execute(statement)
+    return str(db.fetchall()[0][0]).encode() if db.description else b""
+
+
+@pytest.fixture
+def batch(cluster, connect):
+    """Orders calls, and then starts a replica. Each step is the call's statements, and a pattern for its answer."""
+
+    def batch(*steps, db=None, function=run_sql, **options):
+        requests = [(uuid.uuid4(), [1], statements.encode()) for statements, _ in steps]
+        for request in requests:
+            client.send(*request)
+        with replica(cluster, db or connect(), function, **options) as served:
+            for request, (statements, pattern) in zip(requests, steps, strict=True):
+                try:
+                    told = client.call(*request).decode()
+                except ordain.FailedError as error:
+                    told = f"failed: {error}"
+                assert re.fullmatch(pattern, told, re.DOTALL | re.IGNORECASE), statements
+        assert served.result() is None
+
+    with ordain.Client(*cluster.address, timeout=30) as client:
+        yield batch
+
+
+def test_a_deferred_key_fails_only_its_own_call(batch):
+    broken = ("INSERT INTO child VALUES (5, 6)", "failed.*foreign key.*")
+    mended = ("INSERT INTO child VALUES (1, 2) & INSERT INTO child VALUES (2, 1) & DELETE FROM child", "")
+    batch((ONE, ""), (CHILDREN % "DEFERRED", ""), mended, broken, mended, (COUNT, "1"))
+    batch((ONE, ""), mended, broken, ("SELECT count(*) FROM child", "0"), (COUNT, "2"))
+
+
+def test_a_deferred_key_fails_the_call_at_all_shards_that_commit_together(cluster, connect):
+
+    other = sqlite3.connect(":memory:", check_same_thread=False)
+    other.execute("CREATE TABLE child (id, parent)")
+    connect(autocommit=True).execute(CHILDREN % "DEFERRED")
+    with (
+        replica(cluster, connect(), run_sql, together=[1, 2]),
+        replica(cluster, other, run_sql, 2, together=[1, 2]),
+        ordain.Client(*cluster.address, timeout=30) as client,
+    ):
+        client.call(uuid.uuid4(), [2, 1], b"INSERT INTO child VALUES (1, 1)")
+        with pytest.raises(ordain.FailedError, match=r"(?i)foreign key"):
+            client.call(uuid.uuid4(), [2, 1], b"INSERT INTO child VALUES (5, 6)")
+        for shard in 1, 2:
+            assert client.call(uuid.uuid4(), [shard], b"SELECT count(*) FROM child") == b"1"
+    other.close()
+
+
+@on_sqlite
+def test_no_state_of_sqlite_reaches_the_next_call(batch):
+    defer = "PRAGMA defer_foreign_keys = ON"
+    is_off = ("PRAGMA defer_foreign_keys", "0")
+    broken = (f"{defer} & INSERT INTO child VALUES (5, 6)", "failed.*foreign key.*")
+    batch((CHILDREN % "IMMEDIATE", ""), (defer, ""), is_off, broken, is_off, (defer, ""), is_off)
+    batch((ONE, ""), ("SELECT last_insert_rowid()", "0"))
+
+
+@on_sqlite
+def test_a_conflict_that_rolls_back_fails_only_its_own_call(batch):
+    conflict = (f"{ONE} & INSERT OR ROLLBACK INTO seen VALUES (NULL)", "failed.*NOT NULL.*")
+    batch(conflict, (ONE, ""), (ONE, ""), conflict, conflict, (ONE, ""), conflict, (COUNT, "3"))
+
+
+@on_postgres
+def test_no_state_of_postgres_reaches_the_next_call(batch):
+    work = ("CREATE TEMP TABLE work ON COMMIT DROP AS SELECT 1", "")
+    batch((ONE, ""), ("SELECT set_config('app.tenant', 'x', true)", "x"), (TENANT, ""), work, work)
+    batch(("SET LOCAL ROLE pg_monitor", ""), ("SET search_path = other", ""), ("SET TRANSACTION READ ONLY", ""))
+    batch(("CREATE TYPE mood AS ENUM ()", ""), ("ALTER TYPE mood ADD VALUE 'ok'", ""), ("SELECT 'ok'::mood", "ok"))
+    batch(("CREATE FUNCTION enter() RETURNS void LANGUAGE sql AS 'SET LOCAL app.tenant = x'", ""))
+    batch(("SELECT enter()", ".*"), (TENANT, ""))
+
+
+@on_postgres
+def test_calls_share_a_commit_only_if_all_their_statements_are_seen(batch, connect):
+    db = connect()
+    older = db.cursor()
+
+    def function(cursor, call):
+        if call.data == b"SELECT 1":
+            older.execute("SET LOCAL app.tenant = x")
+        return run_sql(cursor, call)
+
+    db.execute("CREATE TABLE begun (time timestamptz)")
+    plain = [("INSERT INTO begun VALUES (now())", "")] * 50
+    batch(*plain, ("SELECT 1", "1"), (TENANT, ""), db=db, function=function)
+    assert db.execute("SELECT count(DISTINCT time) FROM begun").fetchone()[0] < len(plain)
+    assert db.cursor_factory is psycopg.Cursor
+
+
+@on_postgres
+def test_sequences_are_set_back_after_a_failure_and_a_crash(batch, connect, caplog):
+    failure = (f"{DRAW} & SELECT 1 / 0", "failed.*zero.*")
+    batch((NUMBERED, ""), failure, (DRAW, "1"), failure)
+    batch((DRAW, "2"), failure, (DRAW, "3"), ("SELECT lastval()", "failed.*not yet defined.*"))
+    batch(("ALTER TABLE numbered ALTER id RESTART WITH 70", ""), failure)
+    crashed = connect()
+    crashed.execute(DRAW)
+    crashed.rollback()
+    batch((DRAW, "70"))
+    connect(autocommit=True).execute(DRAW)
+    batch((DRAW, "72"))
+    assert "numbered rows outside the function" in caplog.text
+
+
+@on_postgres
+def test_any_code_that_the_application_raises_fails_only_its_call(batch):
+    codes = "45000", "55P03", "08006"
+    batch(*((f"DO $$BEGIN RAISE 'no' USING ERRCODE = '{code}'; END$$", "failed.*no.*") for code in codes))
+
+
+@on_postgres
+def test_the_options_of_a_connection_do_not_matter(batch, postgres):
+    options = {"client_encoding": "SQL_ASCII", "prepare_threshold": 0, "row_factory": psycopg.rows.namedtuple_row}
+    for step in (NUMBERED, ""), (DRAW, "1"):
+        with psycopg.connect(postgres, **options) as db:
+            db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+            batch(step, ("SHOW transaction_isolation", "b'serializable'"), db=db)
+
+
+def test_a_migration_that_cannot_be_deterministic_is_named(cluster, connect, caplog):
+    with ordain.Client(*cluster.address, timeout=30) as client, replica(cluster, connect(), run_sql):
+        client.call(uuid.uuid4(), [1], b"CREATE TABLE users (created TIMESTAMP DEFAULT CURRENT_TIMESTAMP)")
+        client.call(uuid.uuid4(), [1], b"CREATE TEMP TABLE work (one INTEGER)")
+        wait_for("the table is named", lambda: "temporary table `work`" in caplog.text)
+        wait_for("the default is named", lambda: re.search(r"`users.*CURRENT_TIMESTAMP", caplog.text))
+
+
+def test_a_database_that_refuses_writes_fails_no_call(cluster, connect, batch):
+    def raises(db, call):
+        raise ValueError("the database is broken")
+
+    batch((ONE, ""))
+    connect(autocommit=True).execute("ALTER TABLE ordain_results ADD COLUMN extra INTEGER CHECK (order_no > 0)")
+    tx = uuid.uuid4()
+    with ordain.Client(*cluster.address, timeout=30) as client:
+        client.send(tx, [1], COUNT.encode())
+        with replica(cluster, connect(), raises) as served:
+            assert isinstance(served.exception(60), ordain.StoreError)
+        connect(autocommit=True).execute("ALTER TABLE ordain_results DROP COLUMN extra")
+        with replica(cluster, connect(), run_sql):
+            assert client.call(tx, [1], COUNT.encode()) == b"1"
+
+
+@pytest.mark.parametrize("cluster", [["ledger.retain_entries=1000"]], indirect=True)
+def test_an_id_that_the_servers_have_forgotten_is_applied_once(cluster, connect):
+    tx = uuid.uuid4()
+    for _ in range(2):
+        with ordain.Client(*cluster.address, timeout=30, in_flight_max=200) as client:
+            with replica(cluster, connect(), run_sql):
+                assert client.call(tx, [1], f"{ONE} & {COUNT}".encode()) == b"1"
+            for sent in client.send_many((uuid.uuid4(), [9], b"x") for _ in range(3000)):
+                sent.result()
+
+
+def test_results_expire_in_bounded_steps(cluster, connect):
+    with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), lambda db, call: None):
+        for reply in client.call_many((uuid.uuid4(), [1], b"x") for _ in range(4500)):
+            reply.result()
+    with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), run_sql, keep_results=1e-6):
+        left = [int(client.call(uuid.uuid4(), [1], b"SELECT count(*) FROM ordain_results")) for _ in range(4)]
+    assert left == [4500, 2501, 502, 1]
