@@ -1,5 +1,5 @@
-//! `clock`: three servers with offsets of up to 10 s and drifts of up to 200 ppm, idle and under load, and with their
-//! reference lost.
+//! `clock`: three servers with offsets of up to 10 s and drifts of up to 200 ppm, idle and under load, with their
+//! reference lost, and with wall clocks that step. The wall clocks drift against every oscillator all the time.
 //!
 //! **The true time.** All processes share this host's monotonic clock. At every change, each server publishes its
 //! cluster time in its stats file as a linear function of that clock, so every server's time is known exactly at any
@@ -100,7 +100,8 @@ impl Watch {
                 self.before[at] = None;
                 continue;
             };
-            let (cluster, bound) = (mine.at(now), mine.bound(now).unwrap_or(0));
+            let cluster = mine.at(now);
+            let bound = mine.bound(now).unwrap_or(0);
             for other in at + 1..shown.len() {
                 let Some(theirs) = runs(other) else { continue };
                 let sum = bound + theirs.bound(now).unwrap_or(0);
@@ -116,7 +117,8 @@ impl Watch {
                 self.seen.hold(error, bound, || format!("{mine:?} {lead:?} at {now}"));
             }
             if let Some((then, was)) = self.before[at] {
-                let (gone, ran) = (now - then, cluster.wrapping_sub(was));
+                let gone = now - then;
+                let ran = cluster.wrapping_sub(was);
                 let parted = ran.abs_diff(gone) > gone * STEP_PPM / 1_000_000 + STEP_NS;
                 self.seen.steps += u64::from(parted);
             }
@@ -140,17 +142,18 @@ impl Watch {
     }
 }
 
-fn start(waiting: &str) -> Result<(Cluster, Watch, Value), Failure> {
+fn start(waiting: &str, wall_faults: &[(&str, &str)]) -> Result<(Cluster, Watch, Value), Failure> {
     let each: Vec<Vec<String>> = FAULTS
         .iter()
         .map(|(offset, drift)| vec![format!("clock.test.offset={offset}"), format!("clock.test.drift_ppm={drift}")])
         .collect();
-    let settings = [
+    let mut settings = vec![
         ("engine.waiting", waiting),
         ("ledger.profile", "laptop"),
         ("clock.drift_ppm", DRIFT_PPM),
         ("clock.test.enabled", "true"),
     ];
+    settings.extend(wall_faults);
     let begun = clock::monotonic();
     let cluster = Cluster::start_each(SERVERS, &settings, &each)?;
     let watch = Watch::new(&cluster)?;
@@ -163,7 +166,7 @@ fn start(waiting: &str) -> Result<(Cluster, Watch, Value), Failure> {
 
 /// Idle for a while, then under load.
 pub(super) fn steady(waiting: &str, span: Span, engine: &mut String) -> Result<Value, Failure> {
-    let (cluster, mut watch, trusted_ms) = start(waiting)?;
+    let (cluster, mut watch, trusted_ms) = start(waiting, &[])?;
     *engine = cluster.engine();
     let until = clock::monotonic().plus(Span::secs(1));
     watch.until(&|| clock::monotonic() >= until);
@@ -194,7 +197,7 @@ pub(super) fn steady(waiting: &str, span: Span, engine: &mut String) -> Result<V
 
 /// Stops the reference server. Measures how long until another takes over, and whether all bounds hold meanwhile.
 fn lose(signal: &str) -> Result<Value, Failure> {
-    let (cluster, mut watch, _) = start("park")?;
+    let (cluster, mut watch, _) = start("park", &[])?;
     let settle = clock::monotonic().plus(Span::secs(1));
     watch.until(&|| clock::monotonic() >= settle);
     watch.seen = Seen::default();
@@ -228,6 +231,21 @@ fn lose(signal: &str) -> Result<Value, Failure> {
     Ok(metrics)
 }
 
+/// Starts with all wall clocks `offset` ahead, and lets them step to the right time. Measures whether all bounds hold
+/// while cluster time turns to follow them, and by how much it has changed its rate after `span`.
+fn step_wall_clocks(offset: &str, span: Span) -> Result<Value, Failure> {
+    const STEP_AFTER_S: u64 = 3;
+    let step_after = format!("{STEP_AFTER_S}s");
+    let faults = [("clock.test.wall_offset", offset), ("clock.test.wall_set_at", &step_after)];
+    let (_cluster, mut watch, _) = start("park", &faults)?;
+    let rate_ppm = |watch: &Watch| watch.shown()[0].map(|reference| reference.rate_ppb / 1_000);
+    let before = rate_ppm(&watch);
+    let until = clock::monotonic().plus(Span::secs(STEP_AFTER_S)).plus(span);
+    let mut metrics = watch.until(&|| clock::monotonic() >= until);
+    metrics["rate_change_ppm"] = json!(rate_ppm(&watch).zip(before).map(|(after, before)| after - before));
+    Ok(metrics)
+}
+
 fn at_most(metrics: &Value, path: &str, most: f64) -> Value {
     let found = metrics.pointer(path).and_then(Value::as_f64);
     json!({"of": path, "target_max": most, "found": found, "reached": found.map(|found| found <= most)})
@@ -245,6 +263,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     for (name, signal) in [("reference_killed", "-KILL"), ("reference_stopped", "-STOP")] {
         metrics.insert(name.to_owned(), lose(signal)?);
     }
+    for (name, offset) in [("wall_clocks_set_ahead", "-6s"), ("wall_clocks_set_back", "6s")] {
+        metrics.insert(name.to_owned(), step_wall_clocks(offset, span)?);
+    }
     let all = Value::Object(metrics.clone());
     let parts = [
         "/park/idle",
@@ -253,10 +274,14 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         "/hybrid/under_load",
         "/reference_killed",
         "/reference_stopped",
+        "/wall_clocks_set_ahead",
+        "/wall_clocks_set_back",
     ];
     let total =
         |name: &str| parts.iter().filter_map(|part| all.pointer(&format!("{part}/{name}"))?.as_u64()).sum::<u64>();
     let targets = vec![
+        at_most(&all, "/wall_clocks_set_ahead/violations", 0.0),
+        at_most(&all, "/wall_clocks_set_back/violations", 0.0),
         at_most(&all, "/park/trusted_after_start_ms", 2_000.0),
         at_most(&all, "/hybrid/idle/error_us/p50", 2.0),
         at_most(&all, "/hybrid/idle/error_us/p99", 5.0),

@@ -35,6 +35,29 @@ tests:
       - {eval_time: 4m, alertname: OrdainClockNotTrusted}
       - {eval_time: 4m, alertname: OrdainRefuses}
 
+  - name: one wall clock is wrong, and later cluster time is
+    interval: 1m
+    input_series:
+      - {series: 'ordain_clock_offset_seconds{job="ordain",server="1"}', values: "-90x4 6x4"}
+      - {series: 'ordain_clock_majority_offset_seconds{job="ordain",server="1"}', values: "0x4 6x4"}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: OrdainClusterTimeWrong}
+      - eval_time: 3m
+        alertname: OrdainWallClockWrong
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: The wall clock of server 1 is off by more than a second.
+              description: Check the time service on its host.
+      - {eval_time: 8m, alertname: OrdainWallClockWrong}
+      - eval_time: 8m
+        alertname: OrdainClusterTimeWrong
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: Cluster time differs from most hosts' wall clocks by more than a second.
+              description: Timestamps may not be the time of day. `ordain status` says how far they are off, and what to do.
+
   - name: two of three servers die
     interval: 5s
     input_series:

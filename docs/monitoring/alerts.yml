@@ -66,6 +66,24 @@ groups:
         annotations:
           summary: Datagrams from server {{ $labels.server }} do not reach server {{ $labels.peer }}.
           description: The fault is one-way. Check the routes to server {{ $labels.peer }}, its firewall and its CPU.
+      - alert: OrdainClusterTimeWrong
+        expr: max by (job) (abs(ordain_clock_majority_offset_seconds{job="ordain"})) > 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster time differs from most hosts' wall clocks by more than a second.
+          description: Timestamps may not be the time of day. `ordain status` says how far they are off, and what to do.
+      - alert: OrdainWallClockWrong
+        expr: >-
+          abs(ordain_clock_offset_seconds{job="ordain"}) > 1
+          and abs(ordain_clock_offset_seconds{job="ordain"} - ordain_clock_majority_offset_seconds{job="ordain"}) > 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The wall clock of server {{ $labels.server }} is off by more than a second.
+          description: Check the time service on its host.
       - alert: OrdainClockNotTrusted
         expr: ordain_clock_trusted{job="ordain"} == 0
         for: 1m

@@ -1,15 +1,18 @@
 //! The clock as a pure state machine: it computes cluster time and a bound on its error.
 //!
-//! **Cluster time** is the time of one server, the *reference*: it runs at the rate of that server's
-//! oscillator. Each other server follows it by steering a [`line::Line`] over its own oscillator. The
-//! reference is the lowest live member with a trusted clock. It starts from its host's wall clock only if no reachable
-//! server has cluster time, and never below the timestamps of a recovered order. Otherwise it continues from its
-//! current value, so a takeover causes no step. System clocks are never changed. Once cluster time is known nothing
+//! **Cluster time** is the time of one server, the *reference*. Each other server follows it by steering a
+//! [`line::Line`] over its own oscillator. The reference is the lowest live member with a trusted clock. A new one
+//! continues from its current value, so a takeover causes no step.
+//!
+//! **The time of day.** Servers tell each other their wall clocks. If no reachable server has cluster time, it starts
+//! from a majority's, and never below the timestamps of a recovered order. It then runs at the rate of the reference's
+//! oscillator, plus a [`correction`] towards a majority's wall clocks. System clocks are never changed, and no bound
 //! depends on them, so they may be set at will.
 //!
 //! **The bound.** A server's clock error bound, *eps*, limits how far its cluster time is from the reference's. It is
 //! the sum of the readings' uncertainty, the possible drift since they were taken, and the distance of the server's
-//! line from their midpoint. A server that follows a peer other than the reference adds that peer's eps, and how far
+//! line from their midpoint, and allows for a change of the reference's correction.
+//! A server that follows a peer other than the reference adds that peer's eps, and how far
 //! the peer's line may bend before its next report. A new reference keeps stating its last bound against the old one,
 //! growing with time, until all reachable servers follow it. A server that hears no majority states no less.
 //!
@@ -21,8 +24,8 @@
 //! loses trust when eps exceeds that limit, when the readings of most peers are inconsistent at once (so its own clock
 //! has jumped), or when it goes backwards. It recovers by itself. Cluster time steps while the clock is untrusted, and
 //! is slewed once it is trusted. No reading is more exact than its round trip, so between distant servers the limit is
-//! two round trips. If no clock becomes trusted at all, the servers share a *guess*: the wall clock of the one that
-//! would be the reference. A jump of a server's own oscillator shows only at the next reading. Until then that server's
+//! two round trips. If no clock becomes trusted at all, the servers share a *guess*: the time at which cluster
+//! time would start. A jump of a server's own oscillator shows only at the next reading. Until then that server's
 //! eps is wrong, but no other server's is. (Oscillators do not normally jump, but that of a suspended virtual machine
 //! stands still.)
 //!
@@ -34,6 +37,7 @@
 //! | `peer` | what it knows of one other server |
 //! | `peer_offset` | what is known of one other server's oscillator: bounds, jumps, the fitted line |
 //! | [`mod@line`] | cluster time as a function of this server's oscillator |
+//! | `wall_clocks`, [`correction`] | what a majority's wall clocks show; how fast the reference follows them |
 //! | `requests`, `loss` | the open requests to one peer; the loss rate of that link |
 //! | [`other_clocks`] | converts timestamps of the host's other clocks to oscillator readings |
 //! | [`fault_injection`] | faults of an oscillator, for tests |
@@ -46,6 +50,7 @@
 //! entries (`protocol`), which never goes back, whatever cluster time does.
 #![cfg_attr(not(test), no_std)]
 
+pub mod correction;
 pub mod fault_injection;
 pub mod line;
 mod loss;
@@ -58,6 +63,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 mod types;
+mod wall_clocks;
 
 #[cfg(not(test))]
 mod compat;

@@ -38,7 +38,7 @@ struct Stretch {
 }
 
 impl Stretch {
-    fn new(sample: &Look, (rate_ppb, error_ppb): (i64, i64)) -> Self {
+    fn new(sample: &Look, rate_ppb: i64, error_ppb: i64) -> Self {
         let width = sample.after.less(sample.before);
         let mut stretch =
             Self { own: sample.middle(), shown: sample.shown, rate_ppb, error_ppb, low: 0, high: 0, width };
@@ -93,10 +93,12 @@ impl ForeignClock {
     pub fn look(&mut self, sample: &Look) {
         self.last = Some(*sample);
         let Some(now) = &mut self.now else {
-            self.now = Some(Stretch::new(sample, (0, RATE_MAX_PPB)));
+            self.now = Some(Stretch::new(sample, 0, RATE_MAX_PPB));
             return;
         };
-        let (low, high, gone) = (now.low, now.high, sample.after.since(now.own));
+        let low = now.low;
+        let high = now.high;
+        let gone = sample.after.since(now.own);
         now.hold(sample);
         let off = low.saturating_sub(now.low).max(now.high.saturating_sub(high));
         let width = sample.after.less(sample.before);
@@ -106,8 +108,9 @@ impl ForeignClock {
         // A line through an imprecise sample would be off, so wait a little for one about as precise as the last.
         let is_close = width <= now.width.saturating_mul(2) || gone.get() >= 4 * STRETCH.get();
         if was_set || (gone >= STRETCH && is_close) {
-            let rate = now.rate(sample);
-            (self.before, self.now) = (self.now, Some(Stretch::new(sample, rate)));
+            let (rate_ppb, error_ppb) = now.rate(sample);
+            self.before = self.now;
+            self.now = Some(Stretch::new(sample, rate_ppb, error_ppb));
         }
     }
 
@@ -130,7 +133,8 @@ impl ForeignClock {
         let now = self.now?;
         let (mut early, mut late) = now.date(stamp);
         if let Some((first, last)) = self.before.map(|before| before.date(stamp)) {
-            (early, late) = (early.min(first), late.max(last));
+            early = early.min(first);
+            late = late.max(last);
         }
         (early >= self.before.unwrap_or(now).own).then_some((early, late))
     }
@@ -170,8 +174,11 @@ mod tests {
     fn dated(seed: u64, steps: i64, ppb: i64, age: u64) -> (Vec<u64>, u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut clock = Steered { since: 0, ahead: 1_000_000_000_000, ppb: ppb / 2 };
-        let (mut foreign, mut now, mut steered_at) = (ForeignClock::default(), 10_000 * MS, 0);
-        let (mut widths, mut none) = (Vec::new(), 0);
+        let mut foreign = ForeignClock::default();
+        let mut now = 10_000 * MS;
+        let mut steered_at = 0;
+        let mut widths = Vec::new();
+        let mut none = 0;
         for _ in 0..50_000 {
             now += rng.u64(10 * US..20 * MS);
             let stamped = now - rng.u64(0..age.min(now - steered_at));
@@ -183,9 +190,11 @@ mod tests {
                 steered_at = now;
             }
             let slow = if rng.u32(0..50) == 0 { rng.u64(0..3 * MS) } else { rng.u64(50..2 * US) };
-            let (before, at) = (now, now + rng.u64(0..=slow));
+            let before = now;
+            let at = now + rng.u64(0..=slow);
             now += slow;
-            let (before, after) = (Reading::new(before), Reading::new(now));
+            let before = Reading::new(before);
+            let after = Reading::new(now);
             foreign.look(&Look { before, shown: Timestamp::new(clock.shows(at)), after });
             let Some((early, late)) = foreign.date(stamp) else {
                 none += 1;
@@ -226,7 +235,8 @@ mod tests {
             shown: Timestamp::new(shown),
             after: Reading::new(at + 50),
         };
-        let (mut foreign, day) = (ForeignClock::default(), 86_400_000 * MS);
+        let mut foreign = ForeignClock::default();
+        let day = 86_400_000 * MS;
         (100..150).for_each(|ms| foreign.look(&sample(ms * MS, day + ms * MS)));
         assert_eq!(foreign.set(), 0);
         (150..400).for_each(|ms| foreign.look(&sample(ms * MS, ms * MS)));

@@ -3,7 +3,9 @@
 //! **Not here**: the arithmetic of readings (`peer_offset`), and whom to follow (`machine`).
 
 use ordain_types::{Incarnation, Reading, RoundTrip, ServerId, Span, Timestamp};
+use ordain_wire::clock::Wall;
 
+use super::line::part;
 use super::peer_offset::{Drift, Exchange, PeerOffset};
 use super::requests::Requests;
 
@@ -21,6 +23,20 @@ pub(super) struct PeerTime {
     pub(super) since: Reading,
 }
 
+impl PeerTime {
+    /// The peer's cluster time when its oscillator has advanced by `elapsed` ns, if it keeps its rate.
+    pub(super) fn cluster_after(&self, elapsed: i64) -> u64 {
+        self.cluster.get().saturating_add_signed(elapsed.saturating_add(part(elapsed, self.rate_ppb)))
+    }
+}
+
+/// What a peer said of its wall clock.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PeerWall {
+    pub(super) told: Wall,
+    pub(super) received: Reading,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) inc: Incarnation,
@@ -34,6 +50,9 @@ pub(super) struct Peer {
     pub(super) answered: Option<Reading>,
     /// When the peer's last inconsistent reading arrived.
     pub(super) inconsistent_at: Option<Reading>,
+    /// Whether its release tells its wall clock, and knows that a reference corrects its rate.
+    pub(super) shares_wall: bool,
+    pub(super) wall: Option<PeerWall>,
 }
 
 impl Peer {
@@ -48,6 +67,19 @@ impl Peer {
             heard: None,
             answered: None,
             inconsistent_at: None,
+            shares_wall: false,
+            wall: None,
         }
+    }
+
+    /// Discards all that was dated by this server's oscillator, which has gone backwards.
+    pub(super) fn forget_readings(&mut self) {
+        self.offset.forget();
+        self.requests.clear();
+        self.taken = None;
+        self.report = None;
+        self.heard = None;
+        self.answered = None;
+        self.wall = None;
     }
 }

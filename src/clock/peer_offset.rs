@@ -77,7 +77,8 @@ impl Interval {
 
     /// The intersection; `None` if it is empty.
     fn and(&self, other: &Self, now: Reading, drift: Drift) -> Option<Self> {
-        let ((low, high), (other_low, other_high)) = (self.at(now, drift), other.at(now, drift));
+        let (low, high) = self.at(now, drift);
+        let (other_low, other_high) = other.at(now, drift);
         if low > other_high || other_low > high {
             return None;
         }
@@ -88,13 +89,15 @@ impl Interval {
 
     /// The smallest interval that contains both.
     fn or(&self, other: &Self, now: Reading, drift: Drift) -> Self {
-        let ((low, high), (other_low, other_high)) = (self.at(now, drift), other.at(now, drift));
+        let (low, high) = self.at(now, drift);
+        let (other_low, other_high) = other.at(now, drift);
         Self { low: low.min(other_low), low_at: now, high: high.max(other_high), high_at: now }
     }
 }
 
 /// Half the width of bounds, rounded up.
-pub(super) fn half((low, high): (i64, i64)) -> u64 {
+pub(super) fn half(bounds: (i64, i64)) -> u64 {
+    let (low, high) = bounds;
     high.saturating_sub(low).max(0).unsigned_abs().div_ceil(2)
 }
 
@@ -141,7 +144,8 @@ impl Exchange {
     /// Whether the readings are possible: both clocks go forwards, and the peer's processing time fits within the round
     /// trip.
     fn is_possible(&self, drift: Drift) -> bool {
-        let (away, held) = (self.t4.since(self.t1), self.t3.since(self.t2));
+        let away = self.t4.since(self.t1);
+        let held = self.t3.since(self.t2);
         let forwards = self.t4 >= self.t1 && self.t3 >= self.t2;
         forwards && held.get() <= away.get().saturating_add(drift.over(away).unsigned_abs())
     }
@@ -152,6 +156,14 @@ struct Sample {
     at: Reading,
     offset: i64,
     half: u64,
+}
+
+/// Whether an exchange was seen before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sampling {
+    New,
+    /// It is the previous exchange, with more exact readings.
+    Refined,
 }
 
 /// How a reading compares with earlier ones.
@@ -195,27 +207,28 @@ impl PeerOffset {
         self.probation = PROBATION;
     }
 
-    /// Adds an exchange. `is_refinement` means that it is the previous exchange, with more exact readings.
-    pub(super) fn take(&mut self, exchange: &Exchange, is_refinement: bool) -> Consistency {
+    /// Adds an exchange.
+    pub(super) fn take(&mut self, exchange: &Exchange, sampling: Sampling) -> Consistency {
         if !exchange.is_possible(self.drift) {
             return Consistency::Impossible;
         }
-        let (now, fresh) = (exchange.t4, exchange.interval(self.drift.mutation));
-        let outcome = self.narrow(now, fresh, is_refinement);
+        let now = exchange.t4;
+        let fresh = exchange.interval(self.drift.mutation);
+        let outcome = self.narrow(now, fresh, sampling);
         if outcome == Consistency::Fits && self.outlier.is_none() {
-            if is_refinement && self.len > 0 {
+            if sampling == Sampling::Refined && self.len > 0 {
                 self.next = (self.next + SAMPLES - 1) % SAMPLES;
                 self.len -= 1;
             }
             self.samples[self.next] = exchange.sample();
             self.next = (self.next + 1) % SAMPLES;
             self.len = (self.len + 1).min(SAMPLES);
-            self.probation = self.probation.saturating_sub(u8::from(!is_refinement));
+            self.probation = self.probation.saturating_sub(u8::from(sampling == Sampling::New));
         }
         outcome
     }
 
-    fn narrow(&mut self, now: Reading, fresh: Interval, is_refinement: bool) -> Consistency {
+    fn narrow(&mut self, now: Reading, fresh: Interval, sampling: Sampling) -> Consistency {
         let drift = self.drift;
         let Some(known) = self.known else {
             self.known = Some(fresh);
@@ -233,27 +246,31 @@ impl PeerOffset {
         match (both, outlier.and(&fresh, now, drift)) {
             // The reading agrees with both intervals, so it decides nothing.
             (Some(known), Some(outlier)) => {
-                (self.known, self.outlier) = (Some(known), Some((outlier, count)));
+                self.known = Some(known);
+                self.outlier = Some((outlier, count));
                 Consistency::Fits
             }
             (Some(known), None) => {
-                (self.known, self.outlier) = (Some(known), None);
+                self.known = Some(known);
+                self.outlier = None;
                 Consistency::Fits
             }
             (None, Some(outlier)) => {
-                let count = count + u8::from(!is_refinement);
+                let count = count + u8::from(sampling == Sampling::New);
                 self.outlier = Some((outlier, count));
                 if count < CONFIRM { Consistency::Inconsistent } else { self.jump(now, known, outlier) }
             }
             (None, None) => {
-                (self.known, self.outlier) = (Some(known.or(&outlier, now, drift)), Some((fresh, 1)));
+                self.known = Some(known.or(&outlier, now, drift));
+                self.outlier = Some((fresh, 1));
                 Consistency::Inconsistent
             }
         }
     }
 
     fn jump(&mut self, now: Reading, from: Interval, to: Interval) -> Consistency {
-        let ((low, high), (to_low, to_high)) = (from.at(now, self.drift), to.at(now, self.drift));
+        let (low, high) = from.at(now, self.drift);
+        let (to_low, to_high) = to.at(now, self.drift);
         self.forget();
         self.known = Some(to);
         self.probation = PROBATION;
@@ -367,7 +384,7 @@ mod tests {
         for n in 0..40_u64 {
             let (there, back) = [(3, 3), (900, 3), (3, 700), (4, 2)][usize::try_from(n % 4).expect("small")];
             let at = START + n * 50_000;
-            assert_eq!(peer.take(&exchange(at, there, back, 80), false), Consistency::Fits);
+            assert_eq!(peer.take(&exchange(at, there, back, 80), Sampling::New), Consistency::Fits);
             let now = Reading::new((at + 1_000) * 1_000);
             let truth = 5_000_000_000 + (at + 1_000).cast_signed() * 80 / 1_000;
             let (low, high) = peer.bounds(now).expect("bounds");
@@ -386,21 +403,29 @@ mod tests {
     fn a_jump_is_held_possible_and_then_believed() {
         let mut peer = PeerOffset::new(Drift::of(50, Mutation::NONE));
         for n in 0..10 {
-            peer.take(&exchange(START + n * 50_000, 5, 5, 0), false);
+            peer.take(&exchange(START + n * 50_000, 5, 5, 0), Sampling::New);
         }
         let jumped = |n: u64| {
             let plain = exchange(START + n * 50_000, 5, 5, 0);
             Exchange { t2: plain.t2.plus(Span::millis(2)), t3: plain.t3.plus(Span::millis(2)), ..plain }
         };
-        assert_eq!(peer.take(&jumped(10), false), Consistency::Inconsistent);
+        assert_eq!(peer.take(&jumped(10), Sampling::New), Consistency::Inconsistent);
         let (low, high) = peer.bounds(jumped(10).t4).expect("bounds");
         assert!(low < 4_998_050_000 && high > 4_999_950_000, "{low} to {high} holds both");
-        assert_eq!(peer.take(&exchange(START + 550_000, 5, 5, 0), false), Consistency::Fits, "it was an outlier");
+        assert_eq!(
+            peer.take(&exchange(START + 550_000, 5, 5, 0), Sampling::New),
+            Consistency::Fits,
+            "it was an outlier"
+        );
         assert!(!peer.is_inconsistent() && peer.is_usable());
-        assert_eq!(peer.take(&jumped(12), false), Consistency::Inconsistent);
-        assert_eq!(peer.take(&jumped(12), true), Consistency::Inconsistent, "the same again confirms nothing");
-        assert_eq!(peer.take(&jumped(13), false), Consistency::Inconsistent);
-        let Consistency::Jumped(by) = peer.take(&jumped(14), false) else { panic!("three agree") };
+        assert_eq!(peer.take(&jumped(12), Sampling::New), Consistency::Inconsistent);
+        assert_eq!(
+            peer.take(&jumped(12), Sampling::Refined),
+            Consistency::Inconsistent,
+            "the same again confirms nothing"
+        );
+        assert_eq!(peer.take(&jumped(13), Sampling::New), Consistency::Inconsistent);
+        let Consistency::Jumped(by) = peer.take(&jumped(14), Sampling::New) else { panic!("three agree") };
         assert!((by + 2_000_000).abs() < 30_000, "{by}");
         assert!(!peer.is_usable(), "for a while");
     }
@@ -410,13 +435,13 @@ mod tests {
         let mut peer = PeerOffset::new(Drift::of(50, Mutation::NONE));
         let plain = exchange(START, 5, 5, 0);
         let longer = Exchange { t3: plain.t3.plus(Span::millis(1)), ..plain };
-        assert_eq!(peer.take(&longer, false), Consistency::Impossible, "held for longer than it was away");
+        assert_eq!(peer.take(&longer, Sampling::New), Consistency::Impossible, "held for longer than it was away");
         let backwards = Exchange { t3: Reading::new(1), ..plain };
-        assert_eq!(peer.take(&backwards, false), Consistency::Impossible);
+        assert_eq!(peer.take(&backwards, Sampling::New), Consistency::Impossible);
         let wild =
             Exchange { t1: Reading::new(0), t2: Reading::new(u64::MAX), t3: Reading::new(u64::MAX), t4: plain.t4 };
-        let _any = peer.take(&wild, false);
-        let _any = peer.take(&plain, false);
+        let _any = peer.take(&wild, Sampling::New);
+        let _any = peer.take(&plain, Sampling::New);
         let _no_panic = (peer.bounds(Reading::new(u64::MAX)), peer.estimate(Reading::new(7)));
     }
 }

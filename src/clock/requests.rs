@@ -39,7 +39,9 @@ impl Requests {
 
     /// Records a request. With `counts` false, neither it nor an earlier one will count as lost.
     pub(super) fn add(&mut self, now: Reading, counts: bool) {
-        self.open[..self.len].iter_mut().for_each(|request| request.counts &= counts);
+        for request in &mut self.open[..self.len] {
+            request.counts &= counts;
+        }
         let expired = self.open[..self.len].partition_point(|request| now.since(request.written) >= RoundTrip::MAX);
         self.give_up(expired.max(usize::from(self.len == OPEN_MAX)));
         self.open[self.len] = Request { written: now, left: now, counts };
@@ -68,7 +70,11 @@ impl Requests {
     }
 
     fn give_up(&mut self, oldest: usize) {
-        self.open[..oldest].iter().filter(|request| request.counts).for_each(|_| self.loss.note(true));
+        for request in &self.open[..oldest] {
+            if request.counts {
+                self.loss.note(true);
+            }
+        }
         self.open.copy_within(oldest..self.len, 0);
         self.len -= oldest;
     }
@@ -80,7 +86,8 @@ mod tests {
 
     #[test]
     fn replies_that_come_after_later_requests_count_once_and_are_no_loss() {
-        let (mut requests, at) = (Requests::new(), |number: u64| Reading::new(number * 10_000_000));
+        let mut requests = Requests::new();
+        let at = |number: u64| Reading::new(number * 10_000_000);
         for number in 0..100 {
             requests.add(at(number), true);
             if let Some(earlier) = number.checked_sub(20) {

@@ -40,7 +40,7 @@
 //! | I20 | a user is told its transaction's true place, which is after all that was answered before the call; a call that is said to have no place never gets one |
 //! | I21 | a subscriber or reader is handed exactly its sequence, and is told of a gap only if there is one |
 //! | I22 | nothing is acknowledged that the program has not; an acknowledgement or a registration that is confirmed has come into force |
-//! | I23 | trusted cluster time never steps, and at the reference has the rate of its oscillator |
+//! | I23 | trusted cluster time never steps, and at the reference leaves its oscillator's rate only slowly |
 //! | I30 | across restores and rollbacks, no user gets two transactions for one position unless it is told; none is told of a loss that it has not had; nothing is freed that its participant has not applied |
 //! | I31 | every server keeps all after the slowest cursor of a participant, or of the whole order |
 //! | I32 | a cursor is dropped exactly when its rule says so, at the same entry everywhere |

@@ -186,6 +186,7 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "archive_missing"),
     ("order", "archive_damaged"),
     ("order", "backlog_archived"),
+    ("order", "clock_majority_offset_ns"),
 ];
 
 /// Packs the metrics of a running server.

@@ -81,7 +81,7 @@ const SPELT_OUT: &[(&str, &str)] = &[
 /// entries would look like new ones.
 const GROWING: &[&str] = &["ordered"];
 /// Values in two's complement.
-const SIGNED: &[&str] = &["clock_drift_ppb", "clock_offset_ns"];
+const SIGNED: &[&str] = &["clock_drift_ppb", "clock_offset_ns", "clock_majority_offset_ns"];
 /// A peer does not count for a majority if either side has not heard the other for this long.
 const IN_TOUCH_S: f64 = 1.0;
 

@@ -1,5 +1,5 @@
 //! What the metrics warn of, in the same terms for the log, `ordain status` and Prometheus: a limit that is nearly
-//! reached, a disk that takes no writes, and a second process with a server's id.
+//! reached, a disk that takes no writes, a wrong clock, and a second process with a server's id.
 //!
 //! **Not here**: the alerts, which repeat these thresholds (`docs/monitoring/alerts.yml`).
 use std::net::{Ipv6Addr, SocketAddr};
@@ -15,6 +15,8 @@ pub const RETENTION_LEAST: Span = Span::secs(10);
 pub const RETENTION_NEAR: Span = Span::secs(20);
 /// A disk that has taken no metrics for this long has stalled.
 pub const DISK_STALL: Span = Span::secs(2);
+/// A clock that is off by more than this is wrong.
+const CLOCK_OFFSET_MAX: Span = Span::secs(1);
 /// A second process that was not heard for this long has ended.
 const SECOND_GONE: Span = Span::secs(2);
 /// A limit is near from this percentage on.
@@ -32,6 +34,48 @@ pub fn retention_settings(gauge: impl Fn(&str) -> Option<u64>) -> &'static str {
         Some((used, limit)) if is_near(used, limit) => "ledger.retain_data",
         _ => "ledger.retain_parts",
     }
+}
+
+/// Such as "6.0 s ahead of", if a clock that is `ahead_ns` ahead is wrong.
+fn clock_offset(ahead_ns: i64) -> Option<String> {
+    let distance = ahead_ns.unsigned_abs();
+    if distance <= CLOCK_OFFSET_MAX.get() {
+        return None;
+    }
+    let (unit, unit_seconds) = match distance / Span::secs(1).get() {
+        0..7_200 => ("s", 1),
+        7_200..172_800 => ("hours", 3_600),
+        _ => ("days", 86_400),
+    };
+    let tenth = Span::secs(unit_seconds).get() / 10;
+    let tenths = (distance + tenth / 2) / tenth;
+    let side = if ahead_ns > 0 { "ahead of" } else { "behind" };
+    Some(format!("{}.{} {unit} {side}", tenths / 10, tenths % 10))
+}
+
+/// The warning if cluster time is not the time of day, from the gauge `clock_majority_offset_ns`.
+#[must_use]
+pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
+    let offset = clock_offset(majority_offset_ns.saturating_neg())?;
+    let remedy = if majority_offset_ns > 0 {
+        "it catches up slowly, or at once if you stop and start all servers together"
+    } else {
+        "it runs a little slower until they meet"
+    };
+    Some(format!(
+        "cluster time is {offset} most hosts' wall clocks, and so are timestamps: check those clocks. If they are right, {remedy}"
+    ))
+}
+
+/// The warning if a server's wall clock is wrong, from its gauges `clock_offset_ns` and `clock_majority_offset_ns`.
+#[must_use]
+pub fn wrong_wall_clock(server: u64, offset_ns: i64, majority_offset_ns: i64) -> Option<String> {
+    // If the majority is as far off, cluster time is wrong and not this clock.
+    if offset_ns.abs_diff(majority_offset_ns) <= CLOCK_OFFSET_MAX.get() {
+        return None;
+    }
+    let offset = clock_offset(offset_ns)?;
+    Some(format!("the wall clock of server {server} is {offset} cluster time: check the time service on its host"))
 }
 
 /// Describes a rollback, from the gauge `rolled_back_from`.

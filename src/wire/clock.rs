@@ -15,7 +15,7 @@
 use ordain_types::{Incarnation, Reading, SERVERS_MAX, ServerId, Timestamp};
 
 use super::WireError;
-use super::bytes::{BodyWriter, Full, Raw, Reader, fixed_message};
+use super::bytes::{BodyWriter, Full, Raw, RawMessages, Reader, fixed_message};
 use super::frame::TS_MAX;
 
 fixed_message! {
@@ -129,6 +129,36 @@ fixed_message! {
     }
 }
 
+fixed_message! {
+    /// WALL: the sender's wall clock. It travels alone, and between the peer ports, so that it also passes a firewall
+    /// that drops the other three. It goes only to servers of a release after `0f955e9`.
+    ///
+    /// ```text
+    /// offset  0          8            12
+    ///         | wall, ns | correction |
+    /// ```
+    ///
+    /// Replayed: only R-FRESH stops it. Its sender's wall clock would seem to be behind.
+    Wall = 31, 12 {
+        /// The time since 1970 when the sender wrote this.
+        time: Timestamp,
+        /// The largest correction of the reference's rate that the sender can follow, in 1e-9.
+        correction_max_ppb: u32,
+    }
+}
+
+impl Wall {
+    /// The WALL that a body holds, if any. [`messages`](super::peer::messages) does not read it.
+    #[must_use]
+    pub fn of(body: &[u8]) -> Option<Self> {
+        let raw = RawMessages::new(body).next()?.ok()?;
+        if raw.kind != Self::KIND || raw.aux != 0 {
+            return None;
+        }
+        Self::read(raw.payload).ok().filter(|wall| wall.time.get() <= TS_MAX)
+    }
+}
+
 /// A message of the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClockMessage {
@@ -166,5 +196,22 @@ impl ClockMessage {
             FollowUp::KIND => FollowUp::read(raw.payload).map(Self::FollowUp),
             kind => Err(WireError::Unknown { kind }),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wall_has_a_fixed_layout_and_is_read_only_if_whole_and_in_range() {
+        let wall = Wall { time: Timestamp::new(0x0201), correction_max_ppb: 7 };
+        let mut bytes = [0; 16];
+        wall.put(&mut BodyWriter::new(&mut bytes)).unwrap();
+        assert_eq!(bytes, [31, 0, 12, 0, 1, 2, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0]);
+        assert_eq!(Wall::of(&bytes), Some(wall));
+        assert!((0..bytes.len()).all(|len| Wall::of(&bytes[..len]).is_none()));
+        bytes[4..12].fill(0xff);
+        assert_eq!(Wall::of(&bytes), None);
     }
 }

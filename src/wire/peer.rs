@@ -20,6 +20,7 @@
 //! | 96 | PAD | [`super::bulk`] | 28 | SNAP_RANGE | [`SnapRange`] |
 //! | 44, 45 | PING, PONG | [`super::ping`] | 29 | HELD | [`Held`] |
 //! | 52 | PROFILE | [`Profile`] | 53 to 56 | ARCHIVE, FETCH, FETCHED, HOLDING | `archive` |
+//! | 31 | WALL | [`super::clock`] | | | |
 //!
 //! `aux` is zero in all of them. Fields follow each other as in the diagrams, without padding. A **stream** is 8 bytes:
 //! server index `k` u8, three zeros, `g` u32.

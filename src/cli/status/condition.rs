@@ -39,6 +39,11 @@ pub(crate) fn of_order(server: &Report, name: &str) -> Option<u64> {
     server.metrics.get("order")?.get(name)?.as_u64()
 }
 
+/// How far a majority's wall clocks are ahead of cluster time, as this server sees them.
+pub(crate) fn majority_offset_ns(server: &Report) -> Option<i64> {
+    server.metrics.get("order")?.get("clock_majority_offset_ns")?.as_i64()
+}
+
 /// The worst that a live peer says of this server.
 pub(crate) fn slowness(id: u64, servers: &[Report]) -> Option<&SlowServer> {
     let peers = servers.iter().filter(|peer| is_live(peer) && peer.id != Some(id));

@@ -148,7 +148,7 @@ unknown:
   clock          state, and why it is not trusted (distrust); reference: the
                  server that cluster time is taken from; error_ns: how far this
                  server's can be from it; offset_ns: how far this host's wall
-                 clock is ahead of cluster time, which is harmless; drift_ppb:
+                 clock is ahead of cluster time; drift_ppb:
                  how much faster its oscillator runs; stamps, sent_stamps: the
                  source of rx and tx timestamps; hardware_stamps: whether the
                  network device provides them, or why not

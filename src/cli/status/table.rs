@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use ordain_server::config::as_written;
 use ordain_server::supervisor::event_log::is_restart;
 
+use super::condition::majority_offset_ns;
 use super::report::Report;
 use super::report::parts::{Latency, STAGES};
 use super::units::{long, micros, or_dash};
@@ -96,6 +97,9 @@ fn head(report: &Report, page: &mut Page) {
         or_dash(clock.drift_ppb),
         or_dash(clock.stamps)
     ));
+    if let Some(ns) = majority_offset_ns(report) {
+        page.line(format_args!("             most hosts' wall clocks are {} ms ahead of cluster time", ns / 1_000_000));
+    }
     page.line(format_args!("  engine     {}; {}", or_dash(report.engine.as_ref()), or_dash(report.waiting.as_ref())));
     let sum = |name| -> u64 {
         let blocks = report.metrics.iter().filter(|(block, _)| block.starts_with("io."));

@@ -46,7 +46,7 @@ impl Replies {
         }
         let (mut datagram, body) = ([0; OVERHEAD + REPLY_MAX], reply.body());
         datagram[ENVELOPE_LEN..][..body.len()].copy_from_slice(body);
-        let len = sealer.seal((clock_view, marker), &mut datagram, reply.sender, Some(reply.to), body.len());
+        let len = sealer.seal(clock_view, marker, &mut datagram, reply.sender, Some(reply.to), body.len());
         self.0.push((to, datagram, len));
         true
     }

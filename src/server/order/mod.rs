@@ -477,7 +477,9 @@ impl Order {
         // Only servers with open streams stamp entries.
         let writers = self.replica.configuration().map_or(ServerSet::from_bits(u8::MAX), |held| held.writers());
         self.replica.set_clock(self.out.clock_view.is_trusted(), self.clock.pairwise_among(now, writers));
-        again
+        let told = self.clock.tell_wall(now, self.replica.sender(), &mut self.out);
+        // What is queued leaves with the next turn.
+        if told.is_empty() { again } else { LocalTime::default() }
     }
 
     /// The time up to which all input has been read: now, or the arrival of the last datagram read if more input is
@@ -651,6 +653,7 @@ impl Order {
             self.set_address(moved, now.local);
         }
         if lives {
+            self.clock.note_release(from);
             self.clock.heard(engine, envelope.from, envelope.inc, envelope.sent, envelope.eps_ns);
             let metrics = &self.out.metrics;
             metrics.heard_ns[at].set(now.local.get());

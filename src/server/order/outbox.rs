@@ -55,14 +55,14 @@ impl Outbox<Waiter> for Out {
             && self.narrow.is_empty()
             && OVERHEAD + aegis::NONCE_LEN + body_len <= self.payload_max.min(slot.len());
         let len = if has_room && self.sealer.wants_aegis(sender, to.one(), body_len) {
-            Sealer::begin_aegis((&self.clock_view, self.anti_replay.marker()), slot, sender, to.one(), body_len)
+            Sealer::begin_aegis(&self.clock_view, self.anti_replay.marker(), slot, sender, to.one(), body_len)
         } else if let Some(key) = self.macs.key(to.one(), body_len)
             && self.sealer.cipher(to.one()).is_none()
         {
             self.metrics.peer_aes_tags.add(1);
             self.clock_view.seal(self.anti_replay.marker(), slot, sender, to.one(), body_len, key)
         } else {
-            self.sealer.seal((&self.clock_view, self.anti_replay.marker()), slot, sender, to.one(), body_len)
+            self.sealer.seal(&self.clock_view, self.anti_replay.marker(), slot, sender, to.one(), body_len)
         };
         self.waiting.push((to, is_probe, start, start + len));
     }

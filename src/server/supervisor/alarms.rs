@@ -18,7 +18,9 @@ use ordain_stats::backlogs::Lag;
 use ordain_stats::metrics::{NAME_WORDS, Order, State};
 use ordain_stats::outage::Outage;
 use ordain_stats::read::Share;
-use ordain_stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST, retention_settings, rollback};
+use ordain_stats::warnings::{
+    DISK_STALL, LIMITS, RETENTION_LEAST, retention_settings, rollback, wrong_cluster_time, wrong_wall_clock,
+};
 use ordain_types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
 use ordain_wire::encryption::Encryption;
 use tracing::{error, info, warn};
@@ -94,6 +96,8 @@ pub(crate) struct Alarms {
     /// When this server began to order with the others; `None` if it does not.
     counting: Option<LocalTime>,
     clock: Lasting,
+    cluster_time: Lasting,
+    wall_clock: Lasting,
     retention: Lasting,
     unchecked: Lasting,
     refusals: Lasting,
@@ -127,6 +131,7 @@ impl Alarms {
         self.check_clock(metrics, stats, now, is_alone);
         self.check_retention(metrics, stats, now, is_alone == Some(false));
         if now.since(self.counted.0) >= Span::secs(1) {
+            self.check_wall_clocks(metrics, stats, now);
             self.check_limits(metrics, stats, now);
             self.check_backlogs(metrics, stats, now);
             self.check_archive(metrics, stats, now);
@@ -259,6 +264,29 @@ impl Alarms {
             Change::Nothing => {}
             Change::Begun => stats.warn("clock_not_trusted", &clock_message(Reason::from_number(why))),
             Change::Over(after) => info!("cluster time is trusted again after {} s", seconds(after)),
+        }
+    }
+
+    fn check_wall_clocks(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
+        let offset = metrics.order.clock_offset_ns.get().cast_signed();
+        let majority_offset = metrics.order.clock_majority_offset_ns.get().cast_signed();
+
+        let warning = wrong_cluster_time(majority_offset);
+        match self.cluster_time.update(Some(warning.is_some()), now, WARNING_GRACE) {
+            Change::Nothing => {}
+            Change::Begun => stats.warn("cluster_time_wrong", &warning.unwrap_or_default()),
+            Change::Over(after) => {
+                info!("no majority of wall clocks contradicts cluster time, after {} s", seconds(after))
+            }
+        }
+
+        let warning = wrong_wall_clock(self.id.id().into(), offset, majority_offset);
+        match self.wall_clock.update(Some(warning.is_some()), now, WARNING_GRACE) {
+            Change::Nothing => {}
+            Change::Begun => stats.warn("wall_clock_wrong", &warning.unwrap_or_default()),
+            Change::Over(after) => {
+                info!("this host's wall clock agrees with the cluster again after {} s", seconds(after))
+            }
         }
     }
 

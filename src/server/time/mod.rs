@@ -21,17 +21,17 @@ use ordain_clock::machine::{self, Clock, Now as ClockNow, Role};
 use ordain_engine::tx_timestamps::TxTimestampSocket;
 use ordain_engine::worker::Now as EngineNow;
 use ordain_os::{clock, simulated};
-use ordain_protocol::replica::Sender;
+use ordain_protocol::replica::{Outbox, Sender, To};
 use ordain_protocol::transport::anti_replay::Marker;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
 use ordain_types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::anti_replay::Postmark;
 use ordain_wire::auth::PeerKey;
-use ordain_wire::clock::{ClockMessage, DelayRequest, FollowUp};
+use ordain_wire::clock::{ClockMessage, DelayRequest, FollowUp, Wall};
 use ordain_wire::envelope::{PeerMac, seal_marked};
 use ordain_wire::peer::{PeerMessage, messages};
-use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
+use ordain_wire::{BodyWriter, ENVELOPE_LEN, Features, OVERHEAD, PeerEnvelope};
 
 use self::rx_timestamps::{ReceiveStamps, Stamps};
 use self::sealer::Sealer;
@@ -89,7 +89,8 @@ impl ClockView {
     #[inline(always)]
     fn envelope(&self, marker: &mut Marker, sender: Sender, to: Option<ServerId>) -> (PeerEnvelope, Postmark) {
         let now = clock::oscillator();
-        let (mark, eps_ns) = (marker.mark(self.at(now), self.is_trusted()), self.eps_at(now));
+        let mark = marker.mark(self.at(now), self.is_trusted());
+        let eps_ns = self.eps_at(now);
         let Sender { server, incarnation, instance, .. } = sender;
         let envelope = PeerEnvelope { from: server, instance, inc: incarnation, sent: mark.sent, eps_ns };
         (envelope, Postmark { to, mark })
@@ -163,12 +164,14 @@ pub struct Timekeeper {
     again: LocalTime,
     /// Whether cluster time has ever been known.
     known: bool,
-    /// The numbers of sent datagrams with and without a kernel timestamp.
-    dated: (u64, u64),
+    /// Whether sent datagrams have got kernel timestamps.
+    sent_dated: bool,
     /// Whether received datagrams have carried kernel timestamps.
     received_dated: bool,
     /// The simulator sets cluster time.
     is_imposed: bool,
+    /// False only if this server plays an older release.
+    shares_wall: bool,
 }
 
 impl Timekeeper {
@@ -192,9 +195,10 @@ impl Timekeeper {
             shown_until: Reading::default(),
             again: LocalTime::default(),
             known: false,
-            dated: (0, 0),
+            sent_dated: false,
             received_dated: false,
             is_imposed: false,
+            shares_wall: true,
         }
     }
 
@@ -218,8 +222,11 @@ impl Timekeeper {
     /// Shows this time from the reading `host` on, as exact, and synchronizes no more.
     pub(super) fn impose(&mut self, host: Reading, time: Timestamp) {
         let line = Some(Line::through(self.hook.reading(host), time, 0));
-        (self.view, self.known, self.is_imposed) = (ClockView { line, ..ClockView::default() }, true, true);
-        (self.again, self.shown_until) = (LocalTime::NEVER, Reading::new(u64::MAX));
+        self.view = ClockView { line, ..ClockView::default() };
+        self.known = true;
+        self.is_imposed = true;
+        self.again = LocalTime::NEVER;
+        self.shown_until = Reading::new(u64::MAX);
     }
 
     /// The role of a trusted clock, and how often it has lost trust or taken another reference.
@@ -271,10 +278,43 @@ impl Timekeeper {
         }
     }
 
+    /// Records whether the sender of a fresh datagram shares its wall clock.
+    #[inline]
+    pub(super) fn note_release(&mut self, from: Sender) {
+        self.clock.set_shares_wall(from.server, self.shares_wall && from.supports(Features::AFTER_0F955E9));
+    }
+
+    /// What this host's wall clock shows at a reading of its oscillator.
+    pub(crate) fn wall(&self, host: Reading) -> Timestamp {
+        self.stamps.wall_at(host)
+    }
+
+    fn read_clocks(&self, host: Reading) -> ClockNow {
+        ClockNow { here: self.hook.reading(host), wall: self.wall(host) }
+    }
+
+    /// Queues this host's wall clock for the peers, if that is due. Returns the peers that get it.
+    pub(super) fn tell_wall<W>(&mut self, now: EngineNow, mine: Sender, out: &mut impl Outbox<W>) -> ServerSet {
+        if mine.instance == Instance::NONE || self.is_imposed {
+            return ServerSet::EMPTY;
+        }
+        let Some((wall, listeners)) = self.clock.tell_wall(self.read_clocks(now.oscillator)) else {
+            return ServerSet::EMPTY;
+        };
+        let mut bytes = [0; BODY_MAX];
+        let mut body = BodyWriter::new(&mut bytes);
+        wall.put(&mut body).expect("a message of the clock is short");
+        let len = body.len();
+        for server in listeners {
+            out.datagram(To::One(server), mine, &bytes[..len]);
+        }
+        listeners
+    }
+
     /// Whether a body is a clock message.
     #[must_use]
     pub fn is_its(body: &[u8]) -> bool {
-        body.first().is_some_and(|kind| ClockMessage::is(*kind))
+        body.first().is_some_and(|kind| ClockMessage::is(*kind) || *kind == Wall::KIND)
     }
 
     /// Handles a clock datagram from a peer of this instance. Returns false if it is malformed.
@@ -286,11 +326,20 @@ impl Timekeeper {
         body: &[u8],
         came: ReceiveStamps,
     ) -> bool {
+        self.note_release(from);
+        if let Some(wall) = Wall::of(body) {
+            let (_, received) = self.stamps.came(came);
+            self.clock.take_wall(from.server, wall, self.hook.reading(received));
+            // The start of cluster time may have waited for this.
+            self.again = LocalTime::default();
+            return true;
+        }
         let Some(Ok(PeerMessage::Clock(message))) = messages(body).next() else { return false };
         // Read the clock again: the reading from the start of the turn may precede the datagram's arrival.
         self.received_dated |= came.kernel.is_some();
         let (now, came) = self.stamps.came(came);
-        let (here, came) = (self.hook.reading(now), self.hook.reading(came));
+        let here = self.hook.reading(now);
+        let came = self.hook.reading(came);
         match message {
             ClockMessage::Request(request) => self.answer(from, mine, marker, request, came),
             ClockMessage::Sync(sync) => self.clock.take(here, from.server, from.incarnation, &sync, came),
@@ -318,7 +367,7 @@ impl Timekeeper {
         let fits = message.put(&mut body);
         debug_assert!(fits.is_ok(), "a message of the clock is short");
         let len = body.len();
-        let len = self.sealer.seal((&self.view, marker), &mut datagram, mine, Some(to), len);
+        let len = self.sealer.seal(&self.view, marker, &mut datagram, mine, Some(to), len);
         let Some(socket) = &mut self.socket else {
             return simulated::send(address, &datagram[..len]).map(|left| self.hook.reading(left));
         };
@@ -329,11 +378,12 @@ impl Timekeeper {
         // Skip the unused stamps of earlier follow-ups, which are queued before this one.
         let mut left = None;
         while let Some((of, stamp)) = socket.left() {
-            left = if of == id { Some(stamp) } else { left };
+            if of == id {
+                left = Some(stamp);
+            }
         }
         let left = left.and_then(|stamp| self.stamps.left(stamp));
-        self.dated.0 += u64::from(left.is_some());
-        self.dated.1 += u64::from(left.is_none());
+        self.sent_dated |= left.is_some();
         left.map(|left| self.hook.reading(left))
     }
 
@@ -345,12 +395,13 @@ impl Timekeeper {
 
     /// Runs the clock's timers, after the protocol. Returns when the next turn is due.
     pub fn turn(&mut self, now: EngineNow, mine: Sender, marker: &mut Marker, is_member: bool) -> LocalTime {
+        self.shares_wall = mine.supports(Features::AFTER_0F955E9);
         if mine.instance == Instance::NONE || self.is_imposed {
             return LocalTime::NEVER;
         }
         self.clock.set_member(mine.incarnation, is_member);
         let here = self.hook.reading(now.oscillator);
-        if self.clock.turn(ClockNow { here, wall: self.stamps.wall_at(now.oscillator) }) {
+        if self.clock.turn(self.read_clocks(now.oscillator)) {
             for server in ServerSet::all(SERVERS_MAX).filter(|server| self.has_peer(server)) {
                 let request = self.clock.ask(self.hook.reading(clock::oscillator()), server);
                 if let Some(left) = self.send(mine, marker, server, ClockMessage::Request(request)) {
@@ -372,10 +423,12 @@ impl Timekeeper {
         let here = self.hook.reading(now);
         let trusted = self.clock.is_trusted();
         // The bound keeps growing at its current rate, and at least as fast as oscillators drift apart.
-        let (eps, later) = (self.clock.eps(here).filter(|_| trusted), self.clock.eps(here.plus(SHOWN_FOR)));
+        let eps = self.clock.eps(here).filter(|_| trusted);
+        let later = self.clock.eps(here.plus(SHOWN_FOR));
         let grows = later.unwrap_or_default().get().saturating_sub(eps.unwrap_or_default().get());
         let grows = i64::try_from(grows.saturating_mul(1_000_000_000 / SHOWN_FOR.get())).unwrap_or(i64::MAX);
-        (self.view.shown, self.view.aging_ppb) = (now, grows.max(self.clock.aging_ppb()));
+        self.view.shown = now;
+        self.view.aging_ppb = grows.max(self.clock.aging_ppb());
         self.shown_until = now.plus(SHOWN_FOR);
         self.known |= trusted || self.clock.rough().is_some();
         self.view.line = self.clock.line().filter(|_| trusted);
@@ -395,7 +448,8 @@ impl Timekeeper {
         fence(Ordering::Release);
         to.host_ns.set(now.get());
         let drift = self.hook.reading(now.plus(Span::secs(1))).less(here) - 1_000_000_000;
-        let (line, shown) = (self.clock.line(), self.clock.cluster(here));
+        let line = self.clock.line();
+        let shown = self.clock.cluster(here);
         to.cluster_ns.set(shown.map_or(0, Timestamp::get));
         to.rate_ppb.set(line.map_or(0, |line| line.rate_ppb().saturating_add(drift)).cast_unsigned());
         let (slew, left) = line.map_or((0, Span::default()), |line| line.slew(here));
@@ -421,7 +475,8 @@ impl Timekeeper {
     /// the peer is silent.
     fn pair(&self, now: EngineNow, index: usize) -> Option<Span> {
         let (eps, at) = self.stated.get(index).copied()?;
-        let (mine, age) = (self.view.eps_at(now.oscillator), now.local.since(at));
+        let mine = self.view.eps_at(now.oscillator);
+        let age = now.local.since(at);
         let is_known = mine != UNTRUSTED && eps != UNTRUSTED && age < self.live_for && at != LocalTime::default();
         is_known
             .then(|| Span::new((u64::from(mine) + u64::from(eps)).saturating_add(aged(age, self.clock.aging_ppb()))))
@@ -446,9 +501,10 @@ impl Timekeeper {
         let wall = self.stamps.wall_at(now.oscillator).get();
         let shown = self.clock.cluster(here).map_or(0, Timestamp::get);
         metrics.clock_offset_ns.set(if shown == 0 { 0 } else { wall.wrapping_sub(shown) });
+        let majority_offset = self.clock.majority_offset(self.read_clocks(now.oscillator));
+        metrics.clock_majority_offset_ns.set(majority_offset.cast_unsigned());
         metrics.clock_cluster_ns.set(shown);
-        let (sent, received) = (self.dated.0 > 0, self.received_dated);
-        metrics.clock_stamps.set(u64::from(received) | (u64::from(sent) << 1));
+        metrics.clock_stamps.set(u64::from(self.received_dated) | (u64::from(self.sent_dated) << 1));
         let (device, refused) = self.stamps.device();
         metrics.clock_device.set(device as u64);
         metrics.clock_device_refused.set(refused);

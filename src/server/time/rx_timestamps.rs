@@ -83,7 +83,8 @@ impl Stamps {
             Ok(device) => (Some(device), Device::Silent),
             Err(status) => (None, status),
         };
-        let (wall, device_clock) = (ForeignClock::default(), ForeignClock::default());
+        let wall = ForeignClock::default();
+        let device_clock = ForeignClock::default();
         let mut made = Self { wall, fault, device, device_clock, status, newest: Timestamp::default(), refused: 0 };
         made.sample_wall();
         made
@@ -154,7 +155,8 @@ impl Stamps {
     }
 
     fn dated_by_device(&mut self, stamp: Option<Timestamp>, kernel: Option<(Reading, Reading)>) -> Option<Reading> {
-        let (stamp, kernel) = (stamp?, kernel?);
+        let stamp = stamp?;
+        let kernel = kernel?;
         self.device.as_ref()?;
         let is_new = stamp > self.newest || self.newest.get() == 0;
         let is_first = self.device_clock.looked().is_none();
@@ -241,7 +243,8 @@ mod tests {
         let off = |stamp: Option<Timestamp>, ns: i64| stamp.map(|at| Timestamp::new(at.get().wrapping_add_signed(ns)));
         assert_eq!(stamps.device(), (Device::Silent, 0));
         stamps.came(ReceiveStamps { kernel: Some(wall_now()), device: by_device() });
-        let (mut used, mut narrower) = (0, 0);
+        let mut used = 0;
+        let mut narrower = 0;
         for _ in 0..200 {
             let before = clock::oscillator();
             let device = by_device();

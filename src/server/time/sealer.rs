@@ -35,7 +35,8 @@ impl Sealer {
 
     pub(crate) fn set_keys(&mut self, key: PeerKey, cipher: &Cipher, encryption: Encryption) {
         let is_on = encryption != Encryption::Off;
-        (self.key, self.cipher) = (key, is_on.then(|| cipher.clone()));
+        self.key = key;
+        self.cipher = is_on.then(|| cipher.clone());
         self.offer = if is_on { Features::ENCRYPTS } else { Features::NOTHING };
     }
 
@@ -61,7 +62,8 @@ impl Sealer {
 
     /// Writes the envelope of such a datagram, and returns its length. It must pass [`finish`] before it is sent.
     pub(crate) fn begin_aegis(
-        (clock, marker): (&ClockView, &mut Marker),
+        clock: &ClockView,
+        marker: &mut Marker,
         buf: &mut [u8],
         sender: Sender,
         to: Option<ServerId>,
@@ -80,7 +82,8 @@ impl Sealer {
     #[inline]
     pub(crate) fn seal(
         &self,
-        (clock, marker): (&ClockView, &mut Marker),
+        clock: &ClockView,
+        marker: &mut Marker,
         buf: &mut [u8],
         sender: Sender,
         to: Option<ServerId>,

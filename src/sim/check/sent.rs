@@ -1,5 +1,6 @@
 //! Checks what a server sends to its peers: frames, promises, acknowledgements and votes (I2, I4, I8, I9).
 use ordain_types::{FrameNo, ROWS_MAX, SERVERS_MAX, StreamId, Timestamp};
+use ordain_wire::clock::Wall;
 use ordain_wire::header::Header;
 use ordain_wire::path::PathMessage;
 use ordain_wire::peer::{Accept, Accepted, PeerMessage, Report, messages};
@@ -26,6 +27,9 @@ impl Checks {
 
     /// Checks an outgoing datagram: frames are unaltered, promises hold, and acknowledged frames are held.
     fn datagram(&mut self, server: usize, datagram: &[u8]) -> Result<(), Broken> {
+        if Wall::of(datagram).is_some() {
+            return Ok(());
+        }
         for message in messages(datagram) {
             let Ok(message) = message else {
                 return Err(Broken { rule: "wire", what: format!("server {} sent {message:?}", server + 1) });

@@ -1,8 +1,9 @@
-//! I23: cluster time keeps an oscillator's rate.
+//! I23: trusted cluster time never steps, and keeps close to an oscillator's rate.
 //!
-//! At the reference it has exactly the rate of that server's oscillator, whoever was the reference before. At any other
-//! trusted clock it never steps, and is steered within the stated limits.
+//! A new reference has exactly the rate of its oscillator, whoever was the reference before, and leaves it only by the
+//! small steps with which it follows the wall clocks. Any other trusted clock is steered within the stated limits.
 use ordain_clock::Role;
+use ordain_clock::correction::{ADJUST_EVERY, STEP_PPB};
 use ordain_clock::line::SLEW_MAX_PPB;
 use ordain_types::{Reading, Timestamp};
 
@@ -11,23 +12,47 @@ use crate::clock::DRIFT_PPM;
 
 /// A follower may be off by twice what two oscillators differ, and slew on top of that.
 const STEERED_PPM: u64 = 4 * DRIFT_PPM as u64 + SLEW_MAX_PPB.unsigned_abs() / 1_000 + 1;
+/// A reference may be off by what two oscillators differ.
+const CORRECTED_PPM: u64 = 2 * DRIFT_PPM as u64 + 1;
 const ROUNDING_NS: u64 = 8;
 
-/// The clock of one process when it was first seen in its present role.
+/// A clock when it was first seen in a role.
+#[derive(Clone, Copy, Debug)]
+struct Start {
+    /// The role, and how often the clock had lost trust or taken another reference.
+    role: (Role, u64),
+    here: Reading,
+    time: Timestamp,
+}
+
+/// What was seen of the clock of one process.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Rate(Option<((Role, u64), Reading, Timestamp)>);
+pub(crate) struct Rate {
+    start: Option<Start>,
+    /// When it became the reference, unless it has followed another server or lost trust since.
+    corrects_since: Option<Reading>,
+}
 
 impl Rate {
     /// Checks a reading of a clock, which has a role if it is trusted. Returns whether it has just become the reference.
     pub(crate) fn check(&mut self, role: Option<(Role, u64)>, here: Reading, time: Timestamp) -> Result<bool, Broken> {
         let is_reference = matches!(role, Some((Role::Reference, _)));
-        let Some((_, since, then)) = self.0.filter(|(before, ..)| Some(*before) == role) else {
-            self.0 = role.map(|role| (role, here, time));
+        self.corrects_since = match role {
+            Some((Role::Reference, _)) => self.corrects_since.or(Some(here)),
+            Some((Role::Free, _)) => self.corrects_since,
+            Some((Role::Follows(_), _)) | None => None,
+        };
+        let Some(start) = self.start.filter(|start| Some(start.role) == role) else {
+            self.start = role.map(|role| Start { role, here, time });
             return Ok(is_reference);
         };
-        let passed = here.since(since).get();
-        let off = time.get().abs_diff(then.get() + passed);
-        let most = ROUNDING_NS + if is_reference { 0 } else { passed * STEERED_PPM / 1_000_000 };
+        let most_ppm = self.corrects_since.map_or(STEERED_PPM, |since| {
+            let steps = 1 + here.since(since).get() / ADJUST_EVERY.get();
+            CORRECTED_PPM.min(steps * STEP_PPB.unsigned_abs() / 1_000)
+        });
+        let passed = here.since(start.here).get();
+        let off = time.get().abs_diff(start.time.get() + passed);
+        let most = ROUNDING_NS + passed * most_ppm / 1_000_000;
         hold!(off <= most, "I23", "cluster time leaves its oscillator by {off} ns in {passed} ns, as {role:?}");
         Ok(false)
     }

@@ -147,6 +147,8 @@ with_counters! {
         clock_drift_ppb: Gauge, "ppb";
         /// How far this host's wall clock is ahead of cluster time; two's complement.
         clock_offset_ns: Gauge, "ns";
+        /// How far a majority's wall clocks are ahead of cluster time; two's complement; 0: no majority is on one side.
+        clock_majority_offset_ns: Gauge, "ns";
         /// Cluster time, trusted or not; 0: not known.
         clock_cluster_ns: Gauge, "ns";
         /// 1 once cluster time, or a guess at it, was known here: no request is admitted before.

@@ -186,3 +186,54 @@ fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
         (injected == 0 && is_same, format!("{reported}: {before}, then {metrics}"))
     });
 }
+
+/// Waits until `ordain status --check` passes with these words, and returns its line.
+fn wait_for_warning(cluster: &Cluster, words: &str) -> String {
+    wait_for(words, || {
+        let output = ordain().args(["status", "--check", "--config"]).arg(cluster.config()).output().unwrap();
+        let line = String::from_utf8_lossy(&output.stdout).into_owned();
+        (output.status.success() && line.contains(words)).then_some(line)
+    })
+}
+
+#[test]
+fn a_first_server_whose_wall_clock_is_wrong_is_named_and_moves_no_timestamp() {
+    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
+    cluster.spawn(1, &["clock.test.enabled=true", "clock.test.wall_offset=30d"]);
+    cluster.spawn(2, &[]);
+    cluster.spawn(3, &[]);
+    let warning = "the wall clock of server 1 is 30.0 days ahead of cluster time";
+    let line = wait_for_warning(&cluster, warning);
+    assert!(!line.contains("most hosts"), "{line}");
+    cluster.wait_log(1, warning);
+
+    let second = 1_000_000_000;
+    let before = clock::realtime().get();
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
+    drop(client.order(cluster.client_address(3), 1, 1, &[1, 2], 1));
+    let stamped = stamp(&cluster, 1);
+    assert!((before - second..clock::realtime().get() + second).contains(&stamped), "{stamped}, sent at {before}");
+}
+
+#[test]
+fn cluster_time_that_a_majority_contradicts_is_warned_of_and_speeds_up() {
+    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
+    for id in 1..=3 {
+        cluster.spawn(id, &["clock.test.enabled=true", "clock.test.wall_offset=-3h"]);
+    }
+    // A rolling restart corrects two wall clocks, and keeps cluster time.
+    for id in [2, 3] {
+        wait_for_warning(&cluster, "may be stopped");
+        cluster.kill(id);
+        cluster.spawn(id, &[]);
+        cluster.wait_log(id, "ready: instance");
+    }
+    let warning = "cluster time is 3.0 hours behind most hosts' wall clocks";
+    let line = wait_for_warning(&cluster, warning);
+    assert!(!line.contains("the wall clock of server"), "{line}");
+    cluster.wait_log(1, warning);
+    let reference = live(&cluster, 1);
+    wait_for("the reference to run faster", || {
+        ClockState::read(&reference).filter(|state| state.reference == 1 && state.rate_ppb >= 10_000)
+    });
+}

@@ -7,7 +7,7 @@ use ordain_stats::read::{ReadBlock, Snapshot};
 use serde_json::{Map, Value, json};
 
 /// Gauges that may be below zero.
-const SIGNED: [&str; 4] = ["clock_drift_ppb", "clock_offset_ns", "rate_ppb", "slew_ppb"];
+const SIGNED: [&str; 5] = ["clock_drift_ppb", "clock_majority_offset_ns", "clock_offset_ns", "rate_ppb", "slew_ppb"];
 
 /// A counter or gauge as JSON: signed where it can be negative, null where it is unknown.
 fn number(name: &str, value: Option<u64>) -> Value {

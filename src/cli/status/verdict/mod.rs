@@ -20,6 +20,7 @@ use super::{archive, backlogs, limits};
 use crate::error::Status;
 
 pub(crate) mod absence;
+mod clocks;
 mod findings;
 mod keys;
 mod outage;
@@ -80,6 +81,7 @@ impl Verdict {
         let warnings = warnings.chain(journal::warning(servers)).chain(journal::no_room(servers));
         let warnings = warnings.chain(findings::unresolved(servers, true)).chain(findings::resolved(servers));
         let warnings = warnings.chain(super::encryption::warning(servers)).chain(outcomes::warning(servers));
+        let warnings = warnings.chain(clocks::warnings(servers));
         verdict.line.extend(warnings.map(|warning| format!("; {warning}")));
         verdict
     }

@@ -2,25 +2,41 @@
 //!
 //! Delays are asymmetric, heavy-tailed and change over time. Datagrams are lost and reordered, and kernel timestamps
 //! are sometimes missing. Oscillators wander within the drift limit. Servers are paused, killed and restarted, or
-//! suspended together with their oscillators. A clock jumps, or a server lies.
+//! suspended together with their oscillators. A clock jumps, or a server lies. In every run the wall clocks
+//! step and drift, unless a test of `wall` sets them.
 //!
 //! The checks run at random instants. Two connected servers with trusted clocks differ by at most the sum of their eps.
 //! Each server is within its eps of the reference it follows. Cluster time never steps while it is trusted.
 //! **Not checked**: the clock that jumped, until it noticed; a liar's.
 
+mod bound;
+mod wall;
+
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use ordain_types::{Incarnation, Reading, ServerId, Span, Timestamp};
-use ordain_wire::clock::{DelayRequest, FollowUp, Sync};
+use ordain_wire::clock::{DelayRequest, FollowUp, Sync, Wall};
 
+use super::correction::{ADJUST_EVERY, Correction};
 use super::fault_injection::Hook;
+use super::line::part;
 use super::machine::{Clock, Now, Role, Settings};
 use super::mutations::{Mutation, OmittedTerm};
 
 const MS: u64 = 1_000_000;
 const US: u64 = 1_000;
 const DRIFT_PPM: u32 = 100;
+
+/// The time of day when true time is zero.
+const EPOCH: u64 = 1_700_000_000_000_000_000;
+
+/// A wall clock's error.
+#[derive(Clone, Copy, Default)]
+struct WallError {
+    ahead_ns: i64,
+    drift_ppb: i64,
+}
 
 /// An oscillator that wanders: a straight piece at a time.
 struct Oscillator {
@@ -32,7 +48,8 @@ struct Oscillator {
 impl Oscillator {
     fn read(&self, now: u64) -> Reading {
         let hook = Hook { drift_ppb: self.ppb, ..Hook::default() };
-        let (then, now) = (hook.reading(Reading::new(0)), hook.reading(Reading::new(now - self.at)));
+        let then = hook.reading(Reading::new(0));
+        let now = hook.reading(Reading::new(now - self.at));
         Reading::new(self.shows + now.since(then).get())
     }
     /// When it will show `due`, a little late.
@@ -51,6 +68,7 @@ enum Datagram {
     Request(DelayRequest),
     Sync(Sync),
     FollowUp(FollowUp),
+    Wall(Wall),
 }
 
 enum What {
@@ -91,6 +109,9 @@ impl Ord for Event {
 struct Server {
     clock: Clock,
     oscillator: Oscillator,
+    wall: WallError,
+    /// Its release does not share wall clocks.
+    is_older: bool,
     inc: u64,
     /// Stopped or dead until then.
     asleep: Option<u64>,
@@ -145,6 +166,8 @@ struct World {
     distances: Vec<u64>,
     /// Whether the clock's own datagrams are lost.
     is_blocked: bool,
+    /// Whether wall clocks step and change their drift at random.
+    walls_wander: bool,
     fault: Fault,
     liar: Option<usize>,
     /// When the reference fell silent; cleared when another takes over.
@@ -166,6 +189,7 @@ impl World {
             routes: vec![(0, 0); count * count],
             distances: vec![0; count],
             is_blocked: false,
+            walls_wander: true,
             fault,
             liar,
             vacant: None,
@@ -173,7 +197,8 @@ impl World {
         };
         if let Some(server) = world.servers.last_mut().filter(|_| fault == Fault::Runaway) {
             // Its stated bound is never checked.
-            (server.deceived, server.lost) = (true, u64::MAX);
+            server.deceived = true;
+            server.lost = u64::MAX;
         }
         world.reroute();
         for index in 0..count {
@@ -183,7 +208,8 @@ impl World {
                 .into_iter()
                 .for_each(|what| world.plan(at, what));
         }
-        let (check, fault) = (world.now + MS, world.now + world.rng.u64(1_500 * MS..2_500 * MS));
+        let check = world.now + MS;
+        let fault = world.now + world.rng.u64(1_500 * MS..2_500 * MS);
         world.plan(check, What::Check);
         world.plan(fault, What::Fault);
         world.plan(check, What::Routes);
@@ -210,7 +236,9 @@ impl World {
             // A heavy tail: up to a thousand times as long.
             delay += (20_000 * US / self.rng.u64(1..1_000)).min(20 * MS);
         }
-        if self.rng.u32(0..100) >= 4 && (!self.is_blocked || matches!(datagram, Datagram::Heartbeat(_))) {
+        if self.rng.u32(0..100) >= 4
+            && (!self.is_blocked || matches!(datagram, Datagram::Heartbeat(_) | Datagram::Wall(_)))
+        {
             let arrives = leaves + delay + self.distances[from].max(self.distances[to]);
             let stamped = self.rng.u32(0..10) > 0;
             let read =
@@ -225,10 +253,20 @@ impl World {
         self.servers[index].oscillator.read(at)
     }
 
+    fn read_clocks(&self, index: usize) -> Now {
+        let error = self.servers[index].wall;
+        let ahead_ns = error.ahead_ns + part(self.now.cast_signed(), error.drift_ppb);
+        Now {
+            here: self.here(index, self.now),
+            wall: Timestamp::new((EPOCH + self.now).saturating_add_signed(ahead_ns)),
+        }
+    }
+
     fn run(&mut self, until: u64) {
         let until = self.now + until;
         while let Some(Reverse(event)) = self.events.pop() {
             if event.at > until {
+                self.events.push(Reverse(event));
                 break;
             }
             self.now = event.at;
@@ -262,9 +300,14 @@ impl World {
         } else {
             [most, -most][self.rng.usize(0..2)]
         };
-        let (now, at) = (self.now, self.now + self.rng.u64(20 * MS..3_000 * MS));
+        let now = self.now;
+        let at = self.now + self.rng.u64(20 * MS..3_000 * MS);
         if !self.servers[index].frozen {
             self.servers[index].oscillator.bend(now, ppb);
+        }
+        if self.walls_wander {
+            let ahead_ns = self.rng.i64(-10_000_000_000..10_000_000_000);
+            self.servers[index].wall = WallError { ahead_ns, drift_ppb: self.rng.i64(-500_000..500_000) };
         }
         self.plan(at, What::Wander(index));
     }
@@ -290,8 +333,13 @@ impl World {
             return;
         }
         let here = self.here(index, self.now);
-        let wall = Timestamp::new(1_700_000_000_000_000_000 + here.get());
-        let asks = self.servers[index].clock.turn(Now { here, wall });
+        let now = self.read_clocks(index);
+        let asks = self.servers[index].clock.turn(now);
+        if let Some((wall, listeners)) = self.servers[index].clock.tell_wall(now) {
+            for to in listeners {
+                self.send(index, to.index(), Datagram::Wall(wall));
+            }
+        }
         for to in (0..self.servers.len()).filter(|to| asks && *to != index) {
             let server = ServerId::from_index(to).expect("a server index");
             let request = self.servers[index].clock.ask(here, server);
@@ -325,9 +373,13 @@ impl World {
         }
         let here = self.here(to, self.now);
         let received = stamp.unwrap_or(here);
-        let (peer, inc) = (ServerId::from_index(from).expect("a server index"), Incarnation::new(inc));
+        let peer = ServerId::from_index(from).expect("a server index");
+        let inc = Incarnation::new(inc);
+        let shares_wall = !self.servers[to].is_older && !self.servers[from].is_older;
         let clock = &mut self.servers[to].clock;
+        clock.set_shares_wall(peer, shares_wall);
         match datagram {
+            Datagram::Wall(wall) => clock.take_wall(peer, wall, received),
             Datagram::Heartbeat(sent) => clock.heard(here, peer, inc, sent),
             Datagram::Request(request) => {
                 let Some(mut sync) = clock.answer(here, peer, inc, request, received) else { return };
@@ -374,7 +426,8 @@ impl World {
             Fault::None | Fault::Noise | Fault::Runaway => {}
             Fault::StopReference | Fault::KillReference => {
                 let Some(index) = self.reference() else { return };
-                let (now, inc) = (self.now, self.rng.u64(1..));
+                let now = self.now;
+                let inc = self.rng.u64(1..);
                 let kills = self.fault == Fault::KillReference;
                 let long = self.now + self.rng.u64(120 * MS..600 * MS);
                 let server = &mut self.servers[index];
@@ -384,13 +437,17 @@ impl World {
                 self.plan(long, What::Wake(index, inc));
             }
             Fault::Suspends => {
-                let (index, long) = (self.rng.usize(0..self.servers.len()), self.rng.u64(10 * MS..600 * MS));
+                let index = self.rng.usize(0..self.servers.len());
+                let long = self.rng.u64(10 * MS..600 * MS);
                 let server = &mut self.servers[index];
                 if server.clock.is_trusted() && !server.deceived {
                     let ppb = server.oscillator.ppb;
                     server.oscillator.bend(now, ppb);
-                    (server.asleep, server.frozen) = (Some(now), true);
-                    (server.deceived, server.lost, server.seen) = (true, server.clock.counters().losses, None);
+                    server.asleep = Some(now);
+                    server.frozen = true;
+                    server.deceived = true;
+                    server.lost = server.clock.counters().losses;
+                    server.seen = None;
                     let inc = server.inc;
                     self.plan(now + long, What::Wake(index, inc));
                 }
@@ -403,7 +460,9 @@ impl World {
                     let ppb = server.oscillator.ppb;
                     server.oscillator.bend(now, ppb);
                     server.oscillator.shows += by;
-                    (server.deceived, server.lost, server.seen) = (true, server.clock.counters().losses, None);
+                    server.deceived = true;
+                    server.lost = server.clock.counters().losses;
+                    server.seen = None;
                 }
             }
         }
@@ -432,7 +491,8 @@ impl World {
         let server = &self.servers[index];
         let here = self.here(index, self.now);
         let bad = server.asleep.is_some() || server.deceived || self.liar == Some(index) || !server.clock.is_trusted();
-        let (cluster, eps) = (server.clock.cluster(here)?, server.clock.eps(here)?);
+        let cluster = server.clock.cluster(here)?;
+        let eps = server.clock.eps(here)?;
         (!bad).then_some((cluster.get(), eps.get()))
     }
 
@@ -477,11 +537,13 @@ impl World {
     }
 
     fn no_step(&mut self, index: usize, cluster: u64) {
-        let (now, losses) = (self.now, self.servers[index].clock.counters().losses);
+        let now = self.now;
+        let losses = self.servers[index].clock.counters().losses;
         if let Some((then, was, lost)) = self.servers[index].seen
             && lost == losses
         {
-            let (gone, shown) = (now - then, cluster.wrapping_sub(was));
+            let gone = now - then;
+            let shown = cluster.wrapping_sub(was);
             self.found.steps += u64::from(shown.abs_diff(gone) > gone / 500 + 4);
         }
         self.servers[index].seen = Some((now, cluster, losses));
@@ -524,238 +586,18 @@ impl Server {
         clock.set_member(Incarnation::new(inc), true);
         let shows = (1 << 60) + rng.u64(0..20_000 * MS);
         let oscillator = Oscillator { at: 0, shows, ppb: 0 };
-        Self { clock, oscillator, inc, asleep: None, frozen: false, deceived: false, lost: 0, seen: None, turn_at: 0 }
-    }
-}
-
-fn run(fault: Fault, mutation: Mutation, seeds: std::ops::Range<u64>, secs: u64) -> Found {
-    let mut all = Found::default();
-    for seed in seeds {
-        let mut world = World::new(seed, [3, 3, 5][usize::try_from(seed % 3).expect("small")], fault, mutation);
-        world.run(secs * 1_000 * MS);
-        let found = world.found;
-        all.samples += found.samples;
-        all.violations += found.violations;
-        all.steps += found.steps;
-        all.eps.extend(found.eps);
-        all.errors.extend(found.errors);
-        all.trusted_after = all.trusted_after.max(found.trusted_after);
-        all.takeover = all.takeover.max(found.takeover);
-        all.losses += world.servers.iter().map(|server| server.clock.counters().losses).sum::<u64>();
-        all.odd += world.servers.iter().map(|server| server.clock.counters().odd).sum::<u64>();
-        if all.first.is_none() {
-            all.first = found.first.map(|first| format!("seed {seed}: {first}"));
+        Self {
+            clock,
+            oscillator,
+            wall: WallError::default(),
+            is_older: false,
+            inc,
+            asleep: None,
+            frozen: false,
+            deceived: false,
+            lost: 0,
+            seen: None,
+            turn_at: 0,
         }
-    }
-    all
-}
-
-fn quantile(values: &mut [u64], percent: usize) -> u64 {
-    values.sort_unstable();
-    values[(values.len() - 1) * percent / 100]
-}
-
-fn holds(fault: Fault, seeds: std::ops::Range<u64>) -> Found {
-    let mut found = run(fault, Mutation::NONE, seeds, 12);
-    let eps = [50, 99].map(|percent| quantile(&mut found.eps, percent));
-    let errors = [50, 99].map(|percent| quantile(&mut found.errors, percent));
-    println!(
-        "{fault:?}: {} samples, {} violations, {} steps, {} losses, {} odd, trust after {}, takeover {} ns; eps p50, p99 {eps:?}, \
-         errors {errors:?} ns; {:?}",
-        found.samples,
-        found.violations,
-        found.steps,
-        found.losses,
-        found.odd,
-        found.trusted_after,
-        found.takeover,
-        found.first
-    );
-    assert_eq!(found.violations, 0, "{:?}", found.first);
-    assert_eq!(found.steps, 0, "cluster time stepped while it was trusted");
-    found
-}
-
-#[test]
-fn truth_is_within_eps_at_every_instant_of_a_million() {
-    let found = holds(Fault::None, 0..12);
-    assert!(found.samples > 1_000_000, "{}", found.samples);
-    assert_eq!((found.losses, found.odd), (0, 0), "nothing gave reason to distrust");
-    assert!(found.trusted_after > 0 && found.trusted_after < 1_500 * MS, "{} ns", found.trusted_after);
-}
-
-#[ignore = "long"]
-#[test]
-fn truth_is_within_eps_when_the_reference_is_stopped() {
-    let found = holds(Fault::StopReference, 0..12);
-    assert!(found.samples > 400_000);
-    assert!(found.takeover > 0 && found.takeover < 100 * MS, "another took over after {} ns", found.takeover);
-}
-
-#[test]
-fn truth_is_within_eps_when_the_reference_dies_and_comes_back() {
-    let found = holds(Fault::KillReference, 0..12);
-    assert!(found.samples > 400_000);
-    assert!(found.takeover > 0 && found.takeover < 100 * MS, "another took over after {} ns", found.takeover);
-}
-
-#[test]
-fn cluster_time_keeps_an_oscillators_rate_through_takeovers() {
-    let mut world = World::new(1, 3, Fault::KillReference, Mutation::NONE);
-    world.run(20_000 * MS);
-    assert!(world.servers[1].clock.counters().handovers >= 10);
-    let clock = &world.servers[world.reference().unwrap()].clock;
-    let (start, second) = (world.here(0, world.now), Span::secs(1));
-    assert_eq!(clock.cluster(start.plus(second)), Some(clock.cluster(start).unwrap().plus(second)));
-}
-
-#[test]
-fn truth_is_within_eps_though_virtual_machines_are_suspended() {
-    let found = holds(Fault::Suspends, 0..12);
-    assert!(found.samples > 400_000 && found.losses > 30, "{} {}", found.samples, found.losses);
-}
-
-#[test]
-fn truth_is_within_eps_though_clocks_jump() {
-    let found = holds(Fault::Jumps, 0..12);
-    assert!(found.samples > 400_000 && found.losses > 30, "{} {}", found.samples, found.losses);
-}
-
-#[test]
-fn truth_is_within_eps_among_the_honest_though_one_lies() {
-    assert!(holds(Fault::Noise, 0..12).samples > 100_000);
-}
-
-/// Round trips of 20 to 200 ms, equal and unequal.
-#[test]
-fn distant_clocks_become_trusted_and_truth_is_within_eps() {
-    let layouts = [[10; 3], [100; 3], [0, 0, 100], [100, 0, 0], [0, 30, 60]];
-    for (seed, millis) in (0..).zip(layouts) {
-        for fault in [Fault::None, Fault::KillReference] {
-            let mut world = World::new(seed, 3, fault, Mutation::NONE);
-            world.distances = millis.map(|millis| millis * MS).to_vec();
-            world.run(8_000 * MS);
-            let Found { violations, steps, trusted_after, first, .. } = world.found;
-            assert_eq!((violations, steps), (0, 0), "{millis:?}, {fault:?}: {first:?}");
-            let losses: u64 = world.servers.iter().map(|server| server.clock.counters().losses).sum();
-            let is_steady = (1..2_000 * MS).contains(&trusted_after) && losses == 0;
-            assert!(is_steady || fault != Fault::None, "{millis:?}: after {trusted_after} ns, {losses} losses");
-        }
-    }
-}
-
-/// The reference goes on from its guess, so time does not step when the readings come at last.
-#[test]
-fn without_any_reading_the_lowest_server_guesses_the_time() {
-    let mut world = World::new(1, 3, Fault::None, Mutation::NONE);
-    world.is_blocked = true;
-    world.run(500 * MS);
-    let guesses: Vec<_> = world.servers.iter().map(|server| server.clock.rough()).collect();
-    let [Some((time, at)), None, None] = guesses[..] else { panic!("{guesses:?}") };
-    let (here, other) = (world.here(1, world.now), &mut world.servers[1].clock);
-    other.heard_guess(here, Timestamp::new(7));
-    assert_eq!(other.rough(), None, "a count is no time");
-    [time, Timestamp::new(time.get() - MS)].into_iter().for_each(|sent| other.heard_guess(here, sent));
-    assert_eq!(other.rough(), Some((time, here)));
-    world.is_blocked = false;
-    world.run(1_000 * MS);
-    assert!(world.servers.iter().all(|server| server.clock.is_trusted()));
-    let here = world.here(0, world.now);
-    assert_eq!(world.servers[0].clock.cluster(here), Some(time.plus(here.since(at))));
-}
-
-#[test]
-fn the_next_server_guesses_the_time_if_no_guess_comes_from_the_lowest() {
-    let mut world = World::new(1, 3, Fault::None, Mutation::NONE);
-    world.is_blocked = true;
-    world.run(1_100 * MS);
-    assert!(world.servers[1].clock.rough().is_some() && world.servers[2].clock.rough().is_none());
-}
-
-/// All hosts boot with wall clocks that are behind the recovered order, with readings and without any.
-#[test]
-fn neither_cluster_time_nor_a_guess_starts_below_a_recovered_order() {
-    let reached = Timestamp::new(9_000_000_000_000_000_000);
-    for (count, is_blocked) in [(1, false), (3, false), (3, true)] {
-        let mut world = World::new(1, count, Fault::None, Mutation::NONE);
-        world.is_blocked = is_blocked;
-        world.servers.iter_mut().for_each(|server| server.clock.not_before(reached));
-        world.run(500 * MS);
-        let clock = &world.servers[0].clock;
-        assert_eq!(clock.is_trusted(), !is_blocked);
-        let time = clock.cluster(world.here(0, world.now)).or(clock.rough().map(|(time, _)| time)).expect("a time");
-        assert!(reached <= time && time < reached.plus(Span::secs(1)), "{time}");
-    }
-}
-
-/// Server 1 has lost its journal, and may take long to catch up.
-#[test]
-fn the_lowest_member_guesses_the_time_while_a_lower_server_catches_up() {
-    let mut world = World::new(1, 3, Fault::None, Mutation::NONE);
-    let learner = &mut world.servers[0];
-    learner.clock.set_member(Incarnation::new(learner.inc), false);
-    world.run(600 * MS);
-    let guesses: Vec<_> = world.servers.iter().map(|server| server.clock.rough().is_some()).collect();
-    assert_eq!(guesses, [false, true, false]);
-}
-
-/// One oscillator exceeds the drift limit. The other servers' bounds still hold, and inconsistent readings are counted.
-#[test]
-fn an_oscillator_further_off_than_any_may_be_is_noticed() {
-    let found = holds(Fault::Runaway, 0..12);
-    assert!(found.samples > 100_000 && found.odd > 100, "{} {}", found.samples, found.odd);
-}
-
-/// n = 1: cluster time is the host's own, and cannot be wrong.
-#[test]
-fn one_server_alone_is_its_own_reference_at_once() {
-    let mut clock = Server::clock(0, 1, Mutation::NONE);
-    clock.set_member(Incarnation::new(1), true);
-    let (here, wall) = (Reading::new(1 << 60), Timestamp::new(77));
-    assert!(!clock.turn(Now { here, wall }) && clock.is_trusted());
-    let later = here.plus(Span::secs(1_000));
-    assert_eq!((clock.cluster(later), clock.eps(later)), (Some(wall.plus(Span::secs(1_000))), Some(Span::default())));
-    assert_eq!(clock.due(), Reading::new(u64::MAX));
-}
-
-/// Whatever wall clocks show, cluster time is the one that the first reference began with.
-#[test]
-fn a_wall_clock_that_is_a_day_off_changes_nothing() {
-    let mut clock = Server::clock(1, 3, Mutation::NONE);
-    clock.set_member(Incarnation::new(5), true);
-    let mut here = Reading::new(1 << 60);
-    let (sent, lead) = (1_700_000_000_000_000_000_u64, ServerId::from_index(0).expect("a server index"));
-    for n in 1..10_u64 {
-        here = here.plus(Span::millis(10));
-        clock.turn(Now { here, wall: Timestamp::new(sent + 86_400_000_000_000) });
-        let request = clock.ask(here, lead);
-        let sync = Sync {
-            asker: Incarnation::new(5),
-            asked: request.sent,
-            received: Reading::new(7_000_000_000 + n * 10 * MS + 5 * US),
-            sent: Reading::new(7_000_000_000 + n * 10 * MS + 6 * US),
-            cluster: Timestamp::new(sent + n * 10 * MS + 6 * US),
-            rate_ppb: 0,
-            eps_ns: Some(0),
-            reference: Some(lead),
-            is_member: true,
-        };
-        here = here.plus(Span::new(11 * US));
-        clock.take(here, lead, Incarnation::new(9), &sync, here);
-        here = Reading::new(here.get() - 11 * US);
-    }
-    clock.turn(Now { here, wall: Timestamp::new(sent) });
-    assert!(clock.is_trusted(), "{:?}", clock.standing(here));
-    let shown = clock.cluster(here).expect("known");
-    assert!(shown.get().abs_diff(sent + 90 * MS) < 20 * US, "{shown}");
-    assert_eq!(clock.counters().steps, 0);
-}
-
-#[test]
-fn every_mutation_of_the_bound_is_caught() {
-    for fault in [OmittedTerm::HalvedBound, OmittedTerm::NoDrift, OmittedTerm::Symmetric] {
-        let found = run(Fault::None, Mutation::new(fault), 0..4, 6);
-        println!("{fault:?}: {} of {}: {:?}", found.violations, found.samples, found.first);
-        assert!(found.violations > 0, "{fault:?} was not noticed in {} samples", found.samples);
     }
 }

@@ -1,0 +1,108 @@
+//! Computes eps, the bound on how far this server's cluster time is from the reference's.
+//!
+//! **Invariant**: every term errs on the wide side. The crate's head lists the terms.
+
+use ordain_types::{Reading, Span};
+
+use super::{Clock, ROUNDING, Role};
+use crate::correction::Correction;
+use crate::line::{SLEW_MAX_PPB, part};
+use crate::mutations::OmittedTerm;
+
+impl Clock {
+    /// Bound on the error of the own cluster time at a reading: how far it is from the reference's.
+    #[must_use]
+    pub fn eps(&self, now: Reading) -> Option<Span> {
+        self.line?;
+        let whole = match self.role {
+            Role::Follows(server) => self.error_against(now, server.index())?.max(self.as_before(now)),
+            Role::Reference if self.settings.servers == 1 => Span::default(),
+            Role::Reference if self.is_sure(now) => Span::default(),
+            Role::Reference | Role::Free => {
+                let (carried, since) = self.carried;
+                Span::new(carried.get().saturating_add(self.apart_after(now.since(since))))
+            }
+        };
+        let halved = self.settings.mutation().is(OmittedTerm::HalvedBound);
+        Some(if halved { Span::new(whole.get() / 2) } else { whole })
+    }
+
+    /// The error bound against the previously followed peer. Servers that hear that peer may rely on it for a while.
+    fn as_before(&self, now: Reading) -> Span {
+        let left = self.left.filter(|(_, at)| now.since(*at) < self.known_after());
+        left.map_or(Span::default(), |(eps, at)| Span::new(eps.get().saturating_add(self.bent(now.since(at)))))
+    }
+
+    /// Whether it is certain that no live peer follows another server.
+    pub(super) fn is_sure(&self, now: Reading) -> bool {
+        let Some((at, who)) = self.sure else { return false };
+        now.since(at) < self.live_for() && who.contains_all(self.live_set(now))
+    }
+
+    /// Bounds on a peer's cluster time at a local reading, according to the line that the peer reported.
+    fn cluster_of(&self, now: Reading, index: usize) -> Option<(u64, u64)> {
+        let peer = &self.peers[index];
+        let report = peer.report?;
+        let (low, high) = peer.offset.bounds(now)?;
+        let at = |apart: i64| report.cluster_after(now.less(report.at).saturating_sub(apart));
+        Some((at(high), at(low)))
+    }
+
+    /// Bounds the difference between this server's cluster time and that of the server at `index`, if that is a
+    /// reference.
+    fn reading_of(&self, now: Reading, index: usize) -> Option<u64> {
+        let mine = self.line?.at(now).get();
+        let (low, high) = self.cluster_of(now, index)?;
+        Some(mine.saturating_sub(low).max(high.saturating_sub(mine)))
+    }
+
+    /// Like `reading_of`, for a peer that follows another, so its line may have bent since its report.
+    pub(super) fn distance(&self, now: Reading, index: usize) -> Option<u64> {
+        let report = self.peers[index].report?;
+        Some(self.reading_of(now, index)?.saturating_add(self.bent(now.since(report.since))))
+    }
+
+    /// How far a line can deviate within `span`, if it changes from the fastest rate to the slowest.
+    pub(super) fn bent(&self, span: Span) -> u64 {
+        part(span.get().min(i64::MAX.unsigned_abs()).cast_signed(), self.bend_ppb()).unsigned_abs()
+    }
+
+    /// Bounds the difference between this server's cluster time and the reference's, when following the server at
+    /// `index`.
+    fn error_against(&self, now: Reading, index: usize) -> Option<Span> {
+        let report = self.peers[index].report?;
+        let stated = report.eps?;
+        let age = now.since(report.since);
+        let is_reference = report.reference.is_some_and(|server| server.index() == index);
+        let mut more = 0;
+        if !is_reference || stated.get() > 0 {
+            more = stated.get().saturating_add(self.apart_after(age));
+        }
+        let reading = if is_reference {
+            // The reference may have changed its rate since the report, to follow the wall clocks.
+            self.reading_of(now, index)?.saturating_add(Correction::deviation_within(age))
+        } else {
+            self.distance(now, index)?
+        };
+        Some(Span::new(reading.saturating_add(more).saturating_add(ROUNDING)))
+    }
+
+    /// How far two independent cluster times can diverge within `span`. In the worst case each oscillator drifts at the
+    /// maximum rate, in the same direction as its earlier rate correction. The drift counts twice, because one of the
+    /// two may be a reference that follows the wall clocks, by at most as much again.
+    fn apart_after(&self, span: Span) -> u64 {
+        let report = |index: usize| self.peers[index].report.map_or(0, |report| report.rate_ppb.abs());
+        let theirs = self.others().map(report).max().unwrap_or(0).min(self.rate_max());
+        let rates = theirs + self.line.map_or(0, |line| line.rate_ppb().abs());
+        let rates = part(span.get().min(i64::MAX.unsigned_abs()).cast_signed(), rates).unsigned_abs();
+        self.drift.over(span).unsigned_abs().saturating_mul(2).saturating_add(rates)
+    }
+
+    pub(super) fn rate_max(&self) -> i64 {
+        2 * self.drift.pair_ppb
+    }
+
+    fn bend_ppb(&self) -> i64 {
+        2 * (self.rate_max() + SLEW_MAX_PPB)
+    }
+}

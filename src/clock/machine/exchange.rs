@@ -1,0 +1,225 @@
+//! Requests, answers and takes readings of the peers' oscillators, and steers a follower's cluster time by them.
+//!
+//! **Limits**: a peer is answered once in [`ANSWER_EVERY`]. **Not here**: the arithmetic of readings (`peer_offset`).
+
+use ordain_types::{Incarnation, Reading, ServerId, Span, Timestamp};
+use ordain_wire::clock::{DelayRequest, FollowUp, Sync};
+
+use super::{ANSWER_EVERY, Clock, ROUNDING, Reason, Role};
+use crate::line::{Line, SLEW_MAX_PPB, part};
+use crate::peer::PeerTime;
+use crate::peer_offset::{Consistency, Exchange, Sampling, half};
+
+impl Clock {
+    /// Builds the next request to a peer.
+    pub fn ask(&mut self, now: Reading, server: ServerId) -> DelayRequest {
+        // Count no loss while untrusted, when requests go out faster than busy servers reply, or if the peer is silent.
+        let counts = self.is_trusted() && self.is_live(now, server.index());
+        if let Some(peer) = self.peers.get_mut(server.index()) {
+            peer.requests.add(now, counts);
+        }
+        DelayRequest { sent: now }
+    }
+
+    /// Records the kernel's tx timestamp of a request.
+    pub fn left(&mut self, server: ServerId, request: DelayRequest, left: Reading) {
+        if let Some(peer) = self.peers.get_mut(server.index()) {
+            peer.requests.left(request.sent, left);
+        }
+    }
+
+    /// Builds the reply to a request that arrived at `received`; `None` if no reply is due.
+    pub fn answer(
+        &mut self,
+        now: Reading,
+        from: ServerId,
+        inc: Incarnation,
+        request: DelayRequest,
+        received: Reading,
+    ) -> Option<Sync> {
+        let trusted = self.is_trusted();
+        let is_member = self.is_member;
+        let role = self.role;
+        let (cluster, rate) = self.line.map_or((Timestamp::default(), 0), |line| (line.at(now), line.rate_at(now)));
+        let mut eps = self.eps(now).filter(|_| trusted);
+        let peer = self.peers.get_mut(from.index())?;
+        if !peer.shares_wall {
+            // An older release takes a reference that states no error to keep its rate. If any error is stated, it adds
+            // `apart_after`, which covers every correction.
+            eps = eps.map(|eps| eps.max(Span::new(1)));
+        }
+        if from == self.settings.me || peer.answered.is_some_and(|at| now.since(at) < ANSWER_EVERY) {
+            return None;
+        }
+        peer.answered = Some(now);
+        Some(Sync {
+            asker: inc,
+            asked: request.sent,
+            received: received.min(now),
+            sent: now,
+            cluster,
+            rate_ppb: i32::try_from(rate).unwrap_or(if rate < 0 { i32::MIN } else { i32::MAX }),
+            eps_ns: eps.map(|eps| u32::try_from(eps.get()).unwrap_or(u32::MAX - 1)),
+            reference: match role {
+                Role::Free => None,
+                Role::Reference => Some(self.settings.me),
+                Role::Follows(server) => Some(server),
+            },
+            is_member,
+        })
+    }
+
+    /// Handles a reply that arrived at `received`.
+    pub fn take(&mut self, now: Reading, from: ServerId, inc: Incarnation, sync: &Sync, received: Reading) {
+        let mine = self.inc;
+        let Some(peer) = self.peers.get_mut(from.index()) else { return };
+        let left = if sync.asker == mine { peer.requests.answered(sync.asked) } else { None };
+        let Some(left) = left else {
+            self.counters.refused += 1;
+            return;
+        };
+        if peer.inc != inc {
+            if self.role == Role::Follows(from) {
+                let before = self.eps(now);
+                self.leave(now, before);
+            }
+            let peer = &mut self.peers[from.index()];
+            peer.inc = inc;
+            peer.offset.forget();
+            peer.report = None;
+        }
+        let exchange = Exchange { t1: left, t2: sync.received, t3: sync.sent, t4: received.min(now) };
+        let before = self.eps(now);
+        let is_impossible = self.is_impossible(from.index(), sync);
+        let peer = &mut self.peers[from.index()];
+        let outcome = peer.offset.take(&exchange, Sampling::New);
+        self.note(outcome);
+        if outcome == Consistency::Impossible {
+            return;
+        }
+        if is_impossible {
+            // The peer's previous report stays valid until it expires. Meanwhile other peers are preferred.
+            self.peers[from.index()].inconsistent_at = Some(now);
+            self.counters.odd += 1;
+            return;
+        }
+        if self.role == Role::Follows(from) && (sync.eps_ns.is_none() || sync.reference.is_none()) {
+            // The followed peer no longer states an error bound. Continue with the last known bound.
+            self.leave(now, before);
+        }
+        let peer = &mut self.peers[from.index()];
+        peer.round_trip.note(exchange.round_trip());
+        peer.taken = Some((exchange, sync.asked));
+        peer.report = Some(PeerTime {
+            at: sync.sent,
+            cluster: sync.cluster,
+            rate_ppb: i64::from(sync.rate_ppb),
+            eps: sync.eps_ns.map(|eps| Span::new(u64::from(eps))),
+            reference: sync.reference,
+            is_member: sync.is_member,
+            since: left,
+        });
+        peer.heard = Some(now);
+        self.counters.exchanges += 1;
+        self.has_new_reading = true;
+        self.read(now, from.index(), outcome);
+    }
+
+    /// Whether a peer's report is impossible: a trusted clock neither steps nor exceeds the maximum rate.
+    fn is_impossible(&self, index: usize, sync: &Sync) -> bool {
+        if sync.eps_ns.is_none() {
+            return false;
+        }
+        if i64::from(sync.rate_ppb).abs() > self.rate_max() + SLEW_MAX_PPB {
+            return true;
+        }
+        let Some(report) = self.peers[index].report.filter(|report| report.eps.is_some()) else { return false };
+        let elapsed = sync.sent.less(report.at);
+        if elapsed.unsigned_abs() >= self.fresh_for().get() {
+            // The peer may have lost and regained trust meanwhile, which allows a step.
+            return false;
+        }
+        let deviation = sync.cluster.get().abs_diff(report.cluster_after(elapsed));
+        deviation > self.bent(Span::new(elapsed.unsigned_abs())).saturating_add(ROUNDING)
+    }
+
+    /// Refines the last exchange with the tx timestamp that the peer's kernel took for the reply.
+    pub fn follow_up(&mut self, now: Reading, from: ServerId, inc: Incarnation, got: &FollowUp) {
+        let mine = self.inc;
+        let Some(peer) = self.peers.get_mut(from.index()).filter(|peer| peer.inc == inc) else { return };
+        let Some((exchange, _)) = peer.taken.filter(|(_, asked)| *asked == got.asked && got.asker == mine) else {
+            return;
+        };
+        peer.taken = None;
+        let exact = Exchange { t3: got.sent, ..exchange };
+        if got.sent < exchange.t3 {
+            self.counters.refused += 1;
+            return;
+        }
+        let outcome = peer.offset.take(&exact, Sampling::Refined);
+        self.note(outcome);
+        self.read(now, from.index(), outcome);
+    }
+
+    fn note(&mut self, outcome: Consistency) {
+        match outcome {
+            Consistency::Fits => {}
+            Consistency::Inconsistent => self.counters.odd += 1,
+            Consistency::Jumped(_) => self.counters.jumps += 1,
+            Consistency::Impossible => self.counters.refused += 1,
+        }
+    }
+
+    /// Updates trust and steering after a reading.
+    fn read(&mut self, now: Reading, index: usize, outcome: Consistency) {
+        let odd = matches!(outcome, Consistency::Inconsistent | Consistency::Jumped(_));
+        if odd {
+            self.peers[index].inconsistent_at = Some(now);
+        }
+        if odd && self.is_trusted() && self.most_are_inconsistent(now) {
+            self.distrust(now, Reason::Jumped);
+        }
+        if self.role == ServerId::from_index(index).map_or(Role::Free, Role::Follows) {
+            self.steer(now, index);
+        }
+    }
+
+    /// Whether more than half of the live peers have inconsistent readings that exceed the error limit.
+    fn most_are_inconsistent(&self, now: Reading) -> bool {
+        let mut live = 0;
+        let mut odd = 0;
+        for index in self.live_peers(now) {
+            let offset = &self.peers[index].offset;
+            live += 1;
+            let wide = offset.bounds(now).is_some_and(|bounds| half(bounds) > self.limit(self.round_trip(index)).get());
+            odd += usize::from(wide && offset.is_inconsistent());
+        }
+        2 * odd > live
+    }
+
+    /// Slews cluster time towards that of the server at `index`. An untrusted clock steps instead, and becomes trusted
+    /// if it qualifies.
+    pub(super) fn steer(&mut self, now: Reading, index: usize) {
+        let peer = &self.peers[index];
+        let (Some(report), Some((apart, slope))) = (peer.report, peer.offset.estimate(now)) else { return };
+        let theirs = report.cluster_after(now.less(report.at).saturating_sub(apart));
+        let rate = report.rate_ppb.saturating_sub(slope).saturating_sub(part(report.rate_ppb, slope));
+        let rate = rate.clamp(-self.rate_max(), self.rate_max());
+        if let Some(line) = self.line.as_mut().filter(|_| self.distrust.is_none()) {
+            let error = line.at(now).get().wrapping_sub(theirs).cast_signed();
+            line.bend(now, rate, error);
+            return;
+        }
+        // Wait until the peers that followed this clock have heard that trust was lost. Only then is a step safe.
+        let known = self.lost_at.is_none_or(|at| now.since(at) >= self.known_after());
+        let usable = peer.offset.is_usable() && known;
+        self.counters.steps += u64::from(self.line.is_some() && self.distrust != Some(Reason::Gathering));
+        self.line = Some(Line::through(now, Timestamp::new(theirs), rate));
+        let within = self.eps(now).is_some_and(|eps| eps <= self.limit(self.farthest()));
+        self.distrust = match (usable, within) {
+            (true, true) => None,
+            (true, false) => Some(Reason::Uncertain),
+            (false, _) => Some(Reason::Gathering),
+        };
+    }
+}

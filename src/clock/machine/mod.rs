@@ -1,0 +1,320 @@
+//! One server's clock: picks the peer to follow, steers cluster time, bounds its error, and decides whether it is
+//! trusted.
+//!
+//! The caller sends requests when [`Clock::turn`] says so, replies to peers with [`Clock::answer`], and passes in their
+//! replies with the most exact readings it has. It may read cluster time at any moment. A send reading that is too
+//! early, or a receive reading that is too late, only widens the bound.
+//! **Invariants**: cluster time never steps while trusted; on the reference, it has the rate of the oscillator plus a
+//! correction that changes slowly.
+//! **Files**: the state and its turn are here; `exchange` takes readings, `reference` decides whom to follow, `bound`
+//! computes eps, and `wall` ties cluster time to the wall clocks.
+
+mod bound;
+mod exchange;
+mod reference;
+mod wall;
+
+use ordain_types::{Incarnation, Reading, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, majority_of};
+
+use super::correction::{ADJUST_EVERY, Correction};
+use super::line::Line;
+use super::peer::Peer;
+use super::peer_offset::Drift;
+pub use super::types::{Counters, Now, Reason, Role, Settings, Standing};
+
+/// The interval between requests while the clock is not trusted.
+const UNTRUSTED_INTERVAL: Span = Span::millis(10);
+/// A peer that asks more often is not answered.
+pub const ANSWER_EVERY: Span = Span::millis(2);
+/// A server without any time counts its tx timestamps from zero, and never gets this far.
+const NO_TIME: Timestamp = Timestamp::new(1_000_000_000);
+/// The allowance for rounding errors in a bound.
+const ROUNDING: u64 = 8;
+
+/// One server's clock.
+#[derive(Clone, Debug)]
+pub struct Clock {
+    settings: Settings,
+    drift: Drift,
+    inc: Incarnation,
+    peers: [Peer; SERVERS_MAX],
+    line: Option<Line>,
+    role: Role,
+    distrust: Option<Reason>,
+    is_member: bool,
+    /// Since when this server has been eligible to start cluster time.
+    eligible_since: Option<Reading>,
+    /// While it follows no peer: its last error bound, and the time of that bound.
+    carried: (Span, Reading),
+    /// When all live peers last followed this server, and which peers those were.
+    sure: Option<(Reading, ServerSet)>,
+    /// The error bound against the previously followed peer, and when following it ended.
+    left: Option<(Span, Reading)>,
+    /// When trust was lost last.
+    lost_at: Option<Reading>,
+    last: Reading,
+    ask_at: Reading,
+    /// A new reading may change which peer to follow.
+    has_new_reading: bool,
+    /// The newest tx timestamp heard from a trusted server, and when that was heard: cluster time is past this.
+    floor: Option<(Timestamp, Reading)>,
+    /// The time to stamp with while no server has cluster time, and when it was taken.
+    guess: Option<(Timestamp, Reading)>,
+    /// Since when this server could have made the guess.
+    guesser_since: Option<Reading>,
+    /// The order's latest timestamp. No time is taken from a wall clock that is behind it.
+    not_before: Timestamp,
+    /// How much faster than its oscillator this server lets cluster time run as the reference.
+    correction: Correction,
+    /// When this server last told its peers its wall clock.
+    wall_told_at: Option<Reading>,
+    counters: Counters,
+}
+
+impl Clock {
+    /// Creates a clock that has no readings yet.
+    #[must_use]
+    pub fn new(settings: Settings) -> Self {
+        let drift = Drift::of(settings.drift_ppm, settings.mutation());
+        Self {
+            settings,
+            drift,
+            inc: Incarnation::default(),
+            peers: core::array::from_fn(|_| Peer::new(drift)),
+            line: None,
+            role: Role::Free,
+            distrust: Some(Reason::Starting),
+            is_member: false,
+            eligible_since: None,
+            carried: (Span::default(), Reading::default()),
+            sure: None,
+            left: None,
+            lost_at: None,
+            last: Reading::default(),
+            ask_at: Reading::default(),
+            has_new_reading: false,
+            floor: None,
+            guess: None,
+            guesser_since: None,
+            not_before: Timestamp::default(),
+            correction: Correction::default(),
+            wall_told_at: None,
+            counters: Counters::default(),
+        }
+    }
+
+    /// Sets this server's incarnation, and whether it is a member.
+    pub fn set_member(&mut self, inc: Incarnation, is_member: bool) {
+        if self.inc != inc {
+            self.inc = inc;
+            for peer in &mut self.peers {
+                peer.requests.clear();
+            }
+        }
+        self.is_member = is_member;
+    }
+
+    /// Records a timestamp that the order has reached. After a restart of all servers their wall clocks may be behind
+    /// it, even at 1970, and the order's time would stand still until they had caught up.
+    pub fn not_before(&mut self, reached: Timestamp) {
+        self.not_before = self.not_before.max(reached);
+    }
+
+    /// The counters.
+    #[must_use]
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    /// Records a peer's datagram. `sent` is its tx timestamp in cluster time, if the peer trusts its clock. A datagram
+    /// from a new, unmeasured incarnation does not prove that the followed one is alive.
+    pub fn heard(&mut self, now: Reading, from: ServerId, inc: Incarnation, sent: Option<Timestamp>) {
+        let Some(peer) = self.peers.get_mut(from.index()) else { return };
+        if peer.report.is_some() && peer.inc != inc {
+            return;
+        }
+        peer.heard = Some(now);
+        if let Some(sent) = sent.filter(|_| self.distrust.is_some()) {
+            self.floor = Some((sent, now));
+        }
+    }
+
+    /// Records the tx timestamp of a peer that does not trust its clock. All guesses follow the one that is furthest
+    /// ahead.
+    pub fn heard_guess(&mut self, now: Reading, sent: Timestamp) {
+        if self.line.is_none() && sent > self.guessed(now).unwrap_or(NO_TIME) {
+            self.guess = Some((sent, now));
+        }
+    }
+
+    /// Whether cluster time, or a guess at it, is known here.
+    fn has_time(&self) -> bool {
+        self.line.is_some() || self.rough().is_some()
+    }
+
+    fn guessed(&self, now: Reading) -> Option<Timestamp> {
+        self.guess.map(|(time, at)| time.plus(now.since(at)))
+    }
+
+    /// What an untrusted clock stamps with: the [floor](Self::floor), or else the guess.
+    #[must_use]
+    pub fn rough(&self) -> Option<(Timestamp, Reading)> {
+        self.floor.or(self.guess)
+    }
+
+    fn round_trip(&self, index: usize) -> Span {
+        self.peers[index].round_trip.get().unwrap_or_default()
+    }
+
+    /// The longest round trip to a peer.
+    fn farthest(&self) -> Span {
+        self.others().map(|index| self.round_trip(index)).max().unwrap_or_default()
+    }
+
+    /// The largest error that is tolerated at this distance. A reading may be off by one round trip, and the followed
+    /// peer's by another.
+    fn limit(&self, round_trip: Span) -> Span {
+        self.settings.limit.max(Span::new(2 * round_trip.get()))
+    }
+
+    fn live_for(&self) -> Span {
+        self.settings.silence
+    }
+
+    fn is_live(&self, now: Reading, index: usize) -> bool {
+        index == self.settings.me.index() || self.peers[index].heard.is_some_and(|at| now.since(at) < self.live_for())
+    }
+
+    fn others(&self) -> impl Iterator<Item = usize> + use<> {
+        let me = self.settings.me.index();
+        (0..self.settings.servers).filter(move |index| *index != me)
+    }
+
+    /// The peers that were heard recently.
+    fn live_peers(&self, now: Reading) -> impl Iterator<Item = usize> {
+        self.others().filter(move |index| self.is_live(now, *index))
+    }
+
+    fn live_set(&self, now: Reading) -> ServerSet {
+        self.live_peers(now).filter_map(ServerId::from_index).collect()
+    }
+
+    fn hears_majority(&self, now: Reading) -> bool {
+        1 + self.live_peers(now).count() >= majority_of(self.settings.servers)
+    }
+
+    /// Its role in keeping cluster time.
+    #[must_use]
+    pub const fn role(&self) -> Role {
+        self.role
+    }
+
+    /// Whether cluster time is trusted here.
+    #[must_use]
+    pub fn is_trusted(&self) -> bool {
+        self.distrust.is_none()
+    }
+
+    /// Cluster time at a reading, as the line says; none before it is known. Trust it only if [`Clock::is_trusted`].
+    #[inline]
+    #[must_use]
+    pub fn cluster(&self, here: Reading) -> Option<Timestamp> {
+        self.line.map(|line| line.at(here))
+    }
+
+    /// A cluster time that is certain not to be ahead. If the clock is trusted, this is the line's value. Otherwise it
+    /// is the last time heard from a trusted server plus the time since, or `None` if there was none.
+    #[inline]
+    #[must_use]
+    pub fn safe(&self, here: Reading) -> Option<Timestamp> {
+        match (self.line, self.floor) {
+            (Some(line), _) if self.is_trusted() => Some(line.at(here)),
+            (_, Some((sent, at))) => Some(sent.plus(here.since(at))),
+            _ => None,
+        }
+    }
+
+    /// The line that maps any reading to cluster time.
+    #[must_use]
+    pub fn line(&self) -> Option<Line> {
+        self.line
+    }
+
+    /// The maximum rate at which two oscillators drift apart, in 1e-9. A reading loses accuracy at this rate.
+    #[must_use]
+    pub fn aging_ppb(&self) -> i64 {
+        self.drift.pair_ppb
+    }
+
+    /// What was last heard from a server that trusts its cluster time, and when: the base of [`Clock::safe`].
+    #[must_use]
+    pub fn floor(&self) -> Option<(Timestamp, Reading)> {
+        self.floor
+    }
+
+    /// Bounds on this server's oscillator minus a peer's.
+    #[must_use]
+    pub fn apart(&self, now: Reading, server: ServerId) -> Option<(i64, i64)> {
+        self.peers.get(server.index())?.offset.bounds(now)
+    }
+
+    /// Unanswered requests per million recent requests to a peer; `None` if there were too few.
+    #[must_use]
+    pub fn loss_ppm(&self, server: ServerId) -> Option<u32> {
+        self.peers.get(server.index())?.requests.loss.ppm()
+    }
+
+    /// The clock's status at a reading.
+    #[must_use]
+    pub fn standing(&self, now: Reading) -> Standing {
+        Standing {
+            role: self.role,
+            distrust: self.distrust,
+            eps: self.eps(now),
+            drift_ppb: -self.line.map_or(0, |line| line.rate_ppb()),
+        }
+    }
+
+    /// Handles timeouts. Returns true if the caller must send a request to every peer now.
+    pub fn turn(&mut self, now: Now) -> bool {
+        let here = now.here;
+        if here < self.last {
+            self.distrust(here, Reason::Backwards);
+            for peer in &mut self.peers {
+                peer.forget_readings();
+            }
+            self.wall_told_at = None;
+            self.floor = None;
+            self.eligible_since = None;
+            self.ask_at = here;
+        }
+        self.last = here;
+        self.has_new_reading = false;
+        self.choose(now);
+        self.follow_wall_clocks(now);
+        if self.is_trusted() && self.eps(here).is_none_or(|eps| eps > self.limit(self.farthest())) {
+            self.distrust(here, Reason::Uncertain);
+        }
+        if self.settings.servers == 1 || here < self.ask_at {
+            return false;
+        }
+        let is_urgent = !self.is_trusted() && self.hears_majority(here);
+        let pause = if is_urgent { UNTRUSTED_INTERVAL.min(self.settings.interval) } else { self.settings.interval };
+        self.ask_at = here.plus(pause);
+        true
+    }
+
+    /// When to call `turn` again. That is immediately after a new reading.
+    #[must_use]
+    pub fn due(&self) -> Reading {
+        if self.has_new_reading {
+            return self.last;
+        }
+        let silent = match self.role {
+            Role::Follows(server) => self.peers[server.index()].heard.map(|at| at.plus(self.live_for())),
+            _ => None,
+        };
+        let next = if self.settings.servers == 1 { self.last.plus(ADJUST_EVERY) } else { self.ask_at };
+        silent.map_or(next, |silent| silent.max(self.last.plus(Span::millis(1))).min(next))
+    }
+}

@@ -1,0 +1,244 @@
+//! Decides whom this server follows, when it becomes the reference, and when it starts cluster time.
+//!
+//! **Invariant**: a trusted server follows only lower ids and no server follows an untrusted one, so there are no
+//! cycles.
+
+use ordain_types::{Reading, ServerId, Span, majority_of};
+
+use super::{Clock, Now, Reason, Role};
+use crate::correction::Correction;
+use crate::line::Line;
+use crate::mutations::OmittedTerm;
+use crate::peer::PeerTime;
+use crate::peer_offset::half;
+
+/// After an inconsistent reading, a peer is not followed for this long, if there are alternatives.
+const SUSPECT_FOR: Span = Span::secs(2);
+
+impl Clock {
+    /// Whether the server at `index` can be followed.
+    fn is_candidate(&self, now: Reading, index: usize) -> bool {
+        let peer = &self.peers[index];
+        let Some(report) = peer.report else { return false };
+        let me = self.settings.me;
+        let tied = self.is_trusted() && self.is_member;
+        let lower = index < me.index() && report.is_member;
+        // Do not start following a peer because of a report from before it fell silent.
+        let followed = self.role == ServerId::from_index(index).map_or(Role::Free, Role::Follows);
+        let recent = if followed { self.fresh_for() } else { self.settings.interval.max(self.live_for()) };
+        self.is_live(now, index)
+            && self.age(now, index, &report) < recent
+            && report.eps.is_some()
+            && report.reference != Some(me)
+            && report.reference.is_some()
+            && !self.suspects(now, index)
+            && (lower || !tied)
+            && peer.offset.bounds(now).is_some_and(|bounds| half(bounds) <= self.limit(self.round_trip(index)).get())
+    }
+
+    /// Whether a peer recently gave an inconsistent reading. If most live peers did, that is no evidence against them.
+    fn suspects(&self, now: Reading, index: usize) -> bool {
+        let odd = |index: usize| self.peers[index].inconsistent_at.is_some_and(|at| now.since(at) < SUSPECT_FOR);
+        let odd_peers = self.live_peers(now).filter(|index| odd(*index)).count();
+        odd(index) && 2 * odd_peers <= self.live_peers(now).count()
+    }
+
+    /// Decides whom to follow.
+    pub(super) fn choose(&mut self, now: Now) {
+        let here = now.here;
+        let found = self.others().find(|index| self.is_candidate(here, *index));
+        if let Some(index) = found {
+            self.eligible_since = None;
+            let Some(server) = ServerId::from_index(index) else { return };
+            if self.role != Role::Follows(server) {
+                self.counters.handovers += u64::from(self.line.is_some());
+                self.left = self.eps(here).filter(|_| self.is_trusted()).map(|eps| (eps, here));
+                self.role = Role::Follows(server);
+                self.correction = Correction::default();
+                self.steer(here, index);
+            }
+            return;
+        }
+        if let Role::Follows(_) = self.role {
+            let before = self.eps(here);
+            self.leave(here, before);
+        }
+        let eligible = self.is_member && self.hears_majority(here) && !self.should_follow(here);
+        if self.is_trusted() {
+            self.lead(here, eligible);
+        } else {
+            self.begin(now, eligible);
+        }
+    }
+
+    /// Stops following, and continues from the current cluster time and error bound.
+    pub(super) fn leave(&mut self, here: Reading, eps: Option<Span>) {
+        let eps = eps.unwrap_or(Span::new(u64::from(u32::MAX)));
+        self.carried = (eps, here);
+        self.sure = None;
+        self.role = Role::Free;
+        if let Some(line) = &mut self.line {
+            line.straighten(here);
+        }
+    }
+
+    /// Whether a server with a lower id is heard that may be trusted, though it cannot be followed now.
+    fn should_follow(&self, here: Reading) -> bool {
+        (0..self.settings.me.index()).filter(|index| self.is_live(here, *index)).any(|index| {
+            !self.suspects(here, index)
+                && self.fresh_report(here, index).is_some_and(|report| report.eps.is_some() && report.is_member)
+        })
+    }
+
+    /// How long ago a peer's report arrived, if it was quick.
+    fn age(&self, now: Reading, index: usize, report: &PeerTime) -> Span {
+        now.since(report.since.plus(self.round_trip(index)))
+    }
+
+    fn fresh_report(&self, now: Reading, index: usize) -> Option<PeerTime> {
+        self.peers[index].report.filter(|report| self.age(now, index, report) < self.fresh_for())
+    }
+
+    /// After this time no peer relies on an earlier report of this server, even if it measures a longer round trip.
+    pub(super) fn known_after(&self) -> Span {
+        Span::new(self.fresh_for().get() + 2 * self.farthest().get())
+    }
+
+    /// How long a peer's report stays valid after its arrival.
+    pub(super) fn fresh_for(&self) -> Span {
+        Span::new((3 * self.settings.interval.get()).max(2 * self.settings.silence.get()))
+    }
+
+    /// For a trusted clock with no peer to follow: becomes the reference if enough peers are heard.
+    fn lead(&mut self, here: Reading, eligible: bool) {
+        if eligible && self.role != Role::Reference {
+            self.counters.handovers += 1;
+            // A follower's rate was an estimate. If references kept theirs, the errors would add up with each takeover.
+            // Peers still take this line for a follower's, so their bounds allow for the bend. A former reference that
+            // has followed nobody since keeps its correction, because its peers may not have noticed the break.
+            self.carried = self.eps(here).map_or(self.carried, |eps| (eps, here));
+            if !self.settings.mutation().is(OmittedTerm::KeptRate) {
+                self.line = self.cluster(here).map(|at| Line::through(here, at, self.correction.rate_ppb()));
+            }
+        }
+        self.role = if eligible { Role::Reference } else { Role::Free };
+        if eligible && self.is_followed_by_all(here) {
+            // Any next reference is one of these peers, so bound how far they can get from this clock before a switch
+            // shows.
+            let until = Span::new(self.settings.silence.get() + self.settings.interval.get());
+            let live = self.live_peers(here);
+            let far = live
+                .filter_map(|index| self.distance(here, index))
+                .max()
+                .map(|far| far.saturating_add(self.bent(until)));
+            let who = self.live_set(here);
+            self.carried = (Span::new(far.unwrap_or(0)), here);
+            self.sure = Some((here, who));
+        }
+    }
+
+    /// Whether a majority recently reported following this server, and no other live peer follows a different one.
+    fn is_followed_by_all(&self, here: Reading) -> bool {
+        let mut following = 1;
+        let mut all = true;
+        for index in self.live_peers(here) {
+            let report = self.fresh_report(here, index);
+            let trusted = report.is_some_and(|report| report.eps.is_some());
+            let follows = report.is_some_and(|report| report.reference == Some(self.settings.me));
+            following += usize::from(trusted && follows);
+            all &= report.is_some() && (follows || !trusted);
+        }
+        all && following >= majority_of(self.settings.servers)
+    }
+
+    /// For an untrusted clock with no peer to follow: listens for a while, then starts cluster time unless a server
+    /// with a lower id does.
+    fn begin(&mut self, now: Now, eligible: bool) {
+        let here = now.here;
+        self.guess_if_late(now, eligible);
+        let lowest = (0..self.settings.me.index()).all(|index| !self.is_live(here, index));
+        if !(eligible && lowest) {
+            self.eligible_since = None;
+            if self.distrust == Some(Reason::Gathering) {
+                self.distrust = Some(Reason::Alone);
+            }
+            return;
+        }
+        let since = *self.eligible_since.get_or_insert(here);
+        if !self.has_no_rival(here, since) {
+            return;
+        }
+        // A time that may have been used already goes on. Only a cluster without any asks the wall clocks.
+        let in_use = self.safe(here).or(self.cluster(here)).or(self.guessed(here));
+        let Some(at) = in_use.or_else(|| self.starting_time(now, here.since(since))) else { return };
+        self.correction = Correction::default();
+        self.counters.steps += u64::from(self.line.is_some());
+        self.line = Some(Line::through(here, at, 0));
+        self.role = Role::Reference;
+        self.distrust = None;
+        self.eligible_since = None;
+        self.carried = (Span::default(), here);
+        self.sure = None;
+    }
+
+    /// Whether the reports since `since` show that no other cluster time can reach a majority.
+    fn has_no_rival(&self, here: Reading, since: Reading) -> bool {
+        let reports = || self.live_peers(here).filter_map(|index| Some((index, self.peers[index].report?)));
+        let was_time_known =
+            self.line.is_some() || self.floor.is_some() || reports().any(|(_, report)| report.cluster.get() > 0);
+        // An untrusted peer may still become trusted through a formerly trusted server's report. Wait until such
+        // reports have expired.
+        let must_wait = was_time_known || self.settings.me.index() > 0;
+        let settled_at = if must_wait { since.plus(self.known_after()) } else { since };
+
+        let mut untrusted = 1;
+        for (index, report) in reports() {
+            let is_current = report.since >= settled_at && self.age(here, index, &report) < self.fresh_for();
+            if report.eps.is_some() || !is_current {
+                return false;
+            }
+            untrusted += 1;
+        }
+        // Any server that has cluster time is then cut off from a majority.
+        untrusted >= majority_of(self.settings.servers)
+    }
+
+    /// The lowest live member guesses the time if cluster time is slow to start. Numbering must not wait for readings
+    /// that may never come, nor for a server with a lower id that has yet to catch up.
+    fn guess_if_late(&mut self, now: Now, eligible: bool) {
+        if !eligible {
+            self.guesser_since = None;
+            return;
+        }
+        let here = now.here;
+        let waited = here.since(*self.guesser_since.get_or_insert(here));
+        let is_learner = |index| self.fresh_report(here, index).is_some_and(|report| !report.is_member);
+        let lower = (0..self.settings.me.index()).filter(|index| self.is_live(here, *index) && !is_learner(*index));
+        // One that is heard may be deaf, and so never guess. Each has a head start.
+        let wait = Span::new(self.fresh_for().get() * (1 + 4 * lower.count() as u64));
+        if waited >= wait && !self.has_time() {
+            self.guess = self.starting_time(now, waited).map(|time| (time, here));
+        }
+    }
+
+    pub(super) fn distrust(&mut self, here: Reading, why: Reason) {
+        if self.distrust.is_none() {
+            self.counters.losses += 1;
+            self.ask_at = here;
+            self.lost_at = Some(here);
+            // Earlier readings say nothing about a clock that has changed.
+            for peer in &mut self.peers {
+                peer.offset.start_probation();
+            }
+        }
+        self.distrust = Some(why);
+        self.eligible_since = None;
+        self.guess = None;
+        // Keep the current time as the floor, unless the oscillator itself is unreliable.
+        let goes_on = !matches!(why, Reason::Jumped | Reason::Backwards);
+        self.floor = self.line.filter(|_| goes_on).map(|line| (line.at(here), here));
+        if self.role == Role::Reference {
+            self.role = Role::Free;
+        }
+    }
+}

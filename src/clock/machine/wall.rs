@@ -1,0 +1,125 @@
+//! Ties cluster time to the time of day: shares this host's wall clock, and starts and corrects cluster time by a
+//! majority's.
+//!
+//! **Invariant**: no bound depends on a wall clock, or on how late its reading arrives.
+//! **Not here**: what a majority shows (`wall_clocks`), and how fast it is followed (`correction`).
+
+use ordain_types::{Reading, ServerId, ServerSet, Span, Timestamp};
+use ordain_wire::clock::Wall;
+
+use super::{Clock, Now, Role, UNTRUSTED_INTERVAL};
+use crate::line::{Line, SLEW_MAX_PPB};
+use crate::peer::PeerWall;
+use crate::wall_clocks::{Missing, WallClocks};
+
+/// How often a server that knows cluster time tells its wall clock.
+const TELL_EVERY: Span = Span::millis(500);
+/// How long a peer's wall clock counts after it was told.
+const VALID_FOR: Span = Span::secs(5);
+/// How long a start waits for further servers while the known wall clocks disagree.
+const PATIENCE: Span = Span::secs(10);
+
+impl Clock {
+    /// Records whether a peer's release shares its wall clock, as its latest datagram shows.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_shares_wall(&mut self, server: ServerId, shares_wall: bool) {
+        if let Some(peer) = self.peers.get_mut(server.index()) {
+            peer.shares_wall = shares_wall;
+        }
+    }
+
+    /// This host's wall clock and the peers to send it to, if that is due. Call it after each turn.
+    #[doc(hidden)]
+    pub fn tell_wall(&mut self, now: Now) -> Option<(Wall, ServerSet)> {
+        let interval = if self.has_time() { TELL_EVERY } else { UNTRUSTED_INTERVAL };
+        if self.wall_told_at.is_some_and(|at| now.here.since(at) < interval) {
+            return None;
+        }
+        let listeners = self.live_set(now.here).filter(|server| self.peers[server.index()].shares_wall);
+        if listeners.is_empty() {
+            return None;
+        }
+        self.wall_told_at = Some(now.here);
+        let correction_max_ppb = u32::try_from(self.drift.pair_ppb).unwrap_or(u32::MAX);
+        Some((Wall { time: now.wall, correction_max_ppb }, listeners))
+    }
+
+    /// Records a peer's wall clock, which arrived at `received`.
+    #[doc(hidden)]
+    pub fn take_wall(&mut self, from: ServerId, wall: Wall, received: Reading) {
+        if let Some(peer) = self.peers.get_mut(from.index()) {
+            peer.wall = Some(PeerWall { told: wall, received });
+        }
+    }
+
+    /// How far a majority's wall clocks are at least ahead of cluster time, in ns; negative if they are behind. It is
+    /// zero if no majority is on one side.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn majority_offset(&self, now: Now) -> i64 {
+        let time = self.safe(now.here).or(self.guessed(now.here));
+        time.map_or(0, |time| self.wall_clocks(now).offset_from(time))
+    }
+
+    fn fresh_wall(&self, here: Reading, index: usize) -> Option<PeerWall> {
+        self.peers[index].wall.filter(|wall| here.since(wall.received) < VALID_FOR)
+    }
+
+    /// What this host's wall clock and those of its peers show now.
+    fn wall_clocks(&self, now: Now) -> WallClocks {
+        let mut clocks = WallClocks::new(self.settings.servers, now.wall);
+        for index in self.others() {
+            if let Some(wall) = self.fresh_wall(now.here, index) {
+                let in_transit = Span::new(self.round_trip(index).get() / 2);
+                clocks.add(wall.told.time.plus(in_transit).plus(now.here.since(wall.received)));
+            }
+        }
+        clocks
+    }
+
+    /// The time at which to start cluster time, or `None` to wait for more wall clocks.
+    pub(super) fn starting_time(&self, now: Now, waited: Span) -> Option<Timestamp> {
+        let here = now.here;
+        let is_older = |index: usize| !self.peers[index].shares_wall;
+        let is_awaited = |index: usize| !is_older(index) && self.fresh_wall(here, index).is_none();
+        let has_older_peer = self.live_peers(here).any(is_older);
+        let is_overdue = waited >= PATIENCE;
+
+        // An older release never tells its wall clock, and soon starts from it alone. So absent servers are not awaited.
+        let missing = if has_older_peer && (is_overdue || !self.live_peers(here).any(is_awaited)) {
+            Missing::NeverTold
+        } else if is_overdue {
+            Missing::Overdue
+        } else {
+            Missing::Awaited
+        };
+        let start = self.wall_clocks(now).start(missing)?;
+        Some(start.max(self.not_before))
+    }
+
+    /// At the reference, changes the rate of cluster time a little, towards a majority's wall clocks.
+    pub(super) fn follow_wall_clocks(&mut self, now: Now) {
+        let here = now.here;
+        // The bounds allow for one reference that corrects its rate, so a majority must follow this one.
+        let is_sole_reference = self.role == Role::Reference && self.is_sure(here);
+        if !is_sole_reference || !self.correction.is_due(here) {
+            return;
+        }
+        let Some(line) = self.line else { return };
+        let change_ppb = self.correction.adjust(here, self.majority_offset(now), self.correction_max_ppb(here));
+        if change_ppb != 0 {
+            self.line = Some(Line::through(here, line.at(here), line.rate_ppb() + change_ppb));
+        }
+    }
+
+    /// The largest correction that every live server can follow. Their `drift_ppm` differ while it is being changed.
+    fn correction_max_ppb(&self, here: Reading) -> i64 {
+        let of_peer = |index: usize| match self.fresh_wall(here, index) {
+            Some(wall) => i64::from(wall.told.correction_max_ppb),
+            // Every release accepts this much, whatever its settings.
+            None => SLEW_MAX_PPB,
+        };
+        self.live_peers(here).map(of_peer).fold(self.drift.pair_ppb, i64::min)
+    }
+}
