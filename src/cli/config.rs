@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ordain_os::resolver::listed;
+use ordain_server::config::directories::{self, Finding};
 use ordain_server::config::schema::find;
 use ordain_server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
 use ordain_server::config::value::{Kind, literal, quoted};
@@ -98,8 +99,11 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     };
     let _key_is_good = config.cluster_key()?;
     let here = check_hosts(&config)?;
-    check_journal_dirs(&config)?;
-    here.into_iter().try_for_each(|id| check_start(&config, id))?;
+    check_directories(&config)?;
+    for id in here {
+        check_start(&config, id)?;
+        check_archive(&config, id)?;
+    }
     warn_if_open(&config);
     for doubt in doubts(&config) {
         out::warning(format_args!("ordain: warning: {}: {doubt}", path.display()));
@@ -121,14 +125,36 @@ fn check_start(config: &Config, id: ServerId) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks the journal directories as if all servers got the same `--set`, and against this host's files.
-fn check_journal_dirs(config: &Config) -> Result<(), Error> {
-    config.shared_journal().map_or(Ok(()), |fault| Err(Error::usage(fault)))?;
-    for dir in config.servers().iter().map(|server| config.journal_dir(server.id)) {
-        if let Some(file) = dir.ancestors().find(|path| path.exists()).filter(|path| !path.is_dir()) {
-            let (path, file) = (config.path().display(), file.display());
-            return Err(Error::usage(format!("{path}: journal.dir: {file} is a file; name a directory")));
-        }
+/// Fails if a server on this host would run, but could not use its archive.
+fn check_archive(config: &Config, id: ServerId) -> Result<(), Error> {
+    let warning = preflight::check_archive(config, id).map_err(|cause| {
+        let is_denied = cause.kind() == std::io::ErrorKind::PermissionDenied;
+        let status = if is_denied { Status::Permission } else { Status::Usage };
+        let dir = config.archive_dir(id);
+        Error::new(
+            status,
+            format!(
+                "the archive of server {id} would fail here: {}: {cause}. Make it writable, or change archive.dir",
+                dir.display()
+            ),
+        )
+    })?;
+    if let Some(warning) = warning {
+        out::warning(format_args!("ordain: warning: server {id}: {warning}"));
+    }
+    Ok(())
+}
+
+/// Checks the directories as if all servers got the same `--set`, and against this host's files.
+fn check_directories(config: &Config) -> Result<(), Error> {
+    if let Some(fault) = config.shared_journal() {
+        return Err(Error::usage(fault));
+    }
+    let path = config.path().display();
+    match directories::check(config) {
+        Some(Finding::Unusable(why)) => return Err(Error::usage(format!("{path}: {why}"))),
+        Some(Finding::SharedState(why)) => out::warning(format_args!("ordain: warning: {path}: {why}")),
+        None => {}
     }
     Ok(())
 }
@@ -136,9 +162,12 @@ fn check_journal_dirs(config: &Config) -> Result<(), Error> {
 /// Resolves the hosts, as a server here would. A name without an address is not an error: it may have one elsewhere,
 /// or later. Returns the servers whose address this host has.
 fn check_hosts(config: &Config) -> Result<Vec<ServerId>, Error> {
-    let (path, mut names) = (config.path().display(), names(config.servers(), |server| server.peer_port));
+    let path = config.path().display();
+    let mut names = names(config.servers(), |server| server.peer_port);
     for (server, found) in config.servers().iter().zip(names.all(LOOKUP_TIMEOUT)) {
-        let (id, host, known) = (server.id, &server.host, names.known(server.id.index()));
+        let id = server.id;
+        let host = &server.host;
+        let known = names.known(server.id.index());
         match found {
             Err(cause) if host.contains('%') => {
                 return Err(Error::usage(format!("{path}: server {id}: {host}: {cause}")));
@@ -211,7 +240,8 @@ fn as_json(config: &Config) -> Json {
         .servers()
         .iter()
         .map(|server| {
-            let (id, host) = (server.id.id(), &server.host);
+            let id = server.id.id();
+            let host = &server.host;
             json!({"id": id, "host": host, "peer_port": server.peer_port, "client_port": server.client_port})
         })
         .collect();

@@ -175,7 +175,9 @@ fn drop_after(text: &str) -> Result<Span, String> {
     if text == "never" {
         return Ok(Span::default());
     }
-    Some(span(text)?).filter(|span| span.get() > 0).ok_or_else(|| "give a time above 0, or never".to_owned())
+    Some(crate::flags::span_like(text, "1h")?)
+        .filter(|span| span.get() > 0)
+        .ok_or_else(|| "give a time above 0, or never".to_owned())
 }
 
 fn quota(text: &str) -> Result<u64, String> {

@@ -204,8 +204,13 @@ pub(super) fn check_server(cluster: &Cluster, server: ServerId) -> Result<(), Er
 /// # Errors
 /// What is wrong with it, and what is allowed.
 pub fn span(text: &str) -> Result<Span, String> {
+    span_like(text, "1s")
+}
+
+/// The same for a flag whose values are about `usual`, which decides the units that an error advises.
+pub(crate) fn span_like(text: &str, usual: &str) -> Result<Span, String> {
     let kind = Kind::Duration { min: 0, max: 86_400_000_000_000 };
-    match kind.read(text) {
+    match kind.read_like(text, usual) {
         Ok(Value::Number(ns)) => Ok(Span::new(ns)),
         Ok(Value::Word(_)) => Err(format!("allowed: {}", kind.allowed())),
         Err(why) => Err(format!("{why}allowed: {}", kind.allowed())),

@@ -4,6 +4,7 @@
 //!   `docs/reference/settings.md` from it.
 //! - [`value`] and [`units`] parse values; [`error`] has the errors, each with its fix.
 //! - [`server_list`], [`thread_map`], [`acl`] and [`flow_weights`] parse the structured settings.
+//! - [`directories`] lists a server's directories, and finds those that cannot be used together.
 //! - [`shared`] has the settings that servers compare; [`environment`] reads overrides from variables.
 //!
 //! Every host has the same file. It lists the servers as `[[server]]` entries with `id`, `host`, `peer_port` and
@@ -20,6 +21,7 @@
 
 pub mod acl;
 mod defaults;
+pub mod directories;
 pub mod environment;
 pub mod error;
 pub mod flow_weights;
@@ -366,7 +368,8 @@ impl SharedSettings {
         let pairs = self.pairs.iter().zip(theirs);
         let differs =
             pairs.map(|((name, ours), theirs)| (*name, *ours, *theirs)).find(|(_, ours, theirs)| ours != theirs);
-        let (ours, theirs) = (self.pairs.len() as u64, theirs.len() as u64);
+        let ours = self.pairs.len() as u64;
+        let theirs = theirs.len() as u64;
         differs.or_else(|| (ours != theirs).then_some(("count", ours, theirs)))
     }
 }
@@ -479,7 +482,8 @@ impl Reader<'_> {
             self.faults.push(ConfigFault::Override(text.to_owned()));
             return;
         };
-        let (key, value) = (key.trim(), typed::value(value).to_owned());
+        let key = key.trim();
+        let value = typed::value(value).to_owned();
         let (key, place) = match key.starts_with(environment::PREFIX).then(|| environment::key(key)) {
             None => (key.to_lowercase(), ValueSource::Set),
             Some(Ok(named)) => (named, ValueSource::Variable(key.to_owned())),
@@ -508,10 +512,11 @@ impl Reader<'_> {
                 self.faults.push(unknown(&key, place));
                 continue;
             };
-            let value = match setting.kind.read(&text) {
+            let value = match setting.kind.read_like(&text, setting.default) {
                 Ok(value) => value,
                 Err(why) => {
-                    let (value, allowed) = (literal(&text), setting.kind.allowed());
+                    let value = literal(&text);
+                    let allowed = setting.kind.allowed();
                     let mend = format!("the default is {}", literal(defaults.of(setting)));
                     self.faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
                     continue;
@@ -563,11 +568,13 @@ const ORDERED: &[(&str, &str)] = &[
 fn check_constraints(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
     for (key, bound) in ORDERED {
         let (Some((low, lower)), Some((high, upper))) = (find(key), find(bound)) else { continue };
-        let ((value, origin), (most, _)) = (&values[low], &values[high]);
+        let (value, origin) = &values[low];
+        let (most, _) = &values[high];
         let (Value::Number(number), Value::Number(limit)) = (value, most) else { continue };
         if number > limit {
             let place = source_of(path, origin);
-            let (value, most) = (lower.kind.show(value), upper.kind.show(most));
+            let value = lower.kind.show(value);
+            let most = upper.kind.show(most);
             faults.push(ConfigFault::Above { place, key: lower.key, value, bound: upper.key, most });
         }
     }
@@ -581,7 +588,8 @@ fn check_fault_injection(path: &Path, values: &[(Value, Origin)], faults: &mut F
         }
         for (setting, (value, origin)) in SETTINGS.iter().zip(values).filter(|(row, _)| row.section == section) {
             if setting.kind.show(value) != setting.default {
-                let (place, value) = (source_of(path, origin), setting.kind.show(value));
+                let place = source_of(path, origin);
+                let value = setting.kind.show(value);
                 faults.push(ConfigFault::NotAloud { place, key: setting.key, value, aloud: switch });
             }
         }
@@ -592,7 +600,8 @@ impl Config {
     /// The error if two servers of one host have the same journal directory. A state directory has its own lock.
     #[must_use]
     pub fn shared_journal(&self) -> Option<ConfigFault> {
-        let (dir, servers) = (&self.settings.journal.dir, self.servers());
+        let dir = &self.settings.journal.dir;
+        let servers = self.servers();
         let shares = |(a, b): &(&Server, &Server)| a.is_beside(b) && self.journal_dir(a.id) == self.journal_dir(b.id);
         let pair = servers.iter().flat_map(|a| servers.iter().map(move |b| (a, b))).find(shares);
         let (a, b) = pair.filter(|_| !dir.starts_with("{state_dir}"))?;
@@ -611,13 +620,16 @@ fn check_journal_dir(config: &Config, faults: &mut Faults) {
 
 /// Rejects an archive that is too small for a few files, or that two servers of one host would share.
 fn check_archive(config: &Config, faults: &mut Faults) {
-    let (archive, servers) = (&config.settings.archive, config.servers());
+    let archive = &config.settings.archive;
+    let servers = config.servers();
     let mut reject = |key: &str, why: &str, mend: &str| {
         let Some((at, setting)) = find(key) else { return };
-        let (place, value) =
-            (source_of(&config.path, &config.values[at].1), literal(&setting.kind.show(&config.values[at].0)));
-        let (key, why, allowed, mend) =
-            (key.to_owned(), Wrong::Form(why.to_owned()), setting.kind.allowed(), mend.to_owned());
+        let place = source_of(&config.path, &config.values[at].1);
+        let value = literal(&setting.kind.show(&config.values[at].0));
+        let key = key.to_owned();
+        let why = Wrong::Form(why.to_owned());
+        let allowed = setting.kind.allowed();
+        let mend = mend.to_owned();
         faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
     };
     if (1..1 << 20).contains(&archive.size) {
@@ -719,7 +731,8 @@ mod tests {
             assert!(report.contains(part), "{report}");
         }
         let config = parse(&text, &["clock.test.enabled=true"]).unwrap();
-        let (clock, test) = (&config.settings().clock, &config.settings().clock_test);
+        let clock = &config.settings().clock;
+        let test = &config.settings().clock_test;
         assert_eq!((clock.drift_ppm, test.offset, test.drift_ppm), (250, -10_000_000_000, -200));
         let report = faults(ONE, &["engine.test.slow=20us"]).join("\n");
         assert!(report.contains("engine.test.slow = 20us") && report.contains("enabled = true"), "{report}");
@@ -853,7 +866,8 @@ mod tests {
     #[test]
     fn journal_is_off_and_in_the_state_directory_unless_set() {
         let config = parse(ONE, &[]).unwrap();
-        let (id, journal) = (config.servers()[0].id, &config.settings().journal);
+        let id = config.servers()[0].id;
+        let journal = &config.settings().journal;
         assert_eq!(
             (journal.on, journal.size, journal.patience),
             (false, 256 << 20, Some(ordain_types::Span::secs(30)))
@@ -906,7 +920,8 @@ mod tests {
 
     #[test]
     fn shared_settings_name_what_differs() {
-        let (ours, theirs) = (parse(ONE, &[]).unwrap().shared(), parse(ONE, &["wire.payload=1400"]).unwrap().shared());
+        let ours = parse(ONE, &[]).unwrap().shared();
+        let theirs = parse(ONE, &["wire.payload=1400"]).unwrap().shared();
         let values = |shared: &SharedSettings| shared.pairs().iter().map(|(_, value)| *value).collect::<Vec<_>>();
         assert_ne!(ours.fingerprint(), theirs.fingerprint());
         assert_eq!(ours.difference(&values(&theirs)), Some(("wire.payload", 1472, 1400)));

@@ -30,8 +30,8 @@ beat = "5ms"           # the setting broadcast.beat
 | override a value for one command | `--set broadcast.beat=5ms` |
 | the same from the environment; `--set` wins | `ORDAIN_SET_BROADCAST_BEAT=5ms`, `ORDAIN_SET_SERVER_1_HOST=db-1` |
 
-A duration needs a unit: `ns`, `us`, `ms`, `s`, `min`, `h` or `d`. A size is in bytes, `KiB`, `MiB` or `GiB`. A relative
-path starts at the directory of the file, which may be in UTF-8 or UTF-16.
+A duration needs a unit: `ns`, `us`, `ms`, `s`, `min`, `h`, `d` or `w`. A size is in bytes, `KiB`, `MiB`, `GiB` or
+`TiB`. A relative path starts at the directory of the file, which may be in UTF-8 or UTF-16.
 
 A value reads the same in the file, after `--set` and in a variable. A flag is `true`, `yes`, `on` or `1`, or the
 opposite. Words such as `none` may be in any letter case, but names and paths keep theirs. One pair of quotes around a

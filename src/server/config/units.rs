@@ -1,8 +1,8 @@
 //! Numbers with units as people write them: `0.5s`, `5µs`, `1GB`, `20k`, `1_000`.
 //!
 //! **Why one parser.** Settings, `--set` and flags accept the same forms and give the same errors.
-//! **Invariants.** No float is involved: a value is parsed exactly or refused. An ambiguous unit (`5m`, `64k` bytes) is
-//! refused with an error that names both meanings.
+//! **Invariants.** No float is involved: a value is parsed exactly or refused, except that a size such as `1.8TiB` is
+//! rounded down to a byte. An ambiguous unit (`5m`, `64k` bytes) is refused with an error that names both meanings.
 //! **Not here**: ranges (`value`).
 
 use std::fmt;
@@ -30,6 +30,7 @@ const TIMES: Units = &[
     (&["min", "mins", "minute", "minutes"], 60_000_000_000),
     (&["h", "hour", "hours"], 3_600_000_000_000),
     (&["d", "day", "days"], 86_400_000_000_000),
+    (&["w", "week", "weeks"], 604_800_000_000_000),
 ];
 const SIZES: Units = &[
     (&["", "b", "byte", "bytes"], 1),
@@ -60,6 +61,7 @@ impl Measure {
             (Self::Size, "k") => Some("KiB (1024 bytes) or kB (1000)"),
             (Self::Size, "m") => Some("MiB (1024 KiB) or MB (1000 kB)"),
             (Self::Size, "g") => Some("GiB (1024 MiB) or GB (1000 MB)"),
+            (Self::Size, "t") => Some("TiB (1024 GiB) or TB (1000 GB)"),
             _ => None,
         }
     }
@@ -109,7 +111,8 @@ impl fmt::Display for Flaw {
 pub fn read(text: &str, measure: Measure) -> Result<u64, Flaw> {
     let text = ordain_types::typed::value(text);
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '_' && c != '.').unwrap_or(text.len());
-    let (number, unit) = (&text[..end], text[end..].trim());
+    let number = &text[..end];
+    let unit = text[end..].trim();
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let is_number = |digits: &str| {
         let ends = digits.bytes().next().zip(digits.bytes().last());
@@ -137,7 +140,10 @@ pub fn read(text: &str, measure: Measure) -> Result<u64, Flaw> {
         u32::try_from(fraction.len()).ok().and_then(|len| 10_u128.checked_pow(len)).ok_or(Flaw::TooFine(measure))?;
     let all =
         digits.parse::<u128>().ok().and_then(|digits| digits.checked_mul(u128::from(*factor))).ok_or(Flaw::TooLarge)?;
-    if !all.is_multiple_of(parts) {
+    // Few decimal fractions of a binary unit are a whole number of bytes. But a size of zero turns things off, so
+    // nothing is rounded to that.
+    let may_round = measure == Measure::Size && *factor > 1 && all >= parts;
+    if !all.is_multiple_of(parts) && !may_round {
         return Err(Flaw::TooFine(measure));
     }
     u64::try_from(all / parts).map_err(|_| Flaw::TooLarge)
@@ -159,6 +165,8 @@ mod tests {
             ("30 seconds", Measure::Time, 30_000_000_000),
             ("1.5h", Measure::Time, 5_400_000_000_000),
             ("1.000000001s", Measure::Time, 1_000_000_001),
+            ("2w", Measure::Time, 1_209_600_000_000_000),
+            ("1.8TiB", Measure::Size, 1_979_120_929_996),
             ("1GB", Measure::Size, 1_000_000_000),
             ("1.5GiB", Measure::Size, 3 << 29),
             ("64 kib", Measure::Size, 65_536),
@@ -184,6 +192,9 @@ mod tests {
             ("5", Measure::Time, "write 5s or 5ms"),
             ("5m", Measure::Time, "write min or ms"),
             ("64k", Measure::Size, "KiB (1024 bytes) or kB (1000)"),
+            ("2T", Measure::Size, "TiB (1024 GiB) or TB"),
+            ("1.5", Measure::Size, "whole number of bytes"),
+            ("0.0001KiB", Measure::Size, "whole number of bytes"),
             ("0,5s", Measure::Time, "comma"),
             ("16,384", Measure::Count, "comma"),
             ("12 MB/s", Measure::Size, "unit `MB/s` is not known"),

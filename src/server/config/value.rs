@@ -5,7 +5,7 @@
 //!
 //! **Why one text form.** A value reads the same in the file, after `--set`, as a default and in `config show`, so one
 //! reader and one writer serve all four; what is shown can be pasted into the file.
-//! **Invariants.** [`Kind::show`] of a value reads back as that value. No float is involved, so nothing is rounded.
+//! **Invariants.** [`Kind::show`] of a value reads back as that value. No float is involved.
 //! **Limits.** Numbers are `u64`.
 //! **Not here**: which settings there are (`schema`).
 
@@ -17,11 +17,14 @@ use ordain_types::{Span, typed};
 use super::acl::{Allowed, INHERIT};
 use super::flow_weights;
 use super::thread_map::Map;
-use super::units::{self, Measure};
+use super::units::{self, Flaw, Measure};
 
 /// The units used for display, in ascending order.
 const TIMES: [(&str, u64); 4] = [("ns", 1), ("us", 1_000), ("ms", 1_000_000), ("s", 1_000_000_000)];
 const DAY: u64 = 86_400_000_000_000;
+/// The units that errors advise, in ascending order.
+const ADVISED_TIMES: [(&str, u64); 7] =
+    [TIMES[0], TIMES[1], TIMES[2], TIMES[3], ("min", DAY / 1_440), ("h", DAY / 24), ("d", DAY)];
 const SIZES: [(&str, u64); 3] = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
 
 /// A parsed value: nanoseconds, bytes, a count, or a word.
@@ -176,6 +179,53 @@ impl Kind {
         }
     }
 
+    /// Reads a value like [`Self::read`], and advises the units that make a duration most like `usual`. If that is no
+    /// number, they are the largest that are allowed: what expires too late does less harm than what expires too soon.
+    ///
+    /// # Errors
+    /// If the text is malformed or out of range.
+    #[doc(hidden)]
+    pub fn read_like(&self, written: &str, usual: &str) -> Result<Value, Wrong> {
+        self.read(written).map_err(|wrong| self.advise_unit(written, usual).map_or(wrong, Wrong::Form))
+    }
+
+    fn advise_unit(&self, written: &str, usual: &str) -> Option<String> {
+        let (Self::Duration { max, .. } | Self::DurationOrNone { max, .. } | Self::DurationOrNever { max, .. }) = *self
+        else {
+            return None;
+        };
+        match units::read(written, Measure::Time) {
+            Err(Flaw::NoUnit(number)) => {
+                let usual_ns = units::read(usual, Measure::Time).ok().filter(|ns| *ns > 0).unwrap_or(max);
+                let likely = self.likely_durations(&number, usual_ns);
+                if likely.is_empty() {
+                    return Some(format!("the unit is missing, and {number} is out of range with any"));
+                }
+                Some(format!("the unit is missing: write {}", likely.join(" or ")))
+            }
+            Err(Flaw::Ambiguous(unit, _)) if max >= 30 * DAY => Some(format!(
+                "the unit `{unit}` could be months or minutes: write months in days, like 90d, or write min"
+            )),
+            _ => None,
+        }
+    }
+
+    /// `number` with the two allowed units that bring it nearest to `usual_ns`, the larger unit first.
+    fn likely_durations(&self, number: &str, usual_ns: u64) -> Vec<String> {
+        let mut allowed = Vec::new();
+        for (unit, _) in ADVISED_TIMES {
+            let text = format!("{number}{unit}");
+            if let Some(Value::Number(ns)) = self.parse(&text) {
+                allowed.push((ns, text));
+            }
+        }
+        let ratio = |ns: u64| ns.max(usual_ns) / ns.min(usual_ns).max(1);
+        allowed.sort_by_key(|(ns, _)| ratio(*ns));
+        allowed.truncate(2);
+        allowed.sort();
+        allowed.into_iter().rev().map(|(_, text)| text).collect()
+    }
+
     /// Writes a value as it is written in the file, without quotes.
     #[must_use]
     pub fn show(&self, value: &Value) -> String {
@@ -205,14 +255,19 @@ impl Kind {
             Self::Count { min, max, unit } => format!("{min} to {max} {unit}"),
             Self::Power { min, max, unit } => format!("a power of two, {min} to {max} {unit}"),
             Self::AutoOr { min, max, unit } => format!("auto, or {min} to {max} ({unit})"),
-            Self::Duration { min, max } => format!("{} to {} with its unit (ns, us, ms, s, min)", show(min), show(max)),
+            Self::Duration { min, max } => {
+                format!("{} to {} with its unit ({})", show(min), show(max), time_units(min, max))
+            }
             Self::DurationOrNone { min, max } => format!("none, or {}", Self::Duration { min, max }.allowed()),
             Self::DurationOrNever { min, max } => format!("never, or {}", Self::Duration { min, max }.allowed()),
             Self::Signed { most, unit } => format!("-{most} to {most} {unit}"),
             Self::Shift { most } => {
-                format!("-{0} to {0} with its unit (ns, us, ms, s, min)", largest_unit(most, &TIMES))
+                format!("-{0} to {0} with its unit ({1})", largest_unit(most, &TIMES), time_units(0, most))
             }
-            Self::Bytes { min, max } => format!("{} to {} (bytes, or with KiB, MiB, GiB)", show(min), show(max)),
+            Self::Bytes { min, max } => {
+                let tebibytes = if max >= 1 << 40 { ", TiB" } else { "" };
+                format!("{} to {} (bytes, or with KiB, MiB, GiB{tebibytes})", show(min), show(max))
+            }
             Self::Flag => "true or false".to_owned(),
             Self::Choice(words) => words.join(" or "),
             Self::Path => "a path".to_owned(),
@@ -255,6 +310,12 @@ impl Kind {
             Self::Host => "host",
         }
     }
+}
+
+/// The units in which durations from `min` to `max` ns are usually written.
+fn time_units(min: u64, max: u64) -> String {
+    let fitting = ADVISED_TIMES.iter().filter(|(_, ns)| min / 1_000 < *ns && *ns <= max);
+    fitting.map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
 }
 
 /// A value as TOML: numbers, sizes in plain bytes and flags bare, all else in quotes.
@@ -342,9 +403,9 @@ pub enum Wrong {
     Form(String),
 }
 
-impl From<units::Flaw> for Wrong {
-    fn from(flaw: units::Flaw) -> Self {
-        if flaw == units::Flaw::TooLarge { Self::NotAllowed } else { Self::Form(flaw.to_string()) }
+impl From<Flaw> for Wrong {
+    fn from(flaw: Flaw) -> Self {
+        if flaw == Flaw::TooLarge { Self::NotAllowed } else { Self::Form(flaw.to_string()) }
     }
 }
 
@@ -488,6 +549,26 @@ mod tests {
         );
         assert_eq!(Kind::Choice(&["laptop"]).parse("Laptop"), Some(Value::Word("laptop".to_owned())));
         assert_eq!((Kind::Flag.parse("yes"), Kind::Flag.parse("2")), (Some(Value::Number(1)), None));
+    }
+
+    #[test]
+    fn advice_on_a_unit_fits_the_setting() {
+        for (key, written, advice) in [
+            ("archive.age", "30", "write 30d or 30h;"),
+            ("archive.age", "604800", "write 604800min or 604800s;"),
+            ("archive.age", "3m", "months in days"),
+            ("archive.age", "1y", "(s, min, h, d)"),
+            ("archive.age", "0", "0 is out of range with any"),
+            ("ledger.participant_ttl", "30", "write 30d or 30h;"),
+            ("ledger.session_ttl", "5", "write 5min or 5s;"),
+            ("broadcast.omega", "200", "200us"),
+            ("archive.size", "2PB", "TiB"),
+        ] {
+            let (_, setting) = crate::config::schema::find(key).unwrap();
+            let wrong = setting.kind.read_like(written, setting.default).unwrap_err();
+            let said = format!("{wrong}{}", setting.kind.allowed());
+            assert!(said.contains(advice), "{key} = {written}: {said}");
+        }
     }
 
     #[test]

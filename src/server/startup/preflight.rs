@@ -3,10 +3,15 @@
 //! **Invariants**: no file is changed, and a running server is not disturbed. What it holds counts as free, since a
 //! restart gives that back.
 //! **Limits**: the resource limits are this process's, not the unit's. AF_XDP is not attached, and no journal is replayed.
+use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 
+use nix::unistd::{AccessFlags, access};
+use ordain_archive::{Dir, Files as _};
 use ordain_engine::path::Backends;
 use ordain_engine::waker::Sleeper;
+use ordain_journal::space::nearest;
 use ordain_keys::keyring::Keyring;
 use ordain_os::net::{Socket, SocketError, SocketOptions};
 use ordain_types::ServerId;
@@ -16,14 +21,16 @@ use super::listen_addresses::{self, with_port};
 use super::service::Service;
 use super::sizing::{Plan, shares};
 use super::{StartError, memory_check, permissions, recovery};
-use crate::config::Config;
+use crate::config::{Config, directories};
 use crate::key_rotation::revocations::Revocations;
 use crate::order::peer_resolver::NOWHERE;
 
 /// Returns the warnings, or the error with which the start would fail.
 pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
-    let (mut plan, service) = (Plan::new(config, id, &|| true), Service::of(config, id));
-    let (keyring, peers) = (config.keyring()?, plan.peers());
+    let mut plan = Plan::new(config, id, &|| true);
+    let service = Service::of(config, id);
+    let keyring = config.keyring()?;
+    let peers = plan.peers();
     plan.own = listen_addresses::addresses(config, id, &peers)?;
     let own = plan.own[0].address;
     let mut warnings = ports(&plan, own, &service)?;
@@ -36,10 +43,11 @@ pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
     let mut backends = Backends::without_bypass(plan.path());
     backends.make(plan.uring(), sockets.collect::<Result<_, _>>()?, sleeper)?;
     warnings.extend(backends.fallback().map(|warning| format!("engine.path = auto: {warning}")));
-    for dir in [config.state_dir(id), config.journal_dir(id)].iter().filter(|dir| service.is_read_only(dir)) {
+    for dir in directories::of(config, id).iter().filter(|dir| service.is_read_only(&dir.path)) {
         warnings.push(format!(
-            "{} is read-only for the running server: add it to the unit's ReadWritePaths=",
-            dir.display()
+            "{}: {} is read-only for the running server: add it to the unit's ReadWritePaths=",
+            dir.purpose.setting(),
+            dir.path.display()
         ));
     }
     match service.as_its_user(|| files(&plan, &keyring)) {
@@ -55,9 +63,55 @@ pub fn check_files(config: &Config, id: ServerId) -> Result<Vec<String>, StartEr
     files(&Plan::new(config, id, &|| true), &config.keyring()?)
 }
 
+/// Checks the archive's directory as the server's user. A start does not wait for the archive, so [`check`] passes
+/// without it. Returns a warning if the disk is too small.
+#[expect(clippy::missing_errors_doc, reason = "an internal function")]
+pub fn check_archive(config: &Config, id: ServerId) -> io::Result<Option<String>> {
+    let size = config.settings().archive.size;
+    if size == 0 {
+        return Ok(None);
+    }
+    let dir = config.archive_dir(id);
+    let Ok(capacity) = Service::of(config, id).as_its_user(|| archive_capacity(&dir)) else {
+        // `check` has warned that the directories were not checked.
+        return Ok(None);
+    };
+    let capacity = capacity?;
+    Ok((capacity < size).then(|| {
+        format!(
+            "archive.size is {} MiB, but the disk of {} has room for only {} MiB of archive: free the disk, or lower archive.size",
+            size >> 20, dir.display(), capacity >> 20
+        )
+    }))
+}
+
+/// How large an archive in `dir` can get. Fails if this user cannot write there, or read the files that are there.
+fn archive_capacity(dir: &Path) -> io::Result<u64> {
+    let may =
+        |path: &Path, flags| access(path, flags).map_err(|errno| permissions::explain_state(errno.into(), path, dir));
+    let existing = nearest(dir);
+    may(existing, AccessFlags::W_OK | AccessFlags::X_OK)?;
+    let mut capacity = Dir::read_only(existing).room()?;
+    if existing != dir {
+        return Ok(capacity);
+    }
+    may(dir, AccessFlags::R_OK)?;
+    let mut files = Dir::read_only(dir);
+    for name in files.list()? {
+        match may(&dir.join(name.to_string()), AccessFlags::R_OK).and_then(|()| files.size(&name)) {
+            Ok(bytes) => capacity = capacity.saturating_add(bytes),
+            // A running server renames and deletes files.
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
+            Err(cause) => return Err(cause),
+        }
+    }
+    Ok(capacity)
+}
+
 /// A port in use is only a warning: its holder may be this very server, started with another `state_dir`.
 fn ports(plan: &Plan<'_>, own: SocketAddr, service: &Service) -> Result<Vec<String>, StartError> {
-    let (server, mut warnings) = (plan.config.server(plan.id), Vec::new());
+    let server = plan.config.server(plan.id);
+    let mut warnings = Vec::new();
     for port in [server.peer_port, server.client_port].into_iter().filter(|port| !service.may_hold(*port)) {
         let bind = || Socket::bind(with_port(own, port), SocketOptions::default()).map(drop);
         // Another check may hold it for a moment.

@@ -10,10 +10,11 @@ use crate::support::outage::{SMALL, journal_dir, prepare_durable, start_durable,
 use crate::support::status::text;
 use crate::support::{Cluster, ordain};
 
-/// Checks with one more setting, and returns what is on stderr.
+/// Checks with more settings, separated by spaces, and returns what is on stderr.
 #[track_caller]
 fn expect(cluster: &Cluster, setting: &str, code: i32, words: &str) -> String {
-    let settings = SMALL.into_iter().chain(["journal.on=true", setting]).flat_map(|setting| ["--set", setting]);
+    let settings =
+        SMALL.into_iter().chain(["journal.on=true"]).chain(setting.split(' ')).flat_map(|setting| ["--set", setting]);
     let output = ordain().args(["config", "check"]).arg(cluster.config()).args(settings).output().unwrap();
     let said = text(&output.stderr);
     assert!(output.status.code() == Some(code) && said.contains(words), "{setting}: {}: {said}", output.status);
@@ -81,7 +82,11 @@ fn root_checks_the_permissions_of_the_servers_user() {
         cluster.spawn_by(server, 1, &[]);
         wait_all_durable(&cluster);
         expect(&cluster, "journal.dir=new", 77, "/new");
+        expect(&cluster, "archive.size=1MiB archive.dir=new", 77, "the archive of server 1 would fail");
         run("chown", &["65534", new.to_str().unwrap()]).unwrap();
         expect(&cluster, "journal.dir=new", 0, "");
+        assert_eq!(expect(&cluster, "archive.size=1MiB archive.dir=new", 0, ""), "");
+        expect(&cluster, "archive.size=1TiB archive.dir=new", 0, "lower archive.size");
+        expect(&cluster, "archive.size=1MiB archive.dir=new journal.dir=new", 2, "a directory of its own");
     });
 }
