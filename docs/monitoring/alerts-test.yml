@@ -336,6 +336,38 @@ tests:
               description: The servers' logs name it. Start its reader, and add the cursor again.
       - {eval_time: 40m, alertname: OrdainCursorDropped}
 
+  - name: an archive loses files, and too few others have them
+    interval: 1m
+    input_series:
+      - {series: 'ordain_archive_custody{job="ordain",server="1"}', values: "1x10 2x14"}
+      - {series: 'ordain_archive_deleted_unasked_total{job="ordain",server="1"}', values: "0x10 3x14"}
+      - {series: 'ordain_archive_unreadable{job="ordain",server="1"}', values: "0x10 1x14"}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: OrdainArchiveNotRedundant}
+      - {eval_time: 9m, alertname: OrdainArchiveShortened}
+      - {eval_time: 9m, alertname: OrdainArchiveUnreadable}
+      - eval_time: 20m
+        alertname: OrdainArchiveNotRedundant
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain}
+            exp_annotations:
+              summary: Less than a majority of the archives has all that cursors need.
+              description: Erase no server. `ordain status` names the archives that have it.
+      - eval_time: 20m
+        alertname: OrdainArchiveShortened
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: The archive of server 1 has lost files before its size or age was reached.
+              description: Its disk is nearly full, or somebody has deleted them. Its log says which.
+      - eval_time: 20m
+        alertname: OrdainArchiveUnreadable
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: Server 1 cannot read a file of its archive.
+              description: Its log names the file. Check the owner and the mode.
+
   - name: an archive fills up, stops, and has damage
     interval: 1m
     input_series:

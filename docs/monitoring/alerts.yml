@@ -223,6 +223,29 @@ groups:
         annotations:
           summary: A cursor needs transactions that no archive has.
           description: Turn the archives on again, or copy their files into archive.dir.
+      - alert: OrdainArchiveNotRedundant
+        expr: max by (job) (ordain_archive_custody{job="ordain"}) == 2
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Less than a majority of the archives has all that cursors need.
+          description: Erase no server. `ordain status` names the archives that have it.
+      - alert: OrdainArchiveShortened
+        expr: increase(ordain_archive_deleted_unasked_total{job="ordain"}[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: The archive of server {{ $labels.server }} has lost files before its size or age was reached.
+          description: Its disk is nearly full, or somebody has deleted them. Its log says which.
+      - alert: OrdainArchiveUnreadable
+        expr: ordain_archive_unreadable{job="ordain"} > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Server {{ $labels.server }} cannot read a file of its archive.
+          description: Its log names the file. Check the owner and the mode.
       - alert: OrdainArchiveDamaged
         expr: increase(ordain_archive_damaged_total{job="ordain"}[1h]) > 0
         labels:

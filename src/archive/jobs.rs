@@ -1,86 +1,44 @@
 //! What passes between the order thread and the archive's. Every job comes back, so its memory is allocated once.
 
-use ordain_types::{Instance, LocalTime, OrderNo, ServerSet, Timestamp};
-use ordain_wire::archive::Health;
+use ordain_types::{Instance, LocalTime, OrderNo, SERVERS_MAX, ServerId, Timestamp};
+use ordain_wire::archive::{ArchiveNeed, Health, Holding, Keeping};
 use ordain_wire::history::Ancestry;
 use ordain_wire::records::Lookup;
 
-use crate::format::{self, CHECK_LEN, RECORD_MAX};
-use crate::store::Walk;
+use crate::batch::{Batch, touched};
+use crate::chain::Mark;
+use crate::format::RECORD_MAX;
+use crate::holdings::Presence;
 
 #[derive(Debug)]
 pub enum Job {
-    /// Transactions that the ledger has numbered.
+    /// Consecutive transactions that the ledger has numbered.
     Append(Batch),
     /// Transactions from a peer, for a hole.
     Patch(Batch),
-    /// Transactions from a backlog, which need not be consecutive. Its id comes back as 0 unless all are synced.
+    /// Transactions from a backlog. Its id comes back as 0 unless all are synced.
     Backfill(Batch),
     Read(Box<Chunk>),
     Exchange(Box<Exchange>),
 }
 
-/// Memory whose pages are present, so that the order thread takes no page faults.
-fn touched(bytes: usize) -> Vec<u8> {
-    let mut memory = vec![1; bytes.max(2 * RECORD_MAX)];
-    memory.clear();
-    memory
-}
-
-/// Consecutive transactions, each behind the space for its checksum.
-#[derive(Debug)]
-pub struct Batch {
-    /// The [`Status::feed`] or the [`Wanted::id`] that it belongs to.
-    pub id: u64,
-    pub(crate) bytes: Vec<u8>,
-}
-
-impl Batch {
-    #[must_use]
-    pub fn new(bytes: usize) -> Self {
-        Self { id: 0, bytes: touched(bytes) }
-    }
-
-    #[inline]
-    #[must_use]
-    pub const fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
-    }
-
-    /// Whether any transaction fits.
-    #[inline]
-    #[must_use]
-    pub const fn has_room(&self) -> bool {
-        self.bytes.capacity() - self.bytes.len() >= RECORD_MAX
-    }
-
-    #[inline]
-    pub fn push(&mut self, transaction: &[u8]) {
-        self.bytes.extend_from_slice(&[0; CHECK_LEN]);
-        self.bytes.extend_from_slice(transaction);
-    }
-
-    pub fn clear(&mut self) {
-        self.bytes.clear();
-    }
-
-    /// Each transaction with its order number, and where its record ends.
-    pub(crate) fn transactions(&self) -> impl Iterator<Item = (u64, &[u8], usize)> {
-        let mut end = 0;
-        std::iter::from_fn(move || {
-            let start = end;
-            end += format::record_len(&self.bytes[start..])?;
-            let bytes = self.bytes.get(start + CHECK_LEN..end)?;
-            Some((u64::from_le_bytes(*bytes.first_chunk()?), bytes, end))
-        })
-    }
+/// For whom a read is. That decides what evidence it takes to call something gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Asker {
+    /// Another archive, which asks only about this one.
+    Peer,
+    /// A client, about transactions that no cursor needs.
+    Reader,
+    /// A client, about transactions that a cursor needs.
+    Cursor,
 }
 
 /// What to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ask {
     pub lookup: Lookup,
-    /// For an id: its first place after this number. Otherwise its last place is found.
+    pub asker: Asker,
+    /// For an id: its first place after this number, up to the first hole. Otherwise its last place is found.
     pub after: Option<OrderNo>,
     /// About so many bytes are wanted.
     pub bytes: usize,
@@ -88,58 +46,75 @@ pub struct Ask {
     pub stops_at_holes: bool,
 }
 
-/// What is known of the numbers that an archive lacks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Gaps {
-    /// It is fetching them.
-    #[default]
-    Filling,
-    /// The servers that it could ask lack them too.
-    Left,
-    /// All servers lack them.
-    Final,
+impl Ask {
+    #[must_use]
+    pub const fn new(lookup: Lookup, asker: Asker, bytes: usize) -> Self {
+        Self { lookup, asker, after: None, bytes, stops_at_holes: false }
+    }
 }
 
 /// What a read has found.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Found {
-    /// The numbers of the transactions in the chunk, in the sequence that was read.
+    /// For a sequence: that of the first number asked for, and of all others that are skipped.
+    /// For an id that was not found: that of the numbers which it could have.
+    pub presence: Presence,
+    /// The chunk has the numbers `from..next` of the sequence. An empty chunk may skip numbers too.
     pub from: u64,
     pub next: u64,
-    /// The last order number that the archive has been given.
+    /// For an id after a number: the search has come up to this one.
     pub through: OrderNo,
-    /// For an id after a number: no transaction from there up to `through` is missing.
-    pub is_whole: bool,
-    pub gaps: Gaps,
-    /// It has had no room for the newest, which are no gap yet.
-    pub is_full: bool,
-    /// [`View::keep_from`]. It does not look for what is older.
-    pub keep_from: Option<Timestamp>,
+    /// All peers whose word counts had seen so many entries.
+    pub peers_seen: u64,
 }
 
 /// One read.
 #[derive(Debug)]
 pub struct Chunk {
     pub ask: Ask,
-    /// `None` if the archive cannot tell at the moment.
-    pub found: Option<Found>,
+    /// The ledger had all from this number on when the read was sent.
+    pub retained_from: OrderNo,
+    pub found: Found,
     /// Encoded transactions.
     pub bytes: Vec<u8>,
     /// For the caller.
     pub slot: usize,
-    pub(crate) walk: Option<Walk>,
 }
 
 impl Chunk {
     #[must_use]
     pub fn new(bytes: usize) -> Box<Self> {
-        let ask = Ask { lookup: Lookup::Order(OrderNo::default()), after: None, bytes, stops_at_holes: false };
-        Box::new(Self { ask, found: None, bytes: touched(bytes), slot: 0, walk: None })
+        Box::new(Self {
+            ask: Ask::new(Lookup::Order(OrderNo::default()), Asker::Reader, bytes),
+            retained_from: OrderNo::default(),
+            found: Found::default(),
+            bytes: touched(bytes),
+            slot: 0,
+        })
     }
 
     pub(crate) fn has_room(&self) -> bool {
         self.bytes.len() < self.ask.bytes.max(1) && self.bytes.capacity() - self.bytes.len() >= RECORD_MAX
     }
+}
+
+/// What a peer has last said of its archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// It has nothing before this number.
+    pub oldest: OrderNo,
+    /// How many entries it had seen.
+    pub seen: u64,
+    pub holding: Holding,
+}
+
+/// The archive of another server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerArchive {
+    Off,
+    /// The server is not heard, or cannot read its files.
+    Silent,
+    Readable(Claim),
 }
 
 /// What a member knows, and its archive needs.
@@ -149,23 +124,28 @@ pub struct View {
     pub ancestry: Ancestry,
     /// It changes when the ledger is replaced.
     pub generation: u64,
-    /// How many entries the ledger has delivered, and its last order number.
+    /// How many entries the ledger has delivered.
     pub delivered: u64,
+    /// The first and the last order number that the ledger retains, and those two transactions.
+    pub retained_from: OrderNo,
     pub last: OrderNo,
-    /// Cursors need the transactions from this timestamp on.
+    pub anchors: [Option<Mark>; 2],
+    /// What cursors need of the archives now.
+    pub need: Option<ArchiveNeed>,
+    /// Nothing may be deleted from this timestamp on. That also covers what backlogs are about to leave to the archives.
     pub keep_from: Option<Timestamp>,
-    /// That includes every cursor that an earlier process has promised anything.
+    /// `keep_from` covers the cursors from before the restart. Until then, nothing is deleted.
     pub is_current: bool,
     pub now: LocalTime,
+    /// Cluster time, and this host's own time of day.
     pub clock: Timestamp,
-    /// The peers whose archives can be read.
-    pub peers: ServerSet,
-    /// The least [`Status::oldest`] among them, and the least [`Status::from`].
-    pub peers_reach: [OrderNo; 2],
+    pub wall: Timestamp,
+    /// By index; `None` for this server, and for those that do not exist.
+    pub peers: [Option<PeerArchive>; SERVERS_MAX],
     /// All that was appended is to be synced now.
     pub syncs: bool,
-    /// The [`Wanted::id`] that is done, and whether every peer has answered.
-    pub fetched: Option<(u64, bool)>,
+    /// The fetch that has ended last.
+    pub fetched: Option<FetchEnd>,
 }
 
 impl View {
@@ -179,37 +159,68 @@ impl View {
     }
 }
 
-/// Order numbers to fetch from the peers.
+/// Order numbers to fetch from one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
     pub id: u64,
+    pub peer: ServerId,
     pub first: u64,
     pub last: u64,
+}
+
+/// How far a fetch has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FetchEnd {
+    /// The [`Wanted::id`].
+    pub id: u64,
+    /// The peer has sent each number before this one, or has said that it lacks it.
+    pub next: u64,
+}
+
+/// What an archive has counted since its process began.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counters {
+    pub damaged_files: u64,
+    /// Files that were deleted although neither `archive.size` nor `archive.age` asked for it.
+    pub unasked_deletions: u64,
+    pub fetched_transactions: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Status {
     pub health: Health,
+    /// It answers reads, as it also does if its disk fails only to write.
+    pub is_readable: bool,
     /// When this changes, appending begins again: at `resume`, or as near to it as the ledger can.
-    pub feed: u64,
+    pub feed_id: u64,
     pub resume: OrderNo,
     /// [`View::delivered`].
     pub seen: u64,
     /// The oldest transaction; zeros if there is none.
     pub oldest: OrderNo,
     pub oldest_ts: Timestamp,
+    /// It has nothing outside these numbers, not even in a file that it cannot read now.
+    pub may_hold_from: OrderNo,
+    pub may_hold_through: OrderNo,
+    /// [`Holding::revision`].
+    pub revision: u64,
     /// All from the one number up to the other is synced.
     pub from: OrderNo,
     pub synced: OrderNo,
+    /// How much it has of what cursors need, and a number near the first that they need.
+    pub keeping: Keeping,
+    pub needed_from: OrderNo,
     /// How many transactions between the oldest and the newest are missing.
     pub missing: u64,
+    /// How many were deleted unasked, and are not back.
+    pub lost: u64,
+    /// How many files cannot be opened.
+    pub unreadable_files: u64,
     /// The size of all files, of those that cursors need, and the most that setting and disk allow.
     pub bytes: u64,
     pub needed_bytes: u64,
     pub limit_bytes: u64,
-    /// How many damaged files were found, and how many transactions were fetched.
-    pub damaged: u64,
-    pub fetched: u64,
+    pub counters: Counters,
     pub wanted: Option<Wanted>,
 }
 

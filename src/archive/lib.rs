@@ -11,13 +11,14 @@
 //! | `origin`, `piece`, `chain` | which history a file continues; what it holds; which files are of one history |
 //! | `numbers`, `holdings` | sets of order numbers; which of them cursors need, and which are held |
 //! | `store` | all files: loading, appending, deleting, filling holes and reading |
-//! | `jobs`, `worker` | what passes between the threads; the archive's thread |
+//! | `batch`, `jobs`, `worker` | what passes between the threads; the archive's thread |
 //! | `offline` | reading a copy of the files, for the commands |
 //!
 //! **Not here**: when a backlog may rely on the archives (`protocol::ledger`), and all that servers say to each other
 //! (`server::order::archive`).
 #![expect(missing_docs, clippy::missing_errors_doc, reason = "an internal crate; its errors are those of the disk")]
 
+mod batch;
 pub mod chain;
 mod dir;
 mod files;
@@ -38,9 +39,10 @@ mod tests;
 mod worker;
 mod writer;
 
+pub use batch::Batch;
 pub use dir::Dir;
 pub use files::{Fault, Files};
-pub use jobs::{Ask, Batch, Chunk, Exchange, Found, Gaps, Job, Status, View, Wanted};
+pub use jobs::{Ask, Asker, Chunk, Claim, Counters, Exchange, FetchEnd, Found, Job, PeerArchive, Status, View, Wanted};
 pub use memory::Memory;
 pub use name::{Kind, Name};
 pub use store::Limits;

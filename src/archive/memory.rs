@@ -1,6 +1,6 @@
 //! A disk in memory, with the faults of a real one: for the simulator and for tests.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
@@ -20,6 +20,10 @@ struct Disk {
     files: BTreeMap<Name, File>,
     /// So many more changes succeed.
     works_for: Option<u32>,
+    /// The bytes that other programs leave to the archive.
+    capacity: Option<u64>,
+    /// A file that may not be opened.
+    forbidden: Option<Name>,
 }
 
 /// Its clones are the same disk.
@@ -29,12 +33,15 @@ pub struct Memory(Rc<RefCell<Disk>>);
 impl Memory {
     /// Loses or garbles some of what is not synced.
     pub fn cut_power(&self, random: &mut fastrand::Rng) {
-        self.0.borrow_mut().files.retain(|_, File { bytes, synced }| {
-            let safe = synced.unwrap_or(0);
-            bytes.truncate(random.usize(safe..=bytes.len()));
-            let torn = random.usize(safe..=bytes.len());
-            bytes[torn..].iter_mut().take(random.usize(0..600)).for_each(|byte| *byte = 0);
-            synced.replace(bytes.len()).is_some() || random.bool()
+        self.0.borrow_mut().files.retain(|_, file| {
+            let has_synced_name = file.synced.is_some();
+            let safe = file.synced.unwrap_or(0);
+            file.bytes.truncate(random.usize(safe..=file.bytes.len()));
+            let torn_from = random.usize(safe..=file.bytes.len());
+            let torn_to = file.bytes.len().min(torn_from + random.usize(0..600));
+            file.bytes[torn_from..torn_to].fill(0);
+            file.synced = Some(file.bytes.len());
+            has_synced_name || random.bool()
         });
     }
 
@@ -45,22 +52,33 @@ impl Memory {
     /// Changes a byte of some file, cuts it short or deletes it.
     pub fn damage(&self, random: &mut fastrand::Rng) {
         let files = &mut self.0.borrow_mut().files;
-        let at = random.usize(0..files.len().max(1));
-        let Some((&name, File { bytes, synced })) = files.iter_mut().nth(at) else { return };
-        let at = random.usize(0..bytes.len().max(1));
-        match (random.u32(0..4), bytes.get_mut(at)) {
-            (0, _) | (_, None) => drop(files.remove(&name)),
-            (1, _) => {
-                bytes.truncate(at);
-                *synced = synced.map(|len| len.min(at));
-            }
-            (_, Some(byte)) => *byte ^= random.u8(1..),
+        let index = random.usize(0..files.len().max(1));
+        let Some((&name, file)) = files.iter_mut().nth(index) else { return };
+        let offset = random.usize(0..file.bytes.len().max(1));
+        let kind = random.u32(0..4);
+        if kind == 0 || file.bytes.is_empty() {
+            files.remove(&name);
+        } else if kind == 1 {
+            file.bytes.truncate(offset);
+            file.synced = file.synced.map(|len| len.min(offset));
+        } else {
+            file.bytes[offset] ^= random.u8(1..);
         }
     }
 
     /// Lets all changes fail after so many more; `None` repairs the disk.
     pub fn fail_after(&self, changes: Option<u32>) {
         self.0.borrow_mut().works_for = changes;
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_capacity(&self, bytes: Option<u64>) {
+        self.0.borrow_mut().capacity = bytes;
+    }
+
+    #[cfg(test)]
+    pub(crate) fn forbid(&self, name: Option<Name>) {
+        self.0.borrow_mut().forbidden = name;
     }
 
     /// Another disk, with those of these files that are synced, as far as they are.
@@ -70,7 +88,7 @@ impl Memory {
         let copy = |(name, file): (&Name, &File)| {
             Some((*name, File { bytes: file.bytes[..file.synced?].to_vec(), synced: file.synced }))
         };
-        Self(Rc::new(RefCell::new(Disk { files: disk.files.iter().filter_map(copy).collect(), works_for: None })))
+        Self(Rc::new(RefCell::new(Disk { files: disk.files.iter().filter_map(copy).collect(), ..Disk::default() })))
     }
 
     /// Copies the files of another disk.
@@ -83,12 +101,13 @@ impl Memory {
         self.0.borrow().files.values().map(|file| file.bytes.len() as u64).sum()
     }
 
-    fn change(&self, change: impl FnOnce(&mut BTreeMap<Name, File>) -> Option<()>) -> io::Result<()> {
-        let disk = &mut *self.0.borrow_mut();
+    /// Counts one change, and gives the files for it unless the disk has failed.
+    fn change(&self) -> io::Result<RefMut<'_, BTreeMap<Name, File>>> {
+        let mut disk = self.0.borrow_mut();
         if let Some(left) = &mut disk.works_for {
             *left = left.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
         }
-        change(&mut disk.files).ok_or(io::ErrorKind::NotFound.into())
+        Ok(RefMut::map(disk, |disk| &mut disk.files))
     }
 }
 
@@ -103,35 +122,47 @@ impl Files for Memory {
 
     fn read(&mut self, name: &Name, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let disk = self.0.borrow();
+        if disk.forbidden == Some(*name) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         let bytes = &disk.files.get(name).ok_or(io::ErrorKind::NotFound)?.bytes;
         io::Read::read(&mut bytes.get(usize::try_from(offset).unwrap_or(usize::MAX)..).unwrap_or_default(), buf)
     }
 
     fn create(&mut self, name: &Name) -> io::Result<()> {
-        self.change(|files| files.insert(*name, File::default()).is_none().then_some(()))
+        let mut files = self.change()?;
+        if files.contains_key(name) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        files.insert(*name, File::default());
+        Ok(())
     }
 
     fn append(&mut self, name: &Name, bytes: &[u8]) -> io::Result<()> {
-        self.change(|files| files.get_mut(name).map(|file| file.bytes.extend_from_slice(bytes)))
+        self.change()?.get_mut(name).ok_or(io::ErrorKind::NotFound)?.bytes.extend_from_slice(bytes);
+        Ok(())
     }
 
     fn sync(&mut self, name: &Name) -> io::Result<()> {
-        self.change(|files| files.get_mut(name).map(|file| file.synced = Some(file.bytes.len())))
+        let mut files = self.change()?;
+        let file = files.get_mut(name).ok_or(io::ErrorKind::NotFound)?;
+        file.synced = Some(file.bytes.len());
+        Ok(())
     }
 
     fn rename(&mut self, from: &Name, to: &Name) -> io::Result<()> {
-        self.change(|files| {
-            let file = files.remove(from)?;
-            files.insert(*to, File { synced: file.synced.or(Some(0)), ..file });
-            Some(())
-        })
+        let mut files = self.change()?;
+        let file = files.remove(from).ok_or(io::ErrorKind::NotFound)?;
+        files.insert(*to, File { synced: file.synced.or(Some(0)), ..file });
+        Ok(())
     }
 
     fn remove(&mut self, name: &Name) -> io::Result<()> {
-        self.change(|files| files.remove(name).map(drop))
+        self.change()?.remove(name).ok_or(io::ErrorKind::NotFound)?;
+        Ok(())
     }
 
     fn room(&mut self) -> io::Result<u64> {
-        Ok(u64::MAX)
+        Ok(self.0.borrow().capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.bytes())))
     }
 }

@@ -1,87 +1,225 @@
-//! One archive on a disk in memory. The simulator tries several together, with their faults.
-use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Principal, Span, Timestamp, TxId};
-use ordain_wire::archive::Health;
+//! One archive on a disk in memory, with a made-up ledger and peer. The simulator tries several together.
+use std::ops::RangeInclusive;
+
+use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, Span, Timestamp, TxId};
+use ordain_wire::archive::{ArchiveNeed, Health, Holding, Keeping};
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{self, TRANSACTION_MAX, TransactionView};
 
+use crate::chain::{Mark, Origin};
+use crate::holdings::{Numbers, Presence};
 use crate::offline::Copy;
 use crate::store::Store;
-use crate::{Ask, Batch, Chunk, Files, Kind, Limits, Memory, Status, View};
+use crate::writer::Writer;
+use crate::{Ask, Asker, Batch, Chunk, Claim, FetchEnd, Files, Kind, Limits, Memory, Name, PeerArchive, Status, View};
 
 const SECOND: u64 = 1_000_000_000;
+const AMPLE: u64 = 1 << 20;
+/// How many transactions the ledger retains once it is idle.
+const RETAINED: u64 = 3;
+/// The last number that the two histories share.
+const FORK: u64 = 10;
+
+/// Encodes the transaction with a number.
+type History = fn(u64) -> Vec<u8>;
 
 fn tx(order: u64) -> TxId {
     TxId::new(u128::from(order).to_le_bytes())
 }
 
-/// Transaction `order` is from that second, and names one of three participants.
-fn encoded(order: u64) -> Vec<u8> {
-    let (id, seq) = (NodeId::new(u32::try_from(order % 3).unwrap()), ParticipantSeq::new(order.div_ceil(3)));
-    let head = (OrderNo::new(order), Timestamp::new(order * SECOND), tx(order));
-    transaction::write(&mut [0; TRANSACTION_MAX], head, [(id, seq)].into_iter(), Principal::new(9), &[7; 100]).to_vec()
+/// It names one of three participants.
+fn encode(order: u64, ts: u64) -> Vec<u8> {
+    let part = (NodeId::new(u32::try_from(order % 3).unwrap()), ParticipantSeq::new(order.div_ceil(3)));
+    let head = (OrderNo::new(order), Timestamp::new(ts), tx(order));
+    transaction::write(&mut [0; TRANSACTION_MAX], head, [part].into_iter(), Principal::new(9), &[7; 100]).to_vec()
+}
+
+/// The cluster's history has one transaction in each second.
+fn kept(order: u64) -> Vec<u8> {
+    encode(order, order * SECOND)
+}
+
+/// What a rollback has taken back. Its timestamps alone do not give it away.
+fn lost(order: u64) -> Vec<u8> {
+    encode(order, order * SECOND - u64::from(order > FORK))
+}
+
+fn batch_of(history: History, id: u64, numbers: impl Iterator<Item = u64>) -> Batch {
+    let mut batch = Batch::new(0);
+    batch.id = id;
+    for order in numbers {
+        batch.push(&history(order));
+    }
+    batch
+}
+
+/// Writes a closed file without an origin.
+fn put_file(files: &Memory, history: History, numbers: RangeInclusive<u64>) -> Name {
+    let files = &mut files.clone();
+    let first = *numbers.start();
+    let name =
+        Name { first, last: 0, ts: Timestamp::new(0), instance: Instance::new(1), salt: 0x1896_63f5, kind: Kind::Open };
+    let mut writer = Writer::create(files, name, &Origin::default()).unwrap();
+    writer.append(files, &mut batch_of(history, 0, numbers).bytes, u64::MAX, &mut |_| {}).unwrap();
+    writer.close(files).unwrap().0
+}
+
+fn bytes_of(files: &Memory, name: Name) -> Vec<u8> {
+    let mut files = files.clone();
+    let mut bytes = vec![0; usize::try_from(files.size(&name).unwrap()).unwrap()];
+    files.read(&name, 0, &mut bytes).unwrap();
+    bytes
+}
+
+fn names(files: &Memory, kind: Kind) -> Vec<Name> {
+    files.clone().list().unwrap().into_iter().filter(|name| name.kind == kind).collect()
 }
 
 struct Server {
     store: Store<Memory>,
     view: View,
+    feed_id: u64,
+    next: u64,
+    /// What its peers have.
+    peer_history: History,
+    peer_numbers: Numbers,
 }
 
 impl Server {
+    fn new(files: &Memory, size: u64, age: Option<Span>, last: u64) -> Self {
+        let view = View { instance: Instance::new(1), is_current: true, syncs: true, ..View::default() };
+        let store = Store::new(files.clone(), Limits { size, age }, last + files.bytes());
+        let mut server =
+            Self { store, view, feed_id: 0, next: 1, peer_history: kept, peer_numbers: Numbers::default() };
+        server.skip_to(last);
+        server
+    }
+
     fn start(files: &Memory, size: u64, age: Option<Span>, last: u64) -> Self {
-        let view = View {
-            instance: Instance::new(1),
-            is_current: true,
-            syncs: true,
+        let mut server = Self::new(files, size, age, last);
+        server.status();
+        server
+    }
+
+    /// Gives it two peers with the same files.
+    fn meet(&mut self, history: History, numbers: RangeInclusive<u64>, keeping: Keeping) {
+        let holding = Holding { keeping, revision: self.view.now.get(), newest: OrderNo::new(u64::MAX) };
+        let claim = Claim { oldest: OrderNo::new(*numbers.start()), seen: 0, holding };
+        self.view.peers[1..3].fill(Some(PeerArchive::Readable(claim)));
+        self.peer_history = history;
+        self.peer_numbers = numbers.into();
+    }
+
+    /// Lets a cursor of participant 0 need these order numbers.
+    fn need(&mut self, numbers: RangeInclusive<u64>) {
+        let (first, last) = numbers.into_inner();
+        let since = Timestamp::new(first * SECOND);
+        self.view.keep_from = Some(since);
+        self.view.need = Some(ArchiveNeed {
+            since,
             last: OrderNo::new(last),
-            ..View::default()
-        };
-        let mut it = Self { store: Store::new(files.clone(), Limits { size, age }, last), view };
-        it.append(last);
-        it
+            participant: Some(NodeId::new(0)),
+            first_seq: first.div_ceil(3),
+            last_seq: last / 3,
+        });
     }
 
-    /// A second later. No peer has anything.
-    fn status(&mut self) -> Status {
-        self.view.now = self.view.now.plus(Span::secs(1)).max(LocalTime::new(1));
-        loop {
-            let status = self.store.exchange(&self.view);
-            let Some(wanted) = status.wanted else { return status };
-            self.view.fetched = Some((wanted.id, true));
-        }
+    fn set_clocks(&mut self, cluster_s: u64, wall_s: u64) {
+        self.view.clock = Timestamp::new(cluster_s * SECOND);
+        self.view.wall = Timestamp::new(wall_s * SECOND);
     }
 
-    /// Passes on all from the last number, up to this one.
-    fn append(&mut self, last: u64) -> Status {
-        let mut batch = Batch::new(0);
-        (self.view.last.get().max(1)..=last).for_each(|order| batch.push(&encoded(order)));
+    /// Moves the ledger on without waiting for the archive.
+    fn skip_to(&mut self, last: u64) {
         self.view.last = OrderNo::new(last);
-        batch.id = self.status().feed;
-        self.store.append(&mut batch);
-        self.status()
+        self.view.retained_from = OrderNo::new(last.saturating_sub(RETAINED) + 1);
     }
 
-    /// The order numbers of all that a lookup leads to.
+    /// Plays the order thread for a second, and until nothing is left to fetch.
+    fn status(&mut self) -> Status {
+        let retained = self.view.retained_from.get()..=self.view.last.get();
+        self.view.anchors =
+            [retained.clone().next(), retained.clone().next_back()].map(|order| Mark::of(&kept(order?)));
+        for round in 0..1_000 {
+            if round < 10 {
+                self.view.now = self.view.now.plus(Span::millis(100));
+            }
+            let status = self.store.exchange(&self.view);
+            if status.feed_id != self.feed_id {
+                self.feed_id = status.feed_id;
+                self.next = status.resume.min(self.view.last).get();
+            }
+            self.store.append(&mut batch_of(kept, self.feed_id, self.next.max(*retained.start())..=*retained.end()));
+            self.next = retained.end() + 1;
+            if let Some(wanted) = status.wanted {
+                let sent = self.peer_numbers.within(wanted.first..=wanted.last);
+                self.store.patch(&mut batch_of(self.peer_history, wanted.id, sent.ranges().flatten()));
+                self.view.fetched = Some(FetchEnd { id: wanted.id, next: wanted.last + 1 });
+            } else if round >= 10 {
+                return status;
+            }
+        }
+        panic!("it fetches without end");
+    }
+
+    /// Passes on all up to this number.
+    fn append(&mut self, last: u64) -> Status {
+        self.view.last = OrderNo::new(last);
+        let status = self.status();
+        self.skip_to(last);
+        status
+    }
+
+    fn chunk(&mut self, ask: Ask) -> Box<Chunk> {
+        let mut chunk = Chunk::new(8_000);
+        chunk.ask = ask;
+        chunk.retained_from = self.view.retained_from;
+        let mut walk = self.store.read(&mut chunk, None);
+        while walk.is_some() {
+            walk = self.store.read(&mut chunk, walk);
+        }
+        chunk
+    }
+
+    /// What each kind of lookup says of one transaction, on which they must agree.
+    fn presence(&mut self, order: u64) -> Presence {
+        let of = |lookup| Ask::new(lookup, Asker::Reader, 8_000);
+        let participant = NodeId::new(u32::try_from(order % 3).unwrap());
+        let asks = [
+            of(Lookup::Order(OrderNo::new(order))),
+            of(Lookup::Participant(participant, ParticipantSeq::new(order.div_ceil(3)))),
+            of(Lookup::Tx(tx(order))),
+            Ask { after: Some(OrderNo::new(order - 1)), ..of(Lookup::Tx(tx(order))) },
+        ];
+        let answers = asks.map(|ask| self.chunk(ask).found.presence);
+        assert_eq!(answers, [answers[0]; 4], "number {order}");
+        answers[0]
+    }
+
+    /// The order numbers of all that a lookup leads to, which must be of the cluster's history.
     fn read(&mut self, mut lookup: Lookup) -> Vec<u64> {
-        let (mut orders, mut chunk) = (Vec::new(), Chunk::new(8_000));
+        let mut orders = Vec::new();
         loop {
-            chunk.ask = Ask { lookup, after: None, bytes: 8_000, stops_at_holes: false };
-            while !self.store.read(&mut chunk) {}
+            let chunk = self.chunk(Ask::new(lookup, Asker::Peer, 8_000));
             let mut rest = &chunk.bytes[..];
-            while let Some((it, after)) = TransactionView::split(rest).unwrap().filter(|_| chunk.found.is_some()) {
-                assert_eq!(rest[..rest.len() - after.len()], encoded(it.order.get()));
-                orders.push(it.order.get());
+            while let Some((transaction, after)) = TransactionView::split(rest).unwrap() {
+                assert_eq!(rest[..rest.len() - after.len()], kept(transaction.order.get()));
+                orders.push(transaction.order.get());
                 rest = after;
             }
-            match chunk.found {
-                Some(found) if found.from < found.next => lookup = lookup.at(found.next),
-                Some(_) => return orders,
-                None => drop(self.append(self.view.last.get())),
+            if chunk.found.from == chunk.found.next {
+                return orders;
             }
+            lookup = lookup.at(chunk.found.next);
         }
     }
 
-    fn all(&mut self) -> Vec<u64> {
-        self.read(Lookup::Order(OrderNo::new(1)))
+    fn all(&mut self) -> Numbers {
+        self.read(Lookup::Order(OrderNo::new(1))).into_iter().map(|order| order..=order).collect()
+    }
+
+    fn has_noted(&mut self, words: &str) -> bool {
+        self.store.take_notes().concat().contains(words)
     }
 }
 
@@ -89,7 +227,7 @@ impl Server {
 fn transactions_are_found_by_number_participant_and_id_in_open_and_closed_files() {
     let mut server = Server::start(&Memory::default(), 1 << 20, None, 0);
     server.append(1_000);
-    assert!(server.all().into_iter().eq(1..=1_000));
+    assert_eq!(server.all(), (1..=1_000).into());
     for seq in [1, 200, 333, 30] {
         let own = server.read(Lookup::Participant(NodeId::new(0), ParticipantSeq::new(seq)));
         assert!(own.into_iter().eq((3 * seq..=1_000).step_by(3)));
@@ -107,20 +245,24 @@ fn size_and_age_delete_the_oldest_files_but_none_that_a_cursor_needs() {
     let status = server.append(1_000);
     assert!(status.oldest.get() > 500 && files.bytes() <= 64 << 10, "{status:?}");
     server.view.keep_from = Some(Timestamp::new(900 * SECOND));
-    server.view.clock = Timestamp::new(5_000 * SECOND);
+    server.set_clocks(5_000, 5_000);
     let status = server.append(2_000);
     assert!(status.health == Health::Full && (870..=900).contains(&status.oldest.get()), "{status:?}");
     assert!(files.bytes() <= 64 << 10 && status.needed_bytes > 32 << 10);
 
     // An idle order expires too.
     server.view.keep_from = None;
-    assert_eq!((server.status().health, files.bytes()), (Health::Working, 0));
+    server.status();
+    server.view.now = server.view.now.plus(Span::secs(100));
+    let status = server.status();
+    assert_eq!((status.health, files.bytes(), status.counters.unasked_deletions), (Health::Working, 0, 0));
 }
 
 #[test]
 fn a_power_cut_at_any_write_loses_nothing_that_was_synced() {
     for changes in 0..60 {
-        let (files, mut random) = (Memory::default(), fastrand::Rng::with_seed(changes.into()));
+        let files = Memory::default();
+        let mut random = fastrand::Rng::with_seed(changes.into());
         let mut server = Server::start(&files, 256 << 10, None, 0);
         files.fail_after(Some(changes));
         let synced = (1..=8).map(|step| server.append(40 * step).synced.get()).max().unwrap();
@@ -130,47 +272,240 @@ fn a_power_cut_at_any_write_loses_nothing_that_was_synced() {
         Server::start(&files, 256 << 10, None, synced);
         files.cut_power(&mut random);
         files.fail_after(None);
-        assert!(Server::start(&files, 256 << 10, None, synced).all().into_iter().eq(1..=synced), "{changes}");
+        assert_eq!(Server::start(&files, 256 << 10, None, synced).all(), (1..=synced).into(), "{changes}");
     }
 }
 
 #[test]
 fn every_damaged_byte_is_noticed_and_costs_at_most_its_transaction() {
-    let mut sound = Memory::default();
-    let mut server = Server::start(&sound, 1 << 20, None, 0);
+    let sound = Memory::default();
+    let mut server = Server::start(&sound, AMPLE, None, 0);
     server.append(5);
     server.store.close();
-    let [name] = sound.list().unwrap()[..] else { panic!("one file") };
-    let mut bytes = vec![0; usize::try_from(sound.bytes()).unwrap()];
-    sound.read(&name, 0, &mut bytes).unwrap();
-    assert!(Copy::of(sound).unwrap().check(name).is_ok());
-    for at in 0..bytes.len() {
-        let (mut files, mut bytes) = (Memory::default(), bytes.clone());
-        bytes[at] ^= 0x10;
-        files.create(&name).and_then(|()| files.append(&name, &bytes)).unwrap();
-        assert!(Copy::of(files.clone()).unwrap().check(name).is_err(), "byte {at}");
-        let mut server = Server::start(&files, 1 << 20, None, 5);
+    let [name] = names(&sound, Kind::Closed)[..] else { panic!("one file") };
+    assert!(Copy::of(sound.clone()).unwrap().check(name).is_ok());
+    for offset in 0..bytes_of(&sound, name).len() {
+        let mut files = Memory::default();
+        let mut bytes = bytes_of(&sound, name);
+        bytes[offset] ^= 0x10;
+        files.create(&name).unwrap();
+        files.append(&name, &bytes).unwrap();
+        assert!(Copy::of(files.clone()).unwrap().check(name).is_err(), "byte {offset}");
+        let mut server = Server::start(&files, AMPLE, None, 5 + RETAINED);
         server.all();
-        assert!(server.all().len() >= 4, "byte {at}");
-        assert!(files.list().unwrap().iter().all(|it| it.kind != Kind::Lost));
+        server.status();
+        assert!(server.all().within(1..=5).count() >= 4, "byte {offset}");
+        assert_eq!(names(&files, Kind::Lost), []);
     }
 }
 
 /// Written by the first release with archives.
 #[test]
 fn format_1_stays_as_it_is() {
-    let mut files = Memory::default();
-    let mut server = Server::start(&files, 1 << 20, None, 0);
-    server.append(70);
-    server.store.close();
-    let [name] = files.list().unwrap()[..] else { panic!("one file") };
-    let mut bytes = vec![0; usize::try_from(files.bytes()).unwrap()];
-    files.read(&name, 0, &mut bytes).unwrap();
+    let files = Memory::default();
+    let name = put_file(&files, kept, 1..=70);
     assert_eq!(
-        (name.to_string(), xxhash_rust::xxh3::xxh3_64(&bytes)),
-        (
-            "0000000000000000001-0000000000000000070-0000000070000000000-0000000000000001-189663f5.archive".to_owned(),
-            13_482_261_924_177_048_352
-        )
+        name.to_string(),
+        "0000000000000000001-0000000000000000070-0000000070000000000-0000000000000001-189663f5.archive"
     );
+    assert_eq!(xxhash_rust::xxh3::xxh3_64(&bytes_of(&files, name)), 13_482_261_924_177_048_352);
+    assert_eq!(Server::start(&files, AMPLE, None, 70).all(), (1..=70).into());
+}
+
+#[test]
+fn files_expire_only_by_both_clocks_and_then_also_an_open_one_of_another_instance() {
+    let files = Memory::default();
+    let mut other = Server::new(&files, AMPLE, None, 0);
+    other.view.instance = Instance::new(2);
+    other.append(5);
+    put_file(&files, kept, 1..=20);
+    let mut server = Server::start(&files, AMPLE, Some(Span::secs(100)), 20);
+    for (cluster_s, wall_s, left) in [(5_000, 30, 2), (30, 5_000, 2), (110, 110, 1), (5_000, 5_000, 0)] {
+        server.set_clocks(cluster_s, wall_s);
+        server.status();
+        assert_eq!(files.clone().list().unwrap().len(), left, "{cluster_s}, {wall_s}");
+    }
+}
+
+#[test]
+fn a_failed_write_stops_no_read_also_after_a_restart() {
+    for changes in 0..12 {
+        let files = Memory::default();
+        let mut server = Server::start(&files, 256 << 10, None, 0);
+        server.append(100);
+        files.fail_after(Some(changes));
+        assert_eq!(server.append(300).health, Health::Failed);
+        let held = server.all();
+        assert_eq!(held.within(1..=100), (1..=100).into(), "{changes}");
+
+        let mut server = Server::start(&files, 256 << 10, None, 300);
+        assert_eq!(server.all(), held, "{changes}");
+        assert_eq!(server.presence(100), Presence::Held);
+        files.fail_after(None);
+        server.meet(kept, 1..=300, Keeping::Whole);
+        server.status();
+        assert_eq!(server.status().health, Health::Working);
+        assert_eq!(server.all(), (1..=300).into(), "{changes}");
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_read_is_not_gone_and_hides_no_other() {
+    let files = Memory::default();
+    let [_, middle, _] = [1..=20, 21..=40, 41..=60].map(|numbers| put_file(&files, kept, numbers));
+    let mut server = Server::start(&files, AMPLE, None, 60);
+    files.forbid(Some(middle));
+    for _ in ["running", "restarted"] {
+        assert_eq!(
+            [30, 10, 50].map(|order| server.presence(order)),
+            [Presence::Unknown, Presence::Held, Presence::Held]
+        );
+        assert_eq!(server.status().unreadable_files, 1);
+        assert!(server.has_noted("cannot be read"));
+        server = Server::start(&files, AMPLE, None, 60);
+    }
+    files.forbid(None);
+    assert_eq!(server.status().unreadable_files, 0);
+    assert_eq!(server.all(), (1..=60).into());
+}
+
+#[test]
+fn what_a_full_disk_has_cost_is_told_is_not_gone_and_is_fetched_back() {
+    let files = Memory::default();
+    let mut server = Server::start(&files, AMPLE, None, 0);
+    server.meet(kept, 1..=1_100, Keeping::Whole);
+    server.append(1_000);
+    files.set_capacity(Some(100 << 10));
+    server.status();
+    let status = server.append(1_100);
+    assert!(status.lost > 0 && status.counters.unasked_deletions > 0, "{status:?}");
+    assert!(server.has_noted("its disk is nearly full"));
+    assert_eq!(server.presence(1), Presence::Unknown);
+    files.set_capacity(None);
+    assert_eq!(server.status().lost, 0);
+    assert_eq!(server.all(), (1..=1_100).into());
+}
+
+#[test]
+fn a_deleted_file_is_gone_only_once_the_peers_lack_it_too() {
+    let files = Memory::default();
+    let [_, middle, _] = [1..=20, 21..=40, 41..=60].map(|numbers| put_file(&files, kept, numbers));
+    let mut server = Server::start(&files, AMPLE, None, 60);
+    server.need(6..=50);
+    server.view.peers[1..3].fill(Some(PeerArchive::Silent));
+    assert_eq!(server.status().keeping, Keeping::Whole);
+    files.clone().remove(&middle).unwrap();
+    assert_eq!((server.status().keeping, server.presence(30)), (Keeping::Partial, Presence::Unknown));
+    assert!(server.has_noted("somebody has deleted the files with the numbers 21 to 40"));
+    server.meet(kept, 1..=25, Keeping::Partial);
+    assert_eq!((server.status().keeping, server.presence(30)), (Keeping::Lost, Presence::Gone));
+    // Number 40 is of another participant.
+    server.meet(kept, 1..=39, Keeping::Partial);
+    assert_eq!((server.status().keeping, server.presence(30)), (Keeping::Whole, Presence::Held));
+}
+
+#[test]
+fn the_size_is_exceeded_only_for_what_too_few_others_have() {
+    let files = Memory::default();
+    let mut server = Server::new(&files, 64 << 10, None, 500);
+    server.need(100..=490);
+    server.meet(kept, 1..=500, Keeping::Whole);
+    assert_eq!(server.status().keeping, Keeping::Partial);
+    assert!(files.bytes() <= 64 << 10);
+    server.meet(kept, 1..=500, Keeping::Partial);
+    assert_eq!(server.status().keeping, Keeping::Whole);
+    assert!(files.bytes() > 64 << 10);
+    server.need(400..=490);
+    server.status();
+    assert!(files.bytes() <= 64 << 10);
+}
+
+#[test]
+fn a_file_that_is_still_being_copied_is_neither_damaged_nor_gone() {
+    let elsewhere = Memory::default();
+    let name = put_file(&elsewhere, kept, 1..=20);
+    let bytes = bytes_of(&elsewhere, name);
+    for (pause_s, damaged_files) in [(5, 0), (100, 1)] {
+        let mut files = Memory::default();
+        let mut server = Server::start(&files, AMPLE, None, 20 + RETAINED);
+        files.create(&name).unwrap();
+        files.append(&name, &bytes[..1_000]).unwrap();
+        server.status();
+        assert_eq!(server.presence(15), Presence::Unknown);
+        server.view.now = server.view.now.plus(Span::secs(pause_s));
+        server.status();
+        let name = names(&files, Kind::Damaged).pop().unwrap_or(name);
+        files.append(&name, &bytes[1_000..]).unwrap();
+        assert_eq!(server.status().counters.damaged_files, damaged_files);
+        assert_eq!(server.all(), (1..=20 + RETAINED).into());
+    }
+}
+
+#[test]
+fn a_copied_file_of_a_lost_history_is_set_aside_wherever_it_lies() {
+    for numbers in [1..=30, 11..=15, 11..=30, 11..=60, 25..=59, 11..=90, 61..=90] {
+        for restarts in [false, true] {
+            let files = Memory::default();
+            for own in [1..=10, 11..=30, 31..=60] {
+                put_file(&files, kept, own);
+            }
+            let mut server = Server::start(&files, AMPLE, None, 60);
+            let copied = put_file(&files, lost, numbers.clone());
+            if restarts {
+                server = Server::new(&files, AMPLE, None, 60);
+            }
+            server.status();
+            assert_eq!(server.all(), (1..=60).into(), "{numbers:?}, {restarts}");
+            server.append(100);
+            assert_eq!(server.all(), (1..=100).into(), "{numbers:?}, {restarts}");
+            assert_eq!(names(&files, Kind::Lost), [Name { kind: Kind::Lost, ..copied }]);
+            assert!(server.has_noted("another history"));
+        }
+    }
+}
+
+#[test]
+fn a_rollback_is_noticed_from_the_ledger_or_else_from_a_peer() {
+    for last in [FORK, FORK + 1, 25, 50] {
+        let files = Memory::default();
+        put_file(&files, lost, 1..=15);
+        put_file(&files, lost, 16..=30);
+        let mut server = Server::new(&files, AMPLE, None, last);
+        if last > FORK + 1 {
+            server.meet(kept, 1..=60, Keeping::Whole);
+        }
+        server.status();
+        server.append(60);
+        assert_eq!(server.all(), (1..=60).into(), "{last}");
+        assert_eq!(names(&files, Kind::Lost).len(), 2, "{last}");
+    }
+}
+
+#[test]
+fn a_peer_with_a_lost_history_neither_fills_a_hole_nor_displaces_a_file() {
+    for peers_numbers in [1..=25, 1..=40, 30..=40, 30..=45] {
+        let files = Memory::default();
+        put_file(&files, kept, 1..=20);
+        let middle = put_file(&files, kept, 21..=40);
+        let mut server = Server::start(&files, AMPLE, None, 40);
+        server.append(60);
+        files.clone().remove(&middle).unwrap();
+        server.meet(lost, peers_numbers.clone(), Keeping::Whole);
+        server.status();
+        assert_eq!(server.all().to_string(), "1 to 20, 41 to 60", "{peers_numbers:?}");
+        assert!(server.has_noted("They are not fetched"));
+    }
+}
+
+#[test]
+fn many_holes_and_silent_peers_hide_no_file_after_a_restart() {
+    let files = Memory::default();
+    for order in (3..=1_800).step_by(3) {
+        put_file(&files, kept, order..=order);
+    }
+    let mut server = Server::new(&files, AMPLE, None, 2_000);
+    server.view.peers[1..3].fill(Some(PeerArchive::Silent));
+    server.status();
+    assert_eq!(server.all().count(), 600 + RETAINED);
+    assert_eq!([3, 4].map(|order| server.presence(order)), [Presence::Held, Presence::Unknown]);
 }

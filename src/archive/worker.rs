@@ -8,19 +8,32 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 use std::{fmt, io};
 
+use ordain_types::Span;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::files::Files;
 use crate::jobs::{Chunk, Job};
-use crate::store::{Limits, Store};
+use crate::store::{Limits, Store, Walk};
 
 /// The order thread's end.
 #[derive(Debug)]
 pub struct Link {
     jobs: Producer<Job>,
     done: Consumer<Job>,
-    /// The channel disconnects when the thread has ended.
-    thread: Option<(Thread, mpsc::Receiver<()>)>,
+    running: Option<Running>,
+}
+
+#[derive(Debug)]
+struct Running {
+    thread: Thread,
+    /// It disconnects when the thread has ended.
+    ended: mpsc::Receiver<()>,
+}
+
+/// A read that waits for its next slice.
+struct Read {
+    chunk: Box<Chunk>,
+    walk: Option<Walk>,
 }
 
 /// The archive's end.
@@ -28,14 +41,17 @@ pub struct Worker<F> {
     store: Store<F>,
     jobs: Consumer<Job>,
     done: Producer<Job>,
-    reads: VecDeque<Box<Chunk>>,
+    reads: VecDeque<Read>,
 }
 
 /// Creates both ends, for a caller that has so many jobs in all. `seed` must differ from process to process.
 pub fn link<F: Files>(files: F, limits: Limits, seed: u64, jobs: usize) -> (Link, Worker<F>) {
-    let ((to_worker, waiting), (from_worker, done)) = (RingBuffer::new(jobs), RingBuffer::new(jobs));
-    let (store, reads) = (Store::new(files, limits, seed), VecDeque::new());
-    (Link { jobs: to_worker, done, thread: None }, Worker { store, jobs: waiting, done: from_worker, reads })
+    let (to_worker, waiting) = RingBuffer::new(jobs);
+    let (from_worker, done) = RingBuffer::new(jobs);
+    let link = Link { jobs: to_worker, done, running: None };
+    let worker =
+        Worker { store: Store::new(files, limits, seed), jobs: waiting, done: from_worker, reads: VecDeque::new() };
+    (link, worker)
 }
 
 impl Link {
@@ -49,29 +65,36 @@ impl Link {
         let (running, ended) = mpsc::channel();
         let thread = thread::Builder::new().name("archive".to_owned()).spawn(move || {
             loop {
+                // This is asked before the step, so that the last jobs are still done.
                 let is_abandoned = worker.jobs.is_abandoned();
                 let has_worked = worker.step(&wake);
                 if is_abandoned {
                     worker.close();
                 }
-                worker.take_notes().iter().for_each(|note| log(note));
+                for note in worker.take_notes() {
+                    log(&note);
+                }
                 if is_abandoned {
                     break;
                 } else if !has_worked {
                     thread::park();
                 }
             }
-            drop((worker, running));
+            // The directory is unlocked before the end is told.
+            drop(worker);
+            drop(running);
         })?;
-        self.thread = Some((thread.thread().clone(), ended));
+        self.running = Some(Running { thread: thread.thread().clone(), ended });
         Ok(self)
     }
 
     /// # Panics
     /// If the caller has more jobs than it has said.
     pub fn send(&mut self, job: Job) {
-        assert!(self.jobs.push(job).is_ok(), "the ring holds all jobs");
-        self.thread.iter().for_each(|(thread, _)| thread.unpark());
+        self.jobs.push(job).expect("the ring holds all jobs");
+        if let Some(running) = &self.running {
+            running.thread.unpark();
+        }
     }
 
     #[inline]
@@ -86,18 +109,20 @@ impl Link {
 
     /// Lets the thread write all, close its file and end. Waits for that, but no longer than `timeout`.
     pub fn finish(mut self, timeout: Duration) {
-        let thread = self.thread.take();
+        let running = self.running.take();
         drop(self);
-        if let Some((thread, ended)) = thread {
+        if let Some(Running { thread, ended }) = running {
             thread.unpark();
-            let _the_next_start_saves_an_open_file = ended.recv_timeout(timeout);
+            // After a timeout, the next start saves the open file.
+            _ = ended.recv_timeout(timeout);
         }
     }
 }
 
 impl Drop for Link {
     fn drop(&mut self) {
-        if let Some((thread, _)) = &self.thread {
+        if let Some(Running { thread, .. }) = &self.running {
+            // The thread must find its ring abandoned when it wakes.
             self.jobs = RingBuffer::new(0).0;
             thread.unpark();
         }
@@ -110,14 +135,14 @@ impl<F: Files> Worker<F> {
         !self.jobs.is_empty() || !self.reads.is_empty()
     }
 
-    /// Does the jobs that wait, and a slice of one read. Returns false if there was nothing to do.
+    /// Does the jobs that wait, and a slice of one read. Returns whether there was anything to do.
     pub fn step(&mut self, wake: &dyn Fn()) -> bool {
         let has_work = self.has_work();
         for _ in 0..self.jobs.slots() {
             let Ok(mut job) = self.jobs.pop() else { break };
             match job {
                 Job::Read(chunk) => {
-                    self.reads.push_back(chunk);
+                    self.reads.push_back(Read { chunk, walk: None });
                     continue;
                 }
                 Job::Append(ref mut batch) => self.store.append(batch),
@@ -127,19 +152,23 @@ impl<F: Files> Worker<F> {
             }
             self.give_back(job, wake);
         }
-        if let Some(mut chunk) = self.reads.pop_front() {
-            if self.store.read(&mut chunk) {
-                self.give_back(Job::Read(chunk), wake)
-            } else {
-                self.reads.push_back(chunk)
+        if let Some(Read { mut chunk, walk }) = self.reads.pop_front() {
+            match self.store.read(&mut chunk, walk) {
+                None => self.give_back(Job::Read(chunk), wake),
+                walk => self.reads.push_back(Read { chunk, walk }),
             }
         }
         has_work
     }
 
     fn give_back(&mut self, job: Job, wake: &dyn Fn()) {
-        assert!(self.done.push(job).is_ok(), "the ring holds all jobs");
+        self.done.push(job).expect("the ring holds all jobs");
         wake();
+    }
+
+    /// How long readers without a cursor wait for a silent archive. A simulated schedule is shorter than the default.
+    pub const fn set_patience(&mut self, patience: Span) {
+        self.store.patience = patience;
     }
 
     /// At a clean stop.
@@ -149,7 +178,7 @@ impl<F: Files> Worker<F> {
 
     /// What an operator should know, since the last call.
     pub fn take_notes(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.store.notes)
+        self.store.take_notes()
     }
 }
 

@@ -22,6 +22,7 @@ use crate::flags::config::locate;
 use crate::flags::expected::Expected;
 use crate::flags::{Target, instance};
 use crate::out;
+use crate::status::archive::advice_at_stop;
 use crate::status::collect::ask_all;
 use crate::status::condition::is_heir;
 use crate::status::journal::{named, no_room};
@@ -91,12 +92,17 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             "nothing was stopped, since the order could be lost: {why}. To stop all the same, send each server SIGTERM twice"
         )));
     }
-    warnings(fate, &seen, own).iter().for_each(|warning| out::note(format_args!("ordain: {warning}")));
+    for warning in warnings(fate, &seen, own).into_iter().chain(advice_at_stop(&seen)) {
+        out::note(format_args!("ordain: {warning}"));
+    }
     let processes = config.as_ref().map(local_processes).unwrap_or_default();
     let outcomes = stop_only(&cluster, |server| is_own(&seen[server.index()], own));
     let outcomes = outcomes.map_err(|cause| Error::io("socket", &cause))?;
-    let (mut left, until) = (Vec::new(), clock::monotonic().plus(END_MAX));
-    for (id, (outcome, (server, address))) in (1..).zip(outcomes.iter().zip(seen.iter().zip(&cluster.servers))) {
+    let until = clock::monotonic().plus(END_MAX);
+    let mut left = Vec::new();
+    for (id, address) in (1_u8..).zip(&cluster.servers) {
+        let server = &seen[usize::from(id) - 1];
+        let outcome = &outcomes[usize::from(id) - 1];
         match outcome {
             Outcome::Stopped if processes.get(&id).is_some_and(|process| !ends_by(process, until)) => {
                 left.push(format!("server {id} ({address}) is still writing its state"));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ordain_wire::archive::Health;
+use ordain_wire::archive::{Custody, Health, Keeping};
 use serde::Serialize;
 
 use super::backlogs::size;
@@ -32,20 +32,35 @@ pub struct Archive {
     pub reach_s: f64,
     /// How many transactions it lacks in between.
     pub missing: u64,
-    /// Whether a cursor needs older transactions than any archive has.
+    /// Whether a cursor needs transactions that no archive has.
     pub lacks_needed: bool,
     /// How many damaged files this process has found.
     pub damaged: u64,
+    /// How many files cannot be opened.
+    pub unreadable: u64,
+    /// How many transactions were deleted before the settings asked for it, and are not back.
+    pub lost: u64,
+    /// Whether it has all that cursors need; null for a release that does not say.
+    pub has_needed: Option<bool>,
+    /// The same in detail.
+    #[serde(skip)]
+    pub keeping: Keeping,
+    /// What this server makes of all archives together.
+    #[serde(skip)]
+    pub custody: Custody,
 }
 
 impl Archive {
     /// From a server's gauges; `None` for a release without an archive.
     pub fn read(gauge: impl Fn(&str) -> Option<u64>) -> Option<Self> {
-        let at = usize::try_from(gauge("archive_state")?).ok()?;
+        let index = |name: &str| usize::try_from(gauge(name)?).ok();
+        let state = index("archive_state")?;
+        let keeping = index("archive_keeping").and_then(|index| Keeping::ALL.get(index).copied());
+        let custody = index("archive_custody").and_then(|index| Custody::ALL.get(index).copied());
         let value = |name: &str| gauge(&format!("archive_{name}")).unwrap_or(0);
         Some(Self {
-            state: ["off", "working", "full", "failed", "waiting"].get(at)?,
-            health: *Health::ALL.get(at)?,
+            state: ["off", "working", "full", "failed", "waiting"].get(state)?,
+            health: *Health::ALL.get(state)?,
             in_force: value("in_force") == 1,
             bytes: value("bytes"),
             needed_bytes: value("needed_bytes"),
@@ -56,6 +71,11 @@ impl Archive {
             missing: value("missing"),
             lacks_needed: value("lacks_needed") == 1,
             damaged: value("damaged"),
+            unreadable: value("unreadable"),
+            lost: value("lost"),
+            has_needed: keeping.map(|keeping| keeping == Keeping::Whole),
+            keeping: keeping.unwrap_or_default(),
+            custody: custody.unwrap_or_default(),
         })
     }
 
@@ -70,7 +90,8 @@ impl Archive {
     pub fn warning(&self) -> Option<String> {
         const FIX: &str = "let the cursor that `ordain participant list` shows as oldest catch up, or remove it, or raise \
                            archive.size and the free space of the disk";
-        let (needed, limit) = (size(self.needed_bytes), size(self.limit_bytes));
+        let needed = size(self.needed_bytes);
+        let limit = size(self.limit_bytes);
         match self.health {
             _ if self.lacks_needed => Some(
                 "lacks what a cursor needs, and so do the others: turn the archives on again, or copy the files into \
@@ -85,6 +106,13 @@ impl Archive {
             Health::Working if self.needed_bytes > self.limit_bytes / 2 => {
                 Some(format!("is more than half full with what cursors need, {needed} of {limit}: {FIX}"))
             }
+            _ if self.unreadable > 0 => {
+                Some(format!("cannot read {} of its files: its log has the error", self.unreadable))
+            }
+            _ if self.lost > 0 => Some(format!(
+                "has lost {} transactions before archive.size or archive.age was reached: its log says why",
+                self.lost
+            )),
             _ => None,
         }
     }

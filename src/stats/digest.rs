@@ -187,6 +187,11 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "archive_damaged"),
     ("order", "backlog_archived"),
     ("order", "clock_majority_offset_ns"),
+    ("order", "archive_lacks_needed"),
+    ("order", "archive_keeping"),
+    ("order", "archive_custody"),
+    ("order", "archive_lost"),
+    ("order", "archive_unreadable"),
 ];
 
 /// Packs the metrics of a running server.

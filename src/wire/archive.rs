@@ -100,7 +100,7 @@ impl Field for Keeping {
 }
 
 /// How safely all archives together keep what cursors need. The numbers are the values of the gauge `archive_custody`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Custody {
     /// A majority has all, or nothing is needed. Only then may a server be stopped.
     #[default]

@@ -1,216 +1,317 @@
-//! Answers a lookup with a chunk of transactions.
+//! Answers a lookup with a chunk of transactions, and says whether what it skips is gone.
 //!
 //! **A participant's sequence.** Each file's index has the participant's offsets, so only its own transactions are
 //! read. The right file is found by walking back from the newest, because a sequence that has begun again has its
 //! numbers twice. Hints let a reader that goes on skip that walk.
-//! **Limits**: a slice looks into [`SLICE_FILES`] files; [`HINTS`] hints.
+//! **Limits**: a slice of a read looks into [`SLICE_FILES`] files.
 
-use std::collections::VecDeque;
-use std::ops::Range;
+use std::ops::RangeInclusive;
 
 use ordain_types::{NodeId, OrderNo, TxId};
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{TRANSACTION_HEAD_LEN, TransactionView};
 
-use super::Store;
-use crate::files::{Fault, Files};
+use super::hints::Hint;
+use super::state::{Store, Trouble};
+use crate::files::Files;
+use crate::holdings::{Presence, Survey};
 use crate::jobs::{Chunk, Found};
 
 const SLICE_FILES: usize = 32;
-const HINTS: usize = 256;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Direction {
+    Forward,
+    Back,
+}
 
 /// How far a read has come.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Walk {
-    /// The feed that it began in.
-    feed: u64,
+    /// The state of the store when it began.
+    feed_id: u64,
+    revision: u64,
+    readable: RangeInclusive<u64>,
     /// The next file is the one at or beyond this order number.
-    at: u64,
-    is_forward: bool,
-    /// Walking back: the oldest sequence number so far, and the first order number of its file.
-    later: Option<(u64, u64)>,
-    found: Found,
+    position: u64,
+    direction: Direction,
+    /// What was asked for, and all else that is skipped, lies between these order numbers.
+    after: u64,
+    before: u64,
+    /// Walking back: the oldest number of the sequence so far, and where its file begins.
+    oldest: Option<Hint>,
 }
 
-/// Sequence numbers that were read lately, with their order numbers.
-#[derive(Debug, Default)]
-pub(super) struct Hints(VecDeque<(NodeId, u64, u64)>);
+/// What follows the look into one file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Next,
+    Done,
+}
 
-impl Hints {
-    pub(super) fn forget(&mut self, id: NodeId) {
-        self.0.retain(|(of, ..)| *of != id);
+/// The next file of a walk.
+struct Stop {
+    index: usize,
+    first: u64,
+    last: u64,
+    is_behind_hole: bool,
+}
+
+impl Walk {
+    const fn pass(&mut self, stop: &Stop) {
+        self.position = match self.direction {
+            Direction::Forward => stop.last + 1,
+            Direction::Back => stop.first - 1,
+        };
     }
 
-    fn nearest(&self, id: NodeId, seq: u64) -> Option<(u64, u64)> {
-        let own = self.0.iter().filter(|(of, ..)| *of == id);
-        own.map(|(_, seq, order)| (*seq, *order)).min_by_key(|(known, _)| known.abs_diff(seq))
+    /// Adds a transaction to a chunk, unless that is full or the ledger has not come as far. Returns whether it has.
+    fn take(&self, chunk: &mut Chunk, bytes: &[u8], transaction: &TransactionView<'_>) -> bool {
+        let is_taken = self.readable.contains(&transaction.order.get()) && chunk.has_room();
+        if is_taken {
+            chunk.bytes.extend_from_slice(bytes);
+            chunk.found.next += 1;
+        }
+        is_taken
     }
 
-    fn note(&mut self, id: NodeId, read: Range<u64>, order: u64) {
-        self.0.retain(|(of, seq, _)| *of != id || !read.contains(&(seq + 1)));
-        self.0.truncate(HINTS - 1);
-        self.0.push_front((id, read.end - 1, order));
+    /// Ends a walk back, and goes on to read from the oldest file that it has found.
+    const fn turn(&mut self) -> Step {
+        let Some(oldest) = self.oldest else { return Step::Done };
+        self.position = oldest.order;
+        self.direction = Direction::Forward;
+        Step::Next
     }
 }
 
-/// Adds a transaction to a chunk, unless that is full or the ledger has not come as far.
-fn take(chunk: &mut Chunk, found: &mut Found, bytes: &[u8], it: &TransactionView<'_>) -> bool {
-    let is_taken = it.order <= found.through && chunk.has_room();
-    if is_taken {
-        chunk.bytes.extend_from_slice(bytes);
-        found.next += 1;
+/// The first number that a lookup asks for; 0 for an id.
+const fn asked_by(lookup: Lookup) -> u64 {
+    match lookup {
+        Lookup::Order(order) => order.get(),
+        Lookup::Participant(_, seq) => seq.get(),
+        Lookup::Tx(_) => 0,
     }
-    is_taken
 }
 
 impl<F: Files> Store<F> {
-    /// The places of the files that may be read.
-    fn readable(&self) -> Range<usize> {
-        let end = self.held.used.partition_point(|it| it.name.first <= self.held.fed);
-        if self.held.is_trusted { 0..end } else { self.place_of(self.held.from).min(end)..end }
-    }
-
-    /// Returns whether the read is done.
-    pub(super) fn read_slice(&mut self, chunk: &mut Chunk) -> Result<bool, Fault> {
-        let mut walk = chunk.walk.take().unwrap_or_else(|| self.begin_walk(chunk));
-        (walk.found.through, walk.found.gaps) = (OrderNo::new(self.held.fed), self.held.round.gaps);
-        (walk.found.is_full, walk.found.keep_from) = (self.held.is_full, self.view.keep_from);
-        // Until the ledger has passed something on, or a round has ended, nothing shows whose history the files are.
-        let is_checked = self.held.is_trusted || (self.held.fed > 0 && !self.held.is_full);
-        // A peer would take that for a lack.
-        let is_hidden = |order: OrderNo| self.place_of(order.get()) < self.readable().start;
-        let is_hidden = matches!(chunk.ask.lookup, Lookup::Order(order) if is_hidden(order));
-        if walk.feed != self.status.feed || !is_checked || is_hidden {
-            chunk.found = None;
-            return Ok(true);
+    /// Does one slice of a read. Returns the walk if it needs another.
+    pub(crate) fn read(&mut self, chunk: &mut Chunk, walk: Option<Walk>) -> Option<Walk> {
+        // What it has read so far may be from a file that was withdrawn since.
+        let mut walk = walk.filter(|walk| walk.feed_id == self.feed_id).unwrap_or_else(|| self.begin_walk(chunk));
+        for _ in 0..SLICE_FILES {
+            match self.attempt(|store| store.step(chunk, &mut walk)) {
+                Some(Step::Next) => {}
+                Some(Step::Done) => {
+                    self.conclude(chunk, &walk);
+                    return None;
+                }
+                None => {
+                    chunk.bytes.clear();
+                    chunk.found = Found::default();
+                    return None;
+                }
+            }
         }
-        let is_done = match chunk.ask.lookup {
-            Lookup::Order(_) => self.read_order(chunk, &mut walk.found).map(|()| true)?,
-            Lookup::Participant(id, _) if walk.is_forward => self.read_sequence(id, chunk, &mut walk)?,
-            Lookup::Participant(id, _) => self.walk_back(id, chunk, &mut walk)?,
-            Lookup::Tx(tx) => self.find(tx, chunk, &mut walk)?,
-        };
-        (chunk.found, chunk.walk) = (Some(walk.found), (!is_done).then_some(walk));
-        Ok(is_done)
+        if chunk.bytes.is_empty() {
+            return Some(walk);
+        }
+        // The reader need not wait for a search through more files.
+        self.conclude(chunk, &walk);
+        None
     }
 
     fn begin_walk(&self, chunk: &mut Chunk) -> Walk {
+        let asked = asked_by(chunk.ask.lookup);
         chunk.bytes.clear();
-        let (number, start) = match chunk.ask.lookup {
-            Lookup::Order(order) => (order.get(), None),
-            Lookup::Participant(id, seq) => {
-                (seq.get(), self.held.hints.nearest(id, seq.get()).map(|(known, order)| (order, known <= seq.get())))
-            }
-            Lookup::Tx(_) => (0, chunk.ask.after.map(|after| (after.get().saturating_add(1), true))),
+        chunk.found = Found { from: asked, next: asked, ..Found::default() };
+        let newest = self.history.feed.through;
+        let (direction, position) = match (chunk.ask.lookup, chunk.ask.after) {
+            (Lookup::Order(_), _) => (Direction::Forward, asked),
+            (Lookup::Tx(_), Some(after)) => (Direction::Forward, after.get().saturating_add(1)),
+            (Lookup::Tx(_), None) => (Direction::Back, newest),
+            (Lookup::Participant(participant, _), _) => match self.history.hints.nearest(participant, asked) {
+                Some(hint) if hint.seq <= asked => (Direction::Forward, hint.order),
+                Some(hint) if self.history.shelf.numbers().contains(hint.order) => (Direction::Back, hint.order),
+                _ => (Direction::Back, newest),
+            },
         };
-        let (at, is_forward) = start.unwrap_or((u64::MAX, false));
-        let found = Found { from: number, next: number, is_whole: true, ..Found::default() };
-        Walk { feed: self.status.feed, at, is_forward, later: None, found }
-    }
-
-    /// The place of the file that a walk looks into next, and whether a hole lies before that.
-    fn next_file(&self, walk: &Walk) -> Option<(usize, bool)> {
-        let (readable, used) = (self.readable(), &self.held.used);
-        if walk.is_forward {
-            let at = Some(self.place_of(walk.at).max(readable.start)).filter(|at| *at < readable.end)?;
-            return Some((at, used[at].name.first > walk.at));
+        Walk {
+            feed_id: self.feed_id,
+            revision: self.revision,
+            readable: self.readable_from()..=newest,
+            position,
+            direction,
+            after: if direction == Direction::Forward { position.saturating_sub(1) } else { 0 },
+            before: chunk.retained_from.get(),
+            oldest: None,
         }
-        let at = used.partition_point(|it| it.name.first <= walk.at).min(readable.end).checked_sub(1)?;
-        (at >= readable.start).then(|| (at, used[at].last < walk.at.min(self.held.fed)))
     }
 
-    fn pass(&self, at: usize, walk: &mut Walk) {
-        let entry = &self.held.used[at];
-        walk.at = if walk.is_forward { entry.last + 1 } else { entry.name.first - 1 };
+    fn next_stop(&self, walk: &Walk) -> Option<Stop> {
+        let shelf = &self.history.shelf;
+        let (oldest, newest) = walk.readable.clone().into_inner();
+        let index = match walk.direction {
+            Direction::Forward if walk.position > newest => return None,
+            Direction::Forward => shelf.seek(walk.position.max(oldest)),
+            Direction::Back => shelf.partition_point(|file| file.extent.first <= walk.position).checked_sub(1)?,
+        };
+        let file = shelf.get(index).filter(|file| walk.readable.contains(&file.extent.first))?;
+        let is_behind_hole = !file.numbers().contains(&walk.position);
+        Some(Stop { index, first: file.extent.first, last: file.extent.last.min(newest), is_behind_hole })
     }
 
-    fn read_order(&mut self, chunk: &mut Chunk, found: &mut Found) -> Result<(), Fault> {
-        let readable = self.readable();
-        let at = self.place_of(found.from).max(readable.start);
-        if at < readable.end {
-            found.from = found.from.max(self.held.used[at].name.first);
-            found.next = found.from;
-            let (mut segment, buf) = self.segment(at)?;
-            segment.by_order((found.from, chunk.ask.bytes), buf, &mut |bytes, it| take(chunk, found, bytes, it))?;
+    /// Looks into one file.
+    fn step(&mut self, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
+        let Some(stop) = self.next_stop(walk) else {
+            return Ok(if walk.direction == Direction::Back { walk.turn() } else { Step::Done });
+        };
+        match (chunk.ask.lookup, walk.direction) {
+            (Lookup::Order(_), _) => self.read_order(&stop, chunk, walk),
+            (Lookup::Participant(id, _), Direction::Back) => self.seek_sequence(id, &stop, chunk, walk),
+            (Lookup::Participant(id, _), Direction::Forward) => self.read_sequence(id, &stop, chunk, walk),
+            (Lookup::Tx(tx), _) => self.find(tx, &stop, chunk, walk),
         }
-        Ok(())
+    }
+
+    fn read_order(&mut self, stop: &Stop, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
+        let from = walk.position.max(stop.first);
+        chunk.found.from = from;
+        chunk.found.next = from;
+        walk.before = walk.before.min(from);
+        self.look_into(stop.index, |segment, buffer| {
+            segment.by_order((from, chunk.ask.bytes), buffer, &mut |bytes, it| walk.take(chunk, bytes, it))
+        })?;
+        Ok(Step::Done)
     }
 
     /// Looks for the file that has the wanted number, or else for the first that has a later one.
-    fn walk_back(&mut self, id: NodeId, chunk: &Chunk, walk: &mut Walk) -> Result<bool, Fault> {
-        for _ in 0..SLICE_FILES {
-            let next = self.next_file(walk).filter(|(_, is_hole)| !(*is_hole && chunk.ask.stops_at_holes));
-            let mut has_ended = next.is_none();
-            if let Some((at, _)) = next {
-                self.pass(at, walk);
-                let Some(run) = self.segment(at)?.0.run(id)? else { continue };
-                has_ended = run.end() <= walk.found.from || walk.later.is_some_and(|(seq, _)| run.end() > seq);
-                if !has_ended {
-                    walk.later = Some((run.first, self.held.used[at].name.first));
-                    has_ended = run.first <= walk.found.from;
-                }
-            }
-            if has_ended {
-                let Some((_, at)) = walk.later else { return Ok(true) };
-                (walk.at, walk.is_forward) = (at, true);
-                return Ok(false);
-            }
+    fn seek_sequence(
+        &mut self,
+        participant: NodeId,
+        stop: &Stop,
+        chunk: &Chunk,
+        walk: &mut Walk,
+    ) -> Result<Step, Trouble> {
+        if stop.is_behind_hole && chunk.ask.stops_at_holes {
+            walk.after = stop.last;
+            return Ok(walk.turn());
         }
-        Ok(false)
+        walk.pass(stop);
+        let Some(run) = self.look_into(stop.index, |segment, _| segment.run(participant))? else {
+            return Ok(Step::Next);
+        };
+        let asked = chunk.found.from;
+        let is_earlier_sequence = walk.oldest.is_some_and(|oldest| run.end() > oldest.seq);
+        if run.end() <= asked || is_earlier_sequence {
+            walk.after = stop.last;
+            return Ok(walk.turn());
+        }
+        walk.oldest = Some(Hint { participant, seq: run.first, order: stop.first });
+        Ok(if run.first <= asked { walk.turn() } else { Step::Next })
     }
 
-    fn read_sequence(&mut self, id: NodeId, chunk: &mut Chunk, walk: &mut Walk) -> Result<bool, Fault> {
+    fn read_sequence(
+        &mut self,
+        participant: NodeId,
+        stop: &Stop,
+        chunk: &mut Chunk,
+        walk: &mut Walk,
+    ) -> Result<Step, Trouble> {
+        walk.pass(stop);
+        let Some(run) = self.look_into(stop.index, |segment, _| segment.run(participant))? else {
+            return Ok(Step::Next);
+        };
+        if run.end() <= chunk.found.next {
+            if chunk.bytes.is_empty() {
+                walk.after = stop.last;
+            }
+            return Ok(Step::Next);
+        }
+        if run.first > chunk.found.next {
+            // A chunk has consecutive numbers, so only an empty one can skip some.
+            if !chunk.bytes.is_empty() {
+                return Ok(Step::Done);
+            }
+            chunk.found.from = run.first;
+            chunk.found.next = run.first;
+            walk.before = walk.before.min(stop.first);
+        }
+
+        let most = chunk.ask.bytes.saturating_sub(chunk.bytes.len()) / TRANSACTION_HEAD_LEN + 1;
         let mut last_order = None;
-        let mut is_done = false;
-        for _ in 0..SLICE_FILES {
-            let Some((at, _)) = self.next_file(walk).filter(|_| !is_done) else {
-                is_done = true;
-                break;
-            };
-            self.pass(at, walk);
-            let (found, (mut segment, buf)) = (&mut walk.found, self.segment(at)?);
-            let Some(run) = segment.run(id)?.filter(|run| run.end() > found.next) else { continue };
-            if run.first > found.next && chunk.bytes.is_empty() {
-                (found.from, found.next) = (run.first, run.first);
-            }
-            if run.first <= found.next {
-                let most = chunk.ask.bytes.saturating_sub(chunk.bytes.len()) / TRANSACTION_HEAD_LEN + 1;
-                let offsets = segment.offsets(run, found.next, most)?;
-                segment.at(&offsets, buf, &mut |bytes, it| {
-                    let is_taken = take(chunk, found, bytes, it);
-                    last_order = is_taken.then_some(it.order.get()).or(last_order);
-                    is_taken
-                })?;
-            }
-            is_done = found.next != run.end() || !chunk.has_room();
+        self.look_into(stop.index, |segment, buffer| {
+            let offsets = segment.offsets(run, chunk.found.next, most)?;
+            segment.at(&offsets, buffer, &mut |bytes, transaction| {
+                let is_taken = walk.take(chunk, bytes, transaction);
+                if is_taken {
+                    last_order = Some(transaction.order.get());
+                }
+                is_taken
+            })
+        })?;
+        if let Some(order) = last_order {
+            self.history.hints.note(chunk.found.from, Hint { participant, seq: chunk.found.next - 1, order });
         }
-        last_order.into_iter().for_each(|order| self.held.hints.note(id, walk.found.from..walk.found.next, order));
-        Ok(is_done || !chunk.bytes.is_empty())
+        Ok(if chunk.found.next == run.end() && chunk.has_room() { Step::Next } else { Step::Done })
     }
 
-    fn find(&mut self, tx: TxId, chunk: &mut Chunk, walk: &mut Walk) -> Result<bool, Fault> {
-        let after = chunk.ask.after.unwrap_or_default();
-        for _ in 0..SLICE_FILES {
-            let Some((at, is_hole)) = self.next_file(walk) else {
-                walk.found.is_whole &= walk.at > self.held.fed;
-                return Ok(true);
-            };
-            self.pass(at, walk);
-            walk.found.is_whole &= !is_hole;
-            let (mut segment, buf) = self.segment(at)?;
+    fn find(&mut self, tx: TxId, stop: &Stop, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
+        let wants_first = walk.direction == Direction::Forward;
+        if wants_first && stop.is_behind_hole {
+            // The first place may be in the hole, and what follows a second use of the id.
+            return Ok(Step::Done);
+        }
+        walk.pass(stop);
+        let searched = walk.after + 1..=stop.last;
+        self.look_into(stop.index, |segment, buffer| {
             let offsets = segment.candidates(tx)?;
-            segment.at(&offsets, buf, &mut |bytes, it| {
-                let is_wanted = it.tx == tx && it.order > after && it.order <= walk.found.through;
-                if is_wanted {
+            segment.at(&offsets, buffer, &mut |bytes, transaction| {
+                let is_match = transaction.tx == tx && searched.contains(&transaction.order.get());
+                if is_match {
                     chunk.bytes.clear();
                     chunk.bytes.extend_from_slice(bytes);
                 }
-                !(is_wanted && walk.is_forward)
-            })?;
-            if !chunk.bytes.is_empty() {
-                return Ok(true);
-            }
+                !(is_match && wants_first)
+            })
+        })?;
+        Ok(if chunk.bytes.is_empty() { Step::Next } else { Step::Done })
+    }
+
+    /// Says what has become of the transactions that a read has not found (R-GONE).
+    fn conclude(&self, chunk: &mut Chunk, walk: &Walk) {
+        let asked = asked_by(chunk.ask.lookup);
+        let found = &mut chunk.found;
+        found.peers_seen = self.history.peers.seen();
+        if !chunk.bytes.is_empty() && found.from == asked {
+            found.presence = Presence::Held;
+            return;
         }
-        Ok(false)
+        let before_ledger = walk.before.saturating_sub(1);
+        let skipped = if chunk.ask.after.is_some() {
+            // Only the number at which the search has stopped matters: if that is gone, no server can search further.
+            found.through = OrderNo::new(walk.position - 1);
+            walk.position..=walk.position.min(before_ledger)
+        } else {
+            walk.after + 1..=before_ledger
+        };
+        if walk.revision != self.revision && !skipped.is_empty() {
+            // A hole may have been filled after the walk had passed it.
+            found.presence = Presence::Unknown;
+            return;
+        }
+        let searched = self.history.shelf.numbers().within(walk.readable.clone());
+        let survey = Survey::of(&skipped.into(), &searched, &self.gone(chunk.ask.asker));
+        found.presence = match (chunk.ask.lookup, survey.presence()) {
+            (Lookup::Order(_), Presence::Unknown) if let Some(gone) = survey.gone.range_of(asked) => {
+                // The reader learns this much here, and is sent elsewhere for what follows.
+                chunk.bytes.clear();
+                found.from = gone.end() + 1;
+                found.next = found.from;
+                Presence::Gone
+            }
+            // No file is missing, so these numbers are from before the sequence began again.
+            (Lookup::Participant(..), Presence::Held) => Presence::Gone,
+            (_, presence) => presence,
+        };
     }
 }

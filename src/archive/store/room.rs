@@ -1,90 +1,187 @@
 //! Deletes files, oldest first: when they are too old, and when a new one needs their room.
 //!
 //! **Invariant** (R-ARCHIVED): no file in use is deleted that has a transaction from [`View::keep_from`] on.
-//!
-//! [`View::keep_from`]: crate::View::keep_from
 
-use super::{Entry, PATCH, Store};
-use crate::files::{Fault, Files};
-use crate::name::Kind;
+use ordain_types::{Span, Timestamp};
+
+use super::directory::COPY_STALL_MAX;
+use super::faults::NOTE_EVERY;
+use super::spares::{Spare, Standing};
+use super::state::{Source, Store, Trouble};
+use crate::files::Files;
+use crate::holdings::Extent;
+use crate::jobs::View;
+use crate::name::Name;
+
+/// Why a file is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reason {
+    /// `archive.size` or `archive.age` asks for it.
+    Settings,
+    /// The disk has less room than the settings allow.
+    Disk,
+}
+
+/// Transactions before this timestamp are too old. Both clocks must say so: cluster time may have been misled, and would
+/// then empty all archives at once.
+fn expired_before(view: &View, age: Option<Span>) -> Timestamp {
+    let now = view.clock.min(view.wall);
+    age.map_or_else(Timestamp::default, |age| Timestamp::new(now.get().saturating_sub(age.get())))
+}
+
+/// Whether no cursor can need a file. The view says nothing of what its ledger has not delivered.
+fn is_unneeded(view: &View, file: Extent) -> bool {
+    view.is_current && file.last <= view.last.get() && view.keep_from.is_none_or(|ts| file.last_ts < ts)
+}
 
 impl<F: Files> Store<F> {
-    /// The size of all files, once those that are open are full.
-    fn committed(&self) -> u64 {
-        self.held.closed_size + self.held.writers.iter().flatten().count() as u64 * self.file_size()
+    pub(super) fn measure_disk(&mut self) -> Result<(), Trouble> {
+        self.limit_bytes = self.limits.size.min(self.bytes().saturating_add(self.files.room()?));
+        Ok(())
     }
 
-    /// Whether so many more files fit. The room of one stays free for a load, and for a server that may not delete yet.
-    pub(super) fn fits(&mut self, files: u64) -> Result<bool, Fault> {
-        let bytes = (files + u64::from(self.view.is_current)) * self.file_size();
-        Ok(self.committed() + bytes <= self.limits.size && bytes <= self.files.room()?)
+    /// The size of all files, once those that are open and so many more are full.
+    fn size_with(&self, more_files: u64) -> u64 {
+        self.settled_bytes().saturating_add((self.open_files().count() as u64 + more_files) * self.file_size())
     }
 
-    /// Makes room for a file that begins with this number, at the cost of older ones. Returns whether it could.
-    pub(super) fn make_room(&mut self, first: u64) -> Result<bool, Fault> {
-        while !self.fits(1)? {
-            if let Some(entry) = self.held.surplus.pop() {
-                self.files.remove(&entry.name)?;
-                self.recount();
-            } else if !self.delete_oldest(|it| it.last < first)? {
+    /// Why one more file does not fit, if it does not.
+    fn shortage(&mut self) -> Result<Option<Reason>, Trouble> {
+        // The room of a second stays free for the time after a start, when nothing may be deleted yet.
+        let files = if self.view.is_current { 2 } else { 1 };
+        if self.size_with(files) > self.limits.size {
+            Ok(Some(Reason::Settings))
+        } else if files * self.file_size() > self.files.room()? {
+            Ok(Some(Reason::Disk))
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// The first number that is stored even if no cursor needs it. Older ones would only be deleted again.
+    pub(super) fn worth_storing_from(&self) -> u64 {
+        let unexpired = self.history.expired_through + 1;
+        let oldest = self.history.shelf.numbers().first().unwrap_or(unexpired);
+        if self.size_with(3) <= self.limit_bytes { unexpired.min(oldest) } else { oldest }
+    }
+
+    /// Whether a source may begin a file with this number. It makes room if need be.
+    pub(super) fn finds_room(&mut self, source: Source, first: u64) -> Result<bool, Trouble> {
+        match source {
+            // The spare itself can be deleted afterwards.
+            Source::Spare => Ok(true),
+            Source::Feed | Source::Backlog => self.make_room(first),
+            Source::Peer if self.has_failed() || self.history.fetch.is_none() => Ok(false),
+            Source::Peer => Ok(self.make_room(first)? || self.may_overdraw(first)?),
+        }
+    }
+
+    /// Whether a fetch may exceed `archive.size`, up to twice. Archives fill up at different numbers, so without this
+    /// one that is full could never take the place of one that was lost, and no server could be stopped to enlarge them.
+    fn may_overdraw(&mut self, first: u64) -> Result<bool, Trouble> {
+        let is_at_risk = self.survey().unknown.contains(first) && !self.history.peers.are_enough_whole();
+        Ok(is_at_risk && self.size_with(1) / 2 <= self.limits.size && self.file_size() <= self.files.room()?)
+    }
+
+    /// Makes room for a file that begins with this number, at the cost of older ones. Returns whether there is room.
+    pub(super) fn make_room(&mut self, first: u64) -> Result<bool, Trouble> {
+        while let Some(reason) = self.shortage()? {
+            if let Some(name) = self.most_dispensable() {
+                self.delete_spare(&name)?;
+            } else if self.oldest_unneeded().is_some_and(|oldest| oldest.last < first) {
+                self.delete_oldest(reason)?;
+            } else {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Lets a load go on where others have filled the disk.
-    pub(super) fn free_disk(&mut self) -> Result<(), Fault> {
-        while self.files.room()? < self.file_size() && self.delete_oldest(|_| true)? {}
+    /// Makes room for one file where others have filled the disk.
+    pub(super) fn free_disk(&mut self) -> Result<(), Trouble> {
+        while self.files.room()? < self.file_size() {
+            if let Some(name) = self.most_dispensable() {
+                self.delete_spare(&name)?;
+            } else if self.oldest_unneeded().is_some() {
+                self.delete_oldest(Reason::Disk)?;
+            } else {
+                break;
+            }
+        }
         Ok(())
     }
 
-    fn delete_oldest(&mut self, may_go: impl Fn(&Entry) -> bool) -> Result<bool, Fault> {
-        let is_unneeded = |it: &&Entry| self.view.is_current && self.view.keep_from.is_none_or(|ts| it.ts < ts);
-        let Some(&oldest) = self.held.used.first().filter(is_unneeded).filter(|it| may_go(it)) else {
-            return Ok(false);
-        };
-        // The view says nothing of what its ledger has not delivered.
-        if oldest.last > self.view.last.get() {
-            return Ok(false);
-        }
-        if self.held.writers[PATCH].as_ref().is_some_and(|it| it.name == oldest.name) {
-            self.close_file(PATCH)?;
-            self.end_round(false);
-        } else if oldest.name.kind == Kind::Open {
-            return Ok(false);
-        }
-        self.files.remove(&self.held.used.remove(0).name)?;
-        self.floor = oldest.last;
-        self.recount();
-        Ok(true)
-    }
-
     /// Deletes what is too old, and what exceeds a lowered size.
-    pub(super) fn expire(&mut self) -> Result<(), Fault> {
-        let (age, clock) = (self.limits.age, self.view.clock);
-        let is_old = |it: &Entry| age.is_some_and(|age| clock.since(it.ts) > age);
-        // An open file's name has no timestamp.
-        while let Some(at) = self.held.surplus.iter().rposition(|it| it.ts.get() > 0 && is_old(it)) {
-            self.files.remove(&self.held.surplus.remove(at).name)?;
-            self.recount();
+    pub(super) fn expire(&mut self) -> Result<(), Trouble> {
+        let before = expired_before(&self.view, self.limits.age);
+        for spare in self.history.spares.those(|spare| self.has_expired(spare, before)) {
+            self.history.shelf.remove(&spare.name);
+            self.delete_spare(&spare.name)?;
         }
-        while self.delete_oldest(is_old)? {}
-        if self.committed() > self.limits.size {
+        while self.oldest_unneeded().is_some_and(|oldest| oldest.last_ts < before) {
+            self.delete_oldest(Reason::Settings)?;
+        }
+        if self.size_with(0) > self.limits.size {
             self.make_room(u64::MAX)?;
         }
         Ok(())
     }
 
-    /// Whether cursors may need transactions from before the oldest file.
-    pub(super) fn needs_older(&self) -> bool {
-        self.view.keep_from.is_some_and(|ts| ts <= self.status.oldest_ts)
+    fn has_expired(&self, spare: &Spare, before: Timestamp) -> bool {
+        if spare.last_ts == Timestamp::default() {
+            // No transaction was read in it. It is empty, unless somebody has only just begun to copy it.
+            return spare.is_dispensable()
+                && spare.changed_at.is_none_or(|at| self.view.now.since(at) >= COPY_STALL_MAX);
+        }
+        let extent = Extent { first: spare.name.first, last: spare.last, first_ts: None, last_ts: spare.last_ts };
+        let is_stuck = matches!(spare.standing, Standing::Unreadable | Standing::Unsaved);
+        spare.last_ts < before && (spare.is_dispensable() || (is_stuck && is_unneeded(&self.view, extent)))
     }
 
-    pub(super) fn measure(&mut self) -> Result<(), Fault> {
-        let needed = self.held.used.iter().rev().take_while(|it| self.view.keep_from.is_some_and(|ts| it.ts >= ts));
-        self.status.needed_bytes = needed.map(|it| it.size).sum();
-        self.status.limit_bytes = self.limits.size.min(self.bytes().saturating_add(self.files.room()?));
+    fn most_dispensable(&self) -> Option<Name> {
+        let dispensable = self.history.spares.iter().filter(Spare::is_dispensable);
+        dispensable.min_by_key(|spare| spare.last_ts).map(|spare| spare.name)
+    }
+
+    /// The oldest file in use, if it may be deleted.
+    fn oldest_unneeded(&self) -> Option<Extent> {
+        let oldest = self.history.shelf.first().filter(|file| file.is_closed())?;
+        // While the directory is being read, there may be older ones.
+        let is_older = |spare: Spare| spare.standing == Standing::Unjudged && spare.name.first < oldest.name.first;
+        (is_unneeded(&self.view, oldest.extent) && !self.history.spares.iter().any(is_older)).then_some(oldest.extent)
+    }
+
+    pub(super) fn delete_spare(&mut self, name: &Name) -> Result<(), Trouble> {
+        self.files.remove(name)?;
+        self.history.spares.remove(name);
+        Ok(())
+    }
+
+    fn delete_oldest(&mut self, reason: Reason) -> Result<(), Trouble> {
+        let history = &mut self.history;
+        let name = history.shelf[0].name;
+        let extent = history.shelf[0].extent;
+        assert!(is_unneeded(&self.view, extent), "a cursor may need {name}");
+        self.files.remove(&name)?;
+        history.shelf.remove(&name);
+        history.deleted = Some(extent);
+        if history.unconfirmed.is_some_and(|unconfirmed| unconfirmed.through <= extent.last) {
+            history.unconfirmed = None;
+        }
+        if reason == Reason::Settings {
+            history.expired_through = history.expired_through.max(extent.last);
+            return Ok(());
+        }
+        history.lost.insert(extent.first..=extent.last);
+        self.counters.unasked_deletions += 1;
+        if self.view.now >= self.log.shortened_at {
+            self.log.shortened_at = self.view.now.plus(NOTE_EVERY);
+            self.log.notes.push(format!(
+                "its disk is nearly full, so it deletes its oldest files before archive.size or archive.age is reached: \
+                 so far up to number {}. Free the disk, and it fetches them from the others, or lower archive.size",
+                extent.last
+            ));
+        }
         Ok(())
     }
 }

@@ -1,149 +1,176 @@
-//! Appends transactions: the ledger's at the end, and those of peers in a hole.
+//! Writes transactions into files, whatever their source.
 //!
-//! **A lost history.** If a cluster is rolled back, it gives numbers again that the archive has. So every feed and
-//! every patch begins with a transaction that is here already. Histories that have parted never meet again, so one
-//! that is equal vouches for all before it.
+//! **Invariant**: a file's origin names the transaction before it only if both came from the same source.
 
-use super::{Entry, HEAD, PATCH, Store};
-use crate::files::{Fault, Files};
-use crate::format::{self, CHECK_LEN};
-use crate::jobs::Batch;
+use ordain_types::Timestamp;
+
+use super::shelf::{Index, Shelved};
+use super::spares::{Spare, Standing};
+use super::state::{OpenFile, Source, Store, Trouble};
+use crate::batch::{Batch, Record};
+use crate::chain::{Fit, Mark, Origin};
+use crate::files::Files;
+use crate::holdings::Extent;
 use crate::name::{Kind, Name};
+use crate::numbers::Numbers;
 use crate::writer::Writer;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Written {
+    All,
+    NoRoom,
+}
+
 impl<F: Files> Store<F> {
-    pub(super) fn append_new(&mut self, batch: &mut Batch) -> Result<(), Fault> {
-        let end = self.end();
-        let known: Vec<_> = batch.transactions().take_while(|(order, ..)| *order <= end).collect();
-        let mut differs = false;
-        for (order, bytes, _) in known.iter().rev() {
-            match self.transaction(*order)? {
-                Some(own) if own == *bytes => {
-                    (self.held.verified, self.held.is_trusted, self.is_in_doubt) = (*order, true, false);
-                    break;
+    /// Writes those records of a batch that are wanted, and that no file in use has.
+    pub(super) fn write(
+        &mut self,
+        source: Source,
+        batch: &mut Batch,
+        records: &[Record],
+        wanted: &Numbers,
+    ) -> Result<Written, Trouble> {
+        let wanted = wanted.without(self.history.shelf.numbers());
+        let mut next = 0;
+        while let Some(record) = records.get(next) {
+            let Some(range) = wanted.range_of(record.order) else {
+                next += 1;
+                continue;
+            };
+            if self.output(source).file.is_none() {
+                if !self.finds_room(source, record.order)? {
+                    return Ok(Written::NoRoom);
                 }
-                own => differs |= own.is_some(),
+                if next > 0 {
+                    self.output(source).origin.before = Some(batch.mark(&records[next - 1]));
+                }
+                self.open_file(source, batch.mark(record))?;
+            }
+            let end = records.partition_point(|record| record.order <= *range.end());
+            let taken = self.append_to_file(source, &mut batch.bytes[record.span.start..records[end - 1].span.end])?;
+            next = records.partition_point(|other| other.span.start < record.span.start + taken);
+            if next < end {
+                // The file is full, or the next number does not follow its last.
+                self.close_file(source)?;
             }
         }
-        if differs {
-            return self.leave_lost_history();
+        if let Some(last) = records.last() {
+            self.output(source).origin.before = Some(batch.mark(last));
         }
-        let skipped = known.last().map_or(0, |(.., end)| *end);
-        let first = batch.transactions().next().map_or(0, |(order, ..)| order);
-        let has_hole = first > end + 1 && !self.held.is_full;
-        if self.held.fed == 0 || has_hole {
-            self.begin_round();
+        Ok(Written::All)
+    }
+
+    /// Returns how many bytes the open file has taken.
+    fn append_to_file(&mut self, source: Source, records: &mut [u8]) -> Result<usize, Trouble> {
+        // A spare is saved in one piece. If only its beginning were, a failed disk could not lend the rest.
+        let size = if source == Source::Spare { u64::MAX } else { self.file_size() };
+        let history = &mut self.history;
+        let file = history.outputs[source as usize].file.as_mut().expect("the caller has opened it");
+        let writer = &mut file.writer;
+        let taken =
+            writer.append(&mut self.files, records, size, &mut |participant| history.hints.forget(participant))?;
+        if source == Source::Feed {
+            let name = writer.name;
+            let extent =
+                Extent { first: name.first, last: writer.last, first_ts: Some(file.first_ts), last_ts: writer.ts };
+            history.shelf.remove(&name);
+            history.shelf.insert(Shelved::new(name, extent, writer.len.into(), Index::Head));
         }
-        self.held.fed = batch.transactions().last().map_or(self.held.fed, |(order, ..)| order);
-        if !self.held.is_full {
-            self.held.is_full = !self.write(HEAD, &mut batch.bytes[skipped..], true)?;
+        Ok(taken)
+    }
+
+    pub(super) fn new_name(&mut self, first: u64) -> Name {
+        let salt = self.random.u32(..);
+        Name { first, last: 0, ts: Timestamp::default(), instance: self.view.instance, salt, kind: Kind::Open }
+    }
+
+    fn open_file(&mut self, source: Source, first: Mark) -> Result<(), Trouble> {
+        let before = self.output(source).origin.before.filter(|before| before.order + 1 == first.order);
+        if source == Source::Feed && before.is_none() {
+            // A sequence may have begun again while nothing was stored.
+            self.history.hints.clear();
+        }
+        if source == Source::Feed && self.output(source).origin.starts.is_empty() {
+            let mut origin = self.origin_of_file_with(before)?;
+            origin.note_start(first);
+            self.output(source).origin = origin;
+        }
+        // The feed goes back to fill a hole, and a file says nothing of what follows it.
+        let starts = self.output(source).origin.starts.iter().copied().filter(|start| start.order <= first.order);
+        let origin = Origin { before, starts: starts.collect() };
+        let name = self.new_name(first.order);
+        let writer = Writer::create(&mut self.files, name, &origin)?;
+        self.output(source).file = Some(OpenFile { writer, before, first_ts: first.ts, opened_at: self.view.now });
+        Ok(())
+    }
+
+    /// The origin of the file in use that has this transaction, if there is one.
+    fn origin_of_file_with(&mut self, transaction: Option<Mark>) -> Result<Origin, Trouble> {
+        let shelf = &self.history.shelf;
+        let Some(mark) = transaction.filter(|mark| shelf.numbers().contains(mark.order)) else {
+            return Ok(Origin::default());
+        };
+        let name = shelf[shelf.seek(mark.order)].name;
+        Origin::read(&mut self.files, name).map_err(|fault| Trouble::of_read(name, fault))
+    }
+
+    pub(super) fn sync_head(&mut self) -> Result<(), Trouble> {
+        if let Some(head) = &mut self.history.outputs[Source::Feed as usize].file {
+            head.writer.sync(&mut self.files)?;
         }
         Ok(())
     }
 
-    fn leave_lost_history(&mut self) -> Result<(), Fault> {
-        if self.held.verified == 0 && !std::mem::replace(&mut self.is_in_doubt, true) {
-            self.restart_feed(0);
+    /// Closes the file of a source, if one is open, and takes it into use.
+    pub(super) fn close_file(&mut self, source: Source) -> Result<(), Trouble> {
+        let Some(OpenFile { writer, first_ts, .. }) = self.output(source).file.take() else { return Ok(()) };
+        let open_name = writer.name;
+        let closed = writer.close(&mut self.files);
+        if closed.is_err() && source != Source::Feed {
+            self.remove_unfinished(&open_name);
+        }
+        let (name, size) = closed?;
+        let file = Shelved::closed(name, size, first_ts);
+        if source == Source::Feed {
+            self.history.shelf.remove(&open_name);
+            self.history.shelf.insert(file);
             return Ok(());
         }
-        self.is_in_doubt = false;
-        self.set_aside_lost(self.held.verified, u64::MAX)
-    }
 
-    /// Takes the files out of use that have numbers after `sound`, and up to `last`.
-    fn set_aside_lost(&mut self, sound: u64, last: u64) -> Result<(), Fault> {
-        self.close_file(PATCH)?;
-        self.close_file(HEAD)?;
-        let view = self.view;
-        let is_lost =
-            |it: &Entry| it.name.most().min(view.shared_with(it.name.instance)) > sound && it.name.first <= last;
-        let mut lost: Vec<Entry> = self.held.used.extract_if(.., |it| is_lost(it)).collect();
-        if let Some(first) = lost.first().filter(|it| it.name.first <= sound) {
-            self.salvage(*first, sound)?;
-        }
-        lost.extend(self.held.surplus.iter().filter(|it| is_lost(it) && it.name.kind != Kind::Lost));
-        lost.iter().try_for_each(|it| self.files.rename(&it.name, &Name { kind: Kind::Lost, ..it.name }))?;
-        self.notes.push(format!(
-            "it has other transactions than the cluster after number {sound}, so the cluster was rolled back. {} files \
-             now end in .lost: `ordain journal export` shows what they hold. Copy them, since they are deleted first",
-            lost.len()
-        ));
-        (self.is_loaded, self.floor) = (false, 0);
-        Ok(())
-    }
-
-    pub(super) fn append_fetched(&mut self, batch: &mut Batch) -> Result<(), Fault> {
-        let Some((first, bytes, _)) = batch.transactions().next() else { return Ok(()) };
-        match self.transaction(first)? {
-            Some(own) if own != bytes => return self.set_aside_lost(0, first),
-            Some(_) => self.held.round.patched = self.held.round.patched.max(first),
-            None => {}
-        }
-        let known = batch.transactions().take_while(|(order, ..)| *order <= self.held.round.patched);
-        let (known, skipped) = known.fold((0, 0), |(count, _), (.., end)| (count + 1, end));
-        let (count, last) = batch.transactions().skip(known).fold((0, 0), |(count, _), (order, ..)| (count + 1, order));
-        self.held.round.patched = self.held.round.patched.max(last);
-        if self.write(PATCH, &mut batch.bytes[skipped..], true)? {
-            self.status.fetched += count;
-            self.held.round.has_gained |= count > 0;
-        } else {
-            self.end_round(self.needs_older());
-        }
-        Ok(())
-    }
-
-    /// Writes those of some transactions that no file has, each run of them into a file of its own.
-    pub(super) fn append_missing(&mut self, batch: &Batch) -> Result<bool, Fault> {
-        let mut missing = Batch::new(0);
-        batch.transactions().filter(|(order, ..)| !self.has(*order)).for_each(|(_, bytes, _)| missing.push(bytes));
-        let fits = self.write(PATCH, &mut missing.bytes, true)?;
-        self.close_file(PATCH).map(|()| fits)
-    }
-
-    /// Writes records with rising numbers, which no file has. Returns false if there is no room for all.
-    pub(super) fn write(&mut self, which: usize, mut records: &mut [u8], needs_room: bool) -> Result<bool, Fault> {
-        while let Some(next) = records.get(CHECK_LEN..).and_then(format::view) {
-            let first = next.order.get();
-            if self.held.writers[which].is_none() {
-                if needs_room && !self.make_room(first)? {
-                    return Ok(false);
-                }
-                self.open_file(which, first)?;
+        // It stays a spare if it cannot be judged now, or if another source has brought some of its numbers meanwhile.
+        self.history.spares.put(Spare::new(name, size, Standing::Unjudged));
+        if source == Source::Peer {
+            if let Fit::Forked(fork) = self.judge_fetched(name)? {
+                self.refuse_fetch(fork);
+                return self.delete_spare(&name);
             }
-            let (size, hints) = (self.file_size(), &mut self.held.hints);
-            let Some(writer) = &mut self.held.writers[which] else { break };
-            let len = writer.append(&mut self.files, records, size, &mut |id| hints.forget(id))?;
-            let at = self.held.used.partition_point(|it| it.name.first < writer.name.first);
-            self.held.used[at] = Entry { name: writer.name, last: writer.last, ts: writer.ts, size: writer.len.into() };
-            records = &mut records[len..];
-            if !records.is_empty() {
-                self.close_file(which)?;
-            }
-            if needs_room && self.failure.take().is_some() {
-                self.notes.push("it works again".to_owned());
-            }
+            self.counters.fetched_transactions += name.last + 1 - name.first;
         }
-        Ok(true)
-    }
-
-    fn open_file(&mut self, which: usize, first: u64) -> Result<(), Fault> {
-        let (instance, salt) = (self.view.instance, self.random.u32(..));
-        let name = Name { first, last: 0, ts: Default::default(), instance, salt, kind: Kind::Open };
-        self.held.writers[which] = Some(Writer::create(&mut self.files, name, &Default::default())?);
-        self.held.used.insert(self.place_of(first), Entry { name, last: first - 1, ts: name.ts, size: 0 });
-        if which == HEAD {
-            self.held.opened_at = self.view.now;
+        if !self.history.shelf.has_any(&file.numbers()) {
+            self.history.spares.remove(&name);
+            self.shelve(file);
         }
-        self.recount();
         Ok(())
     }
 
-    pub(super) fn close_file(&mut self, which: usize) -> Result<(), Fault> {
-        if let Some(writer) = self.held.writers[which].take() {
-            let at = self.place_of(writer.last);
-            (self.held.used[at].name, self.held.used[at].size) = writer.close(&mut self.files)?;
-            self.recount();
+    /// Takes a file into use that has not come from the feed.
+    pub(super) fn shelve(&mut self, file: Shelved) {
+        self.history.shelf.insert(file);
+        self.revision += 1;
+    }
+
+    /// Deletes the open file of a source. It must not be in use.
+    pub(super) fn discard_file(&mut self, source: Source) {
+        if let Some(file) = self.output(source).file.take() {
+            self.remove_unfinished(&file.writer.name);
         }
-        Ok(())
+    }
+
+    fn remove_unfinished(&mut self, name: &Name) {
+        if self.files.remove(name).is_err() {
+            // Nothing relies on it, so it is deleted when its room is needed.
+            let size = self.files.size(name).unwrap_or(0);
+            self.history.spares.put(Spare::new(*name, size, Standing::Foreign));
+        }
     }
 }

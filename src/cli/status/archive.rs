@@ -5,9 +5,9 @@
 use ordain_stats::archive::Archive;
 use ordain_stats::backlogs::size;
 use ordain_types::majority_of;
-use ordain_wire::archive::Health;
+use ordain_wire::archive::{Custody, Health, Keeping};
 
-use super::condition::is_live;
+use super::condition::{is_live, is_member};
 use super::journal::named;
 use super::report::Report;
 use super::units::long;
@@ -16,22 +16,69 @@ fn archives(servers: &[Report]) -> impl Iterator<Item = (u64, Archive)> + Clone 
     servers.iter().filter(|server| is_live(server)).filter_map(|server| server.id.zip(server.archive))
 }
 
-/// One warning for all archives that have stopped, or for all others.
-fn warning_of(servers: &[Report], is_trouble: bool) -> Option<String> {
-    let all = archives(servers).filter(|(_, it)| it.is_trouble() == is_trouble && it.warning().is_some());
-    let (_, first) = all.clone().next()?;
-    let ids = named(all.filter(|(_, it)| it.health == first.health).map(|(id, _)| id));
-    Some(format!("the archive of {ids} {}", first.warning()?))
+fn ids(servers: &[Report], is_meant: impl Fn(&Archive) -> bool) -> Vec<u64> {
+    archives(servers).filter(|(_, archive)| is_meant(archive)).map(|(id, _)| id).collect()
 }
 
+/// The worst that a member says of all archives together.
+fn custody(servers: &[Report]) -> Custody {
+    let members = servers.iter().filter(|server| is_member(server)).filter_map(|server| server.archive);
+    members.map(|archive| archive.custody).max().unwrap_or_default()
+}
+
+/// Why the archives let no server be stopped, if they do not.
+pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
+    let fetching = ids(servers, |archive| archive.keeping == Keeping::Fetching);
+    let whole = ids(servers, |archive| archive.keeping == Keeping::Whole);
+    match custody(servers) {
+        Custody::Safe => None,
+        // `warning` says what to do.
+        Custody::Lost => Some("a cursor needs transactions that no archive has".to_owned()),
+        _ if !fetching.is_empty() => Some(format!(
+            "the archive of {} is fetching what cursors need: stop and erase no other server until it is done",
+            named(fetching.into_iter())
+        )),
+        Custody::Scarce if whole.len() < majority_of(servers.len()) => {
+            let holders = if whole.is_empty() {
+                "no archive".to_owned()
+            } else {
+                format!("only the archive of {}", named(whole.into_iter()))
+            };
+            Some(format!(
+                "{holders} is known to have all that cursors need: erase no server. Let the cursors catch up, or start, repair \
+                 or enlarge the other archives"
+            ))
+        }
+        Custody::Scarce | Custody::Fetching => {
+            Some("the servers are comparing their archives: wait a moment".to_owned())
+        }
+    }
+}
+
+/// What must be kept of a cluster that is stopped, besides its state.
+pub(crate) fn advice_at_stop(servers: &[Report]) -> Option<String> {
+    let needed = archives(servers).map(|(_, archive)| archive.needed_bytes).max().filter(|bytes| *bytes > 0)?;
+    let whole = ids(servers, |archive| archive.keeping == Keeping::Whole);
+    let holders = if whole.is_empty() { "all servers".to_owned() } else { named(whole.into_iter()) };
+    Some(format!("cursors need {} of the archive: keep archive.dir of {holders} together with the state", size(needed)))
+}
+
+/// One warning: for the archives that have stopped, or else for the others.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
-    let off = || archives(servers).filter(|(_, it)| it.health == Health::Off).map(|(id, _)| id);
-    let is_half_done = off().count() >= majority_of(servers.len()) && off().count() < archives(servers).count();
-    warning_of(servers, true).or_else(|| warning_of(servers, false)).or_else(|| {
-        is_half_done.then(|| {
-            format!("archives keep nothing for cursors until a majority has one: set archive.size at {}", named(off()))
-        })
-    })
+    let warned = archives(servers).filter_map(|(_, archive)| Some((archive, archive.warning()?)));
+    if let Some((worst, text)) = warned.min_by_key(|(archive, _)| !archive.is_trouble()) {
+        let kind = |it: &Archive| (it.health, it.is_trouble(), it.lost > 0, it.unreadable > 0, it.warning().is_some());
+        let alike = ids(servers, |archive| kind(archive) == kind(&worst));
+        return Some(format!("the archive of {} {text}", named(alike.into_iter())));
+    }
+    let off = ids(servers, |archive| archive.health == Health::Off);
+    if off.len() < majority_of(servers.len()) || off.len() == archives(servers).count() {
+        return None;
+    }
+    Some(format!(
+        "archives keep nothing for cursors until a majority has one: set archive.size at {}",
+        named(off.into_iter())
+    ))
 }
 
 /// The cluster's overview: a line for the archive that reaches back furthest, unless all are off.
@@ -41,16 +88,23 @@ pub(super) fn lines(servers: &[Report]) -> String {
     furthest.map(|(id, it)| format!("archive {id}: {}\n", words(&it))).unwrap_or_default()
 }
 
-pub(super) fn words(it: &Archive) -> String {
-    let Some(oldest) = it.oldest.filter(|_| it.health.is_readable()) else {
-        return it.state.to_owned() + if it.health == Health::Working { ", and empty" } else { "" };
+pub(super) fn words(archive: &Archive) -> String {
+    let oldest = match (archive.oldest, archive.health) {
+        (None, Health::Working) => return format!("{}, and empty", archive.state),
+        (None, _) | (_, Health::Off | Health::Waiting) => return archive.state.to_owned(),
+        (Some(oldest), _) => oldest,
     };
-    let (used, limit, reach) = (size(it.bytes), size(it.limit_bytes), long(it.reach_s * 1e3));
-    let mut text = format!("{}; from number {oldest}, {reach} ago; {used} of {limit}", it.state);
-    text.extend((it.needed_bytes > 0).then(|| format!(", {} for cursors", size(it.needed_bytes))));
-    text.extend((it.missing > 0).then(|| format!("; lacks {} transactions", it.missing)));
-    text.extend(
-        (it.damaged > 0).then(|| format!("; found {} damaged files since its start: check the disk", it.damaged)),
-    );
-    text
+    let mut used = format!("{} of {}", size(archive.bytes), size(archive.limit_bytes));
+    if archive.needed_bytes > 0 {
+        used = format!("{used}, {} for cursors", size(archive.needed_bytes));
+    }
+    let reach = format!("from number {oldest}, {} ago", long(archive.reach_s * 1e3));
+    let mut parts = vec![archive.state.to_owned(), reach, used];
+    if archive.missing > 0 {
+        parts.push(format!("lacks {} transactions", archive.missing));
+    }
+    if archive.damaged > 0 {
+        parts.push(format!("found {} damaged files since its start: check the disk", archive.damaged));
+    }
+    parts.join("; ")
 }

@@ -23,7 +23,7 @@ use self::verdict::Verdict;
 use crate::error::{Error, Status};
 use crate::out;
 
-mod archive;
+pub(crate) mod archive;
 mod background;
 pub(super) mod backlogs;
 pub(super) mod collect;
@@ -91,7 +91,8 @@ unknown:
   limits         used and limit of participant_ids and sessions, and of the
                  principal that has the most (principal_ids, principal_sessions)
   safe_to_stop   all servers are members and none is suspected: one may be
-                 stopped, and the others keep ordering
+                 stopped, and the others keep ordering and have what cursors
+                 need
   d_ns           D, the failure timeout; d_parts: both hops, the retransmission
                  timeout (eta_ns, counted twice), the reordering window
                  (omega_ns), the relay delay, and this server's own worst
@@ -129,7 +130,9 @@ unknown:
                  in_force: a majority has one, so backlogs need no quota; bytes
                  of limit_bytes; needed_bytes: for cursors; oldest and synced:
                  order numbers; reach_s: the age of the oldest; missing: numbers
-                 in between; lacks_needed: by a cursor; damaged: files found
+                 in between; lacks_needed: by a cursor; damaged: files found;
+                 has_needed: all that cursors need; unreadable: files; lost:
+                 transactions deleted before size or age was reached
   journal        state: off; synced; rewriting: it has no whole checkpoint yet;
                  stalled: a sync takes over a second; failed: until a restart.
                  survives_power_cut: of all servers, judged by members; durable:

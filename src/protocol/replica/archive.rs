@@ -54,6 +54,12 @@ impl<W: Copy> Replica<W> {
             && self.state.features.of(server).features.has(Features::AFTER_0F955E9)
     }
 
+    /// Whether a process of that server was heard, and the last was of a release without archives.
+    #[must_use]
+    pub fn is_before_archives(&self, server: ServerId) -> bool {
+        !self.state.features.of(server).is_missing() && !self.speaks_of_archives(server)
+    }
+
     /// Whether the ledger has come past all that a predecessor of this process has delivered.
     #[must_use]
     pub fn is_past_predecessor(&self) -> bool {

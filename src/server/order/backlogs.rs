@@ -237,8 +237,10 @@ impl Order {
                 Some(Declined::NoMemory)
             }
             Action::Change(change) => {
-                let declined =
-                    self.replica.change_cursor(now, cursor, change, next.map(|it| self.in_archive(it))).err();
+                let declined = self
+                    .replica
+                    .change_cursor(now, cursor, change, next.map(|(order, ts)| self.in_archive(order, ts)))
+                    .err();
                 declined.filter(|why| *why != Declined::NotRegistered || !pending.is_routine())
             }
             _ => Some(Declined::Unsupported),

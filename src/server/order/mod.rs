@@ -252,7 +252,7 @@ struct Out {
     relays: Box<relay::Relays>,
     anti_replay: AntiReplay<SocketAddr>,
     journal: Option<Link>,
-    /// Both are there if the archive is on.
+    /// The first is there if this server's archive is on, and the second also if only a peer's is.
     feed: Option<Box<archive::feed::Feed>>,
     late: Option<archive::retries::LateRetries>,
     builder: Option<spare_ledger::LedgerBuilder>,
@@ -760,7 +760,7 @@ impl Role for Order {
         };
         let has_backlogs = read > 0 || !self.waiting_reads.is_empty();
         let wake = if has_backlogs && self.serve_backlogs(now) { LocalTime::default() } else { wake };
-        let wake_archive = self.poll_archive(now);
+        let wake_archive = self.poll_archive(now, began.oscillator);
         let wake = wake.min(wake_archive).min(self.poll_clock(began)).min(self.publish_when_due(began, now));
         if self.is_done(now) {
             return self.finish(began, now);

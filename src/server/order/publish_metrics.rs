@@ -10,6 +10,7 @@ use ordain_stats::metrics::{NAME_WORDS, SHARES, State};
 use ordain_stats::outage::Outage;
 use ordain_stats::warnings::RETENTION_LEAST;
 use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Span, Timestamp};
+use ordain_wire::archive::Custody;
 use ordain_wire::ping::Slow;
 
 use super::{Now, Order, Replica, Waiter, wide};
@@ -35,7 +36,7 @@ pub(super) struct Published {
     usage: LocalTime,
     /// The other metrics.
     metrics: LocalTime,
-    /// They say that this server is safe to stop.
+    /// They say that the order can spare any one server.
     is_safe: bool,
 }
 
@@ -80,7 +81,9 @@ impl Order {
         metrics.remembered.set(replica.remembered().get());
         self.published.is_safe = replica.is_safe_to_stop() && self.may_number();
         metrics.unready.set(u64::from(!self.may_number()));
-        metrics.safe_to_stop.set(u64::from(self.published.is_safe));
+        let custody = self.archive_custody();
+        metrics.safe_to_stop.set(u64::from(self.published.is_safe && custody == Custody::Safe));
+        metrics.all_caught_up.set(u64::from(self.published.is_safe && custody != Custody::Fetching));
         metrics.publish_counters(replica.counters());
         let parts = replica.bound_parts();
         metrics.d_ns.set(replica.bound().unwrap_or(parts.d).get());

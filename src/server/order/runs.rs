@@ -86,7 +86,7 @@ fn submit_part(
     {
         std::hint::cold_path();
         if let Some(after) = replica.late_retry_after(&{ *head }) {
-            out.hold_late_retry(slot, &{ *head }, after, waiter);
+            out.hold_late_retry(replica, slot, &{ *head }, after, waiter);
             return 0;
         }
         // Any of the others may be late.

@@ -143,6 +143,12 @@ impl Roles {
         self.order.start_archive(link, buffers);
     }
 
+    /// Whether the archives let any one server be stopped, as far as this one hears.
+    #[must_use]
+    pub fn archives_allow_stop(&self) -> bool {
+        self.order.archive_custody() == ordain_wire::archive::Custody::Safe
+    }
+
     /// The tap, if it has this type.
     pub fn tap<T: Tap>(&mut self) -> Option<&mut T> {
         (self.order.out.tap.as_deref_mut()? as &mut dyn Any).downcast_mut()

@@ -86,7 +86,8 @@ impl Probes {
             turns: order.turns.get(),
             is_stopping: order.state.get() == State::Draining.number(),
             lacks: lacks.into_iter().find_map(|(is, why)| is.then_some(why)),
-            is_safe: is_never_safe || order.safe_to_stop.get() == 1,
+            // Archives that are too small or off are mended by a rolling update, so they must not hold one up.
+            is_safe: is_never_safe || order.all_caught_up.get() == 1,
         }
     }
 

@@ -139,6 +139,11 @@ fn status(metrics: &RoleMetrics, outage: Option<Outage>) -> String {
     }
     match state {
         State::Member if safe == 1 => format!("orders: member of instance {instance}, epoch {epoch}"),
+        State::Member if order.archive_custody.get() != 0 => {
+            format!(
+                "orders: member of instance {instance}, epoch {epoch}; do not stop this server, cursors may need its archive"
+            )
+        }
         State::Member | State::Fenced => {
             format!("orders: member of instance {instance}, epoch {epoch}; do not stop this server, others are missing")
         }

@@ -70,7 +70,8 @@ impl std::fmt::Debug for Archives {
 pub(crate) fn start(roles: &mut Roles, files: Memory, size: u64, random: &mut fastrand::Rng) -> Worker<Memory> {
     let buffers = Buffers { count: [4, 8][random.usize(0..2)], bytes: [4 << 10, 16 << 10][random.usize(0..2)] };
     let limits = Limits { size, age: Some(Span::secs(3_600)) };
-    let (link, worker) = ordain_archive::link(files, limits, random.u64(..), buffers.jobs());
+    let (link, mut worker) = ordain_archive::link(files, limits, random.u64(..), buffers.jobs());
+    worker.set_patience(Span::secs(1));
     roles.start_archive(link, buffers);
     worker
 }

@@ -31,7 +31,8 @@ with_counters! {
         remembered: Gauge, "";
         /// The servers that bootstrap waits for, as a bit mask: bit 0 is server 1.
         awaited: Gauge, "";
-        /// 1 if any one server may be stopped: all are members, hear this one, and have acknowledged what it delivered.
+        /// 1 if any one server may be stopped: all are members, hear this one, and have acknowledged what it delivered,
+        /// and `archive_custody` is 0.
         safe_to_stop: Gauge, "";
         /// 1 while this stopping server stays only because nothing could be ordered without it; 2: it has stopped
         /// together with all others.
@@ -299,8 +300,21 @@ with_counters! {
         archive_reach_ns: Gauge, "ns";
         /// How many transactions the archive lacks between its oldest and its newest.
         archive_missing: Gauge, "";
-        /// 1 if a cursor needs older transactions than any archive has.
+        /// 1 if a cursor needs transactions that no archive has.
         archive_lacks_needed: Gauge, "";
+        /// What this archive has of what cursors need: 0: all; 1: it is fetching some; 2: it cannot get all; 3: no archive has
+        /// all; 4: it is off; 5: unknown.
+        archive_keeping: Gauge, "";
+        /// What cursors need: 0: a majority of the archives has it; 1: one is fetching it; 2: too few have it; 3: none has it.
+        archive_custody: Gauge, "";
+        /// 1 if all servers are members and up to date, and no archive is fetching what cursors need.
+        all_caught_up: Gauge, "";
+        /// Files of the archive that were deleted before `archive.size` or `archive.age` asked for it.
+        archive_deleted_unasked: Counter, "";
+        /// How many transactions of such files the archive has not got back.
+        archive_lost: Gauge, "";
+        /// Files of the archive that cannot be opened.
+        archive_unreadable: Gauge, "";
         /// Transactions that the archive has fetched from other servers.
         archive_fetched: Counter, "";
         /// Damaged files that the archive has found.

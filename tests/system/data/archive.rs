@@ -87,6 +87,75 @@ fn run(cluster: &Cluster, line: &str, status: i32, words: &str) -> String {
     said
 }
 
+/// Restarts a server, whatever that does to the archives.
+fn restart_unchecked(cluster: &mut Cluster, id: u8, settings: &[&str]) {
+    assert!(cluster.terminate(id).success());
+    cluster.spawn(id, settings);
+    wait_status(cluster, id, |it| it["state"] == "member" && it["metrics"]["order"]["all_caught_up"] == 1);
+}
+
+fn wait_check(cluster: &Cluster, status: i32, words: &str) {
+    wait_for(words, || {
+        let output = command(cluster, "status --check --config ordain.toml").output().unwrap();
+        (output.status.code() == Some(status) && text(&output.stdout).contains(words)).then_some(())
+    });
+}
+
+#[test]
+fn the_check_passes_only_while_a_majority_has_what_a_cursor_needs() {
+    let mut cluster = Cluster::start_with(3, &SMALL);
+    expect(&cluster, "add 7", 0, "in memory and in the archives");
+    let mut client = connect(&cluster, "local");
+    let token = client.retry_token().unwrap();
+    let places = send(&mut client, 1..=5 * RETAINED);
+    for id in cluster.ids() {
+        wait_check(&cluster, 0, "any one server may be stopped");
+        cluster.kill(id);
+        fs::remove_dir_all(dir(&cluster, id)).unwrap();
+        cluster.spawn(id, &[]);
+    }
+    wait_archived(&cluster, 3, 5 * RETAINED);
+
+    restart_unchecked(&mut cluster, 1, &[NO_ARCHIVE]);
+    wait_check(&cluster, 0, "any one server may be stopped");
+    restart_unchecked(&mut cluster, 2, &[NO_ARCHIVE]);
+    wait_check(&cluster, 1, "only the archive of server 3 is known to have all that cursors need");
+    // Each new client picks a server, and those without an archive send it on.
+    for (number, place) in (1..=8).zip(&places) {
+        let retried = connect(&cluster, "local").send_with(token, tx_id(number), &[AWAY], &data_of(number, LEN));
+        assert_eq!(retried.unwrap().order, place.order);
+    }
+    assert_brings(&mut subscribe(&cluster), &places);
+    run(&cluster, "stop --all --config ordain.toml", 0, "keep archive.dir of server 3");
+}
+
+#[ignore = "long"]
+#[test]
+fn archives_of_the_last_release_and_of_this_one_fill_each_other_during_an_upgrade() {
+    only(FIFTH, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 3, &SMALL);
+        cluster.ids().for_each(|id| cluster.spawn_by(old(), id, &[]));
+        cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+        expect(&cluster, "add 7", 0, "is registered");
+        let mut client = connect(&cluster, "local");
+        let mut places = Vec::new();
+        for id in cluster.ids() {
+            let last = u64::from(id) * 3 * RETAINED;
+            places.extend(send(&mut client, places.len() as u64 + 1..=last));
+            replace(&mut cluster, id, ordain(), &[]);
+            for wiped in [id, 3] {
+                let fetched = metric(&cluster, wiped, "archive_fetched");
+                wait_archived(&cluster, wiped, last);
+                fs::rename(dir(&cluster, wiped), dir(&cluster, wiped).with_extension(format!("{id}-{fetched}")))
+                    .unwrap();
+                wait_status(&cluster, wiped, |it| it["metrics"]["order"]["archive_fetched"].as_u64() > Some(fetched));
+                wait_archived(&cluster, wiped, last);
+            }
+        }
+        assert_brings(&mut subscribe(&cluster), &places);
+    });
+}
+
 #[ignore = "long"]
 #[test]
 fn a_participant_is_away_for_100_times_memory_while_servers_are_killed_and_an_archive_is_wiped() {
@@ -260,11 +329,13 @@ fn archives_that_come_later_take_what_only_a_backlog_has_and_are_missed_when_the
     wait_status(&cluster, 1, |it| it["archive"]["in_force"] == true);
     places.extend(send(&mut client, 2 * RETAINED + 1..=6 * RETAINED));
 
-    cluster.ids().for_each(|id| replace(&mut cluster, id, ordain(), &[]));
+    replace(&mut cluster, 1, ordain(), &[]);
+    restart_unchecked(&mut cluster, 2, &[]);
+    restart_unchecked(&mut cluster, 3, &[]);
     wait_status(&cluster, 1, |it| it["archive"]["lacks_needed"] == true);
     let mut feed = subscribe(&cluster);
     assert!(feed.next_batch(1, Span::secs(2)).unwrap().is_empty());
-    replace(&mut cluster, 2, ordain(), &["archive.size=64MiB"]);
+    restart_unchecked(&mut cluster, 2, &["archive.size=64MiB"]);
     assert_brings(&mut feed, &places);
 }
 

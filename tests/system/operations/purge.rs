@@ -1,4 +1,4 @@
-//! The package's purge keeps a journal wherever it is, and removes the key and the unit's link.
+//! The package's purge keeps a journal wherever it is, names each archive that it leaves, and removes the key and the unit's link.
 use std::process::Command;
 
 use crate::support::status::text;
@@ -10,6 +10,7 @@ postrm=$(cat systemd/postrm)
 for dir in /etc /run /var/lib; do mount -n -t tmpfs none $dir; done
 disk() { mkdir -p "$1"; mount -n -t tmpfs none "$1"; }
 journal() { mkdir -p "$1/segments"; echo kept >"$1/segments/000000000001.journal"; }
+archive() { mkdir -p "$1"; echo kept >"$1/01-00-00-ab-cd.open"; }
 state=/var/lib/ordain link=/etc/systemd/system/multi-user.target.wants/ordain@1.service
 mkdir -p /etc/ordain $state/state-1 ${link%/*}
 touch /etc/ordain/cluster.key /etc/ordain/ordain.toml $link
@@ -18,7 +19,7 @@ const PURGE: &str = r#"
 sh -c "$postrm" postrm purge
 sh -c "$postrm" postrm purge >/dev/null
 test ! -e $link -a ! -e /etc/ordain/cluster.key
-find /etc /var/lib -name '*.journal' -printf 'left: %p\n'
+find /etc /var/lib \( -name '*.journal' -o -name '*.open' \) -printf 'left: %p\n'
 "#;
 
 #[ignore = "long"]
@@ -37,6 +38,14 @@ fn a_purge_succeeds_and_says_where_the_journal_is_kept() {
         (r#"journal "/var/lib/a 3"; echo 'dir = "/var/lib/a {id}"' >/etc/ordain/ordain.toml"#, Some("/var/lib/a 3")),
         ("journal /var/lib/far; echo dir /var/lib/far >$state/state-1/lineage", Some("/var/lib/far")),
         ("disk $state; touch $state/instance", None),
+        (r#"archive /var/lib/a2; echo 'archive.dir = "/var/lib/a{id}"' >/etc/ordain/ordain.toml"#, Some("/var/lib/a2")),
+        ("disk $state/state-1/archive; archive $state/state-1/archive", Some("/var/lib/ordain/state-1/archive")),
+        (
+            "archive /var/lib/a1; d=/etc/systemd/system/ordain@.service.d; mkdir $d; \
+             echo Environment=ORDAIN_SET_ARCHIVE_DIR=/var/lib/a%i >$d/a.conf",
+            Some("/var/lib/a1"),
+        ),
+        ("archive $state/state-1/archive", None),
         ("", None),
     ] {
         let end = if kept.is_some() { "" } else { "find /var/lib -mindepth 2 -printf 'left: %p\\n'" };

@@ -109,6 +109,7 @@ impl Verdict {
         let denial = absence::denial(servers.iter().filter(|server| server.not_told == Some("no_key")));
         let status = if denial.is_some() { Status::Permission } else { Status::No };
         troubles.extend(backlogs::stopped_replicas(servers));
+        troubles.extend(archive::trouble(servers));
         troubles.extend(denial);
         if !troubles.is_empty() {
             return Self { status, line: format!("orders, but {}", troubles.join("; ")) };

@@ -6,24 +6,24 @@
 
 use ordain_archive::{Batch, Job, Link, Status};
 use ordain_protocol::ledger::{Filling, Ledger};
-use ordain_types::{NodeId, OrderNo, ParticipantSeq};
+use ordain_types::{NodeId, OrderNo};
 use ordain_wire::archive::Health;
-use ordain_wire::records::Lookup;
 
-use super::Buffers;
+use super::buffers::Buffers;
+use super::slot::Position;
 
 const RUNS: usize = 16;
 
 /// A backlog in a report.
-pub(super) fn code(of: Option<NodeId>) -> u64 {
-    of.map_or(0, |id| u64::from(id.get()) + 1)
+pub(super) fn code(participant: Option<NodeId>) -> u64 {
+    participant.map_or(0, |id| u64::from(id.get()) + 1)
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Task {
     backlog: Filling,
     /// The archive's feed, and the number from which it had all.
-    feed: u64,
+    feed_id: u64,
     below: OrderNo,
     /// An archive that has seen so many entries does not delete what it gets.
     seen: u64,
@@ -32,8 +32,33 @@ struct Task {
 }
 
 impl Task {
+    /// Whether the archive has lost nothing since the task began.
     fn holds_for(&self, status: &Status) -> bool {
-        self.feed == status.feed && status.from <= self.below
+        self.feed_id == status.feed_id && status.from <= self.below
+    }
+
+    fn is_backlog_unchanged(&self, ledger: &Ledger) -> bool {
+        (0..).map_while(|index| ledger.filling(index)).any(|filling| filling == Some(self.backlog))
+    }
+
+    /// Fills a batch from a number of the sequence on, and notes where to go on.
+    fn fill(&mut self, batch: &mut Batch, number: u64, ledger: &Ledger) {
+        let mut runs = 0;
+        let mut last_order = 0;
+        let page = ledger.read(Position { participant: self.backlog.of, number }.lookup(), usize::MAX, |bytes| {
+            let order = bytes.first_chunk().map_or(0, |order| u64::from_le_bytes(*order));
+            if order != last_order + 1 {
+                runs += 1;
+            }
+            last_order = order;
+            let is_taken = order < self.below.get() && runs <= RUNS && batch.has_room();
+            if is_taken {
+                batch.push(bytes);
+            }
+            is_taken
+        });
+        batch.id = self.feed_id;
+        self.next = (page.more && last_order < self.below.get()).then_some(page.next);
     }
 }
 
@@ -50,38 +75,45 @@ impl Backfill {
     }
 
     pub(super) fn take_back(&mut self, mut batch: Batch) {
-        self.task.take_if(|_| batch.id == 0);
+        if batch.id == 0 {
+            // Not all of it was stored, so the task begins again.
+            self.task = None;
+        }
         batch.clear();
         self.batch = Some(batch);
     }
 
-    /// The backlog that is done, and its first order number; or zeros.
-    pub(super) fn done(&self, status: &Status) -> (u64, OrderNo) {
-        let done = self.task.filter(|it| it.next.is_none() && self.batch.is_some() && it.holds_for(status));
-        done.map(|it| (code(it.backlog.of), it.backlog.first)).unwrap_or_default()
+    /// The backlog of which the archive has all that comes before its newest hole.
+    pub(super) fn done(&self, status: &Status) -> Option<Filling> {
+        let task = self.task?;
+        (task.next.is_none() && self.batch.is_some() && task.holds_for(status)).then_some(task.backlog)
     }
 
     /// `stranded` is the first backlog whose beginning neither a majority of the archives has, nor this one.
     pub(super) fn poll(&mut self, stranded: Option<Filling>, status: &Status, ledger: &Ledger, link: &mut Link) {
-        let is_unchanged = |it: &Task| (0..).map_while(|at| ledger.filling(at)).any(|now| now == Some(it.backlog));
-        self.task.take_if(|it| !it.holds_for(status) || !is_unchanged(it));
-        let is_free = status.health == Health::Working && status.wanted.is_none() && self.batch.is_some();
-        if let Some(backlog) = stranded.filter(|_| is_free && self.task.is_none()) {
-            let (feed, below, seen) = (status.feed, status.from, ledger.delivered());
-            self.task = Some(Task { backlog, feed, below, seen, next: Some(backlog.seq) });
+        if self.task.is_some_and(|task| !task.holds_for(status) || !task.is_backlog_unchanged(ledger)) {
+            self.task = None;
         }
-        let Some(task) = self.task.as_mut().filter(|it| is_free && status.seen >= it.seen) else { return };
-        let Some((next, mut batch)) = task.next.and_then(|next| Some((next, self.batch.take()?))) else { return };
-        let of = |id| Lookup::Participant(id, ParticipantSeq::new(next));
-        let (mut runs, mut last) = (0, 0);
-        let page = ledger.read(task.backlog.of.map_or(Lookup::Order(OrderNo::new(next)), of), usize::MAX, |bytes| {
-            let order = bytes.first_chunk().map_or(0, |order| u64::from_le_bytes(*order));
-            runs += usize::from(std::mem::replace(&mut last, order) + 1 != order);
-            let is_taken = order < task.below.get() && runs <= RUNS && batch.has_room();
-            is_taken.then(|| batch.push(bytes)).is_some()
-        });
-        task.next = Some(page.next).filter(|_| page.more && last < task.below.get());
-        batch.id = task.feed;
-        link.send(Job::Backfill(batch));
+        if status.health != Health::Working || self.batch.is_none() {
+            return;
+        }
+        // A fetch comes first, since it fills the hole with a few large files.
+        if self.task.is_none() && status.wanted.is_none() {
+            self.task = stranded.map(|backlog| Task {
+                backlog,
+                feed_id: status.feed_id,
+                below: status.from,
+                seen: ledger.delivered(),
+                next: Some(backlog.seq),
+            });
+        }
+        if let Some(task) = &mut self.task
+            && status.seen >= task.seen
+            && let Some(number) = task.next
+            && let Some(mut batch) = self.batch.take()
+        {
+            task.fill(&mut batch, number, ledger);
+            link.send(Job::Backfill(batch));
+        }
     }
 }

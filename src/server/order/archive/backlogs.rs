@@ -11,51 +11,66 @@ use ordain_wire::archive::Health;
 use ordain_wire::command::Declined;
 
 use super::backfill;
+use super::peers::Reliance;
 use crate::order::Order;
 
 /// How often a server asks to drop cursors while the archives are full.
 const FULL_EVERY: Span = Span::millis(250);
 
 impl Order {
-    /// Returns whether a backlog waits for this server's archive to sync.
-    pub(super) fn relieve_backlogs(&mut self, now: Now) -> bool {
-        if self.replica.ledger().backlogs().len() == 0 || self.replica.is_catching_up() {
-            return false;
+    pub(super) fn relieve_backlogs(&mut self, now: Now) {
+        self.archive.is_sync_awaited = false;
+        if !self.may_number() || self.replica.ledger().backlogs().len() == 0 || self.replica.is_catching_up() {
+            return;
         }
-        let _asked_again_in_the_next_poll = self.prepare_for_cursors(now);
-        let (replica, archive) = (&mut self.replica, &mut self.archive);
-        replica.tick(now);
-        let is_full = |it: ordain_wire::archive::Report| it.health == Health::Full;
-        if now.local >= archive.full_noted_at.plus(FULL_EVERY)
-            && archive.peers.of(self.out.me).is_some_and(is_full)
-            && !archive.peers.is_majority(|it| it.health == Health::Working)
-            && archive.peers.is_majority(|it| it.health.is_readable())
-            && replica.ledger().may_drop_from_archive()
-        {
-            archive.full_noted_at = now.local;
-            replica.note_archives(now, Health::Full);
-        }
+        // If it is declined, the next poll asks again.
+        _ = self.prepare_for_cursors(now);
+        self.replica.tick(now);
+        self.note_full_archives(now);
+        self.free_archived(now);
+    }
 
-        let (mut needs_sync, mut at, mut stranded) = (false, 0, None);
-        while let Some(filling) = replica.ledger().filling(at).filter(|_| self.out.feed.is_some()) {
-            at += 1;
-            let Some(it) = filling else { continue };
-            let synced = archive.peers.synced(
-                it.first,
-                (Some(backfill::code(it.of)), it.changed_at),
-                replica.omits(RemovedRule::TrustOneArchive),
-            );
-            if !synced.is_some_and(|last| replica.note_archived(now, it.of, last)) {
-                let own = &archive.status;
-                stranded = stranded.or((synced.is_none() && it.first < own.from).then_some(it));
-                needs_sync |= (own.from <= it.first || stranded == Some(it))
-                    && (own.seen < it.changed_at || !replica.ledger().frees(it.of, own.synced));
+    /// R-DROP: lets the ledger drop cursors while a majority of the archives stores nothing.
+    fn note_full_archives(&mut self, now: Now) {
+        let peers = &self.archive.peers;
+        if now.local >= self.archive.full_noted_at.plus(FULL_EVERY)
+            && self.archive_health(now.local) == Health::Full
+            && !peers.is_majority(|it| it.health == Health::Working)
+            && peers.is_majority(|it| it.health.is_readable())
+            && self.replica.ledger().may_drop_from_archive()
+        {
+            self.archive.full_noted_at = now.local;
+            self.replica.note_archives(now, Health::Full);
+        }
+    }
+
+    /// Frees each filling backlog that a majority has archived. For the others, this archive does its part.
+    fn free_archived(&mut self, now: Now) {
+        let Some(feed) = &mut self.out.feed else { return };
+        let replica = &mut self.replica;
+        let archive = &mut *self.archive;
+        let own = &archive.status;
+        let enough = if replica.omits(RemovedRule::TrustOneArchive) { 1 } else { archive.peers.majority() };
+        let mut stranded = None;
+        for index in 0.. {
+            let Some(filling) = replica.ledger().filling(index) else { break };
+            let Some(backlog) = filling else { continue };
+            let reliance =
+                Reliance { first: backlog.first, backlog: Some(backfill::code(backlog.of)), seen: backlog.changed_at };
+            if let Some(last) = archive.peers.synced(reliance, enough) {
+                let is_in_flight = replica.note_archived(now, backlog.of, last);
+                if is_in_flight {
+                    continue;
+                }
+            } else if backlog.first < own.from && stranded.is_none() {
+                stranded = Some(backlog);
+            }
+            let can_count = own.from <= backlog.first || stranded == Some(backlog);
+            if can_count && (own.seen < backlog.changed_at || !replica.ledger().frees(backlog.of, own.synced)) {
+                archive.is_sync_awaited = true;
             }
         }
-        if let Some(feed) = &mut self.out.feed {
-            archive.backfill.poll(stranded, &archive.status, replica.ledger(), &mut feed.link);
-        }
-        needs_sync
+        archive.backfill.poll(stranded, own, replica.ledger(), &mut feed.link);
     }
 
     /// Puts in force what cursors need. A change that came first would follow the old rules.
@@ -63,27 +78,28 @@ impl Order {
     /// # Errors
     /// [`Declined::NotNow`] until that is done. With a member of an older release, nothing is to be done.
     pub(in crate::order) fn prepare_for_cursors(&mut self, now: Now) -> Result<(), Declined> {
-        let (replica, peers) = (&mut self.replica, &self.archive.peers);
+        let replica = &mut self.replica;
+        let peers = &self.archive.peers;
         let is_wanted = self.out.feed.is_some() || peers.is_any_on() || replica.is_founded_with_archive_format();
         if !replica.ledger().has_archive_format() {
             let required = if is_wanted { replica.require_archive_format(now) } else { Ok(()) };
             return if required == Err(Declined::NotNow) { required } else { Ok(()) };
         }
-        let (has_majority, is_off) =
-            (peers.is_majority(|it| it.health.is_readable()), peers.is_majority(|it| it.health == Health::Off));
-        let news = if replica.ledger().is_archiving() {
-            is_off.then_some(Health::Off)
+        let is_archiving = replica.ledger().is_archiving();
+        let news = if is_archiving && peers.is_majority(|it| it.health == Health::Off) {
+            Health::Off
+        } else if !is_archiving && peers.is_majority(|it| it.health.is_readable()) {
+            Health::Working
         } else {
-            has_majority.then_some(Health::Working)
+            return Ok(());
         };
-        news.map_or(Ok(()), |health| {
-            replica.note_archives(now, health);
-            Err(Declined::NotNow)
-        })
+        replica.note_archives(now, news);
+        Err(Declined::NotNow)
     }
 
     /// What the archives say about a transaction that a client's change leads up to.
-    pub(in crate::order) fn in_archive(&self, (order, ts): (OrderNo, Timestamp)) -> InArchive {
-        InArchive { ts, through: self.archive.peers.synced(order, (None, 0), false) }
+    pub(in crate::order) fn in_archive(&self, order: OrderNo, ts: Timestamp) -> InArchive {
+        let peers = &self.archive.peers;
+        InArchive { ts, through: peers.synced(Reliance { first: order, backlog: None, seen: 0 }, peers.majority()) }
     }
 }

@@ -1,161 +1,125 @@
 //! Lets readers go on where the ledger ends: holds the chunks that the archive's thread has read, and asks for more.
 //!
-//! **When something is gone.** Only if this archive lacks it and is not fetching it. If a cursor needs it, all other
-//! servers must have been asked too. Until then the reader is sent elsewhere.
 //! **Limits**: [`Buffers::count`] chunks. A first read is short, and each read ahead is twice as long.
+//! **Not here**: what a reader is told of a transaction that is not found (`miss`).
 
-use ordain_archive::{Ask, Chunk, Found, Gaps, Job};
+use ordain_archive::holdings::Presence;
+use ordain_archive::{Ask, Asker, Chunk, Job};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::Replica;
-use ordain_types::{LocalTime, NodeId, OrderNo, Span, TxId};
-use ordain_wire::archive::Health;
+use ordain_types::{LocalTime, OrderNo, TxId};
 use ordain_wire::records::{Lookup, Page};
-use ordain_wire::transaction::len_of;
 
-use super::Buffers;
+use super::buffers::Buffers;
 use super::feed::Feed;
-use super::peers::Peers;
+use super::miss::{Lack, Miss, Suspicion, Suspicions, judge_miss};
+use super::peers::Access;
+use super::slot::{Position, Purpose, Slot};
 use crate::order::Waiter;
 
 const FIRST_READ: usize = 16 << 10;
-/// A chunk that is being read covers at least about so many transactions.
-const NEAR: u64 = 8;
 /// How many chunks are read ahead of a reader.
 const AHEAD: usize = 2;
-/// What an archive lacks may change, so that counts only for so long after its first use.
-const LACK_LASTS: Span = Span::millis(20);
-/// A chunk waits so long for the reader that has asked for it.
-const RESERVED: Span = Span::millis(200);
 
 /// Why there is no page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unread {
     /// The archive's thread is asked.
     Pending,
-    /// Another server may have what this one cannot give.
+    /// This server cannot tell now. Another may.
     Elsewhere,
 }
 
-#[derive(Debug)]
-struct Slot {
-    /// `None` while the thread has it.
-    chunk: Option<Box<Chunk>>,
-    ask: Option<Ask>,
-    is_sent: bool,
-    /// The ledger's oldest record when it was sent.
-    retained_from: OrderNo,
-    /// When it came, and when it was first and last used.
-    came: LocalTime,
-    used: Option<(LocalTime, LocalTime)>,
-    is_ahead: bool,
-    /// Where the last page has ended: the number, and its offset.
-    at: (u64, usize),
+/// What the search for an id has shown.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Search<'a> {
+    /// Its encoded transaction.
+    Found(&'a [u8]),
+    /// No transaction up to this number has it.
+    Absent { through: OrderNo },
+    /// Transactions that may have had it are gone.
+    Gone,
 }
 
-impl Slot {
-    fn is_loading(&self) -> bool {
-        self.ask.is_some() && (self.chunk.is_none() || !self.is_sent)
-    }
-
-    /// What has come for a sequence.
-    fn loaded(&self, of: Option<NodeId>) -> Option<(&Chunk, Found)> {
-        let chunk = self.chunk.as_deref().filter(|_| self.is_sent)?;
-        (sequence(self.ask?.lookup)?.0 == of).then_some((chunk, chunk.found?))
-    }
-
-    /// Whether the archive had been given all that the ledger had dropped.
-    fn is_up_to_date(&self, found: Found) -> bool {
-        found.through.next() >= self.retained_from
-    }
-
-    fn is_spent(&self) -> bool {
-        let is_read = |it: Found| self.used.is_some() && self.at.0 >= it.next;
-        self.chunk
-            .as_ref()
-            .is_some_and(|chunk| self.ask.is_none() || (self.is_sent && chunk.found.is_some_and(is_read)))
-    }
-}
-
-/// Whose sequence a lookup reads, and from which number.
-fn sequence(lookup: Lookup) -> Option<(Option<NodeId>, u64)> {
-    match lookup {
-        Lookup::Tx(_) => None,
-        Lookup::Participant(id, seq) => Some((Some(id), seq.get().max(1))),
-        Lookup::Order(order) => Some((None, order.get().max(1))),
-    }
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counters {
+    /// The reads of the thread.
+    pub(super) reads: u64,
+    /// Those that had to wait for a chunk, or were sent elsewhere.
+    pub(super) refused_reads: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     slots: Vec<Slot>,
-    bytes: usize,
-    has_asks: bool,
+    chunk_bytes: usize,
+    has_queued_reads: bool,
     pub(crate) now: LocalTime,
-    health: Health,
-    /// Whether the archives of a majority, and of any peer, can be read.
-    is_majority_readable: bool,
-    is_any_readable: bool,
-    /// No peer has synced more than this archive.
-    has_newest: bool,
+    access: Access,
+    suspicions: Suspicions,
     may_renumber: bool,
     ids_forgotten: u64,
-    /// The reads of the thread, and those that had to wait for a chunk or were sent elsewhere.
-    pub(super) counts: [u64; 2],
+    pub(super) counters: Counters,
 }
 
 impl Cache {
-    pub(super) fn new(Buffers { count, bytes }: Buffers) -> Self {
-        let slot = |_| {
-            let (ask, is_sent, retained_from, came, used, is_ahead, at) = Default::default();
-            Slot { chunk: Some(Chunk::new(bytes)), ask, is_sent, retained_from, came, used, is_ahead, at }
-        };
-        Self { slots: (0..count).map(slot).collect(), bytes, health: Health::Waiting, ..Self::default() }
+    pub(super) fn new(buffers: Buffers) -> Self {
+        let slots = (0..buffers.count).map(|_| Slot::new(buffers.bytes)).collect();
+        Self { slots, chunk_bytes: buffers.bytes, access: Access::NotHere, ..Self::default() }
     }
 
-    pub(super) fn note(&mut self, health: Health, peers: &Peers, replica: &Replica<Waiter>) {
-        (self.health, self.may_renumber) = (health, replica.may_renumber());
-        self.is_majority_readable = peers.is_majority(|it| it.health.is_readable());
-        self.has_newest = peers.has_newest();
-        self.is_any_readable = !peers.readable().is_empty();
-        if std::mem::replace(&mut self.ids_forgotten, replica.counters().ids_forgotten) != self.ids_forgotten {
+    pub(super) fn note(&mut self, access: Access, replica: &Replica<Waiter>) {
+        self.access = access;
+        self.may_renumber = replica.may_renumber();
+        if self.ids_forgotten != replica.counters().ids_forgotten {
+            // A participant that was forgotten gets its numbers again.
+            self.ids_forgotten = replica.counters().ids_forgotten;
             self.clear();
         }
     }
 
     pub(super) fn clear(&mut self) {
-        self.slots.iter_mut().for_each(|slot| slot.ask = None);
+        self.slots.iter_mut().for_each(Slot::forget);
+    }
+
+    /// The ledger was replaced, and counts its entries anew.
+    pub(super) fn forget_ledger(&mut self) {
+        self.clear();
+        self.suspicions = Suspicions::default();
     }
 
     #[inline]
-    pub(super) const fn has_asks(&self) -> bool {
-        self.has_asks
+    pub(super) const fn has_queued_reads(&self) -> bool {
+        self.has_queued_reads
     }
 
-    pub(super) fn send_asks(&mut self, feed: &mut Feed, ledger: &Ledger) {
-        for (at, slot) in self.slots.iter_mut().enumerate().filter(|(_, slot)| self.has_asks && !slot.is_sent) {
-            let Some((ask, mut chunk)) = slot.ask.and_then(|ask| Some((ask, slot.chunk.take()?))) else { continue };
-            (chunk.ask, chunk.slot, slot.is_sent, slot.retained_from) = (ask, at, true, ledger.retained_from());
-            feed.flush();
-            feed.link.send(Job::Read(chunk));
-            self.counts[0] += 1;
+    pub(super) fn send_reads(&mut self, feed: &mut Feed, ledger: &Ledger) {
+        if !self.has_queued_reads {
+            return;
         }
-        self.has_asks = false;
+        self.has_queued_reads = false;
+        // The archive can tell what it lacks only of what it has been given.
+        feed.flush();
+        for (index, slot) in self.slots.iter_mut().enumerate() {
+            if let Some(mut chunk) = slot.take_queued(ledger) {
+                chunk.slot = index;
+                feed.link.send(Job::Read(chunk));
+                self.counters.reads += 1;
+            }
+        }
     }
 
     pub(super) fn take_back(&mut self, chunk: Box<Chunk>, now: LocalTime) {
-        let slot = &mut self.slots[chunk.slot];
-        (slot.came, slot.at) = (now, (chunk.found.map_or(0, |it| it.from), 0));
-        slot.chunk = Some(chunk);
+        self.slots[chunk.slot].take_back(chunk, now);
     }
 
     /// Whether only an archive can have the first transaction of a lookup.
     #[inline]
     pub(crate) fn is_concerned(&self, ledger: &Ledger, lookup: Lookup) -> bool {
-        (self.health != Health::Off || self.is_any_readable || ledger.has_archive_format())
-            && ledger.is_past_retention(lookup)
+        (self.access != Access::AllOff || ledger.has_archive_format()) && ledger.is_past_retention(lookup)
     }
 
-    /// Like [`Ledger::read`], but goes on into the archive.
+    /// Like [`Ledger::read`], but goes on into the archive. What the page skips is gone.
     pub(crate) fn read(
         &mut self,
         ledger: &Ledger,
@@ -164,173 +128,200 @@ impl Cache {
         mut each: impl FnMut(&[u8]) -> bool,
     ) -> Result<Page, Unread> {
         if self.is_concerned(ledger, lookup)
-            && let Some(page) = self.read_archived(ledger, lookup, (most, true), &mut each)?
+            && let Some(page) = self.read_for_client(ledger, lookup, most, &mut each)?
         {
             return Ok(page);
         }
         Ok(ledger.read(lookup, most, each))
     }
 
-    /// `None` if the archive has nothing that comes before what the ledger has. A reader that `is_client` takes what a
-    /// page skips for gone.
-    pub(crate) fn read_archived(
+    /// The same for another archive. What the page skips is only lacking here.
+    pub(super) fn read_for_peer(
+        &mut self,
+        ledger: &Ledger,
+        number: u64,
+        most: usize,
+        each: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Result<Page, Unread> {
+        let position = Position { participant: None, number: number.max(1) };
+        if ledger.is_past_retention(position.lookup())
+            && let Some(page) = self.read_archived(ledger, position, Asker::Peer, most, each)?
+        {
+            return Ok(page);
+        }
+        Ok(ledger.read(position.lookup(), most, each))
+    }
+
+    /// `None` if the ledger has the answer.
+    fn read_for_client(
         &mut self,
         ledger: &Ledger,
         lookup: Lookup,
-        (most, is_client): (usize, bool),
+        most: usize,
         each: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<Option<Page>, Unread> {
-        let Some((of, asked)) = sequence(lookup) else { return self.read_tx(lookup, each) };
-        let in_ledger = || ledger.read(lookup, 1, |_| false).from;
-        if !self.health.is_readable() {
-            let is_needed = ledger.is_needed(of, in_ledger() - 1);
-            let may_come = is_needed || self.is_majority_readable || self.health == Health::Waiting;
-            return if may_come || !is_client { Err(self.elsewhere()) } else { Ok(None) };
+        if let Some(position) = Position::of(lookup) {
+            let is_needed = ledger.is_needed(position.participant, position.number);
+            let asker = if is_needed { Asker::Cursor } else { Asker::Reader };
+            return self.read_archived(ledger, position, asker, most, each);
         }
-        let has = |slot: &Slot| slot.loaded(of).is_some_and(|(_, it)| (it.from..it.next).contains(&asked));
-        let at = match self.slots.iter().position(has) {
-            Some(at) => at,
-            None => self.answer_to(self.ask_for(ledger, lookup.at(asked), FIRST_READ))?,
+        if let Lookup::Tx(tx) = lookup
+            && let Search::Found(transaction) = self.find(tx, None)?
+        {
+            let is_taken = each(transaction);
+            return Ok(Some(Page { more: !is_taken, ..Page::default() }));
+        }
+        Ok(None)
+    }
+
+    /// `None` if all before the ledger is gone.
+    fn read_archived(
+        &mut self,
+        ledger: &Ledger,
+        position: Position,
+        asker: Asker,
+        most: usize,
+        each: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Result<Option<Page>, Unread> {
+        let Position { participant, number: asked } = position;
+        match self.access {
+            Access::Here => {}
+            // What a cursor needs comes back when the archives are turned on again.
+            Access::AllOff if !ledger.is_needed(participant, position.first_in(ledger) - 1) => return Ok(None),
+            Access::AllOff | Access::NotHere => return Err(self.elsewhere()),
+        }
+        let index = match self.slots.iter().position(|slot| slot.has(position)) {
+            Some(index) => index,
+            None => self.answer_to(self.ask_for(position, asker, FIRST_READ))?,
         };
-        let (slot, end) = (&self.slots[at], ledger.last_of(of) + 1);
-        let Some((_, found)) = slot.loaded(of) else { return Err(self.elsewhere()) };
-        if !(found.from..found.next).contains(&asked) {
-            let (own, kept) = (if found.from < found.next { found.from } else { end }, in_ledger());
-            let needed = ledger.slowest(of).map_or(u64::MAX, |it| it.acked.get() + 1);
-            if is_client && asked < needed && needed < own.min(kept) && found.gaps > Gaps::Filling {
-                // Whether that is gone too takes more to tell.
-                return Ok(Some(Page { more: true, gone_below: true, from: needed, next: needed }));
-            }
-            let least = if needed < own.min(kept) { Gaps::Final } else { Gaps::Left };
-            let may_be_newer = found.is_full && found.from == found.next && !self.has_newest;
-            let may_be_older = found.keep_from.is_none_or(|ts| Some(ts) > ledger.keep_from());
-            let gaps = if may_be_newer || may_be_older { found.gaps.min(Gaps::Left) } else { found.gaps };
-            if !slot.is_up_to_date(found) || (is_client && gaps < least) {
-                return Err(self.elsewhere());
-            } else if kept <= own {
-                return Ok(None);
+        let mut from = asked;
+        if !self.slots[index].has(position) {
+            let lack = self.lack(ledger, position, index);
+            match judge_miss(lack) {
+                Miss::AskElsewhere => return Err(self.elsewhere()),
+                Miss::GoneBefore(next) => return Ok(Some(Page { more: true, gone_below: true, from: next, next })),
+                Miss::ReadFromLedger => return Ok(None),
+                Miss::ReadFromChunk => from = lack.resumes,
             }
         }
-        let from = asked.max(found.from);
-        let next = self.serve(at, from..end.min(from.saturating_add(most.max(1) as u64)), each);
-        self.read_ahead(ledger, at, lookup);
+        let end = ledger.last_of(participant) + 1;
+        let slot = &mut self.slots[index];
+        slot.note_use(self.now);
+        let next = slot.serve(from..end.min(from.saturating_add(most.max(1) as u64)), each);
+        self.read_ahead(ledger, index, position, asker);
         Ok(Some(Page { more: next < end, gone_below: from > asked, from, next }))
     }
 
-    fn read_tx(&mut self, lookup: Lookup, each: &mut dyn FnMut(&[u8]) -> bool) -> Result<Option<Page>, Unread> {
-        let Lookup::Tx(tx) = lookup else { return Ok(None) };
-        Ok(self
-            .find(tx, None)?
-            .and_then(|(bytes, _)| (!bytes.is_empty()).then(|| Page { more: !each(bytes), ..Page::default() })))
+    /// Gathers what is known of a number that the read in a slot has not found.
+    fn lack(&mut self, ledger: &Ledger, position: Position, index: usize) -> Lack {
+        let Position { participant, number: asked } = position;
+        let slot = &self.slots[index];
+        let Chunk { found, ask, .. } = slot.loaded().expect("it has answered");
+        // The read says nothing of what has left the ledger since.
+        let resumes = if found.from > asked { found.from.min(slot.in_ledger) } else { slot.in_ledger };
+        let mut presence = found.presence;
+        if ask.asker == Asker::Cursor && presence == Presence::Gone {
+            let suspected_at =
+                self.suspicions.note(Suspicion { participant, before: resumes, delivered: ledger.delivered() });
+            if found.peers_seen < suspected_at {
+                presence = Presence::Unknown;
+            }
+        }
+        Lack {
+            asked,
+            presence,
+            resumes,
+            in_chunk: (found.from < found.next).then_some(found.from),
+            in_ledger: position.first_in(ledger),
+            needed_from: ledger.slowest(participant).map(|cursor| cursor.acked.get() + 1),
+        }
     }
 
-    /// The transaction with this id, or no bytes if the archive has none. `None` if no server is likely to know.
-    pub(super) fn find(&mut self, tx: TxId, after: Option<OrderNo>) -> Result<Option<(&[u8], Found)>, Unread> {
-        if !self.health.is_readable() {
-            let may_come = self.is_majority_readable || self.health == Health::Waiting;
-            return if may_come { Err(self.elsewhere()) } else { Ok(None) };
+    /// Looks for the first place of an id after a number, or else for its last.
+    pub(super) fn find(&mut self, tx: TxId, after: Option<OrderNo>) -> Result<Search<'_>, Unread> {
+        match self.access {
+            Access::Here => {}
+            Access::NotHere => return Err(self.elsewhere()),
+            Access::AllOff => return Ok(Search::Gone),
         }
-        let at = self.answer_to(Ask { lookup: Lookup::Tx(tx), after, bytes: 0, stops_at_holes: false })?;
-        let slot = &self.slots[at];
-        let is_sure = |chunk: &Chunk, it: Found| {
-            (!chunk.bytes.is_empty() && (after.is_none() || it.is_whole))
-                || (slot.is_up_to_date(it) && (it.gaps > Gaps::Filling || (after.is_some() && it.is_whole)))
-        };
-        if !slot.chunk.as_deref().is_some_and(|chunk| chunk.found.is_some_and(|it| is_sure(chunk, it))) {
-            return Err(self.elsewhere());
+        let index = self.answer_to(Ask { after, ..Ask::new(Lookup::Tx(tx), Asker::Reader, 0) })?;
+        let chunk = self.slots[index].loaded().expect("it has answered");
+        match chunk.found.presence {
+            Presence::Held if chunk.bytes.is_empty() => Ok(Search::Absent { through: chunk.found.through }),
+            Presence::Held => Ok(Search::Found(&chunk.bytes)),
+            Presence::Gone => Ok(Search::Gone),
+            Presence::Unknown => {
+                self.counters.refused_reads += 1;
+                Err(Unread::Elsewhere)
+            }
         }
-        Ok(self.slots[at].chunk.as_deref().and_then(|chunk| Some((&chunk.bytes[..], chunk.found?))))
     }
 
     /// Lets the next [`Self::find`] look again.
     pub(super) fn forget(&mut self, tx: TxId) {
-        self.slots.iter_mut().for_each(|slot| _ = slot.ask.take_if(|ask| ask.lookup == Lookup::Tx(tx)));
+        for slot in &mut self.slots {
+            if slot.ask().is_some_and(|ask| ask.lookup == Lookup::Tx(tx)) {
+                slot.forget();
+            }
+        }
     }
 
-    fn elsewhere(&mut self) -> Unread {
-        self.counts[1] += 1;
+    const fn elsewhere(&mut self) -> Unread {
+        self.counters.refused_reads += 1;
         Unread::Elsewhere
     }
 
-    fn ask_for(&self, ledger: &Ledger, lookup: Lookup, bytes: usize) -> Ask {
+    fn ask_for(&self, position: Position, asker: Asker, bytes: usize) -> Ask {
         // A participant with a cursor is never forgotten.
-        let is_needed = sequence(lookup).is_some_and(|(of, number)| ledger.is_needed(of, number));
-        Ask { lookup, after: None, bytes: bytes.min(self.bytes), stops_at_holes: self.may_renumber && !is_needed }
+        let stops_at_holes = self.may_renumber && asker == Asker::Reader;
+        Ask { stops_at_holes, ..Ask::new(position.lookup(), asker, bytes.min(self.chunk_bytes)) }
     }
 
     /// The slot with the thread's answer, which is asked for if there is none.
     fn answer_to(&mut self, ask: Ask) -> Result<usize, Unread> {
-        let (now, wanted) = (self.now, sequence(ask.lookup));
-        for (at, slot) in self.slots.iter_mut().enumerate() {
-            let Some(own) = slot.ask else { continue };
-            let is_same = (own.lookup, own.after) == (ask.lookup, ask.after);
-            let is_near =
-                |(own, wanted): ((_, u64), (_, u64))| own.0 == wanted.0 && wanted.1.wrapping_sub(own.1) < NEAR;
-            if slot.is_loading() && (is_same || sequence(own.lookup).zip(wanted).is_some_and(is_near)) {
-                slot.is_ahead = false;
-                return Err(Unread::Pending);
+        for (index, slot) in self.slots.iter_mut().enumerate() {
+            if slot.loaded().is_some() && slot.is_for(ask) {
+                if slot.is_fresh(self.now) {
+                    slot.note_use(self.now);
+                    return Ok(index);
+                }
+                slot.forget();
             }
-            if is_same
-                && now.since(slot.used.map_or(slot.came, |(first, _)| first))
-                    < slot.used.map_or(RESERVED, |_| LACK_LASTS)
-            {
-                slot.used.get_or_insert((now, now));
-                return Ok(at);
-            }
-            slot.ask.take_if(|_| is_same);
         }
-        self.ask(ask, false);
+        match self.slots.iter_mut().find(|slot| slot.will_answer(ask)) {
+            Some(slot) => slot.purpose = Purpose::Awaited,
+            None => self.queue_read(ask, Purpose::Awaited),
+        }
         Err(Unread::Pending)
     }
 
-    /// A read ahead takes no chunk that a reader may still want.
-    fn ask(&mut self, ask: Ask, is_ahead: bool) {
-        let last_use = |slot: &Slot| slot.used.map_or(slot.came, |(_, last)| last);
-        let is_idle = |slot: &Slot| self.now.since(last_use(slot)) >= RESERVED;
-        let may_go =
-            |slot: &Slot| slot.is_spent() || is_idle(slot) || (!is_ahead && (slot.used.is_some() || slot.is_ahead));
-        let free = self.slots.iter().enumerate().filter(|(_, it)| it.chunk.is_some() && !it.is_loading() && may_go(it));
-        let Some((at, _)) = free.min_by_key(|(_, it)| (it.ask.is_some(), !it.is_spent(), last_use(it))) else {
-            self.counts[1] += u64::from(!is_ahead);
-            return;
-        };
-        let slot = &mut self.slots[at];
-        (slot.ask, slot.is_sent, slot.used, slot.is_ahead, self.has_asks) = (Some(ask), false, None, is_ahead, true);
-    }
-
-    /// Passes on the transactions with these numbers, as far as the chunk has them. Returns the number after the last.
-    fn serve(&mut self, at: usize, numbers: std::ops::Range<u64>, each: &mut dyn FnMut(&[u8]) -> bool) -> u64 {
-        let Slot { chunk: Some(chunk), used, at: (number, offset), .. } = &mut self.slots[at] else {
-            return numbers.start;
-        };
-        *used = Some((used.map_or(self.now, |(first, _)| first), self.now));
-        if *number > numbers.start {
-            (*number, *offset) = (chunk.found.map_or(0, |it| it.from), 0);
+    fn queue_read(&mut self, ask: Ask, purpose: Purpose) {
+        let reusable = self.slots.iter_mut().filter_map(|slot| Some((slot.cost_of_reuse(purpose, self.now)?, slot)));
+        if let Some((_, slot)) = reusable.min_by_key(|(cost, _)| *cost) {
+            slot.begin_read(ask, purpose);
+            self.has_queued_reads = true;
+        } else if purpose == Purpose::Awaited {
+            self.counters.refused_reads += 1;
         }
-        while *number < numbers.end
-            && let Some(head) = chunk.bytes[*offset..].first_chunk()
-            && let bytes = &chunk.bytes[*offset..][..len_of(head)]
-            && (*number < numbers.start || each(bytes))
-        {
-            (*number, *offset) = (*number + 1, *offset + bytes.len());
-        }
-        (*number).max(numbers.start)
     }
 
     /// Once a reader is past the middle of a chunk that it has asked for, it is likely to go on.
-    fn read_ahead(&mut self, ledger: &Ledger, mut at: usize, lookup: Lookup) {
-        let (slot, Some((of, _))) = (&self.slots[at], sequence(lookup)) else { return };
-        if !slot.is_ahead && slot.loaded(of).is_some_and(|(chunk, _)| slot.at.1 <= chunk.bytes.len() / 2) {
+    fn read_ahead(&mut self, ledger: &Ledger, mut index: usize, position: Position, asker: Asker) {
+        if self.slots[index].purpose == Purpose::Awaited && !self.slots[index].is_half_read() {
             return;
         }
         for _ in 0..AHEAD {
-            let Some((chunk, found)) = self.slots[at].loaded(of).filter(|(_, it)| it.from < it.next) else { return };
-            let (next, bytes) = (lookup.at(found.next), 2 * chunk.ask.bytes);
-            match self.slots.iter().position(|slot| slot.ask.is_some_and(|ask| ask.lookup == next)) {
-                Some(following) => at = following,
-                None if ledger.is_past_retention(next) => return self.ask(self.ask_for(ledger, next, bytes), true),
-                None => return,
+            let Some(chunk) = self.slots[index].loaded().filter(|chunk| !chunk.bytes.is_empty()) else { return };
+            let next = Position { number: chunk.found.next, ..position };
+            let is_next = |slot: &Slot| slot.ask().is_some_and(|ask| ask.lookup == next.lookup());
+            if let Some(following) = self.slots.iter().position(is_next) {
+                index = following;
+                continue;
             }
+            if ledger.is_past_retention(next.lookup()) {
+                self.queue_read(self.ask_for(next, asker, 2 * chunk.ask.bytes), Purpose::Ahead);
+            }
+            return;
         }
     }
 }

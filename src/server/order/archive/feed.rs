@@ -8,7 +8,7 @@ use ordain_protocol::ledger::Ledger;
 use ordain_types::{LocalTime, OrderNo, Span};
 use ordain_wire::transaction::TRANSACTION_MAX;
 
-use super::Buffers;
+use super::buffers::Buffers;
 
 /// How many transactions it takes after a run of entries, and once more in a turn.
 const AFTER_RUN: u64 = 128;
@@ -21,12 +21,12 @@ pub(crate) struct Feed {
     pub(super) link: Link,
     /// The last is being filled.
     free: Vec<Batch>,
-    /// The [`Status::feed`] that it follows; 0 while it is paused.
+    /// The [`Status::feed_id`] that it follows; 0 while it is paused.
     id: u64,
     /// The next number to pass on.
     next: u64,
     /// No status has come that knows of this feed.
-    exchanges_due: u8,
+    is_new: bool,
     flush_at: Option<LocalTime>,
     encoded: [u8; TRANSACTION_MAX],
 }
@@ -39,28 +39,33 @@ impl Feed {
             free,
             id: 0,
             next: u64::MAX,
-            exchanges_due: 1,
+            is_new: true,
             flush_at: None,
             encoded: [0; TRANSACTION_MAX],
         })
     }
 
     pub(super) fn pause(&mut self) {
+        self.restart(0, u64::MAX);
+    }
+
+    fn restart(&mut self, id: u64, next: u64) {
         self.flush();
-        (self.id, self.next, self.exchanges_due) = (0, u64::MAX, 1);
+        self.id = id;
+        self.next = next;
+        self.is_new = true;
     }
 
     pub(super) fn follow_status(&mut self, status: &Status, ledger: &Ledger) {
-        self.exchanges_due = self.exchanges_due.saturating_sub(1);
-        if status.feed != self.id && status.health.is_readable() {
-            self.flush();
-            (self.id, self.next, self.exchanges_due) =
-                (status.feed, status.resume.min(ledger.last_order()).get().max(1), 1);
+        self.is_new = false;
+        if status.feed_id != self.id && status.is_readable {
+            // If the archive is ahead, it still gets one transaction to compare its files with.
+            self.restart(status.feed_id, status.resume.min(ledger.last_order()).get().max(1));
         }
     }
 
     pub(super) const fn is_new(&self) -> bool {
-        self.exchanges_due > 0
+        self.is_new
     }
 
     pub(super) const fn has_passed(&self, order: u64) -> bool {
@@ -73,7 +78,8 @@ impl Feed {
 
     /// Whether the disk is so slow that half of what is retained waits for it.
     pub(super) fn is_behind(&self, ledger: &Ledger) -> bool {
-        let (first, last) = (ledger.retained_from().get(), ledger.last_order().get());
+        let first = ledger.retained_from().get();
+        let last = ledger.last_order().get();
         first > 1 && self.next < first.midpoint(last) && self.free.is_empty()
     }
 
@@ -87,13 +93,13 @@ impl Feed {
     #[inline(never)]
     fn take(&mut self, ledger: &Ledger, most: u64) {
         if self.next < ledger.retained_from().get() {
+            // A batch has consecutive numbers.
             self.flush();
             self.next = ledger.retained_from().get();
         }
         for _ in 0..most {
-            let (Some(record), Some(batch)) = (ledger.record(OrderNo::new(self.next)), self.free.last_mut()) else {
-                return;
-            };
+            let Some(record) = ledger.record(OrderNo::new(self.next)) else { return };
+            let Some(batch) = self.free.last_mut() else { return };
             batch.push(record.encode(&mut self.encoded));
             self.next += 1;
             if !batch.has_room() {
@@ -107,10 +113,11 @@ impl Feed {
         if self.id != 0 {
             self.take(ledger, IN_TURN);
         }
-        if self.free.last().is_some_and(|batch| !batch.is_empty())
-            && now >= *self.flush_at.get_or_insert(now.plus(GATHER))
-        {
-            self.flush();
+        if self.free.last().is_some_and(|batch| !batch.is_empty()) {
+            let flush_at = *self.flush_at.get_or_insert(now.plus(GATHER));
+            if now >= flush_at {
+                self.flush();
+            }
         }
         let can_go_on = self.next <= ledger.last_order().get() && !self.free.is_empty();
         if can_go_on { LocalTime::default() } else { self.flush_at.unwrap_or(LocalTime::NEVER) }
@@ -118,7 +125,8 @@ impl Feed {
 
     pub(super) fn flush(&mut self) {
         if let Some(mut batch) = self.free.pop_if(|batch| !batch.is_empty()) {
-            (batch.id, self.flush_at) = (self.id, None);
+            batch.id = self.id;
+            self.flush_at = None;
             self.link.send(Job::Append(batch));
         }
     }

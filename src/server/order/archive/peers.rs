@@ -1,51 +1,98 @@
 //! What all archives have last reported, this server's included, and what follows for a majority of them.
 
-use ordain_types::{LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
-use ordain_wire::archive::{Health, Report};
+use ordain_archive::{Claim, PeerArchive};
+use ordain_types::{Incarnation, LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
+use ordain_wire::archive::{Custody, Health, Holding, Keeping, Report};
 
 /// An older report does not count.
 const CURRENT: Span = Span::secs(1);
 
+/// Where archived transactions can be read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Access {
+    /// No server is known to have an archive.
+    #[default]
+    AllOff,
+    Here,
+    /// At another server, or here once the disk can be read.
+    NotHere,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Heard {
+    pub(super) report: Report,
+    /// `None` from a release without HOLDING.
+    pub(super) holding: Option<Holding>,
+    pub(super) incarnation: Incarnation,
+    pub(super) at: LocalTime,
+}
+
+/// What an archive must have for a backlog or a cursor to rely on it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reliance {
+    /// All from this number on,
+    pub(super) first: OrderNo,
+    /// or only the transactions of the backlog with this code, which begins there.
+    pub(super) backlog: Option<u64>,
+    /// It must know the cursors after so many entries.
+    pub(super) seen: u64,
+}
+
 #[derive(Debug)]
-pub(crate) struct Peers {
+pub(super) struct Peers {
     me: ServerId,
     servers: usize,
-    reports: [Option<(Report, LocalTime)>; SERVERS_MAX],
+    heard: [Option<Heard>; SERVERS_MAX],
+    now: LocalTime,
+    /// About the first number that cursors need, as far as this server's archive can tell.
+    needed_from: OrderNo,
 }
 
 impl Peers {
-    pub(super) const fn new(me: ServerId, servers: usize) -> Self {
-        Self { me, servers, reports: [None; SERVERS_MAX] }
+    pub(super) fn new(me: ServerId, servers: usize) -> Self {
+        Self { me, servers, heard: [None; SERVERS_MAX], now: LocalTime::default(), needed_from: OrderNo::default() }
     }
 
-    pub(super) fn forget(&mut self) {
-        self.reports = [None; SERVERS_MAX];
+    pub(super) const fn forget(&mut self) {
+        self.heard = [None; SERVERS_MAX];
     }
 
-    pub(super) fn note(&mut self, server: ServerId, report: Report, now: LocalTime) {
-        self.reports[server.index()] = Some((report, now));
+    pub(super) fn note(&mut self, server: ServerId, heard: Heard) {
+        self.heard[server.index()] = Some(heard);
     }
 
-    pub(super) fn note_own(&mut self, report: Report, now: LocalTime) {
-        self.reports.iter_mut().for_each(|it| _ = it.take_if(|(_, at)| now.since(*at) >= CURRENT));
-        self.note(self.me, report, now);
+    /// Forgets what earlier processes of a server have said. This one may be on another host, or have no archive.
+    pub(super) fn note_member(&mut self, server: ServerId, member: Incarnation) {
+        let heard = &mut self.heard[server.index()];
+        if member.get() != 0 && heard.is_some_and(|heard| heard.incarnation != member) {
+            *heard = None;
+        }
     }
 
-    pub(super) fn of(&self, server: ServerId) -> Option<Report> {
-        self.reports[server.index()].map(|(report, _)| report)
+    pub(super) fn note_own(&mut self, own: Heard, needed_from: OrderNo) {
+        self.now = own.at;
+        self.needed_from = needed_from;
+        self.note(self.me, own);
+    }
+
+    fn current(&self, server: ServerId) -> Option<Heard> {
+        self.heard[server.index()].filter(|heard| self.now.since(heard.at) < CURRENT)
     }
 
     fn those(&self, are: impl Fn(Report) -> bool) -> ServerSet {
-        ServerSet::all(self.servers).filter(|server| self.of(server).is_some_and(&are))
+        ServerSet::all(self.servers).filter(|server| self.current(server).is_some_and(|heard| are(heard.report)))
+    }
+
+    pub(super) const fn majority(&self) -> usize {
+        majority_of(self.servers)
     }
 
     pub(super) fn is_majority(&self, is: impl Fn(Report) -> bool) -> bool {
-        self.those(is).len() >= majority_of(self.servers)
+        self.those(is).len() >= self.majority()
     }
 
-    /// The peers whose archives can be read.
     pub(super) fn readable(&self) -> ServerSet {
-        self.those(|it| it.health.is_readable()).without(self.me)
+        self.those(|it| it.health.is_readable())
     }
 
     pub(super) fn working(&self) -> usize {
@@ -56,27 +103,19 @@ impl Peers {
         !self.those(|it| it.health != Health::Off).is_empty()
     }
 
-    pub(super) fn are_all_heard(&self) -> bool {
-        self.those(|it| it.health != Health::Waiting).len() == self.servers
-    }
-
-    /// Whether all are heard, and none has synced more than this server.
-    pub(super) fn has_newest(&self) -> bool {
-        let own = self.of(self.me).map(|it| it.synced);
-        self.those(|it| it.health == Health::Off || (it.health.is_readable() && Some(it.synced) <= own)).len()
-            == self.servers
-    }
-
-    /// The oldest number that any peer has, and the oldest from which any has all.
-    pub(super) fn reach(&self) -> [OrderNo; 2] {
-        let all = self.readable().into_iter().filter_map(|peer| self.of(peer)).filter(|it| it.oldest.get() > 0);
-        all.fold([OrderNo::new(u64::MAX); 2], |[oldest, from], it| [oldest.min(it.oldest), from.min(it.from)])
-    }
-
-    /// Whether no archive has anything older than this server's, and none is starting or broken.
-    pub(super) fn has_oldest(&self) -> bool {
-        let own = self.of(self.me).map(|it| it.oldest).filter(|it| it.get() > 0).unwrap_or(OrderNo::new(u64::MAX));
-        own <= self.reach()[0] && self.those(|it| it.health != Health::Off && !it.health.is_readable()).is_empty()
+    /// `is_archiving` is the ledger's word that a majority has had archives.
+    pub(super) fn access(&self, is_archiving: bool) -> Access {
+        if self.readable().contains(self.me) {
+            Access::Here
+        } else if self.heard.iter().flatten().any(|heard| heard.report.health != Health::Off) {
+            // An old report counts here: a server that is silent still has its files.
+            Access::NotHere
+        } else if is_archiving && !self.is_majority(|it| it.health == Health::Off) {
+            // This server has only just started.
+            Access::NotHere
+        } else {
+            Access::AllOff
+        }
     }
 
     /// Whether a majority would keep up at a lower rate. For disks that have failed or stalled, nobody waits.
@@ -85,18 +124,78 @@ impl Peers {
             && !self.is_majority(|it| it.health == Health::Working && !it.is_behind)
     }
 
-    /// The last number up to which a majority has synced all from `first` on, knowing the cursors after `seen` entries.
-    /// Of a `backlog` that begins there, its own transactions are enough. With `one_is_enough`, a test has removed that rule.
-    pub(super) fn synced(
-        &self,
-        first: OrderNo,
-        (backlog, seen): (Option<u64>, u64),
-        one_is_enough: bool,
-    ) -> Option<OrderNo> {
-        let has_first = |it: &Report| it.from <= first || (Some(it.backlog), it.backfilled) == (backlog, first);
-        let counts = |it: &Report| it.health.is_readable() && has_first(it) && first <= it.synced && it.seen >= seen;
-        let mut synced = self.reports.map(|it| it.map(|(report, _)| report).filter(counts).map(|it| it.synced));
+    /// The last number up to which so many archives have synced what is relied on.
+    pub(super) fn synced(&self, reliance: Reliance, archives: usize) -> Option<OrderNo> {
+        let Reliance { first, backlog, seen } = reliance;
+        let mut synced = [None; SERVERS_MAX];
+        for server in self.readable() {
+            let Some(Heard { report, .. }) = self.current(server) else { continue };
+            let has_backlog = Some(report.backlog) == backlog && report.backfilled == first;
+            if (report.from <= first || has_backlog) && first <= report.synced && report.seen >= seen {
+                synced[server.index()] = Some(report.synced);
+            }
+        }
         synced.sort_unstable();
-        synced[SERVERS_MAX - if one_is_enough { 1 } else { majority_of(self.servers) }]
+        synced[SERVERS_MAX - archives]
+    }
+
+    /// How safely the archives keep what cursors need, if they need anything.
+    pub(super) fn custody(&self) -> Custody {
+        let mut keepings = [Keeping::Unknown; SERVERS_MAX];
+        for server in ServerSet::all(self.servers) {
+            if let Some(heard) = self.current(server) {
+                keepings[server.index()] = self.holding(heard).keeping;
+            }
+        }
+        Custody::of(&keepings[..self.servers])
+    }
+
+    /// The other archives, for this one's thread.
+    pub(super) fn archives(&self) -> [Option<PeerArchive>; SERVERS_MAX] {
+        let mut archives = [None; SERVERS_MAX];
+        for peer in ServerSet::all(self.servers).without(self.me) {
+            archives[peer.index()] = Some(match self.current(peer) {
+                Some(heard) if heard.report.health == Health::Off => PeerArchive::Off,
+                Some(heard @ Heard { report, .. }) if report.health.is_readable() => PeerArchive::Readable(Claim {
+                    oldest: report.oldest,
+                    seen: report.seen,
+                    holding: self.holding(heard),
+                }),
+                _ => PeerArchive::Silent,
+            });
+        }
+        archives
+    }
+
+    /// What a server has sent, or else what its report suggests.
+    fn holding(&self, heard: Heard) -> Holding {
+        let report = heard.report;
+        heard.holding.unwrap_or_else(|| Holding {
+            keeping: self.keeping_of_older(report),
+            // One of the two moves whenever it has filled its newest hole, or has got older transactions.
+            revision: report.from.get().rotate_left(32) ^ report.oldest.get(),
+            newest: if report.health == Health::Full { report.synced } else { OrderNo::new(u64::MAX) },
+        })
+    }
+
+    /// A release without HOLDING is judged by how far back its archive reaches.
+    fn keeping_of_older(&self, report: Report) -> Keeping {
+        if report.health == Health::Off {
+            return Keeping::Off;
+        }
+        if !report.health.is_readable() {
+            return Keeping::Unknown;
+        }
+        let Some(own) = self.current(self.me).filter(|own| own.report.health.is_readable()) else {
+            // There is nothing to compare it with.
+            return if report.from == report.oldest { Keeping::Whole } else { Keeping::Unknown };
+        };
+        // If it reaches as far as this one, or as far as cursors need, it is as good.
+        let has_oldest = report.oldest <= self.needed_from.max(own.report.oldest);
+        if has_oldest && report.from <= self.needed_from.max(own.report.from) {
+            own.holding.map_or(Keeping::Unknown, |holding| holding.keeping)
+        } else {
+            Keeping::Partial
+        }
     }
 }

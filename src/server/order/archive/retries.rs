@@ -2,21 +2,23 @@
 //!
 //! If that is there, its place is the answer. If the archive has all after the token and not this one, the request goes
 //! on with the archive's last number as its token, unless another transaction has used the id: then it is `tx_differs`.
-//! Otherwise it goes on as it came, and is `window_exceeded`.
+//! If a transaction after the token is gone, the request goes on as it came, and is `window_exceeded`. If that is only
+//! missing here, the client is sent to another server.
 //! **Invariant**: a request that was refused here meanwhile does not go on, since its client may rely on the refusal.
 //! **Limits**: [`PER_CHUNK`] requests for each chunk wait, a quarter of them of one principal. Clients repeat the others.
 
 use std::collections::VecDeque;
 
+use ordain_protocol::ledger::Ledger;
 use ordain_protocol::mutations::RemovedRule;
-use ordain_protocol::replica::{Now, Submission};
+use ordain_protocol::replica::{Now, Replica, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{LocalTime, NodeId, OrderNo, Participants, Span, TxId};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::command::Declined;
 use ordain_wire::transaction::TransactionView;
 
-use super::cache::Unread;
+use super::cache::{Search, Unread};
 use crate::messages::RequestSlot;
 use crate::order::{Order, Out, Waiter, runs};
 
@@ -68,6 +70,11 @@ impl LateRetries {
     pub(super) fn new(chunks: usize) -> Self {
         Self { waiting: VecDeque::with_capacity(chunks * PER_CHUNK) }
     }
+
+    /// For a server that leaves late retries to the archives of its peers. It takes no memory.
+    pub(super) const fn without_archive() -> Self {
+        Self { waiting: VecDeque::new() }
+    }
 }
 
 impl Out {
@@ -77,7 +84,9 @@ impl Out {
     }
 
     pub(in crate::order) fn forget_late_retries(&mut self) {
-        self.late.iter_mut().for_each(|late| late.waiting.clear());
+        if let Some(late) = &mut self.late {
+            late.waiting.clear();
+        }
     }
 
     #[inline]
@@ -93,20 +102,29 @@ impl Out {
     #[cold]
     pub(in crate::order) fn hold_late_retry(
         &mut self,
+        replica: &mut Replica<Waiter>,
         slot: &RequestSlot,
         &Submission { request, data, .. }: &Submission<'_>,
         after: OrderNo,
         waiter: Waiter,
     ) {
+        if self.feed.is_none() {
+            let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
+            replica.turn_away(key, waiter, self);
+            return;
+        }
         let Some(LateRetries { waiting }) = &mut self.late else { return };
         let until = self.now.plus(WAIT_MAX);
         let mut new = Waiting { slot: slot.clone(), waiter, after, is_id_taken: false, until, entries: 0 };
-        (new.slot.number, new.slot.tx) = (request.request.get(), request.tx);
+        new.slot.number = request.request.get();
+        new.slot.tx = request.tx;
         new.slot.set_payload(request.participants.bytes());
         new.slot.set_run(data, |_| (0, 0));
         if let Some(known) = waiting.iter_mut().find(|it| it.key() == new.key()) {
             if known.is(request.tx, request.participants.iter(), data) {
-                (new.after, new.is_id_taken) = (known.after, known.is_id_taken);
+                // The search need not begin again.
+                new.after = known.after;
+                new.is_id_taken = known.is_id_taken;
             }
             *known = Waiting { entries: known.entries, ..new };
         } else if waiting.len() < waiting.capacity()
@@ -118,96 +136,235 @@ impl Out {
         }
     }
 
-    fn answer_from_archive(&mut self, it: &Waiting, found: &TransactionView<'_>) {
-        let (instance, total) = (it.slot.instance, u8::try_from(found.parts().len()).unwrap_or(u8::MAX));
-        let head =
-            AnswerHead { request: it.slot.request(), order: found.order, ts: found.ts, instance, provisional: false };
-        let mut next = 0;
-        while next < total {
-            let first = std::mem::replace(&mut next, total);
-            self.reply(it.waiter, instance, 0, |body| {
+    fn answer_from_archive(&mut self, retry: &Waiting, found: &TransactionView<'_>) {
+        let instance = retry.slot.instance;
+        let total = u8::try_from(found.parts().len()).unwrap_or(u8::MAX);
+        let head = AnswerHead {
+            request: retry.slot.request(),
+            order: found.order,
+            ts: found.ts,
+            instance,
+            provisional: false,
+        };
+        let mut first = 0;
+        while first < total {
+            // If no reply can be sent, the client asks again.
+            let mut next = total;
+            self.reply(retry.waiter, instance, 0, |body| {
                 let parts = found.parts().skip(first.into()).map(|(id, seq)| (id, seq, std::iter::empty()));
                 next = put_parts(body, AnswerKind::Answer, &head, first..total, parts).unwrap_or(total);
             });
+            first = next;
         }
         self.metrics.late_retries_answered.add(1);
     }
 }
 
+/// What the archive has for a retry's id, after the number up to which it was searched before.
+#[derive(Clone, Copy, Debug)]
+enum Finding {
+    /// The retry's own transaction.
+    Same,
+    /// Another transaction, with this number.
+    Other(OrderNo),
+    /// None up to this number.
+    Absent(OrderNo),
+    Gone,
+}
+
+/// What the ledger knows of a retry's id.
+#[derive(Clone, Copy, Debug)]
+struct InLedger {
+    /// It retains a transaction with the id.
+    has_record: bool,
+    /// It can judge a request with this token, or with a later one.
+    least_token: OrderNo,
+}
+
+impl InLedger {
+    fn of(ledger: &Ledger, tx: TxId) -> Self {
+        // It remembers ids for longer than transactions, but an id alone does not tell the place.
+        let first = if ledger.has_id(tx) { ledger.retained_from().max(ledger.ids_from()) } else { ledger.ids_from() };
+        Self { has_record: ledger.by_tx(tx).is_some(), least_token: OrderNo::new(first.get().saturating_sub(1)) }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    /// It is told the place that the archive has found.
+    Answer,
+    SearchAfter(OrderNo),
+    /// The ledger decides, by the token that the request came with.
+    Submit,
+    /// The ledger decides, by this later token.
+    SubmitWithToken(OrderNo),
+    /// It is refused as `tx_differs`.
+    Refuse,
+}
+
+fn judge_retry(finding: Finding, ledger: InLedger, is_id_taken: bool) -> Action {
+    match finding {
+        Finding::Gone => Action::Submit,
+        // Another attempt has been numbered meanwhile. The ledger's answer has the histories too.
+        Finding::Same | Finding::Other(_) if ledger.has_record => Action::Submit,
+        Finding::Same => Action::Answer,
+        Finding::Other(order) => Action::SearchAfter(order),
+        // The ledger has moved on during the search.
+        Finding::Absent(through) if through < ledger.least_token => Action::SearchAfter(through),
+        Finding::Absent(through) if !is_id_taken => Action::SubmitWithToken(through),
+        Finding::Absent(_) if ledger.has_record => Action::Submit,
+        Finding::Absent(_) => Action::Refuse,
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    Waits,
+    Settled,
+}
+
 impl Order {
     pub(super) fn answer_late_retries(&mut self, now: Now) {
+        if !self.out.has_late_retries() {
+            return;
+        }
         // While it is away, no request is held a second time.
-        let Some(mut late) = self.out.late.take_if(|late| !late.waiting.is_empty()) else { return };
-        (self.readers.cache().now, self.out.instance) = (now.local, self.replica.instance());
-        let mut at = 0;
-        while at < late.waiting.len().min(AT_ONCE) {
-            let key = late.waiting[at].key();
-            let is_before =
-                |it: &Waiting| Some(it.key()) == key.request.predecessor().map(|request| RequestKey { request, ..key });
-            let is_next = !late.waiting.iter().take(at).any(is_before);
-            if now.local >= late.waiting[at].until || (is_next && self.settle(now, &mut late.waiting[at])) {
-                late.waiting.remove(at);
+        let Some(mut late) = self.out.late.take() else { return };
+        self.readers.cache().now = now.local;
+        self.out.instance = self.replica.instance();
+        let mut index = 0;
+        while index < late.waiting.len().min(AT_ONCE) {
+            let key = late.waiting[index].key();
+            let predecessor = key.request.predecessor().map(|request| RequestKey { request, ..key });
+            let progress = if now.local >= late.waiting[index].until {
+                Progress::Settled
+            } else if late.waiting.iter().take(index).any(|other| Some(other.key()) == predecessor) {
+                // It would be refused as out of turn.
+                Progress::Waits
             } else {
-                at += 1;
+                self.settle(now, &mut late.waiting[index])
+            };
+            if progress == Progress::Settled {
+                late.waiting.remove(index);
+            } else {
+                index += 1;
             }
         }
         self.out.late = Some(late);
     }
 
-    /// Returns false if the request waits on.
-    fn settle(&mut self, now: Now, it: &mut Waiting) -> bool {
-        let (may_number, key) = (self.may_number(), it.key());
+    fn settle(&mut self, now: Now, retry: &mut Waiting) -> Progress {
+        let may_number = self.may_number();
         let Self { replica, out, readers, .. } = self;
-        let serves = may_number && !replica.turns_requests_away() && it.slot.instance == replica.instance();
-        let (bytes, found) = match readers.cache().find(it.slot.tx, Some(it.after)) {
-            Err(Unread::Pending) => return false,
-            Ok(found) if serves => found.unwrap_or_default(),
-            _ => {
-                // A refusal would say that nothing was begun here.
-                return it.entries > 0
-                    || replica.waiter(&key).is_some()
-                    || (replica.turn_away(key, it.waiter, out), true).1;
+        let serves = may_number && !replica.turns_requests_away() && retry.slot.instance == replica.instance();
+        let tx = retry.slot.tx;
+        let in_ledger = InLedger::of(replica.ledger(), tx);
+        let search = match readers.cache().find(tx, Some(retry.after)) {
+            Err(Unread::Pending) => return Progress::Waits,
+            Ok(Search::Gone) | Err(_) if serves && replica.omits(RemovedRule::RetryAcrossHoles) => {
+                Search::Absent { through: in_ledger.least_token }
             }
+            Ok(search) if serves => search,
+            _ => return send_elsewhere(replica, retry, out),
         };
-        // After a hole it may be a second use of the id.
-        if let (Ok(Some((found, _))), true) = (TransactionView::split(bytes), found.is_whole) {
-            if replica.ledger().by_tx(found.tx).is_some() {
-                // Another attempt has been numbered meanwhile. The ledger's answer has the histories too.
-                runs::submit(replica, now, &it.slot, it.waiter, out);
-                return true;
-            }
-            if !it.is(found.tx, found.parts().map(|(id, _)| id), found.data) {
-                (it.after, it.is_id_taken) = (found.order, true);
-                return false;
-            }
-            match replica.confirm_place(now, key, found.order, &mut it.entries) {
-                Ok(true) => out.answer_from_archive(it, &found),
-                Err(Declined::NotNow) => return false,
-                Err(Declined::Stale) => replica.refuse_late(key, it.waiter, false, out),
-                Ok(false) | Err(_) => runs::submit(replica, now, &it.slot, it.waiter, out),
-            }
-            return true;
-        }
-        if found.is_whole || (found.through.get() > 0 && replica.omits(RemovedRule::RetryAcrossHoles)) {
-            let ledger = replica.ledger();
-            it.after = it.after.max(found.through);
-            let is_known = it.after.next() >= ledger.retained_from() || !ledger.has_id(it.slot.tx);
-            if it.after.next() < ledger.ids_from() || !is_known {
-                readers.cache().forget(it.slot.tx);
-                return false;
-            }
-            if !it.is_id_taken {
-                it.slot.since = it.slot.since.max(Some(it.after));
-            } else if ledger.by_tx(it.slot.tx).is_none() {
-                // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
-                match replica.require_archive_format(now) {
-                    Ok(()) => return (replica.refuse_late(key, it.waiter, true, out), true).1,
-                    Err(Declined::NotNow) => return false,
-                    Err(_) => {}
+        let mut place = None;
+        let finding = match search {
+            Search::Gone => Finding::Gone,
+            Search::Absent { through } => Finding::Absent(through.max(retry.after)),
+            Search::Found(bytes) => {
+                let Ok(Some((found, _))) = TransactionView::split(bytes) else {
+                    return send_elsewhere(replica, retry, out);
+                };
+                if retry.is(found.tx, found.parts().map(|(id, _)| id), found.data) {
+                    place = Some(found);
+                    Finding::Same
+                } else {
+                    retry.is_id_taken = true;
+                    Finding::Other(found.order)
                 }
             }
+        };
+        match judge_retry(finding, in_ledger, retry.is_id_taken) {
+            Action::Answer => answer(replica, now, retry, &place.expect("only a place is answered"), out),
+            Action::SearchAfter(order) => {
+                retry.after = order;
+                readers.cache().forget(tx);
+                Progress::Waits
+            }
+            Action::Submit => submit(replica, now, retry, out),
+            Action::SubmitWithToken(token) => {
+                retry.slot.since = retry.slot.since.max(Some(token));
+                submit(replica, now, retry, out)
+            }
+            Action::Refuse => refuse(replica, now, retry, out),
         }
-        runs::submit(replica, now, &it.slot, it.waiter, out);
-        true
+    }
+}
+
+fn send_elsewhere(replica: &mut Replica<Waiter>, retry: &Waiting, out: &mut Out) -> Progress {
+    // A refusal says that nothing was begun here, so a retry that was begun ends without one.
+    let was_begun = retry.entries > 0 || replica.waiter(&retry.key()).is_some();
+    if !was_begun {
+        replica.turn_away(retry.key(), retry.waiter, out);
+    }
+    Progress::Settled
+}
+
+fn submit(replica: &mut Replica<Waiter>, now: Now, retry: &Waiting, out: &mut Out) -> Progress {
+    runs::submit(replica, now, &retry.slot, retry.waiter, out);
+    Progress::Settled
+}
+
+/// Tells a retry its place, once its session remembers that.
+fn answer(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    retry: &mut Waiting,
+    place: &TransactionView<'_>,
+    out: &mut Out,
+) -> Progress {
+    match replica.confirm_place(now, retry.key(), place.order, &mut retry.entries) {
+        Ok(true) => out.answer_from_archive(retry, place),
+        Err(Declined::NotNow) => return Progress::Waits,
+        Err(Declined::Stale) => replica.refuse_late(retry.key(), retry.waiter, false, out),
+        Ok(false) | Err(_) => return submit(replica, now, retry, out),
+    }
+    Progress::Settled
+}
+
+fn refuse(replica: &mut Replica<Waiter>, now: Now, retry: &Waiting, out: &mut Out) -> Progress {
+    // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
+    match replica.require_archive_format(now) {
+        Ok(()) => {
+            replica.refuse_late(retry.key(), retry.waiter, true, out);
+            Progress::Settled
+        }
+        Err(Declined::NotNow) => Progress::Waits,
+        Err(_) => submit(replica, now, retry, out),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retry_gets_a_later_token_only_if_its_id_was_never_used() {
+        let [early, least] = [50, 100].map(OrderNo::new);
+        let unknown = InLedger { has_record: false, least_token: least };
+        let retained = InLedger { has_record: true, ..unknown };
+        for (finding, ledger, if_id_is_free, if_id_is_taken) in [
+            (Finding::Same, unknown, Action::Answer, Action::Answer),
+            (Finding::Same, retained, Action::Submit, Action::Submit),
+            (Finding::Other(early), unknown, Action::SearchAfter(early), Action::SearchAfter(early)),
+            (Finding::Other(early), retained, Action::Submit, Action::Submit),
+            (Finding::Absent(early), unknown, Action::SearchAfter(early), Action::SearchAfter(early)),
+            (Finding::Absent(least), unknown, Action::SubmitWithToken(least), Action::Refuse),
+            (Finding::Absent(least), retained, Action::SubmitWithToken(least), Action::Submit),
+            (Finding::Gone, unknown, Action::Submit, Action::Submit),
+        ] {
+            let actions = [false, true].map(|is_id_taken| judge_retry(finding, ledger, is_id_taken));
+            assert_eq!(actions, [if_id_is_free, if_id_is_taken], "{finding:?}, {ledger:?}");
+        }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use ordain_types::{LocalTime, OrderNo, ParticipantSeq, Span, Timestamp};
+use ordain_types::{LocalTime, OrderNo, Span, Timestamp};
 use ordain_wire::command::Change;
 use ordain_wire::data::backlog::Action;
 use ordain_wire::history::Landmark;
@@ -16,14 +16,26 @@ use super::subscriber::{Key, Subscriber};
 use super::{Readers, Source};
 use crate::messages::{QuerySlot, Reading};
 use crate::order::archive::cache::{Cache, Unread};
+use crate::order::archive::slot::Position;
 
 const PARKED_MAX: usize = 512;
 const WAIT_MAX: Span = Span::secs(1);
 
-/// The requests that wait, each with its link and since when.
+#[derive(Debug)]
+struct Request {
+    link: usize,
+    slot: QuerySlot,
+    since: LocalTime,
+}
+
+/// A request does not wait, because too many do, or because it has waited for too long.
+#[derive(Debug)]
+pub(super) struct Dropped;
+
+/// The requests that wait.
 #[derive(Debug, Default)]
 pub(super) struct Parked {
-    waiting: VecDeque<(usize, QuerySlot, LocalTime)>,
+    waiting: VecDeque<Request>,
     /// So many of the first are tried again.
     due: usize,
     /// Since when the one that is being served has waited.
@@ -31,7 +43,7 @@ pub(super) struct Parked {
 }
 
 impl Parked {
-    pub(super) const BYTES: usize = PARKED_MAX * size_of::<(usize, QuerySlot, LocalTime)>();
+    pub(super) const BYTES: usize = PARKED_MAX * size_of::<Request>();
 
     pub(super) fn new() -> Self {
         Self { waiting: VecDeque::with_capacity(PARKED_MAX), ..Self::default() }
@@ -45,19 +57,26 @@ impl Parked {
     pub(super) fn pop(&mut self) -> Option<(usize, QuerySlot)> {
         self.since = None;
         self.due = self.due.checked_sub(1)?;
-        let (link, slot, since) = self.waiting.pop_front()?;
+        let Request { link, slot, since } = self.waiting.pop_front()?;
         self.since = Some(since);
         Some((link, slot))
     }
 
-    /// Returns false if it is dropped.
-    pub(super) fn push(&mut self, link: usize, slot: &QuerySlot, now: LocalTime) -> bool {
-        while self.due == 0 && self.waiting.pop_front_if(|(.., since)| now.since(*since) >= WAIT_MAX).is_some() {}
-        let own = || self.waiting.iter().filter(|(_, it, _)| it.reply.principal == slot.reply.principal).count();
-        let fits = self.since.map_or_else(|| own() < PARKED_MAX / 4, |since| now.since(since) < WAIT_MAX);
-        let fits = fits && self.waiting.len() < PARKED_MAX;
-        self.waiting.extend(fits.then(|| (link, *slot, self.since.unwrap_or(now))));
-        fits
+    pub(super) fn push(&mut self, link: usize, slot: &QuerySlot, now: LocalTime) -> Result<(), Dropped> {
+        // `due` counts from the front, so nothing is taken from there while some are tried again.
+        while self.due == 0 && self.waiting.front().is_some_and(|oldest| now.since(oldest.since) >= WAIT_MAX) {
+            self.waiting.pop_front();
+        }
+        let of_principal = self.waiting.iter().filter(|other| other.slot.reply.principal == slot.reply.principal);
+        let may_wait = match self.since {
+            Some(since) => now.since(since) < WAIT_MAX,
+            None => of_principal.count() < PARKED_MAX / 4,
+        };
+        if !may_wait || self.waiting.len() == PARKED_MAX {
+            return Err(Dropped);
+        }
+        self.waiting.push_back(Request { link, slot: *slot, since: self.since.unwrap_or(now) });
+        Ok(())
     }
 }
 
@@ -72,6 +91,7 @@ pub(super) struct Archived {
     pub(super) is_forbidden: bool,
 }
 
+/// What `see` makes of the first transaction of a lookup; `None` if that is gone.
 fn first<T>(
     cache: &mut Cache,
     source: Source<'_>,
@@ -83,7 +103,15 @@ fn first<T>(
         seen = TransactionView::split(bytes).ok().flatten().map(|(it, _)| see(&it));
         false
     })?;
-    Ok(seen.filter(|_| !page.gone_below))
+    Ok(if page.gone_below { None } else { seen })
+}
+
+/// Has the beginning of a lookup read. Fails only while the archive's thread is at that.
+fn await_read(cache: &mut Cache, source: Source<'_>, lookup: Lookup) -> Result<(), Unread> {
+    match cache.read(source.ledger, lookup, 1, |_| false) {
+        Err(Unread::Pending) => Err(Unread::Pending),
+        Ok(_) | Err(Unread::Elsewhere) => Ok(()),
+    }
 }
 
 impl Readers {
@@ -107,7 +135,8 @@ impl Readers {
         slot: &QuerySlot,
         lookup: Option<Lookup>,
     ) -> Result<Archived, Unread> {
-        let (cache, mut found) = (&mut self.pager.cache, Archived::default());
+        let cache = &mut self.pager.cache;
+        let mut found = Archived::default();
         let Some(lookup) = lookup else { return self.consult_for_change(source, slot) };
         let is_renewal = |id| {
             let known = self.table.find(Key::new(link, &slot.reply, Some(slot.reply.session)));
@@ -124,19 +153,15 @@ impl Readers {
             let last =
                 lookup.at(if let Lookup::Order(_) = lookup { seen.landmark.order.get() } else { seen.seq.get() });
             found.landmark = match first(cache, source, last, |it| Landmark::of(it.order, it.ts, it.tx)) {
-                // Nobody needs that one any more.
-                Err(Unread::Elsewhere) if cache.read(source.ledger, lookup, 1, |_| false) != Err(Unread::Pending) => {
-                    None
-                }
-                Err(_) => return Err(Unread::Pending),
+                // The reader has that one already, so it need not be kept from those that follow.
+                Err(Unread::Elsewhere) => None,
+                Err(Unread::Pending) => return Err(Unread::Pending),
                 Ok(landmark) => landmark,
             };
         }
         if is_pushed {
             // An empty first page would tell the subscriber that it is served well, and end its search for a gap.
-            (cache.read(source.ledger, lookup, 1, |_| false) != Err(Unread::Pending))
-                .then_some(())
-                .ok_or(Unread::Pending)?;
+            await_read(cache, source, lookup)?;
         } else {
             let may_read =
                 |it: &TransactionView<'_>| it.parts().any(|(id, _)| self.rules.allowed.names(slot.reply.principal, id));
@@ -146,19 +171,18 @@ impl Readers {
     }
 
     fn consult_for_change(&mut self, source: Source<'_>, slot: &QuerySlot) -> Result<Archived, Unread> {
-        let (Some(Reading::Backlog(message)), true) = (slot.reading, source.ledger.has_archive_format()) else {
+        let Some(Reading::Backlog(message)) = slot.reading else { return Ok(Archived::default()) };
+        if !source.ledger.has_archive_format() {
             return Ok(Archived::default());
-        };
-        let (cursor, known) = (message.subject(), source.ledger.backlog(message.subject()));
+        }
+        let cursor = message.subject();
+        let known = source.ledger.backlog(cursor);
         let seq = match (message.action, known) {
             (Action::Change(Change::Ack { seq }), Some(known)) if known.acked < seq => seq,
             (Action::Change(Change::AddCursor { after: Some(seq), .. }), None) => seq,
             _ => return Ok(Archived::default()),
         };
-        let next = seq.get().saturating_add(1);
-        let lookup = cursor
-            .participant()
-            .map_or(Lookup::Order(OrderNo::new(next)), |id| Lookup::Participant(id, ParticipantSeq::new(next)));
+        let lookup = Position { participant: cursor.participant(), number: seq.get().saturating_add(1) }.lookup();
         match first(&mut self.pager.cache, source, lookup, |it| (it.order, it.ts)) {
             // An acknowledgement does without. Its cursor then holds the archives a little longer.
             Err(Unread::Elsewhere) if known.is_some() => Ok(Archived::default()),

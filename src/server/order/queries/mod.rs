@@ -319,7 +319,9 @@ impl Readers {
             Ok(archived) => archived,
             Err(Unread::Elsewhere) => return Some(ELSEWHERE),
             Err(Unread::Pending) => {
-                self.counters.refused += u64::from(!self.parked.push(link, slot, now));
+                if self.parked.push(link, slot, now).is_err() {
+                    self.counters.refused += 1;
+                }
                 return None;
             }
         };

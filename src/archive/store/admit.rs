@@ -1,0 +1,262 @@
+//! Takes spares into use, as far as they are of this history.
+//!
+//! A whole file that overlaps none in use is used as it is. Any other may still have transactions that those lack: one
+//! that a crash has left open, a damaged one, a parent's that goes on past the cut, or a copy from another server. They are
+//! *saved*: written into new files.
+//!
+//! **Limits**: [`AT_ONCE`] files with each view, the newest first, so that a large archive stores the order at once.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::slice;
+
+use super::shelf::{Index, Shelved};
+use super::spares::{Spare, Standing};
+use super::state::{Source, Store, Trouble};
+use crate::batch::Batch;
+use crate::chain::{Chain, Fit, Mark, Piece};
+use crate::files::{Fault, Files};
+use crate::holdings::Extent;
+use crate::name::{Kind, Name};
+use crate::numbers::Numbers;
+use crate::scan::{self, Scan};
+use crate::segment::Segment;
+use crate::writer::Writer;
+
+const AT_ONCE: usize = 256;
+
+impl<F: Files> Store<F> {
+    pub(super) fn admit_spares(&mut self) -> Result<(), Trouble> {
+        let unjudged = self.history.spares.those(|spare| spare.standing == Standing::Unjudged);
+        let mut pieces = Vec::new();
+        for spare in unjudged.into_iter().rev() {
+            if pieces.len() < AT_ONCE {
+                pieces.extend(self.examine(spare));
+            }
+        }
+        let Some(newest) = pieces.first().map(|piece| piece.name) else { return Ok(()) };
+        // The head may make a spare redundant, which may then be deleted. So it must be synced.
+        self.close_file(Source::Feed)?;
+        let mut chain = self.chain_around(&pieces)?;
+        let verdicts = chain.admit(slice::from_mut(&mut self.files), pieces);
+        let mut verdicts = verdicts.map_err(|fault| Trouble::of_read(newest, fault))?;
+        self.doubt_predecessors(&mut verdicts);
+
+        // Whole files come first, so that as little as possible is copied.
+        verdicts.sort_by_key(|(piece, _)| piece.name);
+        let mut others = Vec::new();
+        for (piece, fit) in verdicts {
+            let numbers = piece.name.first..=piece.name.last;
+            let is_whole = piece.name.kind == Kind::Closed && piece.last.order == piece.name.last;
+            if is_whole && !matches!(fit, Fit::Forked(_)) && !self.history.shelf.has_any(&numbers) {
+                self.history.spares.remove(&piece.name);
+                self.shelve(Shelved::closed(piece.name, piece.size, piece.first.ts));
+            } else {
+                others.push((piece, fit));
+            }
+        }
+        for (piece, fit) in others {
+            self.admit_in_part(&piece, fit)?;
+        }
+        Ok(())
+    }
+
+    /// Reads what a spare shares with this history. If there is nothing to judge, it gets another standing.
+    fn examine(&mut self, mut spare: Spare) -> Option<Piece> {
+        let name = spare.name;
+        let shared = if name.kind == Kind::Lost { 0 } else { self.view.shared_with(name.instance) };
+        spare.last = spare.last.min(shared);
+        let read = self.read_spare(&mut spare, shared);
+        spare.standing = match &read {
+            Ok(Some(_)) => Standing::Unjudged,
+            Ok(None) => Standing::Foreign,
+            Err(Fault::Damaged(_)) if spare.changed_at.is_some() => Standing::Arriving,
+            Err(Fault::Damaged(_)) => Standing::Damaged,
+            Err(Fault::Io(cause)) => {
+                self.note_unreadable(name, cause);
+                Standing::Unreadable
+            }
+        };
+        self.history.spares.put(spare);
+        read.ok().flatten()
+    }
+
+    fn read_spare(&mut self, spare: &mut Spare, shared: u64) -> Result<Option<Piece>, Fault> {
+        let name = spare.name;
+        let claims_whole = name.kind == Kind::Closed && name.first <= shared;
+        if claims_whole {
+            Segment::open(&mut self.files, name, spare.size)?;
+        }
+        let piece = Piece::read(&mut self.files, name, shared)?;
+        let claimed = name.first..=name.last.min(shared);
+        if claims_whole && piece.as_ref().is_none_or(|piece| piece.runs != [claimed]) {
+            return Err(Fault::Damaged(name));
+        }
+        if !name.has_index() {
+            // Its name does not say when it expires.
+            let all = if shared == u64::MAX { piece.clone() } else { Piece::read(&mut self.files, name, u64::MAX)? };
+            spare.last_ts = all.map(|piece| piece.last.ts).unwrap_or_default();
+        }
+        spare.last = piece.as_ref().map_or(0, |piece| piece.last.order);
+        Ok(piece)
+    }
+
+    /// The history as far as it bears on some pieces: the ledger, the files in and next to them, and the newest file.
+    pub(super) fn chain_around(&mut self, pieces: &[Piece]) -> Result<Chain, Trouble> {
+        let shelf = &self.history.shelf;
+        let mut indexes = vec![shelf.len().saturating_sub(1)];
+        for piece in pieces {
+            indexes.extend(shelf.seek(piece.first.order).saturating_sub(1)..=shelf.seek(piece.last.order + 1));
+        }
+        indexes.sort_unstable();
+        indexes.dedup();
+
+        let mut anchors: Vec<Mark> = self.view.anchors.into_iter().flatten().collect();
+        anchors.extend(self.history.outputs[Source::Feed as usize].origin.marks());
+        // The head has no index on disk, and would have to be scanned. Its origin speaks for it.
+        anchors.extend(self.head().and_then(|head| head.before));
+        let mut chain = Chain::new(anchors);
+        for file in indexes.into_iter().filter_map(|index| shelf.get(index)) {
+            if matches!(file.index, Index::Head) {
+                continue;
+            }
+            let piece = Piece::read(&mut self.files, file.name, file.extent.last);
+            if let Some(piece) = piece.map_err(|fault| Trouble::of_read(file.name, fault))? {
+                chain.add(piece);
+            }
+        }
+        Ok(chain)
+    }
+
+    /// If the ledger contradicts a file and nothing shows where they have parted, the files that lead only to that one
+    /// may be of its branch too.
+    fn doubt_predecessors(&self, verdicts: &mut [(Piece, Fit)]) {
+        verdicts.sort_by_key(|(piece, _)| piece.last.order);
+        for index in (0..verdicts.len()).rev() {
+            let next = verdicts[index].0.last.order + 1;
+            let mut successors = verdicts[index + 1..].iter().filter(|(piece, _)| piece.has(next)).map(|(_, fit)| *fit);
+            if let Some(Fit::Forked(fork)) = successors.next()
+                && successors.all(|fit| matches!(fit, Fit::Forked(_)))
+                && verdicts[index].1 == Fit::Unproven
+                && fork.shared == 0
+                && self.view.anchors.contains(&Some(fork.ours))
+            {
+                verdicts[index].1 = Fit::Forked(fork);
+            }
+        }
+    }
+
+    fn admit_in_part(&mut self, piece: &Piece, fit: Fit) -> Result<(), Trouble> {
+        let (through, standing) = match fit {
+            Fit::Forked(fork) => (fork.shared.min(piece.last.order), Standing::Rival(fork)),
+            Fit::Proven | Fit::Unproven => (piece.last.order, Standing::Redundant),
+        };
+        let standing = if self.has_failed() {
+            self.borrow(piece, through)?;
+            Standing::Unsaved
+        } else {
+            self.save(piece, through)?;
+            standing
+        };
+        let spare = self.history.spares.remove(&piece.name).expect("a spare that is being judged is not deleted");
+        self.history.spares.put(Spare { standing, last: through, ..spare });
+
+        // A parent's file may go on past the cut, and a copied one may still grow.
+        let is_own = piece.name.instance == self.view.instance && spare.changed_at.is_none();
+        if standing == Standing::Redundant && piece.name.kind == Kind::Open && is_own {
+            self.delete_spare(&piece.name)?;
+        }
+        Ok(())
+    }
+
+    /// Writes those transactions of a piece up to a number that no file in use has.
+    pub(super) fn save(&mut self, piece: &Piece, through: u64) -> Result<(), Trouble> {
+        let sound: Numbers = piece.runs.iter().cloned().collect();
+        let wanted = sound.within(1..=through).without(self.history.shelf.numbers());
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        self.free_disk()?;
+        self.output(Source::Spare).origin = piece.origin.clone();
+        let mut scan = Scan::new(piece.name, piece.size);
+        let mut batch = Batch::new(0);
+        loop {
+            batch.clear();
+            let has_more = scan.next(&mut self.files, &mut |bytes, _| batch.push(bytes));
+            let has_more = has_more.map_err(|fault| Trouble::of_read(piece.name, fault))?;
+            let records = batch.records();
+            self.write(Source::Spare, &mut batch, &records, &wanted)?;
+            if !has_more {
+                return self.close_file(Source::Spare);
+            }
+        }
+    }
+
+    /// Lets readers use the intact beginning of a piece where it is. Its index is built by writing it once more, to nowhere.
+    fn borrow(&mut self, piece: &Piece, through: u64) -> Result<(), Trouble> {
+        let name = piece.name;
+        let lacking = Numbers::from(piece.runs[0].clone()).within(1..=through).without(self.history.shelf.numbers());
+        let Some(numbers) = lacking.range_of(name.first) else { return Ok(()) };
+        let mut writer = Writer::create(&mut Nowhere, Name { kind: Kind::Open, ..name }, &piece.origin)?;
+        writer.name = name;
+        let mut batch = Batch::new(0);
+        let scanned = scan::for_each(&mut self.files, name, piece.size, &mut |bytes, _| {
+            batch.clear();
+            batch.push(bytes);
+            let indexed = writer.append(&mut Nowhere, &mut batch.bytes, u64::MAX, &mut |_| {});
+            if indexed.is_ok() && writer.last < *numbers.end() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+        scanned.map_err(|fault| Trouble::of_read(name, fault))?;
+        if writer.last >= name.first {
+            let extent =
+                Extent { first: name.first, last: writer.last, first_ts: Some(piece.first.ts), last_ts: writer.ts };
+            self.shelve(Shelved::new(name, extent, 0, Index::Borrowed(Box::new(writer))));
+        }
+        Ok(())
+    }
+}
+
+/// A disk that takes every write, and keeps nothing.
+struct Nowhere;
+
+impl Files for Nowhere {
+    fn list(&mut self) -> io::Result<Vec<Name>> {
+        Ok(Vec::new())
+    }
+
+    fn size(&mut self, _: &Name) -> io::Result<u64> {
+        Ok(0)
+    }
+
+    fn read(&mut self, _: &Name, _: u64, _: &mut [u8]) -> io::Result<usize> {
+        Ok(0)
+    }
+
+    fn create(&mut self, _: &Name) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn append(&mut self, _: &Name, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync(&mut self, _: &Name) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn rename(&mut self, _: &Name, _: &Name) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn remove(&mut self, _: &Name) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn room(&mut self) -> io::Result<u64> {
+        Ok(u64::MAX)
+    }
+}

@@ -1,0 +1,78 @@
+//! Notices the files that others have added, changed or deleted.
+
+use std::collections::BTreeSet;
+
+use ordain_types::Span;
+
+use super::spares::{Spare, Standing};
+use super::state::{Store, Trouble};
+use crate::files::Files;
+use crate::name::Name;
+use crate::numbers::Numbers;
+
+/// A file without a proper end is damaged once it has not grown for this long.
+pub(super) const COPY_STALL_MAX: Span = Span::secs(60);
+
+impl<F: Files> Store<F> {
+    pub(super) fn list_directory(&mut self) -> Result<(), Trouble> {
+        let listed: BTreeSet<Name> = self.files.list()?.into_iter().collect();
+        let mut known: BTreeSet<Name> = self.history.shelf.iter().map(|file| file.name).collect();
+        known.extend(self.history.spares.iter().map(|spare| spare.name));
+        known.extend(self.open_files().map(|writer| writer.name));
+
+        self.forget_vanished(known.difference(&listed));
+        for spare in self.history.spares.those(|_| true) {
+            self.watch_spare(spare);
+        }
+        for name in listed.difference(&known) {
+            let changed_at = self.history.is_listed.then_some(self.view.now);
+            // An error shows again when the file is read.
+            let size = self.files.size(name).unwrap_or(0);
+            self.history.spares.put(Spare { changed_at, ..Spare::new(*name, size, Standing::Unjudged) });
+        }
+        self.history.is_listed = true;
+        self.measure_disk()
+    }
+
+    fn forget_vanished<'a>(&mut self, names: impl Iterator<Item = &'a Name>) {
+        let mut lost = Numbers::default();
+        for name in names {
+            if self.history.shelf.iter().any(|file| file.name == *name) {
+                self.withdraw(*name, Standing::Unreadable);
+            }
+            // A reader may have found it missing first. Nobody misses the other spares.
+            let spare = self.history.spares.remove(name);
+            if let Some(spare) = spare.filter(|spare| spare.standing == Standing::Unreadable) {
+                lost.insert(name.first..=spare.last.min(self.view.last.get()));
+                self.counters.unasked_deletions += 1;
+            }
+        }
+        if !lost.is_empty() {
+            self.log.notes.push(format!(
+                "somebody has deleted the files with the numbers {lost}. This server fetches them from the others, if \
+                 they have them"
+            ));
+            self.history.lost = self.history.lost.with(&lost);
+        }
+    }
+
+    /// Has a spare judged again if there is a reason.
+    fn watch_spare(&mut self, spare: Spare) {
+        let now = self.view.now;
+        let size = self.files.size(&spare.name).unwrap_or(spare.size);
+        let has_stalled = spare.changed_at.is_none_or(|at| now.since(at) >= COPY_STALL_MAX);
+        let changed = match spare.standing {
+            // These wait for the disk, and are read anew then.
+            Standing::Damaged | Standing::Lost(_) | Standing::Unsaved => Spare { size, ..spare },
+            // A copy goes on even if its file was renamed meanwhile.
+            _ if size != spare.size => {
+                Spare { changed_at: Some(now), ..Spare::new(spare.name, size, Standing::Unjudged) }
+            }
+            Standing::Arriving if has_stalled => Spare { standing: Standing::Unjudged, changed_at: None, ..spare },
+            // Some tools give a file its full size first, and fill it then.
+            Standing::Arriving | Standing::Unreadable => Spare { standing: Standing::Unjudged, ..spare },
+            Standing::Unjudged | Standing::Rival(_) | Standing::Redundant | Standing::Foreign => spare,
+        };
+        self.history.spares.put(changed);
+    }
+}

@@ -1,0 +1,188 @@
+//! Takes files out of use: after an error, or because they are of a history that the cluster has lost.
+//!
+//! **Invariant**: trouble with one file hides no other, and a failed write hides nothing that was written before it.
+
+use std::io;
+use std::ops::RangeInclusive;
+
+use ordain_types::{LocalTime, Span};
+
+use super::shelf::Index;
+use super::spares::{Spare, Standing};
+use super::state::{Source, Store, Trouble, Writing};
+use crate::chain::{Fork, Origin, Piece};
+use crate::files::Files;
+use crate::name::{Kind, Name};
+use crate::writer::Writer;
+
+/// After an error, the disk is tried again this much later.
+const RETRY_AFTER: Span = Span::secs(1);
+/// How often the log repeats trouble that lasts.
+pub(super) const NOTE_EVERY: Span = Span::secs(60);
+
+impl<F: Files> Store<F> {
+    /// Does some work. If that runs into trouble, it deals with it, and returns `None`.
+    pub(super) fn attempt<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, Trouble>) -> Option<T> {
+        let trouble = match work(self) {
+            Ok(result) => return Some(result),
+            Err(trouble) => trouble,
+        };
+        // Any of these may be half written. Their sources still have the transactions.
+        for source in [Source::Peer, Source::Backlog, Source::Spare] {
+            self.discard_file(source);
+        }
+        if let Some(fetch) = self.history.fetch.take() {
+            self.history.peers.postpone(&fetch.question);
+        }
+        match trouble {
+            Trouble::Damaged(name) => self.withdraw(name, Standing::Damaged),
+            Trouble::Unreadable(name, cause) => {
+                self.note_unreadable(name, &cause);
+                self.withdraw(name, Standing::Unreadable);
+            }
+            Trouble::Disk(cause) => self.stop_writing(&cause),
+        }
+        None
+    }
+
+    pub(super) fn note_unreadable(&mut self, name: Name, cause: &io::Error) {
+        if cause.kind() == io::ErrorKind::NotFound {
+            // Other files may have gone with it.
+            self.history.list_at = LocalTime::default();
+        } else if self.view.now >= self.log.unreadable_at {
+            self.log.unreadable_at = self.view.now.plus(NOTE_EVERY);
+            self.log.notes.push(format!("{name} cannot be read: {cause}. Check its owner and mode; it is tried again"));
+        }
+    }
+
+    fn stop_writing(&mut self, cause: &io::Error) {
+        // If somebody has deleted files or the directory, the disk is sound, and a new listing is all that it takes.
+        let has_vanished = cause.kind() == io::ErrorKind::NotFound && self.history.is_listed;
+        let head = self.history.shelf.iter().find(|file| matches!(file.index, Index::Head)).map(|file| file.name);
+        if let Some(name) = head {
+            self.withdraw(name, if has_vanished { Standing::Unreadable } else { Standing::Unjudged });
+        }
+        self.discard_file(Source::Feed);
+        // The failed call may have created or renamed a file all the same.
+        self.history.list_at = LocalTime::default();
+        let was_failed = self.has_failed();
+        if !was_failed {
+            self.restart_feed();
+        }
+        if has_vanished && !was_failed {
+            self.history.writing = Writing::Failed { retry_at: self.view.now };
+            return;
+        }
+        self.history.writing = Writing::Failed { retry_at: self.view.now.plus(RETRY_AFTER) };
+        let text = cause.to_string();
+        if self.log.failure.as_ref() != Some(&text) {
+            self.log
+                .notes
+                .push(format!("{text}. This server archives nothing until that is fixed; it tries every second"));
+            self.log.failure = Some(text);
+        }
+    }
+
+    /// Tries a small write. If that works, the spares that had to wait are judged again.
+    pub(super) fn retry_disk(&mut self) -> Result<(), Trouble> {
+        self.free_disk()?;
+        let trial = self.new_name(self.view.last.get() + 1);
+        let written = Writer::create(&mut self.files, trial, &Origin::default()).and_then(|_| self.files.sync(&trial));
+        let removed = self.files.remove(&trial);
+        written.and(removed)?;
+
+        for spare in self.history.spares.those(|spare| spare.standing == Standing::Unsaved) {
+            self.history.shelf.remove(&spare.name);
+        }
+        self.history.spares.judge_again(|standing| standing == Standing::Unsaved);
+        self.history.writing = Writing::Working;
+        Ok(())
+    }
+
+    /// Makes a spare of a file, which may be in use, and looks for its transactions in all other places.
+    pub(super) fn withdraw(&mut self, name: Name, standing: Standing) {
+        if self.head().is_some_and(|head| head.writer.name == name) {
+            self.output(Source::Feed).file = None;
+        }
+        let shelved = self.history.shelf.remove(&name);
+        let mut spare = Spare::new(name, self.files.size(&name).unwrap_or(0), standing);
+        if let Some(known) = self.history.spares.remove(&name) {
+            spare.last = known.last;
+        } else if let Some(file) = &shelved {
+            spare.last = file.extent.last;
+        }
+        self.history.spares.put(spare);
+        if shelved.is_some() {
+            self.history.spares.judge_again(|standing| matches!(standing, Standing::Redundant | Standing::Rival(_)));
+            self.history.hints.clear();
+            self.restart_feed();
+        }
+    }
+
+    /// Withdraws the files with any of these numbers, as part of the branch that has lost at a fork.
+    pub(super) fn withdraw_lost(&mut self, numbers: &RangeInclusive<u64>, fork: Fork) {
+        while self.history.shelf.has_any(numbers) {
+            let name = self.history.shelf[self.history.shelf.seek(*numbers.start())].name;
+            self.withdraw(name, Standing::Lost(fork));
+        }
+    }
+
+    /// Gives damaged and lost files the names that keep them out of use after a restart.
+    pub(super) fn rename_spares(&mut self) -> Result<(), Trouble> {
+        if self.has_failed() {
+            return Ok(());
+        }
+        let is_shelf_confirmed = self.history.feed.through > 0 && self.history.unconfirmed.is_none();
+        let mut forks = Vec::new();
+        for spare in self.history.spares.those(|spare| !spare.is_dispensable()) {
+            match spare.standing {
+                Standing::Damaged => self.rename_damaged(spare)?,
+                Standing::Rival(_) if !is_shelf_confirmed => {}
+                Standing::Lost(fork) | Standing::Rival(fork) => {
+                    self.rename_lost(spare, fork)?;
+                    forks.push(fork);
+                }
+                _ => {}
+            }
+        }
+        if let Some(fork) = forks.first() {
+            self.log.notes.push(format!(
+                "{} files are of another history, which a rollback of the cluster has taken back: they have {}, and the \
+                 cluster has {}. They now end in .lost: `ordain journal export` shows what they hold. Copy them, since \
+                 they are deleted first",
+                forks.len(),
+                fork.theirs,
+                fork.ours
+            ));
+        }
+        Ok(())
+    }
+
+    fn rename_damaged(&mut self, spare: Spare) -> Result<(), Trouble> {
+        let name = self.rename(spare, Kind::Damaged)?;
+        self.counters.damaged_files += 1;
+        self.log.notes.push(format!(
+            "a file is damaged, and is now called {name}. This server saves what is sound in it, and fetches the rest from \
+             the others. Check the disk"
+        ));
+        Ok(())
+    }
+
+    fn rename_lost(&mut self, spare: Spare, fork: Fork) -> Result<(), Trouble> {
+        let shared = Piece::read(&mut self.files, spare.name, fork.shared.min(spare.last));
+        if let Some(piece) = shared.map_err(|fault| Trouble::of_read(spare.name, fault))? {
+            self.sync_head()?;
+            self.save(&piece, piece.last.order)?;
+        }
+        self.rename(spare, Kind::Lost)?;
+        Ok(())
+    }
+
+    fn rename(&mut self, spare: Spare, kind: Kind) -> io::Result<Name> {
+        let name = Name { kind, ..spare.name };
+        self.files.rename(&spare.name, &name)?;
+        self.history.spares.remove(&spare.name);
+        self.history.spares.put(Spare { name, standing: Standing::Unjudged, ..spare });
+        Ok(name)
+    }
+}

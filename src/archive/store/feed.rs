@@ -1,0 +1,130 @@
+//! Stores the transactions that come from this server's ledger.
+//!
+//! **A lost history.** If a cluster is rolled back, it gives numbers again that the archive has. So a feed begins with a
+//! transaction that is here already, and every file that it passes is compared with it. Histories that have parted never
+//! meet again, so one transaction that is equal vouches for all before it.
+
+use super::state::{Source, Store, Trouble, Unconfirmed, Writing};
+use super::write::Written;
+use crate::batch::{Batch, Record};
+use crate::chain::Fork;
+use crate::files::Files;
+use crate::numbers::Numbers;
+
+impl<F: Files> Store<F> {
+    pub(crate) fn append(&mut self, batch: &mut Batch) {
+        if batch.id == self.feed_id && self.history.is_listed {
+            self.attempt(|store| store.append_fed(batch));
+        }
+    }
+
+    pub(crate) fn backfill(&mut self, batch: &mut Batch) {
+        let may_write = batch.id == self.feed_id && !self.has_failed() && self.history.unconfirmed.is_none();
+        if !may_write || self.attempt(|store| store.append_backlog(batch)) != Some(Written::All) {
+            batch.id = 0;
+        }
+    }
+
+    /// Has the ledger pass on all that it retains and the files lack, beginning with the transaction before that.
+    pub(super) fn restart_feed(&mut self) {
+        let stores_from = self.worth_storing_from();
+        let history = &mut self.history;
+        let first = stores_from.max(self.view.retained_from.get());
+        let mut resume = history.shelf.numbers().range_of(first).map_or(first - 1, |held| *held.end());
+        if history.feed.through > 0 {
+            // Later files have yet to be compared with it.
+            resume = resume.min(history.feed.through);
+        }
+        history.feed.resume = resume;
+        history.feed.stores_from = stores_from;
+        history.peers.restart_rounds();
+        self.feed_id += 1;
+    }
+
+    fn append_fed(&mut self, batch: &mut Batch) -> Result<(), Trouble> {
+        let records = batch.records();
+        let (Some(first), Some(last)) = (records.first(), records.last()) else { return Ok(()) };
+        let first = first.order;
+        let last = last.order;
+        assert_eq!(last + 1 - first, records.len() as u64, "the feed skips numbers only between batches");
+        if let Some(fork) = self.find_fork(batch, &records)? {
+            self.leave_lost_branch(fork, first);
+            return Ok(());
+        }
+        if first > self.history.feed.through + 1 {
+            self.note_skip(first);
+        }
+        if self.history.writing == Writing::Working {
+            let stores_from = self.history.feed.stores_from.max(self.history.expired_through + 1);
+            if self.write(Source::Feed, batch, &records, &(stores_from..=last).into())? == Written::NoRoom {
+                self.history.writing = Writing::Full;
+            } else if self.head().is_some() && self.log.failure.is_some() {
+                self.log.failure = None;
+                self.log.notes.push("it works again".to_owned());
+            }
+        }
+        self.history.feed.through = self.history.feed.through.max(last);
+        Ok(())
+    }
+
+    /// Compares each file that has some of these records at the last of them.
+    fn find_fork(&mut self, batch: &Batch, records: &[Record]) -> Result<Option<Fork>, Trouble> {
+        let mut fork = None;
+        let mut shared = 0;
+        for index in self.history.shelf.seek(records[0].order)..self.history.shelf.len() {
+            let extent = self.history.shelf[index].extent;
+            let end = records.partition_point(|record| record.order <= extent.last);
+            // If that one differs, this goes back to where the two part.
+            for record in records[..end].iter().rev().take_while(|record| record.order >= extent.first) {
+                let ours = batch.mark(record);
+                let theirs = self.look_into(index, |segment, _| segment.mark_at(record.order))?;
+                if ours == theirs {
+                    shared = record.order;
+                    break;
+                }
+                fork = Some(Fork { ours, theirs, shared: 0 });
+            }
+            if fork.is_some() || end == records.len() {
+                break;
+            }
+        }
+        Ok(fork.map(|fork| Fork { shared, ..fork }))
+    }
+
+    /// The ledger contradicts the files, in a batch that begins with the number `first`.
+    fn leave_lost_branch(&mut self, mut fork: Fork, first: u64) {
+        let feed = &mut self.history.feed;
+        fork.shared = fork.shared.max(feed.through.min(first - 1));
+        if fork.shared < first - 1 && feed.resume > 0 {
+            // They may have parted earlier. Older transactions of the ledger may show where.
+            feed.resume = 0;
+            self.feed_id += 1;
+            return;
+        }
+        // Files before a hole do not lead to this branch. The peers are asked about them.
+        let branch = self.history.shelf.numbers().range_of(fork.theirs.order).expect("it was read from a file in use");
+        let lost_from = (fork.shared + 1).max(*branch.start());
+        self.withdraw_lost(&(lost_from..=u64::MAX), fork);
+    }
+
+    /// The feed goes on with the number `first`, and has left out some before it.
+    fn note_skip(&mut self, first: u64) {
+        let history = &mut self.history;
+        // A sequence may have begun again in between.
+        history.hints.clear();
+        history.peers.restart_rounds();
+        let passed = history.shelf.numbers().within(history.feed.through + 1..=first);
+        if let Some(through) = passed.last().filter(|last| *last < first) {
+            history.unconfirmed = Some(Unconfirmed { through, since: self.view.now });
+        }
+    }
+
+    /// Writes those transactions of a backlog that no file has, and syncs all of them.
+    fn append_backlog(&mut self, batch: &mut Batch) -> Result<Written, Trouble> {
+        let records = batch.records();
+        let written = self.write(Source::Backlog, batch, &records, &Numbers::from(1..=u64::MAX))?;
+        self.close_file(Source::Backlog)?;
+        self.sync_head()?;
+        Ok(written)
+    }
+}

@@ -1,0 +1,227 @@
+//! Fills holes with what peers send, and compares that with this history first.
+//!
+//! A fetch asks one peer for about one file, and for one more transaction at either end. Where this archive has those, they
+//! must be equal. The new file then passes the same check as one that is found in the directory.
+//!
+//! **Limits**: one fetch at a time.
+
+use std::slice;
+
+use ordain_types::Span;
+
+use super::spares::Standing;
+use super::state::{Fetch, Source, Store, Trouble, Unconfirmed, Writing};
+use super::write::Written;
+use crate::batch::Batch;
+use crate::chain::{Fit, Fork, Mark, Origin, Piece};
+use crate::files::Files;
+use crate::jobs::Wanted;
+use crate::name::Name;
+use crate::numbers::Numbers;
+
+/// The most numbers that a peer is expected to send in one fetch.
+const FETCH_MAX: u64 = 1 << 16;
+/// How long unconfirmed files wait for a peer that is silent.
+const CONFIRM_WAIT: Span = Span::millis(300);
+
+/// What speaks for a file in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Proof {
+    /// It leads up to the ledger without a hole.
+    Ledger,
+    /// Nothing has contradicted it.
+    Undisputed,
+    /// It was not compared with anything yet.
+    Nothing,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Winner {
+    Own,
+    Peer,
+}
+
+/// Decides between two transactions with one number.
+fn judge_dispute(own: Mark, proof: Proof, peers: Mark) -> Winner {
+    match proof {
+        Proof::Ledger => Winner::Own,
+        // A peer sends nothing that is unconfirmed.
+        Proof::Nothing => Winner::Peer,
+        // A rollback gives the number again at a later time. The peer decides alike, so only one of the two yields.
+        Proof::Undisputed if peers.ts > own.ts => Winner::Peer,
+        Proof::Undisputed => Winner::Own,
+    }
+}
+
+impl<F: Files> Store<F> {
+    pub(crate) fn patch(&mut self, batch: &mut Batch) {
+        if self.history.fetch.as_ref().is_some_and(|fetch| fetch.wanted.id == batch.id) {
+            self.attempt(|store| store.append_fetched(batch));
+        }
+    }
+
+    /// Ends the fetch that is done, and begins the next.
+    pub(super) fn poll_fetch(&mut self) -> Result<(), Trouble> {
+        if let Some(fetch) = &self.history.fetch {
+            let Some(end) = self.view.fetched.filter(|end| end.id == fetch.wanted.id) else { return Ok(()) };
+            self.end_fetch(end.next)?;
+        }
+        if let Some(unconfirmed) = self.history.unconfirmed {
+            let peers = &self.history.peers;
+            let waits = peers.is_any_silent() && self.view.now.since(unconfirmed.since) < CONFIRM_WAIT;
+            if !waits && !peers.may_yield(&self.worth_asking()) {
+                // Nobody can tell, and nothing speaks against them.
+                self.confirm();
+            }
+        }
+        // The spares may have what seems to be missing.
+        if self.history.spares.count(Standing::Unjudged) == 0 {
+            self.begin_fetch();
+        }
+        Ok(())
+    }
+
+    fn confirm(&mut self) {
+        self.history.unconfirmed = None;
+        self.history.peers.restart_rounds();
+        self.revision += 1;
+    }
+
+    /// The numbers to ask the peers for. Even without room for them, the answer shows whether they are gone.
+    fn worth_asking(&self) -> Numbers {
+        let history = &self.history;
+        if let Some(unconfirmed) = history.unconfirmed {
+            return Numbers::from(unconfirmed.through..=unconfirmed.through);
+        }
+        let held = history.shelf.numbers();
+        let newest = if history.writing == Writing::Working { u64::MAX } else { held.last().unwrap_or(0) };
+        let holes = Numbers::from(self.worth_storing_from()..=newest).without(held);
+        let fed_from = history.feed.stores_from.max(self.view.retained_from.get());
+        holes.with(&self.survey().unknown).within(1..=history.feed.through.min(fed_from - 1))
+    }
+
+    fn begin_fetch(&mut self) {
+        let shelf = &self.history.shelf;
+        let average_len = (shelf.bytes() / shelf.numbers().count().max(1)).max(1);
+        // A little less than a file, so that a fetch rarely leaves a second, tiny one.
+        let most = (self.file_size() / average_len * 7 / 8).clamp(1, FETCH_MAX);
+        let missing = self.worth_asking();
+        let Some(question) = self.history.peers.next_question(&missing, most) else { return };
+        let (first, last) = question.numbers.clone().into_inner();
+        let has_next = self.history.shelf.numbers().contains(last + 1);
+        let wanted = Wanted {
+            id: self.random.u64(..),
+            peer: question.peer,
+            first: (first - 1).max(1),
+            last: if has_next { last + 1 } else { last },
+        };
+        self.output(Source::Peer).origin = Origin::default();
+        self.history.fetch = Some(Fetch { question, wanted, received: Numbers::default() });
+    }
+
+    /// The peer has answered for all numbers before `next`.
+    fn end_fetch(&mut self, next: u64) -> Result<(), Trouble> {
+        self.close_file(Source::Peer)?;
+        let Some(Fetch { question, received, .. }) = self.history.fetch.take() else { return Ok(()) };
+        if next > *question.numbers.end() {
+            self.history.peers.note_answer(&question, &Numbers::from(question.numbers.clone()).without(&received));
+        } else {
+            self.history.peers.postpone(&question);
+        }
+        Ok(())
+    }
+
+    fn append_fetched(&mut self, batch: &mut Batch) -> Result<(), Trouble> {
+        let records = batch.records();
+        let held = self.history.shelf.numbers().clone();
+        // Of consecutive transactions, the last vouches for the others.
+        let is_same_run = |one: u64, next: u64| one + 1 == next && held.contains(one) == held.contains(next);
+        let mut received = Numbers::default();
+        for run in records.chunk_by(|one, next| is_same_run(one.order, next.order)) {
+            let last = &run[run.len() - 1];
+            received.insert(run[0].order..=last.order);
+            self.compare_with_peer(batch.mark(last))?;
+        }
+        // A dispute has ended the fetch.
+        let Some(fetch) = &mut self.history.fetch else { return Ok(()) };
+        let wanted = received.within(fetch.question.numbers.clone()).without(&fetch.received);
+        fetch.received = fetch.received.with(&received);
+        if self.write(Source::Peer, batch, &records, &wanted)? == Written::NoRoom
+            && let Some(fetch) = self.history.fetch.take()
+        {
+            self.history.peers.postpone_hole(&fetch.question);
+        }
+        Ok(())
+    }
+
+    fn compare_with_peer(&mut self, peers: Mark) -> Result<(), Trouble> {
+        let Some(stretch) = self.history.shelf.numbers().range_of(peers.order) else { return Ok(()) };
+        let Some(own) = self.mark_at(peers.order)? else { return Ok(()) };
+        let unconfirmed = self.history.unconfirmed.filter(|it| stretch.contains(&it.through));
+        if own == peers {
+            if unconfirmed.is_some_and(|it| own.order >= it.through) {
+                self.confirm();
+            }
+            return Ok(());
+        }
+        let proof = if own.order < self.readable_from() {
+            Proof::Nothing
+        } else if *stretch.end() >= self.view.retained_from.get().min(self.history.feed.through) {
+            Proof::Ledger
+        } else {
+            Proof::Undisputed
+        };
+        match judge_dispute(own, proof, peers) {
+            Winner::Own => self.refuse_fetch(Fork { ours: own, theirs: peers, shared: 0 }),
+            Winner::Peer => {
+                self.discard_file(Source::Peer);
+                self.history.fetch = None;
+                // Nothing shows where in this stretch the histories part. What they share is fetched again.
+                let last = unconfirmed.map_or(*stretch.end(), |it| it.through);
+                self.withdraw_lost(&(*stretch.start()..=last), Fork { ours: peers, theirs: own, shared: 0 });
+                let before = self.history.shelf.numbers().within(1..=last).last();
+                self.history.unconfirmed = before.map(|through| Unconfirmed { through, since: self.view.now });
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a closed file from a peer against the chain.
+    pub(super) fn judge_fetched(&mut self, name: Name) -> Result<Fit, Trouble> {
+        let trouble = |fault| Trouble::of_read(name, fault);
+        let piece = Piece::read(&mut self.files, name, u64::MAX).map_err(trouble)?.ok_or(Trouble::Damaged(name))?;
+        let chain = self.chain_around(slice::from_ref(&piece))?;
+        chain.judge(slice::from_mut(&mut self.files), &piece).map_err(trouble)
+    }
+
+    /// Ends a fetch whose peer has another history there, and so lacks this one's transactions.
+    pub(super) fn refuse_fetch(&mut self, fork: Fork) {
+        self.discard_file(Source::Peer);
+        let Some(Fetch { question, .. }) = self.history.fetch.take() else { return };
+        self.history.peers.note_answer(&question, &question.numbers.clone().into());
+        self.log.notes.push(format!(
+            "the archive of server {} has files of another history: it has {}, and this one has {}. They are not fetched",
+            question.peer, fork.theirs, fork.ours
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_dispute_goes_to_the_proven_or_else_to_the_later_transaction() {
+        let at = |ts| Mark { order: 7, ts: Timestamp::new(ts), hash: ts };
+        for (own, proof, peers, winner) in [
+            (1, Proof::Ledger, 2, Winner::Own),
+            (2, Proof::Nothing, 1, Winner::Peer),
+            (1, Proof::Undisputed, 2, Winner::Peer),
+            (2, Proof::Undisputed, 1, Winner::Own),
+        ] {
+            assert_eq!(judge_dispute(at(own), proof, at(peers)), winner, "{own}, {proof:?}, {peers}");
+        }
+    }
+}

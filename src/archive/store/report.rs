@@ -1,0 +1,122 @@
+//! Sums the archive up in a status.
+
+use ordain_types::OrderNo;
+use ordain_wire::archive::{ArchiveNeed, Health, Keeping};
+
+use super::spares::Standing;
+use super::state::{Store, Trouble, Writing};
+use crate::files::Files;
+use crate::holdings::{Presence, Survey};
+use crate::jobs::Status;
+use crate::numbers::Numbers;
+
+impl<F: Files> Store<F> {
+    pub(super) fn status(&mut self) -> Status {
+        // This may find a file damaged, so it comes before all claims.
+        let survey = self.survey();
+        let keeping = self.attempt(|store| store.keeping(&survey)).unwrap_or(Keeping::Unknown);
+
+        let history = &mut self.history;
+        history.lost = history.lost.without(history.shelf.numbers()).within(history.expired_through + 1..=u64::MAX);
+
+        let history = &self.history;
+        let held = history.shelf.numbers();
+        let span = held.first().zip(held.last()).map_or(0, |(first, last)| last + 1 - first);
+        let may_hold = held.with(&history.spares.undecided());
+        let is_storing = history.writing == Writing::Working;
+        let needed = survey.held.with(&survey.gone).with(&survey.unknown);
+        // The survey may begin up to a file early.
+        let first_needed_file =
+            needed.first().filter(|first| held.contains(*first)).map(|first| &history.shelf[history.shelf.seek(first)]);
+        let kept = history.shelf.iter().filter(|it| self.view.keep_from.is_some_and(|ts| it.extent.last_ts >= ts));
+        let (from, synced) = self.newest_synced_range();
+        Status {
+            health: match history.writing {
+                Writing::Working if !history.is_listed => Health::Waiting,
+                Writing::Working => Health::Working,
+                Writing::Full => Health::Full,
+                Writing::Failed { .. } => Health::Failed,
+            },
+            is_readable: history.is_listed,
+            feed_id: self.feed_id,
+            resume: OrderNo::new(history.feed.resume),
+            seen: self.view.delivered,
+            oldest: OrderNo::new(held.first().unwrap_or(0)),
+            oldest_ts: history.shelf.first().and_then(|file| file.extent.first_ts).unwrap_or_default(),
+            may_hold_from: OrderNo::new(
+                may_hold.first().unwrap_or(self.view.retained_from.get().min(history.feed.through)),
+            ),
+            may_hold_through: OrderNo::new(if is_storing { u64::MAX } else { may_hold.last().unwrap_or(0) }),
+            revision: self.revision,
+            from: OrderNo::new(from),
+            synced: OrderNo::new(synced),
+            keeping,
+            needed_from: OrderNo::new(
+                first_needed_file.map(|file| file.extent.last).or(needed.first()).unwrap_or(u64::MAX),
+            ),
+            missing: span - held.count(),
+            lost: history.lost.count(),
+            unreadable_files: history.spares.count(Standing::Unreadable) as u64,
+            bytes: self.bytes(),
+            needed_bytes: kept.map(|file| file.size).sum(),
+            limit_bytes: self.limit_bytes,
+            counters: self.counters,
+            wanted: history.fetch.as_ref().map(|fetch| fetch.wanted),
+        }
+    }
+
+    /// The first and the last of the newest consecutive numbers that backlogs may rely on (R-ARCHIVED).
+    fn newest_synced_range(&self) -> (u64, u64) {
+        let history = &self.history;
+        let unsynced = history.shelf.iter().filter(|file| !file.is_closed()).map(|file| file.numbers()).collect();
+        let mut synced = history.shelf.numbers().without(&unsynced);
+        if let Some(head) = self.head() {
+            synced.insert(head.writer.name.first..=head.writer.synced);
+        }
+        let delivered = history.feed.through.min(self.view.last.get());
+        match synced.within(self.readable_from()..=delivered).ranges().next_back() {
+            Some(range) => range.into_inner(),
+            None => (history.expired_through + 1, history.expired_through.min(delivered)),
+        }
+    }
+
+    fn keeping(&mut self, survey: &Survey) -> Result<Keeping, Trouble> {
+        let Some(need) = self.view.need else { return Ok(Keeping::Whole) };
+        Ok(match survey.presence() {
+            Presence::Held => Keeping::Whole,
+            // A hole that all archives share is usual after they were full. It has only what no cursor needs.
+            Presence::Gone if self.has_sequence(need)? => Keeping::Whole,
+            Presence::Gone => Keeping::Lost,
+            Presence::Unknown if self.expects(&survey.unknown) => Keeping::Fetching,
+            Presence::Unknown => Keeping::Partial,
+        })
+    }
+
+    /// Whether more will be known of these numbers without anybody's help.
+    fn expects(&self, numbers: &Numbers) -> bool {
+        let history = &self.history;
+        let is_loading = history.feed.through == 0 || history.spares.count(Standing::Unjudged) > 0;
+        history.writing == Writing::Working && (is_loading || history.peers.may_yield(numbers))
+    }
+
+    /// Whether the files have every transaction that the oldest cursor needs.
+    fn has_sequence(&mut self, need: ArchiveNeed) -> Result<bool, Trouble> {
+        let needed = Numbers::from(need.first_seq..=need.last_seq);
+        let Some(participant) = need.participant else {
+            return Ok(needed.without(self.history.shelf.numbers()).is_empty());
+        };
+        let mut held = Numbers::default();
+        let start = self.history.shelf.partition_point(|file| file.extent.last_ts < need.since);
+        for index in start..self.history.shelf.len() {
+            let run = match self.history.shelf[index].known_run {
+                Some((known, run)) if known == participant => run,
+                _ => self.look_into(index, |segment, _| segment.run(participant))?,
+            };
+            self.history.shelf.note_run(index, participant, run);
+            if let Some(run) = run {
+                held.insert(run.first..=run.end().saturating_sub(1));
+            }
+        }
+        Ok(needed.without(&held).is_empty())
+    }
+}

@@ -1,0 +1,289 @@
+//! The state of one archive, and what follows from it without a change.
+
+use std::io;
+
+use ordain_types::{LocalTime, Span, Timestamp};
+
+use super::hints::Hints;
+use super::peers::{PATIENCE, Peers, Question};
+use super::shelf::{Index, Shelf};
+use super::spares::Spares;
+use crate::chain::{Mark, Origin};
+use crate::files::{Fault, Files};
+use crate::holdings::{self, Extent, Survey};
+use crate::jobs::{Asker, Counters, View, Wanted};
+use crate::name::Name;
+use crate::numbers::Numbers;
+use crate::segment::Segment;
+use crate::writer::Writer;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The most bytes of all files.
+    pub size: u64,
+    /// Older files are deleted, unless a cursor needs them.
+    pub age: Option<Span>,
+}
+
+/// Why some work has stopped.
+#[derive(Debug)]
+pub(super) enum Trouble {
+    Damaged(Name),
+    Unreadable(Name, io::Error),
+    /// The directory could not be listed or changed.
+    Disk(io::Error),
+}
+
+impl Trouble {
+    pub(super) fn of_read(name: Name, fault: Fault) -> Self {
+        match fault {
+            Fault::Damaged(damaged) => Self::Damaged(damaged),
+            Fault::Io(cause) => Self::Unreadable(name, cause),
+        }
+    }
+}
+
+impl From<io::Error> for Trouble {
+    fn from(cause: io::Error) -> Self {
+        Self::Disk(cause)
+    }
+}
+
+/// Whether new transactions are stored. Reads go on in every state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Writing {
+    #[default]
+    Working,
+    Full,
+    Failed {
+        retry_at: LocalTime,
+    },
+}
+
+/// Where transactions come from. Each source has its own open file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// Its file, the *head*, is in use while it is open. The others come into use once they are closed.
+    Feed,
+    Peer,
+    Backlog,
+    Spare,
+}
+
+impl Source {
+    pub(super) const ALL: [Self; 4] = [Self::Feed, Self::Peer, Self::Backlog, Self::Spare];
+}
+
+#[derive(Debug)]
+pub(super) struct OpenFile {
+    pub(super) writer: Writer,
+    /// The transaction before its first, if that is known.
+    pub(super) before: Option<Mark>,
+    pub(super) first_ts: Timestamp,
+    pub(super) opened_at: LocalTime,
+}
+
+/// What is written from one source.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    pub(super) file: Option<OpenFile>,
+    /// That of a file which would begin after the source's last transaction.
+    pub(super) origin: Origin,
+}
+
+/// How far the ledger has passed its transactions on.
+#[derive(Debug, Default)]
+pub(super) struct Feed {
+    /// The number at which it was last told to begin.
+    pub(super) resume: u64,
+    /// Numbers before this one are not stored, since they have expired or would not fit.
+    pub(super) stores_from: u64,
+    /// The last number that it has passed on. Files are not read beyond it, since a rollback may have taken that back.
+    pub(super) through: u64,
+}
+
+/// The ledger has skipped the newest of the files that were here before. They are not read until the peers were asked
+/// whether they are of this history.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Unconfirmed {
+    pub(super) through: u64,
+    pub(super) since: LocalTime,
+}
+
+/// A question that a peer is answering.
+#[derive(Debug)]
+pub(super) struct Fetch {
+    pub(super) question: Question,
+    pub(super) wanted: Wanted,
+    pub(super) received: Numbers,
+}
+
+/// All that is forgotten when the ledger is replaced, since its history may be another.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// The directory has been listed.
+    pub(super) is_listed: bool,
+    pub(super) shelf: Shelf,
+    pub(super) spares: Spares,
+    /// By [`Source`].
+    pub(super) outputs: [Output; Source::ALL.len()],
+    pub(super) writing: Writing,
+    pub(super) feed: Feed,
+    pub(super) unconfirmed: Option<Unconfirmed>,
+    pub(super) peers: Peers,
+    pub(super) fetch: Option<Fetch>,
+    /// The settings have asked to delete all up to this number.
+    pub(super) expired_through: u64,
+    /// The file that was deleted last. Its timestamp shows that cursors need nothing before it.
+    pub(super) deleted: Option<Extent>,
+    /// What was deleted unasked.
+    pub(super) lost: Numbers,
+    pub(super) hints: Hints,
+    pub(super) list_at: LocalTime,
+}
+
+/// What an operator should know.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    pub(super) notes: Vec<String>,
+    /// The error of the disk that was noted last, until the feed is stored again.
+    pub(super) failure: Option<String>,
+    /// When a file that cannot be read, and one deleted for the disk's sake, may be noted again.
+    pub(super) unreadable_at: LocalTime,
+    pub(super) shortened_at: LocalTime,
+}
+
+pub(crate) struct Store<F> {
+    pub(super) files: F,
+    pub(super) limits: Limits,
+    pub(crate) patience: Span,
+    pub(super) random: fastrand::Rng,
+    pub(super) view: View,
+    pub(super) history: History,
+    /// It changes whenever the ledger has to pass its transactions on anew, and so whenever a file is withdrawn.
+    pub(super) feed_id: u64,
+    /// It changes whenever transactions become readable that have not come from the ledger.
+    pub(super) revision: u64,
+    /// The most bytes that setting and disk allow, when that was last measured.
+    pub(super) limit_bytes: u64,
+    /// When the next file is checked in full, and a count that says which.
+    pub(super) check_at: Option<LocalTime>,
+    pub(super) checks: usize,
+    pub(super) counters: Counters,
+    pub(super) log: Log,
+    buffer: Vec<u8>,
+}
+
+impl<F: Files> Store<F> {
+    pub(crate) fn new(files: F, limits: Limits, seed: u64) -> Self {
+        let mut random = fastrand::Rng::with_seed(seed);
+        Self {
+            files,
+            limits,
+            patience: PATIENCE,
+            view: View::default(),
+            history: History::default(),
+            feed_id: 0,
+            // Peers must not take it for that of an earlier process.
+            revision: seed >> 1,
+            limit_bytes: limits.size,
+            check_at: None,
+            // A server that restarts often would otherwise check only its first files.
+            checks: random.u32(..) as usize,
+            counters: Counters::default(),
+            log: Log::default(),
+            buffer: Vec::new(),
+            random,
+        }
+    }
+
+    pub(crate) fn take_notes(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.log.notes)
+    }
+
+    pub(super) const fn output(&mut self, source: Source) -> &mut Output {
+        &mut self.history.outputs[source as usize]
+    }
+
+    pub(super) const fn head(&self) -> Option<&OpenFile> {
+        self.history.outputs[Source::Feed as usize].file.as_ref()
+    }
+
+    pub(super) fn open_files(&self) -> impl Iterator<Item = &Writer> {
+        self.history.outputs.iter().filter_map(|output| Some(&output.file.as_ref()?.writer))
+    }
+
+    pub(super) const fn has_failed(&self) -> bool {
+        matches!(self.history.writing, Writing::Failed { .. })
+    }
+
+    /// The most bytes of one file.
+    pub(super) fn file_size(&self) -> u64 {
+        (self.limit_bytes / 32).clamp(4 << 10, 32 << 20)
+    }
+
+    /// The size of the files that are not being written.
+    pub(super) fn settled_bytes(&self) -> u64 {
+        let head = self.head().map_or(0, |head| head.writer.len.into());
+        let spares = self.history.spares.iter().map(|spare| spare.size);
+        spares.fold(self.history.shelf.bytes() - head, u64::saturating_add)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.open_files().map(|writer| writer.len.into()).fold(self.settled_bytes(), u64::saturating_add)
+    }
+
+    /// The first number that may be read.
+    pub(super) fn readable_from(&self) -> u64 {
+        self.history.unconfirmed.map_or(0, |unconfirmed| unconfirmed.through) + 1
+    }
+
+    /// The numbers that are neither here nor, as far as this asker is concerned, anywhere else.
+    pub(super) fn gone(&self, asker: Asker) -> Numbers {
+        let history = &self.history;
+        let mut may_be_here = history.shelf.numbers().with(&history.spares.undecided());
+        may_be_here.insert(history.feed.through + 1..=u64::MAX);
+        for writer in self.open_files() {
+            may_be_here.insert(writer.name.first..=writer.last);
+        }
+        history.peers.gone(asker, history.expired_through, self.patience).without(&may_be_here)
+    }
+
+    /// Sorts the numbers that cursors need.
+    pub(super) fn survey(&self) -> Survey {
+        let Some(need) = self.view.need else { return Survey::default() };
+        let deleted = self.history.deleted.filter(|extent| extent.last_ts < need.since);
+        let extents: Vec<Extent> = deleted.into_iter().chain(self.history.shelf.iter().map(|it| it.extent)).collect();
+        holdings::survey(need, &extents, &self.gone(Asker::Cursor))
+    }
+
+    /// Opens the file at an index of the shelf. `look` also gets memory to read into.
+    pub(super) fn look_into<T>(
+        &mut self,
+        index: usize,
+        look: impl FnOnce(&mut Segment<'_, F>, &mut Vec<u8>) -> Result<T, Fault>,
+    ) -> Result<T, Trouble> {
+        let file = &self.history.shelf[index];
+        let segment = match &file.index {
+            Index::Closed => Segment::open(&mut self.files, file.name, file.size),
+            Index::Borrowed(writer) => Ok(Segment::of_writer(&mut self.files, writer)),
+            Index::Head => {
+                let head = self.history.outputs[Source::Feed as usize].file.as_ref();
+                Ok(Segment::of_writer(
+                    &mut self.files,
+                    &head.expect("the head leaves the shelf with its writer").writer,
+                ))
+            }
+        };
+        let found = segment.and_then(|mut segment| look(&mut segment, &mut self.buffer));
+        found.map_err(|fault| Trouble::of_read(file.name, fault))
+    }
+
+    /// The transaction with this number, if a file in use has it.
+    pub(super) fn mark_at(&mut self, order: u64) -> Result<Option<Mark>, Trouble> {
+        if !self.history.shelf.numbers().contains(order) {
+            return Ok(None);
+        }
+        self.look_into(self.history.shelf.seek(order), |segment, _| segment.mark_at(order).map(Some))
+    }
+}

@@ -1,0 +1,106 @@
+//! Does what is due whenever a new view comes.
+//!
+//! Each step stands alone: trouble in one is dealt with at once, and the next still runs.
+
+use ordain_types::Span;
+
+use super::state::{History, Source, Store, Trouble, Writing};
+use crate::files::Files;
+use crate::jobs::{Status, View};
+use crate::scan;
+
+/// How often the directory is listed, and how much longer that gets with each file.
+const LIST_EVERY: Span = Span::millis(500);
+const LIST_PER_FILE: Span = Span::micros(500);
+/// Every file is checked once in this time, but no more than one in a second.
+const CHECK_ALL_WITHIN: Span = Span::secs(86_400);
+/// A file is closed after this time at the latest, so that a copy of the closed ones is no older.
+const OPEN_MAX: Span = Span::secs(600);
+
+impl<F: Files> Store<F> {
+    pub(crate) fn exchange(&mut self, view: &View) -> Status {
+        if view.instance != self.view.instance || view.generation != self.view.generation {
+            self.close();
+            self.history = History::default();
+            self.revision += 1;
+        }
+        self.view = *view;
+        self.history.peers.note(&view.peers, view.now);
+        let was_storing = self.history.is_listed && self.history.writing == Writing::Working;
+        let was_listed = self.history.is_listed;
+
+        self.attempt(Self::tend_head);
+        let lists = view.now >= self.history.list_at;
+        if lists {
+            let files = self.history.shelf.len() as u64;
+            self.history.list_at = view.now.plus(LIST_EVERY).plus(Span::new(files * LIST_PER_FILE.get()));
+            self.attempt(Self::list_directory);
+        }
+        if !self.history.is_listed {
+            return self.status();
+        }
+        self.attempt(Self::resume_writing);
+        self.attempt(Self::rename_spares);
+        if self.attempt(Self::admit_spares).is_none() {
+            // If a write has failed, this lets readers use the spares in place.
+            self.attempt(Self::admit_spares);
+        }
+        if lists {
+            self.attempt(Self::expire);
+            self.attempt(Self::check_one_file);
+        }
+        if !was_listed || (!was_storing && self.history.writing == Writing::Working) {
+            self.restart_feed();
+        }
+        self.attempt(Self::poll_fetch);
+        self.status()
+    }
+
+    /// At a clean stop, and before another history is loaded.
+    pub(crate) fn close(&mut self) {
+        self.attempt(|store| store.close_file(Source::Feed));
+        self.attempt(|store| store.close_file(Source::Peer));
+    }
+
+    fn tend_head(&mut self) -> Result<(), Trouble> {
+        // Only closed files are deleted, so a short age closes the head sooner.
+        let open_max = self.limits.age.map_or(OPEN_MAX, |age| OPEN_MAX.min(Span::new(age.get() / 4)));
+        if self.head().is_some_and(|head| self.view.now.since(head.opened_at) >= open_max) {
+            self.close_file(Source::Feed)?;
+        }
+        if self.view.syncs {
+            self.sync_head()?;
+        }
+        Ok(())
+    }
+
+    fn resume_writing(&mut self) -> Result<(), Trouble> {
+        match self.history.writing {
+            Writing::Full => {
+                if self.make_room(u64::MAX)? {
+                    self.history.writing = Writing::Working;
+                }
+            }
+            Writing::Failed { retry_at } if self.view.now >= retry_at => self.retry_disk()?,
+            Writing::Working | Writing::Failed { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// Finds damage where nobody reads, while the peers still have the transactions.
+    fn check_one_file(&mut self) -> Result<(), Trouble> {
+        let shelf = &self.history.shelf;
+        let pause = Span::new(CHECK_ALL_WITHIN.get() / shelf.len().max(64) as u64).max(Span::secs(1));
+        let check_at = *self.check_at.get_or_insert(self.view.now.plus(pause));
+        if self.view.now < check_at || shelf.is_empty() {
+            return Ok(());
+        }
+        self.check_at = None;
+        self.checks = self.checks.wrapping_add(1);
+        let file = &shelf[self.checks % shelf.len()];
+        if !file.is_closed() {
+            return Ok(());
+        }
+        scan::check(&mut self.files, file.name).map_err(|fault| Trouble::of_read(file.name, fault))
+    }
+}

@@ -1,0 +1,21 @@
+//! How much memory passes between the order thread and the archive's.
+
+/// The batches for transactions from peers.
+pub(super) const FETCH_BATCHES: usize = 2;
+
+/// The memory that passes between the two threads.
+#[derive(Clone, Copy, Debug)]
+pub struct Buffers {
+    /// There are so many batches, and as many chunks.
+    pub count: usize,
+    /// The size of each.
+    pub bytes: usize,
+}
+
+impl Buffers {
+    /// How many jobs that makes, with those of `fetch` and `backfill`, and the exchange.
+    #[must_use]
+    pub const fn jobs(self) -> usize {
+        2 * self.count + FETCH_BATCHES + 2
+    }
+}

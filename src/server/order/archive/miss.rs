@@ -1,0 +1,123 @@
+//! Decides what a reader is told when this server lacks the transaction that it has asked for (R-GONE).
+//!
+//! Clients treat the numbers that a page skips as deleted. So a page skips only what is known to be gone.
+
+use ordain_archive::holdings::Presence;
+use ordain_types::NodeId;
+
+/// So many sequences can wait at once for the peers to confirm a loss.
+const SUSPICIONS: usize = 16;
+
+/// What is known of a number that is neither in the ledger nor in this archive. All numbers are of the reader's sequence.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lack {
+    pub(super) asked: u64,
+    /// What the archive says of it, and of those after it up to `resumes`.
+    pub(super) presence: Presence,
+    /// The first later number that may exist.
+    pub(super) resumes: u64,
+    /// The first number in the chunk that the archive has read, unless that is empty.
+    pub(super) in_chunk: Option<u64>,
+    pub(super) in_ledger: u64,
+    /// The first number that a cursor needs.
+    pub(super) needed_from: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Miss {
+    /// Another server may have it.
+    AskElsewhere,
+    /// All before this number is gone. It takes another read to tell about that one.
+    GoneBefore(u64),
+    /// All before the chunk is gone.
+    ReadFromChunk,
+    /// All before the ledger is gone.
+    ReadFromLedger,
+}
+
+pub(super) fn judge_miss(lack: Lack) -> Miss {
+    if lack.presence != Presence::Gone || lack.resumes <= lack.asked {
+        return Miss::AskElsewhere;
+    }
+    if let Some(needed) = lack.needed_from.filter(|needed| lack.asked < *needed && *needed < lack.resumes) {
+        // The evidence was enough for a number that no cursor needs. From here on it takes more.
+        return Miss::GoneBefore(needed);
+    }
+    if lack.in_ledger <= lack.resumes {
+        Miss::ReadFromLedger
+    } else if lack.in_chunk == Some(lack.resumes) {
+        Miss::ReadFromChunk
+    } else {
+        Miss::GoneBefore(lack.resumes)
+    }
+}
+
+/// The numbers of a sequence before `before` had left the ledger after so many entries.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Suspicion {
+    pub(super) participant: Option<NodeId>,
+    pub(super) before: u64,
+    pub(super) delivered: u64,
+}
+
+/// Transactions that a cursor needs, and that seem to be gone.
+///
+/// A peer that has lacked them may have stored them from its backlog since, which then let the backlog go. So its word
+/// counts only once it has reported again, from after the entry that freed them.
+#[derive(Debug, Default)]
+pub(super) struct Suspicions([Option<Suspicion>; SUSPICIONS]);
+
+impl Suspicions {
+    /// Notes a suspicion, unless an earlier one covers it. Returns how many entries the peers must have seen.
+    pub(super) fn note(&mut self, new: Suspicion) -> u64 {
+        let covers = |known: &&Suspicion| known.participant == new.participant && known.before >= new.before;
+        if let Some(known) = self.0.iter().flatten().rfind(covers) {
+            return known.delivered;
+        }
+        self.0.rotate_right(1);
+        self.0[0] = Some(new);
+        new.delivered
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_skips_only_what_is_known_to_be_gone() {
+        let gone = Lack {
+            asked: 10,
+            presence: Presence::Gone,
+            resumes: 30,
+            in_chunk: Some(30),
+            in_ledger: 90,
+            needed_from: None,
+        };
+        let empty = Lack { in_chunk: None, resumes: 90, ..gone };
+        for (case, lack, miss) in [
+            ("the archive begins later", gone, Miss::ReadFromChunk),
+            ("a peer may have it", Lack { presence: Presence::Unknown, ..gone }, Miss::AskElsewhere),
+            ("an empty archive knows nothing", Lack { presence: Presence::Unknown, ..empty }, Miss::AskElsewhere),
+            ("no archive has anything", empty, Miss::ReadFromLedger),
+            ("a peer has some of it", Lack { resumes: 20, ..empty }, Miss::GoneBefore(20)),
+            ("the ledger has moved on", Lack { in_ledger: 95, ..empty }, Miss::GoneBefore(90)),
+            ("it was in the ledger then", Lack { resumes: 10, ..empty }, Miss::AskElsewhere),
+            ("a cursor is in between", Lack { needed_from: Some(20), ..gone }, Miss::GoneBefore(20)),
+            ("a cursor is at the chunk", Lack { needed_from: Some(30), ..gone }, Miss::ReadFromChunk),
+            ("it is lost for a cursor", Lack { needed_from: Some(10), ..gone }, Miss::ReadFromChunk),
+        ] {
+            assert_eq!(judge_miss(lack), miss, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_repeated_suspicion_waits_for_the_same_entry() {
+        let mut suspicions = Suspicions::default();
+        let first = Suspicion { participant: None, before: 30, delivered: 100 };
+        assert_eq!(suspicions.note(first), 100);
+        assert_eq!(suspicions.note(Suspicion { before: 31, delivered: 200, ..first }), 200);
+        assert_eq!(suspicions.note(Suspicion { participant: Some(NodeId::new(7)), delivered: 300, ..first }), 300);
+        assert_eq!(suspicions.note(Suspicion { delivered: 400, ..first }), 100);
+    }
+}

@@ -1,0 +1,198 @@
+//! Tells the peers and the operator how this server's archive stands, and takes what the peers say.
+
+use ordain_protocol::replica::{Now, Sender};
+use ordain_types::{LocalTime, OrderNo, Span};
+use ordain_wire::archive::{ArchiveMessage, Custody, Health, Holding, Keeping, Report};
+use ordain_wire::peer::{PeerMessage, messages};
+
+use super::peers::Heard;
+use crate::order::Order;
+
+/// How often the thread and the peers are told how things stand, and how often at most.
+pub(super) const REPORT_EVERY: Span = Span::millis(100);
+pub(super) const POLL_EVERY: Span = Span::micros(500);
+/// A thread that takes longer over an exchange is stalled.
+const STALLED: Span = Span::secs(2);
+
+/// What is known of the archive's thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Thread {
+    Absent,
+    /// It has sent no status for this ledger yet.
+    Starting,
+    Stalled,
+    Running,
+}
+
+/// The report of a server without an archive.
+const OFF: Report = Report {
+    health: Health::Off,
+    is_behind: false,
+    seen: 0,
+    oldest: OrderNo::new(0),
+    from: OrderNo::new(0),
+    synced: OrderNo::new(0),
+    backlog: 0,
+    backfilled: OrderNo::new(0),
+};
+
+impl Order {
+    fn archive_thread(&self, now: LocalTime) -> Thread {
+        let archive = &self.archive;
+        let is_overdue = now.since(archive.exchanged_at) >= STALLED;
+        if self.out.feed.is_none() {
+            Thread::Absent
+        } else if is_overdue && archive.exchange.is_none() {
+            Thread::Stalled
+        } else if is_overdue || archive.status.health == Health::Off {
+            Thread::Starting
+        } else {
+            Thread::Running
+        }
+    }
+
+    pub(super) fn archive_health(&self, now: LocalTime) -> Health {
+        match self.archive_thread(now) {
+            Thread::Absent => Health::Off,
+            Thread::Starting | Thread::Stalled => Health::Waiting,
+            Thread::Running => self.archive.status.health,
+        }
+    }
+
+    fn archive_keeping(&self, now: LocalTime) -> Keeping {
+        match self.archive_thread(now) {
+            Thread::Absent => Keeping::Off,
+            // It may be on a new host. The next server must not be stopped before that shows.
+            Thread::Starting => Keeping::Fetching,
+            Thread::Stalled => Keeping::Unknown,
+            Thread::Running => self.archive.status.keeping,
+        }
+    }
+
+    /// Brings what is known of all archives up to date. Returns this server's own report.
+    pub(super) fn note_reports(&mut self, now: LocalTime) -> Heard {
+        let own = self.own_report(now);
+        let archive = &mut self.archive;
+        archive.peers.note_own(own, archive.status.needed_from);
+        for peer in self.out.others {
+            let incarnation = self.replica.configuration().and_then(|held| held.incarnation(peer)).unwrap_or_default();
+            archive.peers.note_member(peer, incarnation);
+            // A release without archives reports nothing, and must not be waited for.
+            if self.out.feed.is_some() && self.replica.is_before_archives(peer) {
+                archive.peers.note(peer, Heard { report: OFF, holding: None, incarnation, at: now });
+            }
+        }
+        own
+    }
+
+    fn own_report(&self, now: LocalTime) -> Heard {
+        let status = &self.archive.status;
+        let health = match self.archive_health(now) {
+            // To a peer the two are the same: it stores nothing, and can be read.
+            Health::Failed if status.is_readable => Health::Full,
+            health => health,
+        };
+        let backfilled = self.archive.backfill.done(status);
+        let report = Report {
+            health,
+            is_behind: self.out.feed.as_ref().is_some_and(|feed| feed.is_behind(self.replica.ledger())),
+            seen: status.seen,
+            oldest: status.may_hold_from,
+            from: status.from,
+            synced: status.synced,
+            backlog: backfilled.map_or(0, |backlog| super::backfill::code(backlog.of)),
+            backfilled: backfilled.map(|backlog| backlog.first).unwrap_or_default(),
+        };
+        let keeping = self.archive_keeping(now);
+        let holding = Holding { keeping, revision: status.revision, newest: status.may_hold_through };
+        Heard { report, holding: Some(holding), incarnation: self.archive.incarnation, at: now }
+    }
+
+    /// Reports to the peers, and returns when that is due next. A server without an archive does so only while somebody
+    /// cares.
+    pub(super) fn tell_peers(&mut self, own: Heard) -> LocalTime {
+        let archive = &mut self.archive;
+        let ledger = self.replica.ledger();
+        if !archive.peers.is_any_on() && !ledger.is_archiving() && ledger.left_to_archives().is_none() {
+            return LocalTime::NEVER;
+        }
+        if let Some(told) = archive.told {
+            // `seen` changes with every entry, so it alone is no news.
+            let has_news = Report { seen: own.report.seen, ..told.report } != own.report || told.holding != own.holding;
+            let due = told.at.plus(if has_news { POLL_EVERY } else { REPORT_EVERY });
+            if own.at < due {
+                return due;
+            }
+        }
+        archive.told = Some(own);
+        let report = ArchiveMessage::Report(own.report);
+        for peer in self.out.others.filter(|peer| self.replica.speaks_of_archives(peer)) {
+            match own.holding {
+                Some(holding) if self.replica.speaks_of_holdings(peer) => {
+                    self.send_to_archive(peer, &[report, ArchiveMessage::Holding(holding)]);
+                }
+                _ => self.send_to_archive(peer, &[report]),
+            }
+        }
+        own.at.plus(REPORT_EVERY)
+    }
+
+    /// Handles a peer's datagram for the archive.
+    #[inline(never)]
+    pub(in crate::order) fn archive_datagram(&mut self, from: Sender, body: &[u8], received_at: LocalTime) {
+        let peer = from.server;
+        if !self.replica.is_member() || from.instance != self.replica.instance() || !self.out.others.contains(peer) {
+            return;
+        }
+        let archive = &mut self.archive;
+        let mut messages = messages(body).map_while(|message| match message {
+            Ok(PeerMessage::Archive(message)) => Some(message),
+            _ => None,
+        });
+        match (messages.next(), &mut self.out.feed) {
+            (Some(ArchiveMessage::Report(report)), _) => {
+                let holding =
+                    if let Some(ArchiveMessage::Holding(holding)) = messages.next() { Some(holding) } else { None };
+                archive.peers.note(peer, Heard { report, holding, incarnation: from.incarnation, at: received_at });
+            }
+            (Some(ArchiveMessage::Fetch(fetch)), _) => archive.serving[peer.index()].note(fetch, received_at),
+            (Some(ArchiveMessage::Fetched(fetched)), Some(feed)) => {
+                archive.fetcher.on_fetched(peer, &fetched, &mut feed.link, received_at);
+            }
+            _ => return,
+        }
+        archive.poll_soon();
+    }
+
+    /// How safely all archives keep what cursors need (R-HELD).
+    pub(in crate::order) fn archive_custody(&self) -> Custody {
+        if self.replica.ledger().left_to_archives().is_some() { self.archive.peers.custody() } else { Custody::Safe }
+    }
+
+    pub(in crate::order) fn publish_archive(&mut self, now: Now) {
+        let reads = self.readers.cache().counters;
+        let custody = self.archive_custody();
+        let status = &self.archive.status;
+        let metrics = &self.out.metrics;
+        metrics.archive_state.set(self.archive_health(now.local) as u64);
+        metrics.archive_keeping.set(self.archive_keeping(now.local) as u64);
+        metrics.archive_custody.set(custody as u64);
+        metrics.archive_lacks_needed.set((custody == Custody::Lost).into());
+        metrics.archives_working.set(self.archive.peers.working() as u64);
+        metrics.archive_in_force.set(self.replica.ledger().is_archiving().into());
+        metrics.archive_bytes.set(status.bytes);
+        metrics.archive_needed_bytes.set(status.needed_bytes);
+        metrics.archive_limit_bytes.set(status.limit_bytes);
+        metrics.archive_oldest.set(status.oldest.get());
+        metrics.archive_synced.set(status.synced.get());
+        metrics.archive_reach_ns.set(if status.oldest.get() > 0 { now.clock.since(status.oldest_ts).get() } else { 0 });
+        metrics.archive_missing.set(status.missing);
+        metrics.archive_lost.set(status.lost);
+        metrics.archive_unreadable.set(status.unreadable_files);
+        metrics.archive_fetched.set(status.counters.fetched_transactions);
+        metrics.archive_damaged.set(status.counters.damaged_files);
+        metrics.archive_deleted_unasked.set(status.counters.unasked_deletions);
+        metrics.archive_reads.set(reads.reads);
+        metrics.archive_reads_refused.set(reads.refused_reads);
+    }
+}

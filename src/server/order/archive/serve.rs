@@ -1,0 +1,150 @@
+//! Sends to the other archives: reports, and the answers to their FETCH.
+//!
+//! **Invariant**: each FETCH is answered: with transactions, with the next number that is here, or with "cannot tell".
+//! **Limits**: [`BURST`] datagrams for each FETCH. One FETCH of each peer waits for the disk, for up to [`WAIT_MAX`].
+
+use ordain_protocol::replica::{Outbox as _, To};
+use ordain_protocol::transport::path_mtu::BASE_MTU;
+use ordain_types::{LocalTime, ServerId, Span};
+use ordain_wire::archive::{ArchiveMessage, Fetch, Fetched, Holding, Report};
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::data::read::Cursor;
+use ordain_wire::{BodyWriter, PAYLOAD_MAX, aegis, body_max};
+
+use super::cache::Unread;
+use crate::order::Order;
+
+const BURST: usize = 32;
+const WAIT_MAX: Span = Span::millis(300);
+/// In a FETCHED without bytes, this number says "cannot tell".
+const UNKNOWN: u64 = 0;
+
+/// What one peer fetches.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Serving {
+    /// Its FETCH that is not answered yet, and when that came.
+    waiting: Option<Fetch>,
+    received_at: LocalTime,
+    /// Where the last burst has begun.
+    served_from: Cursor,
+}
+
+impl Serving {
+    pub(super) const fn note(&mut self, fetch: Fetch, now: LocalTime) {
+        self.waiting = Some(fetch);
+        self.received_at = now;
+    }
+}
+
+/// What there is for one datagram.
+#[derive(Clone, Copy, Debug)]
+enum Portion {
+    Bytes {
+        len: usize,
+        next: Cursor,
+    },
+    /// This server has nothing before that number.
+    LackingBefore(u64),
+}
+
+impl Order {
+    pub(super) fn serve_fetches(&mut self, now: LocalTime) {
+        self.readers.cache().now = now;
+        for peer in self.out.others {
+            let serving = self.archive.serving[peer.index()];
+            let Some(fetch) = serving.waiting else { continue };
+            match self.send_burst(peer, fetch) {
+                Ok(()) => self.archive.serving[peer.index()].served_from = fetch.from,
+                Err(Unread::Pending) if now.since(serving.received_at) < WAIT_MAX => continue,
+                Err(_) => self.end_burst(peer, fetch, UNKNOWN),
+            }
+            self.archive.serving[peer.index()].waiting = None;
+        }
+    }
+
+    /// Fails if not even the first transaction can be read.
+    fn send_burst(&mut self, peer: ServerId, fetch: Fetch) -> Result<(), Unread> {
+        // If nothing of the last burst has arrived, the path may drop long datagrams.
+        let is_repeated = self.archive.serving[peer.index()].served_from == fetch.from;
+        let payload = if is_repeated { BASE_MTU } else { self.replica.carried_to(peer).min(self.payload_max) };
+        let room = body_max(payload.max(BASE_MTU)) - aegis::NONCE_LEN - HEAD_LEN - Fetched::FIXED_LEN;
+        // The order's own datagrams keep half of the queue.
+        let burst = BURST.min(self.out.room(To::One(peer)) / 2);
+        let last = fetch.last.min(self.replica.ledger().last_order()).get();
+        if fetch.from.number > last {
+            return Err(Unread::Elsewhere);
+        }
+
+        let mut bytes = [0; PAYLOAD_MAX];
+        let mut from = fetch.from;
+        for sent in 0..burst {
+            let portion = self.read_portion(from, last, &mut bytes[..room]);
+            let Ok(Portion::Bytes { len, next }) = portion else {
+                // After a lost datagram, the peer would apply a later lack to the number that it still waits for.
+                let number = match portion {
+                    Err(unread) if sent == 0 => return Err(unread),
+                    Ok(Portion::LackingBefore(number)) if sent == 0 => number,
+                    _ => UNKNOWN,
+                };
+                self.end_burst(peer, fetch, number);
+                break;
+            };
+            let ends_burst = sent + 1 == burst || next.number > last;
+            let fetched = Fetched { id: fetch.id, ends_burst, from, bytes: &bytes[..len] };
+            self.send_to_archive(peer, &[ArchiveMessage::Fetched(fetched)]);
+            if ends_burst {
+                break;
+            }
+            from = next;
+        }
+        Ok(())
+    }
+
+    /// Fills `bytes` with transactions up to the number `last`. The first and the last may be there only in part.
+    fn read_portion(&mut self, from: Cursor, last: u64, bytes: &mut [u8]) -> Result<Portion, Unread> {
+        let mut len = 0;
+        let mut offset = from.offset;
+        let mut fill = |transaction: &[u8]| {
+            let rest = transaction.get(usize::from(offset)..).unwrap_or_default();
+            let count = rest.len().min(bytes.len() - len);
+            bytes[len..len + count].copy_from_slice(&rest[..count]);
+            len += count;
+            let is_complete = count == rest.len();
+            offset = if is_complete { 0 } else { offset + u16::try_from(count).unwrap_or(0) };
+            is_complete
+        };
+        let most = usize::try_from(last + 1 - from.number).unwrap_or(usize::MAX);
+        let page = self.readers.cache().read_for_peer(self.replica.ledger(), from.number, most, &mut fill)?;
+        if page.gone_below {
+            return Ok(Portion::LackingBefore(page.from));
+        }
+        Ok(Portion::Bytes { len, next: Cursor::new(page.next, offset) })
+    }
+
+    fn end_burst(&mut self, peer: ServerId, fetch: Fetch, number: u64) {
+        let fetched = Fetched { id: fetch.id, ends_burst: true, from: Cursor::new(number, 0), bytes: &[] };
+        self.send_to_archive(peer, &[ArchiveMessage::Fetched(fetched)]);
+    }
+
+    /// Sends some messages in one datagram.
+    pub(super) fn send_to_archive(&mut self, peer: ServerId, messages: &[ArchiveMessage<'_>]) {
+        let payload_len = |message: &ArchiveMessage<'_>| match message {
+            ArchiveMessage::Report(_) => Report::LEN,
+            ArchiveMessage::Holding(_) => Holding::LEN,
+            ArchiveMessage::Fetch(_) => Fetch::LEN,
+            ArchiveMessage::Fetched(fetched) => Fetched::FIXED_LEN + fetched.bytes.len(),
+        };
+        let len = messages.iter().map(|message| HEAD_LEN + payload_len(message)).sum();
+        let Some(space) = self.out.body_space(len) else {
+            self.out.metrics.peer_out_full.add(1);
+            return;
+        };
+        let mut body = BodyWriter::new(space);
+        for message in messages {
+            let written = message.put(&mut body);
+            debug_assert!(written.is_ok(), "the space is of their size");
+        }
+        let len = body.len();
+        self.out.datagram_in_place(To::One(peer), self.replica.sender(), len);
+    }
+}

@@ -1,0 +1,221 @@
+//! One chunk of the cache, from the read that is asked for to the last page that is served from it.
+
+use std::ops::Range;
+
+use ordain_archive::{Ask, Chunk};
+use ordain_protocol::ledger::Ledger;
+use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span};
+use ordain_wire::records::Lookup;
+use ordain_wire::transaction::len_of;
+
+/// A chunk that is being read covers at least about so many transactions.
+const NEAR: u64 = 8;
+/// How long a "not found" is reused. The archive may fetch the transaction meanwhile.
+const LACK_LASTS: Span = Span::millis(20);
+/// A chunk waits so long for the reader that has asked for it.
+const RESERVED: Span = Span::millis(200);
+
+/// A number in a participant's sequence, or without a participant in the whole order.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::order) struct Position {
+    pub(in crate::order) participant: Option<NodeId>,
+    pub(in crate::order) number: u64,
+}
+
+impl Position {
+    /// Where a lookup begins; `None` for an id.
+    pub(super) fn of(lookup: Lookup) -> Option<Self> {
+        match lookup {
+            Lookup::Tx(_) => None,
+            Lookup::Participant(id, seq) => Some(Self { participant: Some(id), number: seq.get().max(1) }),
+            Lookup::Order(order) => Some(Self { participant: None, number: order.get().max(1) }),
+        }
+    }
+
+    pub(in crate::order) const fn lookup(self) -> Lookup {
+        match self.participant {
+            Some(id) => Lookup::Participant(id, ParticipantSeq::new(self.number)),
+            None => Lookup::Order(OrderNo::new(self.number)),
+        }
+    }
+
+    /// The first number from here on that the ledger has, or will give.
+    pub(super) fn first_in(self, ledger: &Ledger) -> u64 {
+        ledger.read(self.lookup(), 1, |_| false).from
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// A reader waits for it.
+    Awaited,
+    /// A reader is expected to come to it.
+    Ahead,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// Nobody wants what it has, or what the thread is still reading into it.
+    Void,
+    Queued(Ask),
+    Reading(Ask),
+    Loaded(Ask),
+}
+
+#[derive(Debug)]
+pub(super) struct Slot {
+    /// `None` while the thread has it.
+    chunk: Option<Box<Chunk>>,
+    state: State,
+    pub(super) purpose: Purpose,
+    /// The first number of the sequence that the ledger had when the read was sent.
+    pub(super) in_ledger: u64,
+    first_used_at: Option<LocalTime>,
+    /// When it was loaded, or a page was last served from it.
+    touched_at: LocalTime,
+    /// Where the last page has ended.
+    next_number: u64,
+    next_offset: usize,
+}
+
+impl Slot {
+    pub(super) fn new(bytes: usize) -> Self {
+        Self {
+            chunk: Some(Chunk::new(bytes)),
+            state: State::Void,
+            purpose: Purpose::Awaited,
+            in_ledger: 0,
+            first_used_at: None,
+            touched_at: LocalTime::default(),
+            next_number: 0,
+            next_offset: 0,
+        }
+    }
+
+    pub(super) const fn ask(&self) -> Option<Ask> {
+        match self.state {
+            State::Void => None,
+            State::Queued(ask) | State::Reading(ask) | State::Loaded(ask) => Some(ask),
+        }
+    }
+
+    pub(super) const fn forget(&mut self) {
+        self.state = State::Void;
+    }
+
+    pub(super) fn begin_read(&mut self, ask: Ask, purpose: Purpose) {
+        debug_assert!(self.chunk.is_some(), "the thread has the chunk");
+        self.state = State::Queued(ask);
+        self.purpose = purpose;
+        self.first_used_at = None;
+    }
+
+    /// The chunk for the thread, if a read is queued.
+    pub(super) fn take_queued(&mut self, ledger: &Ledger) -> Option<Box<Chunk>> {
+        let State::Queued(ask) = self.state else { return None };
+        let mut chunk = self.chunk.take()?;
+        chunk.ask = ask;
+        chunk.retained_from = ledger.retained_from();
+        self.in_ledger = Position::of(ask.lookup).map_or(0, |position| position.first_in(ledger));
+        self.state = State::Reading(ask);
+        Some(chunk)
+    }
+
+    pub(super) fn take_back(&mut self, chunk: Box<Chunk>, now: LocalTime) {
+        if let State::Reading(ask) = self.state {
+            self.state = State::Loaded(ask);
+        }
+        self.touched_at = now;
+        self.next_number = chunk.found.from;
+        self.next_offset = 0;
+        self.chunk = Some(chunk);
+    }
+
+    pub(super) fn loaded(&self) -> Option<&Chunk> {
+        if let State::Loaded(_) = self.state { self.chunk.as_deref() } else { None }
+    }
+
+    pub(super) fn has(&self, wanted: Position) -> bool {
+        let Some(chunk) = self.loaded() else { return false };
+        let is_same_sequence = Position::of(chunk.ask.lookup).is_some_and(|own| own.participant == wanted.participant);
+        is_same_sequence && (chunk.found.from..chunk.found.next).contains(&wanted.number)
+    }
+
+    /// Whether it was asked the same, whatever the length.
+    pub(super) fn is_for(&self, wanted: Ask) -> bool {
+        self.ask().is_some_and(|own| Ask { bytes: wanted.bytes, ..own } == wanted)
+    }
+
+    /// Whether the read that is under way is likely to answer this one too.
+    pub(super) fn will_answer(&self, wanted: Ask) -> bool {
+        let (State::Queued(own) | State::Reading(own)) = self.state else { return false };
+        match Position::of(own.lookup).zip(Position::of(wanted.lookup)) {
+            Some((own, wanted)) => {
+                own.participant == wanted.participant && wanted.number.wrapping_sub(own.number) < NEAR
+            }
+            None => self.is_for(wanted),
+        }
+    }
+
+    /// Whether it is recent enough to say what the archive lacks.
+    pub(super) fn is_fresh(&self, now: LocalTime) -> bool {
+        match self.first_used_at {
+            Some(used_at) => now.since(used_at) < LACK_LASTS,
+            None => now.since(self.touched_at) < RESERVED,
+        }
+    }
+
+    pub(super) fn note_use(&mut self, now: LocalTime) {
+        self.first_used_at.get_or_insert(now);
+        self.touched_at = now;
+    }
+
+    pub(super) fn is_half_read(&self) -> bool {
+        self.loaded().is_some_and(|chunk| self.next_offset > chunk.bytes.len() / 2)
+    }
+
+    /// What it would cost to use it for another read; `None` if that is not allowed.
+    pub(super) fn cost_of_reuse(&self, purpose: Purpose, now: LocalTime) -> Option<Reuse> {
+        if self.state == State::Void && self.chunk.is_some() {
+            return Some(Reuse::Void);
+        }
+        let chunk = self.loaded()?;
+        let was_used = self.first_used_at.is_some();
+        if was_used && self.next_number >= chunk.found.next {
+            return Some(Reuse::Spent(self.touched_at));
+        }
+        let is_idle = now.since(self.touched_at) >= RESERVED;
+        // A read ahead takes no chunk that a reader may still want.
+        let yields = purpose == Purpose::Awaited && (was_used || self.purpose == Purpose::Ahead);
+        (is_idle || yields).then_some(Reuse::Unfinished(self.touched_at))
+    }
+
+    /// Passes on the transactions with these numbers, as far as the chunk has them and `each` takes them. Returns the
+    /// number after the last.
+    pub(super) fn serve(&mut self, numbers: Range<u64>, each: &mut dyn FnMut(&[u8]) -> bool) -> u64 {
+        let Some(chunk) = &self.chunk else { return numbers.start };
+        if self.next_number > numbers.start {
+            self.next_number = chunk.found.from;
+            self.next_offset = 0;
+        }
+        while self.next_number < numbers.end {
+            let rest = &chunk.bytes[self.next_offset..];
+            let Some(head) = rest.first_chunk() else { break };
+            let transaction = &rest[..len_of(head)];
+            if self.next_number >= numbers.start && !each(transaction) {
+                break;
+            }
+            self.next_number += 1;
+            self.next_offset += transaction.len();
+        }
+        self.next_number.max(numbers.start)
+    }
+}
+
+/// What is lost when a slot is used for another read, the least first, and when it was last touched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reuse {
+    Void,
+    Spent(LocalTime),
+    Unfinished(LocalTime),
+}
