@@ -49,12 +49,17 @@ pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(S
     }
     // A digest holds no names, but near enough to the peer it confirms each guess.
     let is_near = count(&peer) <= Some(own.current.revocations + TERMS as u64);
-    let guessed = names.split_whitespace().filter(|_| is_near).fold(known.clone(), |mut ring, name| {
-        while let Some(next) = ring.clone().revoke(name).ok().filter(|next| RingDigest::of(next).leads_to(&peer)) {
-            ring = next;
+    let mut guessed = known.clone();
+    if is_near {
+        for name in names.split_whitespace() {
+            // A name may have been revoked several times.
+            while let Ok(next) = guessed.clone().revoke(name)
+                && RingDigest::of(&next).leads_to(&peer)
+            {
+                guessed = next;
+            }
         }
-        ring
-    });
+    }
     let (effect, ring) = if peer.keys().any(|key| key == RingDigest::of(&guessed).current) {
         ("this server has learnt them", guessed)
     } else {
@@ -63,24 +68,28 @@ pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(S
     Some((format!("server {id} has revocations that this one lacks in its key file; {effect}"), ring))
 }
 
+/// Whether a server that runs with the keys `before` may change to `after`.
 pub(super) fn check(before: &Keyring, after: &Keyring, ask: &AskPeers) -> Result<(), Unfit> {
     if let Some(name) = before.taken_back_by(after) {
         return Err(Unfit::TakesBack(name.to_owned()));
     }
-    let (now, then) = (RingDigest::of(before), RingDigest::of(after));
-    if now.current.id == then.current.id && now.keys().all(|key| then.accepts(key.id)) {
+    let in_force = RingDigest::of(before);
+    let offered = RingDigest::of(after);
+    // It goes on sending with the same key, and accepts all that it did, so no peer can be cut off.
+    if in_force.current.id == offered.current.id && in_force.keys().all(|key| offered.accepts(key.id)) {
         return Ok(());
     }
     // The new keys first: a peer that has switched would count a question with the old one as a use of it.
     let peers = ask([after, before]);
     let mut known = peers.iter().filter_map(|(id, keys)| Some((*id, (*keys)?)));
-    let cut = known.clone().find(|(_, peer)| now.is_in_touch(peer) && !then.is_in_touch(peer));
-    let is_related = now.keys().any(|key| then.accepts(key.id));
+    let cut = known.clone().find(|(_, peer)| in_force.is_in_touch(peer) && !offered.is_in_touch(peer));
+    let is_related = in_force.keys().any(|key| offered.accepts(key.id));
     if let Some((id, _)) = cut {
         return Err(if is_related { Unfit::CutsOff(id) } else { Unfit::Foreign });
     }
-    let fits =
-        now.is_in_touch(&then) || known.any(|(_, peer)| then.is_in_touch(&peer)) || (peers.is_empty() && is_related);
+    let fits = in_force.is_in_touch(&offered)
+        || known.any(|(_, peer)| offered.is_in_touch(&peer))
+        || (peers.is_empty() && is_related);
     if fits { Ok(()) } else { Err(Unfit::Foreign) }
 }
 

@@ -23,7 +23,7 @@ use ordain_engine::ring::Consumer;
 use ordain_engine::waker::Sleeper;
 use ordain_keys::accepted::{ClientKeys, PeerKeys};
 use ordain_keys::digest::RingDigest;
-use ordain_keys::keyring::{KeySlot, Keyring};
+use ordain_keys::keyring::{KeyId, KeySlot, Keyring};
 use ordain_keys::{KeyError, regular};
 use ordain_os::clock;
 use ordain_types::{LocalTime, ServerId, Span};
@@ -65,8 +65,26 @@ const READ_AGAIN: Span = Span::millis(500);
 /// A role's end of the ring that brings it new keys. It leaves in the slot what it no longer needs.
 pub(super) type NewKeys<K> = Consumer<Option<K>>;
 
-/// What a reading thread found: the keys, and the configuration if a reload was asked for.
-type Files = (Found, Option<Result<Config, String>>);
+/// What a reading thread found.
+struct Files {
+    keys: Found,
+    /// The configuration, if a reload was asked for.
+    config: Option<Result<Config, String>>,
+}
+
+/// A key file that is not in force.
+struct Refused {
+    why: String,
+    /// What it held, if it could be read.
+    keys: Option<Box<Keyring>>,
+}
+
+/// What became of the keys in a reload.
+struct KeysAnswer {
+    result: Result<String, String>,
+    /// Until then, the answer waits for the revocations to be on disk.
+    send_by: LocalTime,
+}
 
 enum Found {
     NoKeys,
@@ -98,9 +116,9 @@ pub struct Reload {
     revocations: Revocations,
     rights: RightsReload,
     pub(super) denials: DenialLog,
-    /// The two parts of the answer. The first waits for the disk until this time.
-    of_keys: Option<(Result<String, String>, LocalTime)>,
-    of_rights: Result<String, String>,
+    /// The two parts of the answer.
+    keys_answer: Option<KeysAnswer>,
+    rights_answer: Result<String, String>,
     /// Whether the server began without ever having voted here, and has yet to compare its keys.
     is_new: bool,
     /// Since when these keys are in force, and since when the old one among them is old.
@@ -115,8 +133,8 @@ pub struct Reload {
     /// The command that waits for the result.
     asker: Option<UnixStream>,
     stuck: Vec<Receiver<Files>>,
-    /// Why the file was refused, and what it held, until it is fixed.
-    refused: Option<(String, Option<Box<Keyring>>)>,
+    /// It stays until the file is fixed.
+    refused: Option<Refused>,
     read_again: LocalTime,
     is_hidden: bool,
 }
@@ -125,16 +143,19 @@ impl Reload {
     /// Reads the keys for a start: those of the key file, with the revocations that the server remembers.
     pub(super) fn open(config: &Config, id: ServerId) -> Result<(Self, Keyring), KeyError> {
         let file = config.keyring()?;
-        let mut this = Self::new(config, &file);
-        if let Some(path) = &this.path {
+        let mut reload = Self::new(config, &file);
+        if let Some(path) = &reload.path {
             check_group(path)?;
-            let warning;
-            (this.revocations, warning) = Revocations::recall(config, id, &mut this.ring)?;
-            this.refused = warning.inspect(|text| warn!("{text}")).map(|text| (text, Some(Box::new(file))));
+            let (revocations, warning) = Revocations::recall(config, id, &mut reload.ring)?;
+            reload.revocations = revocations;
+            if let Some(why) = warning {
+                warn!("{why}");
+                reload.refused = Some(Refused { why, keys: Some(Box::new(file)) });
+            }
         }
-        this.is_new = LineageFile::read(&config.state_dir(id), id).lineage().is_none();
-        let ring = this.ring.clone();
-        Ok((this, ring))
+        reload.is_new = LineageFile::read(&config.state_dir(id), id).lineage().is_none();
+        let ring = reload.ring.clone();
+        Ok((reload, ring))
     }
 
     fn new(config: &Config, ring: &Keyring) -> Self {
@@ -144,8 +165,8 @@ impl Reload {
             revocations: Revocations::default(),
             rights: RightsReload::new(config),
             denials: DenialLog::default(),
-            of_keys: None,
-            of_rights: Ok(String::new()),
+            keys_answer: None,
+            rights_answer: Ok(String::new()),
             is_new: false,
             since: LocalTime::NEVER,
             old_since: LocalTime::default(),
@@ -195,89 +216,112 @@ impl Reload {
     pub(super) fn poll(
         &mut self,
         metrics: &RoleMetrics,
-        instance_file: (&mut InstanceFile, Remembered),
+        instance_file: &mut InstanceFile,
+        saved: Remembered,
         stats: &mut StatsFile,
         now: LocalTime,
     ) {
         self.since = self.since.min(now);
         self.compare_if_new(metrics, now);
         match &self.stage {
-            Stage::Idle if self.of_keys.is_some() || !self.rights.poll(stats.block()) => {}
-            Stage::Idle => self.begin(now),
-            Stage::Reading(thread, until) => match thread.try_recv() {
-                Err(TryRecvError::Empty) if now < *until => {}
-                found => {
-                    if let Stage::Reading(thread, _) = std::mem::replace(&mut self.stage, Stage::Idle) {
-                        self.stuck.extend(found.is_err().then_some(thread));
-                    }
-                    let late = || Found::Bad("reading it does not end; check its disk".to_owned(), None);
-                    let (keys, config) = found.unwrap_or_else(|_| (late(), None));
-                    self.take(keys, instance_file, stats);
+            // A reload begins only when the last one is answered, and its rights are in force.
+            Stage::Idle if self.keys_answer.is_some() => {}
+            Stage::Idle => {
+                let are_rights_in_force = self.rights.poll(stats.block());
+                if are_rights_in_force {
+                    self.begin(now);
+                }
+            }
+            Stage::Reading(..) => {
+                if let Some(Files { keys, config }) = self.finish_reading(now) {
+                    self.take(keys, instance_file, saved, stats);
                     if let Some(config) = config {
                         self.take_rights(config, stats);
                         self.denials.on_reload();
                     }
                 }
-            },
+            }
             Stage::Passing => self.end(stats, now),
         }
         if let Some(text) = self.revocations.poll(now) {
             stats.error("revocations", &text);
         }
         let supervisor = stats.block();
-        self.denials.poll(&self.rights.config, &self.ring, supervisor, now).iter().for_each(|line| warn!("{line}"));
+        for line in self.denials.poll(&self.rights.config, &self.ring, supervisor, now) {
+            warn!("{line}");
+        }
         usage::merge(&metrics.ingresses, self.old_since, now, supervisor);
         supervisor.key_age_ms.set(now.since(self.since).get() / 1_000_000);
         supervisor.key_file_refused.set(self.refused.is_some().into());
-        if self.rights.poll(supervisor) {
+        let are_rights_in_force = self.rights.poll(supervisor);
+        if are_rights_in_force {
             self.send_answer(now);
         }
     }
 
+    /// What the reading thread has found, once it is done or out of time. The stage is then idle again.
+    fn finish_reading(&mut self, now: LocalTime) -> Option<Files> {
+        let Stage::Reading(thread, until) = &self.stage else { return None };
+        match thread.try_recv() {
+            Ok(files) => {
+                self.stage = Stage::Idle;
+                Some(files)
+            }
+            Err(TryRecvError::Empty) if now < *until => None,
+            Err(_) => {
+                let given_up = std::mem::replace(&mut self.stage, Stage::Idle);
+                if let Stage::Reading(thread, _) = given_up {
+                    self.stuck.push(thread);
+                }
+                Some(Files { keys: bad(&"reading it does not end; check its disk"), config: None })
+            }
+        }
+    }
+
+    /// Starts a read if a reload was asked for, or a refused file is due to be read again.
     fn begin(&mut self, now: LocalTime) {
         self.asker = self.listener.as_ref().and_then(Listener::accept);
         if self.asker.is_some() {
             sighup::raise();
         }
-        let is_asked = self.hangups.came();
+        let is_asked = self.hangups.take();
         self.stuck.retain(|thread| matches!(thread.try_recv(), Err(TryRecvError::Empty)));
         let is_due = self.refused.is_some() && !self.is_hidden && self.stuck.is_empty() && now >= self.read_again;
         if !is_asked && !is_due {
             return;
         }
         self.read_again = now.plus(READ_AGAIN);
-        let (path, config, ended) = (self.path.clone(), Arc::clone(&self.rights.config), self.revocations.ended());
-        let (ring, ask, asker) =
-            (self.ring.clone(), Arc::clone(&self.ask), self.asker.as_ref().map(UnixStream::try_clone));
+        let path = self.path.clone();
+        let config = Arc::clone(&self.rights.config);
+        let ended = self.revocations.ended();
+        let ring = self.ring.clone();
+        let ask = Arc::clone(&self.ask);
+        let asker = self.asker.as_ref().map(UnixStream::try_clone);
         self.read(now, move || {
             let keys = match (path, asker) {
                 (None, _) => Err(Found::NoKeys),
                 (Some(path), Some(asker)) => {
                     asker.and_then(|asker| socket::handed(&asker, &path)).map_err(|cause| bad(&cause))
                 }
-                (Some(path), None) => read_file(&path).map(|keys| (keys, false)),
+                (Some(path), None) => read_file(&path).map(|keys| socket::Offer { keys, is_forced: false }),
             };
             let keys = match keys {
                 Err(Found::Hidden) => Found::Hidden,
-                keys if !is_asked => Found::Now(keys.ok().map(|(keys, _)| Box::new(keys))),
-                Ok((keys, true)) => Found::Good(Box::new(keys)),
-                Ok((keys, false)) if ended.is_some_and(|key| RingDigest::of(&keys).accepts(key)) => {
-                    Found::Bad(check::Unfit::Ended.to_string(), Some(Box::new(keys)))
-                }
-                Ok((keys, false)) => match check::check(&ring, &keys, &*ask) {
-                    Ok(()) => Found::Good(Box::new(keys)),
-                    Err(why) => Found::Bad(why.to_string(), Some(Box::new(keys))),
-                },
+                offer if !is_asked => Found::Now(offer.ok().map(|offer| Box::new(offer.keys))),
+                Ok(offer) => judge(offer, &ring, ended, &*ask),
                 Err(found) => found,
             };
-            (keys, is_asked.then(|| rights::reload::read(&config)))
+            let config = is_asked.then(|| rights::reload::read(&config));
+            Files { keys, config }
         });
     }
 
     fn read(&mut self, now: LocalTime, files: impl FnOnce() -> Files + Send + 'static) {
-        let ((found, thread), supervisor) = (channel(), std::thread::current());
+        let (found, thread) = channel();
+        let supervisor = std::thread::current();
         let read = move || {
-            let _too_late = found.send(files());
+            // The receiver is gone if the server has ended meanwhile.
+            let _ = found.send(files());
             supervisor.unpark();
         };
         // Without a thread the channel closes, and that counts as a read that hangs.
@@ -287,7 +331,7 @@ impl Reload {
         self.stage = Stage::Reading(thread, now.plus(TIMEOUT));
     }
 
-    fn take(&mut self, found: Found, (instance_file, saved): (&mut InstanceFile, Remembered), stats: &mut StatsFile) {
+    fn take(&mut self, found: Found, instance_file: &mut InstanceFile, saved: Remembered, stats: &mut StatsFile) {
         match found {
             Found::Good(ring) if *ring == self.ring => {
                 self.refused = None;
@@ -301,25 +345,30 @@ impl Reload {
             },
             Found::Behind(None) => {}
             Found::Behind(Some((why, ring))) => {
-                let (file, text) =
-                    (Box::new(self.ring.clone()), format!("{why}. Copy that server's key file here, and reload"));
-                self.take(Found::Good(ring), (instance_file, saved), stats);
-                stats.error("key_reload", &text);
-                self.refused = Some((text, Some(file)));
+                // What was learnt comes into force, but the file counts as refused until it has that too.
+                let in_file = Box::new(self.ring.clone());
+                let why = format!("{why}. Copy that server's key file here, and reload");
+                self.take(Found::Good(ring), instance_file, saved, stats);
+                stats.error("key_reload", &why);
+                self.refused = Some(Refused { why, keys: Some(in_file) });
             }
             Found::NoKeys => self.answer(Ok("this cluster has no keys")),
             Found::Bad(why, ring) => self.refuse(&why, ring, stats),
             Found::Hidden => {
-                if !std::mem::replace(&mut self.is_hidden, true) && self.refused.is_none() {
+                if !self.is_hidden && self.refused.is_none() {
                     info!(
                         "SIGHUP alone reloads no keys, since only root may read them: use `systemctl reload` for that"
                     );
                 }
+                self.is_hidden = true;
             }
             Found::Now(ring) => {
                 let follows =
                     ring.as_ref().is_some_and(|ring| RingDigest::of(&self.ring).leads_to(&RingDigest::of(ring)));
-                self.refused.take_if(|(_, refused)| follows && *refused != ring);
+                let has_changed = self.refused.as_ref().is_some_and(|refused| refused.keys != ring);
+                if follows && has_changed {
+                    self.refused = None;
+                }
             }
         }
     }
@@ -338,7 +387,9 @@ impl Reload {
             self.old_since = clock::monotonic();
         }
         self.revocations.follow(&ring);
-        (self.ring, self.refused, self.stage) = (ring, None, Stage::Passing);
+        self.ring = ring;
+        self.refused = None;
+        self.stage = Stage::Passing;
     }
 
     fn end(&mut self, stats: &StatsFile, now: LocalTime) {
@@ -347,7 +398,8 @@ impl Reload {
         {
             return;
         }
-        (self.stage, self.since) = (Stage::Idle, now);
+        self.stage = Stage::Idle;
+        self.since = now;
         stats.block().key_age_ms.set(0);
         usage::show_keys(&self.ring, stats.block());
         let text = format!("keys reloaded: {}", RingDigest::of(&self.ring));
@@ -358,57 +410,84 @@ impl Reload {
         let path = self.path.as_deref().unwrap_or(Path::new("")).display();
         let why = why.strip_prefix(&format!("{path}: ")).unwrap_or(why);
         let text = format!("keys were not reloaded, and those in force stay: {path}: {why}");
-        if self.refused.as_ref().is_none_or(|(said, _)| *said != text) {
+        if self.refused.as_ref().is_none_or(|refused| refused.why != text) {
             error!("{text}");
             stats.note("key_reload", &text);
         }
         self.answer(Err(&text));
-        self.refused = Some((text, ring));
+        self.refused = Some(Refused { why: text, keys: ring });
     }
 
     fn take_rights(&mut self, read: Result<Config, String>, stats: &mut StatsFile) {
-        let result = read.map(|config| self.rights.take(config));
-        let result = result.map_err(|why| format!("rights were not reloaded, and those in force stay: {why}"));
+        let result = match read {
+            Ok(config) => Ok(self.rights.take(config)),
+            Err(why) => Err(format!("rights were not reloaded, and those in force stay: {why}")),
+        };
         match &result {
-            Ok(said) => said.strip_prefix("; ").into_iter().for_each(|said| info!("{said}")),
-            Err(text) if result != self.of_rights => stats.error("rights_reload", text),
+            Ok(text) => {
+                if let Some(change) = text.strip_prefix("; ") {
+                    info!("{change}");
+                }
+            }
+            Err(text) if result != self.rights_answer => stats.error("rights_reload", text),
             Err(_) => {}
         }
-        self.of_rights = result;
+        self.rights_answer = result;
     }
 
     fn answer(&mut self, result: Result<&str, &str>) {
         if let Ok(text) = result {
             info!("{text}");
         }
-        self.of_keys = Some((result.map(str::to_owned).map_err(str::to_owned), clock::monotonic().plus(SAVE_TIMEOUT)));
+        let result = result.map(str::to_owned).map_err(str::to_owned);
+        self.keys_answer = Some(KeysAnswer { result, send_by: clock::monotonic().plus(SAVE_TIMEOUT) });
     }
 
     /// Tells the command the result, once the revocations are on disk.
     fn send_answer(&mut self, now: LocalTime) {
         let is_saved = self.revocations.is_saved();
-        let Some((keys, _)) = self.of_keys.take_if(|(_, until)| is_saved || now >= *until) else { return };
+        let due = self.keys_answer.take_if(|answer| is_saved || now >= answer.send_by);
+        let Some(KeysAnswer { result: keys, .. }) = due else { return };
         let (Ok(first) | Err(first)) = &keys;
-        let rights = self.of_rights.clone().unwrap_or_else(|why| format!("; {why}"));
+        let rights = self.rights_answer.clone().unwrap_or_else(|why| format!("; {why}"));
         let unsaved = if is_saved { "" } else { "; its revocations are not on disk yet: check that of state_dir" };
         let text: String = format!("{first}{rights}{unsaved}").chars().take(ANSWER_MAX).collect();
         if let Some(asker) = self.asker.take() {
-            socket::answer(&asker, if keys.is_ok() && self.of_rights.is_ok() { Ok(&text) } else { Err(&text) });
+            socket::answer(&asker, if keys.is_ok() && self.rights_answer.is_ok() { Ok(&text) } else { Err(&text) });
         }
     }
 
     /// A server that joins with an empty disk, or with a successor, may not remember every revocation. So it compares its
     /// keys with the peers'.
-    fn compare_if_new(&mut self, RoleMetrics { order, .. }: &RoleMetrics, now: LocalTime) {
-        let is_idle = matches!(self.stage, Stage::Idle) && self.of_keys.is_none();
+    fn compare_if_new(&mut self, metrics: &RoleMetrics, now: LocalTime) {
+        let order = &metrics.order;
+        let is_idle = matches!(self.stage, Stage::Idle) && self.keys_answer.is_none();
         let has_peers = order.snapshots_taken.get() > 0 || (order.parent.get() != 0 && order.epoch.get() > 0);
-        if is_idle && has_peers && std::mem::take(&mut self.is_new) {
-            let (ring, ask, config) = (self.ring.clone(), Arc::clone(&self.ask), Arc::clone(&self.rights.config));
+        if self.is_new && is_idle && has_peers {
+            self.is_new = false;
+            let ring = self.ring.clone();
+            let ask = Arc::clone(&self.ask);
+            let config = Arc::clone(&self.rights.config);
             self.read(now, move || {
                 let behind = check::catch_up(&ring, &rights::known_names(&config), &*ask);
-                (Found::Behind(behind.map(|(why, ring)| (why, Box::new(ring)))), None)
+                Files { keys: Found::Behind(behind.map(|(why, ring)| (why, Box::new(ring)))), config: None }
             });
         }
+    }
+}
+
+/// Whether the offered keys may replace those in force. `ended` is the cluster key that must not come back.
+fn judge(offer: socket::Offer, in_force: &Keyring, ended: Option<KeyId>, ask: &AskPeers) -> Found {
+    let keys = Box::new(offer.keys);
+    if offer.is_forced {
+        return Found::Good(keys);
+    }
+    if ended.is_some_and(|key| RingDigest::of(&keys).accepts(key)) {
+        return Found::Bad(check::Unfit::Ended.to_string(), Some(keys));
+    }
+    match check::check(in_force, &keys, ask) {
+        Ok(()) => Found::Good(keys),
+        Err(why) => Found::Bad(why.to_string(), Some(keys)),
     }
 }
 
@@ -452,7 +531,8 @@ mod tests {
     #[test]
     fn readings_that_hang_are_given_up_and_never_take_effect() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, key) = (dir.path().join("cluster.key"), generate().unwrap());
+        let path = dir.path().join("cluster.key");
+        let key = generate().unwrap();
         create_cluster(&path, &key).unwrap();
         let ring = Keyring::new(generate().unwrap()).add_key(key).unwrap().switch().unwrap();
         let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 1).unwrap();
@@ -461,18 +541,21 @@ mod tests {
         let one = "[[server]]\nid = 1\nhost = \"127.0.0.1\"\npeer_port = 7100\nclient_port = 7101\n";
         let mut reload = Reload::new(&Config::parse(&dir.path().join("ordain.toml"), one, &[]).unwrap(), &ring);
         let lock = Arc::new(RwLock::new(()));
-        let (waits, shut) = (Arc::clone(&lock), lock.write().unwrap());
+        let waits = Arc::clone(&lock);
+        let shut = lock.write().unwrap();
         reload.ask = Arc::new(move |_| waits.read().map(|_| Vec::new()).unwrap());
         let mut now = LocalTime::default();
         let mut poll = |reload: &mut Reload| {
             now = now.plus(TIMEOUT);
-            reload.poll(&metrics, (&mut instance_file, Remembered::default()), &mut blocks.file, now);
+            reload.poll(&metrics, &mut instance_file, Remembered::default(), &mut blocks.file, now);
         };
         for _ in 0..2 * STUCK_MAX {
             sighup::raise();
             poll(&mut reload);
             poll(&mut reload);
-            assert!(reload.refused.as_ref().unwrap().0.contains("does not end") && reload.stuck.len() <= STUCK_MAX + 1);
+            assert!(
+                reload.refused.as_ref().unwrap().why.contains("does not end") && reload.stuck.len() <= STUCK_MAX + 1
+            );
         }
         drop(shut);
         while !reload.stuck.is_empty() {

@@ -30,12 +30,19 @@ const TAIL: &str = "end\n";
 /// How often a missing file is looked for, and a failed write is repeated.
 const EVERY: Span = Span::millis(500);
 
+/// The cluster key that was old last.
+#[derive(Clone, Copy)]
+enum OldKey {
+    Accepted(KeyId),
+    /// `ordain key end` has removed it.
+    Ended(KeyId),
+}
+
 /// What a server remembers of its keys.
 #[derive(Default)]
 pub(crate) struct Revocations {
     path: PathBuf,
-    /// The key that was old last, and whether it has been removed.
-    old: Option<(KeyId, bool)>,
+    old: Option<OldKey>,
     /// The lines that the file should have, and that it has.
     wanted: String,
     saved: String,
@@ -51,56 +58,76 @@ impl Revocations {
         id: ServerId,
         ring: &mut Keyring,
     ) -> Result<(Self, Option<String>), KeyError> {
-        let mut this = Self { path: config.state_dir(id).join(NAME), ..Self::default() };
-        let lacks =
-            read(&this.path).and_then(|lines| this.apply(&lines, ring).ok_or_else(|| ErrorKind::InvalidData.into()));
-        let lacks = lacks.map_err(|cause| unusable(&this.path, &cause))?;
-        this.follow(ring);
-        let warning = (!lacks.is_empty()).then(|| {
+        let mut revocations = Self { path: config.state_dir(id).join(NAME), ..Self::default() };
+        let lines = read(&revocations.path).map_err(|cause| unusable(&revocations.path, &cause))?;
+        let Some(missing) = revocations.apply(&lines, ring) else {
+            return Err(unusable(&revocations.path, &ErrorKind::InvalidData.into()));
+        };
+        revocations.follow(ring);
+        let warning = (!missing.is_empty()).then(|| {
             format!(
                 "{}: out of date, since it lacks {}. This server remembers that, and keeps those keys revoked; copy the \
                  newest key file here, and reload. `ordain key reload --force` lets them in again",
                 config.key_path().display(),
-                lacks.join(", and ")
+                missing.join(", and ")
             )
         });
-        Ok((this, warning))
+        Ok((revocations, warning))
     }
 
+    /// Applies the file's lines to `ring`, and describes what that was missing. `None` if a line is invalid.
     fn apply(&mut self, lines: &str, ring: &mut Keyring) -> Option<Vec<String>> {
-        let mut lacks = Vec::new();
+        let mut missing = Vec::new();
         for line in lines.lines() {
             let words: Vec<&str> = line.split(' ').collect();
             let key = KeyId(u64::from_str_radix(words.get(1)?, 16).ok()?);
             match words[..] {
                 ["revoked", _, name, times] => {
                     let is_new = ring.revoke_at_least(key, name, times.parse().ok()?).ok()?;
-                    lacks.extend(is_new.then(|| format!("a revocation of {name} (`revoked = {name} {times}`)")));
+                    if is_new {
+                        missing.push(format!("a revocation of {name} (`revoked = {name} {times}`)"));
+                    }
                 }
-                ["old", _] => self.old = Some((key, false)),
+                ["old", _] => self.old = Some(OldKey::Accepted(key)),
                 ["ended", _] => {
-                    self.old = Some((key, true));
-                    lacks.extend(ring.remove_key(key).then(|| format!("the end of the old cluster key {key}")));
+                    self.old = Some(OldKey::Ended(key));
+                    let was_accepted = ring.remove_key(key);
+                    if was_accepted {
+                        missing.push(format!("the end of the old cluster key {key}"));
+                    }
                 }
                 _ => return None,
             }
         }
         lines.clone_into(&mut self.saved);
-        Some(lacks)
+        Some(missing)
     }
 
     /// The cluster key that must not come back.
     pub(super) fn ended(&self) -> Option<KeyId> {
-        self.old.and_then(|(key, is_ended)| is_ended.then_some(key))
+        match self.old? {
+            OldKey::Ended(key) => Some(key),
+            OldKey::Accepted(_) => None,
+        }
     }
 
     /// These keys are now in force.
     pub(super) fn follow(&mut self, ring: &Keyring) {
-        let ended = self.old.filter(|(key, _)| !RingDigest::of(ring).accepts(*key)).map(|(key, _)| (key, true));
-        self.old = ring.id(KeySlot::Old).map(|key| (key, false)).or(ended);
+        self.old = match (ring.id(KeySlot::Old), self.old) {
+            (Some(key), _) => Some(OldKey::Accepted(key)),
+            (None, Some(OldKey::Accepted(key) | OldKey::Ended(key))) if !RingDigest::of(ring).accepts(key) => {
+                Some(OldKey::Ended(key))
+            }
+            // No key was old, or that key is in use again.
+            (None, _) => None,
+        };
         let revoked = ring.revoked_by_key().map(|(key, name, times)| format!("revoked {key} {name} {times}\n"));
-        let old = self.old.map(|(key, is_ended)| format!("{} {key}\n", if is_ended { "ended" } else { "old" }));
-        (self.wanted, self.due) = (revoked.chain(old).collect(), LocalTime::default());
+        let old = self.old.map(|old| match old {
+            OldKey::Accepted(key) => format!("old {key}\n"),
+            OldKey::Ended(key) => format!("ended {key}\n"),
+        });
+        self.wanted = revoked.chain(old).collect();
+        self.due = LocalTime::default();
     }
 
     pub(super) fn is_saved(&self) -> bool {
@@ -109,9 +136,14 @@ impl Revocations {
 
     /// Has a thread write the file if it is out of date or gone. Returns the error that begins a run of failures.
     pub(super) fn poll(&mut self, now: LocalTime) -> Option<String> {
-        match self.writer.take_if(|writer| writer.is_finished()).and_then(|writer| writer.join().ok()) {
-            Some(Ok(lines)) => (self.saved, self.is_failing) = (lines, false),
-            Some(Err(cause)) if !std::mem::replace(&mut self.is_failing, true) => {
+        let finished = self.writer.take_if(|writer| writer.is_finished());
+        match finished.and_then(|writer| writer.join().ok()) {
+            Some(Ok(lines)) => {
+                self.saved = lines;
+                self.is_failing = false;
+            }
+            Some(Err(cause)) if !self.is_failing => {
+                self.is_failing = true;
                 let path = self.path.display();
                 return Some(format!("{path}: {cause}; until it is written, a restart relies on the key file alone"));
             }
@@ -119,8 +151,10 @@ impl Revocations {
         }
         if self.writer.is_none() && now >= self.due {
             self.due = now.plus(EVERY);
-            if self.wanted != self.saved || !(self.wanted.is_empty() || self.path.exists()) {
-                let (path, lines) = (self.path.clone(), self.wanted.clone());
+            let is_gone = || !self.wanted.is_empty() && !self.path.exists();
+            if self.wanted != self.saved || is_gone() {
+                let path = self.path.clone();
+                let lines = self.wanted.clone();
                 let thread = std::thread::Builder::new().name("revocations".to_owned());
                 self.writer = thread.spawn(move || write(&path, &lines).map(|()| lines)).ok();
             }
@@ -151,21 +185,29 @@ impl Revoked {
     /// # Errors
     /// If a line is invalid.
     pub fn add(&mut self, lines: &str) -> io::Result<()> {
-        let mut add = |line: &str| {
-            let words: Vec<&str> = line.split(' ').collect();
-            let key = u64::from_str_radix(words.get(1)?, 16).ok()?;
-            match words[..] {
-                ["revoked", _, name, times] => {
-                    let (times, known) = (times.parse().ok()?, self.names.entry((key, name.to_owned())).or_default());
-                    *known = (*known).max(times);
-                }
-                ["ended", _] => self.ended.extend([key]),
-                ["old", _] => {}
-                _ => return None,
+        for line in lines.lines() {
+            self.add_line(line).ok_or(ErrorKind::InvalidData)?;
+        }
+        Ok(())
+    }
+
+    /// `None` if the line is invalid.
+    fn add_line(&mut self, line: &str) -> Option<()> {
+        let words: Vec<&str> = line.split(' ').collect();
+        let key = u64::from_str_radix(words.get(1)?, 16).ok()?;
+        match words[..] {
+            ["revoked", _, name, times] => {
+                let times = times.parse().ok()?;
+                let known = self.names.entry((key, name.to_owned())).or_default();
+                *known = (*known).max(times);
             }
-            Some(())
-        };
-        lines.lines().try_for_each(|line| add(line).ok_or_else(|| ErrorKind::InvalidData.into()))
+            ["ended", _] => {
+                self.ended.insert(key);
+            }
+            ["old", _] => {}
+            _ => return None,
+        }
+        Some(())
     }
 
     /// Adds what the server with this state directory remembers.
@@ -182,21 +224,25 @@ impl Revoked {
     /// # Errors
     /// If its file is damaged, or cannot be written.
     pub fn leave_in(&self, state_dir: &Path) -> Result<(), KeyError> {
-        let (path, mut own) = (state_dir.join(NAME), Self::default());
+        let path = state_dir.join(NAME);
+        let mut own = Self::default();
         own.add_remembered(state_dir)?;
         let mut all = own.clone();
-        let written =
-            all.add(&self.lines()).and_then(|()| if all == own { Ok(()) } else { write(&path, &all.lines()) });
-        written.map_err(|source| KeyError::Io { path, source })
+        let failed = |source| KeyError::Io { path: path.clone(), source };
+        all.add(&self.lines()).map_err(failed)?;
+        if all != own {
+            write(&path, &all.lines()).map_err(failed)?;
+        }
+        Ok(())
     }
 
     /// The names that are revoked here more often than in a key file that has their cluster key.
     #[must_use]
     pub fn lacking_in(&self, ring: &Keyring) -> BTreeSet<&str> {
-        let lacks = |key, name, times| ring.clone().revoke_at_least(KeyId(key), name, times).unwrap_or(true);
+        let is_missing = |key, name, times| ring.clone().revoke_at_least(KeyId(key), name, times).unwrap_or(true);
         self.names
             .iter()
-            .filter(|((key, name), times)| lacks(*key, name, **times))
+            .filter(|((key, name), times)| is_missing(*key, name, **times))
             .map(|((_, name), _)| &**name)
             .collect()
     }
@@ -214,8 +260,10 @@ fn read(path: &Path) -> io::Result<String> {
     match regular::open(path).and_then(|file| io::read_to_string(file.take(2 * FILE_BYTES_MAX))) {
         // A state directory that cannot be used has an error of its own.
         Err(_) if path.symlink_metadata().is_err() => Ok(String::new()),
-        text => {
-            Ok(text?.strip_prefix(HEAD).and_then(|it| it.strip_suffix(TAIL)).ok_or(ErrorKind::InvalidData)?.to_owned())
+        Err(cause) => Err(cause),
+        Ok(text) => {
+            let lines = text.strip_prefix(HEAD).and_then(|rest| rest.strip_suffix(TAIL));
+            Ok(lines.ok_or(ErrorKind::InvalidData)?.to_owned())
         }
     }
 }
@@ -227,7 +275,8 @@ fn unusable(path: &Path, cause: &io::Error) -> KeyError {
 
 fn write(path: &Path, lines: &str) -> io::Result<()> {
     let new = path.with_extension("new");
-    let _usually_absent = fs::remove_file(&new);
+    // There is usually no leftover. If one cannot be removed, creating the file fails.
+    let _ = fs::remove_file(&new);
     let mut file = File::create_new(&new)?;
     permissions::hand_over(&new, 0o644, 0);
     file.write_all(format!("{HEAD}{lines}{TAIL}").as_bytes())?;

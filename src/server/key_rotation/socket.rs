@@ -43,35 +43,52 @@ impl Listener {
     pub(super) fn bind() -> io::Result<Self> {
         let socket = UnixListener::bind_addr(&address(std::process::id())?)?;
         socket.set_nonblocking(true)?;
-        Ok(Self { socket, user: peer(&UnixStream::pair()?.0)?.uid() })
+        // Both ends of a pair are this process, so that gives its user as `accept` will see it.
+        let (own_end, _other_end) = UnixStream::pair()?;
+        let user = peer(&own_end)?.uid();
+        Ok(Self { socket, user })
     }
 
     /// The next command that may reload this server. Never waits.
     pub(super) fn accept(&self) -> Option<UnixStream> {
-        self.socket.incoming().map_while(Result::ok).take(STRANGERS_MAX).find(|stream| {
-            let may = peer(stream).is_ok_and(|peer| peer.uid() == 0 || peer.uid() == self.user);
-            if !may {
-                drop((&*stream).write_all(b"!only root and the server's own user may reload it"));
+        for mut stream in self.socket.incoming().map_while(Result::ok).take(STRANGERS_MAX) {
+            let is_permitted = peer(&stream).is_ok_and(|peer| peer.uid() == 0 || peer.uid() == self.user);
+            if is_permitted {
+                return Some(stream);
             }
-            may
-        })
+            // That command may have gone already.
+            let _ = stream.write_all(b"!only root and the server's own user may reload it");
+        }
+        None
     }
 }
 
-/// Reads the keys that a command sends, and whether it forces them. `path` names them in errors.
-pub(super) fn handed(stream: &UnixStream, path: &Path) -> io::Result<(Keyring, bool)> {
+/// Keys that a server is asked to put in force.
+pub(super) struct Offer {
+    pub(super) keys: Keyring,
+    /// The operator wants them without a check.
+    pub(super) is_forced: bool,
+}
+
+/// Reads the keys that a command sends. `path` names them in errors.
+pub(super) fn handed(stream: &UnixStream, path: &Path) -> io::Result<Offer> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     let text = io::read_to_string(stream.take(2 * FILE_BYTES_MAX))?;
     if !text.ends_with(CHECK) && !text.ends_with(FORCE) {
         return Err(io::Error::other("`ordain key reload` ended half-way; run it again"));
     }
-    Ok((Keyring::parse(path, &text).map_err(io::Error::other)?, text.ends_with(FORCE)))
+    let keys = Keyring::parse(path, &text).map_err(io::Error::other)?;
+    Ok(Offer { keys, is_forced: text.ends_with(FORCE) })
 }
 
 /// Never waits: one line fits the socket's buffer.
 pub(super) fn answer(mut stream: &UnixStream, result: Result<&str, &str>) {
-    let line = result.map_or_else(|text| format!("-{text}"), |text| format!("+{text}"));
-    let _the_command_has_ended = stream.write_all(line.as_bytes()).and_then(|()| stream.shutdown(Shutdown::Both));
+    let line = match result {
+        Ok(text) => format!("+{text}"),
+        Err(text) => format!("-{text}"),
+    };
+    // This fails if the command has ended, and then nobody is left to tell.
+    let _ = stream.write_all(line.as_bytes()).and_then(|()| stream.shutdown(Shutdown::Both));
 }
 
 /// Hands `ring` to the server with this process id. Returns what it says: that the keys are in force, or why not.
@@ -91,6 +108,10 @@ pub fn hand_over(pid: u32, ring: &Keyring, force: bool) -> io::Result<Result<Str
         Some(("+", text)) => Ok(Ok(text.to_owned())),
         Some(("-", text)) => Ok(Err(text.to_owned())),
         Some(("!", text)) => Err(io::Error::new(io::ErrorKind::PermissionDenied, text)),
-        _ => sent.and(read).and(Err(io::Error::other("it ended without an answer"))),
+        _ => {
+            sent?;
+            read?;
+            Err(io::Error::other("it ended without an answer"))
+        }
     }
 }

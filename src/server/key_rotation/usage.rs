@@ -26,16 +26,19 @@ pub(crate) fn show_keys(ring: &Keyring, supervisor: &Supervisor) {
     supervisor.key_revocations.set(current.revocations);
     supervisor.key_second_revocations.set(revocations);
     for (gauges, terms) in [(&supervisor.key_digest, current.terms), (&supervisor.key_second_digest, terms)] {
-        gauges.iter().zip(terms).for_each(|(gauge, term)| gauge.set(term.into()));
+        for (gauge, term) in gauges.iter().zip(terms) {
+            gauge.set(term.into());
+        }
     }
 }
 
 /// Records a datagram that `principal` sealed with its old key.
 pub(crate) fn note_old(principal: Principal, now: LocalTime, metrics: &Ingress) {
     let own = metrics.old_key_user.iter().position(|user| user.get() == principal.get());
-    let at = own.or_else(|| (0..OLD_KEY_USERS).min_by_key(|at| metrics.old_key_used_ns[*at].get())).unwrap_or(0);
-    metrics.old_key_user[at].set(principal.get());
-    metrics.old_key_used_ns[at].set(now.get());
+    let least_recent = || (0..OLD_KEY_USERS).min_by_key(|row| metrics.old_key_used_ns[*row].get());
+    let row = own.or_else(least_recent).unwrap_or(0);
+    metrics.old_key_user[row].set(principal.get());
+    metrics.old_key_used_ns[row].set(now.get());
     metrics.old_key_datagrams.add(1);
 }
 
@@ -47,6 +50,7 @@ pub(crate) fn merge(ingresses: &[View<Ingress>], since: LocalTime, now: LocalTim
         let row = |at: usize| (ingress.old_key_user[at].get(), ingress.old_key_used_ns[at].get());
         users.extend((0..OLD_KEY_USERS).map(row).filter(|(_, used)| *used > since.get()));
     }
+    // Several ingresses may have heard one principal. Only its latest use is kept.
     users.sort_unstable_by_key(|(_, used)| Reverse(*used));
     let mut seen = BTreeSet::new();
     users.retain(|(user, _)| seen.insert(*user));
@@ -65,11 +69,15 @@ mod tests {
 
     #[test]
     fn the_principals_heard_last_are_published_once_each() {
-        let (supervisor, ingresses) =
-            (Owner::<Supervisor>::in_memory(), [(); 2].map(|()| Owner::<Ingress>::in_memory()));
+        let supervisor = Owner::<Supervisor>::in_memory();
+        let ingresses = [(); 2].map(|()| Owner::<Ingress>::in_memory());
         let ms = |ms: u64| LocalTime::new(ms * 1_000_000);
-        (1..=20).for_each(|user| note_old(Principal::new(user), ms(user), &ingresses[0]));
-        (21..=40).for_each(|at| note_old(Principal::new(20), ms(at), &ingresses[0]));
+        for user in 1..=20 {
+            note_old(Principal::new(user), ms(user), &ingresses[0]);
+        }
+        for at in 21..=40 {
+            note_old(Principal::new(20), ms(at), &ingresses[0]);
+        }
         note_old(Principal::new(18), ms(45), &ingresses[1]);
         merge(&ingresses.each_ref().map(|ingress| ingress.view()), ms(0), ms(50), &supervisor);
         assert_eq!(supervisor.old_key_user.each_ref().map(|user| user.get()), [18, 20, 19, 17, 16, 15, 14, 13]);

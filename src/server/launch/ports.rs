@@ -30,8 +30,9 @@ impl Ports {
         static TRIED: AtomicU32 = AtomicU32::new(0);
         for _ in 0..BLOCKS {
             // Relaxed: the counter guards no other data; its partners are the other calls of this function.
-            let block = std::process::id().wrapping_mul(101).wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed));
-            match Self::at(FIRST + BLOCK * u16::try_from(block % u32::from(BLOCKS)).unwrap_or(0)) {
+            let attempt = TRIED.fetch_add(1, Ordering::Relaxed);
+            let block = std::process::id().wrapping_mul(101).wrapping_add(attempt) % u32::from(BLOCKS);
+            match Self::at(FIRST + BLOCK * u16::try_from(block).unwrap_or(0)) {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
                 reserved => return reserved,
             }

@@ -105,7 +105,9 @@ impl Servers {
     pub fn spawn(&mut self, id: u8, command: &mut Command) -> io::Result<u32> {
         self.kill(id);
         let process = Process::start(command, &self.log_path(id))?;
-        Ok(self.processes[usize::from(id) - 1].insert(process).pid())
+        let pid = process.pid();
+        self.processes[usize::from(id) - 1] = Some(process);
+        Ok(pid)
     }
 
     /// A server's process id, from [`Self::spawn`] until [`Self::kill`].
@@ -144,7 +146,8 @@ impl Servers {
 
     /// Waits until all are ready.
     pub fn wait_ready(&mut self, timeout: Span, is_cancelled: impl Fn() -> bool) -> Result<(), NotReady> {
-        let (mut ended, mut late) = (None, None);
+        let mut ended = None;
+        let mut late = None;
         wait_for(timeout, || {
             // A server that has ended keeps the others waiting, and its log has the reason.
             ended = self.ids().find(|id| self.ended(*id).is_some());
@@ -163,13 +166,17 @@ impl Servers {
 
     /// Sends SIGKILL to all at once, and waits for their exits.
     pub fn kill_all(&mut self) {
-        self.processes.iter_mut().flatten().for_each(|process| process.signal(Signal::SIGKILL));
+        for process in self.processes.iter_mut().flatten() {
+            process.signal(Signal::SIGKILL);
+        }
         self.processes.fill_with(|| None);
     }
 
     /// Sends SIGTERM to all that run, and returns whether they end in time. A second signal ends a server at once.
     pub fn terminate_all(&mut self, timeout: Span) -> bool {
-        self.processes.iter_mut().flatten().for_each(|process| process.signal(Signal::SIGTERM));
+        for process in self.processes.iter_mut().flatten() {
+            process.signal(Signal::SIGTERM);
+        }
         wait_for(timeout, || self.running().is_empty())
     }
 }

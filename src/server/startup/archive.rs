@@ -12,12 +12,14 @@ use crate::order::archive::Buffers;
 /// `None` if the archive is off.
 pub(super) fn start(plan: &Plan<'_>, sleepers: &[Sleeper]) -> Result<Option<(Link, Buffers)>, StartError> {
     let Some(buffers) = plan.archive_buffers() else { return Ok(None) };
-    let (settings, dir) = (&plan.config.settings().archive, plan.config.archive_dir(plan.id));
+    let settings = &plan.config.settings().archive;
+    let dir = plan.config.archive_dir(plan.id);
     let limits = Limits { size: settings.size, age: settings.age };
     let (link, worker) = ordain_archive::link(Dir::new(&dir), limits, seed()?, buffers.jobs());
-    let (order, log) =
-        (sleepers[plan.order_worker()].waker(), move |note: &str| warn!("archive in {}: {note}", dir.display()));
+    let order = sleepers[plan.order_worker()].waker();
+    let log = move |note: &str| warn!("archive in {}: {note}", dir.display());
     let pinned: Vec<usize> = plan.map.threads().filter_map(|worker| worker.cpu).collect();
     let link = affinity::away_from(&pinned, || link.spawn(worker, move || order.wake(), log));
-    Ok(Some((link.map_err(|cause| StartError::System { what: "the archive's thread", cause })?, buffers)))
+    let link = link.map_err(|cause| StartError::System { what: "the archive's thread", cause })?;
+    Ok(Some((link, buffers)))
 }

@@ -37,7 +37,8 @@ impl Marker {
     #[must_use]
     pub fn new(config: &Config, id: ServerId, keyring: &Keyring) -> Self {
         let state_dir = std::path::absolute(config.state_dir(id)).unwrap_or_default();
-        let (cluster, bootstrap) = (KeyId::of(keyring.current()), config.settings().cluster.bootstrap);
+        let cluster = KeyId::of(keyring.current());
+        let bootstrap = config.settings().cluster.bootstrap;
         Self { path: config.path().with_file_name(format!(".ordain-{id}.marker")), state_dir, cluster, bootstrap }
     }
 
@@ -47,11 +48,12 @@ impl Marker {
         Some(text)
     }
 
-    /// The state directory that it is about, and the identities.
+    /// The state directory that the marker describes, and the identities of it and its ancestors, one a line.
     fn contents(&self) -> Option<(PathBuf, String)> {
         let text = self.text()?;
-        let (dir, dirs) = text.strip_prefix(TITLE)?.split_once("\nstate_dir ")?.1.split_once('\n')?;
-        Some((dir.into(), dirs.to_owned()))
+        let (_cluster, rest) = text.strip_prefix(TITLE)?.split_once("\nstate_dir ")?;
+        let (dir, identities) = rest.split_once('\n')?;
+        Some((dir.into(), identities.to_owned()))
     }
 
     /// The marker of another state directory says nothing about this one.
@@ -62,7 +64,10 @@ impl Marker {
     /// Why the state directory may not be the one that the server uses, if it lacks an instance file.
     #[must_use]
     pub fn doubt(&self) -> Option<String> {
-        let (last, _) = self.contents().filter(|_| !self.state_dir.join("instance").exists())?;
+        let (last, _) = self.contents()?;
+        if self.state_dir.join("instance").exists() {
+            return None;
+        }
         if last != self.state_dir && last.join("instance").exists() {
             return Some(format!(
                 "it last had state_dir {}; if its unit sets that, give the same --set here",
@@ -79,11 +84,15 @@ impl Marker {
     pub fn objection(&self) -> Option<Finding> {
         let before = self.read().unwrap_or_default();
         let mut pairs = self.state_dir.ancestors().zip(before.lines());
-        if pairs.find_map(|(dir, before)| Some(identity(dir)? != before)) == Some(true) {
+        // The nearest directory that still exists decides.
+        let has_disk_changed = pairs.find_map(|(dir, before)| Some(identity(dir)? != before)).unwrap_or(false);
+        if has_disk_changed {
             return Some(Finding::StateMissing);
         }
-        (self.bootstrap == Bootstrap::Manual && !self.state_dir.join("instance").exists())
-            .then_some(Finding::NotPermitted)
+        if self.bootstrap == Bootstrap::Manual && !self.state_dir.join("instance").exists() {
+            return Some(Finding::NotPermitted);
+        }
+        None
     }
 
     /// Records the directories as they are, now that they hold an instance file.
@@ -91,7 +100,8 @@ impl Marker {
         let dirs: String = self.state_dir.ancestors().map(|dir| identity(dir).unwrap_or_default() + "\n").collect();
         let text = format!("{TITLE}cluster {}\nstate_dir {}\n{dirs}", self.cluster, self.state_dir.display());
         if self.text().as_ref() != Some(&text) {
-            let _usually_absent = fs::remove_file(&self.path);
+            // There is usually no old marker.
+            let _ = fs::remove_file(&self.path);
             // The directory of the configuration is often read-only.
             if regular::create(&self.path, &text, 0o644).is_ok() {
                 permissions::hand_over(&self.path, 0o644, 0);
@@ -100,12 +110,13 @@ impl Marker {
     }
 
     /// Like [`Self::objection`], and removes the marker of a state directory that was deleted.
-    pub(super) fn at_start(self) -> (Option<Finding>, Self) {
+    pub(super) fn at_start(&self) -> Option<Finding> {
         let objection = self.objection();
         if objection != Some(Finding::StateMissing) && !self.state_dir.exists() && self.read().is_some() {
-            let _as_far_as_possible = fs::remove_file(&self.path);
+            // The directory of the configuration may be read-only.
+            let _ = fs::remove_file(&self.path);
         }
-        (objection, self)
+        objection
     }
 
     /// The file, for messages.

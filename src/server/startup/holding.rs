@@ -35,15 +35,17 @@ pub fn unfinished_path(state_dir: &Path, successor: Instance) -> PathBuf {
 /// The successors whose install has begun in a state directory and is not finished, each with that file.
 #[must_use]
 pub fn unfinished(state_dir: &Path) -> Vec<(Instance, PathBuf)> {
-    let of_name = |name: &str| u64::from_str_radix(name.strip_prefix(UNFINISHED)?, 16).ok().map(Instance::new);
+    let parse_name = |name: &str| u64::from_str_radix(name.strip_prefix(UNFINISHED)?, 16).ok().map(Instance::new);
     let entries = fs::read_dir(state_dir).into_iter().flatten().flatten();
-    let all = entries.filter_map(|entry| Some((of_name(entry.file_name().to_str()?)?, entry.path())));
-    all.filter(|(of, path)| *path == unfinished_path(state_dir, *of)).collect()
+    let all = entries.filter_map(|entry| Some((parse_name(entry.file_name().to_str()?)?, entry.path())));
+    all.filter(|(successor, path)| *path == unfinished_path(state_dir, *successor)).collect()
 }
 
 /// Keeps a server from starting between two instances. It would go on with the one that has ended, or begin a third.
 pub(super) fn check_is_finished(state_dir: &Path, named: Instance) -> Result<(), StartError> {
-    let Some((successor, path)) = unfinished(state_dir).into_iter().find(|(of, _)| *of != named) else { return Ok(()) };
+    let Some((successor, path)) = unfinished(state_dir).into_iter().find(|(successor, _)| *successor != named) else {
+        return Ok(());
+    };
     let text = format!(
         "{}: the install of instance {successor} was interrupted; repeat `ordain restore` or `ordain install-successor`. To \
          give that instance up instead, delete this file",
@@ -98,6 +100,15 @@ impl Held {
     }
 }
 
+/// Where to look for journals.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Search {
+    /// In the given directory, and in what lies aside there.
+    OnlyHere,
+    /// Also where the lineage says that the journal last was.
+    AlsoElsewhere,
+}
+
 /// The files of one server.
 #[non_exhaustive]
 pub struct Holding {
@@ -117,36 +128,45 @@ impl Holding {
     /// What this host holds of a server, which the configuration need not list.
     pub fn of(config: &Config, id: ServerId) -> Result<Self, JournalError> {
         let state_dir = config.state_dir(id);
-        Self::read(LineageFile::read(&state_dir, id), state_dir, &config.journal_dir(id), true)
+        Self::read(LineageFile::read(&state_dir, id), state_dir, &config.journal_dir(id), Search::AlsoElsewhere)
     }
 
     /// What a state directory holds, or a `journal.dir`, or one journal in that, or a copy of any of them.
     pub fn at(path: &Path) -> Result<Self, JournalError> {
         let is_state_dir = |dir: &Path| ["instance", "lineage"].iter().any(|name| dir.join(name).is_file());
         if !path.join("segments").exists() && (is_state_dir(path) || path.join("journal").is_dir()) {
-            return Self::read(LineageFile::of_any(path), path.to_owned(), &path.join("journal"), true);
+            return Self::read(
+                LineageFile::of_any(path),
+                path.to_owned(),
+                &path.join("journal"),
+                Search::AlsoElsewhere,
+            );
         }
         let real = path.canonicalize().unwrap_or_default();
         let state_dir = real.ancestors().take(3).find(|dir| is_state_dir(dir)).unwrap_or(path);
-        Self::read(LineageFile::of_any(state_dir), state_dir.to_owned(), path, false)
+        Self::read(LineageFile::of_any(state_dir), state_dir.to_owned(), path, Search::OnlyHere)
     }
 
-    fn read(lineage: LineageFile, state_dir: PathBuf, dir: &Path, follows: bool) -> Result<Self, JournalError> {
+    fn read(lineage: LineageFile, state_dir: PathBuf, dir: &Path, search: Search) -> Result<Self, JournalError> {
         let named = Written::read(&state_dir).ok().flatten().map_or(Instance::NONE, |it| it.remembered.instance);
         let journals = vec![Held::read(dir, Location::Configured)?];
-        let mut this = Self { state_dir, named, lineage, journals, unread: Vec::new() };
-        this.add_asides(dir);
-        let had = this.lineage.lineage().map(|lineage| lineage.journal);
+        let mut holding = Self { state_dir, named, lineage, journals, unread: Vec::new() };
+        holding.add_asides(dir);
+        let own_journal = holding.lineage.lineage().map(|lineage| lineage.journal);
+        let is_own = |held: &Held| Some(held.journal.mark().journal) == own_journal;
         // A copy of a whole state directory must leave the original's journal alone.
-        let is_here = this.journals.iter().any(|held| Some(held.journal.mark().journal) == had);
-        if let Some(last) = this.lineage.elsewhere(dir).filter(|_| follows && !is_here).map(Path::to_owned) {
-            match Held::read(&last, Location::Elsewhere) {
-                Ok(held) => this.journals.extend(Some(held).filter(|it| Some(it.journal.mark().journal) == had)),
-                Err(problem) => this.unread.push(problem),
-            }
-            this.add_asides(&last);
+        if search == Search::OnlyHere || holding.journals.iter().any(is_own) {
+            return Ok(holding);
         }
-        Ok(this)
+        if let Some(last) = holding.lineage.elsewhere(dir).map(Path::to_owned) {
+            match Held::read(&last, Location::Elsewhere) {
+                Ok(held) if is_own(&held) => holding.journals.push(held),
+                Ok(_) => {}
+                Err(problem) => holding.unread.push(problem),
+            }
+            holding.add_asides(&last);
+        }
+        Ok(holding)
     }
 
     fn add_asides(&mut self, dir: &Path) {
@@ -162,8 +182,8 @@ impl Holding {
     #[must_use]
     pub fn own(&self) -> usize {
         let missed = self.lineage.lineage().filter(|lineage| lineage.misses(self.journals[0].journal.mark()));
-        let is_it = |held: &Held| missed.is_some_and(|lineage| lineage.journal == held.journal.mark().journal);
-        self.journals.iter().position(is_it).unwrap_or(0)
+        let is_missed = |held: &Held| missed.is_some_and(|lineage| lineage.journal == held.journal.mark().journal);
+        self.journals.iter().position(is_missed).unwrap_or(0)
     }
 
     /// Whether the server has had a journal that is nowhere here.
@@ -200,6 +220,7 @@ impl Holding {
     #[must_use]
     pub fn may_have_voted_in(&self, instance: Instance) -> bool {
         let mut journals = self.journals.iter().filter(|held| held.instance() == Some(instance)).peekable();
+        // Without a journal of the instance that it belongs to, nothing shows that it has not voted.
         let is_unexplained = self.named == instance && journals.peek().is_none();
         is_unexplained
             || self.lineage.lineage().is_some_and(|lineage| lineage.vote.instance == instance)

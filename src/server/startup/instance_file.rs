@@ -149,7 +149,8 @@ pub(super) struct Written {
 
 impl Written {
     pub(super) fn read(dir: &Path) -> Result<Option<Self>, InstanceFileError> {
-        let (path, mut bytes) = (dir.join("instance"), Vec::new());
+        let path = dir.join("instance");
+        let mut bytes = Vec::new();
         match regular::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
             Ok(_) => {}
             Err(source) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -171,8 +172,10 @@ impl Written {
             value.ok_or_else(|| damaged(&format!("no line `{name}` where it belongs")))
         };
         let hex = |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("an invalid number"));
-        let (cluster, server) = (KeyId(hex(field("cluster")?)?), field("server")?.parse::<u8>());
-        let (instance, vacant) = (hex(field("instance")?)?, field("vacant")?.parse::<u8>());
+        let cluster = KeyId(hex(field("cluster")?)?);
+        let server = field("server")?.parse::<u8>();
+        let instance = hex(field("instance")?)?;
+        let vacant = field("vacant")?.parse::<u8>();
         let (Ok(server), Ok(vacant)) = (server, vacant) else { return Err(damaged("an invalid number")) };
         Ok(Some(Self { cluster, server, remembered: Remembered { instance: Instance::new(instance), vacant } }))
     }
@@ -209,7 +212,9 @@ impl InstanceFile {
         let nearest = dir.ancestors().find(|at| at.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
         access(&nearest.join("."), AccessFlags::W_OK).map_err(|errno| failed(dir, dir, errno.into()))?;
         let lock = dir.join("lock");
-        match if lock.is_symlink() { Err(Errno::ELOOP) } else { access(&lock, AccessFlags::W_OK) } {
+        // A start follows no link to its lock.
+        let lock_access = if lock.is_symlink() { Err(Errno::ELOOP) } else { access(&lock, AccessFlags::W_OK) };
+        match lock_access {
             Ok(()) | Err(Errno::ENOENT) => Self::unlocked(dir, id, keyring).read(),
             Err(errno) => Err(failed(dir, &lock, errno.into())),
         }
@@ -230,11 +235,17 @@ impl InstanceFile {
 
     /// Names the cluster by these keys from now on, also in the file, which holds `saved`. An error changes nothing.
     pub(crate) fn follow_keys(&mut self, keyring: &Keyring, saved: &Remembered) -> Result<(), InstanceFileError> {
-        let is_free = self.make_way(saved);
-        let before = std::mem::replace(&mut self.cluster, KeyId::of(keyring.current()));
+        // This reads the file, so it must come before the change of the name.
+        let made_way = self.make_way(saved);
+        let before = self.cluster;
+        self.cluster = KeyId::of(keyring.current());
         // A file without an instance permits a bootstrap, so none is created here.
         if before != self.cluster && (saved.instance != Instance::NONE || self.path().exists()) {
-            is_free.and_then(|()| self.write(saved)).inspect_err(|_| self.cluster = before)?;
+            let written = made_way.and_then(|()| self.write(saved));
+            if let Err(error) = written {
+                self.cluster = before;
+                return Err(error);
+            }
         }
         self.second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
         Ok(())
@@ -242,7 +253,8 @@ impl InstanceFile {
 
     /// Writes the file of a running server, over whose directory a disk may have been mounted since the start.
     pub(crate) fn update(&self, own: &Remembered) -> Result<(), InstanceFileError> {
-        self.make_way(own).and_then(|()| self.write(own))
+        self.make_way(own)?;
+        self.write(own)
     }
 
     /// Fails if the file is another's, or names another instance. Moves a damaged one aside.
@@ -279,9 +291,9 @@ impl InstanceFile {
         let path = self.path();
         // Without a key all clusters have the same name: then a change of `auth` is likelier than a file of another
         // cluster.
-        let open = KeyId::of(&ClusterKey::PUBLIC);
-        if cluster != self.cluster && (cluster == open || self.cluster == open) {
-            return Err(InstanceFileError::OtherAuth { path, had_key: cluster != open });
+        let keyless = KeyId::of(&ClusterKey::PUBLIC);
+        if cluster != self.cluster && (cluster == keyless || self.cluster == keyless) {
+            return Err(InstanceFileError::OtherAuth { path, had_key: cluster != keyless });
         }
         if cluster != self.cluster && Some(cluster) != self.second {
             return Err(InstanceFileError::OtherCluster(path));
@@ -301,9 +313,10 @@ impl InstanceFile {
             "{TITLE}\ncluster {}\nserver {}\ninstance {}\nvacant {}\n",
             self.cluster, self.id, what.instance, what.vacant
         );
-        let (path, new) = (self.path(), self.dir.join("instance.new"));
+        let path = self.path();
+        let new = self.dir.join("instance.new");
         // A leftover may be a link to another file. Creating a new file follows no link.
-        let _usually_absent = fs::remove_file(&new);
+        let _ = fs::remove_file(&new);
         let mut file = File::create_new(&new).map_err(|source| failed(&self.dir, &new, source))?;
         permissions::hand_over(&new, 0o644, 0);
         file.write_all(format!("{contents}check {}\n", digest(&contents)).as_bytes())
@@ -336,8 +349,8 @@ fn take_lock(dir: &Path, id: ServerId, timeout: Span) -> Result<File, InstanceFi
 fn open_lock(path: &Path) -> io::Result<File> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let lock = File::options().create(true).truncate(false).write(true).mode(0o600).custom_flags(flags).open(path)?;
-    // A file that exists keeps its mode when it is opened.
-    let _only_the_owner_may = lock.set_permissions(fs::Permissions::from_mode(0o600));
+    // A file that exists keeps its mode when it is opened. Only its owner may change that, so this may fail.
+    let _ = lock.set_permissions(fs::Permissions::from_mode(0o600));
     permissions::hand_over(path, 0o600, 0o060);
     Ok(lock)
 }
@@ -357,7 +370,8 @@ mod tests {
     #[test]
     fn what_is_written_is_read_and_the_lock_excludes_others() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, key) = (dir.path().join("state-2"), Keyring::new(ClusterKey::from_bytes([7; 32])));
+        let dir = dir.path().join("state-2");
+        let key = Keyring::new(ClusterKey::from_bytes([7; 32]));
         let instance_file = InstanceFile::open(&dir, id(2), &key).unwrap();
         assert_eq!(instance_file.read().unwrap(), Remembered::default());
         let contents = Remembered { instance: Instance::new(0xabc), vacant: 4 };

@@ -83,25 +83,30 @@ impl LineageFile {
         if old != self.seen && old.is_some() {
             return Err(io::Error::other("another file has taken its place, and is left alone; restart this server"));
         }
-        let (text, flags) = (new.text(), libc::O_NOFOLLOW | libc::O_NONBLOCK);
+        let text = new.text();
+        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
         if old.is_none() {
             // What is there is no lineage, and may be a link to another file.
             self.remove()?;
         }
         let file = File::options().write(true).create_new(old.is_none()).custom_flags(flags).open(&self.path)?;
         file.write_all_at(text.as_bytes(), 0)?;
-        let new = self.seen.insert(new);
-        if old.is_none_or(|old| old.dir != new.dir || Lineage { blocks: lineage.blocks, ..old.lineage } != lineage) {
+        let needs_sync = old.is_none_or(|old| old.differs_beyond_blocks(&new));
+        self.seen = Some(new);
+        if needs_sync {
             permissions::hand_over(&self.path, 0o644, 0o020);
-            file.set_len(text.len() as u64).and_then(|()| file.sync_all())?;
+            file.set_len(text.len() as u64)?;
+            file.sync_all()?;
         }
         Ok(())
     }
 
     /// Deletes the file, if it exists.
     pub fn remove(&self) -> io::Result<()> {
-        fs::remove_file(&self.path)
-            .or_else(|cause| if cause.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(cause) })
+        match fs::remove_file(&self.path) {
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
     }
 
     /// The file, for messages.
@@ -112,9 +117,16 @@ impl LineageFile {
 }
 
 impl Contents {
+    fn differs_beyond_blocks(&self, other: &Self) -> bool {
+        let with_same_blocks = Lineage { blocks: other.lineage.blocks, ..self.lineage };
+        self.dir != other.dir || with_same_blocks != other.lineage
+    }
+
     fn text(&self) -> String {
         let Lineage { vote: Vote { instance, epoch }, journal, blocks, parent } = self.lineage;
-        let (server, epoch, dir) = (self.server, epoch.get(), self.dir.display());
+        let server = self.server;
+        let epoch = epoch.get();
+        let dir = self.dir.display();
         let fields = format!(
             "server {server}\ninstance {instance}\nepoch {epoch:08x}\njournal {journal:016x}\nblocks {blocks:016x}\n\
              parent {parent:016x}\ndir {dir}\n"
@@ -127,10 +139,17 @@ impl Contents {
         regular::open(path).ok()?.take(FILE_BYTES_MAX).read_to_string(&mut text).ok()?;
         let mut values = text.lines().skip(2).filter_map(|line| Some(line.split_once(' ')?.1));
         let mut number = || u64::from_str_radix(values.next()?, 16).ok();
-        let (server, instance, epoch) = (number()?, Instance::new(number()?), Epoch::new(number()?.try_into().ok()?));
-        let lineage =
-            Lineage { vote: Vote { instance, epoch }, journal: number()?, blocks: number()?, parent: number()? };
-        Some(Self { server, lineage, dir: values.next()?.into() }).filter(|contents| contents.text() == text)
+        let server = number()?;
+        let instance = Instance::new(number()?);
+        let epoch = Epoch::new(number()?.try_into().ok()?);
+        let journal = number()?;
+        let blocks = number()?;
+        let parent = number()?;
+        let dir = values.next()?.into();
+        let lineage = Lineage { vote: Vote { instance, epoch }, journal, blocks, parent };
+        let contents = Self { server, lineage, dir };
+        // Writing it out again checks the title, the digest and the names of the fields.
+        (contents.text() == text).then_some(contents)
     }
 }
 

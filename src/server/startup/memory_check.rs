@@ -69,10 +69,11 @@ pub fn check(needed: usize, shares: &[(&'static str, usize)]) -> Result<(), NotE
 
 /// Like [`check`], without a wait, and as if another process had `freed` so many bytes.
 pub(super) fn check_now(needed: usize, freed: u64, shares: &[(&'static str, usize)]) -> Result<(), NotEnoughMemory> {
-    let (needed, limits) = (needed as u64, limits_under(Path::new("/")).into_iter());
+    let needed = needed as u64;
+    let limits = limits_under(Path::new("/")).into_iter();
     let limits = limits.map(|limit| FreeMemory { bytes: limit.bytes.saturating_add(freed).min(limit.most), ..limit });
     // A limit that can never be met is the one to name.
-    let short = limits.filter(|least| least.bytes < needed).min_by_key(|least| (least.most >= needed, least.bytes));
+    let short = limits.filter(|limit| limit.bytes < needed).min_by_key(|limit| (limit.most >= needed, limit.bytes));
     let Some(FreeMemory { bytes: free, most, bound }) = short else { return Ok(()) };
     let (key, share) = shares.iter().max_by_key(|(_, share)| *share).copied().unwrap_or_default();
     Err(NotEnoughMemory { needed, free, bound, key, share: share as u64, is_transient: most >= needed })
@@ -82,9 +83,11 @@ pub(super) fn check_now(needed: usize, freed: u64, shares: &[(&'static str, usiz
 fn limits_under(root: &Path) -> Vec<FreeMemory> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let meminfo = read("proc/meminfo");
-    let (host, most) = (kib(&meminfo, "MemAvailable:"), kib(&meminfo, "MemTotal:").unwrap_or(u64::MAX));
+    let host = kib(&meminfo, "MemAvailable:");
+    let most = kib(&meminfo, "MemTotal:").unwrap_or(u64::MAX);
     let host = host.map(|bytes| FreeMemory { bytes, most, bound: "MemAvailable of this host".to_owned() });
-    let (limits, status) = (read("proc/self/limits"), read("proc/self/status"));
+    let limits = read("proc/self/limits");
+    let status = read("proc/self/status");
     let process = [("Max address space", "VmSize:", "ulimit -v"), ("Max data size", "VmData:", "ulimit -d")];
     let process = process.into_iter().filter_map(|(limit, used, name)| {
         let most: u64 =
@@ -103,33 +106,48 @@ pub(super) fn kib(text: &str, name: &str) -> Option<u64> {
     value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
+/// What one version of cgroups calls its files.
+struct CgroupNames {
+    limit: &'static str,
+    usage: &'static str,
+    /// Precedes those lines of `memory.stat` that include the groups below.
+    stat_prefix: &'static str,
+}
+
+const CGROUP_V1: CgroupNames =
+    CgroupNames { limit: "memory.limit_in_bytes", usage: "memory.usage_in_bytes", stat_prefix: "total_" };
+const CGROUP_V2: CgroupNames = CgroupNames { limit: "memory.max", usage: "memory.current", stat_prefix: "" };
+
 /// The memory left in the cgroup that a line of `/proc/self/cgroup` names, and in each of its ancestors.
 fn groups_of(mount: &Path, line: &str) -> Vec<FreeMemory> {
     let mut fields = line.splitn(3, ':').skip(1);
-    let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else { return Vec::new() };
+    let Some(controllers) = fields.next() else { return Vec::new() };
+    let Some(path) = fields.next() else { return Vec::new() };
     // The second version of cgroups has one tree and no list of controllers.
-    let (top, files) = if controllers.is_empty() {
-        (mount.to_owned(), ["memory.max", "memory.current", ""])
+    let (top, names) = if controllers.is_empty() {
+        (mount.to_owned(), &CGROUP_V2)
     } else if controllers.split(',').any(|name| name == "memory") {
-        (mount.join("memory"), ["memory.limit_in_bytes", "memory.usage_in_bytes", "total_"])
+        (mount.join("memory"), &CGROUP_V1)
     } else {
         return Vec::new();
     };
     let group = top.join(path.trim_start_matches('/'));
-    group.ancestors().take_while(|group| group.starts_with(&top)).filter_map(|group| left(group, files)).collect()
+    group.ancestors().take_while(|group| group.starts_with(&top)).filter_map(|group| left(group, names)).collect()
 }
 
 /// The memory left in one cgroup. File pages count as free, because they can be reclaimed.
-fn left(group: &Path, [most, used, prefix]: [&str; 3]) -> Option<FreeMemory> {
+fn left(group: &Path, names: &CgroupNames) -> Option<FreeMemory> {
     let read = |name: &str| fs::read_to_string(group.join(name)).ok();
     let number = |name: &str| read(name)?.trim().parse::<u64>().ok();
-    let path: PathBuf = group.join(most);
-    let (most, used, stat) = (number(most)?, number(used)?, read("memory.stat").unwrap_or_default());
-    let of = |name: &str| {
-        let value = stat.lines().find_map(|line| line.strip_prefix(prefix)?.strip_prefix(name));
+    let path: PathBuf = group.join(names.limit);
+    let most = number(names.limit)?;
+    let used = number(names.usage)?;
+    let stat = read("memory.stat").unwrap_or_default();
+    let statistic = |name: &str| {
+        let value = stat.lines().find_map(|line| line.strip_prefix(names.stat_prefix)?.strip_prefix(name));
         value.and_then(|value| value.trim().parse::<u64>().ok()).unwrap_or(0)
     };
-    let files = of("active_file ") + of("inactive_file ");
+    let files = statistic("active_file ") + statistic("inactive_file ");
     Some(FreeMemory { bytes: most.saturating_sub(used.saturating_sub(files)), most, bound: path.display().to_string() })
 }
 

@@ -220,7 +220,10 @@ struct Table {
 }
 
 /// How the thread `egress` was asked to run, and where it does.
-type EgressRow = (WorkerConfig, Placement);
+struct EgressRow {
+    thread: WorkerConfig,
+    placed: Placement,
+}
 
 /// One role, with its worker, rings and socket.
 struct Row {
@@ -274,7 +277,7 @@ impl Assembly {
     pub fn refusals(&self) -> impl Iterator<Item = String> + '_ {
         let cores = self.cores.iter().map(|thread| (thread.name(), thread.placed()));
         cores
-            .chain(self.table.egress.iter().map(|(thread, placed)| (thread.name.as_str(), placed)))
+            .chain(self.table.egress.iter().map(|egress| (egress.thread.name.as_str(), &egress.placed)))
             .chain([("house", &self.house)])
             .filter(|(_, placed)| !placed.is_granted())
             .map(|(name, placed)| format!("{name} runs on {placed}"))
@@ -288,30 +291,41 @@ impl fmt::Display for Assembly {
             "{:<8} {:<11} {:<4} {:<8} {:<13} {:<36} socket",
             "role", "thread", "cpu", "priority", "waiting", "rings (slots)"
         )?;
-        let mut row = |role: &str, thread: &str, placed: &Placement, waiting: &str, rings: &str, socket: &str| {
-            let (cpu, priority) = (placed.processor(), placed.priority());
-            let row = format!("{role:<8} {thread:<11} {cpu:<4} {priority:<8} {waiting:<13} {rings:<36} {socket}");
-            writeln!(f, "{}", row.trim_end())
+        let mut write_row = |role: &str, thread: &str, placed: &Placement, waiting: &str, rings: &str, socket: &str| {
+            let cpu = placed.processor();
+            let priority = placed.priority();
+            let line = format!("{role:<8} {thread:<11} {cpu:<4} {priority:<8} {waiting:<13} {rings:<36} {socket}");
+            writeln!(f, "{}", line.trim_end())
         };
-        for of in &self.table.rows {
-            let Some(thread) = self.cores.get(of.thread) else { continue };
+        for row in &self.table.rows {
+            let Some(thread) = self.cores.get(row.thread) else { continue };
             let waiting = thread.waiting().to_string();
-            row(of.role.name(), thread.name(), thread.placed(), &waiting, &of.rings, &of.socket)?;
-            if of.role == Part::Order {
-                row("clock", thread.name(), thread.placed(), &waiting, "", "that of order")?;
+            write_row(row.role.name(), thread.name(), thread.placed(), &waiting, &row.rings, &row.socket)?;
+            if row.role == Part::Order {
+                write_row("clock", thread.name(), thread.placed(), &waiting, "", "that of order")?;
             }
         }
-        if let Some((thread, placed)) = &self.table.egress {
-            let (waiting, ring) = (thread.waiting.to_string(), format!("from order {}", order::egress::SLOTS));
-            row(EGRESS, &thread.name, placed, &waiting, &ring, "that of order")?;
+        if let Some(EgressRow { thread, placed }) = &self.table.egress {
+            let waiting = thread.waiting.to_string();
+            let ring = format!("from order {}", order::egress::SLOTS);
+            write_row(EGRESS, &thread.name, placed, &waiting, &ring, "that of order")?;
         }
         if let Some(bytes) = self.table.journal_ring {
-            row("journal", "journal", &Placement::default(), "park", &format!("from order {} MiB", bytes >> 20), "")?;
+            write_row(
+                "journal",
+                "journal",
+                &Placement::default(),
+                "park",
+                &format!("from order {} MiB", bytes >> 20),
+                "",
+            )?;
         }
         let events = format!("from order {EVENTS}");
         let waiting = format!("park {} ms", POLL_EVERY.as_millis());
-        row(Part::House.name(), "main", &self.house, &waiting, &events, "")?;
-        self.cores.iter().try_for_each(|thread| writeln!(f, "{thread}"))?;
+        write_row(Part::House.name(), "main", &self.house, &waiting, &events, "")?;
+        for thread in &self.cores {
+            writeln!(f, "{thread}")?;
+        }
         let bytes = self.bytes();
         writeln!(f, "tables, rings and buffers: {bytes} bytes ({} MiB)", bytes.div_ceil(1 << 20))?;
         if self.table.spare > 0 {
@@ -330,7 +344,9 @@ fn seed() -> Result<u64, StartError> {
 fn sleepers(plan: &Plan<'_>, stop: &Stop) -> Result<Vec<Sleeper>, StartError> {
     let sleeper = |_| Sleeper::new().map_err(|cause| StartError::System { what: "an event descriptor", cause });
     let sleepers: Vec<Sleeper> = plan.map.cores().map(sleeper).collect::<Result<_, _>>()?;
-    sleepers.iter().for_each(|sleeper| stop.watch(sleeper.waker()));
+    for sleeper in &sleepers {
+        stop.watch(sleeper.waker());
+    }
     Ok(sleepers)
 }
 
@@ -350,11 +366,14 @@ struct Sockets {
 /// Binds the sockets of `order`, and those of each ingress, at every address of the server. It needs only the first.
 fn sockets(plan: &mut Plan<'_>, peers: &[Option<SocketAddr>]) -> Result<Sockets, StartError> {
     let mut roles: Vec<Vec<Socket>> = (0..=plan.map.ingresses()).map(|_| Vec::new()).collect();
-    for own in with_retries(plan.is_stopped, || listen_addresses::addresses(plan.config, plan.id, peers))? {
+    let addresses = with_retries(plan.is_stopped, || listen_addresses::addresses(plan.config, plan.id, peers))?;
+    for own in addresses {
         let parts = (0..roles.len()).map(|at| if at == 0 { Part::Order } else { Part::Ingress });
         match parts.map(|part| plan.socket(own, part)).collect::<Result<Vec<_>, _>>() {
             Ok(sockets) => {
-                roles.iter_mut().zip(sockets).for_each(|(role, socket)| role.push(socket));
+                for (role, socket) in roles.iter_mut().zip(sockets) {
+                    role.push(socket);
+                }
                 plan.own.push(own);
             }
             Err(StartError::Socket(error)) if !plan.own.is_empty() => {
@@ -383,10 +402,12 @@ fn peer_sockets(plan: &Plan<'_>) -> Vec<PeerSocket> {
 fn rows(plan: &Plan<'_>, peer: &[Socket], clients: &[Vec<Socket>], stamped: bool) -> Vec<Row> {
     let depth = plan.depth();
     let about = |sockets: &[Socket]| {
-        let (socket, all) = (&sockets[0], sockets.iter().map(|socket| socket.local().to_string()));
-        let (receive, send) = (socket.receive_buffer().got >> 10, socket.send_buffer().got >> 10);
+        let socket = &sockets[0];
+        let addresses: Vec<_> = sockets.iter().map(|socket| socket.local().to_string()).collect();
+        let receive = socket.receive_buffer().got >> 10;
+        let send = socket.send_buffer().got >> 10;
         let dated = if stamped && socket.stamps() { "kernel timestamps" } else { "no kernel timestamps" };
-        format!("udp {}, buffers {receive} + {send} KiB, {dated}", all.collect::<Vec<_>>().join(" and "))
+        format!("udp {}, buffers {receive} + {send} KiB, {dated}", addresses.join(" and "))
     };
     let mut clients = clients.iter().map(Vec::as_slice);
     let mut rows = Vec::new();
@@ -404,7 +425,8 @@ fn rows(plan: &Plan<'_>, peer: &[Socket], clients: &[Vec<Socket>], stamped: bool
 
 /// Deals out what belongs to `order` and to each ingress: for each worker, in the order of its roles.
 fn by_worker<T>(plan: &Plan<'_>, order: T, ingresses: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {
-    let (mut order, mut ingresses) = (Some(order), ingresses.into_iter());
+    let mut order = Some(order);
+    let mut ingresses = ingresses.into_iter();
     let mut next = |part: &Part| if *part == Part::Order { order.take() } else { ingresses.next() };
     plan.map.cores().map(|worker| worker.roles.iter().filter_map(&mut next).collect()).collect()
 }
@@ -412,12 +434,15 @@ fn by_worker<T>(plan: &Plan<'_>, order: T, ingresses: impl IntoIterator<Item = T
 /// Starts the workers of a map, each with the sockets of its roles, once all their memory is in place.
 fn run(
     plan: &Plan<'_>,
-    (sleepers, mut backends): (Vec<Sleeper>, Backends),
+    sleepers: Vec<Sleeper>,
+    mut backends: Backends,
     roles: Vec<Vec<RoleWithSockets>>,
-    (stats, file): (Vec<WorkerStats>, &mut StatsFile),
+    stats: Vec<WorkerStats>,
+    file: &mut StatsFile,
     stop: &Stop,
 ) -> Result<(Vec<Running>, Advised), StartError> {
-    let (mut workers, mut drops) = (Vec::new(), Drops::default());
+    let mut workers = Vec::new();
+    let mut drops = Drops::default();
     let named = plan.map.cores().zip(plan.worker_names());
     for ((((worker, name), sleeper), roles), counting) in named.zip(sleepers).zip(roles).zip(stats) {
         let (roles, sockets): (Vec<_>, Vec<_>) =
@@ -437,7 +462,8 @@ fn run(
     }
     let pages = huge_pages::advise();
     let running: Vec<_> = workers.into_iter().map(|thread| thread.spawn(stop)).collect::<Result<_, _>>()?;
-    publish(plan, file, &running, drops).map(|()| (running, pages))
+    publish(plan, file, &running, drops)?;
+    Ok((running, pages))
 }
 
 /// An ingress' ends of its rings with `order`.
@@ -448,41 +474,19 @@ struct IngressEnds {
     pages: Consumer<PageSlot>,
 }
 
-impl IngressEnds {
-    fn setup(
-        self,
-        plan: &Plan<'_>,
-        socket: SocketId,
-        keyring: &Keyring,
-        metrics: Owner<metrics::Ingress>,
-        (about, done, stop): (&About, &Done, &Stop),
-    ) -> ingress::IngressSetup {
-        ingress::IngressSetup {
-            socket,
-            keys: ClientKeys::new(keyring),
-            payload_max: plan.payload(),
-            asked: self.requests,
-            told: self.replies,
-            inquiries: self.queries,
-            queries_per_key: plan.config.settings().read.queries_per_key,
-            sheets: self.pages,
-            counts: metrics,
-            about: about.clone(),
-            done: done.clone(),
-            stop: stop.clone(),
-        }
-    }
-}
-
 /// Creates the rings between `order` and an ingress that runs on `worker`, given the sleepers of their two threads.
-fn rings(plan: &Plan<'_>, worker: &WorkerPlan, order: &Sleeper, own: &Sleeper) -> (IngressLink, IngressEnds) {
+fn rings(plan: &Plan<'_>, worker: &WorkerPlan, order: &Sleeper, ingress: &Sleeper) -> (IngressLink, IngressEnds) {
     // A shared worker needs no wake-up: requests are pushed before the turn begins, and `order` goes first.
-    fn to<T: Default + Send>(reader: Option<&Sleeper>, slots: usize) -> (Outlet<T>, Consumer<T>) {
+    fn link_to<T: Default + Send>(reader: Option<&Sleeper>, slots: usize) -> (Outlet<T>, Consumer<T>) {
         reader.map_or_else(|| local_link(slots), |reader| link(slots, reader.waker()))
     }
-    let (order, own) = (!worker.roles.contains(&Part::Order)).then_some((order, own)).unzip();
-    let ((requests, asked), (told, replies)) = (to(order, plan.depth()), to(own, plan.depth()));
-    let ((queries, inquiries), (sheets, pages)) = (to(order, queries::QUERY_SLOTS), to(own, plan.page_slots()));
+    let has_own_thread = !worker.roles.contains(&Part::Order);
+    let order = has_own_thread.then_some(order);
+    let ingress = has_own_thread.then_some(ingress);
+    let (requests, asked) = link_to(order, plan.depth());
+    let (told, replies) = link_to(ingress, plan.depth());
+    let (queries, inquiries) = link_to(order, queries::QUERY_SLOTS);
+    let (sheets, pages) = link_to(ingress, plan.page_slots());
     let link = IngressLink { asked, told, desk: ReaderLink { inquiries, sheets } };
     (link, IngressEnds { requests, replies, queries, pages })
 }
@@ -497,12 +501,16 @@ fn ingresses(
     let workers = plan.map.cores().zip(sleepers).flat_map(|(worker, sleeper)| {
         (0..worker.roles.len()).filter(|at| worker.roles[*at] == Part::Ingress).map(move |at| (worker, sleeper, at))
     });
-    let roles = workers.zip(parts).map(|((worker, sleeper, at), (sockets, metrics))| {
+    let mut links = Vec::new();
+    let mut roles = Vec::new();
+    for ((worker, sleeper, role_index), (sockets, metrics)) in workers.zip(parts) {
         let (link, ends) = rings(plan, worker, &sleepers[plan.order_worker()], sleeper);
-        let role = Box::new(make(ends, SocketId::new(first_socket(plan, at)), metrics, sleeper));
-        (link, RoleWithSockets { role, sockets })
-    });
-    roles.unzip()
+        let socket = SocketId::new(first_socket(plan, role_index));
+        let role = Box::new(make(ends, socket, metrics, sleeper));
+        links.push(link);
+        roles.push(RoleWithSockets { role, sockets });
+    }
+    (links, roles)
 }
 
 /// Gives `order` its sockets, and the thread `egress` if there is to be one. Also returns how that runs.
@@ -511,7 +519,7 @@ fn connect(plan: &Plan<'_>, order: Order, sockets: &[Socket]) -> Result<(Order, 
     let Some(thread) = plan.egress() else { return Ok((order, None)) };
     let (egress, placed) = Egress::spawn(thread.clone(), sockets)
         .map_err(|cause| StartError::System { what: "the thread `egress`", cause })?;
-    Ok((order.with_egress(egress), Some((thread, placed))))
+    Ok((order.with_egress(egress), Some(EgressRow { thread, placed })))
 }
 
 /// Chooses the network path. Threads that start after this lack the capabilities that it needs.
@@ -544,7 +552,8 @@ fn blocks(plan: &Plan<'_>, keyring: &Keyring) -> Result<stats_file::Blocks, Star
 
 /// Gives the stats file its name, now that the workers run, and starts the interval logs.
 fn publish(plan: &Plan<'_>, file: &mut StatsFile, cores: &[Running], drops: Drops) -> Result<(), StartError> {
-    let (config, id) = (plan.config, plan.id);
+    let config = plan.config;
+    let id = plan.id;
     file.publish(&plan.labels(cores))?;
     file.watch(drops, LatencyLogs::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
     Ok(())
@@ -553,7 +562,8 @@ fn publish(plan: &Plan<'_>, file: &mut StatsFile, cores: &[Running], drops: Drop
 /// The information about this server that operators can query.
 fn about(plan: &Plan<'_>, metrics: &RoleMetrics, file: &StatsFile) -> About {
     let digest = Some(Digest::new(&metrics.order, &file.view(), &metrics.ingresses));
-    let (servers, started_ns) = (plan.config.servers().len(), clock::realtime().get());
+    let servers = plan.config.servers().len();
+    let started_ns = clock::realtime().get();
     About { server: plan.id, servers, started_ns, digest }
 }
 
@@ -587,25 +597,55 @@ pub fn start(config: &Config, id: ServerId) -> Result<Assembly, StartError> {
 /// # Errors
 /// As [`start`], and [`StartError::Stopped`].
 pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool) -> Result<Assembly, StartError> {
-    let (mut plan, settings) = (Plan::new(config, id, is_stopped), config.settings());
-    let ((mut reload, keyring), peers) = (Reload::open(config, id)?, plan.peers());
+    let mut plan = Plan::new(config, id, is_stopped);
+    let settings = config.settings();
+    let (mut reload, keyring) = Reload::open(config, id)?;
+    let peers = plan.peers();
     let Sockets { for_peers, clients, shortage } = sockets(&mut plan, &peers)?;
-    let ((peer_addresses, resolver), encryption) = (plan.peer_tracking(peers), settings.cluster.encryption);
-    let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
-    let ((objection, marker), mut blocks) = (Marker::new(config, id, &keyring).at_start(), blocks(&plan, &keyring)?);
-    let (instance_file, before, kept) = open_instance_file(config, id, &keyring, &marker)?;
-    let (mut quiet, mut protocol) = (QuietTime::begin(before.instance), plan.settings(seed()?, seed()?, &before)?);
-    let (backends, spare) = (backends(&plan, &for_peers, &clients, &peers, &mut quiet)?, plan.spare_bytes(&protocol));
-    memory_check::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
-    let (stamped, metrics) = (plan.has_stamps(), stats_file::views(&blocks.order, &blocks.ingresses));
-    let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol) + backends.bytes());
+    let (peer_addresses, resolver) = plan.peer_tracking(peers);
+    let encryption = settings.cluster.encryption;
+    let done = Done::default();
+    let stop = Stop::new();
+    let (events_in, events) = ring(EVENTS);
 
-    let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);
-    let started = recovery::start(&plan, &mut protocol, objection, (&mut blocks.file, &metrics), &sleepers)?;
+    // Take over the state directory. The marker is judged first, since `blocks` creates that directory.
+    let marker = Marker::new(config, id, &keyring);
+    let objection = marker.at_start();
+    let mut blocks = blocks(&plan, &keyring)?;
+    let (instance_file, before, kept) = open_instance_file(config, id, &keyring, &marker)?;
+    let mut quiet = QuietTime::begin(before.instance);
+
+    // Check that the memory suffices, before the recovery allocates the tables.
+    let mut protocol = plan.settings(seed()?, seed()?, &before)?;
+    let backends = backends(&plan, &for_peers, &clients, &peers, &mut quiet)?;
+    let spare = plan.spare_bytes(&protocol);
+    memory_check::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
+    let stamped = plan.has_stamps();
+    let metrics = stats_file::views(&blocks.order, &blocks.ingresses);
+    let rows = rows(&plan, &for_peers, &clients, stamped);
+    let bytes = plan.bytes(&protocol) + backends.bytes();
+
+    let about = about(&plan, &metrics, &blocks.file);
+    let sleepers = sleepers(&plan, &stop)?;
+    let started = recovery::start(&plan, &mut protocol, objection, &mut blocks.file, &metrics, &sleepers)?;
     let (journal, ended) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, &started);
 
+    // Create the roles, and the rings between them.
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
-        let setup = ends.setup(&plan, socket, &keyring, metrics, (&about, &done, &stop));
+        let setup = ingress::IngressSetup {
+            socket,
+            keys: ClientKeys::new(&keyring),
+            payload_max: plan.payload(),
+            asked: ends.requests,
+            told: ends.replies,
+            inquiries: ends.queries,
+            queries_per_key: settings.read.queries_per_key,
+            sheets: ends.pages,
+            counts: metrics,
+            about: about.clone(),
+            done: done.clone(),
+            stop: stop.clone(),
+        };
         Ingress::new(setup).with_encryption(encryption).reloading(reload.link_ingress(sleeper), reload.denials.link())
     };
     let (links, ingresses) = ingresses(&plan, &sleepers, clients.into_iter().zip(blocks.ingresses), ingress);
@@ -629,10 +669,13 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     };
     let order = Order::resume(setup, started, ended).reloading(&mut reload, &sleepers[plan.order_worker()]);
     let order = order.with_encryption(encryption).with_runs(settings.wire.runs).watching(&settings.cluster.vm_clock);
-    let (order, egress) = connect(&plan, order.with_archive(archive::start(&plan, &sleepers)?), &for_peers)?;
+    let archive = archive::start(&plan, &sleepers)?;
+    let (order, egress) = connect(&plan, order.with_archive(archive), &for_peers)?;
+
+    // The workers read their sockets as soon as they run, so the quiet time ends first.
     quiet.end(ingresses.iter().flat_map(|ingress| &ingress.sockets));
     let roles = by_worker(&plan, RoleWithSockets { role: Box::new(order), sockets: for_peers }, ingresses);
-    let (cores, pages) = run(&plan, (sleepers, backends), roles, (blocks.cores, &mut blocks.file), &stop)?;
+    let (cores, pages) = run(&plan, sleepers, backends, roles, blocks.cores, &mut blocks.file, &stop)?;
     Ok(Assembly {
         id,
         cores,

@@ -22,7 +22,8 @@ pub fn parent(path: &Path) -> &Path {
 pub fn hand_over(path: &Path, mode: u32, shared: u32) {
     let change = || {
         let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
-        let (found, dir) = (file.metadata()?, fs::metadata(parent(path))?);
+        let found = file.metadata()?;
+        let dir = fs::metadata(parent(path))?;
         // The directory's owner may have put a hard link to somebody else's file here.
         if !found.is_dir() && found.nlink() > 1 {
             return Ok(());
@@ -33,7 +34,7 @@ pub fn hand_over(path: &Path, mode: u32, shared: u32) {
     };
     if geteuid().is_root() {
         // Some file systems have no owners. If the service is then denied, its error names the fix.
-        let _as_far_as_possible = change();
+        let _ = change();
     }
 }
 
@@ -67,33 +68,45 @@ pub(crate) fn explain_public(error: io::Error, path: &Path) -> io::Error {
 #[must_use]
 pub fn explain_state(error: io::Error, path: &Path, dir: &Path) -> io::Error {
     let is_hidden = fs::metadata(dir).is_err_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
-    explain(error, path, |at, found, me| match (at.starts_with(dir), quoted(at)) {
-        (true, at) if found.uid() == geteuid().as_raw() => format!("chmod u+rwX {at}"),
-        (true, at) => format!("chown {me} {at}"),
-        (false, at) if is_hidden => format!("chmod a+x {at}"),
-        (false, _) => format!("install -d -o {me} {}", quoted(dir)),
+    explain(error, path, |obstacle, found, user| {
+        let is_inside = obstacle.starts_with(dir);
+        let obstacle = quoted(obstacle);
+        if is_inside && found.uid() == geteuid().as_raw() {
+            format!("chmod u+rwX {obstacle}")
+        } else if is_inside {
+            format!("chown {user} {obstacle}")
+        } else if is_hidden {
+            format!("chmod a+x {obstacle}")
+        } else {
+            format!("install -d -o {user} {}", quoted(dir))
+        }
     })
 }
 
 /// The obstacle is the file itself, or else the last directory on the way to it that can be seen.
 fn explain(error: io::Error, path: &Path, fix: impl FnOnce(&Path, &Metadata, &str) -> String) -> io::Error {
+    if error.raw_os_error() != Some(libc::EACCES) {
+        return error;
+    }
     let mut way = path.ancestors().map(|at| if at.as_os_str().is_empty() { Path::new(".") } else { at });
     let obstacle = way.find_map(|at| Some((at, fs::metadata(at).ok()?)));
-    let Some((at, found)) = obstacle.filter(|_| error.raw_os_error() == Some(libc::EACCES)) else { return error };
-    let (me, what) = (name(geteuid().as_raw()), if at == path { "it".to_owned() } else { at.display().to_string() });
+    let Some((obstacle, found)) = obstacle else { return error };
+    let me = name(geteuid().as_raw());
+    let what = if obstacle == path { "it".to_owned() } else { obstacle.display().to_string() };
     let text = format!(
         "permission denied: {what} has owner {} and mode {:04o}, and this process runs as {me}; use sudo, or if {me} is \
          the right user, run `{}` as root",
         name(found.uid()),
         found.mode() & 0o7777,
-        fix(at, &found, &me)
+        fix(obstacle, &found, &me)
     );
     io::Error::new(error.kind(), text)
 }
 
 /// The name of a local user; else its number, which `chown` takes too.
 fn name(uid: u32) -> String {
-    let (users, uid) = (fs::read_to_string("/etc/passwd").unwrap_or_default(), uid.to_string());
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let uid = uid.to_string();
     let line = users.lines().find(|line| line.split(':').nth(2) == Some(&uid));
     line.and_then(|line| line.split(':').next()).map_or(uid, str::to_owned)
 }

@@ -38,8 +38,8 @@ pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
     let settings = plan.settings(0, 0, &Remembered::default())?;
     memory_check::check_now(plan.bytes(&settings), service.memory(), &shares(&plan, &settings))?;
     let sleeper = Sleeper::new().map_err(|cause| StartError::System { what: "an event descriptor", cause })?;
-    let most = plan.map.cores().map(|worker| worker.roles.len() * plan.own.len()).max().unwrap_or(1);
-    let sockets = (0..most).map(|_| Socket::bind(with_port(own, 0), SocketOptions::default()));
+    let sockets_max = plan.map.cores().map(|worker| worker.roles.len() * plan.own.len()).max().unwrap_or(1);
+    let sockets = (0..sockets_max).map(|_| Socket::bind(with_port(own, 0), SocketOptions::default()));
     let mut backends = Backends::without_bypass(plan.path());
     backends.make(plan.uring(), sockets.collect::<Result<_, _>>()?, sleeper)?;
     warnings.extend(backends.fallback().map(|warning| format!("engine.path = auto: {warning}")));
@@ -114,12 +114,13 @@ fn ports(plan: &Plan<'_>, own: SocketAddr, service: &Service) -> Result<Vec<Stri
     let mut warnings = Vec::new();
     for port in [server.peer_port, server.client_port].into_iter().filter(|port| !service.may_hold(*port)) {
         let bind = || Socket::bind(with_port(own, port), SocketOptions::default()).map(drop);
-        // Another check may hold it for a moment.
-        let again = |_| {
+        let mut bound = bind();
+        if bound.is_err() {
+            // Another check may hold the port for a moment.
             std::thread::park_timeout(std::time::Duration::from_millis(50));
-            bind()
-        };
-        match bind().or_else(again) {
+            bound = bind();
+        }
+        match bound {
             Err(busy @ SocketError::InUse { .. }) => warnings.push(busy.to_string()),
             other => other?,
         }
@@ -135,5 +136,8 @@ fn files(plan: &Plan<'_>, keyring: &Keyring) -> Result<Vec<String>, StartError> 
     let keyring = &mut keyring.clone();
     let (_, outdated) = Revocations::recall(plan.config, plan.id, keyring)?;
     let before = InstanceFile::peek(&plan.config.state_dir(plan.id), plan.id, keyring)?;
-    Ok(recovery::preflight(plan, &plan.settings(0, 0, &before)?, keyring)?.into_iter().chain(outdated).collect())
+    let settings = plan.settings(0, 0, &before)?;
+    let mut warnings = recovery::preflight(plan, &settings, keyring)?;
+    warnings.extend(outdated);
+    Ok(warnings)
 }

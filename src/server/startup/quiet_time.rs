@@ -32,7 +32,12 @@ impl QuietTime {
         std::thread::sleep(Duration::from_nanos(until.since(clock::monotonic()).get()));
         for socket in sockets {
             let queued_max = 2 * socket.receive_buffer().got / CHARGE_MIN;
-            (0..queued_max).take_while(|_| socket.plain().recv(&mut [0]).is_ok()).for_each(drop);
+            for _ in 0..queued_max {
+                let discarded = socket.plain().recv(&mut [0]);
+                if discarded.is_err() {
+                    break;
+                }
+            }
         }
     }
 }
@@ -47,7 +52,9 @@ mod tests {
     fn only_a_restarted_server_waits_and_discards() {
         let socket = Socket::bind(([127, 0, 0, 1], 0).into(), SocketOptions::default()).unwrap();
         let is_queued = || socket.plain().peek(&mut [0]).is_ok();
-        (0..3).for_each(|_| assert_eq!(socket.plain().send_to(b"copy", socket.local()).unwrap(), 4));
+        for _ in 0..3 {
+            assert_eq!(socket.plain().send_to(b"copy", socket.local()).unwrap(), 4);
+        }
         while !is_queued() {}
         QuietTime::begin(Instance::NONE).end([&socket].into_iter());
         assert!(is_queued());

@@ -63,22 +63,26 @@ pub(super) fn start(
     plan: &Plan<'_>,
     settings: &mut Settings,
     objection: Option<Finding>,
-    (stats, metrics): (&mut StatsFile, &RoleMetrics),
+    stats: &mut StatsFile,
+    metrics: &RoleMetrics,
     sleepers: &[Sleeper],
 ) -> Result<Started, StartError> {
     check_is_finished(&plan.config.state_dir(plan.id), settings.remembered)?;
     let loaded = Recovery::new(plan).load(settings, stats, &mut fastrand::Rng::with_seed(seed()?));
-    let (mut started, job) = loaded.map_err(|problem| {
-        if (plan.is_stopped)() {
-            return StartError::Stopped;
+    let (mut started, job) = match loaded {
+        Ok(loaded) => loaded,
+        Err(_) if (plan.is_stopped)() => return Err(StartError::Stopped),
+        Err(problem) => {
+            // The stats file lets `ordain status` say why this server does not run. If it fails, the log still does.
+            stats.block().disk_finding.set(finding(&problem).unwrap_or(Finding::JournalUnusable) as u64);
+            let _ = stats.publish(&plan.labels(&[]));
+            stats.ended(Ended::Drained, metrics);
+            return Err(refusal(&problem));
         }
-        // So that `ordain status` says why this server does not run.
-        stats.block().disk_finding.set(finding(&problem).unwrap_or(Finding::JournalUnusable) as u64);
-        let _the_log_has_it = stats.publish(&plan.labels(&[]));
-        stats.ended(Ended::Drained, metrics);
-        refusal(&problem)
-    })?;
-    if let Some(objection) = objection.filter(|_| settings.remembered == Instance::NONE) {
+    };
+    if let Some(objection) = objection
+        && settings.remembered == Instance::NONE
+    {
         started.replica.forbid_bootstrap();
         stats.block().disk_finding.set(objection as u64);
         stats.warn("no_state", &objection_message(plan, objection));
@@ -86,30 +90,39 @@ pub(super) fn start(
     let order = sleepers[plan.order_worker()].waker();
     // A worker may spin at real-time priority, and every vote waits for this thread.
     let pinned: Vec<usize> = plan.map.threads().filter_map(|worker| worker.cpu).collect();
-    let spawn = |job| affinity::away_from(&pinned, || thread::spawn(job, plan.journal_ring(), move || order.wake()));
-    let link =
-        job.map(spawn).transpose().map_err(|cause| StartError::System { what: "the journal's thread", cause })?;
-    let builder = (settings.servers > 1).then(|| affinity::away_from(&pinned, LedgerBuilder::spawn)).transpose();
-    let builder = builder.map_err(|cause| StartError::System { what: "the thread for memory", cause })?;
-    Ok(Started { link, builder, ..started })
+    if let Some(job) = job {
+        let link = affinity::away_from(&pinned, || thread::spawn(job, plan.journal_ring(), move || order.wake()));
+        started.link = Some(link.map_err(|cause| StartError::System { what: "the journal's thread", cause })?);
+    }
+    if settings.servers > 1 {
+        let builder = affinity::away_from(&pinned, LedgerBuilder::spawn);
+        started.builder = Some(builder.map_err(|cause| StartError::System { what: "the thread for memory", cause })?);
+    }
+    Ok(started)
 }
 
 /// What a start would warn of, or why it would fail. Changes nothing, and works while the server runs.
 pub(super) fn preflight(plan: &Plan<'_>, settings: &Settings, keyring: &Keyring) -> Result<Vec<String>, StartError> {
     check_is_finished(&plan.config.state_dir(plan.id), settings.remembered)?;
     let recovery = Recovery::new(plan);
-    let objection =
-        Marker::new(plan.config, plan.id, keyring).objection().filter(|_| settings.remembered == Instance::NONE);
-    let mut warnings: Vec<String> = objection.map(|it| objection_message(plan, it)).into_iter().collect();
+    let mut warnings = Vec::new();
+    if let Some(objection) = Marker::new(plan.config, plan.id, keyring).objection()
+        && settings.remembered == Instance::NONE
+    {
+        warnings.push(objection_message(plan, objection));
+    }
     match recovery.dry_run(settings, &mut warnings) {
         Err(problem) if plan.journal().on => return Err(refusal(&problem)),
-        problem => warnings.extend(problem.err().map(|problem| problem.to_string())),
+        Err(problem) => warnings.push(problem.to_string()),
+        Ok(()) => {}
     }
     Ok(warnings)
 }
 
 fn objection_message(plan: &Plan<'_>, objection: Finding) -> String {
-    let (dir, what, fix) = (plan.config.state_dir(plan.id), objection.what(), objection.fix());
+    let dir = plan.config.state_dir(plan.id);
+    let what = objection.what();
+    let fix = objection.fix();
     format!(
         "{}: this server finds {what}. It joins an order that the others have, but begins none: {fix}",
         dir.display()
@@ -148,13 +161,13 @@ fn refusal(problem: &JournalError) -> StartError {
         _ => problem.to_string(),
     };
     let cause = if let JournalError::Io { cause, .. } = problem { Some(cause) } else { None };
-    let is = |kind| cause.is_some_and(|cause| cause.kind() == kind);
+    let has_kind = |kind| cause.is_some_and(|cause| cause.kind() == kind);
     let is_short = matches!(problem, JournalError::NoMemory { .. } | JournalError::NoRoom { .. });
     StartError::Journal {
         text,
         // Files vanish when a disk is mounted or cleaned during the start.
-        is_transient: is_short || cause.is_some_and(is_shortage) || is(io::ErrorKind::NotFound),
-        is_denied: is(io::ErrorKind::PermissionDenied),
+        is_transient: is_short || cause.is_some_and(is_shortage) || has_kind(io::ErrorKind::NotFound),
+        is_denied: has_kind(io::ErrorKind::PermissionDenied),
     }
 }
 
@@ -174,12 +187,14 @@ impl<'a> Recovery<'a> {
     }
 
     fn known(&self, settings: &Settings) -> Known {
-        let (is_on, has_peers) = (self.plan.journal().on, settings.servers > 1);
+        let is_on = self.plan.journal().on;
+        let has_peers = settings.servers > 1;
         Known { is_on, has_peers, instance: settings.remembered, lineage: self.lineage.lineage() }
     }
 
     fn replica(&self, settings: &Settings) -> Replica<Waiter> {
-        let (mut replica, journal) = (Replica::new(settings.clone()), self.plan.journal());
+        let mut replica = Replica::new(settings.clone());
+        let journal = self.plan.journal();
         replica.reserve_data(self.plan.data_limits());
         replica.set_journal(Options { is_on: journal.on, checkpoint_bytes: journal.size, patience: journal.patience });
         replica
@@ -192,10 +207,12 @@ impl<'a> Recovery<'a> {
         stats: &mut StatsFile,
         rng: &mut fastrand::Rng,
     ) -> Result<(Started, Option<Job<Dir>>), JournalError> {
-        let (known, progress) = (self.known(settings), Progress::default());
+        let known = self.known(settings);
+        let progress = Progress::default();
         let opened = Dir::open(&self.dir).and_then(|dir| {
             Journal::open_while(dir.reporting(progress.clone()), self.plan.id, |done, most| {
-                self.goes_on(|| format!("{} of at most {} MiB are checked", done >> 20, most >> 20))
+                self.report_progress(|| format!("{} of at most {} MiB are checked", done >> 20, most >> 20));
+                !(self.plan.is_stopped)()
             })
         });
         let Start { journal, state, instance, problem, aside } = journal::start(&known, opened, |journal| {
@@ -209,7 +226,9 @@ impl<'a> Recovery<'a> {
             Ok((replica, Some(recovered)))
         })?;
         self.unless_stopped()?;
-        problem.inspect(|problem| self.report(problem, aside.as_deref(), stats));
+        if let Some(problem) = problem {
+            self.report(&problem, aside.as_deref(), stats);
+        }
         let (mut replica, recovered) = state.unwrap_or_else(|| (self.replica(settings), None));
         replica.remember(instance);
         settings.remembered = instance;
@@ -223,7 +242,9 @@ impl<'a> Recovery<'a> {
                 replica.set_checkpoint_room(space.checkpoint_room(self.plan.journal().size));
                 Some(Job::Write(Box::new(journal.into_writer(space, rng)?)))
             }
-            journal => journal.map(|journal| Job::Discard(journal.into_storage())),
+            // The journal is off, so the saved state will be out of date as soon as this server votes.
+            Some(journal) => Some(Job::Discard(journal.into_storage())),
+            None => None,
         };
         if known.is_on && recovered.is_none() {
             info!("journal in {}: it holds no state yet", self.dir.display());
@@ -235,7 +256,8 @@ impl<'a> Recovery<'a> {
 
     /// Like `load`, as far as that goes without writing or replaying.
     fn dry_run(&self, settings: &Settings, warnings: &mut Vec<String>) -> Result<(), JournalError> {
-        let (known, (dir, is_in_use)) = (self.known(settings), Dir::open_read_only(&self.dir)?);
+        let known = self.known(settings);
+        let (dir, is_in_use) = Dir::open_read_only(&self.dir)?;
         access(space::nearest(&self.dir), AccessFlags::W_OK)
             .map_err(|it| JournalError::io(&self.dir, "write", it.into()))?;
         // A running server has checked its journal, and changes it while it is read.
@@ -261,7 +283,8 @@ impl<'a> Recovery<'a> {
 
     /// Says why this server starts without its state.
     fn report(&self, problem: &JournalError, aside: Option<&Path>, stats: &mut StatsFile) {
-        let (text, finding) = (self.message(problem, aside), finding(problem));
+        let text = self.message(problem, aside);
+        let finding = finding(problem);
         stats.block().disk_finding.set(finding.map_or(0, |finding| finding as u64));
         match finding {
             Some(Finding::JournalMissing) => stats.error("journal_missing", &text),
@@ -274,15 +297,19 @@ impl<'a> Recovery<'a> {
 
     fn message(&self, problem: &JournalError, aside: Option<&Path>) -> String {
         let mut text = problem.to_string();
-        text.extend(self.lineage.elsewhere(&self.dir).map(|dir| format!(" (journal.dir was {})", dir.display())));
-        text.extend(aside.map(|to| format!(". It was moved to {}; delete that once the cluster orders", to.display())));
+        if let Some(dir) = self.lineage.elsewhere(&self.dir) {
+            text += &format!(" (journal.dir was {})", dir.display());
+        }
+        if let Some(aside) = aside {
+            text += &format!(". It was moved to {}; delete that once the cluster orders", aside.display());
+        }
         text += match self.plan.config.servers().len() {
             1 => ". Without that state, this server cannot continue its order",
             _ => ". This server runs without that state, and rejoins if the others have the order",
         };
-        text.extend(
-            finding(problem).map(|finding| format!(". Unless that journal is gone for good, {}", finding.fix())),
-        );
+        if let Some(finding) = finding(problem) {
+            text += &format!(". Unless that journal is gone for good, {}", finding.fix());
+        }
         text
     }
 
@@ -307,52 +334,62 @@ impl<'a> Recovery<'a> {
         if let Some(name) = space::copy_on_write(&self.dir) {
             warn("journal_unreserved", self.unreserved(&format!("{name} is a copy-on-write file system")));
         }
-        let with = |data: usize| Space::new(self.plan.journal().size, (settings.limits.bytes() + data) as u64);
-        let whole = with(self.plan.data_limits().bytes());
-        let lacks = whole.missing(found.allocated_bytes).saturating_sub(free_bytes(&self.dir).unwrap_or(u64::MAX));
-        if lacks == 0 || found.checkpoint.is_none() {
+        let with_data = |data: usize| Space::new(self.plan.journal().size, (settings.limits.bytes() + data) as u64);
+        let whole = with_data(self.plan.data_limits().bytes());
+        let shortfall = whole.missing(found.allocated_bytes).saturating_sub(free_bytes(&self.dir).unwrap_or(u64::MAX));
+        if shortfall == 0 || found.checkpoint.is_none() {
             return whole;
         }
         let text = format!(
             "the disk of {dir} lacks {} MiB for checkpoints with data, so the journal can fail once transactions carry \
              much of it; free some space, or lower ledger.retain_data and ledger.backlog",
-            lacks.div_ceil(1 << 20)
+            shortfall.div_ceil(1 << 20)
         );
         warn("journal_unreserved", text);
-        Space { reserved: with(0).reserved.max(found.allocated_bytes), ..with(0) }
+        let without_data = with_data(0);
+        Space { reserved: without_data.reserved.max(found.allocated_bytes), ..without_data }
     }
 
     fn replay(&mut self, journal: &mut Journal<Dir>, replica: &mut Replica<Waiter>) -> Result<Recovered, JournalError> {
-        // The tables are filled much faster once they are in huge pages.
-        let _reported_later = huge_pages::advise();
-        let (most, mut failure) = (journal.found().records, None);
+        // The tables are filled much faster once they are in huge pages. A later call reports how that went.
+        let _ = huge_pages::advise();
+        let most = journal.found().records;
+        let mut failure = None;
         let read = |visit: &mut dyn FnMut(Record<'_>) -> bool| {
             let mut done = 0_u64;
             let result = journal.read(&mut |record| {
                 done += 1;
-                let is_watched = done.is_multiple_of(RECORDS_UNWATCHED);
-                (!is_watched || self.goes_on(|| format!("{done} of at most {most} records are replayed")))
-                    && visit(record)
+                if done.is_multiple_of(RECORDS_UNWATCHED) {
+                    self.report_progress(|| format!("{done} of at most {most} records are replayed"));
+                    if (self.plan.is_stopped)() {
+                        return false;
+                    }
+                }
+                visit(record)
             });
-            failure = failure.take().or(result.err());
+            if failure.is_none() {
+                failure = result.err();
+            }
         };
         let recovered = replica.recover(clock::monotonic(), read, |bytes| memory_check::check(bytes, &[]).is_ok());
         // A replay that was cut short looks like a shorter journal.
         self.unless_stopped()?;
-        failure.map_or(Ok(()), Err)?;
+        if let Some(failure) = failure {
+            return Err(failure);
+        }
         recovered.map_err(|error| JournalError::of_recovery(self.dir.clone(), error))
     }
 
-    /// Reports progress if that is due. Returns false once the server was asked to stop.
-    fn goes_on(&mut self, progress: impl FnOnce() -> String) -> bool {
+    /// Reports progress if that is due.
+    fn report_progress(&mut self, progress: impl FnOnce() -> String) {
         let now = clock::monotonic();
-        if now >= self.reported.map_or(self.since.plus(PROGRESS_AFTER), |at| at.plus(PROGRESS_EVERY)) {
+        let due_at = self.reported.map_or(self.since.plus(PROGRESS_AFTER), |at| at.plus(PROGRESS_EVERY));
+        if now >= due_at {
             self.reported = Some(now);
             let text = format!("reading the journal: {}", progress());
             info!("{text}");
             systemd::still_starting(&text);
         }
-        !(self.plan.is_stopped)()
     }
 
     fn unless_stopped(&self) -> Result<(), JournalError> {

@@ -124,22 +124,23 @@ pub(crate) fn with_retries<T>(
     is_stopped: &dyn Fn() -> bool,
     attempt: impl Fn() -> Result<T, StartError>,
 ) -> Result<T, StartError> {
-    let (since, mut log_after) = (clock::monotonic(), LOG_AFTER);
+    let since = clock::monotonic();
+    let mut log_after = LOG_AFTER;
     loop {
         let error = match attempt() {
             Err(error) => error,
-            there => return there,
+            Ok(value) => return Ok(value),
         };
         let waited = clock::monotonic().since(since);
-        let Some(retry_of) = retry_of(&error).filter(|retry_of| waited < retry_of.timeout) else { return Err(error) };
+        let Some(retry) = retry_of(&error).filter(|retry| waited < retry.timeout) else { return Err(error) };
         if is_stopped() {
             return Err(StartError::Stopped);
         }
         if waited >= log_after {
             log_after = Span::new(waited.get() + LOG_EVERY.get());
-            tracing::info!("{}: waiting for it", retry_of.what);
+            tracing::info!("{}: waiting for it", retry.what);
         }
-        std::thread::park_timeout(retry_of.interval);
+        std::thread::park_timeout(retry.interval);
     }
 }
 

@@ -31,6 +31,7 @@ impl Credentials {
             line.split_whitespace().flat_map(str::parse::<u32>)
         };
         let groups = ids("Groups:").map(Gid::from).collect();
+        // The second id of each line is the effective one.
         Some(Self { user: ids("Uid:").nth(1)?.into(), group: ids("Gid:").nth(1)?.into(), groups })
     }
 
@@ -84,18 +85,20 @@ impl Service {
         let Some(process) = &self.process else { return self.is_hidden };
         let open = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
         let open: Vec<PathBuf> = open.flat_map(|file| fs::read_link(file.path())).collect();
-        let is_its = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        let holds_port = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
             [_, local, _, _, _, _, _, _, _, inode, ..] => {
                 local.ends_with(&format!(":{port:04X}")) && open.contains(&format!("socket:[{inode}]").into())
             }
             _ => false,
         };
-        open.is_empty() || (self.read("net/udp") + &self.read("net/udp6")).lines().any(is_its)
+        // A process whose descriptors cannot be read may hold any port.
+        open.is_empty() || (self.read("net/udp") + &self.read("net/udp6")).lines().any(holds_port)
     }
 
     /// Whether its sandbox keeps it from writing to a directory.
     pub(super) fn is_read_only(&self, dir: &Path) -> bool {
-        let (Some(process), Ok(dir)) = (&self.process, std::path::absolute(dir)) else { return false };
+        let Some(process) = &self.process else { return false };
+        let Ok(dir) = std::path::absolute(dir) else { return false };
         let inside = process.join("root").join(dir.strip_prefix("/").unwrap_or(&dir));
         let found = inside.ancestors().take_while(|at| at != process).find_map(|at| statvfs(at).ok());
         found.is_some_and(|found| found.flags().contains(FsFlags::ST_RDONLY))
@@ -104,10 +107,12 @@ impl Service {
     /// Runs `work` with the whole process as the server's user, since root may write where the server may not. Fails if
     /// that is another user, and this one is not root.
     pub(super) fn as_its_user<T>(&self, work: impl FnOnce() -> T) -> nix::Result<T> {
-        let its = Credentials::of_process(&self.read("status")).or_else(|| Credentials::of_package(&self.state_dir));
-        let Some(its) = its.filter(|its| its.user != geteuid()) else { return Ok(work()) };
+        let server = Credentials::of_process(&self.read("status")).or_else(|| Credentials::of_package(&self.state_dir));
+        let Some(server) = server.filter(|server| server.user != geteuid()) else { return Ok(work()) };
         let own = Credentials { user: geteuid(), group: getegid(), groups: getgroups()? };
-        let done = its.assume().map(|()| work());
-        own.assume().and(done)
+        let done = server.assume().map(|()| work());
+        // A change that failed halfway must be undone too.
+        own.assume()?;
+        done
     }
 }

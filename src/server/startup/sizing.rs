@@ -169,7 +169,8 @@ impl<'a> Plan<'a> {
             Part::Order => (server.peer_port, false, Fragments::Never),
             _ => (server.client_port, self.map.ingresses() > 1, Fragments::LastResort),
         };
-        let (address, bytes) = (with_port(own.address, port), Some(self.engine().socket_buffer));
+        let address = with_port(own.address, port);
+        let bytes = Some(self.engine().socket_buffer);
         let coalesce = match self.engine().offload {
             schema::Offload::Both => Coalesce::Both,
             schema::Offload::Send => Coalesce::Send,
@@ -256,8 +257,10 @@ impl<'a> Plan<'a> {
 
     /// The setup of the timekeeper. Clock faults for tests are timed from the server's start.
     pub(super) fn clock(&self, probe: Owner<metrics::ClockProbe>) -> Result<time::TimekeeperSetup, StartError> {
-        let (configured, faults) = (&self.config.settings().clock, &self.config.settings().clock_test);
-        let (now, servers) = (clock::oscillator(), self.config.servers().len());
+        let configured = &self.config.settings().clock;
+        let faults = &self.config.settings().clock_test;
+        let now = clock::oscillator();
+        let servers = self.config.servers().len();
         let hook = Hook {
             offset_ns: faults.offset,
             drift_ppb: faults.drift_ppm * 1_000,
@@ -301,7 +304,9 @@ impl<'a> Plan<'a> {
         let servers = self.config.servers();
         let mut names = names(servers, |server| server.peer_port);
         let found = names.all(LOOKUP_TIMEOUT);
-        mixed_families(&names).inspect(|text| tracing::warn!("{text}"));
+        if let Some(warning) = mixed_families(&names) {
+            tracing::warn!("{warning}");
+        }
         for (server, address) in servers.iter().zip(found).filter(|(server, _)| server.id != self.id) {
             peers[server.id.index()] = Some(address.unwrap_or(NOWHERE));
         }
@@ -316,15 +321,17 @@ impl<'a> Plan<'a> {
 
     /// The addresses at which metrics are served. Servers on the same host use consecutive ports.
     pub(super) fn metrics(&self) -> Vec<SocketAddr> {
-        let (configured, server) = (&self.config.settings().metrics, self.config.server(self.id));
+        let configured = &self.config.settings().metrics;
+        let server = self.config.server(self.id);
         let shares_address = |host: &str| {
             host == server.host
                 || (configured.listen == schema::Listen::Loopback && is_loopback(host) && is_loopback(&server.host))
         };
         let before = self.config.servers().iter().take(self.id.index()).filter(|it| shares_address(&it.host)).count();
-        let Some(port) = u16::try_from(configured.port + before).ok().filter(|_| configured.port > 0) else {
+        if configured.port == 0 {
             return Vec::new();
-        };
+        }
+        let Ok(port) = u16::try_from(configured.port + before) else { return Vec::new() };
         match configured.listen {
             schema::Listen::Loopback => vec![SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)],
             schema::Listen::Host => listen_addresses::for_tcp(&self.own, port),
@@ -377,7 +384,7 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn bytes(&self, protocol: &Settings) -> usize {
-        let each = self.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>())
+        let per_ingress = self.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>())
             + queries::QUERY_SLOTS * (size_of::<QuerySlot>() + ingress::QUOTA_BYTES)
             + self.page_slots() * size_of::<PageSlot>()
             + ingress::PROOF_BYTES
@@ -387,13 +394,16 @@ impl<'a> Plan<'a> {
             + ClientKeys::BYTES;
         let sockets = |worker: &WorkerPlan| worker.roles.len() * self.own.len();
         let workers: usize = self.map.cores().map(|worker| self.uring().bytes(sockets(worker))).sum();
-        let order = Replica::<Waiter>::memory(protocol) + order::out_bytes(self.payload()) + self.journal_ring();
-        let order = order + queries::READERS_BYTES + order::relay::Relays::BYTES;
-        let order = order
+        let order = Replica::<Waiter>::memory(protocol)
+            + order::out_bytes(self.payload())
+            + self.journal_ring()
+            + queries::READERS_BYTES
+            + order::relay::Relays::BYTES
             + self.egress().map_or(0, |_| order::egress::BYTES)
             + self.archive_buffers().map_or(0, |it| it.memory());
-        let (stats, data) = (self.stats_file().memory(), self.data_limits().memory(protocol.servers));
-        order + data + self.map.ingresses() * each + workers + EVENTS * size_of::<Option<Event>>() + stats
+        let stats = self.stats_file().memory();
+        let data = self.data_limits().memory(protocol.servers);
+        order + data + self.map.ingresses() * per_ingress + workers + EVENTS * size_of::<Option<Event>>() + stats
     }
 }
 

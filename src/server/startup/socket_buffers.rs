@@ -17,7 +17,8 @@ impl Shortage {
         let least = |granted: fn(&Socket) -> Granted| {
             sockets.iter().map(|socket| granted(socket)).min_by_key(|granted| granted.got)
         };
-        let (receive, send) = (least(Socket::receive_buffer)?, least(Socket::send_buffer)?);
+        let receive = least(Socket::receive_buffer)?;
+        let send = least(Socket::send_buffer)?;
         let wanted = receive.asked.or(send.asked)?;
         (receive.is_short() || send.is_short()).then_some(Self { wanted, receive: receive.got, send: send.got })
     }

@@ -74,9 +74,12 @@ impl Lasting {
     /// `is_there` is `None` if the condition cannot be evaluated now. That resets it without reporting an end.
     pub(super) fn update(&mut self, is_there: Option<bool>, now: LocalTime, grace: Span) -> Change {
         if is_there != Some(true) {
-            let (since, is_logged) = (self.since.take(), std::mem::take(&mut self.is_logged));
-            let ended = since.filter(|_| is_logged && is_there.is_some());
-            return ended.map_or(Change::Nothing, |since| Change::Over(now.since(since)));
+            let since = self.since.take();
+            let is_logged = std::mem::take(&mut self.is_logged);
+            return match since {
+                Some(since) if is_logged && is_there == Some(false) => Change::Over(now.since(since)),
+                _ => Change::Nothing,
+            };
         }
         let since = *self.since.get_or_insert(now);
         if self.is_logged || now.since(since) < grace {
@@ -84,6 +87,26 @@ impl Lasting {
         }
         self.is_logged = true;
         Change::Begun
+    }
+}
+
+/// The counts of requests at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+struct RequestCounts {
+    at: LocalTime,
+    /// By reason.
+    refused: [u64; Refusal::ALL.len()],
+    stamped: u64,
+}
+
+impl RequestCounts {
+    fn read(metrics: &RoleMetrics, now: LocalTime) -> Self {
+        let mut refused = metrics.order.refused.each_ref().map(|counter| counter.get());
+        let stamped = metrics.order.stamped.get();
+        for (reason, sum) in refused.iter_mut().enumerate() {
+            *sum = sum.saturating_add(metrics.of_ingresses(|ingress| ingress.turned_away[reason].get()));
+        }
+        Self { at: now, refused, stamped }
     }
 }
 
@@ -107,10 +130,10 @@ pub(crate) struct Alarms {
     /// The archive is filling up, and it has stopped.
     archive: [Lasting; 2],
     is_rolled_back: bool,
-    /// The last sample: its time, the refusals by reason, and the number of stamped requests.
-    counted: (LocalTime, [u64; Refusal::ALL.len()], u64),
-    /// When a burst was last seen, and the number of refusals since it began.
-    burst: (LocalTime, u64),
+    counted: RequestCounts,
+    burst_seen_at: LocalTime,
+    /// The number of refusals since the burst began.
+    refused_in_burst: u64,
     /// When the last check ran, and when this process last resumed after a stall.
     polled: LocalTime,
     resumed: LocalTime,
@@ -123,14 +146,15 @@ impl Alarms {
 
     /// Checks the metrics, and logs alarms that began or ended.
     pub(crate) fn poll(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
-        if now.since(std::mem::replace(&mut self.polled, now)) >= STANDSTILL {
+        if now.since(self.polled) >= STANDSTILL {
             self.resumed = now;
         }
+        self.polled = now;
         let is_alone = self.check_quorum(metrics, stats, now);
         self.check_votes(metrics, stats, now);
         self.check_clock(metrics, stats, now, is_alone);
         self.check_retention(metrics, stats, now, is_alone == Some(false));
-        if now.since(self.counted.0) >= Span::secs(1) {
+        if now.since(self.counted.at) >= Span::secs(1) {
             self.check_wall_clocks(metrics, stats, now);
             self.check_limits(metrics, stats, now);
             self.check_backlogs(metrics, stats, now);
@@ -203,7 +227,8 @@ impl Alarms {
         for (lasting, is_on) in self.archive.iter_mut().zip([warning.is_some(), archive.is_trouble()]) {
             match (lasting.update(Some(is_on), now, WARNING_GRACE), &warning) {
                 (Change::Begun, Some(text)) => {
-                    return stats.warn("archive", &format!("the archive of server {} {text}", self.id));
+                    stats.warn("archive", &format!("the archive of server {} {text}", self.id));
+                    return;
                 }
                 (Change::Over(after), None) => info!("the archive has room and works again after {} s", seconds(after)),
                 _ => {}
@@ -256,7 +281,8 @@ impl Alarms {
     }
 
     fn check_clock(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime, is_alone: Option<bool>) {
-        let (why, is_known) = (metrics.order.clock_distrust.get(), metrics.order.clock_known.get() == 1);
+        let why = metrics.order.clock_distrust.get();
+        let is_known = metrics.order.clock_known.get() == 1;
         // An isolated server cannot read other clocks, and has its own alarm. A server that does not order needs no
         // clock.
         let is_distrusted = (is_known && is_alone == Some(false)).then_some(why != 0);
@@ -291,12 +317,13 @@ impl Alarms {
     }
 
     fn check_retention(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime, orders: bool) {
-        let of = &metrics.order;
-        let [records, checked] = [&of.retention_ns, &of.retries_checked].map(|gauge| gauge.get());
+        let records = metrics.order.retention_ns.get();
+        let checked = metrics.order.retries_checked.get();
         let least = if self.retention.is_logged { RETENTION_OVER } else { RETENTION_LEAST };
         // An archive answers the retries that come later.
-        let records = if of.archive_state.get() == 0 { records } else { 0 };
-        match self.retention.update(orders.then_some((1..least.get()).contains(&records)), now, Span::default()) {
+        let records = if metrics.order.archive_state.get() == 0 { records } else { 0 };
+        let is_short = (1..least.get()).contains(&records);
+        match self.retention.update(orders.then_some(is_short), now, Span::default()) {
             Change::Nothing => {}
             Change::Begun => {
                 let settings = retention_settings(|name| metrics.gauge(name, 0));
@@ -319,13 +346,10 @@ impl Alarms {
     }
 
     fn check_refusals(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
-        let (at, then, stamped_then) = self.counted;
-        let (mut refused, stamped) = (metrics.order.refused.each_ref().map(|of| of.get()), metrics.order.stamped.get());
-        for (at, sum) in refused.iter_mut().enumerate() {
-            *sum = sum.saturating_add(metrics.of_ingresses(|ingress| ingress.turned_away[at].get()));
-        }
-        self.counted = (now, refused, stamped);
-        if at == LocalTime::default() {
+        let before = self.counted;
+        self.counted = RequestCounts::read(metrics, now);
+        // The first sample has nothing to be compared with.
+        if before.at == LocalTime::default() {
             return;
         }
         let is_lost = metrics.order.state.get() == State::Lost.number();
@@ -339,22 +363,25 @@ impl Alarms {
         };
         let more: Vec<(Refusal, u64)> = Refusal::ALL
             .into_iter()
-            .zip(refused.iter().zip(then))
+            .zip(self.counted.refused.iter().zip(before.refused))
             .map(|(why, (now, then))| (why, now.saturating_sub(then)))
             .filter(|(why, more)| *more > 0 && is_news(why))
             .collect();
         let all: u64 = more.iter().map(|(_, more)| more).sum();
-        let requests = all.saturating_add(stamped.saturating_sub(stamped_then));
+        let requests = all.saturating_add(self.counted.stamped.saturating_sub(before.stamped));
         if all >= BURST && all >= requests / BURST_SHARE {
-            self.burst.0 = now;
+            self.burst_seen_at = now;
         }
-        let goes_on = self.burst.0 != LocalTime::default() && now.since(self.burst.0) < BURST_OVER;
-        self.burst.1 = if goes_on { self.burst.1.saturating_add(all) } else { self.burst.1 };
+        let goes_on = self.burst_seen_at != LocalTime::default() && now.since(self.burst_seen_at) < BURST_OVER;
+        if goes_on {
+            self.refused_in_burst = self.refused_in_burst.saturating_add(all);
+        }
         match self.refusals.update(Some(goes_on), now, Span::default()) {
             Change::Nothing => {}
             Change::Begun => stats.warn("refusals", &refused_message(all, &more, &shares(metrics))),
             Change::Over(after) => {
-                let (all, long) = (std::mem::take(&mut self.burst.1), after.get().saturating_sub(BURST_OVER.get()));
+                let all = std::mem::take(&mut self.refused_in_burst);
+                let long = after.get().saturating_sub(BURST_OVER.get());
                 info!("the burst of refusals is over: {all} requests were refused in {} s", seconds(Span::new(long)));
             }
         }
@@ -394,7 +421,8 @@ impl Report {
     }
 
     pub(super) fn poll(&mut self, server: &mut Assembly, engine: &WorkerReport, is_ready: bool, now: LocalTime) {
-        let (metrics, stats) = (&server.counts, &mut server.figures);
+        let metrics = &server.counts;
+        let stats = &mut server.figures;
         if engine.io.stamps_missing > 0 {
             self.warn_once(stats, "stamps_missing", NO_TIMESTAMPS);
         }
@@ -415,7 +443,8 @@ impl Report {
         }
         self.log_unverified(&metrics.order, server.lookout.peers(), stats);
         self.at = now;
-        let (remembered, awaited) = (metrics.order.remembered.get(), metrics.order.awaited.get());
+        let remembered = metrics.order.remembered.get();
+        let awaited = metrics.order.awaited.get();
         if metrics.order.heir.get() == 1 && metrics.order.state.get() != State::Lost.number() {
             let unheard = ids(server.journal.unheard(&metrics.order, now).bits().into());
             info!("{}", heir_message(Instance::new(metrics.order.instance.get()), &unheard));
@@ -439,7 +468,9 @@ impl Report {
         let is_required = order.encryption.get() == Encryption::Required as u64;
         let refused =
             ServerSet::all(SERVERS_MAX).filter(|peer| is_required && order.peer_unencrypted[peer.index()].get() > 0);
-        for peer in refused - std::mem::replace(&mut self.logged_unencrypted, refused) {
+        let newly_refused = refused - self.logged_unencrypted;
+        self.logged_unencrypted = refused;
+        for peer in newly_refused {
             let text = format!(
                 "server {peer} sends in clear, which is dropped since encryption is required here: restart every \
                  server that has encryption = \"off\" with \"on\" or \"required\""
@@ -455,6 +486,7 @@ impl Report {
         let all = ServerSet::all(SERVERS_MAX);
         let heard = all.filter(|peer| order.heard_ns[peer.index()].get() > self.at.get());
         let failing = all.filter(|peer| failed[peer.index()] > self.unverified[peer.index()]);
+        // A peer that is heard has this server's key. If several fail and none is heard, this one is the odd one out.
         let wrong = match (heard.is_empty(), failing.len()) {
             (false, _) => "probably there",
             (true, 2..) => "probably here",
@@ -531,12 +563,16 @@ fn drops(metrics: &RoleMetrics, engine: &WorkerReport) -> BTreeMap<String, u64> 
 
 /// The increase from `then` to `now`, in total and by reason; `None` if nothing increased.
 fn grown(then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Option<(u64, String)> {
-    let more = |(name, value): (&String, &u64)| {
+    let mut total = 0;
+    let mut words = Vec::new();
+    for (name, value) in now {
         let more = value.saturating_sub(then.get(name).copied().unwrap_or(0));
-        (more > 0).then(|| (more, format!("{name}={more}")))
-    };
-    let (counts, words): (Vec<u64>, Vec<String>) = now.iter().filter_map(more).unzip();
-    (!words.is_empty()).then(|| (counts.iter().sum(), words.join(" ")))
+        if more > 0 {
+            total += more;
+            words.push(format!("{name}={more}"));
+        }
+    }
+    (total > 0).then(|| (total, words.join(" ")))
 }
 
 /// What to do about datagrams dropped for these reasons.
@@ -612,8 +648,8 @@ fn retention_message(covers: Span, settings: &str) -> String {
 fn shares(metrics: &RoleMetrics) -> Vec<Share> {
     let order = &metrics.order;
     let names = order.share_name.as_chunks::<NAME_WORDS>().0;
-    let of = names.iter().zip(&order.share_under_way).zip(&order.share_part);
-    of.filter_map(|((name, in_flight), part)| {
+    let rows = names.iter().zip(&order.share_under_way).zip(&order.share_part);
+    rows.filter_map(|((name, in_flight), part)| {
         Share::of(name.each_ref().map(|word| word.get()), in_flight.get(), part.get())
     })
     .collect()
@@ -666,7 +702,8 @@ mod tests {
 
     #[test]
     fn lasting_condition_is_logged_once_at_start_and_end() {
-        let (mut trouble, grace) = (Lasting::default(), Span::secs(5));
+        let mut trouble = Lasting::default();
+        let grace = Span::secs(5);
         let mut update = |is_there, s: u64| trouble.update(Some(is_there), LocalTime::new(s * 1_000_000_000), grace);
         assert_eq!(update(true, 1), Change::Nothing);
         assert_eq!(update(false, 2), Change::Nothing, "it passed before it was logged");
@@ -679,7 +716,8 @@ mod tests {
     /// The peers' first messages take a moment to arrive; only silence after that counts.
     #[test]
     fn servers_that_have_just_begun_are_not_called_silent() {
-        let (order, alarms) = (Owner::<Order>::in_memory(), Alarms::new(ServerId::from_index(0).unwrap(), 3));
+        let order = Owner::<Order>::in_memory();
+        let alarms = Alarms::new(ServerId::from_index(0).unwrap(), 3);
         let at = |ms| LocalTime::new(1 << 40).plus(Span::millis(ms));
         order.heard_ns[1].set(at(900).get());
         assert_eq!(alarms.silent(&order, at(0), at(999)), Vec::<u8>::new());

@@ -163,8 +163,9 @@ impl EventLog {
             self.lost_at = now;
         }
         events.pop_batch(64, |event| {
-            let is_moot = |event: &Event| now.since(self.lost_at) < LOST_FOR && is_about_catching_up(event);
-            if let Some(event) = event.take().filter(|event| !is_moot(event)) {
+            let Some(event) = event.take() else { return };
+            let is_moot = now.since(self.lost_at) < LOST_FOR && is_about_catching_up(&event);
+            if !is_moot {
                 self.log(event, shared, stats, now);
             }
         });
@@ -185,10 +186,18 @@ impl EventLog {
         if level != Level::Info {
             stats.note(&key, &text);
         }
-        let is_known =
-            matches!(event, Event::Lost { instance } if std::mem::replace(&mut self.lost, instance) == instance);
+        if let Event::Lost { instance } = event {
+            if self.lost == instance {
+                return;
+            }
+            self.lost = instance;
+        }
         // Each dropped cursor is named: an operator has to find its reader.
-        if is_known || !(matches!(event, Event::CursorsDropped { .. }) || self.admits(kind, now)) {
+        let is_admitted = match event {
+            Event::CursorsDropped { .. } => true,
+            _ => self.admits(kind, now),
+        };
+        if !is_admitted {
             return;
         }
         match level {
@@ -198,19 +207,22 @@ impl EventLog {
         }
     }
 
-    /// Whether the event reports a restart that was already logged.
+    /// Remembers the restart that the event reports, if any, and returns whether that was already logged.
     fn is_repeat(&mut self, event: &Event) -> bool {
-        matches!(*event, Event::PeerNotNamed { server, incarnation, is_second: false }
-            if std::mem::replace(&mut self.restarted[server.index()], incarnation) == incarnation)
+        let Event::PeerNotNamed { server, incarnation, is_second: false } = *event else { return false };
+        let logged = std::mem::replace(&mut self.restarted[server.index()], incarnation);
+        logged == incarnation
     }
 
+    /// Counts an event of this kind, and returns whether it is within the rate limit.
     fn admits(&mut self, kind: &'static str, now: LocalTime) -> bool {
         if now.since(self.since) >= REPORT_EVERY {
             let suppressed: u32 = self.count.values().map(|count| count.saturating_sub(ALIKE_MAX)).sum();
             if suppressed > 0 {
                 info!(suppressed, "more events like those above occurred, and were not logged");
             }
-            (self.since, self.count) = (now, BTreeMap::new());
+            self.since = now;
+            self.count = BTreeMap::new();
         }
         let count = self.count.entry(kind).or_default();
         *count += 1;
@@ -220,8 +232,12 @@ impl EventLog {
 
 /// Whether an event only says that a server has to catch up. A lost instance has nothing to catch up with.
 const fn is_about_catching_up(event: &Event) -> bool {
-    matches!(event, Event::NotNamed { .. } | Event::GaveUp { .. } | Event::PeerNotNamed { is_second: false, .. })
-        && !matches!(event, Event::GaveUp { why: SnapshotReason::Restored { .. } | SnapshotReason::SetBack { .. } })
+    match event {
+        // An operator must hear of a restored machine or an outdated journal in any case.
+        Event::GaveUp { why: SnapshotReason::Restored { .. } | SnapshotReason::SetBack { .. } } => false,
+        Event::NotNamed { .. } | Event::GaveUp { .. } | Event::PeerNotNamed { is_second: false, .. } => true,
+        _ => false,
+    }
 }
 
 /// A parenthesis for a log message that says how long a server was waited for; empty if it was not.
@@ -497,7 +513,8 @@ mod tests {
     fn each_restart_is_logged_once_and_a_second_process_for_as_long_as_it_runs() {
         let mut log = EventLog::default();
         let asks = [(1, false), (1, false), (2, false), (2, true), (2, true)].map(|(number, is_second)| {
-            let (server, incarnation) = (ServerId::default(), Incarnation::new(number));
+            let server = ServerId::default();
+            let incarnation = Incarnation::new(number);
             log.is_repeat(&Event::PeerNotNamed { server, incarnation, is_second })
         });
         assert_eq!(asks, [false, true, false, false, false]);
@@ -505,12 +522,14 @@ mod tests {
 
     #[test]
     fn repeats_of_one_kind_hide_no_other_kind_and_are_logged_again_later() {
-        let (server, incarnation) = (ServerId::default(), Incarnation::new(1));
+        let server = ServerId::default();
+        let incarnation = Incarnation::new(1);
         let [anew, second] = [false, true]
             .map(|is_second| LogLine::of(Event::PeerNotNamed { server, incarnation, is_second }, &[], Path::new("")));
         assert!(is_restart(&anew.key) && !is_restart(&second.key));
         assert_eq!([anew.key, second.key], ["peer_started_anew.1", "peer_second.1"]);
-        let (mut log, now) = (EventLog::default(), LocalTime::default());
+        let mut log = EventLog::default();
+        let now = LocalTime::default();
         assert_eq!([(); 4].map(|()| log.admits(anew.kind, now)), [true, true, true, false]);
         assert!(log.admits(second.kind, now) && log.admits(anew.kind, now.plus(REPORT_EVERY)));
     }

@@ -90,7 +90,8 @@ impl JournalWatch {
             self.check_room(order, stats, now);
         }
         let waited = Span::new(order.one_more_wait_ns.get());
-        if self.one_more.update(Some(waited > Span::default()), now, ONE_MORE_GRACE) == Change::Begun {
+        let change = self.one_more.update(Some(waited > Span::default()), now, ONE_MORE_GRACE);
+        if change == Change::Begun {
             let no_vote = ServerSet::from_bits(order.journal_no_vote.get().to_le_bytes()[0]);
             let missing = self.unheard(order, now) | no_vote;
             stats.warn("waits_for_one_more", &one_more_message(missing, waited, self.patience));
@@ -107,11 +108,12 @@ impl JournalWatch {
     fn check_room(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
         if now >= self.measure_at {
             self.measure_at = now.plus(ROOM_EVERY);
-            let (dir, needed) = (self.dir.clone(), save_bytes(order, self.table_bytes));
+            let dir = self.dir.clone();
+            let needed = save_bytes(order, self.table_bytes);
             stats.measure_room(move || journal::free_bytes(&dir).map_or(0, |free| needed.saturating_sub(free)));
         }
-        let lacks = stats.block().save_lacks_bytes.get();
-        match self.no_room.update(Some(lacks > 0), now, Span::default()) {
+        let shortfall = stats.block().save_lacks_bytes.get();
+        match self.no_room.update(Some(shortfall > 0), now, Span::default()) {
             Change::Nothing => {}
             Change::Begun => stats.warn(
                 "no_room_to_save",
@@ -119,7 +121,7 @@ impl JournalWatch {
                     "the disk of {} has too little room to save this server's state, so a stop may count as a crash: free at \
                      least {} MiB there before you stop it",
                     self.dir.display(),
-                    lacks.div_ceil(1 << 20)
+                    shortfall.div_ceil(1 << 20)
                 ),
             ),
             Change::Over(_) => info!("the disk of {} has room to save this server's state again", self.dir.display()),
@@ -135,13 +137,15 @@ impl JournalWatch {
     }
 
     fn check_stall(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
-        let is = |health: Health| order.journal_state.get() == health as u64;
+        let has_health = |health: Health| order.journal_state.get() == health as u64;
         let is_slow = order.journal_unsynced_ns.get() >= SLOW_SYNC.get();
-        if is_slow || !is(Health::Synced) {
+        if is_slow || !has_health(Health::Synced) {
             self.behind_at = now;
         }
         let is_stalled = is_slow || (self.stall.is_logged && now.since(self.behind_at) < STALL_OVER);
-        match self.stall.update((!is(Health::Failed)).then_some(is_stalled), now, STALL_GRACE) {
+        // A failed journal has its own log line, and its stall must not be reported as over.
+        let condition = if has_health(Health::Failed) { None } else { Some(is_stalled) };
+        match self.stall.update(condition, now, STALL_GRACE) {
             Change::Nothing => {}
             Change::Begun => stats.warn(
                 "journal_stalled",
@@ -158,7 +162,8 @@ impl JournalWatch {
     /// After the last turn: leaves the state on disk. `named` is what the instance file says now.
     pub(super) fn finish(mut self, named: Instance, stats: &mut StatsFile) -> OnDisk {
         self.check_failure(stats);
-        self.last_state.try_recv().map_or(OnDisk::NoState, |last| self.keeper.finish(last, named, stats))
+        let Ok(last) = self.last_state.try_recv() else { return OnDisk::NoState };
+        self.keeper.finish(last, named, stats)
     }
 }
 

@@ -86,18 +86,18 @@ impl LatencyLogs {
     /// Writes the rows for the second that ended at `now`.
     pub fn row(&mut self, metrics: &RoleMetrics, now: LocalTime) {
         let from = std::mem::replace(&mut self.since, now);
-        self.write(now, |stages, open| {
-            for stage in &mut stages.stages {
-                stages.row.reset();
+        self.write(now, |logs, open| {
+            for stage in &mut logs.stages {
+                logs.row.reset();
                 let counted = counted(metrics, stage.tag);
                 let grown = counted.iter().zip(&stage.counted).map(|(now, then)| now.saturating_sub(*then)).enumerate();
                 for (bucket, more) in grown.filter(|(_, more)| *more > 0) {
                     // A histogram with two significant digits has the resolution and the range for all these buckets.
-                    stages.row.saturating_record_n(bucket_end(bucket), more);
+                    logs.row.saturating_record_n(bucket_end(bucket), more);
                 }
                 stage.counted = counted;
-                if !stages.row.is_empty() {
-                    open.writer.row(Some(stage.tag), from.since(open.base), now.since(from), &stages.row)?;
+                if !logs.row.is_empty() {
+                    open.writer.row(Some(stage.tag), from.since(open.base), now.since(from), &logs.row)?;
                 }
             }
             Ok(())
@@ -120,11 +120,15 @@ impl LatencyLogs {
             Ok(())
         });
         match done {
-            Ok(()) if std::mem::take(&mut self.is_failing) => info!("{}: written again", self.path.display()),
+            Ok(()) if self.is_failing => {
+                self.is_failing = false;
+                info!("{}: written again", self.path.display());
+            }
             Ok(()) => {}
             Err(cause) => {
                 self.again_at = now.plus(AGAIN);
-                if !std::mem::replace(&mut self.is_failing, true) {
+                if !self.is_failing {
+                    self.is_failing = true;
                     let fix = if is_full(&cause) { "; free disk space, or set hist.disk" } else { "" };
                     warn!(
                         "{}: {cause}{fix}. Latencies by stage are not logged until it can be written",
@@ -155,7 +159,8 @@ impl LatencyLogs {
     }
 
     fn open_file(&self) -> io::Result<File> {
-        let (dir, is_new) = (permissions::parent(&self.path), !self.path.exists());
+        let dir = permissions::parent(&self.path);
+        let is_new = !self.path.exists();
         permissions::make_dir(dir)?;
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path);
         let file = file.map_err(|cause| permissions::explain_state(cause, &self.path, dir))?;
@@ -181,14 +186,16 @@ fn whole_lines(file: &File) -> io::Result<u64> {
 
 /// The cumulative bucket counts of a stage.
 fn counted(metrics: &RoleMetrics, tag: &str) -> Vec<u64> {
-    let of = |histogram: &cells::Histogram| (0..BUCKETS).map(|bucket| histogram.count(bucket)).collect::<Vec<_>>();
+    let buckets = |histogram: &cells::Histogram| (0..BUCKETS).map(|bucket| histogram.count(bucket)).collect::<Vec<_>>();
     match tag {
-        "ring" => of(&metrics.order.ring_wait_ns),
-        "order" => of(&metrics.order.order_ns),
-        "majority" => of(&metrics.order.majority_wait_ns),
-        "promise" => of(&metrics.order.promise_wait_ns),
+        "ring" => buckets(&metrics.order.ring_wait_ns),
+        "order" => buckets(&metrics.order.order_ns),
+        "majority" => buckets(&metrics.order.majority_wait_ns),
+        "promise" => buckets(&metrics.order.promise_wait_ns),
         _ => metrics.ingresses.iter().fold(vec![0; BUCKETS], |mut sum, ingress| {
-            sum.iter_mut().zip(of(&ingress.answer_wait_ns)).for_each(|(sum, more)| *sum += more);
+            for (sum, more) in sum.iter_mut().zip(buckets(&ingress.answer_wait_ns)) {
+                *sum += more;
+            }
             sum
         }),
     }
@@ -207,7 +214,8 @@ mod tests {
     #[test]
     fn a_row_has_what_its_second_added_and_a_restart_goes_on_with_the_log() {
         let dir = tempfile::tempdir().unwrap();
-        let (order, ingress) = (Owner::in_memory(), Owner::in_memory());
+        let order = Owner::in_memory();
+        let ingress = Owner::in_memory();
         let metrics = stats_file::views(&order, std::slice::from_ref(&ingress));
         for life in 1..=2 {
             let mut stages = LatencyLogs::new(dir.path(), 3, 1 << 20).unwrap();
@@ -238,7 +246,8 @@ mod tests {
     #[test]
     fn logs_stay_within_their_disk_limit() {
         let dir = tempfile::tempdir().unwrap();
-        let (order, ingress) = (Owner::in_memory(), Owner::in_memory());
+        let order = Owner::in_memory();
+        let ingress = Owner::in_memory();
         let metrics = stats_file::views(&order, std::slice::from_ref(&ingress));
         let mut stages = LatencyLogs::new(dir.path(), 1, 16_384).unwrap();
         let mut now = stages.since;

@@ -58,8 +58,12 @@ impl RoleMetrics {
     fn nonzero(&self) -> BTreeMap<String, u64> {
         let mut found = BTreeMap::from([("ordered".to_owned(), self.ordered())]);
         let mut add = |name: String, value: u64| *found.entry(name).or_default() += value;
-        counters(&self.order).for_each(|(name, value)| add(name, value));
-        self.ingresses.iter().flat_map(counters).for_each(|(name, value)| add(name, value));
+        for (name, value) in counters(&self.order) {
+            add(name, value);
+        }
+        for (name, value) in self.ingresses.iter().flat_map(counters) {
+            add(name, value);
+        }
         found.retain(|_, value| *value > 0);
         found
     }

@@ -94,20 +94,24 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
     server.figures.detach();
     record_panics(&mut server.figures);
     let refusals: Vec<String> = server.refusals().collect();
-    refusals.iter().for_each(|refusal| server.figures.warn("not_granted", refusal));
+    for refusal in &refusals {
+        server.figures.warn("not_granted", refusal);
+    }
     if let Some(shortage) = &server.shortage {
         server.figures.warn("socket_buffers", &shortage.to_string());
     }
     let mut manager = Manager::new(&server.counts);
-    let (mut log, mut restorer) = (EventLog::new(server.journal.dir.clone()), FileRestorer::default());
+    let mut log = EventLog::new(server.journal.dir.clone());
+    let mut restorer = FileRestorer::default();
     let mut asked_at: Option<LocalTime> = None;
-    let (mut progress, mut report) = (Progress::default(), Report::new(&mut server));
+    let mut progress = Progress::default();
+    let mut report = Report::new(&mut server);
     let mut alarms = Alarms::new(server.id, server.servers);
     while !server.cores.iter().all(Running::is_ended) {
         std::thread::park_timeout(POLL_EVERY);
         let now = clock::monotonic();
         let saved = server.saved();
-        server.reload.poll(&server.counts, (&mut server.memory, saved), &mut server.figures, now);
+        server.reload.poll(&server.counts, &mut server.memory, saved, &mut server.figures, now);
         log.poll(&mut server, now);
         let mut engine = server.report();
         server.figures.read_socket_drops(&mut engine);
@@ -115,8 +119,11 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         server.lookout.look(&server.counts, &mut server.figures, now);
         progress.poll(&mut server, &manager, now);
         report.poll(&mut server, &engine, progress.is_ready, now);
-        std::iter::from_fn(sandbox::next_line).for_each(|line| warn!("{line}"));
-        let _nobody_has_asked = probes.poll();
+        for line in std::iter::from_fn(sandbox::next_line) {
+            warn!("{line}");
+        }
+        // The probes keep their history up to date even while nobody asks them.
+        probes.poll();
         restorer.poll(&mut server, now);
         manager.poll(&server.counts, alarms.outage(&server.counts), now);
         alarms.poll(&server.counts, &mut server.figures, now);
@@ -124,8 +131,12 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         // Relaxed: the signal count guards no other data; its partner is the handler's add.
         let signals = signals.load(Ordering::Relaxed);
         // Not in the poll that begins the stop: the roles first say whether the order needs this server.
-        if asked_at.is_some_and(|at| progress.is_late(&server, now.since(at)) || signals > 1) {
-            server.stop.force();
+        if let Some(asked_at) = asked_at {
+            let stayed = now.since(asked_at);
+            progress.log_stay(&server, stayed);
+            if stayed >= server.stay || signals > 1 {
+                server.stop.force();
+            }
         }
         // `ordain stop` requests a stop without a signal.
         if (signals > 0 || server.stop.is_requested()) && asked_at.is_none() {
@@ -140,8 +151,10 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
 }
 
 fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
-    let (metrics, mut stats_file) = (server.counts, server.figures);
-    let (mut died, mut engine) = (false, WorkerReport::default());
+    let metrics = server.counts;
+    let mut stats_file = server.figures;
+    let mut died = false;
+    let mut engine = WorkerReport::default();
     for worker in server.cores {
         match worker.join() {
             Ok(report) => engine = engine.plus(&report),
@@ -233,11 +246,16 @@ struct Progress {
 impl Progress {
     /// Saves the instance, and reports readiness once the server admits requests.
     fn poll(&mut self, server: &mut Assembly, manager: &Manager, now: LocalTime) {
-        let (member, instance) = (server.counts.order.member.get(), server.counts.order.instance.get());
-        match if now >= self.save_at { server.keep() } else { Ok(false) } {
+        let member = server.counts.order.member.get();
+        let instance = server.counts.order.instance.get();
+        if now < self.save_at {
+            return;
+        }
+        match server.keep() {
             Ok(false) => {}
             Ok(true) => {
-                if std::mem::take(&mut self.logged_unsaved) {
+                if self.logged_unsaved {
+                    self.logged_unsaved = false;
                     info!("the instance file is written: this server takes requests");
                 }
                 if !self.is_ready && member == 1 && server.knows_time() {
@@ -248,7 +266,8 @@ impl Progress {
             }
             Err(cause) => {
                 self.save_at = now.plus(SAVE_RETRY);
-                if !std::mem::replace(&mut self.logged_unsaved, true) {
+                if !self.logged_unsaved {
+                    self.logged_unsaved = true;
                     error!(
                         "{cause}; until then this server takes no requests, and the others go on: it retries every second"
                     );
@@ -258,13 +277,13 @@ impl Progress {
         }
     }
 
-    /// Whether to force a stop that was requested `ago`. Logs once if the server stays only because its peers need it.
-    fn is_late(&mut self, server: &Assembly, ago: Span) -> bool {
+    /// Logs once if a server that was asked to stop stays only because its peers need it.
+    fn log_stay(&mut self, server: &Assembly, stayed: Span) {
         let is_needed = server.counts.order.needed.get() == 1;
-        if is_needed && ago >= STAY_USUAL && !std::mem::replace(&mut self.logged_needed, true) {
+        if is_needed && stayed >= STAY_USUAL && !self.logged_needed {
+            self.logged_needed = true;
             warn!("{}", needed_message(server.id, server.stay));
         }
-        ago >= server.stay
     }
 }
 

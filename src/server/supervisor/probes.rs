@@ -28,8 +28,18 @@ struct Sample {
     turns: u64,
     is_stopping: bool,
     /// Why the others cannot count on this server.
-    lacks: Option<&'static str>,
+    obstacle: Option<&'static str>,
     is_safe: bool,
+}
+
+/// What both probes are answered from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Readiness {
+    /// Neither live nor ready.
+    Hung,
+    /// Live, but not ready for this reason.
+    NotReady(&'static str),
+    Ready,
 }
 
 #[derive(Debug, Default)]
@@ -41,21 +51,36 @@ struct History {
 }
 
 impl History {
-    /// Whether it is live, and whether it is ready.
-    fn judge(&mut self, sample: Sample, now: LocalTime) -> [Result<(), &'static str>; 2] {
+    fn judge(&mut self, sample: Sample, now: LocalTime) -> Readiness {
         // A stopping server takes no turns while it saves its state.
-        if std::mem::replace(&mut self.turns, sample.turns) != sample.turns || sample.is_stopping {
-            self.turned_at = None;
+        if sample.turns != self.turns || sample.is_stopping {
+            self.turned_at = Some(now);
         }
-        if now.since(*self.turned_at.get_or_insert(now)) >= HUNG_AFTER {
-            return [Err("its ordering thread hangs"); 2];
+        self.turns = sample.turns;
+        let turned_at = *self.turned_at.get_or_insert(now);
+        if now.since(turned_at) >= HUNG_AFTER {
+            return Readiness::Hung;
         }
-        let lacks = sample.is_stopping.then_some("it stops").or(sample.lacks);
-        self.safe_since = (sample.is_safe && lacks.is_none()).then(|| self.safe_since.unwrap_or(now));
-        self.was_safe =
-            lacks.is_none() && (self.was_safe || self.safe_since.is_some_and(|at| now.since(at) >= SETTLED));
-        let waits = (!self.was_safe).then_some("no other server may be stopped yet; see `ordain status`");
-        [Ok(()), lacks.or(waits).map_or(Ok(()), Err)]
+
+        let obstacle = if sample.is_stopping { Some("it stops") } else { sample.obstacle };
+        if let Some(obstacle) = obstacle {
+            self.safe_since = None;
+            self.was_safe = false;
+            return Readiness::NotReady(obstacle);
+        }
+
+        if sample.is_safe {
+            let safe_since = *self.safe_since.get_or_insert(now);
+            self.was_safe |= now.since(safe_since) >= SETTLED;
+        } else {
+            // `was_safe` stays, so that the loss of another server leaves this one ready.
+            self.safe_since = None;
+        }
+        if self.was_safe {
+            Readiness::Ready
+        } else {
+            Readiness::NotReady("no other server may be stopped yet; see `ordain status`")
+        }
     }
 }
 
@@ -74,7 +99,7 @@ impl Probes {
 
     fn sample(&self) -> Sample {
         let order = &self.metrics.order;
-        let lacks = [
+        let obstacles = [
             (order.state.get() == State::Lost.number(), "its instance is lost; see its log"),
             (order.member.get() == 0, "it is not a member yet; see `ordain status`"),
             (order.catching_up.get() == 1, "it catches up"),
@@ -85,23 +110,27 @@ impl Probes {
         Sample {
             turns: order.turns.get(),
             is_stopping: order.state.get() == State::Draining.number(),
-            lacks: lacks.into_iter().find_map(|(is, why)| is.then_some(why)),
+            obstacle: obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why)),
             // Archives that are too small or off are mended by a rolling update, so they must not hold one up.
             is_safe: is_never_safe || order.all_caught_up.get() == 1,
         }
     }
 
-    pub(super) fn poll(&self) -> [Result<(), &'static str>; 2] {
+    pub(super) fn poll(&self) -> Readiness {
         self.history.lock().unwrap_or_else(PoisonError::into_inner).judge(self.sample(), clock::monotonic())
     }
 
     /// The answer, if this is a probe's path.
     pub(super) fn answer(&self, path: &str) -> Option<Answer> {
-        let ([live, ready], order) = (self.poll().map(|it| it.map_err(str::to_owned)), &self.metrics.order);
-        let outage = Outage::from_number(order.outage.get());
-        match path {
-            "/live" => Some(live),
-            "/ready" => Some(ready.and(outage.map_or(Ok(()), |it| Err(format!("it orders nothing: {}", it.words()))))),
+        let readiness = self.poll();
+        match (path, readiness) {
+            ("/live" | "/ready", Readiness::Hung) => Some(Err("its ordering thread hangs".to_owned())),
+            ("/live", _) => Some(Ok(())),
+            ("/ready", Readiness::NotReady(why)) => Some(Err(why.to_owned())),
+            ("/ready", Readiness::Ready) => match Outage::from_number(self.metrics.order.outage.get()) {
+                Some(outage) => Some(Err(format!("it orders nothing: {}", outage.words()))),
+                None => Some(Ok(())),
+            },
             _ => None,
         }
     }
@@ -113,14 +142,15 @@ mod tests {
 
     #[test]
     fn ready_waits_for_the_whole_cluster_once_and_live_only_for_turns() {
-        let (mut history, degraded) = (History::default(), Sample::default());
+        let mut history = History::default();
+        let degraded = Sample::default();
         let whole = Sample { is_safe: true, ..degraded };
         for (second, turns, sample, passes) in [
             (100, 0, degraded, [true, false]),
             (101, 1, whole, [true, false]),
             (102, 2, whole, [true, true]),
             (103, 3, degraded, [true, true]),
-            (104, 4, Sample { lacks: Some("it catches up"), ..whole }, [true, false]),
+            (104, 4, Sample { obstacle: Some("it catches up"), ..whole }, [true, false]),
             (105, 5, degraded, [true, false]),
             (106, 6, whole, [true, false]),
             (115, 6, whole, [true, true]),
@@ -129,7 +159,8 @@ mod tests {
             (200, 7, Sample { is_stopping: true, ..whole }, [true, false]),
         ] {
             let now = LocalTime::default().plus(Span::secs(second));
-            assert_eq!(history.judge(Sample { turns, ..sample }, now).map(|it| it.is_ok()), passes, "at {second} s");
+            let readiness = history.judge(Sample { turns, ..sample }, now);
+            assert_eq!([readiness != Readiness::Hung, readiness == Readiness::Ready], passes, "at {second} s");
         }
     }
 }

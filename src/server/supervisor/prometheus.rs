@@ -55,16 +55,18 @@ type Page = Arc<dyn Fn(&str) -> Option<Result<String, String>> + Send + Sync>;
 pub fn start(address: SocketAddr, file: PathBuf) -> io::Result<SocketAddr> {
     let listener = listen(address)?;
     let read = move || Snapshot::read(&file).map(|read| exposition::page(&read)).map_err(|error| error.to_string());
-    let (local, page) = (listener.local_addr()?, move |path: &str| (path == "/metrics").then(&read));
-    spawn(vec![listener], Arc::new(page), Owner::in_memory()).map(|()| local)
+    let local = listener.local_addr()?;
+    let page = move |path: &str| (path == "/metrics").then(&read);
+    spawn(vec![listener], Arc::new(page), Owner::in_memory())?;
+    Ok(local)
 }
 
 /// Binds a port for metrics.
 pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address)?;
     // Once std's short backlog is full, a scrape loses a second to a retransmission. Listening again only sets the
-    // backlog.
-    let _it_listens_all_the_same = socket::listen(&listener, Backlog::MAXCONN);
+    // backlog, so the listener works even if that fails.
+    let _ = socket::listen(&listener, Backlog::MAXCONN);
     Ok(listener)
 }
 
@@ -87,7 +89,9 @@ pub(crate) fn start_own(
 }
 
 fn spawn(listeners: Vec<TcpListener>, page: Page, metrics: Owner<Scrapes>) -> io::Result<()> {
-    listeners.iter().try_for_each(|listener| listener.set_nonblocking(true))?;
+    for listener in &listeners {
+        listener.set_nonblocking(true)?;
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
     thread::Builder::new().name("metrics".to_owned()).spawn(move || {
         if let Err(cause) = runtime.block_on(serve(listeners, page, metrics)) {

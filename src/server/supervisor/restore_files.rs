@@ -62,11 +62,16 @@ fn restore(server: &mut Assembly, restored: &mut Vec<&'static str>) -> Result<()
     if server.memory.restore_lock()? {
         restored.push("lock");
     }
-    let (saved, mut instance) = (server.saved(), Ok(()));
+    let saved = server.saved();
+    let mut instance = Ok(());
     // A file without an instance permits a bootstrap, which is for the operator to do.
     if saved.instance != Instance::NONE && server.memory.read().ok() != Some(saved) {
-        instance = server.memory.update(&saved).map(|()| restored.push("instance"));
+        instance = server.memory.update(&saved);
+        if instance.is_ok() {
+            restored.push("instance");
+        }
     }
+    // The stats file is restored even after that has failed, since it shows the failure to `ordain status`.
     if server.figures.restore()? {
         restored.push("the stats file");
     }

@@ -7,6 +7,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::task::Poll;
 use std::time::Duration;
 
 use ordain_journal::thread::{Link, Monitor};
@@ -49,25 +50,33 @@ pub(super) struct Keeper {
     progress: Progress,
     /// The last mark that the lineage's thread has taken.
     sent: Mark,
-    /// The way to that thread, and a channel that closes when it ends.
-    lineage: Option<(SyncSender<Mark>, Receiver<()>)>,
+    /// `None` if that thread could not be started.
+    lineage: Option<LineageThread>,
+}
+
+/// The thread that writes the file `lineage`.
+struct LineageThread {
+    /// The thread ends when this is dropped.
+    marks: SyncSender<Mark>,
+    ended: Receiver<()>,
 }
 
 impl Keeper {
     pub(super) fn new(dir: PathBuf, is_on: bool, started: &Started) -> Self {
-        let ((marks, received), file, to) = (mpsc::sync_channel(1), started.lineage.clone(), dir.clone());
+        let (marks, received) = mpsc::sync_channel(1);
+        let file = started.lineage.clone();
+        let to = dir.clone();
         let ended = in_thread("lineage", move || write_lineage(file, &to, &received));
-        let lineage = ended.inspect_err(|cause| warn!("the file `lineage` is not written: {cause}")).ok();
-        let (thread, progress) = (started.link.as_ref().map(Link::monitor), started.progress.clone());
-        Self {
-            dir,
-            is_on,
-            read: started.read,
-            thread,
-            progress,
-            sent: Mark::default(),
-            lineage: Some(marks).zip(lineage),
-        }
+        let lineage = match ended {
+            Ok(ended) => Some(LineageThread { marks, ended }),
+            Err(cause) => {
+                warn!("the file `lineage` is not written: {cause}");
+                None
+            }
+        };
+        let thread = started.link.as_ref().map(Link::monitor);
+        let progress = started.progress.clone();
+        Self { dir, is_on, read: started.read, thread, progress, sent: Mark::default(), lineage }
     }
 
     fn synced(&self) -> Mark {
@@ -81,23 +90,32 @@ impl Keeper {
         let epoch = Epoch::new(order.epoch.get().try_into().unwrap_or(0));
         let in_memory = Mark { vote: is_member.then_some(Vote { instance, epoch }), ..Mark::default() };
         let mark = if self.is_on { self.synced() } else { in_memory };
-        if mark != self.sent && self.lineage.as_ref().is_some_and(|(marks, _)| marks.try_send(mark).is_ok()) {
+        let Some(lineage) = &self.lineage else { return };
+        if mark == self.sent {
+            return;
+        }
+        // While the thread waits for its disk, the channel is full. The next poll then tries again.
+        let queued = lineage.marks.try_send(mark);
+        if queued.is_ok() {
             self.sent = mark;
         }
     }
 
     /// After the last turn: syncs the journal's tail, or saves the whole state if the journal is off or has failed.
     /// `named` is what the instance file says now.
-    pub(super) fn finish(
-        &mut self,
-        LastState { replica, link }: LastState,
-        named: Instance,
-        stats: &mut StatsFile,
-    ) -> OnDisk {
+    pub(super) fn finish(&mut self, last: LastState, named: Instance, stats: &mut StatsFile) -> OnDisk {
+        let LastState { replica, link } = last;
         // With the journal off, the thread may still be removing the state that this process began with.
         let timeout = if self.is_on { CLOSE_TIMEOUT } else { SAVE_TIMEOUT };
-        let closed = link.map_or(Ok(()), |mut link| self.wait(timeout, || link.finish(REPORT_EVERY).then_some(())));
-        let (on_disk, mark) = if self.is_on && self.thread.as_ref().is_some_and(|thread| thread.error().is_none()) {
+        let closed = match link {
+            Some(mut link) => self.wait(timeout, || {
+                let has_ended = link.finish(REPORT_EVERY);
+                if has_ended { Poll::Ready(()) } else { Poll::Pending }
+            }),
+            None => Ok(()),
+        };
+        let has_working_journal = self.is_on && self.thread.as_ref().is_some_and(|thread| thread.error().is_none());
+        let (on_disk, mark) = if has_working_journal {
             if let Err(why) = closed {
                 stats.warn("journal_not_closed", &format!("{why}. {TAIL_LOST}"));
             }
@@ -115,22 +133,36 @@ impl Keeper {
                 }
             }
         };
-        if let Some((marks, ended)) = self.lineage.take() {
-            let mut marks = Some(marks);
-            let _a_lineage_may_lag = self.wait(CLOSE_TIMEOUT, || {
-                marks.take_if(|marks| marks.try_send(mark).is_ok());
-                result_of(&ended)
-            });
-        }
+        self.finish_lineage(mark);
         on_disk
+    }
+
+    /// Hands the last mark to the lineage's thread, and waits for its end.
+    fn finish_lineage(&mut self, mark: Mark) {
+        let Some(LineageThread { marks, ended }) = self.lineage.take() else { return };
+        let mut marks = Some(marks);
+        // A timeout is no failure: a lineage may lag behind its journal.
+        let _ = self.wait(CLOSE_TIMEOUT, || {
+            if let Some(sender) = &marks {
+                let queued = sender.try_send(mark);
+                if queued.is_ok() {
+                    // Closing the channel ends the thread.
+                    marks = None;
+                }
+            }
+            result_of(&ended)
+        });
     }
 
     /// Returns the journal that holds the state, if there was one to save.
     fn save(&self, mut replica: Replica<Waiter>, named: Instance) -> Result<Option<Mark>, String> {
         let mut rng = fastrand::Rng::with_seed(getrandom::u64().map_err(|cause| format!("getrandom: {cause}"))?);
-        let (since, instance, last) = (clock::monotonic(), replica.instance(), replica.ledger().last_order());
+        let since = clock::monotonic();
+        let instance = replica.instance();
+        let last = replica.ledger().last_order();
         let stopping = Stopping::new(&replica, self.read, self.synced(), named);
-        let (dir, progress) = (self.dir.clone(), self.progress.clone());
+        let dir = self.dir.clone();
+        let progress = self.progress.clone();
         let saved = in_thread("journal", move || {
             let dir = Dir::open(&dir)?.reporting(progress);
             stopping.save(dir, &mut rng, |append| replica.save_state(clock::monotonic(), &mut Saver(append)))
@@ -160,10 +192,10 @@ impl Keeper {
     }
 
     /// Calls `result`, which waits a little, until it has one or the disk has been silent for `timeout`.
-    fn wait<T>(&self, timeout: Span, mut result: impl FnMut() -> Option<T>) -> Result<T, String> {
+    fn wait<T>(&self, timeout: Span, mut result: impl FnMut() -> Poll<T>) -> Result<T, String> {
         let mut progressed = clock::monotonic();
         while clock::monotonic().since(progressed) < timeout {
-            if let Some(result) = result() {
+            if let Poll::Ready(result) = result() {
                 return Ok(result);
             }
             systemd::still_stopping();
@@ -171,7 +203,8 @@ impl Keeper {
                 progressed = clock::monotonic();
             }
         }
-        let (dir, seconds) = (self.dir.display(), timeout.get() / 1_000_000_000);
+        let dir = self.dir.display();
+        let seconds = timeout.get() / 1_000_000_000;
         Err(format!("the disk of {dir} took no write for {seconds} s; look at that disk"))
     }
 }
@@ -179,26 +212,39 @@ impl Keeper {
 fn write_lineage(mut file: LineageFile, dir: &std::path::Path, marks: &Receiver<Mark>) {
     let mut is_failing = false;
     for mark in marks.iter().filter(|mark| mark.vote.is_some()) {
-        let failure = Lineage::follow(file.lineage(), mark).and_then(|lineage| file.write(lineage, dir).err());
-        if let (false, Some(cause)) = (std::mem::replace(&mut is_failing, failure.is_some()), failure) {
+        let Some(lineage) = Lineage::follow(file.lineage(), mark) else {
+            is_failing = false;
+            continue;
+        };
+        let written = file.write(lineage, dir);
+        if let Err(cause) = &written
+            && !is_failing
+        {
             warn!(
                 "{}: {cause}. Until it is written, a start may not notice an outdated journal",
                 file.path().display()
             );
         }
+        is_failing = written.is_err();
     }
 }
 
 fn in_thread<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> io::Result<Receiver<T>> {
     let (done, result) = mpsc::channel();
-    std::thread::Builder::new().name(name.to_owned()).spawn(move || done.send(work()).is_ok()).map(|_| result)
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let outcome = work();
+        // The receiver is gone if the stop has given up waiting.
+        let _ = done.send(outcome);
+    })?;
+    Ok(result)
 }
 
-/// `None` while the thread runs; then its result, unless it has panicked.
-fn result_of<T>(thread: &Receiver<T>) -> Option<Option<T>> {
+/// Waits a little for a thread's result, which is `None` if it has panicked.
+fn result_of<T>(thread: &Receiver<T>) -> Poll<Option<T>> {
     match thread.recv_timeout(REPORT_EVERY) {
-        Err(RecvTimeoutError::Timeout) => None,
-        ended => Some(ended.ok()),
+        Ok(result) => Poll::Ready(Some(result)),
+        Err(RecvTimeoutError::Disconnected) => Poll::Ready(None),
+        Err(RecvTimeoutError::Timeout) => Poll::Pending,
     }
 }
 

@@ -25,7 +25,7 @@ pub fn catch() -> io::Result<()> {
 
 /// Has the effect of a SIGHUP.
 pub(crate) fn raise() {
-    // Relaxed: only a counter; pairs with the load in `Hangups::came`.
+    // Relaxed: only a counter; pairs with the load in `Hangups::take`.
     COUNT.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -35,9 +35,10 @@ pub(crate) struct Hangups(usize);
 
 impl Hangups {
     /// Whether a SIGHUP has come since the last call.
-    pub(crate) fn came(&mut self) -> bool {
+    pub(crate) fn take(&mut self) -> bool {
         // Relaxed: only a counter; pairs with the add in `raise`.
         let count = COUNT.load(Ordering::Relaxed);
-        std::mem::replace(&mut self.0, count) != count
+        let seen = std::mem::replace(&mut self.0, count);
+        count != seen
     }
 }

@@ -61,11 +61,15 @@ impl Planned {
     /// Plans the blocks for workers with these names and for this number of ingresses.
     pub(crate) fn new(names: &[String], ingresses: usize) -> Self {
         let mut builder = Builder::default();
-        let (order, probe) = (builder.block(""), builder.block(""));
+        let order = builder.block("");
+        let probe = builder.block("");
         let ingresses = (1..=ingresses).map(|number| builder.block(&number.to_string())).collect();
         let workers = names.iter().map(|name| (builder.block(name), builder.block(name))).collect();
-        let (supervisor, errors, panic) = (builder.block(""), builder.block(""), builder.block(""));
-        let (changes, scrapes) = (builder.block(CHANGES), builder.block(""));
+        let supervisor = builder.block("");
+        let errors = builder.block("");
+        let panic = builder.block("");
+        let changes = builder.block(CHANGES);
+        let scrapes = builder.block("");
         Self { builder, order, probe, ingresses, workers, supervisor, scrapes, errors, changes, panic }
     }
 
@@ -76,19 +80,26 @@ impl Planned {
     /// Creates the file of server `id` in `dir`. Falls back to memory if the disk is full, so the server can still
     /// join.
     pub(crate) fn make(self, dir: &Path, id: u8) -> Result<Blocks, FileError> {
-        let (name, started_ns, directory) = (file_name(id), clock::realtime().get(), self.builder.in_owners());
+        let name = file_name(id);
+        let started_ns = clock::realtime().get();
+        let directory = self.builder.in_owners();
         let create = || self.builder.create(dir, &name, started_ns);
-        let made = create().or_else(|error| {
+        let mut made = create();
+        if made.as_ref().is_err_and(FileError::is_full) {
             // The previous incarnation's file is replaced anyway, and removing it frees as much space as this one
             // needs.
-            let freed = error.is_full() && fs::remove_file(dir.join(&name)).is_ok();
-            if freed { create() } else { Err(error) }
-        });
+            let removed = fs::remove_file(dir.join(&name));
+            if removed.is_ok() {
+                made = create();
+            }
+        }
         let mut stats = match made {
             Err(error) if error.is_full() => self.builder.in_memory()?,
             made => made?,
         };
-        let (order, probe, block) = (stats.owner(self.order), stats.direct(self.probe), stats.owner(self.supervisor));
+        let order = stats.owner(self.order);
+        let probe = stats.direct(self.probe);
+        let block = stats.owner(self.supervisor);
         let ingresses = self.ingresses.into_iter().map(|slot| stats.owner(slot)).collect();
         let cores = self.workers.into_iter();
         let cores = cores.map(|(core, io)| WorkerStats { core: stats.owner(core), io: stats.owner(io) }).collect();
@@ -150,6 +161,17 @@ struct Sums {
     engine: WorkerReport,
 }
 
+/// The latencies of the last second, by stage.
+#[derive(Debug, Default)]
+struct RecentLatencies {
+    ring: Recent,
+    order: Recent,
+    majority: Recent,
+    promise: Recent,
+    answer: Recent,
+    syncs: Recent,
+}
+
 /// The stats file, and the metrics that the supervisor writes into it.
 #[derive(Debug)]
 pub struct StatsFile {
@@ -163,8 +185,7 @@ pub struct StatsFile {
     stats: Stats,
     since: LocalTime,
     then: Sums,
-    /// Latencies of the last second: ring wait, ordering, its waits for a majority and for promises, and answer wait.
-    recent: [Recent; 6],
+    recent: RecentLatencies,
     /// Delays of each peer's datagrams.
     delays: [Recent; SERVERS_MAX],
 }
@@ -201,8 +222,11 @@ impl StatsFile {
 
     fn log_event(&mut self, text: String) {
         let now = clock::monotonic();
-        self.writer
-            .write(move |files| files.latency_logs.iter_mut().for_each(|latency_logs| latency_logs.event(now, &text)));
+        self.writer.write(move |files| {
+            if let Some(logs) = &mut files.latency_logs {
+                logs.event(now, &text);
+            }
+        });
     }
 
     /// Reads the sockets' drop counters, which may be ahead of the counts that came with received datagrams.
@@ -251,13 +275,16 @@ impl StatsFile {
 
     fn update_rates(&mut self, metrics: &RoleMetrics, engine: &WorkerReport, now: LocalTime) {
         let over = now.since(self.since);
-        let (stamped, answered) = (metrics.order.stamped.get(), metrics.order.answered.get());
-        let (state, known_until) = (metrics.order.state.get(), metrics.order.known_until_ns.get());
+        let stamped = metrics.order.stamped.get();
+        let answered = metrics.order.answered.get();
+        let state = metrics.order.state.get();
+        let known_until = metrics.order.known_until_ns.get();
         let ordered = State::takes_part(state).then(|| (metrics.ordered(), Timestamp::new(known_until)));
         let sums = Sums { ordered, stamped, answered, refused: metrics.refused(), engine: *engine };
         let per_s = |now: u64, then: u64| per_second(now.saturating_sub(then), over);
         let then = &self.then;
-        let (io, io_then) = (&sums.engine.io, &then.engine.io);
+        let io = &sums.engine.io;
+        let io_then = &then.engine.io;
         // A server that catches up reports the rate at which the entries were ordered, not its catch-up speed.
         let ordered = sums.ordered.zip(then.ordered).map_or(0, |((now, until), (then, until_then))| {
             per_second(now.saturating_sub(then), over.max(until.since(until_then)))
@@ -271,26 +298,28 @@ impl StatsFile {
         self.block.enters_per_s.set(per_s(io.enters, io_then.enters));
         let busy_ns = per_s(sums.engine.core.busy_ns, then.engine.core.busy_ns);
         self.block.busy_ms_per_s.set(busy_ns / 1_000_000);
-        (self.since, self.then) = (now, sums);
+        self.since = now;
+        self.then = sums;
     }
 
     /// Computes the percentiles of the past second.
     fn update_percentiles(&mut self, metrics: &RoleMetrics) {
-        let Self { block, recent: [ring, order, majority, promise, answer, syncs], delays, .. } = self;
-        let of = &metrics.order;
-        put(&ring.look([&of.ring_wait_ns].into_iter()), &block.recent_ring_wait_ns);
-        put(&order.look([&of.order_ns].into_iter()), &block.recent_order_ns);
-        put(&majority.look([&of.majority_wait_ns].into_iter()), &block.recent_majority_wait_ns);
-        put(&promise.look([&of.promise_wait_ns].into_iter()), &block.recent_promise_wait_ns);
+        let Self { block, recent, delays, .. } = self;
+        let RecentLatencies { ring, order, majority, promise, answer, syncs } = recent;
+        let totals = &metrics.order;
+        put(&ring.look([&totals.ring_wait_ns].into_iter()), &block.recent_ring_wait_ns);
+        put(&order.look([&totals.order_ns].into_iter()), &block.recent_order_ns);
+        put(&majority.look([&totals.majority_wait_ns].into_iter()), &block.recent_majority_wait_ns);
+        put(&promise.look([&totals.promise_wait_ns].into_iter()), &block.recent_promise_wait_ns);
         // An idle server syncs nothing, and its disk's speed is still of interest.
-        let syncs = syncs.look([&of.journal_sync_ns].into_iter());
+        let syncs = syncs.look([&totals.journal_sync_ns].into_iter());
         if syncs.iter().any(|ns| *ns > 0) {
             put(&syncs, &block.recent_journal_sync_ns);
         }
-        for (at, (delay, of)) in delays.iter_mut().zip(&of.delay_ns).enumerate() {
-            let [half, .., most] = delay.look([of].into_iter());
-            block.recent_delay_ns[at].set(half);
-            block.recent_delay_max_ns[at].set(most);
+        for (peer, (delay, total)) in delays.iter_mut().zip(&totals.delay_ns).enumerate() {
+            let [median, .., max] = delay.look([total].into_iter());
+            block.recent_delay_ns[peer].set(median);
+            block.recent_delay_max_ns[peer].set(max);
         }
         let waits = metrics.ingresses.iter().map(|ingress| &ingress.answer_wait_ns);
         put(&answer.look(waits), &block.recent_answer_wait_ns);
@@ -306,7 +335,9 @@ impl StatsFile {
 
     /// Records an error. `key` identifies its kind, without the details that vary.
     pub(crate) fn note(&mut self, key: &str, text: &str) {
-        let (key, text, now) = (key.to_owned(), text.to_owned(), clock::realtime().get());
+        let key = key.to_owned();
+        let text = text.to_owned();
+        let now = clock::realtime().get();
         self.writer.write(move |files| {
             files.errors.note(&key, &text, now);
             files.supervisor.errors_forgotten.set(files.errors.forgotten());
@@ -314,8 +345,8 @@ impl StatsFile {
     }
 
     /// Has `save_lacks_bytes` measured by the thread that may wait for a disk.
-    pub(super) fn measure_room(&mut self, lacks: impl FnOnce() -> u64 + Send + 'static) {
-        self.writer.write_unless_busy(move |files| files.supervisor.save_lacks_bytes.set(lacks()));
+    pub(super) fn measure_room(&mut self, shortfall: impl FnOnce() -> u64 + Send + 'static) {
+        self.writer.write_unless_busy(move |files| files.supervisor.save_lacks_bytes.set(shortfall()));
     }
 
     /// Records a problem, and logs it as a warning.
@@ -350,7 +381,11 @@ impl StatsFile {
 /// The job that logs the latencies since the last row, in a row that ends at `end`.
 fn row(metrics: &RoleMetrics, end: LocalTime) -> impl FnOnce(&mut Files) + Send + use<> {
     let metrics = metrics.clone();
-    move |files| files.latency_logs.iter_mut().for_each(|latency_logs| latency_logs.row(&metrics, end))
+    move |files| {
+        if let Some(logs) = &mut files.latency_logs {
+            logs.row(&metrics, end);
+        }
+    }
 }
 
 /// A count over a time as a rate, rounded.
@@ -367,7 +402,8 @@ pub(crate) fn views(order: &Owner<metrics::Order>, ingresses: &[Owner<metrics::I
 /// Describes a server's workers, for the labels of its stats file.
 pub(crate) fn worker_labels(workers: &[Running]) -> Vec<Value> {
     let label = |worker: &Running| {
-        let (waiting, placed) = (worker.waiting().to_string(), worker.placed().to_string());
+        let waiting = worker.waiting().to_string();
+        let placed = worker.placed().to_string();
         json!({ "name": worker.name(), "engine": worker.engine(), "waiting": waiting, "placed": placed })
     };
     workers.iter().map(label).collect()

@@ -64,11 +64,16 @@ impl StatsWriter {
 
     /// Starts the thread. It ends with this value.
     pub(crate) fn detach(&mut self) {
-        let (to, jobs) = mpsc::sync_channel(JOBS_MAX);
-        let (files, waiting) = (Arc::clone(&self.files), Arc::clone(&self.waiting));
-        let work = move || jobs.into_iter().for_each(|job| run(job, &files, &waiting));
+        let (sender, jobs) = mpsc::sync_channel(JOBS_MAX);
+        let files = Arc::clone(&self.files);
+        let waiting = Arc::clone(&self.waiting);
+        let work = move || {
+            for job in jobs {
+                run(job, &files, &waiting);
+            }
+        };
         match std::thread::Builder::new().name("stats".to_owned()).spawn(work) {
-            Ok(_) => self.thread = Some(to),
+            Ok(_) => self.thread = Some(sender),
             Err(cause) => warn!(%cause, "no thread to write the stats file: a slow disk will delay the log"),
         }
     }
@@ -76,8 +81,12 @@ impl StatsWriter {
     pub(crate) fn write(&mut self, job: impl FnOnce(&mut Files) + Send + 'static) {
         // Relaxed, here and below: only a count; the channel orders the jobs.
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let Some(thread) = &self.thread else { return run(Box::new(job), &self.files, &self.waiting) };
-        if thread.try_send(Box::new(job)).is_err() {
+        let Some(thread) = &self.thread else {
+            run(Box::new(job), &self.files, &self.waiting);
+            return;
+        };
+        let queued = thread.try_send(Box::new(job));
+        if queued.is_err() {
             // Relaxed: as above.
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             self.dropped += 1;
@@ -100,7 +109,8 @@ impl StatsWriter {
     pub(crate) fn finish(&mut self) {
         let (done, finished) = mpsc::channel::<()>();
         self.write(move |_| drop(done));
-        let _the_disk_may_stand_still = finished.recv_timeout(FINISH_TIMEOUT);
+        // Nothing is ever sent: the last job closes the channel. A disk that stands still ends in the timeout.
+        let _ = finished.recv_timeout(FINISH_TIMEOUT);
     }
 }
 
@@ -108,8 +118,10 @@ fn run(job: Job, files: &Mutex<Files>, waiting: &AtomicUsize) {
     let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
     // An empty write waits while the file system is frozen. A store to the mapping would wait in a page fault, where
     // Linux before 6.7 holds a lock that every other thread needs to map memory.
-    let _it_only_waits = files.file.as_ref().map(|file| file.write_at(&[], 0));
+    if let Some(file) = &files.file {
+        let _ = file.write_at(&[], 0);
+    }
     job(&mut files);
-    // Relaxed: as in `Recorder::write`.
+    // Relaxed: as in `StatsWriter::write`.
     waiting.fetch_sub(1, Ordering::Relaxed);
 }

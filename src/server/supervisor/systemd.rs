@@ -42,7 +42,8 @@ impl Manager {
     pub(crate) fn new(metrics: &RoleMetrics) -> Self {
         let ready = Arc::new(AtomicBool::new(false));
         if std::env::var_os("NOTIFY_SOCKET").is_some() {
-            let (metrics, ready) = (metrics.clone(), Arc::clone(&ready));
+            let metrics = metrics.clone();
+            let ready = Arc::clone(&ready);
             let thread = std::thread::Builder::new().name("manager".to_owned());
             if let Err(cause) = thread.spawn(move || keep_alive(&metrics, &ready)) {
                 warn!(%cause, "no thread to feed the service manager's watchdog: it will end this server");
@@ -67,7 +68,8 @@ impl Manager {
     pub(crate) fn poll(&mut self, metrics: &RoleMetrics, outage: Option<Outage>, now: LocalTime) {
         let words = status(metrics, outage);
         if words != self.next {
-            (self.next, self.since) = (words, now);
+            self.next = words;
+            self.since = now;
         }
         // The cause of an outage may change all the time.
         self.outage_since = outage.map(|_| self.outage_since.unwrap_or(now));
@@ -104,7 +106,8 @@ fn keep_alive(metrics: &RoleMetrics, ready: &AtomicBool) {
     let watchdog = sd_notify::watchdog_enabled();
     // Four times per watchdog period, so that one late turn does not get the server killed.
     let every = watchdog.map_or(EXTEND_EVERY, |period| (period / 4).min(EXTEND_EVERY));
-    let (mut seen, mut since_extension) = (0, EXTEND_EVERY);
+    let mut seen = 0;
+    let mut since_extension = EXTEND_EVERY;
     loop {
         let turns = metrics.order.turns.get();
         // Relaxed: the flag guards no other data; its partner is the store in `ready`.
@@ -130,9 +133,12 @@ fn keep_alive(metrics: &RoleMetrics, ready: &AtomicBool) {
 /// What the server does, in words for `systemctl status`.
 fn status(metrics: &RoleMetrics, outage: Option<Outage>) -> String {
     let order = &metrics.order;
-    let (state, epoch, awaited, safe) =
-        (order.state.get(), order.epoch.get(), order.awaited.get(), order.safe_to_stop.get());
-    let (instance, remembered) = (Instance::new(order.instance.get()), Instance::new(order.remembered.get()));
+    let state = order.state.get();
+    let epoch = order.epoch.get();
+    let awaited = order.awaited.get();
+    let safe = order.safe_to_stop.get();
+    let instance = Instance::new(order.instance.get());
+    let remembered = Instance::new(order.remembered.get());
     let state = State::ALL.into_iter().find(|known| known.number() == state).unwrap_or_default();
     if let (State::Member | State::Fenced, Some(outage)) = (state, outage) {
         return format!("orders nothing: {}", outage.words());
