@@ -37,7 +37,7 @@ pub(crate) struct Args {
 pub(crate) fn run(Args { request, json }: &Args) -> Result<ExitCode, Error> {
     let (tx, ids, data) = request.transaction()?;
     let result = call(request, tx, &ids, &data);
-    if let (Err(error), true) = (&result, json) {
+    if *json && let Err(error) = &result {
         out::line(serde_json::json!({"tx": tx.to_string(), "error": error.to_string()}))?;
     }
     let result = result?;
@@ -59,10 +59,15 @@ fn call(request: &Request, tx: TxId, ids: &[NodeId], data: &[u8]) -> Result<Vec<
     static SIGNALS: OnceLock<Interrupt> = OnceLock::new();
     let options =
         Options { in_flight_max: 1, instance: request.instance(), timeout: request.timeout, ..Options::default() };
-    let connected = request.target.connector()?.0.connect(options);
+    let (connector, _) = request.target.connector()?;
+    let connected = connector.connect(options);
     let mut client = connected.map_err(|error| explained(error.into(), request, tx, None))?;
-    let token = request.retry_token.map_or_else(|| client.retry_token(), Ok)?;
-    SIGNALS.set(Interrupt::catch()?).ok();
+    let token = match request.retry_token {
+        Some(token) => token,
+        None => client.retry_token()?,
+    };
+    let interrupt = Interrupt::catch()?;
+    SIGNALS.get_or_init(|| interrupt);
     let is_interrupted = || SIGNALS.get().is_some_and(Interrupt::is_set);
     interruptible(is_interrupted, || client.call_with(token, tx, ids, data)).map_err(|error| match error {
         _ if is_interrupted() => {

@@ -93,11 +93,14 @@ fn check(file: &File) -> Result<ExitCode, Error> {
             if let Some(error) = no_text(&path) {
                 return Err(error);
             }
-            faults.iter().for_each(|fault| out::note(format_args!("ordain: {fault}")));
+            for fault in faults.iter() {
+                out::note(format_args!("ordain: {fault}"));
+            }
             return Ok(if faults.is_denied() { Status::Permission.into() } else { Status::Usage.into() });
         }
     };
-    let _key_is_good = config.cluster_key()?;
+    // Reading the key checks it.
+    config.cluster_key()?;
     let here = check_hosts(&config)?;
     check_directories(&config)?;
     for id in here {
@@ -184,7 +187,10 @@ fn check_hosts(config: &Config) -> Result<Vec<ServerId>, Error> {
     }
     let ids = config.servers().iter().map(|server| server.id);
     let here = ids.filter(|id| names.known(id.index()).iter().copied().any(is_here)).collect();
-    mixed_families(&names).map_or(Ok(here), |text| Err(Error::usage(format!("{path}: {text}"))))
+    match mixed_families(&names) {
+        Some(text) => Err(Error::usage(format!("{path}: {text}"))),
+        None => Ok(here),
+    }
 }
 
 fn show(file: &File, json: bool) -> Result<ExitCode, Error> {

@@ -8,7 +8,8 @@ use nix::sys::resource::{Resource, setrlimit};
 /// Tells the kernel to write no core dump of this process, and to leave all memory out if it writes one nevertheless.
 pub(super) fn forbid() {
     // Linux ignores a limit of 0 when it pipes dumps to a program. A limit of 1 stops those, and is too small for a
-    // file.
-    let _fails_if_the_limit_is_zero = setrlimit(Resource::RLIMIT_CORE, 1, 1);
-    let _fails_if_not_dumpable = std::fs::write("/proc/self/coredump_filter", "0");
+    // file. This fails if the hard limit is 0, and the filter below then has to do.
+    let _ = setrlimit(Resource::RLIMIT_CORE, 1, 1);
+    // This fails for a process that is not dumpable anyway.
+    let _ = std::fs::write("/proc/self/coredump_filter", "0");
 }

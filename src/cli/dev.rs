@@ -75,8 +75,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let stop = Interrupt::catch()?;
     // Unless told otherwise, whoever may read may also give outcomes here.
     let given = |key: &str| args.set.iter().rev().find_map(|set| set.strip_prefix(key)?.trim_start().strip_prefix('='));
-    let act = given("act.allowed").is_none().then(|| format!("act.allowed={}", given("read.allowed").unwrap_or("all")));
-    let set: Vec<String> = args.set.iter().cloned().chain(act).collect();
+    let mut set = args.set.clone();
+    if given("act.allowed").is_none() {
+        set.push(format!("act.allowed={}", given("read.allowed").unwrap_or("all")));
+    }
     let mut servers = Servers::start("dev", args.servers, args.base_port, &set, &stop)?;
     let ready = ready(&servers)?;
     if args.json {
@@ -85,7 +87,15 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::text(text(&ready))?;
     }
     let mut running = servers.processes.running();
-    while !stop.is_set() && !has_waited_in_vain(args.exit_with_stdin) {
+    while !stop.is_set() {
+        if args.exit_with_stdin {
+            let stdin = watch_stdin();
+            if stdin == Stdin::Ended {
+                break;
+            }
+        } else {
+            std::thread::park_timeout(std::time::Duration::from_nanos(LOOK_EVERY.get()));
+        }
         let now = servers.processes.running();
         for id in running.iter().filter(|id| !now.contains(id)) {
             out::note(format_args!(
@@ -99,14 +109,23 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(Status::Done.into())
 }
 
-/// Waits a moment. Returns true if standard input counts and has ended.
-fn has_waited_in_vain(with_stdin: bool) -> bool {
-    if !with_stdin {
-        std::thread::park_timeout(std::time::Duration::from_nanos(LOOK_EVERY.get()));
-        return false;
+#[derive(PartialEq, Eq)]
+enum Stdin {
+    Open,
+    /// It was closed, or cannot be read.
+    Ended,
+}
+
+/// Waits a moment for standard input, and discards what comes.
+fn watch_stdin() -> Stdin {
+    match poll::readable(io::stdin().as_fd(), clock::monotonic().plus(LOOK_EVERY)) {
+        Ok(false) => Stdin::Open,
+        Ok(true) => match io::stdin().read(&mut [0; 1 << 13]) {
+            Ok(0) | Err(_) => Stdin::Ended,
+            Ok(_) => Stdin::Open,
+        },
+        Err(_) => Stdin::Ended,
     }
-    let is_readable = poll::readable(io::stdin().as_fd(), clock::monotonic().plus(LOOK_EVERY));
-    is_readable.map_or(true, |is_readable| is_readable && !matches!(io::stdin().read(&mut [0; 1 << 13]), Ok(1..)))
 }
 
 /// Makes a client's key, and waits until that gets a session.
@@ -114,9 +133,10 @@ fn ready(servers: &Servers) -> Result<Ready, Error> {
     let identity = Identity::derive(&keys::read_cluster(&servers.files.dir().join("cluster.key"))?, "dev")?;
     let key = servers.files.dir().join("dev.key");
     identity.create(&key)?;
-    let addresses = servers.target().cluster_and_config()?.0.servers;
+    let addresses = servers.target().cluster()?.servers;
     let client = Client::connect(Cluster::new(addresses.clone(), &identity), Options::default())?;
-    let (addresses, instance) = (addresses.iter().map(ToString::to_string).collect(), client.instance().to_string());
+    let addresses = addresses.iter().map(ToString::to_string).collect();
+    let instance = client.instance().to_string();
     Ok(Ready { servers: addresses, key, config: servers.files.config(), instance, pids: servers.processes.pids() })
 }
 

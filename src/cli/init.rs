@@ -109,7 +109,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         set.push(("archive.dir", "archive-{id}"));
     }
     let text = text(&hosts, args.base_port, &set)?;
-    let (config, key) = (args.dir.join("ordain.toml"), args.dir.join("cluster.key"));
+    let config = args.dir.join("ordain.toml");
+    let key = args.dir.join("cluster.key");
     Config::parse(&config, &text, &[])?;
     if let Some(there) = [&config, &key].into_iter().find(|path| path.symlink_metadata().is_ok()) {
         return Err(Error::usage(InitError::Exists(there.clone())));
@@ -120,7 +121,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         .map_err(|error| keygen::created("DIR", &key, error))?;
     if let Err(error) = regular::create(&config, &text, 0o666) {
         // A leftover key would make the next attempt fail.
-        let _not_there_either_way = fs::remove_file(&key);
+        let _ = fs::remove_file(&key);
         return Err(Error::file("DIR", &config, &error));
     }
     permissions::hand_over(&config, 0o644, 0);
@@ -173,7 +174,8 @@ fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
 fn is_ipv6(hosts: &[String]) -> Result<bool, Error> {
     let hosts: Vec<&str> = hosts.iter().map(|host| host.trim_matches(['[', ']'])).take(SERVERS_MAX).collect();
     let mut names = Resolver::new(hosts.iter().map(|host| ((*host).to_owned(), 0)));
-    let _each_may_fail = names.all(LOOKUP_TIMEOUT);
+    // A name that does not resolve here may resolve on the servers' hosts.
+    let _ = names.all(LOOKUP_TIMEOUT);
     if let Some(text) = mixed_families(&names) {
         return Err(Error::usage(format!("--hosts: {text}")));
     }
@@ -208,8 +210,9 @@ fn text(hosts: &[String], base_port: u16, set: &[(&str, &str)]) -> Result<String
     }
     let entries = template::entries(hosts, base_port).ok_or_else(|| {
         let on_one = |host: &String| hosts.iter().filter(|other| *other == host).count();
-        let most = hosts.iter().map(on_one).max().and_then(|servers| u32::try_from(servers).ok()).unwrap_or(1);
-        let span = most * u32::from(template::PORTS);
+        let servers_on_one =
+            hosts.iter().map(on_one).max().and_then(|servers| u32::try_from(servers).ok()).unwrap_or(1);
+        let span = servers_on_one * u32::from(template::PORTS);
         let most = u32::from(u16::MAX) + 1 - span;
         Error::usage(InitError::Ports { base_port, last: u32::from(base_port) + span - 1, most })
     })?;

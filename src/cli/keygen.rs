@@ -76,27 +76,33 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::usage(NoAuth(config.path().to_owned())));
     }
     let identity = config.keyring()?.identity(name)?;
-    let edit = args.participant.is_none().then(|| args.grants.plan(&config, name)).transpose()?;
-    let (created_now, what) = match args.participant {
-        Some(participant) => (
-            identity.forwarding(NodeId::new(participant)).create(&args.file),
-            format!("the key between principal {name} and participant {participant}; for that participant's host only"),
-        ),
-        None if name.starts_with(MONITOR) => (
-            identity.create(&args.file),
-            format!("the key of {name}; it can only read status, with `ordain status --key`"),
-        ),
-        None => (identity.create(&args.file), format!("the key of principal {name}; for its host only")),
+    // The rights are worked out first, so that no key is made if they cannot be given.
+    let edit = if args.participant.is_none() { Some(args.grants.plan(&config, name)?) } else { None };
+    let written = match args.participant {
+        Some(participant) => identity.forwarding(NodeId::new(participant)).create(&args.file),
+        None => identity.create(&args.file),
     };
-    created_now.map_err(|error| created("FILE", &args.file, error))?;
-    if let Some(edit) = edit {
+    written.map_err(|error| created("FILE", &args.file, error))?;
+    if let Some(edit) = edit
+        && let Err(error) = edit.apply(&config)
+    {
         // A leftover key would make the next attempt fail.
-        edit.apply(&config).inspect_err(|_| drop(std::fs::remove_file(&args.file)))?;
+        let _ = std::fs::remove_file(&args.file);
+        return Err(error);
     }
     if let Err(cause) = principals::record(&config, name) {
         let list = principals::path(&config);
         out::note(format_args!("ordain: warning: {}: {cause}; add {name} there, for `ordain status`", list.display()));
     }
+    let what = match args.participant {
+        Some(participant) => {
+            format!("the key between principal {name} and participant {participant}; for that participant's host only")
+        }
+        None if name.starts_with(MONITOR) => {
+            format!("the key of {name}; it can only read status, with `ordain status --key`")
+        }
+        None => format!("the key of principal {name}; for its host only"),
+    };
     out::note(format_args!("{}: {what}", args.file.display()));
     Ok(ExitCode::SUCCESS)
 }

@@ -166,10 +166,12 @@ fn definition() -> clap::Command {
         let lines = out::wrap(about.split(' '), 80 - (width + 4));
         format!("  {:width$}  {}\n", command.get_name(), lines.join(&format!("\n{:width$}    ", "")))
     });
-    let group = move |(heading, count): &(&str, usize)| {
-        format!("{heading}:\n{}\n", rows.by_ref().take(*count).collect::<String>())
-    };
-    let groups: String = GROUPS.iter().map(group).collect();
+    let mut groups = String::new();
+    for (heading, count) in GROUPS {
+        let commands: String = rows.by_ref().take(*count).collect();
+        groups += &format!("{heading}:\n{commands}\n");
+    }
+    drop(rows);
     all.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"
     ))
@@ -177,7 +179,8 @@ fn definition() -> clap::Command {
 
 /// What `ordain --version` says after the name.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let (wire, stats) = (ordain_wire::VERSION, ordain_stats::LAYOUT_VERSION);
+    let wire = ordain_wire::VERSION;
+    let stats = ordain_stats::LAYOUT_VERSION;
     let commit = Commit::own().hash().unwrap_or_else(|| "unknown".to_owned());
     format!("{} (wire {wire}, stats file {stats}), commit {commit}", env!("CARGO_PKG_VERSION"))
 });
@@ -200,14 +203,16 @@ pub fn main_at(commit: &str) -> ExitCode {
 pub fn main() -> ExitCode {
     // Before all else, so that SIGHUP does not end a server that is starting.
     if std::env::args_os().nth(1).is_some_and(|command| command == "serve") {
-        let _serve_reports_a_failure = ordain_server::supervisor::sighup::catch();
+        // If this fails, `serve` tries again and reports it.
+        let _ = ordain_server::supervisor::sighup::catch();
     }
-    let cli = match manual::examples::for_pasting(definition())
-        .try_get_matches()
-        .and_then(|matches| Cli::from_arg_matches(&matches))
-    {
+    let matches = manual::examples::for_pasting(definition()).try_get_matches();
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
-        Err(error) => return refused(&guided(error), &command(std::env::args_os().skip(1)).0),
+        Err(error) => {
+            let (name, _) = command(std::env::args_os().skip(1));
+            return refused(&guided(error), &name);
+        }
     };
     core_dumps::forbid();
     match cli.command.run() {
@@ -265,13 +270,14 @@ const LIST: &str = "; a list is one word: write a,b,c without spaces, or put quo
 fn command(words: impl Iterator<Item = OsString>) -> (String, bool) {
     let mut all = Cli::command();
     all.build();
-    let (mut at, mut name) = (&all, "ordain".to_owned());
+    let mut deepest = &all;
+    let mut name = "ordain".to_owned();
     for word in words {
-        let Some(next) = at.find_subcommand(&word) else { break };
-        at = next;
+        let Some(next) = deepest.find_subcommand(&word) else { break };
+        deepest = next;
         name = format!("{name} {}", word.display());
     }
-    (name, at.get_arguments().any(|flag| flag.get_long() == Some("key")))
+    (name, deepest.get_arguments().any(|flag| flag.get_long() == Some("key")))
 }
 
 /// The parser's message of several paragraphs as one line: the mistake, the tip, and where to read on.

@@ -88,7 +88,8 @@ fn vacant(ids: &[u32], config: &Config, me: ServerId) -> Result<ServerSet, Refus
         }
         vacant.insert(id);
     }
-    let (got, most) = (vacant.len(), servers - majority_of(servers));
+    let got = vacant.len();
+    let most = servers - majority_of(servers);
     if got > most {
         return Err(Refused::TooMany { got, servers, most });
     }
@@ -110,13 +111,15 @@ fn prompt(id: ServerId, held: Instance, on_disk: &str) -> Option<Instance> {
 
 /// The instances to forget, if the operator names them all.
 fn confirm(server: &mut Stopped<'_>, yes: &[Instance]) -> Result<Vec<Instance>, Error> {
-    let (id, all) = (server.id, server.unconfirmed(&[]));
+    let id = server.id;
+    let all = server.unconfirmed(&[]);
     if all.is_empty() {
         // Only the operator can say what a damaged file has named.
-        return server
-            .damage
-            .take()
-            .map_or(Ok(all), |damage| if yes.is_empty() { Err(damage.into()) } else { Ok(yes.to_vec()) });
+        return match server.damage.take() {
+            None => Ok(Vec::new()),
+            Some(damage) if yes.is_empty() => Err(damage.into()),
+            Some(_) => Ok(yes.to_vec()),
+        };
     }
     if server.damage.is_some() {
         out::warning(format_args!(
@@ -124,8 +127,13 @@ fn confirm(server: &mut Stopped<'_>, yes: &[Instance]) -> Result<Vec<Instance>, 
         ));
     }
     let on_disk = if all.iter().any(|held| server.holding.has_vote_in(*held)) { ON_DISK } else { "" };
-    let named =
-        if yes.is_empty() { all.iter().map_while(|held| prompt(id, *held, on_disk)).collect() } else { yes.to_vec() };
+    let mut named = yes.to_vec();
+    if named.is_empty() {
+        for held in &all {
+            let Some(typed) = prompt(id, *held, on_disk) else { break };
+            named.push(typed);
+        }
+    }
     let held = Confirmed::list(&all);
     if server.unconfirmed(&named).is_empty() {
         Ok(all)
@@ -146,11 +154,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let left_out = Ids::all(&args.vacant);
     let vacant = vacant(&left_out, &config, id).map_err(Error::usage)?.bits();
     let mut server = Stopped::lock(&config, id)?;
-    let held = Confirmed::list(&confirm(&mut server, &args.confirmed.yes)?);
-    for (of, aside) in server.replace(Instance::NONE, None)? {
-        let of = of.map_or_else(String::new, |saved| format!(" of instance {saved}"));
+    let forgotten = confirm(&mut server, &args.confirmed.yes)?;
+    let held = Confirmed::list(&forgotten);
+    let moved = server.replace(Instance::NONE, None)?;
+    for (instance, aside) in moved {
+        let of_instance = instance.map_or_else(String::new, |saved| format!(" of instance {saved}"));
         out::note(format_args!(
-            "ordain: server {id}: its journal{of} was moved to {}; delete it when it is no longer needed",
+            "ordain: server {id}: its journal{of_instance} was moved to {}; delete it when it is no longer needed",
             aside.display()
         ));
     }

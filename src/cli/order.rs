@@ -88,7 +88,10 @@ impl Request {
     /// The transaction's id, participants and data.
     pub(crate) fn transaction(&self) -> Result<(TxId, Vec<NodeId>, Vec<u8>), Error> {
         let random = || TxId::new(((u128::from(seed()) << 64) | u128::from(seed())).to_be_bytes());
-        Ok((self.tx.unwrap_or_else(random), participants(&Ids::all(&self.participants))?, data(self)?))
+        let tx = self.tx.unwrap_or_else(random);
+        let participants = participants(&Ids::all(&self.participants))?;
+        let data = data(self)?;
+        Ok((tx, participants, data))
     }
 
     /// The instance that the cluster must run.
@@ -123,7 +126,8 @@ fn data(args: &Request) -> Result<Vec<u8>, Error> {
         return Ok(data);
     };
     // The input may be endless, so read only one byte too many.
-    let (mut data, most) = (Vec::new(), DATA_MAX as u64 + 1);
+    let mut data = Vec::new();
+    let most = DATA_MAX as u64 + 1;
     let read = if is_stdin(path) {
         io::stdin().take(most).read_to_end(&mut data)
     } else {
@@ -154,16 +158,21 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let request = &args.request;
     let (tx, ids, data) = request.transaction()?;
     let (cluster, config) = request.target.connector()?;
-    // Report refusals at once: the user can decide whether to try again.
     let provisional = if args.provisional { Provisional::PassOn } else { Provisional::Hold };
-    let (timeout, confirm_wait, instance) = (request.timeout, confirm_wait(config.as_ref()), request.instance());
+    let timeout = request.timeout;
+    let confirm_wait = confirm_wait(config.as_ref());
+    let instance = request.instance();
+    // Report refusals at once: the user can decide whether to try again.
     let options =
         Options { in_flight_max: 1, instance, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
     let begun = clock::monotonic();
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
     let connected = cluster.connect(options).map_err(|error| explained(error.into(), request, tx, None));
     let asked = connected.and_then(|mut client| {
-        let token = request.retry_token.map_or_else(|| client.retry_token(), Ok)?;
+        let token = match request.retry_token {
+            Some(token) => token,
+            None => client.retry_token()?,
+        };
         client.try_send_with(token, &ask, &data).map_err(|error| explained(error, request, tx, Some(token)))?;
         Ok((client, token))
     });
@@ -172,7 +181,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Err(error) => {
             if args.json {
                 // Scripts expect one line even if the request fails.
-                let (sent_ns, done_ns) = (begun.get(), clock::monotonic().get());
+                let sent_ns = begun.get();
+                let done_ns = clock::monotonic().get();
                 let line = Line { tx, sent_ns, done_ns, asked: ids, h: args.history, ..Line::default() };
                 text_line(&line, &data, None)?;
             }
@@ -183,15 +193,23 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     loop {
         client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
         while let Some(done) = client.next_sent() {
-            let is_last = done.is_last();
-            let wanted = done.result.as_ref().ok().cloned().zip(args.outcome);
-            instance::warn(client.other_instances().filter(|_| is_last));
-            print(done, &ids, &data, args, failed)?;
-            if is_last {
-                instance::compare(config.as_ref().filter(|_| instance == Instance::NONE), client.instance());
-                wanted.map_or(Ok(()), |(place, number)| print_outcomes(&cluster, &place, number, args, token))?;
-                return Ok(Status::Done.into());
+            if !done.is_last() {
+                // This place is provisional, and the final one follows.
+                print(done, &ids, &data, args, failed)?;
+                continue;
             }
+            let place = done.result.as_ref().ok().cloned();
+            instance::warn(client.other_instances());
+            print(done, &ids, &data, args, failed)?;
+            if instance == Instance::NONE {
+                instance::compare(config.as_ref(), client.instance());
+            }
+            if let Some(place) = place
+                && let Some(number) = args.outcome
+            {
+                print_outcomes(&cluster, &place, number, args, token)?;
+            }
+            return Ok(Status::Done.into());
         }
     }
 }
@@ -203,7 +221,9 @@ fn print(
     args: &Args,
     failed: impl Fn(SendError) -> Error,
 ) -> Result<(), Error> {
-    let (tx, took, early) = (done.tx, done.took(), done.early.filter(|_| args.provisional));
+    let tx = done.tx;
+    let took = done.took();
+    let early = done.early.filter(|_| args.provisional);
     if args.json {
         text_line(&done.line(ids), data, done.result.as_ref().err().and_then(SendError::cause))?;
         done.result.map_err(failed)?;
@@ -235,7 +255,10 @@ fn print_outcomes(cluster: &Connector, place: &Place, number: u8, args: &Args, t
             out::line(format_args!("participant {id:>10}  outcome {}", outcome.escape_ascii()))?;
         }
     }
-    failure.map(failed).map_or(Ok(()), Err)
+    match failure {
+        Some(error) => Err(failed(error)),
+        None => Ok(()),
+    }
 }
 
 /// Adds the command to retry with, if that can help.
@@ -294,10 +317,14 @@ pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: R
 
 /// The command as it was typed, with the id and the token if it had none, quoted for a shell.
 fn retry_command(typed: impl Iterator<Item = OsString>, args: &Request, tx: TxId, token: RetryToken) -> String {
-    let quoted = |word: OsString| out::quoted(&word);
-    let tx = args.tx.is_none().then(|| format!("--tx {tx}"));
-    let token = args.retry_token.is_none().then(|| format!("--retry-token {token}"));
-    typed.map(quoted).chain(token).chain(tx).collect::<Vec<_>>().join(" ")
+    let mut words: Vec<String> = typed.map(|word| out::quoted(&word)).collect();
+    if args.retry_token.is_none() {
+        words.push(format!("--retry-token {token}"));
+    }
+    if args.tx.is_none() {
+        words.push(format!("--tx {tx}"));
+    }
+    words.join(" ")
 }
 
 fn text_line(line: &Line, data: &[u8], cause: Option<Cause>) -> Result<(), Error> {

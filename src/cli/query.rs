@@ -143,13 +143,17 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 impl At {
     fn reader(&self) -> Result<(Reader, Connector), Error> {
         let (cluster, config) = self.target.connector()?;
-        self.server.map_or(Ok(()), |server| check_server(cluster.cluster(), server))?;
-        Ok((self.expected.reader((&cluster, config.as_ref()), self.server, self.timeout)?, cluster))
+        if let Some(server) = self.server {
+            check_server(cluster.cluster(), server)?;
+        }
+        let reader = self.expected.reader((&cluster, config.as_ref()), self.server, self.timeout)?;
+        Ok((reader, cluster))
     }
 }
 
 fn one(tx: TxId, at: &At) -> Result<(), Error> {
-    let (batch, _) = at.reader()?.0.read(Lookup::Tx(tx), 1)?;
+    let (mut reader, _) = at.reader()?;
+    let (batch, _) = reader.read(Lookup::Tx(tx), 1)?;
     if batch.is_empty() {
         let text = format!("transaction {tx}: no record of it: never ordered, not yet, or past retention");
         return Err(Error::no(text));
@@ -175,17 +179,11 @@ impl<'a> Listing<'a> {
 
     fn run(mut self) -> Result<(), Error> {
         if let Some(time) = self.since {
-            self.next = Some(match self.at.reader()?.0.bookmark_before(self.participant, time) {
-                Err(QueryError::Gone { from }) => {
-                    return Err(Error::no(format!(
-                        "--since: that time is past retention; the oldest that is left is --from {from}"
-                    )));
-                }
-                found => found?.position().seq.get() + 1,
-            });
+            self.next = Some(self.first_since(time)?);
         }
         if !self.follows {
-            return self.list(&mut self.at.reader()?.0);
+            let (mut reader, _) = self.at.reader()?;
+            return self.list(&mut reader);
         }
         let stop = Interrupt::catch()?;
         let (mut reader, cluster) = self.at.reader()?;
@@ -197,13 +195,28 @@ impl<'a> Listing<'a> {
                 Subscription::open_with(&cluster, self.participant, position, self.at.server, self.next.is_none());
             self.subscribe(feed?, &stop)?;
         }
+        // This returns at once if the subscription has reached the limit, or was interrupted.
         self.poll(&mut reader, &stop)
+    }
+
+    /// The number of the first transaction from this time on.
+    fn first_since(&self, time: Timestamp) -> Result<u64, Error> {
+        let (mut reader, _) = self.at.reader()?;
+        match reader.bookmark_before(self.participant, time) {
+            Ok(bookmark) => Ok(bookmark.position().seq.get() + 1),
+            Err(QueryError::Gone { from }) => Err(Error::no(format!(
+                "--since: that time is past retention; the oldest that is left is --from {from}"
+            ))),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn lookup(&self) -> Lookup {
         let from = self.next.unwrap_or(1);
-        let of = |id| Lookup::Participant(id, ParticipantSeq::new(from));
-        self.participant.map_or(Lookup::Order(OrderNo::new(from)), of)
+        match self.participant {
+            Some(id) => Lookup::Participant(id, ParticipantSeq::new(from)),
+            None => Lookup::Order(OrderNo::new(from)),
+        }
     }
 
     const fn what(&self) -> &'static str {
@@ -258,7 +271,9 @@ impl<'a> Listing<'a> {
     fn poll(&mut self, reader: &mut Reader, stop: &Interrupt) -> Result<(), Error> {
         while self.left > 0 && !stop.is_set() {
             let (batch, page) = reader.read(self.lookup(), self.most())?;
-            if let Some(next) = self.next.filter(|_| page.gone_below) {
+            if page.gone_below
+                && let Some(next) = self.next
+            {
                 return Err(self.gone(next, page.from));
             }
             self.print(&batch)?;
@@ -286,14 +301,16 @@ impl<'a> Listing<'a> {
 
 /// Checks that the first page answers the query, and explains why if it does not.
 fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usize) -> Result<(), Error> {
-    let (what, of) = match lookup {
+    let (what, subject) = match lookup {
         Lookup::Participant(id, _) => ("sequence number", format!("participant {id}")),
         _ => ("order number", "the order".to_owned()),
     };
-    if let (true, Some(asked)) = (page.gone_below, from) {
+    if page.gone_below
+        && let Some(asked) = from
+    {
         let from = page.from;
         return Err(Error::no(format!(
-            "--from {asked}: past retention: {of} can be had from {what} {from} on; ask with --from {from}"
+            "--from {asked}: past retention: {subject} can be had from {what} {from} on; ask with --from {from}"
         )));
     }
     if page.gone_below {
@@ -313,7 +330,7 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
         }
         (_, Some(asked)) if asked > page.next => {
             let last = page.next - 1;
-            Err(Error::no(format!("--from {asked}: {of} has come to {what} {last}; the next is {}", page.next)))
+            Err(Error::no(format!("--from {asked}: {subject} has come to {what} {last}; the next is {}", page.next)))
         }
         _ => Ok(()),
     }

@@ -76,6 +76,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let (cluster, config) = Target::of_config(&path, &args.set).cluster_and_config()?;
     let known = args.expected.instance.or_else(|| instance::remembered(config.as_ref()?));
     let (seen, own) = ask_all(&cluster, known);
+
+    // Nothing is stopped unless it is the right cluster, all of it can be stopped, and it has room for its state.
     if let Some((known, running)) = known.zip(own).filter(|(known, own)| known != own) {
         if args.expected.instance.is_some() {
             return Err(instance::differs(known, running));
@@ -87,7 +89,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::unreachable(format!("nothing was stopped: {why}")));
     }
     let mut fate = Fate::of(&seen, own);
-    if let Some(why) = no_room(&seen).filter(|_| fate == Fate::NoRoom) {
+    if fate == Fate::NoRoom
+        && let Some(why) = no_room(&seen)
+    {
         return Err(Error::no(format!(
             "nothing was stopped, since the order could be lost: {why}. To stop all the same, send each server SIGTERM twice"
         )));
@@ -95,29 +99,37 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     for warning in warnings(fate, &seen, own).into_iter().chain(advice_at_stop(&seen)) {
         out::note(format_args!("ordain: {warning}"));
     }
+
+    // The processes are noted first, while they still run.
     let processes = config.as_ref().map(local_processes).unwrap_or_default();
     let outcomes = stop_only(&cluster, |server| is_own(&seen[server.index()], own));
     let outcomes = outcomes.map_err(|cause| Error::io("socket", &cause))?;
-    let until = clock::monotonic().plus(END_MAX);
     let mut left = Vec::new();
+    let until = clock::monotonic().plus(END_MAX);
     for (id, address) in (1_u8..).zip(&cluster.servers) {
         let server = &seen[usize::from(id) - 1];
         let outcome = &outcomes[usize::from(id) - 1];
-        match outcome {
-            Outcome::Stopped if processes.get(&id).is_some_and(|process| !ends_by(process, until)) => {
-                left.push(format!("server {id} ({address}) is still writing its state"));
+        let process = processes.get(&id);
+        let is_own = is_own(server, own);
+        let unfinished = |what: &str| Some(format!("server {id} ({address}) {what}"));
+        let problem = match outcome {
+            Outcome::Stopped => {
+                let has_ended = process.is_none_or(|process| ends_by(process, until));
+                if has_ended { None } else { unfinished("is still writing its state") }
             }
-            Outcome::Stopped => out::line(format_args!("server {id} has stopped"))?,
-            Outcome::StillThere => left.push(format!("server {id} ({address}) is still draining")),
-            Outcome::Silent
-                if is_own(server, own) && processes.get(&id).is_some_and(|it| it.life() != Life::Running) =>
-            {
-                out::line(format_args!("server {id} has stopped"))?;
-            }
-            Outcome::Silent if is_own(server, own) => left.push(format!("server {id} ({address}) no longer answers")),
-            Outcome::Silent => left.push(passed_over(id, server, address)),
+            Outcome::StillThere => unfinished("is still draining"),
+            Outcome::Silent if !is_own => Some(passed_over(id, server, address)),
+            // No answer has come, but this host sees that the process has ended.
+            Outcome::Silent if process.is_some_and(|process| process.life() != Life::Running) => None,
+            Outcome::Silent => unfinished("no longer answers"),
+        };
+        match problem {
+            Some(problem) => left.push(problem),
+            None => out::line(format_args!("server {id} has stopped"))?,
         }
     }
+
+    // Only the stats files of this host show whether a state was saved.
     let has_failed = |id: &u8| {
         let server = &seen[usize::from(*id) - 1];
         holds_order(server, own) && config.as_ref().is_some_and(|config| has_ended_unsaved(config, *id, &processes[id]))
@@ -223,8 +235,9 @@ const fn when_to_begin_anew(fate: Fate) -> &'static str {
 
 /// The running processes of this host's servers, by id.
 fn local_processes(config: &Config) -> BTreeMap<u8, Process> {
-    let of = |server: &Server| Some((server.id.id(), Snapshot::read(&config.stats_path(server.id)).ok()?.process));
-    config.servers().iter().filter_map(of).filter(|(_, process)| process.life() == Life::Running).collect()
+    let with_process =
+        |server: &Server| Some((server.id.id(), Snapshot::read(&config.stats_path(server.id)).ok()?.process));
+    config.servers().iter().filter_map(with_process).filter(|(_, process)| process.life() == Life::Running).collect()
 }
 
 /// Whether a server of this host has ended, and its stats file does not show its state on disk.

@@ -151,7 +151,9 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
         out::line(as_json(&profile, applied.as_ref(), &found))?;
     } else {
         let good = found.iter().filter(|finding| finding.verdict == Verdict::Good).count();
-        found.iter().map(words).filter(|words| !words.is_empty()).try_for_each(|words| out::text(words + "\n"))?;
+        for text in found.iter().map(words).filter(|text| !text.is_empty()) {
+            out::text(text + "\n")?;
+        }
         let cannot = found.len() - good - short;
         out::line(format_args!(
             "profile {}: {good} as wanted, {short} to fix, {cannot} that this host cannot have",
@@ -262,9 +264,8 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
     let mut tally = Tally::default();
     for stage in STAGES.into_iter().filter(|stage| wanted.contains(*stage)) {
         // Check again for each stage: a device whose rings were changed may have other interrupts.
-        for Finding { subject, is, want, verdict, .. } in
-            look(host, profile)?.iter().filter(|found| found.stage == stage)
-        {
+        let findings = look(host, profile)?;
+        for Finding { subject, is, want, verdict, .. } in findings.iter().filter(|found| found.stage == stage) {
             match verdict {
                 Verdict::Short(knob, value) => match record.change(host, stage, knob, value)? {
                     Ok(()) => {
@@ -299,8 +300,9 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
         out::line("nothing to undo: no profile is applied")?;
         return Ok(ExitCode::SUCCESS);
     };
-    let all = record.clone();
-    let (mut lines, mut refused) = (Vec::new(), 0);
+    let reverts_boot = stages.has("boot") && record.changes.iter().any(|change| change.stage == "boot");
+    let mut lines = Vec::new();
+    let mut refused = 0;
     record.revert(
         host,
         |stage| stages.has(stage),
@@ -315,6 +317,9 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
             let stage = &change.stage;
             let was =
                 change.before.as_deref().map_or("absent", |text| if text.contains('\n') { "as before" } else { text });
+            if matches!(undone, Undone::Refused(_)) {
+                refused += 1;
+            }
             lines.push(match undone {
                 Undone::Restored => format!("{stage}: {subject} is {was} again"),
                 Undone::Foreign(now) => {
@@ -323,14 +328,15 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
                     format!("{stage}: {subject} is {now}, which somebody else has set since: left so; it was {was}")
                 }
                 Undone::Refused(cause) => {
-                    refused += 1;
                     format!("{stage}: {subject}: refused: {cause}; it was {was}")
                 }
             });
         },
     )?;
-    lines.iter().try_for_each(out::line)?;
-    if all.changes.iter().any(|change| change.stage == "boot" && stages.has("boot")) {
+    for line in lines {
+        out::line(line)?;
+    }
+    if reverts_boot {
         out::note("Run update-grub, so that the next boot goes without the parameters.");
     }
     Ok(if refused == 0 { Status::Done } else { Status::No }.into())
@@ -338,14 +344,21 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
 
 /// Does `work`, then has systemd and irqbalance reload the drop-ins that it changed.
 fn reloading(host: &Host, work: impl FnOnce() -> Result<ExitCode, Error>) -> Result<ExitCode, Error> {
-    let drop_ins =
-        || [DROP_IN, IRQBALANCE, RIGHTS_DROP_IN].map(|path| host.get(&Knob::File(path.to_owned())).ok().flatten());
-    let (before, done, after) = (drop_ins(), work(), drop_ins());
-    if before != after && sd_notify::booted().unwrap_or(false) {
+    let read = |path: &str| host.get(&Knob::File(path.to_owned())).ok().flatten();
+    let read_own = || [DROP_IN, RIGHTS_DROP_IN].map(read);
+    let own_before = read_own();
+    let irqbalance_before = read(IRQBALANCE);
+    let done = work();
+    let has_irqbalance_changed = read(IRQBALANCE) != irqbalance_before;
+    let has_any_changed = has_irqbalance_changed || read_own() != own_before;
+    if has_any_changed && sd_notify::booted().unwrap_or(false) {
         systemctl("daemon-reload");
-        // At a boot, waiting for another unit could block this one.
-        if before[1] != after[1] && systemctl("try-restart --no-block irqbalance.service") {
-            out::note("irqbalance is restarted, if it runs.");
+        if has_irqbalance_changed {
+            // At a boot, waiting for another unit could block this one.
+            let is_restarted = systemctl("try-restart --no-block irqbalance.service");
+            if is_restarted {
+                out::note("irqbalance is restarted, if it runs.");
+            }
         }
     }
     done

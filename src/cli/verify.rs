@@ -65,9 +65,9 @@ pub struct Args {
 /// # Errors
 /// If a trace cannot be read, or writing to stdout fails.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
-    let whole: Vec<PathBuf> = args.traces.iter().filter_map(|path| path.canonicalize().ok()).collect();
-    if let Some(at) = (1..whole.len()).find(|at| whole[..*at].contains(&whole[*at])) {
-        let path = whole[at].display();
+    let paths: Vec<PathBuf> = args.traces.iter().filter_map(|path| path.canonicalize().ok()).collect();
+    if let Some(at) = (1..paths.len()).find(|at| paths[..*at].contains(&paths[*at])) {
+        let path = paths[at].display();
         return Err(Error::usage(format!("{path}: given twice; each trace counts once")));
     }
     let mut traces = Vec::new();
@@ -82,10 +82,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         _ => Others::Unknown,
     };
     let report = check_among(&traces, &args.records, options, others)?;
-    report
-        .cut
-        .iter()
-        .for_each(|trace| out::note(format_args!("ordain: {trace}: the last line is cut short, and left out")));
+    for trace in &report.cut {
+        out::note(format_args!("ordain: {trace}: the last line is cut short, and left out"));
+    }
     if args.json {
         out::line(json(&report, others))?;
     } else {
@@ -172,7 +171,7 @@ fn text_among(report: &Report, others: Others) -> String {
         );
     }
     text += &limits(report, others);
-    let is_shown = |kind: Kind| !follows(report, others, kind);
+    let is_shown = |kind: Kind| !is_due_to_missing_trace(report, others, kind);
     for contradiction in report.contradictions.iter().filter(|contradiction| is_shown(contradiction.kind)) {
         text += &format!("{}: {}\n", word(contradiction.kind), contradiction.what);
         for line in &contradiction.lines {
@@ -250,7 +249,7 @@ fn several_orders(report: &Report) -> String {
 
 /// Whether a missing trace explains the contradictions of this kind, which are then not shown. Where findings were
 /// set aside as unchecked, none that is left has that cause.
-fn follows(report: &Report, others: Others, kind: Kind) -> bool {
+fn is_due_to_missing_trace(report: &Report, others: Others, kind: Kind) -> bool {
     let is_hole = [Kind::NumberHole, Kind::SequenceHole, Kind::HistoryUnknown].contains(&kind);
     is_hole && report.seems_incomplete && report.unchecked.is_empty() && others != Others::None
 }
@@ -262,7 +261,9 @@ fn verdict(report: &Report, others: Others) -> String {
             false => "order not verified in full: all that could be checked holds\n".to_owned(),
         };
     }
-    if report.seems_incomplete && report.contradiction_counts.keys().all(|kind| follows(report, others, *kind)) {
+    if report.seems_incomplete
+        && report.contradiction_counts.keys().all(|kind| is_due_to_missing_trace(report, others, *kind))
+    {
         return "order not verified: what there is of it does not contradict itself\n".to_owned();
     }
     match report.contradictions_total() {

@@ -109,11 +109,17 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         seconds(args.duration)
     ));
     let trace_path = args.trace.clone().unwrap_or_else(|| servers.files.dir().join("trace"));
-    let output = output.map_or_else(|| Output::plan("--trace", &trace_path, Kind::Trace), Ok)?;
+    let output = match output {
+        Some(output) => output,
+        None => Output::plan("--trace", &trace_path, Kind::Trace)?,
+    };
     let (report, crash) = load(args, &mut servers, output, &stop)?;
     let interrupted = stop.is_set();
     let exited_cleanly = servers.end()?;
-    let cost = crash.map(|crash| Ok::<_, Error>(crash.cost(&trace::read(&trace_path)?))).transpose()?;
+    let cost = match crash {
+        Some(crash) => Some(crash.cost(&trace::read(&trace_path)?)),
+        None => None,
+    };
     let traces = [Trace::open(&trace_path)?];
     let checked = check(&traces, Options { from: Some(OrderNo::new(1)), ..Options::default() })?;
     // The run proves nothing if no request was ordered or a server did not exit cleanly.
@@ -141,17 +147,18 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if interrupted {
         out::note("ordain: interrupted: the results are of a part of the run");
     }
-    let crashed = !args.crash || cost.is_some_and(|cost| cost.is_over());
-    if !crashed && !interrupted {
+    let has_recovered = !args.crash || cost.is_some_and(|cost| cost.is_over());
+    if !has_recovered && !interrupted {
         out::note("ordain: the killed server did not catch up in time");
     }
-    Ok(if verified && crashed && !interrupted { Status::Done } else { Status::No }.into())
+    Ok(if verified && has_recovered && !interrupted { Status::Done } else { Status::No }.into())
 }
 
 /// What the check of a verified run has found.
 fn proof(checked: &Checked, report: &Report) -> String {
     let Checked { ordered, order_first, order_last, participants, history_entries, .. } = checked;
-    let (measured, warmup) = (report.ordered, ordered.saturating_sub(report.ordered));
+    let measured = report.ordered;
+    let warmup = ordered.saturating_sub(report.ordered);
     let missing = match checked.holes {
         0 => "none missing".to_owned(),
         holes => format!("{holes} to requests that got no answer"),

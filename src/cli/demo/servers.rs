@@ -92,7 +92,8 @@ impl Servers {
     pub(super) fn end(&mut self) -> Result<bool, Error> {
         let servers = &mut self.processes;
         // If one is down, the others keep running to preserve the order, until they get a second signal.
-        if !servers.terminate_all(SECOND_SIGNAL_AFTER) {
+        let have_ended = servers.terminate_all(SECOND_SIGNAL_AFTER);
+        if !have_ended {
             servers.terminate_all(START_STOP_TIMEOUT);
         }
         if let Some(id) = servers.running().first() {
@@ -104,7 +105,10 @@ impl Servers {
             clean = false;
             out::note(format_args!("ordain: server {id} ended with {status}; its log ends:"));
             let log = servers.log(id);
-            log.lines().skip(log.lines().count().saturating_sub(10)).for_each(out::note);
+            let skipped = log.lines().count().saturating_sub(10);
+            for line in log.lines().skip(skipped) {
+                out::note(line);
+            }
         }
         Ok(clean)
     }

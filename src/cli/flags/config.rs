@@ -60,8 +60,8 @@ pub(crate) fn no_text(path: &Path) -> Option<Error> {
     let mut bytes = Vec::new();
     File::open(path).ok()?.take(BYTES_LOOKED_AT).read_to_end(&mut bytes).ok()?;
     // Accept a character that is cut off at the end: its error has no length.
-    let is_text = std::str::from_utf8(&bytes).map_or_else(|error| error.error_len().is_none(), |_| true);
-    let is_text = is_text || ordain_keys::decode(&bytes).is_some();
+    let is_utf8 = std::str::from_utf8(&bytes).err().is_none_or(|error| error.error_len().is_none());
+    let is_text = is_utf8 || ordain_keys::decode(&bytes).is_some();
     (!is_text).then(|| say("it is not text (UTF-8 or UTF-16); give a configuration such as `ordain init DIR` writes"))
 }
 

@@ -29,10 +29,17 @@ pub(crate) struct Expected {
 /// The error for `--instance` if that names the parent, and this key may read the servers' status.
 fn restored(cluster: &Cluster, given: Instance, running: Instance) -> Option<Error> {
     let (seen, _) = ask_all(cluster, Some(running));
-    let cut = of_order(seen.iter().find(|server| of_order(server, "parent") == Some(given.get()))?, "parent_cut")?;
+    let successor = seen.iter().find(|server| of_order(server, "parent") == Some(given.get()))?;
+    let cut = of_order(successor, "parent_cut")?;
     Some(Error::no(format!(
         "--instance {given}: the cluster was restored, and instance {running} continues it after number {cut}"
     )))
+}
+
+/// The known instance if any server names it, or else the majority's.
+fn choose(votes: &InstanceVotes, known: Option<Instance>) -> Option<Instance> {
+    let is_named = votes.heard().any(|(_, named)| Some(named) == known);
+    if is_named { known } else { votes.majority() }
 }
 
 impl Expected {
@@ -43,20 +50,25 @@ impl Expected {
         server: Option<ServerId>,
         timeout: Span,
     ) -> Result<Reader, Error> {
-        let (mut reader, cluster) = (Reader::open_with(connector, server, timeout)?, connector.cluster());
+        let mut reader = Reader::open_with(connector, server, timeout)?;
+        let cluster = connector.cluster();
         let mut votes = InstanceVotes::new(cluster.servers.len());
-        let own = |votes: &InstanceVotes, known: Option<Instance>| {
-            known.filter(|known| votes.heard().any(|(_, named)| named == *known)).or(votes.majority())
+        let first_wait = MAJORITY_WAIT.min(timeout);
+        let is_found = |votes: &InstanceVotes| match self.instance {
+            // The given instance may have one server left, which answers after a majority of another.
+            Some(given) => choose(votes, Some(given)) == Some(given),
+            None => votes.majority().is_some(),
         };
-        let first = MAJORITY_WAIT.min(timeout);
-        // The given instance may have one server left, which answers after a majority of another.
-        let is_found = |votes: &InstanceVotes| {
-            own(votes, self.instance).is_some_and(|own| self.instance.is_none_or(|given| given == own))
+        reader.ask_all(&mut votes, first_wait, is_found)?;
+
+        // What this host remembers counts only if no majority has answered by now.
+        let known = match self.instance {
+            None if votes.majority().is_none() => config.and_then(remembered),
+            given => given,
         };
-        reader.ask_all(&mut votes, first, is_found)?;
-        let known = self.instance.or_else(|| config.filter(|_| votes.majority().is_none()).and_then(remembered));
-        reader.ask_all(&mut votes, Span::new(timeout.get() - first.get()), |votes| own(votes, known).is_some())?;
-        let Some(own) = own(&votes, known) else {
+        let time_left = Span::new(timeout.get() - first_wait.get());
+        reader.ask_all(&mut votes, time_left, |votes| choose(votes, known).is_some())?;
+        let Some(own) = choose(&votes, known) else {
             let said = cluster.heard(&[None; SERVERS_MAX], &votes, Instance::NONE);
             return Err(match votes.heard().next() {
                 _ if said.lacks_majority() => Error::unreachable(said.to_string()),
@@ -67,14 +79,18 @@ impl Expected {
         if let Some(given) = self.instance.filter(|given| *given != own) {
             return Err(restored(cluster, given, own).unwrap_or_else(|| differs(given, own)));
         }
-        let wait = if server.is_some() { first } else { REST_WAIT };
+
+        // Hear the other servers too, to find those of another instance.
+        let wait = if server.is_some() { first_wait } else { REST_WAIT };
         let is_enough = |votes: &InstanceVotes| server.map_or(votes.is_complete(), |server| votes.has_heard(server));
         reader.ask_all(&mut votes, wait, is_enough)?;
         if let Some((server, named)) = votes.other_instances(own).find(|(other, _)| Some(*other) == server) {
             return Err(Error::unreachable(foreign(server, named)));
         }
         warn(votes.other_instances(own));
-        compare(config.filter(|_| self.instance.is_none()), own);
+        if self.instance.is_none() {
+            compare(config, own);
+        }
         Ok(reader.with_instance(own))
     }
 }

@@ -49,7 +49,9 @@ pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Disp
 
 /// Warns of each foreign server.
 pub(crate) fn warn(servers: impl Iterator<Item = (ServerId, Instance)>) {
-    servers.for_each(|(server, named)| out::note(format_args!("ordain: warning: {}", foreign(server, named))));
+    for (server, named) in servers {
+        out::note(format_args!("ordain: warning: {}", foreign(server, named)));
+    }
 }
 
 /// The instance that the servers of this host last belonged to, if they agree.

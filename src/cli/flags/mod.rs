@@ -108,7 +108,7 @@ impl Target {
     /// The same for a command that follows the servers' names.
     pub(super) fn connector(&self) -> Result<(Connector, Option<Config>), Error> {
         let has_config = self.config.is_some() || self.servers.is_empty();
-        let config = has_config.then(|| load(&locate(self.config.as_deref())?, &self.set)).transpose()?;
+        let config = if has_config { Some(load(&locate(self.config.as_deref())?, &self.set)?) } else { None };
         let identity = match (&self.key, &config) {
             (Some(path), _) => Identity::read(path)?,
             (None, Some(config)) => Identity::derive(&config.cluster_key()?, LOCAL)?,
@@ -149,8 +149,9 @@ pub fn words(list: &[String]) -> impl Iterator<Item = &str> {
 
 /// A host and its port, `HOST:PORT` or `HOST` with the port that `ordain init` gives to clients.
 fn host_and_port(text: &str) -> Result<(String, u16), Error> {
-    let has_port = text.rsplit_once(':').is_some_and(|(host, _)| host.ends_with(']') || !host.contains(':'));
-    let (host, port) = match text.rsplit_once(':').filter(|_| has_port) {
+    // An IPv6 address has colons of its own, so a port can follow it only in brackets.
+    let with_port = text.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':'));
+    let (host, port) = match with_port {
         Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0)),
         None => (text, Some(template::BASE_PORT + 1)),
     };
@@ -171,7 +172,7 @@ fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String)
     };
     let mut servers = Vec::with_capacity(found.len());
     for (at, address) in found.into_iter().enumerate() {
-        servers.push(match (address, nobody) {
+        let address = match (address, nobody) {
             (Ok(address), _) => address,
             (Err(cause), Some(nobody)) => {
                 out::note(format_args!("ordain: {}; the others are asked", message(at, &cause)));
@@ -180,7 +181,8 @@ fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String)
             (Err(cause), None) => {
                 return Err(Error::usage(format!("{}: write addresses, or fix name resolution", message(at, &cause))));
             }
-        });
+        };
+        servers.push(address);
     }
     Ok(servers)
 }
@@ -284,7 +286,8 @@ pub fn ids(text: &str, allowed: &RangeInclusive<u32>, most: usize) -> Result<Ids
         found.extend(low..=high);
     }
     if found.is_empty() {
-        let (low, high) = (allowed.start(), allowed.end());
+        let low = allowed.start();
+        let high = allowed.end();
         return Err(format!(
             "no id is given; each is a whole number from {low} to {high}, several such as 1,2,3 or 1-3"
         ));

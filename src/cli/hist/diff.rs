@@ -54,12 +54,16 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         }
         _ => (&args.before[..], &args.after[..]),
     };
-    let whole: Vec<PathBuf> = before.iter().chain(after).filter_map(|path| path.canonicalize().ok()).collect();
-    if let Some(at) = (1..whole.len()).find(|at| whole[*at].is_file() && whole[..*at].contains(&whole[*at])) {
-        return Err(Error::usage(format!("{}: given twice; each run counts once", whole[at].display())));
+    let paths: Vec<PathBuf> = before.iter().chain(after).filter_map(|path| path.canonicalize().ok()).collect();
+    for (index, path) in paths.iter().enumerate() {
+        if path.is_file() && paths[..index].contains(path) {
+            return Err(Error::usage(format!("{}: given twice; each run counts once", path.display())));
+        }
     }
-    let logs = chosen(args.part.choose(before.iter().chain(after), own_zeros)?.0)?;
-    let measures = compare::measures(&logs[..before.len()], &logs[before.len()..]);
+    let (sources, _) = args.part.choose(before.iter().chain(after), own_zeros)?;
+    let logs = chosen(sources)?;
+    let (logs_before, logs_after) = logs.split_at(before.len());
+    let measures = compare::measures(logs_before, logs_after);
     if measures.is_empty() {
         return Err(Error::usage("nothing to compare: no kind of latency is in all of these logs at least 40 times"));
     }
@@ -113,8 +117,9 @@ fn json(measures: &[Measure], verdict: Verdict) -> String {
 }
 
 fn table(measures: &[Measure], verdict: Verdict) -> String {
-    let runs = measures.first().map_or((0, 0), |measure| (measure.before.len(), measure.after.len()));
-    let has_noise = runs.0 + runs.1 > 2;
+    let runs_before = measures.first().map_or(0, |measure| measure.before.len());
+    let runs_after = measures.first().map_or(0, |measure| measure.after.len());
+    let has_noise = runs_before + runs_after > 2;
     let mut text = format!("{:<20} {:>12} {:>12} {:>10} {:>10}\n", "us", "before", "after", "change", "noise");
     for measure in measures {
         let name = name(measure);
@@ -126,19 +131,18 @@ fn table(measures: &[Measure], verdict: Verdict) -> String {
             change(measure)
         );
     }
-    let chance = |chance: f64| format!("equal sides differ as much {:.2} times in 100", 100.0 * chance);
+    let difference = |word: &str, measure: &Measure, chance: f64| {
+        let odds = format!("equal sides differ as much {:.2} times in 100", 100.0 * chance);
+        format!("{word}: {} by {} ({odds})\n", name(measure), change(measure))
+    };
     text + &match verdict {
-        Verdict::Slower { measure, chance: of } => {
-            format!("slower: {} by {} ({})\n", name(&measures[measure]), change(&measures[measure]), chance(of))
-        }
-        Verdict::Faster { measure, chance: of } => {
-            format!("faster: {} by {} ({})\n", name(&measures[measure]), change(&measures[measure]), chance(of))
-        }
+        Verdict::Slower { measure, chance } => difference("slower", &measures[measure], chance),
+        Verdict::Faster { measure, chance } => difference("faster", &measures[measure], chance),
         Verdict::Same => "no difference beyond the noise between runs\n".to_owned(),
         Verdict::CannotTell => format!(
             "cannot tell: {} and {} runs do not show how much runs differ by themselves; give at least {RUNS_MIN} a side, with \
              --before and --after\n",
-            runs.0, runs.1
+            runs_before, runs_after
         ),
     }
 }

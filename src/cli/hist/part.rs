@@ -69,9 +69,11 @@ fn time(text: &str) -> Result<Time, String> {
     let seconds = seconds.and_then(|seconds| std::time::Duration::try_from_secs_f64(seconds).ok());
     let ns =
         seconds.and_then(|seconds| u64::try_from(seconds.as_nanos()).ok()).or_else(|| span(text).ok().map(Span::get));
-    let counted = ns
-        .map(|ns| if is_dated(Timestamp::new(ns)) { Time::At(Timestamp::new(ns)) } else { Time::After(Span::new(ns)) });
-    counted.or_else(|| Time::of_clock(text)).ok_or_else(|| {
+    if let Some(ns) = ns {
+        let date = Timestamp::new(ns);
+        return Ok(if is_dated(date) { Time::At(date) } else { Time::After(Span::new(ns)) });
+    }
+    Time::of_clock(text).ok_or_else(|| {
         "allowed: a time since the beginning, such as 90s or 2m, or a time in UTC, such as 14:03 or 2026-12-26T14:03:20".into()
     })
 }

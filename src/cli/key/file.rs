@@ -16,8 +16,9 @@ pub(super) fn replace(
     text: &str,
 ) -> io::Result<PathBuf> {
     let path = if path.is_symlink() { fs::canonicalize(path)? } else { path.to_owned() };
-    let (like, new, previous) =
-        (fs::metadata(&path)?, path.with_added_extension("new"), path.with_added_extension("previous"));
+    let original = fs::metadata(&path)?;
+    let new = path.with_added_extension("new");
+    let previous = path.with_added_extension("previous");
     let file = match File::options().write(true).create_new(true).mode(0o600).open(&new) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             return Err(io::Error::other(format!(
@@ -32,22 +33,26 @@ pub(super) fn replace(
         if !is_unchanged(&path)? {
             return Err(io::Error::other("another command has changed it meanwhile; run this one again"));
         }
-        fill(&file, text.as_bytes(), &like)?;
+        fill(&file, text.as_bytes(), &original)?;
         let copy = tempfile::Builder::new().prefix(".ordain-").tempfile_in(dir)?;
-        fill(copy.as_file(), &fs::read(&path)?, &like)?;
+        fill(copy.as_file(), &fs::read(&path)?, &original)?;
         let unkept = |cause: io::Error| io::Error::new(cause.kind(), format!("{}: {cause}", previous.display()));
         copy.persist(&previous).map_err(|failed| unkept(failed.error))?;
         fs::rename(&new, &path)
     };
-    write().inspect_err(|_| drop(fs::remove_file(&new)))?;
+    if let Err(error) = write() {
+        // A leftover would keep the next command out.
+        let _ = fs::remove_file(&new);
+        return Err(error);
+    }
     File::open(dir)?.sync_all()?;
     Ok(previous)
 }
 
-fn fill(mut file: &File, bytes: &[u8], like: &Metadata) -> io::Result<()> {
+fn fill(mut file: &File, bytes: &[u8], original: &Metadata) -> io::Result<()> {
     // The group matters only for a key of root's, so it may differ where this user cannot choose it.
-    fchown(file, Some(like.uid()), Some(like.gid())).or_else(|_| fchown(file, Some(like.uid()), None))?;
-    file.set_permissions(like.permissions())?;
+    fchown(file, Some(original.uid()), Some(original.gid())).or_else(|_| fchown(file, Some(original.uid()), None))?;
+    file.set_permissions(original.permissions())?;
     file.write_all(bytes)?;
     file.sync_all()
 }

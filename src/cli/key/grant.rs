@@ -38,18 +38,22 @@ pub(crate) struct Grants {
 fn ids(text: &str) -> Result<String, String> {
     let one = |item: &str| {
         let ids = item.trim().to_lowercase().replace('-', "..");
-        let wrong =
-            || format!("`{item}`: write ids up to {} and rising ranges, like 7,8,100-199, or all, or none", u32::MAX);
-        (typed::is(text, "none") || acl::range(&ids).is_ok()).then_some(ids).ok_or_else(wrong)
+        if typed::is(text, "none") || acl::range(&ids).is_ok() {
+            return Ok(ids);
+        }
+        Err(format!("`{item}`: write ids up to {} and rising ranges, like 7,8,100-199, or all, or none", u32::MAX))
     };
-    Ok(typed::list(text).flat_map(|item| item.split('+')).map(one).collect::<Result<Vec<_>, _>>()?.join("+"))
+    let items = typed::list(text).flat_map(|item| item.split('+'));
+    let ranges = items.map(one).collect::<Result<Vec<_>, _>>()?;
+    Ok(ranges.join("+"))
 }
 
 /// What in the lists of rights is probably not meant: a misspelt name, or a list that was left out beside the others.
 pub(crate) fn doubts(config: &Config) -> Vec<String> {
-    let (known, rows) = (principals::read(config), Right::rows(config).map(|(_, row)| row).collect::<Vec<_>>());
+    let known = principals::read(config);
+    let rows = Right::rows(config).map(|(_, row)| row).collect::<Vec<_>>();
     let is_unknown = |name: &&str| !known.is_empty() && !known.split_whitespace().chain([LOCAL]).any(|it| it == *name);
-    // Files from before these two lists leave out whichever they like.
+    // A file that sets neither `act` nor `admin` may be of a release without them, and may leave out any list.
     let is_closed = rows[Right::Act as usize..].iter().any(|row| row.origin != Origin::Default);
     let mut doubts = Vec::new();
     for Row { key, value, origin, .. } in &rows {
@@ -72,36 +76,42 @@ pub(crate) struct Edit {
 impl Grants {
     /// Works out the change, and writes nothing.
     pub(crate) fn plan(&self, config: &Config, name: &str) -> Result<Edit, Error> {
-        let (path, given) = (config.path(), [&self.write, &self.read, &self.act, &self.admin].map(Option::as_deref));
-        let (is_given, is_fixed) = (given.iter().any(Option::is_some), name == LOCAL || name.starts_with(MONITOR));
+        let path = config.path();
+        let given = [&self.write, &self.read, &self.act, &self.admin].map(Option::as_deref);
+        let is_given = given.iter().any(Option::is_some);
+        let is_fixed = name == LOCAL || name.starts_with(MONITOR);
         if is_given && is_fixed {
             return Err(Error::usage(format!("the rights of {name} are fixed; choose another name")));
         }
         let before = Config::text(path)?;
-        let (mut after, mut warnings) = (before.clone(), Vec::new());
+        let mut after = before.clone();
+        let mut warnings = Vec::new();
         let in_file = Config::parse(path, &before, &[])?;
         for (((right, row), (_, in_force)), ids) in Right::rows(&in_file).zip(Right::rows(config)).zip(given) {
-            let (key, list) = (row.key, row.value.as_str());
+            let key = row.key;
+            let list = row.value.as_str();
             let unfit = |why: &str| Error::usage(format!("{}: no key was made: {key} {why}", path.display()));
             let own = ids.filter(|ids| *ids != "none").map(|ids| format!("{name}={ids}"));
             if ids.is_some() && matches!(in_force.origin, Origin::Set | Origin::Variable(_)) {
                 return Err(unfit(&format!("is set outside the file, by {}; give the right there", in_force.origin)));
             }
             if list == "all" || list == INHERIT {
+                // Changing such a list would take rights from others, so it must already cover what is wanted.
                 let rights = Rights::new(Config::parse(path, &after, &[])?.settings());
                 let wanted = own.and_then(|own| Allowed::parse(&own));
                 if ids.is_some() && !wanted.is_some_and(|wanted| rights.to(right).covers(&wanted)) {
                     return Err(unfit(&format!("is `{list}`; first set it to `none`, or to those who need it")));
                 }
-                if right == Right::Act && list == INHERIT && ids.is_some() {
-                    let fix = format!(
-                        "add the section [act] with the line: allowed = \"{name}={}\"",
-                        ids.unwrap_or_default()
-                    );
+                if right == Right::Act
+                    && list == INHERIT
+                    && let Some(ids) = ids
+                {
+                    let fix = format!("add the section [act] with the line: allowed = \"{name}={ids}\"");
                     warnings.push(format!("{name} can give no outcomes until {key} names all who need it; {fix}"));
                 }
-                warnings
-                    .extend(is_given.then(|| format!("{key} is `{list}`, so {name} may have more than you gave it")));
+                if is_given {
+                    warnings.push(format!("{key} is `{list}`, so {name} may have more than you gave it"));
+                }
             } else if ids.is_some() {
                 let replaced = |entry: &&str| acl::name_in(entry) == Some(name) && Some(*entry) != own.as_deref();
                 warnings.extend(acl::entries(list).filter(replaced).map(|entry| format!("{key} loses `{entry}`")));
@@ -111,8 +121,9 @@ impl Grants {
                     .ok_or_else(|| unfit("is not written under its section; move it there"))?;
             }
         }
-        let has = |list: &str| list == "all" || acl::entries(list).any(|entry| acl::name_in(entry) == Some(name));
-        if !is_fixed && !Right::rows(&Config::parse(path, &after, &[])?).any(|(_, row)| has(&row.value)) {
+        let includes_name =
+            |list: &str| list == "all" || acl::entries(list).any(|entry| acl::name_in(entry) == Some(name));
+        if !is_fixed && !Right::rows(&Config::parse(path, &after, &[])?).any(|(_, row)| includes_name(&row.value)) {
             warnings.push(format!("{name} has no rights: make its key with --write, --read, --act or --admin"));
         }
         Ok(Edit { before, after, warnings })
@@ -123,11 +134,14 @@ impl Edit {
     /// Writes the configuration, and reloads the servers of this host.
     pub(crate) fn apply(&self, config: &Config) -> Result<(), Error> {
         let path = config.path();
-        self.warnings.iter().for_each(|text| out::note(format_args!("ordain: warning: {}: {text}", path.display())));
+        for text in &self.warnings {
+            out::note(format_args!("ordain: warning: {}: {text}", path.display()));
+        }
         if self.before == self.after {
             return Ok(());
         }
-        file::replace(path, |path: &Path| Ok(Config::text(path).is_ok_and(|text| text == self.before)), &self.after)
+        let is_unchanged = |path: &Path| Ok(Config::text(path).is_ok_and(|text| text == self.before));
+        file::replace(path, is_unchanged, &self.after)
             .map_err(|cause| Error::io(format!("no key was made: {}", path.display()), &cause))?;
         let reload = || {
             let running = reload::of_this_host(config, &Source::quietly(path, &[])?.collect().servers);

@@ -133,14 +133,16 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if config.settings().cluster.auth == Auth::None && !matches!(args.step, Step::Reload { .. }) {
         return Err(Error::usage(format!("{}: auth = \"none\": this cluster has no keys", config.path().display())));
     }
-    let (path, before) = (config.key_path(), config.keyring()?);
+    let path = config.key_path();
+    let before = config.keyring()?;
     let source = || Source::cluster(config.path(), &which.set);
     let witness = |is_piped| if is_piped { Ok(Witness::Piped(&config)) } else { source().map(Witness::Servers) };
     let in_turn =
         |after: Result<Keyring, StepError>| after.map_err(|error| Error::usage(format!("{}: {error}", path.display())));
     let (after, done, then) = match &args.step {
         Step::Add(_) => {
-            (in_turn(before.clone().add_key(generate()?))?, "added a new key".to_owned(), "run `ordain key switch`")
+            let after = in_turn(before.clone().add_key(generate()?))?;
+            (after, "added a new key".to_owned(), "run `ordain key switch`")
         }
         Step::Switch { force, stdin, .. } => {
             let after = in_turn(before.clone().switch())?;
@@ -158,6 +160,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             (after, "removed the old key".to_owned(), "remove the old keys from the participants")
         }
         Step::Revoke { name, force, .. } => {
+            // A name that cannot be revoked at all is reported before any server is asked about it.
             in_turn(before.clone().revoke(name))?;
             let name = if *force { name.clone() } else { known(name, &config, &before, source)? };
             let then = "give it a new key with `ordain keygen`, if it needs one";
@@ -165,16 +168,18 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         }
         Step::Reload { pid, force, .. } => {
             let servers = match pid {
-                Some(pid) => vec![(format!("process {pid}"), Some(*pid))],
+                Some(pid) => vec![reload::LocalServer { name: format!("process {pid}"), pid: Some(*pid) }],
                 None => reload::of_this_host(&config, &source()?.collect().servers)?,
             };
-            return reload::all(&servers, &before, *force).map(|()| ExitCode::SUCCESS);
+            reload::all(&servers, &before, *force)?;
+            return Ok(ExitCode::SUCCESS);
         }
     };
     let is_unchanged = |path: &Path| Ok(Keyring::read(path).map_err(std::io::Error::other)? == before);
     let previous =
         file::replace(&path, is_unchanged, &after.expose()).map_err(|cause| Error::io(path.display(), &cause))?;
-    let (path, previous) = (path.display(), previous.display());
+    let path = path.display();
+    let previous = previous.display();
     out::note(format_args!("{path}: {done}; the file as it was is {previous}. {ROLL_OUT}. Then {then}"));
     Ok(ExitCode::SUCCESS)
 }
@@ -194,17 +199,19 @@ fn known(
         names.extend(flows.flat_map(|flow| flow.shares).map(|share| share.principal));
     }
     let monitor = format!("{MONITOR}{name}");
-    match [name, &monitor].map(|name| names.iter().any(|known| known == name)) {
-        [true, is_both] => {
-            if is_both {
+    let is_principal = names.iter().any(|known| known == name);
+    let is_monitor = names.contains(&monitor);
+    match (is_principal, is_monitor) {
+        (true, _) => {
+            if is_monitor {
                 out::note(format_args!(
                     "ordain: warning: the monitor of this name keeps its key; its full name is {monitor}"
                 ));
             }
             Ok(name.to_owned())
         }
-        [false, true] => Ok(monitor),
-        [false, false] => {
+        (false, true) => Ok(monitor),
+        (false, false) => {
             let bare = names.iter().map(|known| known.strip_prefix(MONITOR).unwrap_or(known));
             let near = nearest(name, bare).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default();
             Err(Error::usage(format!(

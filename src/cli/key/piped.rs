@@ -27,11 +27,12 @@ pub(super) fn read(config: &Config) -> Result<Vec<Report>, Error> {
     io::stdin().take(BYTES_MAX).read_to_end(&mut bytes).map_err(|cause| Error::io("standard input", &cause))?;
     let text = ordain_keys::decode(&bytes).ok_or_else(|| wrong("this is not text"))?;
     let objects: Result<Vec<Value>, _> = serde_json::Deserializer::from_str(&text).into_iter().collect();
-    let (objects, servers) = (objects.map_err(|_| wrong("this is not JSON"))?, config.servers().len());
-    if objects.len() != servers || (1_u64..).zip(&objects).any(|(id, it)| it["id"] != id) {
+    let objects = objects.map_err(|_| wrong("this is not JSON"))?;
+    let servers = config.servers().len();
+    if objects.len() != servers || (1_u64..).zip(&objects).any(|(id, object)| object["id"] != id) {
         return Err(wrong(&format!("it has {} reports, and not those of servers 1 to {servers}", objects.len())));
     }
-    let mut reports: Vec<_> = (1..).zip(&objects).map(|(id, it)| report(id, servers, it)).collect();
+    let mut reports: Vec<_> = (1..).zip(&objects).map(|(id, object)| report(id, servers, object)).collect();
     name_users(&mut reports, config);
     Ok(reports)
 }
@@ -52,10 +53,12 @@ fn keys(object: &Value) -> Option<Keys> {
         let id = KeyId(u64::from_str_radix(object[field].as_str()?, 16).ok()?);
         Some(KeyDigest { id, revocations: 0, terms: std::array::from_fn(|_| 0) })
     };
-    let second =
-        [(KeySlot::Next, "next"), (KeySlot::Old, "old")].into_iter().find_map(|(slot, it)| Some((slot, key(it)?)));
-    let user =
-        |it: &Value| Some(OldUser { id: it["id"].as_str()?.to_owned(), name: None, idle_ms: it["idle_ms"].as_u64()? });
+    let second = [(KeySlot::Next, "next"), (KeySlot::Old, "old")]
+        .into_iter()
+        .find_map(|(slot, field)| Some((slot, key(field)?)));
+    let user = |user: &Value| {
+        Some(OldUser { id: user["id"].as_str()?.to_owned(), name: None, idle_ms: user["idle_ms"].as_u64()? })
+    };
     let old_users = object["old_users"].as_array()?.iter().map(user).collect::<Option<_>>()?;
     Some(Keys { old_users, ..Keys::new(RingDigest { current: key("current")?, second }, object["age_ms"].as_u64()) })
 }

@@ -29,7 +29,8 @@ pub(crate) fn read(config: &Config) -> String {
 
 fn bytes(config: &Config) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let _then_it_is_empty = regular::open(&path(config)).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
+    // A file that cannot be read counts as empty, since it grants nothing.
+    let _ = regular::open(&path(config)).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
     bytes
 }
 

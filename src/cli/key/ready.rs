@@ -26,13 +26,13 @@ pub(super) enum Witness<'a> {
 }
 
 /// Every server must accept the key that they are about to use.
-pub(super) fn to_switch(source: &Witness<'_>, new: KeyId) -> Result<(), Error> {
-    all_servers(source, "accept", |keys| keys.ring.accepts(new)).map(drop)
+pub(super) fn to_switch(witness: &Witness<'_>, new: KeyId) -> Result<(), Error> {
+    all_servers(witness, "accept", |keys| keys.ring.accepts(new)).map(drop)
 }
 
 /// Every server must use the new key, and must have heard no old one for the time `quiet`.
-pub(super) fn to_end(source: &Witness<'_>, new: KeyId, quiet: Span) -> Result<(), Error> {
-    let servers = all_servers(source, "use", |keys| keys.ring.current.id == new)?;
+pub(super) fn to_end(witness: &Witness<'_>, new: KeyId, quiet: Span) -> Result<(), Error> {
+    let servers = all_servers(witness, "use", |keys| keys.ring.current.id == new)?;
     let quiet_ms = quiet.get() / 1_000_000;
     if let Some(users) = old_users(&servers, quiet_ms) {
         return Err(Error::no(format!(
@@ -55,12 +55,14 @@ pub(super) fn to_end(source: &Witness<'_>, new: KeyId, quiet: Span) -> Result<()
     }
 }
 
-fn all_servers(source: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bool) -> Result<Vec<Report>, Error> {
+/// The servers' reports, once the keys of each are ready. `verb` says what a server must do with the new key.
+fn all_servers(witness: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bool) -> Result<Vec<Report>, Error> {
     let until = clock::monotonic().plus(RELOAD_TIMEOUT);
     loop {
-        let (servers, is_asked) = match source {
-            Witness::Servers(source) => (source.collect().servers, true),
-            Witness::Piped(config) => (super::piped::read(config)?, false),
+        let is_asked = matches!(witness, Witness::Servers(_));
+        let servers = match witness {
+            Witness::Servers(source) => source.collect().servers,
+            Witness::Piped(config) => super::piped::read(config)?,
         };
         if is_asked && servers.iter().all(|server| server.told_by.is_none() && server.stranger.is_none()) {
             return Err(Error::unreachable(
@@ -79,10 +81,12 @@ fn all_servers(source: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> boo
             ))),
         });
         match checked {
+            // That server may be in the middle of a reload.
             Err(error) if is_asked && error.status() == Status::No && clock::monotonic() < until => {
                 std::thread::park_timeout(Duration::from_millis(50));
             }
-            checked => return checked.map(|()| servers),
+            Err(error) => return Err(error),
+            Ok(()) => return Ok(servers),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 
 use ordain_keys::keyring::Keyring;
 use ordain_server::config::Config;
-use ordain_server::config::server_list::{Server, addresses};
+use ordain_server::config::server_list::addresses;
 use ordain_server::key_rotation::socket::hand_over;
 use ordain_server::startup::listen_addresses::is_here;
 use ordain_stats::read::Snapshot;
@@ -18,19 +18,29 @@ use crate::status::report::Report;
 pub(super) const ROLL_OUT: &str = "Copy the file to every host that has it, and reload each server: `systemctl reload 'ordain@*'`, or \
                         `ordain key reload`. On Kubernetes, update the secret instead";
 
-/// The name of each server that runs on this host, and its process id if that is known.
-pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<(String, Option<u32>)>, Error> {
+/// A server that runs on this host.
+pub(super) struct LocalServer {
+    /// What messages call it.
+    pub(super) name: String,
+    /// `None` if no stats file names its process.
+    pub(super) pid: Option<u32>,
+}
+
+pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<LocalServer>, Error> {
     let running = config.servers().iter().zip(servers).filter(|(_, report)| report.running == Some(true));
-    let named = |(server, report): (&Server, &Report)| {
+    let mut found = Vec::new();
+    for (server, report) in running {
         // A server whose disk takes no writes was asked. Its stats file may still name its process.
         let file = || Snapshot::read(&config.stats_path(server.id)).ok();
         let is_same = |file: &Snapshot| Some(file.started_ns / 1_000_000) == report.started_unix_ms;
         let pid = report.pid.or_else(|| Some(file().filter(is_same)?.process.pid));
         let is_local =
             pid.is_some() || addresses(std::slice::from_ref(server), |_| 0).into_iter().flatten().any(is_here);
-        is_local.then(|| (format!("server {}", server.id), pid.and_then(|pid| u32::try_from(pid).ok())))
-    };
-    let found: Vec<_> = running.filter_map(named).collect();
+        if is_local {
+            let pid = pid.and_then(|pid| u32::try_from(pid).ok());
+            found.push(LocalServer { name: format!("server {}", server.id), pid });
+        }
+    }
     if found.is_empty() {
         return Err(Error::unreachable(
             "no server of this cluster is found on this host; run this on each server's host, or name the process with --pid",
@@ -40,23 +50,31 @@ pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<(S
 }
 
 /// Reloads all of these servers, and fails if any has not taken the keys.
-pub(super) fn all(servers: &[(String, Option<u32>)], ring: &Keyring, force: bool) -> Result<(), Error> {
-    let mut failed = None;
-    for (name, pid) in servers {
-        let error = match pid.map(|pid| hand_over(pid, ring, force)) {
-            None => Error::unreachable(format!(
-                "{name} runs on this host, but no stats file names its process, so it keeps its keys; reload it with --pid"
-            )),
-            Some(Ok(Ok(text))) => {
-                out::note(format_args!("{name}: {text}"));
-                continue;
+pub(super) fn all(servers: &[LocalServer], ring: &Keyring, force: bool) -> Result<(), Error> {
+    let mut result = Ok(());
+    for server in servers {
+        if let Err(error) = reload(server, ring, force) {
+            // Only the last error is returned, so earlier ones are printed here.
+            if let Err(earlier) = result {
+                out::note(format_args!("ordain: {earlier}"));
             }
-            Some(Ok(Err(why))) => Error::no(format!("{name}: {why}")),
-            Some(Err(cause)) => unanswered(name, &cause),
-        };
-        failed.replace(error).inspect(|earlier| out::note(format_args!("ordain: {earlier}")));
+            result = Err(error);
+        }
     }
-    failed.map_or(Ok(()), Err)
+    result
+}
+
+fn reload(server: &LocalServer, ring: &Keyring, force: bool) -> Result<(), Error> {
+    let name = &server.name;
+    let Some(pid) = server.pid else {
+        return Err(Error::unreachable(format!(
+            "{name} runs on this host, but no stats file names its process, so it keeps its keys; reload it with --pid"
+        )));
+    };
+    let answer = hand_over(pid, ring, force).map_err(|cause| unanswered(name, &cause))?;
+    let text = answer.map_err(|why| Error::no(format!("{name}: {why}")))?;
+    out::note(format_args!("{name}: {text}"));
+    Ok(())
 }
 
 fn unanswered(name: &str, cause: &io::Error) -> Error {

@@ -142,7 +142,10 @@ impl FromStr for Rate {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Range(pub(super) usize, pub(super) usize);
+pub(super) struct Range {
+    pub(super) least: usize,
+    pub(super) most: usize,
+}
 
 impl FromStr for Range {
     type Err = String;
@@ -150,7 +153,7 @@ impl FromStr for Range {
         let (low, high) = text.split_once("..").or_else(|| text.split_once('-')).unwrap_or((text, text));
         let bound = |text: &str| text.parse::<usize>().ok().filter(|n| (1..=PARTICIPANTS_MAX).contains(n));
         match (bound(low), bound(high)) {
-            (Some(low), Some(high)) if low <= high => Ok(Self(low, high)),
+            (Some(least), Some(most)) if least <= most => Ok(Self { least, most }),
             _ => Err(format!("allowed: LO..HI with 1 <= LO <= HI <= {PARTICIPANTS_MAX}, or one number")),
         }
     }
@@ -214,7 +217,8 @@ mod tests {
         assert!(matches!(Rate::from_str("20_000"), Ok(Rate::PerSecond(rate)) if (rate - 20_000.0).abs() < 1e-9));
         assert!(matches!(Rate::from_str("max"), Ok(Rate::Max)) && Rate::from_str("-1").is_err());
         assert!(
-            matches!(Range::from_str("1..64"), Ok(Range(1, 64))) && matches!(Range::from_str("3"), Ok(Range(3, 3)))
+            matches!(Range::from_str("1..64"), Ok(Range { least: 1, most: 64 }))
+                && matches!(Range::from_str("3"), Ok(Range { least: 3, most: 3 }))
         );
         assert!(
             Range::from_str("2..1").is_err() && Range::from_str("1..65").is_err() && Range::from_str("0..1").is_err()

@@ -20,14 +20,23 @@ const GREY: RGBColor = RGBColor(170, 170, 170);
 const RED: RGBColor = RGBColor(213, 94, 0);
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
-/// What a line counts, its name, colour and width. The widths differ so that equal lines both show.
-type Curve = (Count, &'static str, RGBColor, u32);
+/// One line of a panel.
+struct Curve {
+    count: Count,
+    name: &'static str,
+    colour: RGBColor,
+    /// The widths differ so that equal lines both show.
+    width: u32,
+}
 
-const RATE: [Curve; 2] = [(Count::Offered, "offered", GREY, 5), (Count::Ordered, "ordered", RGBColor(0, 114, 178), 2)];
+const RATE: [Curve; 2] = [
+    Curve { count: Count::Offered, name: "offered", colour: GREY, width: 5 },
+    Curve { count: Count::Ordered, name: "ordered", colour: RGBColor(0, 114, 178), width: 2 },
+];
 const LOSS: [Curve; 3] = [
-    (Count::Refused, "refused", RED, 5),
-    (Count::Unanswered, "sent, but unanswered", RGBColor(0, 158, 115), 3),
-    (Count::NeverSent, "timed out, never sent", BLACK, 1),
+    Curve { count: Count::Refused, name: "refused", colour: RED, width: 5 },
+    Curve { count: Count::Unanswered, name: "sent, but unanswered", colour: RGBColor(0, 158, 115), width: 3 },
+    Curve { count: Count::NeverSent, name: "timed out, never sent", colour: BLACK, width: 1 },
 ];
 
 /// The picture of a run against so many servers.
@@ -77,24 +86,28 @@ fn rates(area: &Area<'_>, timeline: &Timeline, title: &str, curves: &[Curve]) ->
     let parts = timeline.rates();
     let most = |what: Count| parts.iter().map(|part| part.per_s[what as usize]).fold(0.0, f64::max);
     let is_drawn = |what| matches!(what, Count::Ordered) || most(what) > 0.0;
-    let curves: Vec<&Curve> = curves.iter().filter(|(what, ..)| is_drawn(*what)).collect();
-    let top = curves.iter().map(|(what, ..)| most(*what)).fold(4.0, f64::max) * 1.1;
+    let curves: Vec<&Curve> = curves.iter().filter(|curve| is_drawn(curve.count)).collect();
+    let top = curves.iter().map(|curve| most(curve.count)).fold(4.0, f64::max) * 1.1;
     let mut chart = builder(area, BELOW).build_cartesian_2d(0.0..end(timeline), 0.0..top)?;
     let mut mesh = chart.configure_mesh();
     mesh.light_line_style(TRANSPARENT).label_style(FONT).x_labels(11).y_labels(5);
     mesh.x_label_formatter(&label).y_label_formatter(&label).draw()?;
-    for (what, _, colour, width) in &curves {
-        let steps =
-            parts.iter().flat_map(|part| [part.from, part.to].map(|at| (seconds(at), part.per_s[*what as usize])));
-        chart.draw_series(LineSeries::new(steps, colour.stroke_width(*width)))?;
+    let mut names = Vec::new();
+    for curve in curves {
+        let style = curve.colour.stroke_width(curve.width);
+        let steps = parts
+            .iter()
+            .flat_map(|part| [part.from, part.to].map(|at| (seconds(at), part.per_s[curve.count as usize])));
+        chart.draw_series(LineSeries::new(steps, style))?;
+        names.push((curve.name, style));
     }
-    let names: Vec<_> = curves.iter().map(|(_, name, colour, width)| (*name, colour.stroke_width(*width))).collect();
     heading(area, &if names.is_empty() { format!("{title}: none") } else { title.to_owned() }, &names)
 }
 
 /// A lane for each server, server 1 on top, with a bar wherever the generator avoided it.
 fn failovers(area: &Area<'_>, timeline: &Timeline, servers: u32) -> Result<(), PlotError> {
-    let (end, top) = (end(timeline), f64::from(servers));
+    let end = end(timeline);
+    let top = f64::from(servers);
     let mut chart = builder(area, 2 * BELOW).build_cartesian_2d(0.0..end, 0.0..top)?;
     let mut mesh = chart.configure_mesh();
     mesh.light_line_style(TRANSPARENT).label_style(FONT).axis_desc_style(FONT).x_labels(11).y_labels(0);
@@ -104,16 +117,21 @@ fn failovers(area: &Area<'_>, timeline: &Timeline, servers: u32) -> Result<(), P
     }
     let mut names = Vec::new();
     let bars = timeline.failovers().map(|failover| {
-        let (from, lane) = (seconds(failover.start), top - f64::from(failover.server.id()));
+        let from = seconds(failover.start);
+        let lane = top - f64::from(failover.server.id());
         // At least a pixel wide.
         let to = from + seconds(failover.length).max(end / 850.0);
         Rectangle::new([(from, lane + 0.2), (to, lane + 0.8)], RED.filled())
     });
     chart.draw_series(bars)?;
-    names.extend(timeline.failovers().next().map(|_| ("other servers were asked", RED.stroke_width(10))));
+    if timeline.failovers().next().is_some() {
+        names.push(("other servers were asked", RED.stroke_width(10)));
+    }
     for (at, _) in timeline.events.iter().filter(|(at, _)| *at <= timeline.end()) {
         chart.draw_series(LineSeries::new([(seconds(*at), 0.0), (seconds(*at), top)], BLACK.stroke_width(2)))?;
     }
-    names.extend(timeline.events.first().map(|_| ("epoch change", BLACK.stroke_width(2))));
+    if !timeline.events.is_empty() {
+        names.push(("epoch change", BLACK.stroke_width(2)));
+    }
     heading(area, if names.is_empty() { "failovers: none" } else { "failovers" }, &names)
 }

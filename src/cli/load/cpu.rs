@@ -66,7 +66,8 @@ fn inode(address: &SocketAddr) -> Option<String> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let local = *fields.get(1)?;
-        (local == exact || local == any).then(|| fields.get(9).map(|inode| (*inode).to_owned()))?
+        let inode = *fields.get(9)?;
+        (local == exact || local == any).then(|| inode.to_owned())
     })
 }
 

@@ -69,13 +69,13 @@ pub(super) fn notes(args: &Args, ids: Ids, config: Option<&Config>) -> Vec<Strin
 
 /// Participants of the average transaction.
 fn parts(args: &Args) -> f64 {
-    float((args.participants.0 + args.participants.1) as u64) / 2.0
+    float((args.participants.least + args.participants.most) as u64) / 2.0
 }
 
 /// A warning if so many requests may fill more than a tenth of the table of participants.
 fn table(args: &Args, requests: f64, config: &Config) -> Option<String> {
-    let (ids, capacity) =
-        (f64::from(args.participant_space).min(requests * parts(args)), config.settings().ledger.participants);
+    let ids = f64::from(args.participant_space).min(requests * parts(args));
+    let capacity = config.settings().ledger.participants;
     (10.0 * ids > float(capacity as u64)).then(|| {
         format!(
             "up to {ids:.0} of the {capacity} participant ids that the servers can hold (ledger.participants) stay taken \

@@ -55,7 +55,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let stop = Interrupt::catch()?;
     let processes = Processes::find(&plan.cluster.servers);
     let test_ids = args.test_ids || config.as_ref().is_some_and(|config| config.settings().load.test_ids);
-    let (targets, ids) = (args.targets(), harm::Ids::of(test_ids, args.participant_space));
+    let targets = args.targets();
+    let ids = harm::Ids::of(test_ids, args.participant_space);
     let mut generator = match connect(args, plan, files, &stop) {
         Ok(generator) => generator,
         Err(error) => {
@@ -77,7 +78,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     generator.send_data(args.data_bytes);
     let first = generator.machine().instance();
     instance::compare(config.as_ref(), first);
-    harm::notes(args, ids, config.as_ref()).iter().for_each(|note| out::note(format_args!("ordain: {note}")));
+    for note in harm::notes(args, ids, config.as_ref()) {
+        out::note(format_args!("ordain: {note}"));
+    }
     let result = match args.rate {
         Rate::PerSecond(rate) => {
             let phase = Phase { rate, warmup: args.warmup, duration: args.duration };
@@ -89,7 +92,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let verdict = Verdict::of(&result, targets, ids, interrupted);
     out::text(if args.json { show::json(&result, &verdict) } else { show::text(&result, &verdict) })?;
     if let Some(config) = &config {
-        changes(config).into_iter().for_each(|(at, text)| generator.files_mut().event(at, &text));
+        for (at, text) in changes(config) {
+            generator.files_mut().event(at, &text);
+        }
     }
     let mut warnings = show::warnings(&result.report);
     let last = generator.machine().instance();
@@ -103,9 +108,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     warnings.extend(verdict.targets_missed.iter().cloned());
     let lost = generator.files().lost();
     warnings.extend(lost.iter().map(|error| format!("{error}: it ends there; the results are of the whole run")));
-    warnings.iter().for_each(|warning| out::note(format_args!("ordain: {warning}")));
+    for warning in &warnings {
+        out::note(format_args!("ordain: {warning}"));
+    }
     if let (Some(page), Some(log), Some(timeline)) = (page, generator.files().kept(), generator.files().timeline()) {
-        let (result, config) = (&result, config.as_ref());
+        let result = &result;
+        let config = config.as_ref();
         let html = report::Page { result, verdict: &verdict, log, timeline, config, warnings: &warnings };
         let html = html.html().map_err(Error::no)?;
         page.whole(|mut file| file.write_all(html.as_bytes()).map_err(|error| page.failed(error)))?;
@@ -116,12 +124,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 
 /// Opens the sessions. No load goes to another instance than the one given.
 fn connect(args: &Args, plan: Plan, files: Files, stop: &Interrupt) -> Result<Generator, Error> {
-    let (given, timeout) = (args.expected.instance, args.timeout.max(Span::secs(1)));
+    let given = args.expected.instance;
+    let timeout = args.timeout.max(Span::secs(1));
     let client = if args.in_order { Machine::in_order } else { Machine::new };
+    let is_stopped = || stop.is_set();
     let generator =
-        Generator::connect_with(client, (given.unwrap_or_default(), args.path), plan, files, timeout, &|| {
-            stop.is_set()
-        })?;
+        Generator::connect_with(client, (given.unwrap_or_default(), args.path), plan, files, timeout, &is_stopped)?;
     if !generator.engine().starts_with(Path::IoUring.name()) {
         out::note(format_args!("ordain: engine: {}", generator.engine()));
     }
@@ -133,7 +141,8 @@ fn connect(args: &Args, plan: Plan, files: Files, stop: &Interrupt) -> Result<Ge
 
 fn plan(args: &Args) -> Result<(Plan, Names, Option<Config>), Error> {
     let (connector, config) = args.target.connector()?;
-    let (names, cluster) = (connector.names(), connector.probed().cluster);
+    let names = connector.names();
+    let cluster = connector.probed().cluster;
     if cluster.name.starts_with(MONITOR) {
         let name = &cluster.name;
         return Err(Error::permission(format!(
@@ -148,7 +157,7 @@ fn plan(args: &Args) -> Result<(Plan, Names, Option<Config>), Error> {
             "ordain: warning: --clients {clients} is more than ledger.sessions_per_key = {per_key}: some will be refused"
         ));
     }
-    let Range(least, most) = args.participants;
+    let Range { least, most } = args.participants;
     if usize::try_from(args.participant_space).is_ok_and(|space| space < most) {
         let space = args.participant_space;
         return Err(Error::usage(format!(
@@ -201,7 +210,8 @@ fn changes(config: &Config) -> Vec<(Timestamp, String)> {
 fn files(args: &Args) -> Result<(Files, Option<Output>), Error> {
     let plan =
         |flag, path: &Option<PathBuf>, kind| path.as_deref().map(|path| Output::plan(flag, path, kind)).transpose();
-    let (trace, log) = (plan("--trace", &args.trace, Kind::Trace)?, plan("--hist", &args.hist, Kind::Log)?);
+    let trace = plan("--trace", &args.trace, Kind::Trace)?;
+    let log = plan("--hist", &args.hist, Kind::Log)?;
     let page = plan("--report", &args.report, Kind::Report)?;
     Output::apart(&trace.iter().chain(&log).chain(&page).collect::<Vec<_>>())?;
     Ok((Files::default().trace(trace).log(log).keep(page.is_some()), page))
@@ -239,7 +249,8 @@ fn until(
     is_lost: &dyn Fn(&Progress) -> bool,
 ) -> Result<Report, LoadError> {
     let bar = Bar::new();
-    let (mut before, lost) = (None, Cell::new(false));
+    let mut before = None;
+    let lost = Cell::new(false);
     let mut report = generator.run(phase, &|| stop.is_set() || lost.get(), &mut |progress| {
         if before.is_none() && progress.elapsed >= phase.warmup {
             before = Some(processes.seconds());
@@ -261,7 +272,8 @@ fn search(
     stop: &Interrupt,
 ) -> Result<LoadResult, LoadError> {
     let end = clock::monotonic().plus(time);
-    let (mut tried, mut result) = (Vec::new(), LoadResult::default());
+    let mut tried = Vec::new();
+    let mut result = LoadResult::default();
     while let Some((phase, confirms)) = search::next(&tried, time, end.since(clock::monotonic())) {
         // A step that cannot pass any more leaves its time to the next, and spares the cluster.
         let planned = phase.rate * seconds(phase.duration);

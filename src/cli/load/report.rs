@@ -44,7 +44,8 @@ impl Page<'_> {
         let report = &self.result.report;
         let command: Vec<String> = std::env::args_os().map(|word| crate::out::quoted(&word)).collect();
         let title = if report.ordered > 0 {
-            let (rate, p99) = (report.ordered_per_s, report.latency_us.p99 / 1_000.0);
+            let rate = report.ordered_per_s;
+            let p99 = report.latency_us.p99 / 1_000.0;
             let not = match report.offered.saturating_sub(report.ordered) {
                 0 => String::new(),
                 not => format!("; {not} of {} were not ordered", report.offered),
@@ -107,26 +108,22 @@ impl Page<'_> {
         let mut longest: Vec<_> = self.timeline.failovers().collect();
         longest.sort_by_key(|failover| std::cmp::Reverse(failover.length));
         let more = longest.len().saturating_sub(LISTED_MAX);
-        let listed = longest.iter().take(LISTED_MAX).map(|failover| {
-            let (server, ms) = (failover.server, millis(Some(micros(failover.length.get()))));
-            (
-                failover.start,
-                format!(
-                    "failover from server {server}, for {ms} ms{}",
-                    if failover.lasts { ", until the end" } else { "" }
-                ),
-            )
-        });
-        let changes = self
-            .timeline
-            .events
-            .iter()
-            .map(|(at, text)| (*at, format!("the servers change their configuration; {text}")));
-        let mut rows: Vec<_> = listed.chain(changes).collect();
-        rows.sort();
-        let mut rows: Vec<_> = rows.into_iter().map(|(at, text)| (format!("{:.3} s", seconds(at)), text)).collect();
+        let mut events = Vec::new();
+        for failover in longest.iter().take(LISTED_MAX) {
+            let server = failover.server;
+            let ms = millis(Some(micros(failover.length.get())));
+            let until = if failover.lasts { ", until the end" } else { "" };
+            events.push((failover.start, format!("failover from server {server}, for {ms} ms{until}")));
+        }
+        for (at, text) in &self.timeline.events {
+            events.push((*at, format!("the servers change their configuration; {text}")));
+        }
+        events.sort();
+        let mut rows: Vec<_> = events.into_iter().map(|(at, text)| (format!("{:.3} s", seconds(at)), text)).collect();
         for (count, what) in [(more, "shorter failovers"), (self.timeline.dropped, "still shorter ones, not drawn")] {
-            rows.extend((count > 0).then(|| ("and".to_owned(), format!("{count} {what}"))));
+            if count > 0 {
+                rows.push(("and".to_owned(), format!("{count} {what}")));
+            }
         }
         if rows.is_empty() { String::new() } else { table("Failovers", &rows) }
     }
@@ -173,12 +170,9 @@ fn counts(report: &Report, verdict: &Verdict) -> String {
         ("ordered".to_owned(), report.ordered.to_string()),
         ("refused".to_owned(), report.refused.values().sum::<u64>().to_string()),
     ];
-    rows.extend(
-        report
-            .refused
-            .iter()
-            .map(|(reason, count)| ("of these".to_owned(), format!("{count} {}", show::reason_text(reason)))),
-    );
+    for (reason, count) in &report.refused {
+        rows.push(("of these".to_owned(), format!("{count} {}", show::reason_text(reason))));
+    }
     rows.push(("unanswered".to_owned(), report.unanswered.to_string()));
     if report.never_sent > 0 {
         rows.push(("of these".to_owned(), format!("{} never sent: {NEVER_SENT}", report.never_sent)));
@@ -229,7 +223,7 @@ fn table(title: &str, rows: &[(String, String)]) -> String {
 fn now() -> String {
     let mut text = String::new();
     // Writing to a String cannot fail.
-    let _never_fails = SystemTime.format_time(&mut Writer::new(&mut text));
+    let _ = SystemTime.format_time(&mut Writer::new(&mut text));
     text.split('.').next().unwrap_or_default().replace('T', " ") + " UTC"
 }
 
@@ -249,7 +243,8 @@ mod tests {
     fn page_is_whole_and_names_are_text() {
         let log = Log { events: Vec::new(), ..Log::default() };
         let warnings = ["<script>alert(1)</script>".to_owned()];
-        let (result, timeline) = (&LoadResult::default(), &Timeline::new(LocalTime::default()));
+        let result = &LoadResult::default();
+        let timeline = &Timeline::new(LocalTime::default());
         let verdict = &Verdict::of(result, Targets::default(), Ids::of(true, 1), false);
         let page = Page { result, verdict, log: &log, timeline, config: None, warnings: &warnings };
         let html = page.html().unwrap();

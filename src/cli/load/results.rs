@@ -36,7 +36,9 @@ pub struct Step {
 
 impl Step {
     pub(super) fn of(rate: f64, confirmation: bool, report: &Report, missed: Option<String>) -> Self {
-        let (ordered_per_s, p99_us, seconds) = (report.ordered_per_s, report.latency_us.p99, report.seconds);
+        let ordered_per_s = report.ordered_per_s;
+        let p99_us = report.latency_us.p99;
+        let seconds = report.seconds;
         Self { rate: rate.round(), ordered_per_s, p99_us, passed: missed.is_none(), missed, seconds, confirmation }
     }
 

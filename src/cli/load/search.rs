@@ -43,7 +43,7 @@ pub(super) struct Tried {
 
 /// The result so far.
 pub(super) fn confirmed(tried: &[Tried]) -> Option<f64> {
-    bounds(tried, true).0
+    Bounds::of_long_steps(tried).passed
 }
 
 /// The step after those `tried`, and whether it is a long one; `None` if the search is over. It fits into what is
@@ -53,8 +53,11 @@ pub(super) fn next(tried: &[Tried], whole: Span, left: Span) -> Option<(Phase, b
     let short = (whole * SHORT).max(SHORT_MIN);
     let long = (whole * LONG).max(2.0 * short);
     let has_time = left - short >= whole * (1.0 - ESTIMATE) && !tried.iter().any(|step| step.confirms);
-    let passed = bounds(tried, false).0;
-    if let Some(rate) = estimate(tried).filter(|_| has_time || passed.is_none()) {
+    let passed = Bounds::of_short_steps(tried).passed;
+    // Until a rate has passed, there is nothing to confirm, however late it is.
+    if (has_time || passed.is_none())
+        && let Some(rate) = estimate(tried)
+    {
         let length = short.max(REQUESTS_MIN / rate);
         return (length <= left).then(|| (phase(rate, length, 0.2), false));
     }
@@ -70,26 +73,43 @@ fn phase(rate: f64, length: f64, warmup: f64) -> Phase {
     Phase { rate, warmup: span(length * warmup), duration: span(length * (1.0 - warmup)) }
 }
 
-/// Among the long or the short steps: the highest rate that passed, and the lowest above it that failed.
-fn bounds(tried: &[Tried], confirms: bool) -> (Option<f64>, Option<f64>) {
-    let rates = |passed| {
-        tried.iter().filter(move |step| (step.confirms, step.passed) == (confirms, passed)).map(|step| step.rate)
-    };
-    let passed = rates(true).reduce(f64::max);
-    (passed, rates(false).filter(|rate| Some(*rate) > passed).reduce(f64::min))
+/// What some steps show about the highest rate.
+struct Bounds {
+    /// The highest rate that passed.
+    passed: Option<f64>,
+    /// The lowest rate above it that failed.
+    failed: Option<f64>,
+}
+
+impl Bounds {
+    fn of_short_steps(tried: &[Tried]) -> Self {
+        Self::of(tried.iter().filter(|step| !step.confirms))
+    }
+
+    fn of_long_steps(tried: &[Tried]) -> Self {
+        Self::of(tried.iter().filter(|step| step.confirms))
+    }
+
+    fn of<'a>(steps: impl Iterator<Item = &'a Tried> + Clone) -> Self {
+        let passed = steps.clone().filter(|step| step.passed).map(|step| step.rate).reduce(f64::max);
+        let failed_above = steps.filter(|step| !step.passed && Some(step.rate) > passed);
+        Self { passed, failed: failed_above.map(|step| step.rate).reduce(f64::min) }
+    }
 }
 
 /// The rate of the next short step; `None` if the estimate is good enough.
 fn estimate(tried: &[Tried]) -> Option<f64> {
-    match bounds(tried, false) {
+    let bounds = Bounds::of_short_steps(tried);
+    match (bounds.passed, bounds.failed) {
         (None, None) => Some(FIRST),
         (None, Some(failed)) => Some(failed / STRIDE),
         (Some(passed), None) => Some(passed * STRIDE),
         (Some(passed), Some(failed)) => {
-            let is_it = |step: &&Tried| step.rate.total_cmp(&failed).is_eq();
-            let since = tried.iter().rev().take_while(|step| !is_it(step)).count();
+            let has_failed_rate = |step: &&Tried| step.rate.total_cmp(&failed).is_eq();
+            let steps_since = tried.iter().rev().take_while(|step| !has_failed_rate(step)).count();
             let is_close = failed / passed < CLOSE_SHORT;
-            if tried.iter().filter(is_it).count() == 1 && (since >= 2 || is_close) {
+            // Something else on the host may have spoilt that step, so its rate gets a second try.
+            if tried.iter().filter(has_failed_rate).count() == 1 && (steps_since >= 2 || is_close) {
                 return Some(failed);
             }
             (!is_close).then(|| (passed * failed).sqrt())
@@ -100,7 +120,8 @@ fn estimate(tried: &[Tried]) -> Option<f64> {
 /// The rate of the next long step; `None` if the result is exact enough. After the `last` there is no time for another.
 fn confirmation(tried: &[Tried], estimate: f64, last: bool) -> Option<f64> {
     let steps = tried.iter().filter(|step| step.confirms).count();
-    match bounds(tried, true) {
+    let bounds = Bounds::of_long_steps(tried);
+    match (bounds.passed, bounds.failed) {
         (None, None) => Some(estimate * if last { 0.8 } else { 0.95 }),
         (None, Some(failed)) => {
             // A saturated cluster has shown what it carries. A stall can make that look like much less.
@@ -127,7 +148,8 @@ mod tests {
 
     /// The same, for a cluster that orders at most `capacity` requests a second.
     fn search_within(capacity: f64, whole: Span, mut passes: impl FnMut(f64, f64) -> bool) -> Option<f64> {
-        let (mut tried, mut left) = (Vec::new(), whole);
+        let mut tried = Vec::new();
+        let mut left = whole;
         while let Some((Phase { rate, warmup, duration }, confirms)) = next(&tried, whole, left) {
             left = Span::new(left.get().checked_sub(warmup.get() + duration.get()).expect("the step fits"));
             assert!(!confirms || seconds(duration) >= 0.08 * seconds(whole), "{duration} of {whole}");

@@ -112,14 +112,16 @@ pub(super) fn json(result: &LoadResult, verdict: &Verdict) -> String {
 pub(super) fn text(result: &LoadResult, verdict: &Verdict) -> String {
     let mut text = String::new();
     for step in &result.steps {
-        let (kind, p99) = (step.kind(), cell((step.p99_us > 0.0).then_some(step.p99_us)));
+        let kind = step.kind();
+        let p99 = cell((step.p99_us > 0.0).then_some(step.p99_us));
         let Step { rate, ordered_per_s, seconds, .. } = step;
         let numbers =
             format!("{rate:>10.0}/s offered {ordered_per_s:>10.0}/s ordered in {seconds:>5.2} s   p99 {p99:>9} us");
         text += &format!("{kind:<13} {numbers}   {}\n", step.verdict());
     }
     if !result.steps.is_empty() {
-        text += &format!("best step     {:>12}{}\n", best(result).0, best(result).1);
+        let (rate, confirmation) = best(result);
+        text += &format!("best step     {rate:>12}{confirmation}\n");
     }
     text += &table(&result.report);
     if let Some(targets) = verdict.text() {
@@ -174,13 +176,13 @@ fn cell(us: Option<f64>) -> String {
 
 /// The percentiles of latency, service time and lag, a line each, and what they mean.
 fn points(report: &Report) -> String {
-    let head = ("microseconds", ["p50", "p90", "p99", "p99.9", "p99.99", "max"].map(str::to_owned));
-    let cells = report.percentiles().map(|row| std::array::from_fn(|at| cell(row.map(|row| row[at]))));
-    let mut text = String::new();
-    for (name, [p50, p90, p99, p999, p9999, max]) in
-        [head].into_iter().chain(["latency", "service", "send lag"].into_iter().zip(cells))
-    {
-        text += &format!("{name:<13} {p50:>10} {p90:>10} {p99:>10} {p999:>10} {p9999:>10} {max:>10}\n");
+    let line = |name: &str, cells: [String; 6]| {
+        let cells = cells.map(|cell| format!("{cell:>10}"));
+        format!("{name:<13} {}\n", cells.join(" "))
+    };
+    let mut text = line("microseconds", ["p50", "p90", "p99", "p99.9", "p99.99", "max"].map(str::to_owned));
+    for (name, row) in ["latency", "service", "send lag"].into_iter().zip(report.percentiles()) {
+        text += &line(name, std::array::from_fn(|column| cell(row.map(|row| row[column]))));
     }
     text + "              latency: from when a request was due until its answer, in two parts:\n              \
             send lag until the load generator sent it, service from then on\n"
@@ -200,8 +202,10 @@ pub fn table(report: &Report) -> String {
     text += &points(report);
     let gaps = &report.longest_gap_ms;
     text += &format!("longest gap   {:>10.3} ms without any answer, anywhere in the run\n", gaps.overall);
-    for (id, gap) in gaps.by_server.iter().filter(|_| gaps.by_server.len() > 1) {
-        text += &format!("              {gap:>10.3} ms among the requests for server {id}\n");
+    if gaps.by_server.len() > 1 {
+        for (id, gap) in &gaps.by_server {
+            text += &format!("              {gap:>10.3} ms among the requests for server {id}\n");
+        }
     }
     if !report.cpu_seconds.is_empty() {
         text += &format!("processor     time used: {}\n", processor_time(report));
@@ -222,14 +226,18 @@ pub fn table(report: &Report) -> String {
 /// Warnings to show with the results.
 #[must_use]
 pub fn warnings(report: &Report) -> Vec<String> {
+    let mut warnings = Vec::new();
     // Silent servers cause backpressure too, and a lower rate would not help.
-    let refusals = refusals(report).filter(|_| !report.is_unanswered());
-    let mut warnings: Vec<String> = refusals.into_iter().chain(silence(report)).collect();
+    if !report.is_unanswered() {
+        warnings.extend(refusals(report));
+    }
+    warnings.extend(silence(report));
     if report.never_sent > 0 {
         let Report { never_sent, unanswered, .. } = report;
         warnings.push(format!("{never_sent} of the {unanswered} unanswered requests were never sent: {NEVER_SENT}"));
     }
-    let (lag, latency) = (report.send_lag_us.p99, report.latency_us.p99);
+    let lag = report.send_lag_us.p99;
+    let latency = report.latency_us.p99;
     // A request is also sent late if it waits for a cluster that does not answer.
     if report.ordered > 0 && report.unanswered == 0 && lag > 200.0 && lag > latency / 2.0 {
         warnings.push(format!(
@@ -273,7 +281,8 @@ fn silence(report: &Report) -> Option<String> {
     } else {
         format!("the servers said {}", said.join("; "))
     };
-    let (unanswered, never_sent) = (report.unanswered, never_sent(report));
+    let unanswered = report.unanswered;
+    let never_sent = never_sent(report);
     Some(match report.ordered {
         0 => format!("nothing was ordered, and {unanswered} requests had no answer in time{never_sent}; {said}"),
         _ => {

@@ -86,21 +86,29 @@ impl Targets {
     pub(super) fn missed(&self, result: &LoadResult) -> Vec<String> {
         let Some(duration) = self.duration else { return self.unconfirmed(result).into_iter().collect() };
         let report = &result.report;
-        let implied = || {
-            let is_missed = report.ordered == 0 || report.unanswered > 0 || is_missed(Share(99.0), report);
-            (self.p99.is_some() && self.ordered.is_none() && is_missed).then(|| shortfall(report))
-        };
-        let p99 = implied().or_else(|| self.latency(report, duration, 0.0));
-        let p99 = p99.map(|why| format!("--target-p99 was missed: {why}"));
-        let share = self.share(report).zip(self.ordered);
-        p99.into_iter()
-            .chain(share.map(|(why, Share(percent))| format!("--target-ordered {percent}% was missed: {why}")))
-            .collect()
+        // Latency improves with every refusal, so a target for it alone implies one for the share.
+        let implies_share = self.p99.is_some() && self.ordered.is_none();
+        let has_too_few = report.ordered == 0 || report.unanswered > 0 || is_missed(Share(99.0), report);
+        let p99_miss =
+            if implies_share && has_too_few { Some(shortfall(report)) } else { self.latency(report, duration, 0.0) };
+        let mut missed = Vec::new();
+        if let Some(why) = p99_miss {
+            missed.push(format!("--target-p99 was missed: {why}"));
+        }
+        if let Some(Share(percent)) = self.ordered
+            && let Some(why) = self.share(report)
+        {
+            missed.push(format!("--target-ordered {percent}% was missed: {why}"));
+        }
+        missed
     }
 
     /// Why a search has no result, if it has none.
     fn unconfirmed(&self, result: &LoadResult) -> Option<String> {
-        let targets = self.text().filter(|_| result.best.is_none())?;
+        if result.best.is_some() {
+            return None;
+        }
+        let targets = self.text()?;
         let last = result
             .steps
             .last()
@@ -121,10 +129,12 @@ impl Targets {
             return Some(shortfall(report));
         }
         if report.latency_us.p99 > micros(target.get()) {
-            let (target, measured) = (human(target), report.latency_us.p99 / 1_000.0);
+            let target = human(target);
+            let measured = report.latency_us.p99 / 1_000.0;
             return Some(format!("p99 is {measured:.3} ms, the target {target}"));
         }
-        let (took, planned) = (report.seconds, seconds(duration));
+        let took = report.seconds;
+        let planned = seconds(duration);
         (took > 1.05 * planned + slack_s).then(|| format!("answers took {took:.3} s, the run was {planned} s"))
     }
 }
@@ -136,11 +146,12 @@ fn is_missed(share: Share, report: &Report) -> bool {
 /// What became of the requests that were not ordered.
 fn shortfall(report: &Report) -> String {
     let Report { offered, ordered, unanswered, .. } = report;
-    let unanswered =
-        (*unanswered > 0).then(|| format!("{unanswered} of {offered} requests unanswered{}", never_sent(report)));
-    let all = refused_counts(report).into_iter().chain(unanswered);
-    all.reduce(|refused, unanswered| format!("{refused}; {unanswered}"))
-        .unwrap_or_else(|| format!("{ordered} of {offered} requests ordered"))
+    let mut parts = Vec::new();
+    parts.extend(refused_counts(report));
+    if *unanswered > 0 {
+        parts.push(format!("{unanswered} of {offered} requests unanswered{}", never_sent(report)));
+    }
+    if parts.is_empty() { format!("{ordered} of {offered} requests ordered") } else { parts.join("; ") }
 }
 
 #[cfg(test)]
@@ -160,7 +171,8 @@ mod tests {
             latency_us: Latency { p99: 2_000.0, ..Latency::default() },
             ..Report::default()
         };
-        let (p99, ordered) = (p99_ms.map(Span::millis), ordered.map(|text| text.parse().unwrap()));
+        let p99 = p99_ms.map(Span::millis);
+        let ordered = ordered.map(|text| text.parse().unwrap());
         Targets { p99, ordered, duration: Some(Span::secs(1)) }.missed(&LoadResult { report, ..LoadResult::default() })
     }
 

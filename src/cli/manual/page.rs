@@ -29,8 +29,7 @@ pub(super) fn render(command: &Command) -> String {
         .map(ToString::to_string)
         .unwrap_or_default()
         .replace(". Exit status", ".\n\nExit status");
-    let paragraphs = || help.split("\n\n");
-    let (examples, rest): (Vec<_>, Vec<_>) = paragraphs().partition(|text| text.starts_with("Example"));
+    let (examples, rest): (Vec<_>, Vec<_>) = help.split("\n\n").partition(|text| text.starts_with("Example"));
     let (statuses, notes): (Vec<_>, Vec<_>) = rest.into_iter().partition(|text| text.starts_with("Exit status"));
     if command.has_subcommands() {
         page.control("SH", ["COMMANDS"]);
@@ -39,13 +38,19 @@ pub(super) fn render(command: &Command) -> String {
         page.control("TP", []).text([bold(name(sub)), roman("(1)")]).text([roman(about(sub))]);
     }
     page.control("SH", ["OPTIONS"]);
-    arguments(command).for_each(|arg| option(&mut page, arg));
+    for arg in arguments(command) {
+        option(&mut page, arg);
+    }
     page.control("SH", ["EXAMPLES"]);
-    examples.iter().flat_map(|text| text.lines().skip(1)).for_each(|line| example(&mut page, line));
+    for line in examples.iter().flat_map(|text| text.lines().skip(1)) {
+        example(&mut page, line);
+    }
     if !notes.is_empty() {
         page.control("SH", ["NOTES"]);
     }
-    notes.iter().for_each(|text| paragraph(&mut page, text));
+    for text in &notes {
+        paragraph(&mut page, text);
+    }
     for text in statuses {
         page.control("SH", ["EXIT STATUS"]);
         paragraph(&mut page, text.trim_start_matches("Exit status").trim_start_matches([':', ' ']));
@@ -128,11 +133,8 @@ fn example(page: &mut Roff, line: &str) {
 fn paragraph(page: &mut Roff, text: &str) {
     page.control("PP", []);
     for line in text.lines() {
-        match line
-            .strip_prefix("  ")
-            .filter(|row| !row.starts_with(' '))
-            .map(|row| row.split_once("  ").unwrap_or((row, "")))
-        {
+        let table_row = line.strip_prefix("  ").filter(|row| !row.starts_with(' '));
+        match table_row.map(|row| row.split_once("  ").unwrap_or((row, ""))) {
             Some((term, "")) => page.control("TP", []).text([bold(term)]),
             Some((term, meaning)) => page.control("TP", []).text([bold(term)]).text([roman(meaning.trim())]),
             None if line.trim().starts_with("- ") => page.control("br", []).text([roman(line.trim())]),

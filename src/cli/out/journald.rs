@@ -41,8 +41,8 @@ mod tests {
     #[test]
     fn journal_is_recognised_by_device_and_inode_not_by_the_variable_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let (journal, other) =
-            (File::create(dir.path().join("a")).unwrap(), File::create(dir.path().join("b")).unwrap());
+        let journal = File::create(dir.path().join("a")).unwrap();
+        let other = File::create(dir.path().join("b")).unwrap();
         let named = journal.metadata().map(|file| format!("{}:{}", file.dev(), file.ino())).unwrap();
         assert!(is_journal(Some(named.as_ref()), &journal));
         assert!(!is_journal(Some(named.as_ref()), &other));

@@ -66,11 +66,11 @@ pub(super) fn warning(text: impl fmt::Display) {
 
 fn note_at(level: Level, text: &str) {
     let line = plain(text, &['\t']);
-    write_stderr(&if journald::is_stderr() {
-        String::from_utf8_lossy(&journald::marked(level, line.as_bytes())).into_owned()
+    if journald::is_stderr() {
+        write_stderr(&String::from_utf8_lossy(&journald::marked(level, line.as_bytes())));
     } else {
-        line.into_owned()
-    });
+        write_stderr(&line);
+    }
 }
 
 /// Writes several lines to stderr, as [`note`] does one.
@@ -79,7 +79,8 @@ pub fn notes(text: impl fmt::Display) {
 }
 
 fn write_stderr(text: &str) {
-    let _nowhere_to_report = io::stderr().lock().write_all(format!("{text}\n").as_bytes());
+    // There is nowhere left to report a failure.
+    let _ = io::stderr().lock().write_all(format!("{text}\n").as_bytes());
 }
 
 fn write_stdout(text: &str) -> Result<(), Broken> {

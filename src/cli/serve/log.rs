@@ -63,8 +63,10 @@ impl Lines {
     /// Waits until all lines handed over so far are written, for half a second at most.
     pub fn finish(&self) {
         let (done, written) = mpsc::channel();
-        if self.to.try_send(Message::Written(done)).is_ok() {
-            let _it_may_never_be = written.recv_timeout(FINISH_TIMEOUT);
+        let queued = self.to.try_send(Message::Written(done));
+        if queued.is_ok() {
+            // A stderr that blocks must not keep the process from ending.
+            let _ = written.recv_timeout(FINISH_TIMEOUT);
         }
     }
 
@@ -76,7 +78,8 @@ impl Lines {
 
 impl Write for Lines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if self.to.try_send(Message::Line(self.level, line.to_vec())).is_err() {
+        let queued = self.to.try_send(Message::Line(self.level, line.to_vec()));
+        if queued.is_err() {
             self.lose();
         }
         Ok(line.len())
@@ -105,21 +108,26 @@ fn write(from: &Receiver<Message>, lost: &AtomicU64, mut out: impl Write, is_jou
         match message {
             Message::Line(level, line) => {
                 // Relaxed: only a counter; pairs with the add in `lose`.
-                let mut unreported = lost.swap(0, Ordering::Relaxed);
-                if unreported > 0
-                    && put(Level::WARN, format!("{unreported} lines of the log were lost: nobody took them\n").into())
-                        .is_ok()
-                {
-                    unreported = 0;
+                let unreported = lost.swap(0, Ordering::Relaxed);
+                if unreported > 0 {
+                    let notice = format!("{unreported} lines of the log were lost: nobody took them\n");
+                    let reported = put(Level::WARN, notice.into());
+                    if reported.is_err() {
+                        // No line may follow a gap that was not reported, so this one is lost too.
+                        // Relaxed: as above.
+                        lost.fetch_add(unreported + 1, Ordering::Relaxed);
+                        continue;
+                    }
                 }
-                if unreported > 0 || put(level, line).is_err() {
-                    unreported += 1;
+                let written = put(level, line);
+                if written.is_err() {
+                    // Relaxed: as above.
+                    lost.fetch_add(1, Ordering::Relaxed);
                 }
-                // Relaxed: as above.
-                lost.fetch_add(unreported, Ordering::Relaxed);
             }
             Message::Written(done) => {
-                let _nobody_waits_any_more = done.send(());
+                // The caller may have given up waiting.
+                let _ = done.send(());
             }
         }
     }

@@ -23,8 +23,12 @@ pub(crate) struct Stderr(Option<(File, PathBuf)>);
 
 impl Stderr {
     pub(crate) fn new() -> Self {
-        let file = io::stderr().as_fd().try_clone_to_owned().map(File::from).ok().filter(append_only);
-        Self(file.zip(fs::read_link("/proc/self/fd/2").ok()).filter(|(file, path)| is_at(file, path)))
+        let Ok(file) = io::stderr().as_fd().try_clone_to_owned().map(File::from) else { return Self(None) };
+        let is_appended_to = append_only(&file);
+        match fs::read_link("/proc/self/fd/2") {
+            Ok(path) if is_appended_to && is_at(&file, &path) => Self(Some((file, path))),
+            _ => Self(None),
+        }
     }
 }
 
@@ -47,19 +51,20 @@ impl Write for Stderr {
 /// Makes `path` the process's stderr, so that a panic and the last error get there too. A new file is like the `old`
 /// one.
 fn reopen(old: &File, path: &Path) -> io::Result<File> {
-    let like = old.metadata()?;
+    let original = old.metadata()?;
     let mut options = File::options();
-    options.append(true).mode(like.mode() & 0o777).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
+    options.append(true).mode(original.mode() & 0o777).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
     let new = match options.clone().create_new(true).open(path) {
         Ok(made) => {
-            let _only_root_may = fchown(&made, Some(like.uid()), Some(like.gid()));
+            // Only root may give a file away. For any other user it stays that user's.
+            let _ = fchown(&made, Some(original.uid()), Some(original.gid()));
             made
         }
         Err(_) => options.open(path)?,
     };
     dup2_stderr(&new)?;
     // After `>log 2>&1`, stdout would keep the old file's space in use.
-    if fs::metadata("/proc/self/fd/1").is_ok_and(|out| (out.dev(), out.ino()) == (like.dev(), like.ino())) {
+    if fs::metadata("/proc/self/fd/1").is_ok_and(|out| (out.dev(), out.ino()) == (original.dev(), original.ino())) {
         dup2_stdout(&new)?;
     }
     Ok(new)

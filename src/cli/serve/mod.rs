@@ -15,10 +15,11 @@ use ordain_engine::huge_pages;
 use ordain_engine::uring::UringError;
 use ordain_os::clock;
 use ordain_os::net::SocketError;
+use ordain_server::config::Config;
 use ordain_server::config::error::{ConfigFault, Faults};
 use ordain_server::config::schema::Profile;
 use ordain_server::config::value::{Field as _, Kind};
-use ordain_server::startup::{StartError, permissions, retry, start_unless};
+use ordain_server::startup::{Assembly, StartError, permissions, retry, start_unless};
 use ordain_server::supervisor::{End, sighup, supervise};
 use ordain_stats::file::FileError;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -115,7 +116,8 @@ fn end_with(parent: u32) -> Result<(), Error> {
 /// What keeps it from starting; status 69 if that may pass, or if it could not answer the requests in flight.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     sighup::catch().map_err(|cause| Error::io("signal handlers", &cause))?;
-    let (since, signals) = (clock::monotonic(), signals::count(&[SIGINT, SIGTERM])?);
+    let since = clock::monotonic();
+    let signals = signals::count(&[SIGINT, SIGTERM])?;
     // Relaxed: only a count of signals; pairs with the handler's add.
     let is_stopped = || signals.load(Ordering::Relaxed) > 0;
     if is_held()? {
@@ -152,6 +154,20 @@ fn unread(error: Error) -> Error {
     }
 }
 
+/// Finds out which server this is, and starts it. `None` if it was asked to stop meanwhile.
+fn start(args: &Args, config: &Config, is_stopped: &dyn Fn() -> bool) -> Result<Option<Assembly>, Error> {
+    let named = if args.server.id.is_some() { Ok(()) } else { retry::wait_for_names(config, is_stopped) };
+    let started = match named {
+        Ok(()) => start_unless(config, args.server.id(config)?, is_stopped),
+        Err(error) => Err(error),
+    };
+    match started {
+        Ok(server) => Ok(Some(server)),
+        Err(StartError::Stopped) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
 fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool) -> Result<ExitCode, Error> {
     let config = args.server.load().map_err(unread)?;
     warn_if_open(&config);
@@ -165,18 +181,18 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         huge_pages::gather();
     }
     let log = log().map_err(|cause| StartError::System { what: "the log's thread", cause })?;
-    let named = if args.server.id.is_some() { Ok(()) } else { retry::wait_for_names(&config, is_stopped) };
-    let started = match named {
-        Ok(()) => start_unless(&config, args.server.id(&config).inspect_err(|_| log.finish())?, is_stopped),
-        Err(error) => Err(error),
-    };
-    let mut server = match started {
-        Err(StartError::Stopped) => {
+    let mut server = match start(args, &config, is_stopped) {
+        Ok(Some(server)) => server,
+        Ok(None) => {
             tracing::info!("asked to stop before it had started");
             log.finish();
             return Ok(ExitCode::SUCCESS);
         }
-        started => started.inspect_err(|_| log.finish())?,
+        Err(error) => {
+            // The log's last lines come before the error.
+            log.finish();
+            return Err(error);
+        }
     };
     tracing::info!("this is Ordain {}", *crate::VERSION);
     let id = server.id;

@@ -36,13 +36,13 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
         Custody::Lost => Some("a cursor needs transactions that no archive has".to_owned()),
         _ if !fetching.is_empty() => Some(format!(
             "the archive of {} is fetching what cursors need: stop and erase no other server until it is done",
-            named(fetching.into_iter())
+            named(fetching)
         )),
         Custody::Scarce if whole.len() < majority_of(servers.len()) => {
             let holders = if whole.is_empty() {
                 "no archive".to_owned()
             } else {
-                format!("only the archive of {}", named(whole.into_iter()))
+                format!("only the archive of {}", named(whole))
             };
             Some(format!(
                 "{holders} is known to have all that cursors need: erase no server. Let the cursors catch up, or start, repair \
@@ -59,7 +59,7 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
 pub(crate) fn advice_at_stop(servers: &[Report]) -> Option<String> {
     let needed = archives(servers).map(|(_, archive)| archive.needed_bytes).max().filter(|bytes| *bytes > 0)?;
     let whole = ids(servers, |archive| archive.keeping == Keeping::Whole);
-    let holders = if whole.is_empty() { "all servers".to_owned() } else { named(whole.into_iter()) };
+    let holders = if whole.is_empty() { "all servers".to_owned() } else { named(whole) };
     Some(format!("cursors need {} of the archive: keep archive.dir of {holders} together with the state", size(needed)))
 }
 
@@ -69,23 +69,20 @@ pub(super) fn warning(servers: &[Report]) -> Option<String> {
     if let Some((worst, text)) = warned.min_by_key(|(archive, _)| !archive.is_trouble()) {
         let kind = |it: &Archive| (it.health, it.is_trouble(), it.lost > 0, it.unreadable > 0, it.warning().is_some());
         let alike = ids(servers, |archive| kind(archive) == kind(&worst));
-        return Some(format!("the archive of {} {text}", named(alike.into_iter())));
+        return Some(format!("the archive of {} {text}", named(alike)));
     }
     let off = ids(servers, |archive| archive.health == Health::Off);
     if off.len() < majority_of(servers.len()) || off.len() == archives(servers).count() {
         return None;
     }
-    Some(format!(
-        "archives keep nothing for cursors until a majority has one: set archive.size at {}",
-        named(off.into_iter())
-    ))
+    Some(format!("archives keep nothing for cursors until a majority has one: set archive.size at {}", named(off)))
 }
 
 /// The cluster's overview: a line for the archive that reaches back furthest, unless all are off.
 pub(super) fn lines(servers: &[Report]) -> String {
-    let on = archives(servers).filter(|(_, it)| it.health != Health::Off);
-    let furthest = on.min_by_key(|(_, it)| (!it.health.is_readable(), it.oldest.unwrap_or(u64::MAX)));
-    furthest.map(|(id, it)| format!("archive {id}: {}\n", words(&it))).unwrap_or_default()
+    let on = archives(servers).filter(|(_, archive)| archive.health != Health::Off);
+    let furthest = on.min_by_key(|(_, archive)| (!archive.health.is_readable(), archive.oldest.unwrap_or(u64::MAX)));
+    furthest.map(|(id, archive)| format!("archive {id}: {}\n", words(&archive))).unwrap_or_default()
 }
 
 pub(super) fn words(archive: &Archive) -> String {

@@ -18,19 +18,21 @@ pub(super) struct Background<T>(Receiver<T>);
 
 impl<T: Send + 'static> Background<T> {
     pub(super) fn start(work: impl FnOnce() -> T + Send + 'static) -> Self {
-        let (to, from) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let run = move || {
             // Relaxed, here and below: only a count.
             THREADS.fetch_add(1, Ordering::Relaxed);
-            let _nobody_may_wait_any_more = to.send(work());
+            // The caller may have given up waiting.
+            let _ = sender.send(work());
             // Relaxed: as above.
             THREADS.fetch_sub(1, Ordering::Relaxed);
         };
         // Relaxed: as above.
         if THREADS.load(Ordering::Relaxed) < THREADS_MAX {
-            let _then_there_is_no_result = std::thread::Builder::new().name("read".to_owned()).spawn(run);
+            // Without a thread the channel closes, and there is no result.
+            let _ = std::thread::Builder::new().name("read".to_owned()).spawn(run);
         }
-        Self(from)
+        Self(receiver)
     }
 
     /// Its result, if that comes by `until`.
@@ -48,7 +50,8 @@ mod tests {
     #[test]
     fn work_that_hangs_is_given_up_and_delays_no_other() {
         let (_never, hangs) = mpsc::channel::<()>();
-        let (hanging, quick) = (Background::start(move || hangs.recv()), Background::start(|| 7));
+        let hanging = Background::start(move || hangs.recv());
+        let quick = Background::start(|| 7);
         assert_eq!(hanging.result(clock::monotonic().plus(Span::millis(10))), None);
         assert_eq!(quick.result(clock::monotonic().plus(Span::secs(60))), Some(7));
     }

@@ -60,7 +60,8 @@ fn shortage(server: &Report) -> Option<String> {
 
 /// A line for each limit on which the offers differ from each other, or from what is in force.
 fn offers(server: &Report) -> Vec<String> {
-    let (Some(data), Some(backlogs)) = (&server.data, &server.backlogs) else { return Vec::new() };
+    let Some(data) = &server.data else { return Vec::new() };
+    let Some(backlogs) = &server.backlogs else { return Vec::new() };
     let line = |key: &str, in_force: Option<u64>, bytes: fn(&Offer) -> u64| {
         let usual = in_force.or(data.offers.first().map(bytes))?;
         let each: Vec<_> =
@@ -116,12 +117,14 @@ pub(crate) fn table(lags: &[Lag]) -> String {
 
 /// A server's lines in its page.
 pub(super) fn details(server: &Report) -> Vec<String> {
-    let (Some(data), Some(backlogs)) = (&server.data, &server.backlogs) else { return Vec::new() };
+    let Some(data) = &server.data else { return Vec::new() };
+    let Some(backlogs) = &server.backlogs else { return Vec::new() };
     let Some((retain_data, backlog)) = data.limit_bytes.zip(backlogs.limit_bytes) else {
         let unused = "not in force: no transaction has had data, and no participant was registered".to_owned();
         return [unused].into_iter().chain(offers(server)).chain(shortage(server)).collect();
     };
-    let (count, quotas) = (backlogs.registered, size(backlogs.quotas_bytes));
+    let count = backlogs.registered;
+    let quotas = size(backlogs.quotas_bytes);
     let mut lines = vec![
         format!("in force; {} of {} retained", size(data.retained_bytes), size(retain_data)),
         format!("{count} registered participants, whose quotas take {quotas} of {}", size(backlog)),

@@ -75,8 +75,11 @@ impl Files {
             return Ok(Source::Files(self.files.clone()));
         }
         let Some(key) = &self.key else { return Source::cluster(&locate(self.config.as_deref())?, &self.set) };
-        let (config, set, servers) = (self.config.clone(), self.set.clone(), self.servers.clone());
-        let cluster = Target { config, set, servers, key: Some(key.clone()) }.connector()?.0.probed();
+        let config = self.config.clone();
+        let set = self.set.clone();
+        let servers = self.servers.clone();
+        let (connector, _) = Target { config, set, servers, key: Some(key.clone()) }.connector()?;
+        let cluster = connector.probed();
         keys::may_read_status(key, &cluster.cluster().name)?;
         // Stats files would hide that the servers do not accept the key.
         Ok(Source::Addresses(cluster))
@@ -106,7 +109,8 @@ impl Source {
     /// The same for a command that wants only the servers of this host, and need not reach the others.
     pub(crate) fn quietly(path: &Path, set: &[String]) -> Result<Self, Error> {
         let config = load(path, set)?;
-        Ok(Self::Cluster(Box::new(config), Target::of_config(path, set).connector().map(|(it, _)| it.probed())))
+        let connector = Target::of_config(path, set).connector().map(|(connector, _)| connector.probed());
+        Ok(Self::Cluster(Box::new(config), connector))
     }
 
     /// Where the servers are asked, if they are.
@@ -136,7 +140,9 @@ impl Source {
         match self {
             Self::Files(files) => {
                 let mut seen = ServerReports { servers: Vec::new(), is_cluster: false, unread: Vec::new() };
-                for (file, read) in files.iter().zip(files.chunks(1).flat_map(|one| read_all(one, ONLY_FILE_TIMEOUT))) {
+                // They are read one by one, so that each file has the whole timeout.
+                let reads = files.chunks(1).flat_map(|one| read_all(one, ONLY_FILE_TIMEOUT));
+                for (file, read) in files.iter().zip(reads) {
                     match read {
                         Ok(report) => seen.servers.push(report),
                         Err(error) => seen.unread.push(file_error(file, error)),
@@ -146,7 +152,8 @@ impl Source {
             }
             Self::Cluster(config, cluster) => collect_cluster(config, cluster),
             Self::Addresses(cluster) => {
-                ServerReports { servers: ask_all(cluster.cluster(), None).0, is_cluster: true, unread: Vec::new() }
+                let (servers, _) = ask_all(cluster.cluster(), None);
+                ServerReports { servers, is_cluster: true, unread: Vec::new() }
             }
         }
     }
@@ -221,25 +228,38 @@ fn collect_cluster(config: &Config, cluster: &Result<Connector, Error>) -> Serve
     let local = read_all(&files, FILE_TIMEOUT);
     let remembered =
         instance::agreed(local.iter().flatten().filter_map(|report| instance::parse(report.instance.as_ref()?).ok()));
+
+    // Ask the servers whose files do not show them live.
     let unknown: Vec<usize> = (0..local.len()).filter(|at| !local[*at].as_ref().is_ok_and(is_live)).collect();
     let denied_key = cluster.as_ref().err().filter(|error| error.status() == Status::Permission);
     let denied = denied_key.map(|_| config.key_path().display().to_string());
     let no_key = |at: &usize| Report { denied: denied.clone(), ..Report::unavailable(id(*at), files.len(), "no_key") };
-    let asked = cluster
-        .as_ref()
-        .map_or_else(|_| unknown.iter().map(no_key).collect(), |to| remote::all(to.cluster(), &unknown));
-    let (mut asked, mut unread) = (asked.into_iter(), Vec::new());
-    let mut one = |(found, file): (Result<Report, ReadError>, &PathBuf)| match found {
-        Ok(report) if is_live(&report) => Some(report),
-        found => Some(combine(asked.next()?, found, file, &mut unread)),
+    let asked = match cluster {
+        Ok(connector) => remote::all(connector.cluster(), &unknown),
+        Err(_) => unknown.iter().map(no_key).collect(),
     };
-    let mut servers: Vec<Report> = local.into_iter().zip(&files).filter_map(&mut one).collect();
+    let mut asked = asked.into_iter();
+    let mut unread = Vec::new();
+    let mut servers = Vec::new();
+    for (found, file) in local.into_iter().zip(&files) {
+        match found {
+            Ok(report) if is_live(&report) => servers.push(report),
+            found => {
+                let answer = asked.next().expect("every server that is not live was asked");
+                servers.push(combine(answer, found, file, &mut unread));
+            }
+        }
+    }
     other_instances::mark(&mut servers, remembered);
-    for at in 0..servers.len() {
-        let file = &servers[at];
-        let has_ended = file.running == Some(false) && file.written_ago_ms.is_some_and(|ms| ms > MOVED_MS);
-        if let Some(why) = file.not_told.filter(|_| has_ended && hearer(id(at).into(), &servers).is_some()) {
-            servers[at] = if why == "no_key" { no_key(&at) } else { Report::unavailable(id(at), files.len(), why) };
+
+    // A server that has ended here, and that others still hear, runs elsewhere now. Its file says nothing about it.
+    for index in 0..servers.len() {
+        let report = &servers[index];
+        let has_ended = report.running == Some(false) && report.written_ago_ms.is_some_and(|ms| ms > MOVED_MS);
+        let has_moved = has_ended && hearer(id(index).into(), &servers).is_some();
+        if has_moved && let Some(why) = report.not_told {
+            servers[index] =
+                if why == "no_key" { no_key(&index) } else { Report::unavailable(id(index), files.len(), why) };
         }
     }
     keys::name_users(&mut servers, config);

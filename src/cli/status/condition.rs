@@ -19,8 +19,11 @@ pub(crate) fn is_member(server: &Report) -> bool {
 
 /// Why a member says that it orders nothing. Older releases say only whether they are ready.
 pub(crate) fn outage_of(server: &Report) -> Option<Outage> {
+    if !is_member(server) {
+        return None;
+    }
     let unready = (of_order(server, "unready") == Some(1)).then_some(Outage::Unready);
-    of_order(server, "outage").and_then(Outage::from_number).or(unready).filter(|_| is_member(server))
+    of_order(server, "outage").and_then(Outage::from_number).or(unready)
 }
 
 /// Whether a server copies the order from another, after a start or because it is far behind.

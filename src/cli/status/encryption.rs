@@ -9,13 +9,17 @@ fn settings(servers: &[Report]) -> Vec<(u64, &'static str)> {
 /// A warning if the servers differ.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
     let all = settings(servers);
+    let (_, first) = all.first()?;
     let each: Vec<_> = all.iter().map(|(id, setting)| format!("server {id} {setting}")).collect();
-    all.iter().any(|(_, setting)| *setting != all[0].1).then(|| format!("encryption differs: {}", each.join(", ")))
+    all.iter().any(|(_, setting)| setting != first).then(|| format!("encryption differs: {}", each.join(", ")))
 }
 
 /// The line below the table of servers, if all encrypt alike.
 pub(super) fn line(servers: &[Report]) -> &'static str {
-    match settings(servers).first().filter(|_| warning(servers).is_none()) {
+    if warning(servers).is_some() {
+        return "";
+    }
+    match settings(servers).first() {
         Some((_, "required")) => "encryption is required\n",
         Some((_, "on")) => "encryption is on, but not required: older servers and clients talk in clear\n",
         _ => "",

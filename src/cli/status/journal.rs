@@ -27,14 +27,18 @@ fn has_no_state(server: &Report) -> bool {
 }
 
 /// The running servers of whose journals this is true.
-fn whose(servers: &[Report], is: impl Fn(&Journal) -> bool) -> Vec<u64> {
-    servers.iter().filter(|server| of_live(server).is_some_and(&is)).filter_map(|server| server.id).collect()
+fn whose(servers: &[Report], applies: impl Fn(&Journal) -> bool) -> Vec<u64> {
+    servers.iter().filter(|server| of_live(server).is_some_and(&applies)).filter_map(|server| server.id).collect()
 }
 
 /// Corrects the members' judgements: a server does not know which of its peers' journals are in memory.
 pub(super) fn discount_memory(servers: &mut [Report]) {
-    let (in_memory, needed) = (whose(servers, |journal| journal.in_memory), majority_of(servers.len()));
-    for journal in servers.iter_mut().filter_map(|server| server.journal.as_mut()).filter(|_| !in_memory.is_empty()) {
+    let in_memory = whose(servers, |journal| journal.in_memory);
+    if in_memory.is_empty() {
+        return;
+    }
+    let needed = majority_of(servers.len());
+    for journal in servers.iter_mut().filter_map(|server| server.journal.as_mut()) {
         let on_disk = journal.durable.iter().filter(|id| !in_memory.contains(id)).count();
         journal.survives_power_cut = journal.survives_power_cut.map(|_| on_disk >= needed);
     }
@@ -42,9 +46,10 @@ pub(super) fn discount_memory(servers: &mut [Report]) {
 
 /// The warning, if servers have too little room to save their state at a stop.
 pub(crate) fn no_room(servers: &[Report]) -> Option<String> {
-    let lacks = servers.iter().filter_map(of_live).map(|journal| journal.save_lacks_bytes).max()?;
-    let (ids, mib) = (whose(servers, |journal| journal.save_lacks_bytes > 0), lacks.div_ceil(1 << 20));
-    (lacks > 0).then(|| {
+    let shortfall = servers.iter().filter_map(of_live).map(|journal| journal.save_lacks_bytes).max()?;
+    let ids = whose(servers, |journal| journal.save_lacks_bytes > 0);
+    let mib = shortfall.div_ceil(1 << 20);
+    (shortfall > 0).then(|| {
         format!("too little room to save the state at a stop of {}: free at least {mib} MiB in journal.dir", named(ids))
     })
 }
@@ -57,7 +62,8 @@ pub(crate) fn named(ids: impl IntoIterator<Item = u64>) -> String {
 
 /// Why a server's disk costs it its vote, if it does.
 pub(super) fn lost_vote(server: &Report) -> Option<String> {
-    let (id, journal) = (server.id?, of_live(server)?);
+    let id = server.id?;
+    let journal = of_live(server)?;
     let why = match journal.state {
         "failed" => "its journal has failed, and its log says why".to_owned(),
         "stalled" => format!("a sync has taken {} so far", long(journal.unsynced_ms)),
@@ -128,8 +134,10 @@ fn judge(servers: &[Report]) -> Option<&Report> {
 /// Whether a power cut would be survived, as this server sees it, and why not.
 fn power_cut(server: &Report, all: &[Report]) -> Option<String> {
     let in_memory = whose(all, |journal| journal.in_memory);
-    let (journal, servers) = (server.journal.as_ref()?, usize::try_from(server.servers?).ok()?);
-    let (durable, needed) = (&journal.durable, majority_of(servers));
+    let journal = server.journal.as_ref()?;
+    let servers = usize::try_from(server.servers?).ok()?;
+    let durable = &journal.durable;
+    let needed = majority_of(servers);
     if journal.survives_power_cut? {
         return Some("a power cut of all servers would be survived".to_owned());
     }
@@ -173,7 +181,7 @@ pub(super) fn lines(servers: &[Report]) -> String {
     let headings = ["server", "journal", "unsynced bytes", "behind ms", "sync p50 us", "sync p99 us"];
     let mut text = line(headings.map(str::to_owned));
     for server in servers {
-        let cell = |of: fn(&Journal) -> String| or_dash(of_live(server).filter(|_| is_on(server)).map(of));
+        let cell = |format: fn(&Journal) -> String| or_dash(of_live(server).filter(|_| is_on(server)).map(format));
         text += &line([
             or_dash(server.id),
             or_dash(of_live(server).map(|journal| journal.state)),
@@ -184,12 +192,12 @@ pub(super) fn lines(servers: &[Report]) -> String {
         ]);
     }
     // The first line says so if it would not be.
-    text.extend(
-        judge(servers)
-            .filter(|judge| survives(judge))
-            .and_then(|judge| power_cut(judge, servers))
-            .map(|words| words + "\n"),
-    );
+    if let Some(judge) = judge(servers)
+        && survives(judge)
+        && let Some(words) = power_cut(judge, servers)
+    {
+        text += &format!("{words}\n");
+    }
     text
 }
 
@@ -208,10 +216,14 @@ pub(crate) fn details(server: &Report) -> Vec<String> {
     };
     let alone = std::slice::from_ref(server);
     lines.extend(no_room(alone));
-    lines.extend(power_cut(server, alone).filter(|_| journal.state != "off" || !journal.durable.is_empty()));
+    if journal.state != "off" || !journal.durable.is_empty() {
+        lines.extend(power_cut(server, alone));
+    }
     lines.extend(bad_disks(alone));
     lines.extend(journal.recovered.map(|last| format!("read from disk at its start: the order up to number {last}")));
-    lines.extend(is_heir(server).then(|| "an heir: it waits to be a member again".to_owned()));
+    if is_heir(server) {
+        lines.push("an heir: it waits to be a member again".to_owned());
+    }
     lines
 }
 
@@ -227,7 +239,8 @@ mod tests {
 
     /// The report of a member that was asked, from a digest without its last `cut` rows.
     fn asked(cut: usize, fill: impl Fn(&Order, &Supervisor)) -> Report {
-        let (order, house) = (Owner::<Order>::in_memory(), Owner::<Supervisor>::in_memory());
+        let order = Owner::<Order>::in_memory();
+        let house = Owner::<Supervisor>::in_memory();
         order.state.set(State::Member.number());
         fill(&order, &house);
         let mut buffer = [0; 1_400];

@@ -25,11 +25,19 @@ const FRESH_MS: f64 = 1_000.0;
 
 /// For how long, up to now, a server would have noticed an old key.
 pub(crate) fn watched_ms(server: &Report) -> Option<u64> {
-    let keys = held_by(server).filter(|_| server.written_ago_ms.is_some_and(|ms| ms < FRESH_MS))?;
+    let keys = held_by(server)?;
+    if server.written_ago_ms? >= FRESH_MS {
+        return None;
+    }
+    if keys.age_ms.is_some() {
+        return keys.age_ms;
+    }
     // The release that has no reloads reports no retention either. A newer server's answer may have been cut off.
-    let since_start = server.uptime_ms.filter(|_| server.retention.is_none());
-    keys.age_ms
-        .or(since_start.and_then(|ms| u64::try_from(Duration::try_from_secs_f64(ms / 1e3).ok()?.as_millis()).ok()))
+    if server.retention.is_some() {
+        return None;
+    }
+    let uptime = Duration::try_from_secs_f64(server.uptime_ms? / 1e3).ok()?;
+    u64::try_from(uptime.as_millis()).ok()
 }
 
 /// Servers leave any other principal's request unanswered, which would look like an outage.
@@ -63,7 +71,9 @@ pub(crate) fn of_peers(config: &Config, me: ServerId, rings: [&Keyring; 2]) -> V
 /// keeps and from the names that flow control has heard.
 pub(crate) fn name_users(servers: &mut [Report], config: &Config) {
     let file = config.keyring().ok().map(|ring| RingDigest::of(&ring));
-    servers.iter_mut().flat_map(|server| &mut server.keys).for_each(|keys| keys.file = file);
+    for keys in servers.iter_mut().flat_map(|server| &mut server.keys) {
+        keys.file = file;
+    }
     if servers.iter().flat_map(|server| &server.keys).all(|keys| keys.old_users.is_empty()) {
         return;
     }

@@ -9,16 +9,18 @@ use super::report::Report;
 
 /// A server's lines in its page.
 pub(super) fn lines(server: &Report) -> impl Iterator<Item = String> {
-    LIMITS
-        .iter()
-        .filter_map(|of| server.limits.get(of.name).map(|it| format!("{} of {} {}", it.used, it.limit, of.what)))
+    LIMITS.iter().filter_map(|limit| {
+        server.limits.get(limit.name).map(|usage| format!("{} of {} {}", usage.used, usage.limit, limit.what))
+    })
 }
 
 /// One warning for each limit that is near at any live server.
 pub(super) fn warnings(servers: &[Report]) -> Vec<String> {
     let live = || servers.iter().filter(|server| is_live(server));
-    let near = |of: &Limit| {
-        live().filter_map(|server| server.limits.get(of.name)).find_map(|it| of.warning((it.used, it.limit)))
+    let near = |limit: &Limit| {
+        live()
+            .filter_map(|server| server.limits.get(limit.name))
+            .find_map(|usage| limit.warning((usage.used, usage.limit)))
     };
     // An archive answers the retries that come later.
     let without_archive = live().filter(|server| server.archive.is_none_or(|it| it.health == Health::Off));

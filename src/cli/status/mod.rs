@@ -216,15 +216,23 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(nobody);
     }
     if args.json {
-        seen.servers.iter().try_for_each(object)?;
+        for server in &seen.servers {
+            object(server)?;
+        }
     } else {
         out::text(plain(&seen, args.details))?;
     }
+    // The last error is returned, and printed by the caller.
     let mut unread = seen.unread;
     let last = unread.pop();
-    unread.iter().for_each(|error| out::note(format_args!("ordain: {error}")));
+    for error in &unread {
+        out::note(format_args!("ordain: {error}"));
+    }
+    if let Some(error) = last {
+        return Err(error);
+    }
     let is_denied = seen.is_cluster && Verdict::of(&seen.servers).status == Status::Permission;
-    last.map_or(Ok(if is_denied { Status::Permission.into() } else { ExitCode::SUCCESS }), Err)
+    Ok(if is_denied { Status::Permission.into() } else { ExitCode::SUCCESS })
 }
 
 /// Formats the status as text: a cluster overview, and a page for each server with `details` or if files were named.
@@ -261,7 +269,8 @@ fn check(source: &Source, json: bool) -> Result<ExitCode, Error> {
         std::thread::park_timeout(std::time::Duration::from_millis(100));
     };
     if json {
-        let (orders, may_stop) = (verdict.orders(), verdict.status == Status::Done);
+        let orders = verdict.orders();
+        let may_stop = verdict.status == Status::Done;
         out::line(json!({"exit": verdict.status as u8, "orders": orders, "well": may_stop, "why": verdict.line}))?;
     } else {
         out::line(&verdict.line)?;

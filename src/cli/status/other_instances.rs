@@ -22,7 +22,9 @@ fn named(server: &Report) -> Option<Instance> {
 pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<Instance> {
     let mut votes = InstanceVotes::new(servers.len());
     for (id, server) in (0..).map_while(ServerId::from_index).zip(&*servers) {
-        named(server).into_iter().for_each(|named| votes.record(id, named));
+        if let Some(named) = named(server) {
+            votes.record(id, named);
+        }
     }
     let own = votes.majority().or(known);
     for (id, named) in votes.other_instances(own.unwrap_or(Instance::NONE)) {
@@ -82,7 +84,8 @@ mod tests {
 
     #[test]
     fn a_survivor_is_not_foreign_but_a_lost_server_may_be() {
-        let (fresh, member) = (Some(("no_quorum", 0)), Some(("member", 7)));
+        let fresh = Some(("no_quorum", 0));
+        let member = Some(("member", 7));
         for all in [[fresh, fresh, Some(("no_quorum", 7))], [None, None, member], [None, None, Some(("lost", 6))]] {
             assert_eq!(foreign(all, None).0, [0; 0], "{all:?}");
         }

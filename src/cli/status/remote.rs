@@ -58,20 +58,24 @@ fn exchange(cluster: &Cluster, server: SocketAddr) -> Result<Report, &'static st
     let socket = UdpSocket::bind(Cluster::local_for(server)).map_err(silent)?;
     socket.connect(server).map_err(silent)?;
     let nonce = u32::try_from(clock::monotonic().get() & u64::from(u32::MAX)).unwrap_or(0);
-    let (full, until) = (cluster.payload_max.min(PAYLOAD_DEFAULT), clock::monotonic().plus(TIMEOUT));
+    let full = cluster.payload_max.min(PAYLOAD_DEFAULT);
+    let until = clock::monotonic().plus(TIMEOUT);
     let ask = |size: usize| {
         let left = Duration::from_nanos(until.since(clock::monotonic()).get());
-        attempt(cluster, &socket, (nonce, size), RETRY_INTERVAL.min(left))
+        attempt(cluster, &socket, nonce, size, RETRY_INTERVAL.min(left))
     };
     for most in SIZES {
         let size = route::path_payload_max(server).unwrap_or(full).clamp(PAYLOAD_MIN, full).min(most);
-        match ask(size)? {
-            Some((report, len)) if size < full && len + ROW_MAX > size => {
-                return Ok(ask(full).ok().flatten().map_or(report, |(whole, _)| whole));
-            }
-            Some((report, _)) => return Ok(report),
-            None => {}
+        let Some((report, len)) = ask(size)? else { continue };
+        let may_be_cut_off = size < full && len + ROW_MAX > size;
+        if !may_be_cut_off {
+            return Ok(report);
         }
+        // The path may drop fragments, and the short answer is then all that there is.
+        return match ask(full) {
+            Ok(Some((whole, _))) => Ok(whole),
+            Ok(None) | Err(_) => Ok(report),
+        };
     }
     Err("no_answer")
 }
@@ -80,11 +84,14 @@ fn exchange(cluster: &Cluster, server: SocketAddr) -> Result<Report, &'static st
 fn attempt(
     cluster: &Cluster,
     socket: &UdpSocket,
-    (nonce, size): (u32, usize),
+    nonce: u32,
+    size: usize,
     wait: Duration,
 ) -> Result<Option<(Report, usize)>, &'static str> {
-    let (request, begun) = (request(cluster, nonce, size).ok_or("no_answer")?, clock::monotonic());
-    if socket.send(&request).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+    let request = request(cluster, nonce, size).ok_or("no_answer")?;
+    let begun = clock::monotonic();
+    let sent = socket.send(&request);
+    if sent.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
         return Err("port_closed");
     }
     let mut buffer = [0; PAYLOAD_MAX];
@@ -122,7 +129,8 @@ fn request(cluster: &Cluster, nonce: u32, size: usize) -> Option<Vec<u8>> {
 
 /// Parses a reply; none if the datagram does not answer this request.
 fn answer(cluster: &Cluster, nonce: u32, datagram: &[u8]) -> Option<Result<Report, &'static str>> {
-    let (channel, mut plain) = (Channel::new(principal_id(&cluster.name).ok()?, cluster.key), vec![0; datagram.len()]);
+    let channel = Channel::new(principal_id(&cluster.name).ok()?, cluster.key);
+    let mut plain = vec![0; datagram.len()];
     let (envelope, body) = match channel.open(datagram, &mut plain).ok()? {
         Opened::Body(envelope, body) => (envelope, body),
         Opened::OtherVersion(..) => return Some(Err("older_version")),

@@ -27,11 +27,11 @@ pub(super) fn cluster(servers: &[Report]) -> String {
 
 /// Formats one line: the first two columns aligned left, the numbers right.
 fn aligned(cells: &[impl AsRef<str> + Display]) -> String {
-    let cell = |(at, (cell, width)): (usize, (_, &usize))| {
-        if at < 2 { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
-    };
-    let cells: Vec<String> = cells.iter().zip(&WIDTHS).enumerate().map(cell).collect();
-    cells.join(" ").trim_end().to_owned()
+    let mut padded = Vec::new();
+    for (column, (cell, width)) in cells.iter().zip(WIDTHS).enumerate() {
+        padded.push(if column < 2 { format!("{cell:<width$}") } else { format!("{cell:>width$}") });
+    }
+    padded.join(" ").trim_end().to_owned()
 }
 
 /// A server's cells.

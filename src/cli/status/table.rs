@@ -39,7 +39,8 @@ impl Page {
 }
 
 fn head(report: &Report, page: &mut Page) {
-    let (id, servers) = (or_dash(report.id), or_dash(report.servers));
+    let id = or_dash(report.id);
+    let servers = or_dash(report.servers);
     let is_frozen = report.frozen == Some(true);
     let life = match (report.running, report.ended) {
         (Some(true), _) if is_frozen => Absence::of(report).words(),
@@ -69,27 +70,40 @@ fn head(report: &Report, page: &mut Page) {
         or_dash(report.n_ordered),
         report.safe_to_stop.map_or("-", |safe| if safe { "yes" } else { "no" })
     ));
-    if let [Some(parent @ 1..), Some(cut)] =
-        ["parent", "parent_cut"].map(|name| super::condition::of_order(report, name))
+    if let Some(parent @ 1..) = super::condition::of_order(report, "parent")
+        && let Some(cut) = super::condition::of_order(report, "parent_cut")
     {
         page.line(format_args!("  parent     {parent:016x}, up to number {cut}"));
     }
-    report.slow.iter().for_each(|slow| page.line(format_args!("  slow       {}", slow.words())));
+    for slow in &report.slow {
+        page.line(format_args!("  slow       {}", slow.words()));
+    }
     if let Some(retention) = &report.retention {
         page.line(format_args!("  retention  {}", retention.words()));
     }
-    backlogs::details(report).iter().for_each(|line| page.line(format_args!("  data       {line}")));
-    journal::details(report).iter().for_each(|line| page.line(format_args!("  journal    {line}")));
-    report.archive.iter().for_each(|it| page.line(format_args!("  archive    {}", archive::words(it))));
-    limits::lines(report).for_each(|line| page.line(format_args!("  in use     {line}")));
+    for line in backlogs::details(report) {
+        page.line(format_args!("  data       {line}"));
+    }
+    for line in journal::details(report) {
+        page.line(format_args!("  journal    {line}"));
+    }
+    if let Some(archive) = &report.archive {
+        page.line(format_args!("  archive    {}", archive::words(archive)));
+    }
+    for line in limits::lines(report) {
+        page.line(format_args!("  in use     {line}"));
+    }
     settings(report, page);
-    report.encryption.iter().for_each(|setting| page.line(format_args!("  encryption {setting}")));
+    if let Some(setting) = report.encryption {
+        page.line(format_args!("  encryption {setting}"));
+    }
     if let Some(keys) = &report.keys {
         page.line(format_args!("  key        {}", keys.words()));
     }
     let clock = &report.clock;
     let whose = clock.reference.map_or_else(|| "nobody".to_owned(), |server| format!("server {server}"));
-    let (error, eps) = (or_dash(clock.error_ns.map(micros)), or_dash(report.eps_ns.map(micros)));
+    let error = or_dash(clock.error_ns.map(micros));
+    let eps = or_dash(report.eps_ns.map(micros));
     page.line(format_args!(
         "  clock      {}, by {whose} within {error} us, error bound {eps} us; wall clock {} ms ahead, oscillator {} ppb fast; stamps: {}",
         clock.distrust.map_or_else(|| "trusted".to_owned(), |why| format!("not trusted ({why})")),
@@ -187,8 +201,10 @@ fn peers(report: &Report, page: &mut Page) {
 fn queues(report: &Report, page: &mut Page) {
     page.line("  queue                      depth       most         of");
     for queue in &report.queues {
-        let (depth, most, of) = (or_dash(queue.depth), or_dash(queue.high_water), or_dash(queue.capacity));
-        page.line(format_args!("    {:<20} {depth:>10} {most:>10} {of:>10}", queue.name));
+        let depth = or_dash(queue.depth);
+        let most = or_dash(queue.high_water);
+        let capacity = or_dash(queue.capacity);
+        page.line(format_args!("    {:<20} {depth:>10} {most:>10} {capacity:>10}", queue.name));
     }
 }
 

@@ -91,7 +91,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 /// Polls the servers `pages` times on a separate thread; the first result says whether there is anything to show.
 fn start_polling(mut source: Source, every: Span, pages: u64) -> Result<Receiver<Result<ServerReports, Error>>, Error> {
     // Queue only one result: older ones would be stale.
-    let (to, from) = mpsc::sync_channel(1);
+    let (sender, updates) = mpsc::sync_channel(1);
     let polling = move || {
         // Yield the processor to servers on this host.
         give_way();
@@ -109,10 +109,14 @@ fn start_polling(mut source: Source, every: Span, pages: u64) -> Result<Receiver
             }
             // Later on, a file may be missing only while its server restarts.
             let is_wrong_file = page == 0 && seen.servers.is_empty();
-            let wrong = source.nobody(&seen).or_else(|| seen.unread.pop_if(|_| is_wrong_file));
-            let found = wrong.map_or(Ok(seen), Err);
-            let is_over = found.is_err();
-            if to.send(found).is_err() || is_over {
+            let update = match source.nobody(&seen) {
+                Some(error) => Err(error),
+                None if is_wrong_file => seen.unread.pop().map_or(Ok(seen), Err),
+                None => Ok(seen),
+            };
+            let is_over = update.is_err();
+            let sent = sender.send(update);
+            if sent.is_err() || is_over {
                 return;
             }
         }
@@ -121,7 +125,7 @@ fn start_polling(mut source: Source, every: Span, pages: u64) -> Result<Receiver
         .name("poll".to_owned())
         .spawn(polling)
         .map_err(|cause| Error::io("a thread", &cause))?;
-    Ok(from)
+    Ok(updates)
 }
 
 /// Draws on the terminal and takes keys.
@@ -129,57 +133,79 @@ fn live(updates: &Receiver<Result<ServerReports, Error>>, name: String) -> Resul
     // Wait for the first result before taking over the terminal, so that an error prints normally.
     let Ok(first) = updates.recv() else { return Ok(()) };
     let mut screen = Screen::new(name, first?);
-    let (signals, stdin) = (count_signals()?, io::stdin());
+    let signals = count_signals()?;
+    let stdin = io::stdin();
     end_without_terminal(&signals)?;
-    let failed = |cause: io::Error| Error::io("the terminal", &cause);
     // If the terminal is gone, its destructor cannot restore it and panics when it tries to report that.
-    let mut terminal = ManuallyDrop::new(ratatui::try_init_with_options(SIZED_BY_US).map_err(failed)?);
-    let mut drawn_in = Rect::ZERO;
-    // Redraw only after a change, to leave processor time to this host's servers.
-    let mut is_new = true;
-    let ended = (|| {
-        execute!(io::stdout(), terminal::EnterAlternateScreen).map_err(failed)?;
-        loop {
-            let area = area();
-            let is_resized = std::mem::replace(&mut drawn_in, area) != area;
-            if std::mem::take(&mut is_new) || is_resized {
-                let sized = if is_resized { terminal.resize(area) } else { Ok(()) };
-                match sized.and_then(|()| terminal.draw(|frame| screen.draw(frame)).map(drop)) {
-                    Err(_) if has_gone(stdin.as_fd()) => return Ok(()),
-                    drawn => drawn.map_err(failed)?,
-                }
-            }
-            // Relaxed: only a count of signals; pairs with the handler's add.
-            if signals.load(Ordering::Relaxed) > 0 {
-                return Ok(());
-            }
-            readable(stdin.as_fd(), clock::monotonic().plus(KEY_POLL_INTERVAL)).map_err(failed)?;
-            // The key reader would block for ever on a terminal that is gone. Handle all keys that it has buffered.
-            while !has_gone(stdin.as_fd()) && event::poll(Duration::ZERO).map_err(failed)? {
-                if !on_event(&event::read().map_err(failed)?, &mut screen) {
-                    return Ok(());
-                }
-                is_new = true;
-            }
-            if has_gone(stdin.as_fd()) {
-                return Ok(());
-            }
-            match updates.try_recv() {
-                Ok(seen) => {
-                    screen.show(seen?);
-                    is_new = true;
-                }
-                Err(TryRecvError::Empty) => {}
-                Err(TryRecvError::Disconnected) => return Ok(()),
-            }
-        }
-    })();
+    let mut terminal = ManuallyDrop::new(ratatui::try_init_with_options(SIZED_BY_US).map_err(terminal_error)?);
+    let ended = draw_until_end(&mut terminal, &mut screen, updates, &signals);
     if has_gone(stdin.as_fd()) {
         return Ok(());
     }
-    let restored = ratatui::try_restore().map_err(failed);
+    let restored = ratatui::try_restore().map_err(terminal_error);
     drop(ManuallyDrop::into_inner(terminal));
     ended.and(restored)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn terminal_error(cause: io::Error) -> Error {
+    Error::io("the terminal", &cause)
+}
+
+/// Ends on a key, a signal, the last update, or the loss of the terminal.
+fn draw_until_end(
+    terminal: &mut ratatui::DefaultTerminal,
+    screen: &mut Screen,
+    updates: &Receiver<Result<ServerReports, Error>>,
+    signals: &AtomicUsize,
+) -> Result<(), Error> {
+    let stdin = io::stdin();
+    let mut drawn_in = Rect::ZERO;
+    // Redraw only after a change, to leave processor time to this host's servers.
+    let mut is_new = true;
+    execute!(io::stdout(), terminal::EnterAlternateScreen).map_err(terminal_error)?;
+    loop {
+        let area = area();
+        let is_resized = area != drawn_in;
+        if is_new || is_resized {
+            is_new = false;
+            drawn_in = area;
+            let sized = if is_resized { terminal.resize(area) } else { Ok(()) };
+            match sized.and_then(|()| terminal.draw(|frame| screen.draw(frame)).map(drop)) {
+                Err(_) if has_gone(stdin.as_fd()) => return Ok(()),
+                drawn => drawn.map_err(terminal_error)?,
+            }
+        }
+        // Relaxed: only a count of signals; pairs with the handler's add.
+        if signals.load(Ordering::Relaxed) > 0 {
+            return Ok(());
+        }
+        readable(stdin.as_fd(), clock::monotonic().plus(KEY_POLL_INTERVAL)).map_err(terminal_error)?;
+        // The key reader would block for ever on a terminal that is gone. Handle all keys that it has buffered.
+        while !has_gone(stdin.as_fd()) && event::poll(Duration::ZERO).map_err(terminal_error)? {
+            let event = event::read().map_err(terminal_error)?;
+            if let Event::Key(key) = event
+                && key.kind != KeyEventKind::Release
+            {
+                if is_quit(key) {
+                    return Ok(());
+                }
+                screen.on_key(key.code);
+            }
+            is_new = true;
+        }
+        if has_gone(stdin.as_fd()) {
+            return Ok(());
+        }
+        match updates.try_recv() {
+            Ok(seen) => {
+                screen.show(seen?);
+                is_new = true;
+            }
+            Err(TryRecvError::Empty) => {}
+            Err(TryRecvError::Disconnected) => return Ok(()),
+        }
+    }
 }
 
 /// The terminal's size. A serial console reports none: then it is `COLUMNS` by `LINES`, or 80 by 24.
@@ -192,14 +218,9 @@ fn area() -> Rect {
     Rect::new(0, 0, known(columns, "COLUMNS", 80), known(rows, "LINES", 24))
 }
 
-/// Passes a key to the screen; returns false to quit.
-fn on_event(event: &Event, screen: &mut Screen) -> bool {
-    let Event::Key(key) = event else { return true };
-    if key.kind == KeyEventKind::Release {
-        return true;
-    }
+fn is_quit(key: event::KeyEvent) -> bool {
     let is_interrupt = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
-    !is_interrupt && screen.on_key(key.code)
+    is_interrupt || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc)
 }
 
 /// Forces the process to exit a second after a signal or the loss of its terminal. The key reader never returns if the
@@ -208,7 +229,7 @@ fn on_event(event: &Event, screen: &mut Screen) -> bool {
 fn end_without_terminal(signals: &Arc<AtomicUsize>) -> Result<(), Error> {
     let signals = Arc::clone(signals);
     let watching = move || {
-        // Relaxed: as in `live`.
+        // Relaxed: as in `draw_until_end`.
         while signals.load(Ordering::Relaxed) == 0 && !has_gone(io::stdin().as_fd()) {
             std::thread::park_timeout(Duration::from_millis(200));
         }

@@ -16,36 +16,59 @@ pub(super) fn narrowed(lines: &[String], width: usize) -> Vec<String> {
 
 fn table(lines: &[String], width: usize) -> Vec<String> {
     let mut rows: Vec<Vec<char>> = lines.iter().map(|line| line.trim_end().chars().collect()).collect();
-    let widest = |rows: &[Vec<char>]| rows.iter().map(Vec::len).max().unwrap_or(0);
+    let column_ends = remove_padding(&mut rows, width);
+    // Lines without a gap in common are no table.
+    let Some((&label_end, other_ends)) = column_ends.split_first() else { return lines.to_vec() };
+    // Columns go only as far as shorter labels cannot make up for them.
+    let most = width + label_end.saturating_sub(LABEL_MIN);
+    if widest(&rows) > most
+        && let Some(end) = other_ends.iter().rfind(|end| **end <= most)
+    {
+        for row in &mut rows {
+            row.truncate(*end);
+        }
+    }
+    shorten_labels(&mut rows, label_end, width);
+    rows.into_iter().map(String::from_iter).collect()
+}
+
+fn widest(rows: &[Vec<char>]) -> usize {
+    rows.iter().map(Vec::len).max().unwrap_or(0)
+}
+
+/// Narrows the gaps between columns, from the right, until the rows fit. Returns where each gap then begins.
+fn remove_padding(rows: &mut [Vec<char>], width: usize) -> Vec<usize> {
     let is_blank = |rows: &[Vec<char>], at: usize| rows.iter().all(|row| row.get(at).is_none_or(|cell| *cell == ' '));
     let is_gap = |rows: &[Vec<char>], at: usize| is_blank(rows, at) && is_blank(rows, at + 1);
-    let mut gaps: Vec<bool> = (0..widest(&rows)).map(|at| is_gap(&rows, at)).collect();
+    let mut gaps: Vec<bool> = (0..widest(rows)).map(|at| is_gap(rows, at)).collect();
     for at in (1..gaps.len()).rev() {
-        if widest(&rows) > width && gaps[at] {
-            rows.iter_mut().filter(|row| at < row.len()).for_each(|row| _ = row.remove(at));
+        if widest(rows) > width && gaps[at] {
+            for row in rows.iter_mut().filter(|row| at < row.len()) {
+                row.remove(at);
+            }
             // The space that stays is still a gap.
             gaps.remove(at + 1);
         }
     }
-    let ends: Vec<usize> = (1..gaps.len()).filter(|at| gaps[*at] && !gaps[at - 1]).collect();
-    let Some(&label) = ends.first() else { return lines.to_vec() };
-    let most = width + label.saturating_sub(LABEL_MIN);
-    if let Some(end) = ends[1..].iter().rfind(|end| **end <= most).filter(|_| widest(&rows) > most) {
-        rows.iter_mut().for_each(|row| row.truncate(*end));
-    }
+    (1..gaps.len()).filter(|at| gaps[*at] && !gaps[at - 1]).collect()
+}
+
+/// Cuts the ends off the labels, if that makes the rows fit.
+fn shorten_labels(rows: &mut [Vec<char>], label_end: usize, width: usize) {
     // One long row is wrapped, rather than cost all others their labels.
     let mut lengths: Vec<usize> = rows.iter().map(Vec::len).collect();
     lengths.sort_unstable();
     let excess = lengths[lengths.len() - 1 - usize::from(lengths.len() > 2)].saturating_sub(width);
-    if excess > 0 && label >= LABEL_MIN + excess {
-        let kept = label - excess;
-        for row in rows.iter_mut().filter(|row| row.len() > label) {
-            if row.drain(kept..label).any(|cell| cell != ' ') {
+    if excess > 0 && label_end >= LABEL_MIN + excess {
+        let kept = label_end - excess;
+        for row in rows.iter_mut().filter(|row| row.len() > label_end) {
+            let loses_text = row[kept..label_end].iter().any(|cell| *cell != ' ');
+            row.drain(kept..label_end);
+            if loses_text {
                 row[kept - 1] = '…';
             }
         }
     }
-    rows.into_iter().map(String::from_iter).collect()
 }
 
 /// Wraps a text at its spaces into at most `most` lines; the last ends with `…` if there is more.

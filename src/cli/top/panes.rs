@@ -98,15 +98,15 @@ fn links(server: &Report) -> Vec<String> {
 }
 
 fn bound(server: &Report) -> Vec<String> {
-    let slowest = server.peers.iter().filter_map(|peer| Some((peer.recent_delay_us.as_ref()?.max, peer.id)));
-    let slowest = slowest.max_by(|one, other| one.0.total_cmp(&other.0));
+    let delays = server.peers.iter().filter_map(|peer| peer.recent_delay_us.as_ref());
+    let slowest = delays.map(|delay| delay.max).max_by(f64::total_cmp);
     let us = |ns: Option<u64>| or_dash(ns.map(micros));
     let mut lines = vec![
         format!("{:<44}{:>12} us", "D, the failure timeout", us(server.d_ns)),
         format!(
             "{:<44}{:>12} us",
             "slowest datagram of the last second",
-            or_dash(slowest.map(|(max, _)| format!("{max:.1}")))
+            or_dash(slowest.map(|max| format!("{max:.1}")))
         ),
     ];
     if let Some(parts) = &server.d_parts {
@@ -122,7 +122,8 @@ fn bound(server: &Report) -> Vec<String> {
         }
     }
     lines.push(String::new());
-    let (over, all) = (or_dash(server.over_d), or_dash(server.completions));
+    let over = or_dash(server.over_d);
+    let all = or_dash(server.completions);
     lines.push(format!("{over} of {all} entries took longer than D and the clocks' error"));
     let [given, corrected] = [server.provisional, server.corrected].map(or_dash);
     lines.push(format!(
@@ -154,7 +155,7 @@ fn flow(server: &Report) -> Vec<String> {
 /// Counts by name, the largest first, in two columns.
 fn counts(title: &str, counts: &BTreeMap<String, u64>) -> Vec<String> {
     let mut sorted: Vec<(&String, &u64)> = counts.iter().collect();
-    sorted.sort_by(|one, other| other.1.cmp(one.1));
+    sorted.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
     let cells: Vec<String> = sorted.iter().map(|(name, count)| format!("{name:<24}{count:>13}")).collect();
     let none = if cells.is_empty() { "none" } else { "" };
     let title = format!("{title:<24}{none:>13}").trim_end().to_owned();
@@ -171,7 +172,8 @@ fn refused(server: &Report) -> Vec<String> {
 }
 
 fn epochs(server: &Report) -> Vec<String> {
-    let (epoch, total) = (or_dash(server.epoch), or_dash(server.epoch_changes_total));
+    let epoch = or_dash(server.epoch);
+    let total = or_dash(server.epoch_changes_total);
     let mut lines =
         vec![format!("epoch {epoch} of instance {}; epoch changes here: {total}", or_dash(server.instance.as_ref()))];
     if server.epoch_changes.is_empty() {
@@ -215,8 +217,10 @@ fn clock(server: &Report) -> Vec<String> {
 fn queues(server: &Report) -> Vec<String> {
     let mut lines = vec![format!("{:<24}{:>13}{:>13}{:>13}", "queue", "waiting", "most ever", "of")];
     for queue in &server.queues {
-        let (depth, most, of) = (or_dash(queue.depth), or_dash(queue.high_water), or_dash(queue.capacity));
-        lines.push(format!("{:<24}{depth:>13}{most:>13}{of:>13}", queue.name));
+        let depth = or_dash(queue.depth);
+        let most = or_dash(queue.high_water);
+        let capacity = or_dash(queue.capacity);
+        lines.push(format!("{:<24}{depth:>13}{most:>13}{capacity:>13}", queue.name));
     }
     lines.push(String::new());
     for worker in &server.cores {

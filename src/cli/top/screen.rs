@@ -49,11 +49,11 @@ impl Screen {
         self.seen = seen;
     }
 
-    /// Handles a key; returns false to quit.
-    pub(super) fn on_key(&mut self, key: KeyCode) -> bool {
-        let (servers, panes) = (self.seen.servers.len().max(1), PANES.len());
+    /// Chooses the server or the pane that a key asks for.
+    pub(super) fn on_key(&mut self, key: KeyCode) {
+        let servers = self.seen.servers.len().max(1);
+        let panes = PANES.len();
         match key {
-            KeyCode::Char('q') | KeyCode::Esc => return false,
             KeyCode::Down | KeyCode::Char('j') => self.server = (self.server + 1) % servers,
             KeyCode::Up | KeyCode::Char('k') => self.server = (self.server + servers - 1) % servers,
             KeyCode::Right | KeyCode::Tab | KeyCode::Char('l') => self.pane = (self.pane + 1) % panes,
@@ -64,7 +64,6 @@ impl Screen {
             }
             _ => {}
         }
-        true
     }
 
     /// Draws it all.
@@ -79,15 +78,19 @@ impl Screen {
             Constraint::Length(given)
         };
         // In the order of need. The tabs are of no use without a line of the pane.
-        let (first, table) = (take(count(verdict.len()), 1), take(count(self.seen.servers.len() + 1), 1));
-        let (tabs, keys, space) = (take(1, 2), take(1, 3), take(1, 10));
+        let first = take(count(verdict.len()), 1);
+        let table = take(count(self.seen.servers.len() + 1), 1);
+        let tabs = take(1, 2);
+        let keys = take(1, 3);
+        let space = take(1, 10);
         let areas = Layout::vertical([first, table, space, tabs, Constraint::Fill(1), keys]);
         let [first, table, _, tabs, pane, keys] = areas.areas(frame.area());
         frame.render_widget(Paragraph::new(verdict), first);
         self.table(frame, table);
         self.tabs(frame, tabs);
-        let chosen = self.seen.servers.get(self.server).zip(PANES.get(self.pane));
-        if let Some((server, (_, lines))) = chosen.filter(|_| tabs.height > 0 && width >= SENTENCE_MIN) {
+        let has_room_for_pane = tabs.height > 0 && width >= SENTENCE_MIN;
+        if has_room_for_pane && let Some(server) = self.seen.servers.get(self.server) {
+            let (_, lines) = PANES[self.pane];
             let lines: Vec<Line<'_>> = narrowed(&lines(server), width.into()).into_iter().map(Line::from).collect();
             frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }), pane);
         }
@@ -102,7 +105,8 @@ impl Screen {
         let name =
             Some(format!("{}: ", self.name)).filter(|name| width >= WIDE && name.len() <= usize::from(width / 2));
         let name = name.unwrap_or_default();
-        let (mut text, mut style) = (format!("{name}{} servers", self.seen.servers.len()), Style::new());
+        let mut text = format!("{name}{} servers", self.seen.servers.len());
+        let mut style = Style::new();
         if self.seen.is_cluster {
             let Verdict { status, line } = Verdict::of(&self.seen.servers);
             let (color, word, sign) = match status {
@@ -118,11 +122,17 @@ impl Screen {
             };
         }
         let rows = wrapped(&text, width.into(), height.min(VERDICT_LINES).into());
-        let line = |(at, row): (usize, String)| match row.strip_prefix(name.as_str()).filter(|_| at == 0) {
-            Some(rest) => Line::from(vec![Span::styled(name.clone(), HEADING), Span::styled(rest.to_owned(), style)]),
-            None => Line::styled(row, style),
-        };
-        rows.into_iter().enumerate().map(line).collect()
+        let mut lines = Vec::new();
+        for row in rows {
+            let line = match row.strip_prefix(name.as_str()) {
+                Some(rest) if lines.is_empty() => {
+                    Line::from(vec![Span::styled(name.clone(), HEADING), Span::styled(rest.to_owned(), style)])
+                }
+                _ => Line::styled(row, style),
+            };
+            lines.push(line);
+        }
+        lines
     }
 
     fn table(&self, frame: &mut Frame<'_>, area: Rect) {
@@ -166,13 +176,18 @@ fn columns(rows: &[[String; HEADINGS.len()]], width: u16) -> Vec<(usize, u16)> {
     let mut all: Vec<usize> = (0..HEADINGS.len()).collect();
     all.sort_by_key(|at| NEEDED.iter().position(|name| *name == HEADINGS[*at]).unwrap_or(NEEDED.len()));
     let mut free = width + 1;
-    let fitting = all.into_iter().map_while(|at| {
-        let least = if width >= WIDE { WIDTHS[at] } else { HEADINGS[at].len() };
-        let wide = u16::try_from(rows.iter().map(|row| row[at].len()).fold(least, usize::max)).ok()?;
-        free = free.checked_sub(wide + 1)?;
-        Some((at, wide))
-    });
-    let mut columns: Vec<_> = fitting.collect();
+    let mut columns = Vec::new();
+    for column in all {
+        let least = if width >= WIDE { WIDTHS[column] } else { HEADINGS[column].len() };
+        let widest = rows.iter().map(|row| row[column].len()).fold(least, usize::max);
+        let Ok(widest) = u16::try_from(widest) else { break };
+        // Each column also takes the space after it.
+        if widest >= free {
+            break;
+        }
+        free -= widest + 1;
+        columns.push((column, widest));
+    }
     columns.sort_unstable();
     columns
 }

@@ -53,10 +53,12 @@ pub struct Backlogs {
 impl Data {
     pub(crate) fn of(order: &ReadBlock) -> Option<Self> {
         let limit_bytes = Some(order.value("data_limit_bytes")?).filter(|bytes| *bytes > 0);
-        let (in_force, retained_bytes) = (order.value("data_in_force")? == 1, order.value("data_retained_bytes")?);
+        let in_force = order.value("data_in_force")? == 1;
+        let retained_bytes = order.value("data_retained_bytes")?;
         let offer = |at| {
             let bytes = |name| order.metric(name)?.value(at).filter(|bytes| *bytes > 0);
-            let (retain_data_bytes, backlog_bytes) = (bytes("data_offer_bytes")?, bytes("backlog_offer_bytes")?);
+            let retain_data_bytes = bytes("data_offer_bytes")?;
+            let backlog_bytes = bytes("backlog_offer_bytes")?;
             Some(Offer { server: at + 1, retain_data_bytes, backlog_bytes })
         };
         let offers = (0..SERVERS_MAX).filter_map(offer).collect();

@@ -55,8 +55,12 @@ pub(crate) struct Rights {
 
 impl Rights {
     fn of(supervisor: &ReadBlock) -> Option<Self> {
-        let digest = |(at, right)| Some((right, supervisor.metric("rights_digest")?.value(at).filter(|of| *of != 0)?));
-        let digests = RIGHTS.into_iter().enumerate().map(digest).collect::<Option<_>>()?;
+        let metric = supervisor.metric("rights_digest")?;
+        let mut digests = BTreeMap::new();
+        for (index, right) in RIGHTS.into_iter().enumerate() {
+            let digest = metric.value(index).filter(|digest| *digest != 0)?;
+            digests.insert(right, digest);
+        }
         Some(Self { digests, age_ms: supervisor.value("rights_age_ns")? / 1_000_000 })
     }
 }
@@ -82,8 +86,8 @@ impl Keys {
     pub(crate) fn of(supervisor: &ReadBlock) -> Option<Self> {
         let key = |id, revocations, digest| {
             let term = |at| supervisor.metric(digest)?.value(at)?.try_into().ok();
-            let (id, revocations) =
-                (supervisor.value(id).filter(|id| *id != 0)?, supervisor.value(revocations).unwrap_or(0));
+            let id = supervisor.value(id).filter(|id| *id != 0)?;
+            let revocations = supervisor.value(revocations).unwrap_or(0);
             Some(KeyDigest { id: KeyId(id), revocations, terms: std::array::from_fn(|at| term(at).unwrap_or(0)) })
         };
         let second = |(slot, id)| Some((slot, key(id, "key_second_revocations", "key_second_digest")?));

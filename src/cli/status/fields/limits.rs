@@ -16,7 +16,7 @@ pub struct Usage {
 
 impl Usage {
     pub(crate) fn all(gauge: impl Fn(&str) -> Option<u64>) -> BTreeMap<&'static str, Self> {
-        let one = |of: &Limit| of.read(&gauge).map(|(used, limit)| (of.name, Self { used, limit }));
+        let one = |kind: &Limit| kind.read(&gauge).map(|(used, limit)| (kind.name, Self { used, limit }));
         LIMITS.iter().filter_map(one).collect()
     }
 }

@@ -22,52 +22,54 @@ pub struct SlowServer {
     /// `speed` or `spare_vote`; null while it keeps up.
     pub given_up: Option<&'static str>,
     #[serde(skip)]
-    facts: (Slow, Option<GivenUp>),
+    slow: Slow,
+    #[serde(skip)]
+    cost: Option<GivenUp>,
 }
 
 impl SlowServer {
     pub(crate) fn all(order: &ReadBlock) -> Vec<Self> {
         let one = |(at, id)| {
             let value = |name| order.metric(name)?.value(at).filter(|value| *value > 0);
-            let (aside, given_up) =
-                (value("set_aside").and_then(Slow::of_code), value("given_up_for").and_then(GivenUp::of_code));
+            let aside = value("set_aside").and_then(Slow::of_code);
+            let given_up = value("given_up_for").and_then(GivenUp::of_code);
             let cause = aside.or(given_up.map(|_| Slow::Host))?;
-            Some(Self::new(id, aside.is_some(), (cause, given_up), value("response_ns").map(us)))
+            Some(Self::new(id, aside.is_some(), cause, given_up, value("response_ns").map(us)))
         };
         (0..SERVERS_MAX).zip(1..).filter_map(one).collect()
     }
 
-    pub(crate) fn new(id: u64, set_aside: bool, facts: (Slow, Option<GivenUp>), response_us: Option<f64>) -> Self {
-        Self { id, set_aside, cause: facts.0.name(), response_us, given_up: facts.1.map(GivenUp::name), facts }
+    pub(crate) fn new(id: u64, set_aside: bool, slow: Slow, cost: Option<GivenUp>, response_us: Option<f64>) -> Self {
+        Self { id, set_aside, cause: slow.name(), response_us, given_up: cost.map(GivenUp::name), slow, cost }
     }
 
     /// Orders what peers say of one server: the worst is the greatest.
     pub(crate) fn severity(&self) -> impl Ord + use<> {
-        (self.facts.1, self.is_host())
+        (self.cost, self.is_host())
     }
 
     /// Whether its host is the cause. That takes evidence, whereas the network is blamed where there is none.
     pub(crate) fn is_host(&self) -> bool {
-        self.facts.0 == Slow::Host
+        self.slow == Slow::Host
     }
 
     /// Whether a crash of another server would make the order wait for this one.
     pub(crate) fn is_behind(&self) -> bool {
-        self.facts.1 == Some(GivenUp::SpareVote)
+        self.cost == Some(GivenUp::SpareVote)
     }
 
     /// Names the server, the cause, and what follows.
     pub(crate) fn words(&self) -> String {
-        let (id, (cause, given_up)) = (self.id, self.facts);
+        let id = self.id;
         let state = if self.set_aside { "is set aside" } else { "is slow" };
         let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));
-        let follows = match given_up {
+        let follows = match self.cost {
             None => "it keeps up as a voter",
             Some(GivenUp::Speed) => "it cannot keep up, so speed is given up to keep its vote (see slow.keep)",
             Some(GivenUp::SpareVote) => {
                 "it cannot keep up, so the spare vote is given up: stop no other server (see slow.keep)"
             }
         };
-        format!("server {id} {state}: {}{response}, and {follows}", cause.words())
+        format!("server {id} {state}: {}{response}, and {follows}", self.slow.words())
     }
 }

@@ -199,9 +199,15 @@ impl Report {
     }
 
     fn of(view: &View<'_>) -> Self {
-        let (read, of_order, running) = (view.read, view.read.block("order"), view.is_running());
-        let (order, label) = (|name: &str| of_order?.value(name), |name| read.labels.get(name)?.as_u64());
-        let (id, servers, runs, instance) = (label("id"), label("servers"), running == Some(true), view.instance());
+        let read = view.read;
+        let of_order = view.read.block("order");
+        let running = view.is_running();
+        let order = |name: &str| of_order?.value(name);
+        let label = |name| read.labels.get(name)?.as_u64();
+        let id = label("id");
+        let servers = label("servers");
+        let runs = running == Some(true);
+        let instance = view.instance();
         Self {
             schema: 1,
             file: None,

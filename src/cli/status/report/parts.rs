@@ -44,7 +44,8 @@ impl Case2 {
     pub(super) fn of(order: &ReadBlock) -> Option<Self> {
         let by_cause: BTreeMap<String, u64> =
             order.metric("case2")?.values().map(|(cause, count)| (cause.to_owned(), count)).collect();
-        let (found, judged) = (by_cause.values().sum(), order.value("judged")?);
+        let found = by_cause.values().sum();
+        let judged = order.value("judged")?;
         let late_max_us = us(order.value("case2_late_ns")?);
         Some(Self { found, judged, share: Share::of(found, judged)?, by_cause, late_max_us })
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use ordain_clock::Reason;
 use ordain_server::time::rx_timestamps::Device;
 use ordain_stats::process::{Life, booted_ns};
-use ordain_stats::read::Snapshot;
+use ordain_stats::read::{ReadBlock, Snapshot};
 use serde_json::Value;
 
 use super::parts::{Clock, Delay, HEARD_WITHIN_MS, Latency, Moment, Peer, Queue, RecentDelay, STAGES, Setting, Stream};
@@ -39,7 +39,8 @@ impl View<'_> {
         if self.is_reply {
             return Some(true);
         }
-        let (process, written) = (&self.read.process, self.supervisor("written_ns").unwrap_or(0));
+        let process = &self.read.process;
+        let written = self.supervisor("written_ns").unwrap_or(0);
         // A file that was written since this host's boot, under another boot id, is a container's or another host's.
         let is_foreign = || process.is_of_another_boot() && booted_ns().is_none_or(|booted| written > booted);
         match process.life() {
@@ -103,37 +104,40 @@ impl View<'_> {
 
     pub(super) fn peers(&self, id: Option<u64>, servers: Option<u64>) -> Vec<Peer> {
         let Some(order) = self.read.block("order") else { return Vec::new() };
-        let [heard, hears, delays, apart, losses, paths] =
-            ["heard_ns", "hears_ns", "delay_ns", "clock_pair_ns", "clock_loss_ppm", "path_bytes"]
-                .map(|name| order.metric(name));
-        let carried = |id: u64| paths?.value(usize::try_from(id.checked_sub(1)?).ok()?).filter(|bytes| *bytes > 0);
-        let written = self.as_of();
-        let recent = |name: &str, at: usize| {
-            let found = self.read.block("house")?.metric(name)?.value(at);
-            found.filter(|delay| *delay > 0).map(us)
-        };
-        let id_here = id;
-        let peer = |id: u64| {
-            let at = usize::try_from(id - 1).unwrap_or(usize::MAX);
-            let heard = heard.and_then(|heard| heard.value(at)).filter(|heard| *heard > 0);
-            let delay = delays
-                .and_then(|delays| delays.distribution(at))
-                .and_then(|delay| Some(Delay { p50: us(delay.quantile(0.5)?), p9999: us(delay.quantile(0.9999)?) }));
-            // Before the first configuration, servers do not report which peers they hear.
-            let hears = hears.and_then(|hears| hears.value(at)).filter(|hears| *hears > 0);
-            let hears = hears.map(|hears| ms(written.saturating_sub(hears)));
-            let heard = heard.map(|heard| ms(written.saturating_sub(heard)));
-            let eps_ns = apart.and_then(|apart| apart.value(at)).filter(|eps| *eps > 0);
-            let one_way_fault =
-                heard.filter(|heard| *heard < HEARD_WITHIN_MS).and(hears).map(|hears| hears >= HEARD_WITHIN_MS);
-            let loss = losses.and_then(|losses| u32::try_from(losses.value(at)?).ok()).map(|ppm| f64::from(ppm) / 1e6);
-            let recent_delay_us = recent("recent_delay_ns", at)
-                .and_then(|p50| Some(RecentDelay { p50, max: recent("recent_delay_max_ns", at)? }));
-            let path_bytes = carried(id);
-            let path_narrow = path_bytes.zip(id_here.and_then(carried)).map(|(there, configured)| there < configured);
-            Peer { id, delay_us: delay, recent_delay_us, eps_ns, loss, heard, one_way_fault, path_bytes, path_narrow }
-        };
-        (1..=servers.unwrap_or(0)).filter(|other| Some(*other) != id).map(peer).collect()
+        let others = (1..=servers.unwrap_or(0)).filter(|other| Some(*other) != id);
+        others.map(|other| self.peer(order, other, id)).collect()
+    }
+
+    /// What server `own_id` knows of server `id`.
+    fn peer(&self, order: &ReadBlock, id: u64, own_id: Option<u64>) -> Peer {
+        let index = usize::try_from(id - 1).unwrap_or(usize::MAX);
+        // In these gauges, 0 means unknown.
+        let known =
+            |block: &ReadBlock, name: &str, index: usize| block.metric(name)?.value(index).filter(|value| *value > 0);
+
+        let ms_ago = |name: &str| known(order, name, index).map(|ns| ms(self.as_of().saturating_sub(ns)));
+        let heard = ms_ago("heard_ns");
+        let is_heard = heard.is_some_and(|ms| ms < HEARD_WITHIN_MS);
+        // Before the first configuration, servers do not report which peers they hear.
+        let one_way_fault = if is_heard { ms_ago("hears_ns").map(|ms| ms >= HEARD_WITHIN_MS) } else { None };
+
+        let delays = order.metric("delay_ns").and_then(|delays| delays.distribution(index));
+        let delay_us =
+            delays.and_then(|delay| Some(Delay { p50: us(delay.quantile(0.5)?), p9999: us(delay.quantile(0.9999)?) }));
+        let recent = |name: &str| known(self.read.block("house")?, name, index).map(us);
+        let recent_delay_us =
+            recent("recent_delay_ns").zip(recent("recent_delay_max_ns")).map(|(p50, max)| RecentDelay { p50, max });
+
+        let eps_ns = known(order, "clock_pair_ns", index);
+        let loss_ppm = order.metric("clock_loss_ppm").and_then(|losses| u32::try_from(losses.value(index)?).ok());
+        let loss = loss_ppm.map(|ppm| f64::from(ppm) / 1e6);
+
+        // A server's entry for itself is the size that it is configured with.
+        let own_index = own_id.and_then(|id| usize::try_from(id.checked_sub(1)?).ok());
+        let configured = own_index.and_then(|index| known(order, "path_bytes", index));
+        let path_bytes = known(order, "path_bytes", index);
+        let path_narrow = path_bytes.zip(configured).map(|(carried, configured)| carried < configured);
+        Peer { id, delay_us, recent_delay_us, eps_ns, loss, heard, one_way_fault, path_bytes, path_narrow }
     }
 
     pub(super) fn streams(&self, servers: Option<u64>) -> Vec<Stream> {
@@ -166,7 +170,8 @@ impl View<'_> {
     }
 
     fn stamps(&self) -> Option<&'static str> {
-        let (received, missing) = (self.read.sum("io", "received")?, self.read.sum("io", "stamps_missing")?);
+        let received = self.read.sum("io", "received")?;
+        let missing = self.read.sum("io", "stamps_missing")?;
         match (received, missing) {
             (0, _) => None,
             (_, 0) => Some("kernel"),
@@ -177,9 +182,8 @@ impl View<'_> {
 
     pub(super) fn settings(&self) -> BTreeMap<String, Setting> {
         let values = |name| self.read.block("order").and_then(|order| order.metric(name));
-        let (Some(in_force), Some(offered)) = (values("settings_in_force"), values("settings_offered")) else {
-            return BTreeMap::new();
-        };
+        let Some(in_force) = values("settings_in_force") else { return BTreeMap::new() };
+        let Some(offered) = values("settings_offered") else { return BTreeMap::new() };
         let known = in_force.values().zip(offered.values()).filter(|((_, in_force), _)| *in_force > 0);
         known.map(|((key, in_force), (_, offered))| (key.to_owned(), Setting { in_force, offered })).collect()
     }
@@ -208,9 +212,9 @@ impl View<'_> {
     pub(super) fn refused(&self) -> BTreeMap<String, u64> {
         let mut found = self.reasons(&[("order", "refused", ""), ("ingress", "turned_away", "")]);
         for cause in ["backlogged", "out_of_turn"] {
-            found.extend(
-                self.read.sum("order", cause).filter(|count| *count > 0).map(|count| (cause.to_owned(), count)),
-            );
+            if let Some(count @ 1..) = self.read.sum("order", cause) {
+                found.insert(cause.to_owned(), count);
+            }
         }
         found
     }
@@ -257,19 +261,19 @@ impl View<'_> {
     }
 
     pub(super) fn recent(&self) -> BTreeMap<&'static str, Option<BTreeMap<String, f64>>> {
-        let of = |stage: &'static str| {
+        let of_stage = |stage: &'static str| {
             let metric =
                 self.read.block("house").and_then(|supervisor| supervisor.metric(&format!("recent_{stage}_ns")));
             (stage, metric.map(|metric| metric.values().map(|(point, ns)| (point.to_owned(), us(ns))).collect()))
         };
-        STAGES.into_iter().map(of).collect()
+        STAGES.into_iter().map(of_stage).collect()
     }
 
     pub(super) fn stages(&self) -> BTreeMap<&'static str, Option<Latency>> {
-        let of = |stage: &'static str| {
+        let of_stage = |stage: &'static str| {
             let block = if stage == "answer_wait" { "ingress" } else { "order" };
             (stage, self.read.distribution(block, &format!("{stage}_ns")).as_ref().and_then(Latency::of))
         };
-        STAGES.into_iter().map(of).collect()
+        STAGES.into_iter().map(of_stage).collect()
     }
 }

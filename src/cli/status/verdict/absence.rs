@@ -89,7 +89,8 @@ impl Absence {
 
 /// Describes the server of another instance that answers at this one's address, if there is one.
 pub(crate) fn foreign(server: &Report) -> Option<String> {
-    let (id, named) = (server.id?, server.stranger.as_ref()?);
+    let id = server.id?;
+    let named = server.stranger.as_ref()?;
     if let (Some(parent), Some(cut)) = (of_order(server, "parent"), of_order(server, "parent_cut")) {
         return Some(format!(
             "server {id} holds instance {named}, a restore of {parent:016x} after number {cut}, and the others do not: \
@@ -109,15 +110,18 @@ pub(crate) const CHECK_THIS_HOST: &str = "check whether its address in the confi
 
 /// The id of a server that hears this one, although this one does not answer here.
 pub(crate) fn heard_by(server: &Report, all: &[Report]) -> Option<u64> {
-    let id = server.id.filter(|_| !is_live(server) && server.running != Some(false) && !server.paused)?;
-    hearer(id, all)
+    if is_live(server) || server.running == Some(false) || server.paused {
+        return None;
+    }
+    hearer(server.id?, all)
 }
 
 /// The id of a live server that is in touch with server `id`.
 pub(crate) fn hearer(id: u64, all: &[Report]) -> Option<u64> {
     let heard = |by: &&Report| {
-        let it = by.peers.iter().find(|peer| peer.id == id);
-        is_live(by) && it.is_some_and(|it| it.heard.is_some_and(|ms| ms < 1_000.0) && it.one_way_fault == Some(false))
+        let peer = by.peers.iter().find(|peer| peer.id == id);
+        is_live(by)
+            && peer.is_some_and(|peer| peer.heard.is_some_and(|ms| ms < 1_000.0) && peer.one_way_fault == Some(false))
     };
     all.iter().find(heard)?.id
 }

@@ -15,9 +15,18 @@ fn all(servers: &[Report], counts: impl Fn(&Report) -> bool) -> impl Iterator<It
     })
 }
 
-/// Of the servers that have not rejoined since. While the others order, that is only for those that do not run.
-pub(super) fn unresolved(servers: &[Report], orders: bool) -> impl Iterator<Item = String> {
-    all(servers, move |server| of_order(server, "member") != Some(1) && !(orders && is_live(server)))
+/// Of the servers that have not rejoined since.
+pub(super) fn unresolved(servers: &[Report]) -> impl Iterator<Item = String> {
+    unresolved_among(servers, |_| true)
+}
+
+/// The same while the others order. A server that runs then rejoins by itself.
+pub(super) fn unresolved_of_absent(servers: &[Report]) -> impl Iterator<Item = String> {
+    unresolved_among(servers, |server| !is_live(server))
+}
+
+fn unresolved_among(servers: &[Report], counts: fn(&Report) -> bool) -> impl Iterator<Item = String> {
+    all(servers, move |server| of_order(server, "member") != Some(1) && counts(server))
         .map(|(finding, whose)| format!("{whose} found {}: {}", finding.what(), finding.fix()))
 }
 

@@ -18,25 +18,32 @@ pub(super) fn judge(servers: &[Report]) -> Result<Option<String>, String> {
     compare(&servers.iter().filter_map(|server| server.id.zip(held_by(server))).collect::<Vec<_>>())
 }
 
+/// Fails if two of these named keyrings are such that neither leads to the other.
+fn check_divergence(rings: &[(String, RingDigest)]) -> Result<(), String> {
+    for (index, (name, ring)) in rings.iter().enumerate() {
+        let diverged = rings[index + 1..].iter().find(|(_, other)| !ring.leads_to(other) && !other.leads_to(ring));
+        let Some((other_name, other)) = diverged else { continue };
+        let (what, fix) = if ring.keys_lead_to(other) || other.keys_lead_to(ring) {
+            ("revocations", "put the `revoked` lines of both into one key file, copy that to every host, and reload")
+        } else {
+            ("keys", "copy the right key file to every host, and reload after each step of a key change")
+        };
+        return Err(format!("the {what} of {name} and of {other_name} have diverged: {fix}"));
+    }
+    Ok(())
+}
+
 /// Describes the rollout that is in progress, or the fault.
 fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
     let compared = || held.iter().filter(|(_, keys)| keys.digest.is_some());
     let mut all: Vec<(String, RingDigest)> = compared().map(|(id, keys)| (format!("server {id}"), keys.ring)).collect();
     let file = compared().find_map(|(_, keys)| keys.file);
     all.extend(file.map(|ring| ("the key file here".to_owned(), ring)));
-    let mut pairs = all.iter().enumerate().flat_map(|(at, a)| all[at + 1..].iter().map(move |b| (a, b)));
-    if let Some(((a, of_a), (b, of_b))) = pairs.find(|((_, a), (_, b))| !a.leads_to(b) && !b.leads_to(a)) {
-        let (what, fix) = if of_a.keys_lead_to(of_b) || of_b.keys_lead_to(of_a) {
-            ("revocations", "put the `revoked` lines of both into one key file, copy that to every host, and reload")
-        } else {
-            ("keys", "copy the right key file to every host, and reload after each step of a key change")
-        };
-        return Err(format!("the {what} of {a} and of {b} have diverged: {fix}"));
-    }
+    check_divergence(&all)?;
     if let Some((id, _)) = held.iter().find(|(_, keys)| keys.file_refused == Some(true)) {
         return Err(format!("server {id} has refused its key file: its log says why; fix the file, and reload"));
     }
-    let is_behind = |ring: &RingDigest, of: &RingDigest| ring != of && ring.leads_to(of);
+    let is_behind = |ring: &RingDigest, other: &RingDigest| ring != other && ring.leads_to(other);
     for (ahead, keys) in compared().filter(|(_, keys)| keys.age_ms >= Some(ROLLOUT_MAX_MS)) {
         if let Some((id, _)) = compared().find(|(_, other)| is_behind(&other.ring, &keys.ring)) {
             return Err(format!(
@@ -45,7 +52,7 @@ fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
             ));
         }
     }
-    let behind = all.iter().filter(|(_, ring)| all.iter().any(|(_, of)| is_behind(ring, of)));
+    let behind = all.iter().filter(|(_, ring)| all.iter().any(|(_, other)| is_behind(ring, other)));
     let behind: Vec<&str> = behind.map(|(name, _)| name.as_str()).collect();
     Ok((!behind.is_empty())
         .then(|| format!("a key rollout is in progress, and has yet to reach {}", behind.join(", "))))

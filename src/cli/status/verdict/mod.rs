@@ -47,7 +47,7 @@ impl Verdict {
     /// Judges the reports of all servers of a cluster, given in the order of their ids.
     #[must_use]
     pub fn of(servers: &[Report]) -> Self {
-        [keys::judge(servers), rights::judge(servers)].into_iter().fold(Self::apart_from_keys(servers), Self::with)
+        Self::apart_from_keys(servers).with(keys::judge(servers)).with(rights::judge(servers))
     }
 
     fn with(self, found: Result<Option<String>, String>) -> Self {
@@ -76,13 +76,20 @@ impl Verdict {
         let mut verdict = Self::of_ordering(servers);
         // These do not change the status: it takes a rolling restart to raise a limit, to make room for a larger quota,
         // or to turn journals on.
-        let warnings =
-            backlogs::warning(servers).into_iter().chain(archive::warning(servers)).chain(limits::warnings(servers));
-        let warnings = warnings.chain(journal::warning(servers)).chain(journal::no_room(servers));
-        let warnings = warnings.chain(findings::unresolved(servers, true)).chain(findings::resolved(servers));
-        let warnings = warnings.chain(super::encryption::warning(servers)).chain(outcomes::warning(servers));
-        let warnings = warnings.chain(clocks::warnings(servers));
-        verdict.line.extend(warnings.map(|warning| format!("; {warning}")));
+        let mut warnings = Vec::new();
+        warnings.extend(backlogs::warning(servers));
+        warnings.extend(archive::warning(servers));
+        warnings.extend(limits::warnings(servers));
+        warnings.extend(journal::warning(servers));
+        warnings.extend(journal::no_room(servers));
+        warnings.extend(findings::unresolved_of_absent(servers));
+        warnings.extend(findings::resolved(servers));
+        warnings.extend(super::encryption::warning(servers));
+        warnings.extend(outcomes::warning(servers));
+        warnings.extend(clocks::warnings(servers));
+        for warning in warnings {
+            verdict.line += &format!("; {warning}");
+        }
         verdict
     }
 
@@ -140,7 +147,8 @@ impl Verdict {
 fn narrow_path(servers: &[Report]) -> Option<String> {
     let narrow = |peer: &&Peer| peer.path_narrow == Some(true);
     let (from, to) = servers.iter().find_map(|server| Some((server.id?, server.peers.iter().find(narrow)?)))?;
-    let (id, bytes) = (to.id, to.path_bytes?);
+    let id = to.id;
+    let bytes = to.path_bytes?;
     Some(format!(
         "; the path from server {from} to server {id} carries {bytes} bytes, less than wire.payload: see its log"
     ))

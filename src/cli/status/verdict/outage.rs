@@ -48,7 +48,8 @@ fn is_gone(server: &Report) -> bool {
 fn of_lost(servers: &[Report]) -> Option<String> {
     let is_lost = |server: &&Report| is_live(server) && server.state == Some("lost");
     let lost = servers.iter().find(is_lost)?;
-    let (id, instance) = (lost.id.unwrap_or(0), lost.instance.as_deref().unwrap_or("unknown"));
+    let id = lost.id.unwrap_or(0);
+    let instance = lost.instance.as_deref().unwrap_or("unknown");
     let has_parent = |server: &Report| is_live(server) && of_order(server, "parent").is_some_and(|parent| parent != 0);
     let install = if servers.iter().any(has_parent) {
         "if you have just restored, stop the servers that lack the successor, and give it to them with `ordain \
@@ -124,33 +125,41 @@ fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
 
 /// Why nothing is ordered, and what to do.
 pub(super) fn why_not(servers: &[Report]) -> String {
-    let mut found: Vec<String> = super::findings::unresolved(servers, false).collect();
+    let absent = absent(servers);
+    let mut found: Vec<String> = super::findings::unresolved(servers).collect();
     if !found.is_empty() {
-        let absent = Some(absent(servers)).filter(|absent| !absent.is_empty());
-        found.extend(absent.map(|absent| format!("{absent}: the order may go on once they run")));
-        found.extend(of_lost(servers).map(|_| GONE_FOR_GOOD.into()));
+        if !absent.is_empty() {
+            found.push(format!("{absent}: the order may go on once they run"));
+        }
+        if of_lost(servers).is_some() {
+            found.push(GONE_FOR_GOOD.to_owned());
+        }
         return found.join("; ");
     }
     if let Some(lost) = of_lost(servers) {
         return lost;
     }
-    let text = absent(servers);
-    if let Some(disks) = of_disks(servers, &text) {
+    if let Some(disks) = of_disks(servers, &absent) {
         return disks;
     }
     if let Some(missing) = missing_at_the_start(servers) {
         return format!("no cluster has formed yet: it takes all its servers; start {missing}, too");
     }
-    let (live, needed) = (servers.iter().filter(|server| is_live(server)).count(), majority_of(servers.len()));
+    let live = servers.iter().filter(|server| is_live(server)).count();
+    let needed = majority_of(servers.len());
     if live < needed {
         let run = if live == 1 { "runs" } else { "run" };
-        return format!("{text}; {needed} of {} are needed, and {live} {run}: {}", servers.len(), too_few_fix(servers));
+        return format!(
+            "{absent}; {needed} of {} are needed, and {live} {run}: {}",
+            servers.len(),
+            too_few_fix(servers)
+        );
     }
     if servers.iter().filter(|server| is_live(server)).all(|server| server.state == Some("draining")) {
         return "the servers are being stopped".to_owned();
     }
     if let Some(id) = servers.iter().find(|server| is_copying(server)).and_then(|server| server.id) {
-        let others = if text.is_empty() { String::new() } else { format!("{text}; ") };
+        let others = if absent.is_empty() { String::new() } else { format!("{absent}; ") };
         return format!(
             "{others}server {id} still copies the order: stop no server, and check the network between them if this lasts"
         );
@@ -158,12 +167,12 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     if servers.iter().any(|server| outage_of(server) == Some(Outage::Unready)) {
         return "no server has saved its instance and learnt the time yet: read their logs if this lasts".to_owned();
     }
-    if text.is_empty() {
+    if absent.is_empty() {
         return format!(
             "{live} servers run, and too few are in touch with each other: if this lasts, check whether UDP gets through between them"
         );
     }
     format!(
-        "{text}; the {live} that run do not order alone: start the others, too; if all run, check whether UDP gets through"
+        "{absent}; the {live} that run do not order alone: start the others, too; if all run, check whether UDP gets through"
     )
 }

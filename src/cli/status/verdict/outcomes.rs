@@ -5,8 +5,8 @@ use crate::status::condition::of_order;
 use crate::status::report::Report;
 
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
-    let of = |server| of_order(server, "differing_order").zip(of_order(server, "differing_participant"));
-    let (order, id) = servers.iter().filter_map(of).max().filter(|(order, _)| *order > 0)?;
+    let last_difference = |server| of_order(server, "differing_order").zip(of_order(server, "differing_participant"));
+    let (order, id) = servers.iter().filter_map(last_difference).max().filter(|(order, _)| *order > 0)?;
     Some(format!(
         "replicas of participant {id} gave different outcomes, last for order number {order}: compare their state"
     ))

@@ -18,6 +18,7 @@ pub(super) fn judge(servers: &[Report]) -> Result<Option<String>, String> {
 
 fn compare(all: &[(u64, &Rights)]) -> Result<Option<String>, String> {
     let alike = |one: &Rights| all.iter().filter(|(_, other)| other.digests == one.digests).count();
+    // The most common rights count as the usual ones. Among equals, those of the lowest id do.
     let Some((id, usual)) = all.iter().rev().max_by_key(|(_, rights)| alike(rights)) else { return Ok(None) };
     let odd = || all.iter().filter(|(_, rights)| rights.digests != usual.digests);
     let differs = |right: &&str| odd().any(|(_, rights)| rights.digests.get(right) != usual.digests.get(right));

@@ -9,7 +9,8 @@ use crate::status::fields::slow::SlowServer;
 
 fn up(id: u8, state: &'static str) -> Report {
     let unavailable = Report::unavailable(id, 3, "no_answer");
-    let (heard, one_way_fault) = (Some(3.0), Some(false));
+    let heard = Some(3.0);
+    let one_way_fault = Some(false);
     let peer = |id| Peer {
         id,
         delay_us: None,
@@ -71,7 +72,7 @@ fn a_slow_server_is_named_and_fails_the_check_only_if_its_vote_is_given_up() {
     use ordain_protocol::slow_servers::GivenUp;
     use ordain_wire::ping::Slow;
     let with = |given_up| {
-        let slow = vec![SlowServer::new(3, true, (Slow::Network, given_up), Some(40_200.0))];
+        let slow = vec![SlowServer::new(3, true, Slow::Network, given_up, Some(40_200.0))];
         said(&[
             Report { slow, ..up(1, "member") },
             up(2, "member"),
@@ -139,7 +140,8 @@ fn a_server_that_others_hear_is_not_called_dead() {
     let silent = Report::unavailable(3, 3, "no_answer");
     let (status, line) = said(&[up(1, "member"), up(2, "member"), silent]);
     assert!(status == Status::No && line.contains("does not answer here, though server 1 hears it"), "{line}");
-    let (moved, firewall) = (line.find("is an old one"), line.find("firewall"));
+    let moved = line.find("is an old one");
+    let firewall = line.find("firewall");
     assert!(moved.is_some() && moved < firewall, "{line}");
 }
 
@@ -147,7 +149,8 @@ fn a_server_that_others_hear_is_not_called_dead() {
 #[test]
 fn an_older_cluster_that_is_down_as_a_whole_needs_a_new_instance_first() {
     let (_, line) = said(&[1, 2, 3].map(|id| ended(id, "port_closed")));
-    let (begun, started) = (line.find("`ordain new-instance`"), line.find("then start them"));
+    let begun = line.find("`ordain new-instance`");
+    let started = line.find("then start them");
     assert!(begun.is_some() && begun < started, "{line}");
     let (_, line) =
         said(&[up(1, "no_quorum"), Report::unavailable(2, 3, "port_closed"), Report::unavailable(3, 3, "port_closed")]);
@@ -249,7 +252,9 @@ fn a_weak_server_is_named_whatever_it_believes_of_the_network() {
     starved.peers[0].one_way_fault = Some(true);
     let mut loaded = with(up(1, "member"), 8_990, 900);
     let mut first = with(up(2, "member"), 9_000, 40);
-    [&mut loaded, &mut first].into_iter().for_each(|server| _ = server.rates.insert("ordered_per_s".to_owned(), 1_000));
+    for server in [&mut loaded, &mut first] {
+        server.rates.insert("ordered_per_s".to_owned(), 1_000);
+    }
     let (_, line) = said(&[loaded, first, starved]);
     assert!(line.starts_with("orders, but server 3 cannot keep up: it gets") && !line.contains("network"), "{line}");
     let cut_off = with(up(3, "no_quorum"), 300, 5);
@@ -271,7 +276,8 @@ fn a_short_retention_is_named_and_passes_the_check() {
 
 /// A member whose journal is in this state, among these durable ones.
 fn with_journal(id: u8, state: &'static str, durable: &[u64]) -> Report {
-    let (survives_power_cut, durable) = (Some(durable.len() >= 2), durable.to_vec());
+    let survives_power_cut = Some(durable.len() >= 2);
+    let durable = durable.to_vec();
     let journal = Some(Journal { state, survives_power_cut, durable, ..Journal::default() });
     Report { journal, epoch: Some(0), ..up(id, "member") }
 }
@@ -299,7 +305,9 @@ fn too_few_journals_are_named_and_pass_the_check() {
 fn journals_in_memory_do_not_count() {
     for count in 0..=3 {
         let mut servers = [1, 2, 3].map(|id| with_journal(id, "synced", &[1, 2, 3]));
-        servers[..count].iter_mut().for_each(|server| server.journal.as_mut().unwrap().in_memory = true);
+        for server in servers[..count].iter_mut() {
+            server.journal.as_mut().unwrap().in_memory = true;
+        }
         journal::discount_memory(&mut servers);
         assert!(servers.iter().all(|server| server.journal.as_ref().unwrap().survives_power_cut == Some(count < 2)));
         assert_eq!(journal::lines(&servers).contains("would be survived"), count < 2);
@@ -324,7 +332,9 @@ fn a_disk_that_costs_a_vote_fails_the_check_and_two_stop_the_order() {
 #[test]
 fn steadily_slow_disks_order_and_fail_the_check() {
     let mut servers = [1, 2, 3].map(|id| with_journal(id, "synced", &[]));
-    servers.iter_mut().for_each(|server| server.journal.as_mut().unwrap().unsynced_ms = 2_500.0);
+    for server in servers.iter_mut() {
+        server.journal.as_mut().unwrap().unsynced_ms = 2_500.0;
+    }
     let (status, line) = said(&servers);
     assert!(status == Status::No && line.starts_with("orders, but server 1 votes late"), "{line}");
     assert!(line.ends_with(FIX_DISK), "{line}");

@@ -17,11 +17,15 @@ const BUSY_MS: u64 = 500;
 
 /// Every trouble, the most urgent first.
 pub(super) fn all(servers: &[Report]) -> Vec<String> {
-    let of_servers = servers.iter().filter_map(|server| of_server(server, servers));
-    let lost =
-        servers.iter().filter(|server| is_live(server)).filter_map(|server| of_order(server, "rolled_back_from"));
-    let urgent = lost.max().and_then(rollback).into_iter().chain(second_processes(servers));
-    urgent.chain(of_servers).chain(bad_disks(servers)).chain(disks(servers)).collect()
+    let live = servers.iter().filter(|server| is_live(server));
+    let rolled_back_from = live.filter_map(|server| of_order(server, "rolled_back_from")).max();
+    let mut troubles = Vec::new();
+    troubles.extend(rolled_back_from.and_then(rollback));
+    troubles.extend(second_processes(servers));
+    troubles.extend(servers.iter().filter_map(|server| of_server(server, servers)));
+    troubles.extend(bad_disks(servers));
+    troubles.extend(disks(servers));
+    troubles
 }
 
 /// A server that does not find it safe to stop any one. What a slow server knows of the others is out of date.
@@ -65,7 +69,12 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
     if is_older(server) {
         // A server is safe to stop only while all are members, so the newer ones vouch for it.
         let is_member = all.iter().filter(|other| is_live(other)).all(|other| other.safe_to_stop == Some(true));
-        return (!is_member).then(|| format!("server {id} runs an older version and may not be a member: stop no other, and read the logs if this lasts"));
+        if is_member {
+            return None;
+        }
+        return Some(format!(
+            "server {id} runs an older version and may not be a member: stop no other, and read the logs if this lasts"
+        ));
     }
     if !is_live(server) {
         return foreign(server).or_else(|| Some(of_absent(id, server, all)));
@@ -114,7 +123,8 @@ fn network_or_host(id: u64) -> String {
 }
 
 fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
-    let (absence, heard_by) = (Absence::of(server), heard_by(server, all));
+    let absence = Absence::of(server);
+    let heard_by = heard_by(server, all);
     if server.not_told == Some("no_key") && !absence.is_certain() {
         let heard = heard_by.map_or_else(String::new, |by| format!(", though server {by} hears it"));
         let fix = if server.denied.is_some() { "" } else { ": check it on its own host, or bring the key here" };
@@ -136,9 +146,10 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
 fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     let rate = |server: &Report, name: &str| server.rates.get(name).copied().unwrap_or(0);
     let others = || all.iter().filter(|other| is_live(other) && other.id != Some(id));
-    let first = others().max_by_key(|other| other.n_ordered)?;
+    let furthest = others().max_by_key(|other| other.n_ordered)?;
     // Reports are of slightly different times, which is no lag.
-    let behind = first.n_ordered?.checked_sub(server.n_ordered?).filter(|by| *by > rate(first, "ordered_per_s") / 2)?;
+    let behind =
+        furthest.n_ordered?.checked_sub(server.n_ordered?).filter(|lag| *lag > rate(furthest, "ordered_per_s") / 2)?;
     let busy = rate(server, "busy_ms_per_s");
     let cause = if busy >= BUSY_MS && others().any(|other| busy >= 2 * rate(other, "busy_ms_per_s")) {
         "it lacks processor time"
@@ -157,7 +168,9 @@ fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
 
 /// Whether `one` believes that `other` does not hear it, although `other` does.
 fn is_echo_late(one: &Report, other: &Report) -> bool {
-    let fault = |by: &Report, of: &Report| by.peers.iter().find(|peer| Some(peer.id) == of.id)?.one_way_fault;
+    let fault = |observer: &Report, observed: &Report| {
+        observer.peers.iter().find(|peer| Some(peer.id) == observed.id)?.one_way_fault
+    };
     // It is known only of a peer that is heard.
     fault(one, other) == Some(true) && fault(other, one).is_some()
 }
