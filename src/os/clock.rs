@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn a_sample_of_the_wall_clock_lies_between_two_readings() {
-        let (first, second) = (wall(), wall());
+        let first = wall();
+        let second = wall();
         assert!(first.before <= first.after && first.after <= second.before && second.after <= oscillator());
         assert!(first.shown <= second.shown, "{first:?} {second:?}");
     }

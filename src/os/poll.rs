@@ -23,12 +23,16 @@ const WAIT_MAX: Span = Span::secs(3_600);
 /// How often an [`interruptible`] wait asks whether to end.
 const ASK_EVERY: Span = Span::millis(50);
 
-/// Says whether a wait is to end.
-type Interrupt = fn() -> bool;
+/// How an [`interruptible`] wait learns that it is to end.
+#[derive(Clone, Copy)]
+struct Interrupt {
+    is_interrupted: fn() -> bool,
+    ask_at: LocalTime,
+}
 
 thread_local! {
-    /// Set during [`interruptible`], with the time at which to ask next.
-    static INTERRUPT: Cell<Option<(Interrupt, LocalTime)>> = const { Cell::new(None) };
+    /// Set during [`interruptible`].
+    static INTERRUPT: Cell<Option<Interrupt>> = const { Cell::new(None) };
     /// Set during [`Interrupter::watch`].
     static WATCHED: RefCell<Option<Interrupter>> = const { RefCell::new(None) };
 }
@@ -85,7 +89,8 @@ impl Interrupter {
         struct Restore(Option<Interrupter>);
         impl Drop for Restore {
             fn drop(&mut self) {
-                let _thread_is_ending = WATCHED.try_with(|watched| watched.replace(self.0.take()));
+                // This fails only while the thread ends, and then nothing needs restoring.
+                let _ = WATCHED.try_with(|watched| watched.replace(self.0.take()));
             }
         }
         let _restore = WATCHED.try_with(|watched| Restore(watched.replace(Some(self.clone()))));
@@ -97,21 +102,26 @@ impl Interrupter {
         let fd = |at| PollFd::new(fds.get(at).copied().unwrap_or(self.0.woken.as_fd()), PollFlags::POLLIN);
         let mut all: [_; 5] = std::array::from_fn(fd);
         let ready = wait(&mut all[..=fds.len()], timeout)?;
-        let is_woken = all[fds.len()].any() == Some(true) && self.0.woken.recv(&mut [0]).is_ok();
-        Ok(ready - libc::c_int::from(is_woken))
+        if all[fds.len()].any() != Some(true) {
+            return Ok(ready);
+        }
+        // The datagram has only ended the sleep, so it does not count as a ready descriptor.
+        let drained = self.0.woken.recv(&mut [0]);
+        Ok(if drained.is_ok() { ready - 1 } else { ready })
     }
 }
 
 /// Runs `call`. Any wait in it fails with [`io::ErrorKind::Interrupted`] once `is_interrupted` says so, which is asked
 /// after a signal and every 50 ms. This is for the runtimes of other languages, which handle signals between calls.
 pub fn interruptible<T>(is_interrupted: fn() -> bool, call: impl FnOnce() -> T) -> T {
-    struct Restore(Option<(Interrupt, LocalTime)>);
+    struct Restore(Option<Interrupt>);
     impl Drop for Restore {
         fn drop(&mut self) {
             INTERRUPT.set(self.0);
         }
     }
-    let _restore = Restore(INTERRUPT.replace(Some((is_interrupted, clock::monotonic().plus(ASK_EVERY)))));
+    let ask_at = clock::monotonic().plus(ASK_EVERY);
+    let _restore = Restore(INTERRUPT.replace(Some(Interrupt { is_interrupted, ask_at })));
     call()
 }
 
@@ -131,23 +141,32 @@ pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) 
     if let Some(waited) = super::simulated::wait(&fds, until) {
         return waited;
     }
-    let (now, interrupt) = (clock::monotonic(), INTERRUPT.get());
-    if let Some((is_interrupted, _)) = interrupt.filter(|(_, at)| *at <= now) {
-        INTERRUPT.set(Some((is_interrupted, now.plus(ASK_EVERY))));
+    let now = clock::monotonic();
+    let interrupt = INTERRUPT.get();
+    if let Some(Interrupt { is_interrupted, ask_at }) = interrupt
+        && ask_at <= now
+    {
+        INTERRUPT.set(Some(Interrupt { is_interrupted, ask_at: now.plus(ASK_EVERY) }));
         return if is_interrupted() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(false) };
     }
-    let until = interrupt.map_or(until, |(_, at)| at.min(until));
+    let until = interrupt.map_or(until, |interrupt| interrupt.ask_at.min(until));
     let timeout = Duration::from_nanos(until.since(now).min(WAIT_MAX).get());
     // A client may be closed by a destructor, when the thread's own variables are gone.
     let watched = WATCHED.try_with(|watched| watched.borrow().clone()).ok().flatten();
-    let ready = match watched.filter(|_| N <= 4 && !timeout.is_zero()) {
-        Some(watched) if watched.take() => return Err(io::ErrorKind::Interrupted.into()),
-        Some(watched) => watched.wait(&fds, timeout),
-        None => wait(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), timeout),
+    let ready = match watched {
+        Some(watched) if N <= 4 && !timeout.is_zero() => {
+            let is_interrupted = watched.take();
+            if is_interrupted {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            watched.wait(&fds, timeout)
+        }
+        _ => wait(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), timeout),
     };
     match ready {
         Err(Errno::EINTR) => {
-            INTERRUPT.set(interrupt.map(|(is_interrupted, _)| (is_interrupted, now)));
+            // A signal has come, so the next wait asks at once.
+            INTERRUPT.set(interrupt.map(|interrupt| Interrupt { ask_at: now, ..interrupt }));
             Ok(false)
         }
         ready => Ok(ready? > 0),
@@ -192,7 +211,8 @@ mod tests {
 
     #[test]
     fn datagram_ends_the_wait_and_so_does_time() {
-        let (from, to) = (UdpSocket::bind("127.0.0.1:0").unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
+        let from = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let to = UdpSocket::bind("127.0.0.1:0").unwrap();
         let until = clock::monotonic().plus(Span::micros(300));
         assert!(!readable(to.as_fd(), until).unwrap());
         assert!(clock::monotonic() >= until, "it waited");

@@ -50,7 +50,8 @@ impl Resolver {
     pub fn new(hosts: impl IntoIterator<Item = (String, u16)>) -> Self {
         let hosts: Vec<_> = hosts.into_iter().map(Arc::new).collect();
         let (sender, results) = mpsc::channel();
-        let (known, returned) = (vec![Vec::new(); hosts.len()], vec![None; hosts.len()]);
+        let known = vec![Vec::new(); hosts.len()];
+        let returned = vec![None; hosts.len()];
         Self {
             in_flight: vec![false; hosts.len()],
             hosts,
@@ -80,16 +81,22 @@ impl Resolver {
 
     /// Begins to look up a name, unless a lookup is in flight.
     pub fn look_up(&mut self, at: usize) {
-        let (Some(host), Some(in_flight)) = (self.hosts.get(at), self.in_flight.get_mut(at)) else { return };
-        if std::mem::replace(in_flight, true) {
+        let Some(host) = self.hosts.get(at) else { return };
+        if self.in_flight[at] {
             return;
         }
-        let (host, sender) = (Arc::clone(host), self.sender.clone());
+        self.in_flight[at] = true;
+        let host = Arc::clone(host);
+        let sender = self.sender.clone();
         let look_up = move || {
-            let _nobody_waits_any_more = sender.send((at, resolve_all(&host.0, host.1)));
+            let (name, port) = &*host;
+            let found = resolve_all(name, *port);
+            // The resolver may have been dropped meanwhile.
+            let _ = sender.send((at, found));
         };
         if let Err(cause) = thread::Builder::new().name("names".to_owned()).spawn(look_up) {
-            let _we_hold_the_other_end = self.sender.send((at, Err(cause)));
+            // This cannot fail, since the receiver is in `self`.
+            let _ = self.sender.send((at, Err(cause)));
         }
     }
 
@@ -99,23 +106,35 @@ impl Resolver {
         Some((at, found.map(|()| self.choose(at, clock::monotonic()))))
     }
 
+    /// Waits for the next lookup to end. If it has succeeded, its addresses are in `known`.
     fn finished(&mut self, wait: Duration) -> Option<(usize, io::Result<()>)> {
         let (at, found) = self.results.get_mut().ok()?.recv_timeout(wait).ok()?;
         self.in_flight[at] = false;
-        Some((at, found.map(|found| self.known[at] = found)))
+        match found {
+            Ok(addresses) => {
+                self.known[at] = addresses;
+                Some((at, Ok(())))
+            }
+            Err(cause) => Some((at, Err(cause))),
+        }
     }
 
     /// One of the addresses of a name that has some.
     fn choose(&mut self, at: usize, now: LocalTime) -> SocketAddr {
-        let rank = |address: &SocketAddr| (self.is_ipv6 == Some(address.is_ipv4()), rank(address));
+        let is_other_family = |address: &SocketAddr| self.is_ipv6.is_some_and(|wanted| address.is_ipv6() != wanted);
+        let rank = |address: &SocketAddr| (is_other_family(address), rank(address));
         let first = self.known[at].iter().copied().min_by_key(rank).expect("`resolve_all` finds one at least");
         let equals = || self.known[at].iter().copied().filter(|address| rank(address) == rank(&first));
         let chosen = match self.returned[at].filter(|(last, _)| equals().any(|address| address == *last)) {
             // By value, because a name service may rotate its list with every lookup.
-            Some((last, when)) if now.since(when) < ROTATE_WITHIN => equals().min_by_key(|next| (*next <= last, *next)),
-            returned => returned.map(|(last, _)| last),
+            Some((last, when)) if now.since(when) < ROTATE_WITHIN => {
+                equals().min_by_key(|next| (*next <= last, *next)).unwrap_or(first)
+            }
+            Some((last, _)) => last,
+            None => first,
         };
-        self.returned[at].insert((chosen.unwrap_or(first), now)).0
+        self.returned[at] = Some((chosen, now));
+        chosen
     }
 
     /// Whether IPv6 is the family to use; `None` if the names that have addresses have no family in common.
@@ -130,7 +149,9 @@ impl Resolver {
     pub fn all(&mut self, timeout: Span) -> Vec<io::Result<SocketAddr>> {
         let until = clock::monotonic().plus(timeout);
         let mut found: Vec<Option<io::Result<()>>> = self.hosts.iter().map(|_| None).collect();
-        (0..found.len()).for_each(|at| self.look_up(at));
+        for at in 0..found.len() {
+            self.look_up(at);
+        }
         while found.iter().any(Option::is_none) {
             let left = until.since(clock::monotonic());
             let Some((at, address)) = self.finished(Duration::from_nanos(left.get())) else { break };
@@ -140,8 +161,12 @@ impl Resolver {
         self.is_ipv6 = self.common_family();
         self.returned.fill(None);
         let now = clock::monotonic();
-        let choose = |(at, found): (usize, Option<_>)| found.unwrap_or_else(late).map(|()| self.choose(at, now));
-        found.into_iter().enumerate().map(choose).collect()
+        let mut addresses = Vec::with_capacity(found.len());
+        for (at, lookup) in found.into_iter().enumerate() {
+            let address = lookup.unwrap_or_else(late).map(|()| self.choose(at, now));
+            addresses.push(address);
+        }
+        addresses
     }
 }
 

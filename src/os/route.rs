@@ -190,11 +190,14 @@ pub fn send_batch(
     data: &[u8],
     segment: usize,
 ) -> io::Result<()> {
-    let (mut controls, to) = (Controls::NONE, Address::from(to));
+    let mut controls = Controls::NONE;
+    let to = Address::from(to);
     if segment < data.len() {
         controls.push_segment(u16::try_from(segment).or(Err(io::ErrorKind::InvalidInput))?);
     }
-    source.into_iter().for_each(|source| controls.push_source(source));
+    if let Some(source) = source {
+        controls.push_source(source);
+    }
     let mut vectors = [libc::iovec { iov_base: data.as_ptr().cast_mut().cast(), iov_len: data.len() }];
     let header = controls.header(&to, &mut vectors);
     // SAFETY: the header points to buffers of the lengths given, which outlive the call and are only read.

@@ -13,7 +13,13 @@ static REFUSED: Mutex<Vec<(&str, Option<String>)>> = Mutex::new(Vec::new());
 
 /// The result of a socket option, or `None` if it is refused. `what` names it, and says what its lack costs.
 pub(crate) fn option<T>(what: &'static str, result: Result<T, impl Into<io::Error>>) -> Option<T> {
-    result.map_err(|cause| note(what, &cause.into())).ok()
+    match result {
+        Ok(value) => Some(value),
+        Err(cause) => {
+            note(what, &cause.into());
+            None
+        }
+    }
 }
 
 /// The result of a call on a file, or `None` if the call itself is refused. A failure of the disk stays an error.

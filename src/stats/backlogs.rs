@@ -69,7 +69,8 @@ const GAUGES: [&str; 6] = [
 
 fn words(state: &BacklogState, now: Timestamp) -> Words {
     let age_ms = state.oldest.map_or(0, |oldest| now.since(oldest).get() / 1_000_000);
-    let (acked, last) = (state.acked.get(), state.last.get());
+    let acked = state.acked.get();
+    let last = state.last.get();
     [
         state.cursor.participant().map_or(WHOLE_ORDER, |id| id.get().into()),
         acked,
@@ -98,8 +99,16 @@ struct Rank {
     share: u64,
 }
 
+/// Where a cursor stands among those of its participant. Only the slowest decides whether their quota is reached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    Slowest,
+    Ahead,
+}
+
 impl Ranking {
-    fn offer(&mut self, state: BacklogState, is_slowest: bool) {
+    fn offer(&mut self, state: BacklogState, standing: Standing) {
+        let is_slowest = standing == Standing::Slowest;
         let is_near = is_slowest && is_near(state.bytes, state.quota);
         // Many stopped replicas must not hide a full backlog.
         let has_room_for_stopped = || self.0.iter().flatten().filter(|(rank, _)| rank.is_stopped).count() < FULLEST / 2;
@@ -119,20 +128,32 @@ impl Ranking {
 
 /// Publishes how many participants are registered, and the fullest of these cursors, which come by id.
 pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &Order) {
-    let (mut ranking, mut slowest, mut oldest) = (Ranking::default(), None::<BacklogState>, None::<BacklogState>);
-    let (mut cursors, mut count, mut quotas, mut last_of) = (0, 0, 0, None);
+    let mut ranking = Ranking::default();
+    let mut slowest = None::<BacklogState>;
+    let mut oldest = None::<BacklogState>;
+    let mut cursors = 0;
+    let mut participants = 0;
+    let mut quotas = 0;
+    let mut last_counted = None;
     for state in states {
-        let of = state.cursor.participant();
-        match slowest.replace(state) {
-            Some(before) if before.cursor.participant() != of => ranking.offer(before, true),
-            Some(before) if before.acked > state.acked => ranking.offer(before, false),
-            Some(before) => ranking.offer(slowest.replace(before).unwrap_or(state), false),
-            None => {}
+        let participant = state.cursor.participant();
+        // The slowest cursor so far is offered once all cursors of its participant have been seen.
+        match slowest {
+            Some(held) if held.cursor.participant() != participant => {
+                ranking.offer(held, Standing::Slowest);
+                slowest = Some(state);
+            }
+            Some(held) if held.acked > state.acked => {
+                ranking.offer(held, Standing::Ahead);
+                slowest = Some(state);
+            }
+            Some(_) => ranking.offer(state, Standing::Ahead),
+            None => slowest = Some(state),
         }
         // Vote sequences have room of their own.
-        if last_of != Some(of) && !votes::is_vote_cursor(state.cursor) {
-            last_of = Some(of);
-            count += u64::from(of.is_some());
+        if last_counted != Some(participant) && !votes::is_vote_cursor(state.cursor) {
+            last_counted = Some(participant);
+            participants += u64::from(participant.is_some());
             quotas += state.quota;
         }
         cursors += 1;
@@ -142,16 +163,23 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
             oldest = Some(state);
         }
     }
-    slowest.into_iter().for_each(|state| ranking.offer(state, true));
+    if let Some(state) = slowest {
+        ranking.offer(state, Standing::Slowest);
+    }
     let mut fullest = ranking.0.map(|it| it.map(|(_, state)| state));
+    // An alert needs the oldest cursor, however small its backlog is.
     if oldest.is_some() && !fullest.contains(&oldest) {
         fullest[FULLEST - 1] = oldest;
     }
     fullest
         .sort_unstable_by_key(|it| std::cmp::Reverse(it.map(|state| (share(&state), std::cmp::Reverse(state.cursor)))));
     to.cursors.set(cursors);
-    to.registered_participants.set(count);
+    to.registered_participants.set(participants);
     to.backlog_quotas_bytes.set(quotas);
+    publish_fullest(&fullest, now, to);
+}
+
+fn publish_fullest(fullest: &[Option<BacklogState>; FULLEST], now: Timestamp, to: &Order) {
     let gauges = [
         &to.backlog_participant,
         &to.backlog_acked,
@@ -160,12 +188,14 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
         &to.backlog_quota_bytes,
         &to.backlog_age_ms,
     ];
-    for (at, one) in fullest.iter().enumerate() {
-        let words = one.map(|state| words(&state, now)).unwrap_or_default();
-        gauges.iter().zip(words).for_each(|(gauge, word)| gauge[at].set(word));
-        to.backlog_archived[at].set(one.is_some_and(|state| state.is_archived).into());
-        let cursor = one.map(|state| state.cursor).unwrap_or_default();
-        for (gauge, word) in to.backlog_cursor[at * NAME_WORDS..].iter().zip(cursor.padded().as_chunks().0) {
+    for (row, state) in fullest.iter().enumerate() {
+        let words = state.map(|state| words(&state, now)).unwrap_or_default();
+        for (gauge, word) in gauges.iter().zip(words) {
+            gauge[row].set(word);
+        }
+        to.backlog_archived[row].set(state.is_some_and(|state| state.is_archived).into());
+        let cursor = state.map(|state| state.cursor).unwrap_or_default();
+        for (gauge, word) in to.backlog_cursor[row * NAME_WORDS..].iter().zip(cursor.padded().as_chunks().0) {
             gauge.set(u64::from_le_bytes(*word));
         }
     }
@@ -185,7 +215,8 @@ impl Lag {
     }
 
     fn from_words(cursor: CursorId, [_, acked, transactions, bytes, quota_bytes, age_ms]: Words) -> Self {
-        let (share, full) = (real(bytes) / real(quota_bytes), quota_bytes.saturating_sub(bytes) < ROOM_LEAST);
+        let share = real(bytes) / real(quota_bytes);
+        let full = quota_bytes.saturating_sub(bytes) < ROOM_LEAST;
         let age_s = (transactions > 0).then(|| Duration::from_millis(age_ms).as_secs_f64());
         let participant = cursor.participant().map(NodeId::get);
         Self { participant, cursor, acked, transactions, bytes, quota_bytes, share, full, age_s, archived: false }
@@ -194,17 +225,17 @@ impl Lag {
     /// The fullest backlogs, from a server's gauges by name and element; the fullest comes first.
     pub fn read(gauge: impl Fn(&str, usize) -> Option<u64>) -> Vec<Self> {
         let mut found: Vec<Self> = Vec::new();
-        for at in 0..FULLEST {
-            let words = GAUGES.map(|name| gauge(name, at));
+        for row in 0..FULLEST {
+            let words = GAUGES.map(|name| gauge(name, row));
             let name: [_; NAME_WORDS] =
-                std::array::from_fn(|word| gauge("backlog_cursor", at * NAME_WORDS + word).unwrap_or(0).to_le_bytes());
-            let of = words[0].and_then(|id| u32::try_from(id).ok()).map(NodeId::new);
-            let Some(cursor) = CursorId::from_padded(of, name.as_flattened()) else { continue };
+                std::array::from_fn(|word| gauge("backlog_cursor", row * NAME_WORDS + word).unwrap_or(0).to_le_bytes());
+            let participant = words[0].and_then(|id| u32::try_from(id).ok()).map(NodeId::new);
+            let Some(cursor) = CursorId::from_padded(participant, name.as_flattened()) else { continue };
             let lag = Self::from_words(cursor, words.map(Option::unwrap_or_default));
             // The gauges are not read at one instant, so a participant that moves up may show twice.
             let is_new = found.iter().all(|other| other.cursor != cursor);
             if !words.contains(&None) && lag.quota_bytes > 0 && is_new {
-                found.push(Self { archived: gauge("backlog_archived", at) == Some(1), ..lag });
+                found.push(Self { archived: gauge("backlog_archived", row) == Some(1), ..lag });
             }
         }
         found
@@ -215,7 +246,8 @@ impl Lag {
     pub fn warning(fullest: &[Self]) -> Option<String> {
         let mut near = fullest.iter().filter(|lag| is_near(lag.bytes, lag.quota_bytes));
         let lag @ Self { cursor, transactions, quota_bytes, share, full, .. } = *near.next()?;
-        let (id, quota) = (lag.sequence(), size(quota_bytes));
+        let id = lag.sequence();
+        let quota = size(quota_bytes);
         let name = if cursor.is_named() { format!(" --cursor {}", cursor.name()) } else { String::new() };
         let what = if lag.archived {
             let state = if full { "is backlogged" } else { "will soon be backlogged" };
@@ -270,7 +302,8 @@ mod tests {
     const NOW: Timestamp = Timestamp::new(5_000_000_000);
 
     fn state(id: u32, kib: u64, quota_kib: u64) -> BacklogState {
-        let (acked, last) = (ParticipantSeq::new(3), ParticipantSeq::new(3 + kib));
+        let acked = ParticipantSeq::new(3);
+        let last = ParticipantSeq::new(3 + kib);
         let oldest = (kib > 0).then_some(Timestamp::new(3_500_000_000));
         BacklogState::from_parts(NodeId::new(id), acked, last, kib << 10, quota_kib << 10, oldest)
     }
@@ -278,9 +311,11 @@ mod tests {
     #[test]
     fn the_fullest_are_published_by_their_share_and_the_rest_is_counted() {
         let mut builder = Builder::default();
-        let (slot, directory) = (builder.block::<Order>(""), builder.in_owners());
+        let slot = builder.block::<Order>("");
+        let directory = builder.in_owners();
         let mut stats = builder.in_memory().unwrap();
-        let (order, metrics) = (stats.owner(slot), InMemory::new(stats.mirror(), directory, 0));
+        let order = stats.owner(slot);
+        let metrics = InMemory::new(stats.mirror(), directory, 0);
         let read = || Lag::read(|name, at| metrics.read().block("order")?.metric(name)?.value(at));
         // Participant 0 holds the least, in the smallest quota.
         let states = [state(0, 9, 16)].into_iter().chain((1..=20).map(|id| state(id, 10 + u64::from(id), 100)));
@@ -301,8 +336,8 @@ mod tests {
         for id in 0..20 {
             let mut stopped = state(100 + id, 0, 16);
             stopped.cursor = CursorId::new(Some(stopped.id), "stopped.a").unwrap();
-            ranking.offer(state(id, 16, 16), true);
-            ranking.offer(stopped, false);
+            ranking.offer(state(id, 16, 16), Standing::Slowest);
+            ranking.offer(stopped, Standing::Ahead);
         }
         let stopped = ranking.0.iter().flatten().filter(|(_, state)| votes::is_stopped(state.cursor));
         assert_eq!(stopped.count(), FULLEST / 2);

@@ -296,7 +296,8 @@ impl Distribution {
     /// For each of the ascending `values`, the number of recorded values in its bucket or a lower one.
     #[inline]
     pub fn up_to(&self, values: impl Iterator<Item = u64>) -> impl Iterator<Item = u64> {
-        let (mut seen, mut sum) = (0, 0_u64);
+        let mut seen = 0;
+        let mut sum = 0_u64;
         values.map(move |value| {
             let end = (bucket(value) + 1).max(seen);
             sum = self.buckets[seen..end].iter().fold(sum, |sum, count| sum.saturating_add(*count));
@@ -331,12 +332,7 @@ impl Distribution {
     pub fn quantile(&self, at: f64) -> Option<u64> {
         let count = self.count();
         let rank = ((count as f64 * at.clamp(0.0, 1.0)).ceil() as u64).clamp(1, count.max(1));
-        let mut seen = 0_u64;
-        let reached = |of: &u64| {
-            seen = seen.saturating_add(*of);
-            seen >= rank
-        };
-        let bucket = self.buckets.iter().position(reached)?;
+        let bucket = bucket_of_rank(&self.buckets, rank)?;
         // The greatest value is stored after its bucket, and may be seen before it or after.
         let end = if bucket == BUCKETS - 1 { self.max } else { bucket_end(bucket) };
         Some(if self.max >= bucket_start(bucket) { end.min(self.max) } else { end })
@@ -348,9 +344,23 @@ impl Distribution {
     pub fn plus(mut self, other: &Self) -> Self {
         self.sum = self.sum.wrapping_add(other.sum);
         self.max = self.max.max(other.max);
-        self.buckets.iter_mut().zip(&other.buckets).for_each(|(mine, theirs)| *mine = mine.saturating_add(*theirs));
+        for (mine, theirs) in self.buckets.iter_mut().zip(&other.buckets) {
+            *mine = mine.saturating_add(*theirs);
+        }
         self
     }
+}
+
+/// The bucket that holds the value of this rank, counted from 1; `None` if there are fewer values.
+pub(crate) fn bucket_of_rank(counts: &[u64], rank: u64) -> Option<usize> {
+    let mut seen = 0_u64;
+    for (bucket, count) in counts.iter().enumerate() {
+        seen = seen.saturating_add(*count);
+        if seen >= rank {
+            return Some(bucket);
+        }
+    }
+    None
 }
 
 #[inline]
@@ -380,7 +390,8 @@ mod tests {
     fn buckets_are_dense_rising_and_as_fine_as_stated() {
         assert_eq!(bucket_start(0), 0);
         for at in 0..BUCKETS {
-            let (start, end) = (bucket_start(at), bucket_end(at));
+            let start = bucket_start(at);
+            let end = bucket_end(at);
             assert!(start <= end, "bucket {at}");
             assert_eq!((bucket(start), bucket(end)), (at, at), "{start}..={end}");
             assert!((end - start) * 32 <= start, "bucket {at} is {start}..={end}");
@@ -391,7 +402,9 @@ mod tests {
     #[test]
     fn quantiles_are_right_to_a_thirty_second() {
         let histogram = histogram();
-        (1..=100_000_u64).for_each(|value| histogram.record(value * 10));
+        for value in 1..=100_000_u64 {
+            histogram.record(value * 10);
+        }
         let read = read(&histogram);
         assert_eq!((read.count(), read.max(), read.sum()), (100_000, 1_000_000, 50_000_500_000));
         for (share, exact) in [(0.5, 500_000_u64), (0.99, 990_000), (0.9999, 999_900), (1.0, 1_000_000)] {

@@ -58,10 +58,10 @@ impl ClockState {
     #[must_use]
     pub fn at(&self, host: u64) -> u64 {
         let part = |length: i64, ppb: i64| i128::from(length) * i128::from(ppb) / 1_000_000_000;
-        let gone = host.wrapping_sub(self.host).cast_signed();
-        let slewed = gone.clamp(0, self.slew_for.cast_signed());
-        let more = part(gone, self.rate_ppb) + part(slewed, self.slew_ppb);
-        self.cluster.saturating_add_signed(gone + i64::try_from(more).unwrap_or(0))
+        let elapsed = host.wrapping_sub(self.host).cast_signed();
+        let slewed = elapsed.clamp(0, self.slew_for.cast_signed());
+        let correction = part(elapsed, self.rate_ppb) + part(slewed, self.slew_ppb);
+        self.cluster.saturating_add_signed(elapsed + i64::try_from(correction).unwrap_or(0))
     }
 
     /// The error bound at the oscillator reading `host`.

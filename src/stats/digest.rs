@@ -17,7 +17,7 @@
 pub use super::compat::old_digest::*;
 use super::directory::Directory;
 use super::file::{Glimpse, View};
-use super::metrics::{Block, Ingress, Metric, Order, Supervisor};
+use super::metrics::{Block, Ingress, Order, Supervisor};
 use super::read::{Read, ReadBlock};
 
 /// The reported metrics as (block, metric), each with all its elements. Several ingresses are summed.
@@ -217,25 +217,29 @@ impl Digest {
     pub fn pack(&self, to: &mut [u8]) -> usize {
         let mut len = 0;
         for row in &self.rows {
-            let mut left = &mut to[len..];
-            let capacity = left.len();
-            let values = row.iter().map(|of| of.iter().map(Glimpse::get).fold(0, u64::saturating_add));
-            let count = u64::try_from(row.len()).unwrap_or(0);
-            if [count].into_iter().chain(values).try_for_each(|value| put(&mut left, value)).is_none() {
-                break;
-            }
-            len += capacity - left.len();
+            let Some(row_len) = pack_row(row, &mut to[len..]) else { break };
+            len += row_len;
         }
         len
     }
 }
 
+/// Returns how many bytes the row takes; `None` if it does not fit.
+fn pack_row(row: &[Vec<Glimpse>], mut to: &mut [u8]) -> Option<usize> {
+    let capacity = to.len();
+    put(&mut to, row.len() as u64)?;
+    for element in row {
+        let sum = element.iter().map(Glimpse::get).fold(0, u64::saturating_add);
+        put(&mut to, sum)?;
+    }
+    Some(capacity - to.len())
+}
+
 /// The words of a metric, indexed by element and block.
 fn elements<B: Block>(views: &[View<B>], name: &str) -> Vec<Vec<Glimpse>> {
-    let metric = B::METRICS.iter().find(|metric| metric.name == name);
-    let count = metric.map_or(0, |metric| metric.elements.len().max(1));
-    let of = |metric: &Metric, at| views.iter().filter_map(|view| view.glimpse(metric, at)).collect();
-    (0..count).filter_map(|at| metric.map(|metric| of(metric, at))).collect()
+    let Some(metric) = B::METRICS.iter().find(|metric| metric.name == name) else { return Vec::new() };
+    let words = |element| views.iter().filter_map(|view| view.glimpse(metric, element)).collect();
+    (0..metric.elements.len().max(1)).map(words).collect()
 }
 
 /// Appends a number; `None` if it does not fit.
@@ -258,7 +262,12 @@ fn take(from: &mut &[u8]) -> Option<u64> {
     for shift in (0..u64::BITS).step_by(7) {
         let (first, rest) = from.split_first()?;
         *from = rest;
-        number |= u64::from(first & 0x7f).checked_shl(shift).filter(|part| part >> shift == u64::from(first & 0x7f))?;
+        let bits = u64::from(first & 0x7f);
+        let shifted = bits << shift;
+        if shifted >> shift != bits {
+            return None;
+        }
+        number |= shifted;
         if first & 0x80 == 0 {
             return Some(number);
         }
@@ -294,13 +303,16 @@ mod tests {
     use crate::file::Owner;
 
     fn sample() -> (Owner<Order>, Owner<Supervisor>, [Owner<Ingress>; 2]) {
-        let (order, supervisor) = (Owner::<Order>::in_memory(), Owner::<Supervisor>::in_memory());
+        let order = Owner::<Order>::in_memory();
+        let supervisor = Owner::<Supervisor>::in_memory();
         let ingresses = [Owner::<Ingress>::in_memory(), Owner::<Ingress>::in_memory()];
         order.ordered.set(u64::MAX);
         order.heard_ns[2].set(300);
         supervisor.recent_order_ns[1].set(127);
         order.stream_frames[6].set(128);
-        ingresses.iter().for_each(|ingress| ingress.turned_away[0].set(4));
+        for ingress in &ingresses {
+            ingress.turned_away[0].set(4);
+        }
         (order, supervisor, ingresses)
     }
 

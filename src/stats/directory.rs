@@ -13,6 +13,21 @@ use super::metrics::Block;
 use super::process::Process;
 use super::{FILE_MAX, HEADER_LEN, LAYOUT_VERSION, MAGIC};
 
+/// Where each word of the header begins, as the crate's documentation shows.
+mod offset {
+    pub(super) const VERSION: usize = 8;
+    pub(super) const FILE_LEN: usize = 16;
+    pub(super) const DIRECTORY_LEN: usize = 24;
+    pub(super) const LABELS_LEN: usize = 32;
+    pub(super) const CHECKSUM: usize = 40;
+    pub(super) const PID: usize = 48;
+    pub(super) const START_TICKS: usize = 56;
+    pub(super) const NAMESPACE: usize = 64;
+    pub(super) const STARTED: usize = 72;
+    /// It takes two words.
+    pub(super) const BOOT: usize = 80;
+}
+
 /// One block of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockEntry {
@@ -128,21 +143,23 @@ impl Header {
         let wide = |len: usize| len as u64;
         let boot = self.process.boot.to_le_bytes();
         let words = [
-            (8, LAYOUT_VERSION),
-            (16, wide(self.file_len)),
-            (24, wide(self.directory_len)),
-            (32, wide(self.labels_len)),
-            (48, self.process.pid),
-            (56, self.process.start_ticks),
-            (64, self.process.namespace),
-            (72, self.started_ns),
+            (offset::VERSION, LAYOUT_VERSION),
+            (offset::FILE_LEN, wide(self.file_len)),
+            (offset::DIRECTORY_LEN, wide(self.directory_len)),
+            (offset::LABELS_LEN, wide(self.labels_len)),
+            (offset::PID, self.process.pid),
+            (offset::START_TICKS, self.process.start_ticks),
+            (offset::NAMESPACE, self.process.namespace),
+            (offset::STARTED, self.started_ns),
         ];
-        words.iter().for_each(|(at, word)| bytes[*at..at + 8].copy_from_slice(&word.to_le_bytes()));
-        bytes[80..96].copy_from_slice(&boot);
+        for (at, word) in words {
+            bytes[at..][..8].copy_from_slice(&word.to_le_bytes());
+        }
+        bytes[offset::BOOT..][..16].copy_from_slice(&boot);
         bytes.extend_from_slice(directory);
         bytes.extend_from_slice(labels);
         let sum = checksum(&bytes);
-        bytes[40..48].copy_from_slice(&sum.to_le_bytes());
+        bytes[offset::CHECKSUM..][..8].copy_from_slice(&sum.to_le_bytes());
         bytes
     }
 }
@@ -150,7 +167,7 @@ impl Header {
 /// A digest of a file's front, its own eight bytes taken as zero.
 fn checksum(front: &[u8]) -> u64 {
     let mut hasher = blake3::Hasher::new();
-    hasher.update(&front[..40]).update(&[0; 8]).update(&front[48..]);
+    hasher.update(&front[..offset::CHECKSUM]).update(&[0; 8]).update(&front[offset::CHECKSUM + 8..]);
     word_at(hasher.finalize().as_bytes(), 0)
 }
 
@@ -183,11 +200,11 @@ impl Front {
         if head.len() < HEADER_LEN {
             return Err(FrontError::Truncated { has, wants: HEADER_LEN as u64 });
         }
-        let found = word_at(head, 8);
+        let found = word_at(head, offset::VERSION);
         if found != LAYOUT_VERSION {
             return Err(FrontError::Version { found });
         }
-        let wants = word_at(head, 16);
+        let wants = word_at(head, offset::FILE_LEN);
         if wants > FILE_MAX {
             return Err(FrontError::Damaged("it claims to be longer than any stats file"));
         }
@@ -197,7 +214,9 @@ impl Front {
         if has < wants {
             return Err(FrontError::Truncated { has, wants });
         }
-        let lens = word_at(head, 24).checked_add(word_at(head, 32)).and_then(|sum| sum.checked_add(HEADER_LEN as u64));
+        let lens = word_at(head, offset::DIRECTORY_LEN)
+            .checked_add(word_at(head, offset::LABELS_LEN))
+            .and_then(|sum| sum.checked_add(HEADER_LEN as u64));
         let len = lens.filter(|len| *len <= wants).and_then(|len| usize::try_from(len).ok());
         len.ok_or(FrontError::Damaged("directory and labels reach beyond its end"))
     }
@@ -207,21 +226,21 @@ impl Front {
     /// # Errors
     /// [`FrontError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, FrontError> {
-        if bytes.len() < HEADER_LEN || checksum(bytes) != word_at(bytes, 40) {
+        if bytes.len() < HEADER_LEN || checksum(bytes) != word_at(bytes, offset::CHECKSUM) {
             return Err(FrontError::Damaged("its checksum differs"));
         }
         let len = |at: usize| usize::try_from(word_at(bytes, at)).unwrap_or(usize::MAX);
         let header = Header {
-            file_len: len(16),
-            directory_len: len(24),
-            labels_len: len(32),
+            file_len: len(offset::FILE_LEN),
+            directory_len: len(offset::DIRECTORY_LEN),
+            labels_len: len(offset::LABELS_LEN),
             process: Process {
-                pid: word_at(bytes, 48),
-                start_ticks: word_at(bytes, 56),
-                namespace: word_at(bytes, 64),
-                boot: u128::from(word_at(bytes, 80)) | (u128::from(word_at(bytes, 88)) << 64),
+                pid: word_at(bytes, offset::PID),
+                start_ticks: word_at(bytes, offset::START_TICKS),
+                namespace: word_at(bytes, offset::NAMESPACE),
+                boot: u128::from(word_at(bytes, offset::BOOT)) | (u128::from(word_at(bytes, offset::BOOT + 8)) << 64),
             },
-            started_ns: word_at(bytes, 72),
+            started_ns: word_at(bytes, offset::STARTED),
         };
         let (directory, labels) = bytes
             .get(HEADER_LEN..)

@@ -285,13 +285,15 @@ mod tests {
         let writes = 200_000_u64;
         let seen = std::thread::scope(|scope| {
             scope.spawn(|| (1..=writes).for_each(|number| slot.write(&of(number))));
-            let (mut seen, mut last) = (0_u64, 0);
+            let mut seen = 0_u64;
+            let mut last = 0;
             while last < writes {
                 // `Torn` means that the writer interfered with every attempt. That is reported, so it is no failure.
                 let Ok(Some(noted)) = slot.read() else { continue };
                 assert_eq!(noted, of(noted.count));
                 assert!(noted.count >= last);
-                (seen, last) = (seen + 1, noted.count);
+                seen += 1;
+                last = noted.count;
             }
             seen
         });

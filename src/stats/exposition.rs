@@ -228,7 +228,7 @@ fn histogram(name: &str, labels: &str, times: &Distribution, series: &mut String
 
 fn line(series: &mut String, name: &str, labels: &str, value: f64) {
     let written = writeln!(series, "{name}{{{labels}}} {value}");
-    debug_assert!(written.is_ok(), "text takes text");
+    debug_assert!(written.is_ok(), "writing to a String cannot fail");
 }
 
 #[expect(clippy::cast_precision_loss, reason = "Prometheus knows no other numbers")]
@@ -244,10 +244,11 @@ const fn signed(value: u64) -> f64 {
 impl Page {
     /// The family of this name, made if there is none yet.
     fn family(&mut self, name: &str, kind: &'static str, help: String) -> usize {
-        self.families.iter().position(|family| family.name == name).unwrap_or_else(|| {
-            self.families.push(Family { name: name.to_owned(), kind, help, series: String::new() });
-            self.families.len() - 1
-        })
+        if let Some(index) = self.families.iter().position(|family| family.name == name) {
+            return index;
+        }
+        self.families.push(Family { name: name.to_owned(), kind, help, series: String::new() });
+        self.families.len() - 1
     }
 
     fn gauge(&mut self, name: &str, help: &str, more: &str, value: f64) {
@@ -273,9 +274,9 @@ fn derived(read: &Snapshot, page: &mut Page) {
     page.gauge("ordain_start_time_seconds", help, "", real(read.started_ns) / 1e9);
     let state = order("state");
     for known in State::ALL {
-        let is_it = f64::from(u8::from(state == Some(known.number())));
+        let is_current = f64::from(u8::from(state == Some(known.number())));
         let help = "1 for the server's current state, 0 for the other states.";
-        page.gauge("ordain_state", help, &format!(",state=\"{}\"", known.name()), is_it);
+        page.gauge("ordain_state", help, &format!(",state=\"{}\"", known.name()), is_current);
     }
     if let Some(why) = order("clock_distrust") {
         page.gauge("ordain_clock_trusted", "1 while cluster time is trusted here.", "", f64::from(u8::from(why == 0)));
@@ -348,7 +349,8 @@ fn in_touch(read: &Snapshot, now_ns: u64, page: &mut Page) {
     let mut together = 1;
     for peer in (1..=servers).filter(|peer| Some(*peer) != me) {
         let label = format!(",peer=\"{peer}\"");
-        let (heard, hears) = (age("heard_ns", peer), age("hears_ns", peer));
+        let heard = age("heard_ns", peer);
+        let hears = age("hears_ns", peer);
         if let Some(heard) = heard {
             page.gauge("ordain_peer_silence_seconds", "How long ago this peer was heard.", &label, heard);
         }
@@ -384,11 +386,15 @@ mod tests {
     fn page_of(state: State) -> String {
         let dir = tempfile::tempdir().unwrap();
         let mut builder = Builder::default();
-        let (order, supervisor) = (builder.block::<Order>(""), builder.block::<Supervisor>(""));
-        let (ingress, io) = (builder.block::<Ingress>("1"), builder.block::<Io>("order"));
+        let order = builder.block::<Order>("");
+        let supervisor = builder.block::<Supervisor>("");
+        let ingress = builder.block::<Ingress>("1");
+        let io = builder.block::<Io>("order");
         let mut stats = builder.create(dir.path(), "s", 5_000_000_000).unwrap();
-        let (order, supervisor) = (stats.owner(order), stats.owner(supervisor));
-        let (ingress, io) = (stats.owner(ingress), stats.owner(io));
+        let order = stats.owner(order);
+        let supervisor = stats.owner(supervisor);
+        let ingress = stats.owner(ingress);
+        let io = stats.owner(io);
         order.state.set(state.number());
         order.ordered.set(7);
         order.instance.set(0xab);
@@ -397,7 +403,9 @@ mod tests {
         supervisor.written_local_ns.set(1_600_000_000);
         order.clock_offset_ns.set((-2_000_000_000_i64).cast_unsigned());
         order.clock_error_ns.set(u64::MAX);
-        (0..3).for_each(|_| order.order_ns.record(1_000_000));
+        for _ in 0..3 {
+            order.order_ns.record(1_000_000);
+        }
         order.journal_durable.set(0b011);
         order.journal_bytes.set(512);
         order.journal_sync_ns.record(200_000);

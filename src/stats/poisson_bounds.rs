@@ -51,7 +51,8 @@ fn mean_min(found: u64) -> f64 {
 /// Finds by bisection the mean near `found` at which `is_below`, which is true for small means, becomes false.
 fn crossing(found: u64, is_below: impl Fn(f64) -> bool) -> f64 {
     let far = 5.0 + 4.0 * real(found).sqrt();
-    let (mut low, mut high) = ((real(found) - far).max(0.0), real(found) + far);
+    let mut low = (real(found) - far).max(0.0);
+    let mut high = real(found) + far;
     for _ in 0..60 {
         let middle = f64::midpoint(low, high);
         if is_below(middle) { low = middle } else { high = middle }
@@ -99,11 +100,13 @@ mod tests {
         for (count, low, high) in
             [(0, 0.0, 2.9957), (1, 0.05129, 4.7439), (2, 0.35536, 6.2958), (10, 5.4254, 16.962), (50, 38.965, 63.287)]
         {
-            let (min, max) = (mean_min(count), mean_max(count));
+            let min = mean_min(count);
+            let max = mean_max(count);
             assert!(near(max, high) && (count == 0 || near(min, low)), "{count}: {min} to {max}");
         }
         // For large counts the bounds approach those of the normal distribution.
-        let (min, max) = (mean_min(1_000_000), mean_max(1_000_000));
+        let min = mean_min(1_000_000);
+        let max = mean_max(1_000_000);
         assert!((min - 998_356.0).abs() < 2.0 && (max - 1_001_646.0).abs() < 2.0, "{min} to {max}");
     }
 

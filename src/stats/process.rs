@@ -77,7 +77,10 @@ impl Process {
 
     fn stat(&self) -> Option<(char, u64)> {
         // The `/proc` of another namespace has other processes under the same numbers.
-        fs::read_link("/proc/self").ok().filter(|own| *own.as_os_str() == *std::process::id().to_string())?;
+        let own = fs::read_link("/proc/self").ok()?;
+        if *own.as_os_str() != *std::process::id().to_string() {
+            return None;
+        }
         stat_of(&fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok()?)
     }
 }

@@ -214,10 +214,7 @@ impl Snapshot {
             let read = Self::of(&file, held.len());
             let now = fs::metadata(path).map_err(fail)?;
             if (now.dev(), now.ino()) == (held.dev(), held.ino()) {
-                return read.map_err(|what| match what {
-                    Unread::Io(cause) => fail(cause),
-                    Unread::Front(what) => ReadError::Front { path: path.to_owned(), what },
-                });
+                return read.map_err(|unread| unread.at(path));
             }
         }
         Err(ReadError::Replaced { path: path.to_owned() })
@@ -227,14 +224,9 @@ impl Snapshot {
         let front = read_front(file, has)?;
         let region = Region::to_read(file, front.header.file_len)?;
         let at = |name: &str| front.directory.blocks.iter().find(|block| block.name == name).map(|block| block.at);
-        let table = |instance: &str| {
-            let is_it = |block: &&BlockEntry| block.name == Errors::NAME && block.instance == instance;
-            let found = front.directory.blocks.iter().find(is_it).and_then(|block| region.block::<Errors>(block.at));
-            let slots = found.map_or(&[][..], |table| &table.slots);
-            slots.iter().map(super::errors::Slot::read).partition::<Vec<_>, _>(Result::is_ok)
-        };
-        let ((errors, torn), (mut changes, changes_torn)) = (table(""), table(CHANGES));
-        changes.sort_by_key(|change| change.as_ref().ok().and_then(|held| held.as_ref()).map(|held| held.first_ns));
+        let errors = ErrorTable::read(&front.directory, &region, "");
+        let mut changes = ErrorTable::read(&front.directory, &region, CHANGES);
+        changes.entries.sort_by_key(|change| change.first_ns);
         let last = at(PanicMessage::NAME).and_then(|at| region.block::<PanicMessage>(at));
         let last = last.and_then(|last| last.slot.read().ok().flatten());
         let snapshot = Self {
@@ -242,11 +234,12 @@ impl Snapshot {
             started_ns: front.header.started_ns,
             labels: front.labels.clone(),
             blocks: blocks(&front.directory, &region),
-            errors: errors.into_iter().flatten().flatten().collect(),
-            changes: changes.into_iter().flatten().flatten().collect(),
-            errors_torn: torn.len() + changes_torn.len(),
+            errors: errors.entries,
+            changes: changes.entries,
+            errors_torn: errors.torn + changes.torn,
             last_words: last,
         };
+        // A file that was truncated meanwhile has read as zeros.
         let now = file.metadata()?.len();
         let wants = front.header.file_len as u64;
         if now != wants || region.is_hit() {
@@ -277,6 +270,32 @@ impl Snapshot {
     pub fn distribution(&self, block: &str, metric: &str) -> Option<Distribution> {
         let found = self.of_kind(block).filter_map(|block| block.distribution(metric));
         found.reduce(|sum, other| sum.plus(&other))
+    }
+}
+
+/// A table of errors or of epoch changes, as read.
+#[derive(Default)]
+struct ErrorTable {
+    entries: Vec<Noted>,
+    /// How many slots were left in the middle of a write.
+    torn: usize,
+}
+
+impl ErrorTable {
+    /// It is empty if the file has no such table.
+    fn read(directory: &Directory, region: &Region, instance: &str) -> Self {
+        let mut table = Self::default();
+        let is_wanted = |block: &&BlockEntry| block.name == Errors::NAME && block.instance == instance;
+        let entry = directory.blocks.iter().find(is_wanted);
+        let Some(block) = entry.and_then(|entry| region.block::<Errors>(entry.at)) else { return table };
+        for slot in &block.slots {
+            match slot.read() {
+                Ok(Some(noted)) => table.entries.push(noted),
+                Ok(None) => {}
+                Err(_) => table.torn += 1,
+            }
+        }
+        table
     }
 }
 
@@ -341,10 +360,7 @@ impl Live {
         let fail = |cause| ReadError::Io { path: path.to_owned(), cause };
         let file = File::open(path).map_err(fail)?;
         let has = file.metadata().map_err(fail)?.len();
-        let front = read_front(&file, has).map_err(|what| match what {
-            Unread::Io(cause) => fail(cause),
-            Unread::Front(what) => ReadError::Front { path: path.to_owned(), what },
-        })?;
+        let front = read_front(&file, has).map_err(|unread| unread.at(path))?;
         let region = Region::to_read(&file, front.header.file_len).map_err(fail)?;
         let at = front.directory.blocks.iter().find(|found| found.name == block).map(|found| found.at);
         let at = at.ok_or_else(|| fail(io::ErrorKind::NotFound.into()))?;
@@ -367,6 +383,15 @@ enum Unread {
 }
 
 ordain_types::error_from!(Unread: Io(io::Error), Front(FrontError));
+
+impl Unread {
+    fn at(self, path: &Path) -> ReadError {
+        match self {
+            Self::Io(cause) => ReadError::Io { path: path.to_owned(), cause },
+            Self::Front(what) => ReadError::Front { path: path.to_owned(), what },
+        }
+    }
+}
 
 /// The front does not change once the file has its name.
 fn read_front(file: &File, has: u64) -> Result<Front, Unread> {

@@ -4,7 +4,7 @@
 //! compare with, so the server keeps one.
 //! **Limits**: the resolution is 1/32 ([`super::cells::bucket`]). **Not here**: when a second is over
 //! (`server::supervisor::stats_file`).
-use super::cells::{Gauge, Histogram, bucket_end};
+use super::cells::{Gauge, Histogram, bucket_end, bucket_of_rank};
 use super::metrics::QUANTILES;
 
 /// Which share of all values each of [`QUANTILES`] covers, in thousandths.
@@ -25,33 +25,30 @@ impl Recent {
         for histogram in histograms {
             let counts = histogram.counts();
             since.resize(since.len().max(counts.len()), 0);
-            since.iter_mut().zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(count));
+            for (sum, count) in since.iter_mut().zip(counts) {
+                *sum = sum.saturating_add(count);
+            }
         }
         then.resize(since.len(), 0);
         // Replace each total by its increase, and keep the total for the next call.
-        since.iter_mut().zip(then).for_each(|(now, then)| {
+        for (now, then) in since.iter_mut().zip(then) {
             let sum = *now;
             *now = sum.saturating_sub(*then);
             *then = sum;
-        });
+        }
         let all: u64 = since.iter().sum();
-        SHARES.map(|share| if all == 0 { 0 } else { Self::at(since, (all * share).div_ceil(1_000).max(1)) })
-    }
-
-    /// The greatest value of the bucket in which the value of this rank lies.
-    fn at(since: &[u64], rank: u64) -> u64 {
-        let mut seen = 0;
-        let found = since.iter().position(|count| {
-            seen += count;
-            seen >= rank
-        });
-        found.map_or(0, bucket_end)
+        SHARES.map(|share| {
+            let rank = (all * share).div_ceil(1_000).max(1);
+            bucket_of_rank(since, rank).map_or(0, bucket_end)
+        })
     }
 }
 
 /// Publishes `values` in the gauges `to`.
 pub fn put(values: &[u64], to: &[Gauge]) {
-    to.iter().zip(values).for_each(|(to, value)| to.set(*value));
+    for (to, value) in to.iter().zip(values) {
+        to.set(*value);
+    }
 }
 
 #[cfg(test)]
@@ -66,9 +63,13 @@ mod tests {
         let mut recent = Recent::default();
         let mut look = || recent.look([&order.order_ns].into_iter());
         assert_eq!(look(), [0; 4]);
-        (0..1_000).for_each(|_| order.order_ns.record(1_000_000));
+        for _ in 0..1_000 {
+            order.order_ns.record(1_000_000);
+        }
         assert!(look()[0] >= 1_000_000);
-        (1..=100).for_each(|value| order.order_ns.record(value * 100));
+        for value in 1..=100 {
+            order.order_ns.record(value * 100);
+        }
         let [p50, p99, p999, max] = look();
         assert!((5_000..5_200).contains(&p50) && (9_900..10_300).contains(&p99), "{p50} {p99}");
         assert!(p999 == max && (10_000..10_400).contains(&max), "{p999} {max}");

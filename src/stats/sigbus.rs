@@ -42,17 +42,19 @@ pub(super) struct Watch(Option<usize>);
 impl Watch {
     pub(super) fn new(start: NonNull<u8>, len: usize) -> Self {
         install();
-        let free = RANGES.iter().position(|range| {
+        for (index, range) in RANGES.iter().enumerate() {
             // Acquire: pairs with the Release in `drop`: the range's former use is over.
-            range.taken.compare_exchange(false, true, Ordering::Acquire, Ordering::Relaxed).is_ok()
-        });
-        if let Some(range) = free.and_then(|at| RANGES.get(at)) {
+            let claimed = range.taken.compare_exchange(false, true, Ordering::Acquire, Ordering::Relaxed);
+            if claimed.is_err() {
+                continue;
+            }
             // Relaxed, and Release on the length, which the handler loads first: it is 0 until all is set.
             range.hit.store(false, Ordering::Relaxed);
             range.start.store(start.as_ptr().addr(), Ordering::Relaxed);
             range.len.store(len, Ordering::Release);
+            return Self(Some(index));
         }
-        Self(free)
+        Self(None)
     }
 
     /// Whether a page was replaced, so that it no longer shows the file's contents.
@@ -91,7 +93,7 @@ fn install() {
             return;
         }
         // Set this before installing the handler, which reads it.
-        let _first_time = BEFORE.set(before);
+        BEFORE.get_or_init(|| before);
         let mut action = before;
         let handler: extern "C" fn(libc::c_int, *mut libc::siginfo_t, *mut libc::c_void) = on_bus_error;
         action.sa_sigaction = handler as *const () as libc::sighandler_t;
@@ -111,7 +113,11 @@ extern "C" fn on_bus_error(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut l
         // Acquire: pairs with the Release store in `Watch::new`; Relaxed: ordered by it.
         let len = range.len.load(Ordering::Acquire);
         let start = range.start.load(Ordering::Relaxed);
-        if address.wrapping_sub(start) < len && replace(address) {
+        if address.wrapping_sub(start) >= len {
+            continue;
+        }
+        let is_replaced = replace(address);
+        if is_replaced {
             // Relaxed: orders nothing else; its partner is `Watch::is_hit`.
             range.hit.store(true, Ordering::Relaxed);
             return;
@@ -129,8 +135,8 @@ fn replace(address: usize) -> bool {
     let page =
         sysconf(SysconfVar::PAGE_SIZE).ok().flatten().and_then(|size| size.try_into().ok()).unwrap_or(4_096_usize);
     let start = ptr::without_provenance_mut::<libc::c_void>(address & !(page - 1));
-    let (access, kind) =
-        (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED);
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let kind = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
     // SAFETY: the page belongs to a watched mapping, which is ours, and holds nothing any more.
     let got = unsafe { libc::mmap(start, page, access, kind, -1, 0) };
     got != libc::MAP_FAILED

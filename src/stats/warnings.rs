@@ -144,7 +144,9 @@ impl SecondProcess {
         };
         let halves = ip.octets();
         let words = halves.as_chunks::<8>().0.iter().map(|half| u64::from_be_bytes(*half));
-        to.second_address.iter().zip(words.chain([address.port().into()])).for_each(|(cell, word)| cell.set(word));
+        for (cell, word) in to.second_address.iter().zip(words.chain([address.port().into()])) {
+            cell.set(word);
+        }
         to.second_id.set(id.id().into());
         to.second_heard_ns.set(now.get());
     }
@@ -169,9 +171,11 @@ mod tests {
     #[test]
     fn a_second_process_is_read_with_its_address_until_it_falls_silent() {
         let mut builder = Builder::default();
-        let (slot, directory) = (builder.block::<Order>(""), builder.in_owners());
+        let slot = builder.block::<Order>("");
+        let directory = builder.in_owners();
         let mut stats = builder.in_memory().unwrap();
-        let (order, metrics) = (stats.owner(slot), InMemory::new(stats.mirror(), directory, 0));
+        let order = stats.owner(slot);
+        let metrics = InMemory::new(stats.mirror(), directory, 0);
         let read = |now_ns| SecondProcess::read(metrics.read().block("order").unwrap(), now_ns);
         assert_eq!(read(5), None);
         for address in ["10.1.2.3:7100", "[2001:db8::9]:65535"].map(|text| text.parse().unwrap()) {

@@ -54,15 +54,23 @@ impl Gather {
     #[inline]
     pub fn push(&mut self, to: SocketAddr, may_batch: bool, fill: impl FnOnce(&mut [u8]) -> usize) {
         debug_assert!(self.has_room(), "the caller must send first");
-        let len = fill(&mut self.bytes[self.batch.map_or(0, |(_, segments)| segments.bytes)..][..self.longest]);
+        let queued = self.batch.map_or(0, |(_, segments)| segments.bytes);
+        let len = fill(&mut self.bytes[queued..][..self.longest]);
         // The error for port 0 looks like a refusal to split a batch.
         let may_batch = may_batch && to.port() != 0 && len < self.limit.below(clock::monotonic);
-        let new = (len > 0).then_some((to, Segments::of(len, may_batch)));
+        if len == 0 {
+            return;
+        }
+        let alone = (to, Segments::of(len, may_batch));
         match &mut self.batch {
-            None => self.batch = new,
-            Some((batched_to, segments)) => {
-                self.next = new.filter(|_| !(may_batch && *batched_to == to && segments.add(len)));
+            None => self.batch = Some(alone),
+            Some((batched_to, segments)) if may_batch && *batched_to == to => {
+                let has_joined = segments.add(len);
+                if !has_joined {
+                    self.next = Some(alone);
+                }
             }
+            Some(_) => self.next = Some(alone),
         }
     }
 
@@ -70,7 +78,9 @@ impl Gather {
     /// buffer is full: the rest then waits for the next call.
     pub fn send(&mut self, socket: &Udp, mut failed: impl FnMut(io::Error, SocketAddr, &[u8])) -> bool {
         let Some((to, segments)) = &mut self.batch else { return true };
-        let (to, Segments { count, len, bytes, .. }, mut is_refused) = (*to, *segments, false);
+        let to = *to;
+        let Segments { count, len, bytes, .. } = *segments;
+        let mut is_refused = false;
         segments.is_open = false;
         if count > 1 && self.sent == 0 {
             match send_batch(socket, to, &self.bytes[..bytes], len) {
@@ -84,6 +94,7 @@ impl Gather {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return false,
                 Err(error) => {
+                    // It fails alone too, so batching was not the cause.
                     is_refused = false;
                     failed(error, to, datagram);
                 }
@@ -93,7 +104,8 @@ impl Gather {
         if is_refused {
             self.limit.refused(len, clock::monotonic());
         }
-        (self.batch, self.sent) = (self.next.take(), 0);
+        self.batch = self.next.take();
+        self.sent = 0;
         if let Some((_, next)) = self.batch {
             self.bytes.copy_within(bytes..bytes + next.bytes, 0);
         }
@@ -102,8 +114,11 @@ impl Gather {
 
     /// Sends the first batch, and drops what the send buffer does not take.
     pub fn send_or_drop(&mut self, socket: &Udp) {
-        if !self.send(socket, |_, _, _| {}) {
-            (self.batch, self.next, self.sent) = (None, None, 0);
+        let is_sent = self.send(socket, |_, _, _| {});
+        if !is_sent {
+            self.batch = None;
+            self.next = None;
+            self.sent = 0;
         }
     }
 }
@@ -152,7 +167,8 @@ impl Inbox {
 
         use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg};
 
-        let (fd, mut vectors) = (socket.as_fd().as_raw_fd(), [io::IoSliceMut::new(&mut self.bytes)]);
+        let fd = socket.as_fd().as_raw_fd();
+        let mut vectors = [io::IoSliceMut::new(&mut self.bytes)];
         let got = recvmsg::<SockaddrStorage>(fd, &mut vectors, Some(&mut self.control), MsgFlags::empty())?;
         // Control messages are cut only if the program has turned on others on this descriptor.
         let segment = got.cmsgs().into_iter().flatten().find_map(|message| match message {
@@ -206,7 +222,8 @@ mod tests {
 
     /// Sends datagrams that are filled with their number. Returns the numbers of those that failed.
     fn send_all(gather: &mut Gather, from: &Udp, datagrams: &[(SocketAddr, usize, bool)]) -> Vec<u8> {
-        let (mut failed, mut left) = (Vec::new(), datagrams.iter().zip(0..));
+        let mut failed = Vec::new();
+        let mut left = datagrams.iter().zip(0..);
         loop {
             while gather.has_room()
                 && let Some((&(to, len, may_batch), number)) = left.next()
@@ -239,8 +256,10 @@ mod tests {
     fn datagrams_arrive_whole_and_in_order_and_share_batches_where_they_may() {
         let has_ipv6 = std::net::UdpSocket::bind("[::1]:0").is_ok();
         for host in ["127.0.0.1"].into_iter().chain(has_ipv6.then_some("[::1]")) {
-            let ((from, other), (socket, to)) = (socket(host), socket(host));
-            let (mut gather, mut inbox) = (Gather::new(&from, 100), Inbox::new(&socket, 100));
+            let (from, other) = socket(host);
+            let (socket, to) = socket(host);
+            let mut gather = Gather::new(&from, 100);
+            let mut inbox = Inbox::new(&socket, 100);
             let all = [(to, 90, true), (to, 90, true), (to, 100, true), (to, 0, true), (to, 7, true), (to, 7, true)];
             let more = [(other, 7, true), (to, 7, true), (to, 7, false), (to, 7, true)];
             assert_eq!(send_all(&mut gather, &from, &[&all[..], &more].concat()), []);
@@ -252,8 +271,10 @@ mod tests {
     #[test]
     fn a_batch_that_the_kernel_refuses_leaves_one_by_one_and_each_error_is_told() {
         sockopt_impl!(NoChecksum, SetOnly, libc::SOL_SOCKET, libc::SO_NO_CHECK, bool);
-        let ((from, _), (socket, to)) = (socket("127.0.0.1"), socket("127.0.0.1"));
-        let (mut gather, mut inbox) = (Gather::new(&from, 100), Inbox::new(&socket, 100));
+        let (from, _) = socket("127.0.0.1");
+        let (socket, to) = socket("127.0.0.1");
+        let mut gather = Gather::new(&from, 100);
+        let mut inbox = Inbox::new(&socket, 100);
         let other_family = "[::1]:9".parse().unwrap();
         assert_eq!(send_all(&mut gather, &from, &[(other_family, 50, true); 3]), [0, 1, 2]);
         assert!(gather.limit.is_on(), "that was no fault of batches");

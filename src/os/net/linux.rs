@@ -80,7 +80,8 @@ pub struct Shortage {
 
 impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (asked, got) = (self.granted.asked.unwrap_or(0), self.granted.got);
+        let asked = self.granted.asked.unwrap_or(0);
+        let got = self.granted.got;
         write!(
             f,
             "udp {}: asked for a buffer of {asked} bytes, got {got}; bursts may be lost: sysctl -w {}={asked}, or \
@@ -158,9 +159,13 @@ impl Socket {
         let socket = UdpSocket::from(fd);
         let local = socket.local_addr().map_err(|cause| other("read the address of", cause))?;
         let discovery = MtuDiscovery::of(&socket, local);
-        let is_set =
-            fragments == Fragments::Allowed || option(MTU_DISCOVER, discovery.set(&socket, fragments)).is_some();
-        let fragments = if is_set { fragments } else { Fragments::Allowed };
+        let fragments = if fragments == Fragments::Allowed {
+            // That is the system's default, so there is nothing to set.
+            fragments
+        } else {
+            let set = option(MTU_DISCOVER, discovery.set(&socket, fragments));
+            if set.is_some() { fragments } else { Fragments::Allowed }
+        };
         Ok(Self { socket, local, receive, send, rx_timestamps, gso, gro, discovery, fragments })
     }
 
@@ -172,7 +177,11 @@ impl Socket {
 
     /// Changes that. If the kernel refuses, it stays as it was.
     pub fn set_fragments(&mut self, fragments: Fragments) {
-        if self.fragments != fragments && self.discovery.set(&self.socket, fragments).is_ok() {
+        if self.fragments == fragments {
+            return;
+        }
+        let set = self.discovery.set(&self.socket, fragments);
+        if set.is_ok() {
             self.fragments = fragments;
         }
     }
@@ -198,7 +207,9 @@ impl Socket {
         self.discovery.set(&self.socket, Fragments::Allowed)?;
         let sent =
             datagrams.into_iter().try_for_each(|datagram| crate::route::send(&self.socket, source, to, datagram));
-        self.discovery.set(&self.socket, self.fragments).and(sent)
+        // The rule comes back even if a send has failed.
+        self.discovery.set(&self.socket, self.fragments)?;
+        sent
     }
 
     /// The address, with the port the system chose if it was asked to.
@@ -263,9 +274,16 @@ impl AsRawFd for Socket {
 /// before it was queued (SO_RXQ_OVFL), so the roles never see drops after the last datagram.
 #[derive(Debug, Default)]
 pub struct Drops {
-    /// Each socket, how to read its count, and the last one seen. Counts wrap.
-    sockets: Vec<(OwnedFd, DropCounter, u32)>,
+    sockets: Vec<Watched>,
     total: u64,
+}
+
+#[derive(Debug)]
+struct Watched {
+    socket: OwnedFd,
+    counter: DropCounter,
+    /// The last count that was read. Counts wrap.
+    seen: u32,
 }
 
 type DropCounter = fn(BorrowedFd<'_>) -> Option<u32>;
@@ -275,20 +293,25 @@ impl Drops {
     ///
     /// # Errors
     /// If there are too many descriptors.
-    pub fn of<'a>(mut sockets: impl Iterator<Item = &'a Socket>) -> io::Result<Self> {
+    pub fn of<'a>(sockets: impl Iterator<Item = &'a Socket>) -> io::Result<Self> {
         let mut drops = Self::default();
-        sockets.try_for_each(|socket| socket.watch_drops(&mut drops)).map(|()| drops)
+        for socket in sockets {
+            socket.watch_drops(&mut drops)?;
+        }
+        Ok(drops)
     }
 
     /// Counts a socket's drops from now on, through a duplicate of its descriptor.
     pub fn watch(&mut self, socket: BorrowedFd<'_>, counter: DropCounter) -> io::Result<()> {
-        socket.try_clone_to_owned().map(|socket| self.sockets.push((socket, counter, 0)))
+        let socket = socket.try_clone_to_owned()?;
+        self.sockets.push(Watched { socket, counter, seen: 0 });
+        Ok(())
     }
 
     /// Datagrams dropped at all the sockets since they were created. Costs one system call per socket. Returns 0 on a
     /// kernel that does not report drops (before Linux 4.12).
     pub fn total(&mut self) -> u64 {
-        for (socket, counter, seen) in &mut self.sockets {
+        for Watched { socket, counter, seen } in &mut self.sockets {
             let dropped = counter(socket.as_fd()).unwrap_or(*seen);
             self.total += u64::from(dropped.wrapping_sub(*seen));
             *seen = dropped;
@@ -351,7 +374,8 @@ mod tests {
         let first = Socket::bind(any(), SocketOptions::default()).expect("a port");
         let error = Socket::bind(first.local(), SocketOptions::default()).expect_err("the port is taken");
         assert!(matches!(error, SocketError::InUse { .. }));
-        let (text, port) = (error.to_string(), first.local().port());
+        let text = error.to_string();
+        let port = first.local().port();
         assert!(text.contains(&format!("udp 127.0.0.1:{port}")), "{text}");
         assert!(text.contains(&format!("`ss -ulpn sport = :{port}`")), "{text}");
     }

@@ -43,7 +43,9 @@ impl Segments {
     pub const fn add(&mut self, len: usize) -> bool {
         let joins = self.is_open && len <= self.len && self.count < SEGMENTS_MAX && self.bytes + len <= BYTES_MAX;
         if joins {
-            (self.count, self.bytes, self.is_open) = (self.count + 1, self.bytes + len, len == self.len);
+            self.count += 1;
+            self.bytes += len;
+            self.is_open = len == self.len;
         }
         joins
     }
@@ -83,7 +85,8 @@ impl GsoLimit {
     /// Records that a batch of datagrams of length `segment` was refused.
     pub fn refused(&mut self, segment: usize, now: LocalTime) {
         let pause = Self::PAUSE.get() << self.refusals.min(Self::DOUBLINGS_MAX);
-        let (below, refusals) = (self.below.min(segment), self.refusals.saturating_add(1));
+        let below = self.below.min(segment);
+        let refusals = self.refusals.saturating_add(1);
         *self = Self { below, until: now.plus(Span::new(pause)), refusals };
     }
 
@@ -116,7 +119,8 @@ mod tests {
 
     #[test]
     fn gso_pauses_only_for_the_refused_length_and_only_for_a_while() {
-        let (now, mut gso) = (LocalTime::new(5), GsoLimit::new(true));
+        let now = LocalTime::new(5);
+        let mut gso = GsoLimit::new(true);
         assert_eq!(gso.below(|| now), usize::MAX);
         gso.refused(1_400, now);
         assert_eq!(gso.below(|| now), 1_400);

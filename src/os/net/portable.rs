@@ -98,12 +98,16 @@ impl ClientSocket {
     pub fn bind(address: SocketAddr, bytes: usize) -> Result<Self, SocketError> {
         let failed = |step| move |cause| classify(step, address, cause);
         let (socket, receive_bytes) = Udp::bind(address, bytes).map_err(failed("bind"))?;
-        let real = if let Kind::Real(real) = &socket.0 { Some(real) } else { None };
-        real.into_iter().for_each(|real| buffer(real, sockopt::SndBuf, bytes / 2));
+        if let Kind::Real(real) = &socket.0 {
+            buffer(real, sockopt::SndBuf, bytes / 2);
+        }
         #[cfg(target_os = "linux")]
-        let discovery = real.filter(|_| has_extras()).and_then(|real| {
-            let _needs_a_capability = setsockopt(real, sockopt::SndBufForce, &(bytes / 2));
-            Some(MtuDiscovery::of(real, address)).filter(|it| it.set(real, Fragments::LastResort).is_ok())
+        let discovery = socket.with_extras().and_then(|real| {
+            // Without the capability for this, the size that was set above stays.
+            let _ = setsockopt(real, sockopt::SndBufForce, &(bytes / 2));
+            let discovery = MtuDiscovery::of(real, address);
+            discovery.set(real, Fragments::LastResort).ok()?;
+            Some(discovery)
         });
         Ok(Self {
             socket,
@@ -131,7 +135,8 @@ impl ClientSocket {
         if let (Kind::Real(real), Some(discovery)) = (&self.socket.0, self.discovery) {
             discovery.set(real, Fragments::Allowed)?;
             let sent = self.socket.send_to(datagram, to).map(drop);
-            return discovery.set(real, Fragments::LastResort).and(sent);
+            discovery.set(real, Fragments::LastResort)?;
+            return sent;
         }
         self.socket.send_to(datagram, to).map(drop)
     }
@@ -159,16 +164,20 @@ fn receive_buffer(socket: &UdpSocket, bytes: usize) -> usize {
     buffer(socket, sockopt::RcvBuf, bytes);
     #[cfg(target_os = "linux")]
     if has_extras() {
-        let _needs_a_capability = setsockopt(socket, sockopt::RcvBufForce, &bytes);
+        // Without the capability for this, the size that was set above stays.
+        let _ = setsockopt(socket, sockopt::RcvBufForce, &bytes);
     }
     // Linux reports twice the size, to allow for its own overhead.
-    getsockopt(socket, sockopt::RcvBuf)
-        .map_or(bytes.min(64 << 10), |got| got / if cfg!(target_os = "linux") { 2 } else { 1 })
+    let factor = if cfg!(target_os = "linux") { 2 } else { 1 };
+    getsockopt(socket, sockopt::RcvBuf).map_or(bytes.min(64 << 10), |reported| reported / factor)
 }
 
 /// Linux caps a size that is too large, but the BSDs and macOS refuse it. A sandbox may refuse any.
 fn buffer(socket: &UdpSocket, option: impl SetSockOpt<Val = usize> + Copy, mut bytes: usize) {
-    while matches!(setsockopt(socket, option, &bytes), Err(Errno::ENOBUFS | Errno::EINVAL)) && bytes > 1 << 16 {
-        bytes /= 2;
+    loop {
+        match setsockopt(socket, option, &bytes) {
+            Err(Errno::ENOBUFS | Errno::EINVAL) if bytes > 1 << 16 => bytes /= 2,
+            _ => return,
+        }
     }
 }

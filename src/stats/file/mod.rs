@@ -251,7 +251,7 @@ impl Builder {
         let live = Arc::new(self.live()?);
         // Nothing to copy to: every block is where its owner writes.
         let mirror = Mirror { file: Arc::clone(&live), live, front: 0, ranges: Vec::new() };
-        Ok(Stats { mirror, draft: None })
+        Ok(Stats { mirror, on_disk: None })
     }
 
     fn live(&self) -> Result<Region, FileError> {
@@ -266,14 +266,16 @@ impl Builder {
     pub fn create(&self, dir: &Path, name: &str, started_ns: u64) -> Result<Stats, FileError> {
         fs::create_dir_all(dir).map_err(|cause| FileError::Directory { path: dir.to_owned(), cause })?;
         let process = Process::this().map_err(FileError::Process)?;
-        let ((front, directory), bytes) = (self.front(), self.bytes());
+        let (front, directory) = self.front();
+        let bytes = self.bytes();
 
         let made = Draft::new(dir.join(name), io::Read::take(io::repeat(0), bytes as u64))?;
         let fail = |cause| FileError::Make { path: made.hidden.clone(), cause };
-        let (live, region) = (self.live()?, Region::of_file(&made.file, bytes).map_err(fail)?);
+        let live = self.live()?;
+        let region = Region::of_file(&made.file, bytes).map_err(fail)?;
         let header = Header { file_len: bytes, directory_len: directory.len(), labels_len: 0, process, started_ns };
         let mirror = Mirror { live: Arc::new(live), file: Arc::new(region), front, ranges: Vec::new() };
-        Ok(Stats { mirror, draft: Some(Box::new((made, header, directory))) })
+        Ok(Stats { mirror, on_disk: Some(Box::new(OnDisk { draft: made, header, directory })) })
     }
 }
 
@@ -312,13 +314,15 @@ impl Draft {
     }
 
     fn publish(&mut self, head: Vec<u8>) -> Result<(), FileError> {
-        // The read-only mode prevents accidental writes. The server already has the file open.
+        // The read-only mode prevents accidental writes. The server already has the file open. Some file systems have
+        // no modes, so this may fail.
         let mode = Permissions::from_mode(0o444);
-        let _some_file_systems_have_no_modes = self.file.set_permissions(mode);
+        let _ = self.file.set_permissions(mode);
         let written = self.file.write_all_at(&head, 0);
         let named = written.and_then(|()| fs::rename(&self.hidden, &self.path));
         named.map_err(|cause| FileError::Make { path: self.path.clone(), cause })?;
-        (self.published, self.head) = (true, head);
+        self.published = true;
+        self.head = head;
         Ok(())
     }
 }
@@ -339,8 +343,15 @@ pub struct Mirror {
     file: Arc<Region>,
     /// Where the blocks begin in the file.
     front: usize,
-    /// The byte ranges to copy, each with whether it is one histogram.
-    ranges: Vec<(Range<usize>, bool)>,
+    ranges: Vec<Copied>,
+}
+
+/// A range of bytes that is copied to the file.
+#[derive(Clone, Debug)]
+struct Copied {
+    bytes: Range<usize>,
+    /// Whether it is exactly one histogram.
+    is_histogram: bool,
 }
 
 impl Mirror {
@@ -351,7 +362,7 @@ impl Mirror {
 
     /// Copies what has changed since the last time. May wait for the disk.
     pub fn copy(&self) {
-        for (Range { start, end }, is_histogram) in &self.ranges {
+        for Copied { bytes: Range { start, end }, is_histogram } in &self.ranges {
             let all = self.live.words(*start, end - start);
             // A histogram begins with its sum and its greatest value, and its buckets beyond that value are empty.
             let words = match all {
@@ -359,11 +370,12 @@ impl Mirror {
                 _ => all,
             };
             let copies = self.file.words(self.front + start, end - start);
-            words
-                .iter()
-                .zip(copies)
-                .filter(|(from, to)| from.get() != to.get())
-                .for_each(|(from, to)| to.0.set(from.get()));
+            for (word, copy) in words.iter().zip(copies) {
+                // Any store would make the kernel write the page out again.
+                if word.get() != copy.get() {
+                    copy.0.set(word.get());
+                }
+            }
         }
     }
 }
@@ -372,7 +384,16 @@ impl Mirror {
 #[derive(Debug)]
 pub struct Stats {
     mirror: Mirror,
-    draft: Option<Box<(Draft, Header, Vec<u8>)>>,
+    /// `None` if the blocks are in memory only.
+    on_disk: Option<Box<OnDisk>>,
+}
+
+/// The file, and what its front is made of.
+#[derive(Debug)]
+struct OnDisk {
+    draft: Draft,
+    header: Header,
+    directory: Vec<u8>,
 }
 
 impl Stats {
@@ -389,11 +410,12 @@ impl Stats {
             for element in 0..metric.elements.len().max(1) {
                 let start = slot.at + metric.at + element * size_of::<Histogram>();
                 let end = start + size_of::<Histogram>();
-                self.mirror.ranges.extend([(done..start, false), (start..end, true)]);
+                self.mirror.ranges.push(Copied { bytes: done..start, is_histogram: false });
+                self.mirror.ranges.push(Copied { bytes: start..end, is_histogram: true });
                 done = end;
             }
         }
-        self.mirror.ranges.push((done..slot.at + size_of::<B>(), false));
+        self.mirror.ranges.push(Copied { bytes: done..slot.at + size_of::<B>(), is_histogram: false });
         Owner::at(&self.mirror.live, slot.at)
     }
 
@@ -420,8 +442,7 @@ impl Stats {
     /// [`FileError::Make`].
     pub fn publish(&mut self, labels: &serde_json::Value) -> Result<(), FileError> {
         self.mirror.copy();
-        let Some(made) = self.draft.as_deref_mut() else { return Ok(()) };
-        let (draft, header, directory) = made;
+        let Some(OnDisk { draft, header, directory }) = self.on_disk.as_deref_mut() else { return Ok(()) };
         let mut labels = labels.to_string().into_bytes();
         if labels.len() > LABELS_MAX {
             labels = b"{}".to_vec();
@@ -433,19 +454,20 @@ impl Stats {
     /// Another descriptor of the file, if there is one.
     #[must_use]
     pub fn file(&self) -> Option<File> {
-        self.draft.as_deref().and_then(|(draft, ..)| draft.file.try_clone().ok())
+        self.on_disk.as_ref()?.draft.file.try_clone().ok()
     }
 
     /// Where the file is, once it has its name.
     #[must_use]
     pub fn path(&self) -> Option<&Path> {
-        self.draft.as_deref().filter(|(draft, ..)| draft.published).map(|(draft, ..)| &*draft.path)
+        let draft = &self.on_disk.as_ref()?.draft;
+        draft.published.then_some(&draft.path)
     }
 
     /// Whether there is no file, or it was truncated, or its disk was full: metrics are then in memory only.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.draft.is_none() || self.mirror.file.is_hit()
+        self.on_disk.is_none() || self.mirror.file.is_hit()
     }
 }
 

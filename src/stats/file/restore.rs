@@ -10,8 +10,9 @@ use super::{Draft, FileError, Stats, is_at};
 impl Stats {
     /// Makes the published file again if it is not whole under its name; returns whether it did. May wait for the disk.
     pub fn restore(&mut self) -> Result<bool, FileError> {
-        let Some((draft, ..)) = self.draft.as_deref_mut().filter(|(draft, ..)| draft.published) else {
-            return Ok(false);
+        let draft = match &mut self.on_disk {
+            Some(on_disk) if on_disk.draft.published => &mut on_disk.draft,
+            _ => return Ok(false),
         };
         let region = &self.mirror.file;
         let len = region.map.len();
@@ -21,7 +22,8 @@ impl Stats {
         }
         let left: Vec<u8> = region.words(0, len).iter().flat_map(|word| word.get().to_ne_bytes()).collect();
         let mut new = Draft::new(draft.path.clone(), left.as_slice())?;
-        let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_FIXED);
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let kind = libc::MAP_SHARED | libc::MAP_FIXED;
         // SAFETY: replaces exactly the region's own mapping, in one step, by a file of the same length. Blocks are
         // atomics alone, so any contents are valid.
         let got = unsafe { libc::mmap(region.map.as_mut_ptr().cast(), len, access, kind, new.file.as_raw_fd(), 0) };
@@ -30,7 +32,9 @@ impl Stats {
         }
         self.mirror.copy();
         new.publish(draft.head.clone())?;
-        region.watch.iter().for_each(super::Watch::clear);
+        if let Some(watch) = &region.watch {
+            watch.clear();
+        }
         *draft = new;
         Ok(true)
     }
