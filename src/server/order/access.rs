@@ -20,8 +20,13 @@ impl Order {
             && let Some(_held_until_readers_let_go) = self.out.guard.change(now, admitted(&self.replica))
         {
             self.out.forget_late_retries();
-            self.readers.allow(self.out.guard.rights.to(Right::Read), self.replica.ledger());
+            self.give_readers_their_rights();
         }
+    }
+
+    /// They are more than `read.allowed`: a service's replicas may also read its votes.
+    pub(super) fn give_readers_their_rights(&mut self) {
+        self.readers.allow(self.out.guard.rights.to(Right::Read), self.replica.ledger());
     }
 }
 

@@ -269,7 +269,9 @@ impl Order {
 
     /// Makes the role, whose worker has this sleeper, take its rights and new keys from `reload`.
     pub(super) fn reloading(mut self, reload: &mut Reload, sleeper: &Sleeper) -> Self {
-        (self.out.guard, self.readers.denials) = (reload.guard(sleeper), reload.denials.link());
+        self.out.guard = reload.guard(sleeper);
+        self.readers.denials = reload.denials.link();
+        self.give_readers_their_rights();
         Self { new_keys: reload.link_order(sleeper), ..self }
     }
 

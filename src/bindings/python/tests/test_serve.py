@@ -194,3 +194,10 @@ def test_the_timer_of_the_manual_expires_a_hold(cluster, tmp_path):
         while (expired := it.call(uuid.uuid4(), [1], b"tick")) == b"0 expired":
             time.sleep(0.02)
         assert expired == b"1 expired" and it.call(uuid.uuid4(), [1], b"hold seat-4") == b"held"
+
+
+@pytest.mark.parametrize("cluster", [["read.allowed=dev=1", "write.allowed=dev=1"]], indirect=True)
+def test_the_rights_for_a_service_cover_its_votes(cluster, connect, caplog):
+    with ordain.Client(*cluster.address, timeout=30) as client, replica(cluster, connect(), count):
+        assert client.call(uuid.uuid4(), [1], b"x") == b"1"
+    assert "without votes" not in caplog.text
