@@ -65,6 +65,7 @@ pub(super) struct Postgres {
     schema: Effects,
     /// The query that gives `schema`, and says whether there are sequences.
     survey: String,
+    has_seen_setting: bool,
 }
 
 impl Postgres {
@@ -76,6 +77,7 @@ impl Postgres {
             sequences: Sequences::default(),
             stored_sequences: String::new(),
             schema: Effects::Any,
+            has_seen_setting: false,
             survey: format!("SELECT 'state' WHERE EXISTS ({stateful}) UNION ALL {ANY_SEQUENCE}"),
         })
     }
@@ -143,6 +145,9 @@ impl Dialect for Postgres {
         for [place, source] in host.rows(CLOCKS_AND_DICE)? {
             hazards.push(not_deterministic(&place, &source));
         }
+        if self.has_seen_setting {
+            hazards.push("the function uses SET, which may last until this replica restarts; use SET LOCAL".into());
+        }
         Ok(hazards)
     }
 
@@ -182,6 +187,7 @@ impl Dialect for Postgres {
             self.keep_rows(host)?;
             return Ok(Kept::Shared);
         }
+        self.has_seen_setting |= effects == Effects::Setting;
         self.keep_anything(host)?;
         Ok(Kept::Last)
     }

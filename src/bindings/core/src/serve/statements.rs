@@ -38,13 +38,25 @@ pub enum Effects {
     Rows,
     /// Anything, such as a setting or a migration. A language says this if it has not seen all statements.
     Any,
+    /// The same, and a setting that even outlasts the commit.
+    Setting,
 }
 
 impl Effects {
     /// The effects of a call that has run these statements and no others.
     pub fn of(statements: &[String]) -> Self {
+        if statements.iter().any(|statement| sets_for_session(statement)) {
+            return Self::Setting;
+        }
         if statements.iter().all(|statement| is_about_rows(statement)) { Self::Rows } else { Self::Any }
     }
+}
+
+fn sets_for_session(statement: &str) -> bool {
+    let mut words = statement.split_whitespace();
+    let (Some(verb), Some(scope)) = (words.next(), words.next()) else { return false };
+    let ends_with_call = ["local", "transaction", "constraints"].iter().any(|it| scope.eq_ignore_ascii_case(it));
+    verb.eq_ignore_ascii_case("set") && !ends_with_call
 }
 
 fn is_about_rows(statement: &str) -> bool {
@@ -82,6 +94,7 @@ mod tests {
             ("/* select */ SET work_mem = 100", Effects::Any),
             ("SELECT 1 INTO TEMP work", Effects::Any),
             ("SELECT pg_advisory_xact_lock(1)", Effects::Any),
+            ("SET app.tenant = 1", Effects::Setting),
             ("CALL close_the_day()", Effects::Any),
         ];
         for (statement, effects) in cases {
