@@ -111,7 +111,7 @@ impl Probes {
             turns: order.turns.get(),
             is_stopping: order.state.get() == State::Draining.number(),
             obstacle: obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why)),
-            // Archives that are too small or off are mended by a rolling update, so they must not hold one up.
+            // Archives that are too small or off are fixed by a rolling update, so they must not hold one up.
             is_safe: is_never_safe || order.all_caught_up.get() == 1,
         }
     }
