@@ -24,28 +24,33 @@ impl<S: Volume> Journal<S> {
 
     /// Changes places with the journal that `lineage` names, if that lies aside, and is whole and current.
     pub(super) fn bring_back(mut self, lineage: &Lineage) -> Result<Self, JournalError> {
-        for mut aside in self.storage().asides() {
-            let first = aside.list().ok().and_then(|files| files.into_iter().min());
-            if first.and_then(|(file, _)| header(&mut aside, file)).is_some_and(|it| it.journal == lineage.journal)
-                && let Ok(mut aside) = Self::inspect(aside, |_, _| {})
-                && aside.found().damage.is_none()
-                && !lineage.is_ahead_of(aside.mark())
-            {
-                self.move_aside()?;
-                let moved = self.storage().move_back(aside.storage());
-                moved.map_err(|cause| JournalError::io(&self.path(), "move", cause))?;
-                std::mem::swap(self.storage(), aside.storage());
-                return Ok(aside);
-            }
+        let mut asides = self.storage().asides().into_iter();
+        let Some(mut named) = asides.find_map(|aside| Self::open_if_named(aside, lineage)) else { return Ok(self) };
+        self.move_aside()?;
+        let moved = self.storage().move_back(named.storage());
+        moved.map_err(|cause| JournalError::io(&self.path(), "move", cause))?;
+        // Our storage holds the lock, and now has the files that were verified.
+        std::mem::swap(self.storage(), named.storage());
+        Ok(named)
+    }
+
+    fn open_if_named(mut aside: S, lineage: &Lineage) -> Option<Self> {
+        // One header tells which journal it is, so the others are not read through.
+        let (first_file, _) = aside.list().ok()?.into_iter().min()?;
+        if header(&mut aside, first_file)?.journal != lineage.journal {
+            return None;
         }
-        Ok(self)
+        let journal = Self::inspect(aside, |_, _| {}).ok()?;
+        let is_usable = journal.found().damage.is_none() && !lineage.is_ahead_of(journal.mark());
+        is_usable.then_some(journal)
     }
 }
 
 /// Moves the files to a directory beside them, whatever they hold, and returns that if there were any.
 pub fn move_aside(storage: &mut impl Volume) -> Result<Option<PathBuf>, JournalError> {
     for (file, len) in storage.list().unwrap_or_default() {
-        let _else_it_keeps_its_space = trim(storage, file, len);
+        // A file that cannot be trimmed is moved with all its space.
+        _ = trim(storage, file, len);
     }
     storage.move_aside().map_err(|cause| JournalError::io(storage.path(), "move", cause))
 }
@@ -58,8 +63,13 @@ fn header(storage: &mut impl Volume, file: u64) -> Option<FileHeader> {
 
 /// Gives back what follows a file's last block, valid or not.
 fn trim<S: Volume>(storage: &mut S, file: u64, len: u64) -> io::Result<()> {
-    let (Some(_), Ok(len)) = (header(storage, file), u32::try_from(len)) else { return Ok(()) };
-    let (mut window, mut end) = (vec![0; WINDOW.min(len as usize)], S::SECTOR);
+    // In a file of an unknown format, any byte may matter.
+    if header(storage, file).is_none() {
+        return Ok(());
+    }
+    let Ok(len) = u32::try_from(len) else { return Ok(()) };
+    let mut window = vec![0; WINDOW.min(len as usize)];
+    let mut end = S::SECTOR;
     let written = storage.written_len(file).unwrap_or(len).min(len);
     for from in (S::SECTOR..written).step_by(WINDOW) {
         window.truncate((len - from) as usize);

@@ -15,6 +15,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const MAGIC: [u8; 8] = *b"ORDAINBK";
 const VERSION: u64 = 2;
 const BLOCK_MAX: usize = 64 << 10;
+/// A block begins with its length and its checksum.
+const BLOCK_HEAD_LEN: u64 = 16;
+/// The header's numbers precede its text.
+const HEADER_WORDS: usize = 5;
 
 /// What the file says of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,23 +55,37 @@ pub enum BackupError {
 impl Header {
     fn encode(&self) -> Vec<u8> {
         let servers: Vec<String> = self.servers.iter().map(ToString::to_string).collect();
-        let (mut version, mut text) = (1, servers.join(","));
-        if !self.hosts.is_empty() || !self.revoked.is_empty() {
-            (version, text) = (VERSION, format!("{text}\n{}\n{}", self.hosts.join(","), self.revoked));
-        }
+        let servers = servers.join(",");
+        let fits_version_1 = self.hosts.is_empty() && self.revoked.is_empty();
+        let version = if fits_version_1 { 1 } else { VERSION };
+        let text =
+            if fits_version_1 { servers } else { format!("{servers}\n{}\n{}", self.hosts.join(","), self.revoked) };
         let words = [version, self.instance.get(), self.parent.get(), self.written.get(), self.cluster];
         [words.map(u64::to_le_bytes).as_flattened(), text.as_bytes()].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let [_, instance, parent, written, cluster] = bytes.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
-        let mut parts = str::from_utf8(&bytes[5 * 8..]).ok()?.splitn(3, '\n');
-        let servers = parts.next()?.split(',').map(|address| address.parse().ok());
-        let servers = servers.collect::<Option<Vec<_>>>().filter(|all| all.len() <= SERVERS_MAX && instance != 0)?;
+        let words: &[_; HEADER_WORDS] = bytes.as_chunks().0.first_chunk()?;
+        let [_version, instance, parent, written, cluster] = words.map(u64::from_le_bytes);
+        let text = str::from_utf8(&bytes[size_of_val(words)..]).ok()?;
+        let mut parts = text.splitn(3, '\n');
+        let servers: Vec<SocketAddr> =
+            parts.next()?.split(',').map(|address| address.parse().ok()).collect::<Option<_>>()?;
+        if servers.len() > SERVERS_MAX || instance == 0 {
+            return None;
+        }
+        // Version 1 ends here.
         let hosts = parts.next().unwrap_or_default().split_terminator(',').map(str::to_owned).collect();
-        let (instance, parent, written) = (Instance::new(instance), Instance::new(parent), Timestamp::new(written));
         let revoked = parts.next().unwrap_or_default().to_owned();
-        Some(Self { instance, parent, written, cluster, servers, hosts, revoked })
+        Some(Self {
+            instance: Instance::new(instance),
+            parent: Instance::new(parent),
+            written: Timestamp::new(written),
+            cluster,
+            servers,
+            hosts,
+            revoked,
+        })
     }
 }
 
@@ -86,7 +104,8 @@ impl<W: Write> Writer<W> {
         }
         to.write_all(&MAGIC)?;
         let mut writer = Self { to, block, checksum: 0 };
-        writer.end_block().map(|()| writer)
+        writer.end_block()?;
+        Ok(writer)
     }
 
     /// Appends whole rows, at most a block of them.
@@ -100,7 +119,8 @@ impl<W: Write> Writer<W> {
 
     /// Writes the last rows, and the empty block that ends the file.
     pub fn finish(mut self) -> io::Result<()> {
-        self.end_block().and_then(|()| self.end_block())
+        self.end_block()?;
+        self.end_block()
     }
 
     fn end_block(&mut self) -> io::Result<()> {
@@ -123,14 +143,16 @@ impl<R: Read> Blocks<R> {
     /// The next `len` bytes, or fewer at the end of the file.
     fn bytes(&mut self, len: u64) -> io::Result<&[u8]> {
         self.block.clear();
-        self.offset += (&mut self.from).take(len).read_to_end(&mut self.block)? as u64;
+        let read = (&mut self.from).take(len).read_to_end(&mut self.block)?;
+        self.offset += read as u64;
         Ok(&self.block)
     }
 
     fn next(&mut self) -> Result<&[u8], BackupError> {
         let damaged = BackupError::Damaged(self.offset);
-        let Some(head) = self.bytes(16)?.as_chunks().0.first_chunk() else { return Err(damaged) };
+        let Some(head) = self.bytes(BLOCK_HEAD_LEN)?.as_chunks().0.first_chunk() else { return Err(damaged) };
         let [len, checksum] = head.map(u64::from_le_bytes);
+        // Each checksum seeds the next, so a block that is left out or moved is noticed.
         let seed = std::mem::replace(&mut self.checksum, checksum);
         let block = self.bytes(len.min(BLOCK_MAX as u64))?;
         if block.len() as u64 == len && xxh3_64_with_seed(block, seed) == checksum { Ok(block) } else { Err(damaged) }
@@ -148,16 +170,23 @@ pub fn read(
         return Err(BackupError::NoBackup);
     }
     let first = blocks.next()?;
-    if let Some(other) =
-        first.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)).filter(|it| !(1..=VERSION).contains(it))
-    {
-        return Err(BackupError::Version(other));
+    let version = u64::from_le_bytes(*first.first_chunk().ok_or(BackupError::NoBackup)?);
+    if !(1..=VERSION).contains(&version) {
+        return Err(BackupError::Version(version));
     }
-    let (header, mut loader) = (Header::decode(first).ok_or(BackupError::NoBackup)?, LedgerLoader::new(seed));
-    while let rows @ [_, ..] = blocks.next()? {
+    let header = Header::decode(first).ok_or(BackupError::NoBackup)?;
+    let mut loader = LedgerLoader::new(seed);
+    loop {
+        let rows = blocks.next()?;
+        // An empty block ends the file, so a file that was cut between two blocks is noticed too.
+        if rows.is_empty() {
+            break;
+        }
         loader.load(rows, &mut has_memory)?;
     }
-    if let (end, [_]) = (blocks.offset, blocks.bytes(1)?) {
+    let end = blocks.offset;
+    let trailing = blocks.bytes(1)?;
+    if !trailing.is_empty() {
         return Err(BackupError::Damaged(end));
     }
     let remains = Remains::of_ledger(header.instance, header.servers.len(), loader.finish()?);
@@ -181,7 +210,8 @@ mod tests {
             (0x333d_0d3e_fee7_4f84, Instance::NONE, 5)
         );
         let ledger = remains.ledger();
-        let (cut, backlog) = (ledger.ancestry().parent().unwrap(), ledger.backlog(NodeId::new(7)).unwrap());
+        let cut = ledger.ancestry().parent().unwrap();
+        let backlog = ledger.backlog(NodeId::new(7)).unwrap();
         assert_eq!((cut.parent.get(), cut.order.get(), cut.is_lossless), (0x5a89_8195_0d3b_60a8, 7, true));
         assert_eq!((ledger.retained_from().get(), backlog.acked.get(), backlog.last.get()), (5, 1, 7));
         assert_eq!(ledger.record(OrderNo::new(9)).unwrap().data(), b"after");

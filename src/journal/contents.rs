@@ -46,8 +46,12 @@ impl Contents {
             Kind::Delivered => {
                 self.delivered_ts = Timestamp::new(body.first_chunk().map_or(0, |ts| u64::from_le_bytes(*ts)));
             }
-            Kind::Checkpoint | Kind::CheckpointAfterGap => self.note_rows(split_head(body).1),
+            Kind::Checkpoint | Kind::CheckpointAfterGap => {
+                let (_incarnations, rows) = split_head(body);
+                self.note_rows(rows);
+            }
             Kind::Install => self.note_rows(body),
+            // The ledger's head is in the first slice, so the many others need no parsing.
             Kind::Rows if self.last_order.is_none() => self.note_rows(body),
             _ => {}
         }
@@ -57,7 +61,10 @@ impl Contents {
         for row in rows(bytes).flatten() {
             match row {
                 Row::Head(head) => self.last_order = Some(head.last),
-                Row::Moment(moment) => (self.max_ts, self.delivered_ts) = (moment.max_ts, moment.merged.0),
+                Row::Moment(moment) => {
+                    self.max_ts = moment.max_ts;
+                    self.delivered_ts = moment.merged.0;
+                }
                 Row::Configuration(configuration) => {
                     self.instance = Some(configuration.instance);
                     self.epoch = self.epoch.max(Some(configuration.epoch));

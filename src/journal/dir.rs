@@ -133,8 +133,16 @@ impl Dir {
     }
 
     fn empty(path: &Path, access: OFlag) -> Self {
-        let (path, name, progress) = (path.to_owned(), SEGMENTS.to_owned(), Progress::default());
-        Self { path, top: None, segments: None, name, progress, access, current: None, reused: BTreeSet::new() }
+        Self {
+            path: path.to_owned(),
+            top: None,
+            segments: None,
+            name: SEGMENTS.to_owned(),
+            progress: Progress::default(),
+            access,
+            current: None,
+            reused: BTreeSet::new(),
+        }
     }
 
     #[must_use]
@@ -185,7 +193,8 @@ impl Dir {
         let flags = self.access | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
         let file = File::from(openat(self.segments()?, file_name(number).as_str(), flags, Mode::empty())?);
         let len = file.metadata()?.len();
-        let written = if self.reused.remove(&number) { len } else { 0 };
+        let is_reused = self.reused.remove(&number);
+        let written = if is_reused { len } else { 0 };
         let direct = match self.current.take() {
             Some(previous) => previous.direct.followed_by(file),
             None => DirectFile::new(file),
@@ -218,8 +227,10 @@ impl Dir {
 
     /// Renames an open directory, durably. Fails if another has taken its name.
     fn rename_directory(&self, open: &File, from: &str, to: &str) -> io::Result<()> {
-        let (top, flags) = (self.top()?, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC);
-        if !is_same(open, &File::from(openat(top, from, flags, Mode::empty())?).metadata()?)? {
+        let top = self.top()?;
+        let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+        let named = File::from(openat(top, from, flags, Mode::empty())?);
+        if !is_same(open, &named.metadata()?)? {
             return Err(io::Error::new(io::ErrorKind::NotFound, "its files were replaced"));
         }
         renameat(top, from, top, to)?;
@@ -230,7 +241,8 @@ impl Dir {
     fn rename_segments(&mut self, to: &str) -> io::Result<bool> {
         self.current = None;
         let Some((segments, _)) = self.segments.take() else { return Ok(false) };
-        self.rename_directory(&segments, &self.name, to).map(|()| true)
+        self.rename_directory(&segments, &self.name, to)?;
+        Ok(true)
     }
 }
 
@@ -239,10 +251,17 @@ impl Volume for Dir {
         let file = self.file(file).ok()?.direct.file();
         let mut end = 0;
         loop {
-            match lseek(file, end, Whence::SeekData) {
+            let data = match lseek(file, end, Whence::SeekData) {
+                Ok(data) => data,
+                // Only a hole follows.
                 Err(Errno::ENXIO) => return end.try_into().ok(),
-                data => end = lseek(file, data.ok()?, Whence::SeekHole).ok().filter(|hole| *hole > end)?,
+                Err(_) => return None,
+            };
+            let hole = lseek(file, data, Whence::SeekHole).ok()?;
+            if hole <= end {
+                return None;
             }
+            end = hole;
         }
     }
 
@@ -254,11 +273,14 @@ impl Volume for Dir {
 
     fn move_aside(&mut self) -> io::Result<Option<PathBuf>> {
         let name = self.aside_name();
-        Ok(self.rename_segments(&name)?.then(|| self.path.join(name)))
+        let has_moved = self.rename_segments(&name)?;
+        Ok(has_moved.then(|| self.path.join(name)))
     }
 
     fn step_aside(&mut self) -> PathBuf {
-        (self.segments, self.current, self.name) = (None, None, self.aside_name());
+        self.segments = None;
+        self.current = None;
+        self.name = self.aside_name();
         self.path.join(&self.name)
     }
 
@@ -349,8 +371,12 @@ impl Storage for Dir {
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
         let new = File::from(openat(segments, NEW_FILE, flags, Mode::S_IRUSR | Mode::S_IWUSR)?);
         hand_over(&new, segments);
-        let filled = allocate(&new, len).and_then(|()| new.write_all_at(header, 0)).and_then(|()| new.sync_all());
-        self.progress.note(filled).inspect_err(|_| drop(unlink(segments, NEW_FILE)))?;
+        let filled = self.progress.note(fill_new_file(&new, len, header));
+        if filled.is_err() {
+            // It may hold the disk's last free space. The first error is the one to report.
+            _ = unlink(segments, NEW_FILE);
+            return filled;
+        }
         Ok(renameat(segments, NEW_FILE, segments, file_name(file).as_str())?)
     }
 
@@ -365,17 +391,19 @@ impl Storage for Dir {
 
     fn sync_names(&mut self) -> io::Result<()> {
         // An earlier process may have ended between creating, moving or discarding `segments` and syncing that.
-        self.segments
-            .iter()
-            .map(|(segments, _)| segments)
-            .chain(&self.top)
-            .try_for_each(|dir| self.progress.note(dir.sync_all()))
+        if let Some((segments, _)) = &self.segments {
+            self.progress.note(segments.sync_all())?;
+        }
+        if let Some(top) = &self.top {
+            self.progress.note(top.sync_all())?;
+        }
+        Ok(())
     }
 
     fn clear(&mut self) -> io::Result<()> {
         self.rename_segments(DISCARDED)?;
         // The journal is gone for good. If its space cannot be freed now, the next start tries again.
-        let _left_over = self.sweep();
+        _ = self.sweep();
         Ok(())
     }
 }
@@ -412,6 +440,12 @@ fn list(path: &Path) -> io::Result<Vec<(u64, u64)>> {
 
 fn unlink(directory: &File, name: &str) -> io::Result<()> {
     Ok(unlinkat(directory, name, UnlinkatFlags::NoRemoveDir)?)
+}
+
+fn fill_new_file(file: &File, len: u32, header: &[u8]) -> io::Result<()> {
+    allocate(file, len)?;
+    file.write_all_at(header, 0)?;
+    file.sync_all()
 }
 
 fn allocate(file: &File, len: u32) -> io::Result<()> {
@@ -471,7 +505,6 @@ fn make_new_directory(path: &Path) -> io::Result<()> {
 fn hand_over(created: &File, directory: &File) {
     if geteuid().is_root() {
         // Some file systems have no owners. If the service is then denied, its error names the fix.
-        let _as_far_as_possible =
-            directory.metadata().and_then(|found| fchown(created, Some(found.uid()), Some(found.gid())));
+        _ = directory.metadata().and_then(|found| fchown(created, Some(found.uid()), Some(found.gid())));
     }
 }

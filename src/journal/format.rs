@@ -30,7 +30,8 @@ pub(super) struct FileHeader {
 
 impl FileHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (version, server) = (self.version.to_le_bytes(), self.server.to_le_bytes());
+        let version = self.version.to_le_bytes();
+        let server = self.server.to_le_bytes();
         let mut bytes = [&MAGIC[..], &version, &server, &self.journal.to_le_bytes(), &self.len.to_le_bytes()].concat();
         bytes.extend(xxh3_64_with_seed(&bytes, 0).to_le_bytes());
         bytes
@@ -69,6 +70,7 @@ impl BlockHeader {
     /// Replaces the contents of `block` by a block that is padded to whole sectors. Returns its checksum.
     pub(super) fn encode(&self, journal: u64, records: &[u8], sector: u32, block: &mut Vec<u8>) -> u64 {
         block.clear();
+        // The checksum comes first, and is filled in last.
         for field in [0, self.previous, self.sequence, self.synced, self.nonce, self.at.file] {
             block.extend_from_slice(&field.to_le_bytes());
         }
@@ -84,7 +86,11 @@ impl BlockHeader {
     /// The header in `bytes`, if it belongs at this position. Its checksum is not verified yet.
     pub(super) fn decode(bytes: &[u8], at: Position) -> Option<Self> {
         let len = u32_at(bytes, 52);
-        (u64_at(bytes, 40) == at.file && u32_at(bytes, 48) == at.offset && len as usize <= PAYLOAD_MAX).then(|| Self {
+        let written_at = Position { file: u64_at(bytes, 40), offset: u32_at(bytes, 48) };
+        if written_at != at || len as usize > PAYLOAD_MAX {
+            return None;
+        }
+        Some(Self {
             previous: u64_at(bytes, 8),
             sequence: u64_at(bytes, 16),
             synced: u64_at(bytes, 24),

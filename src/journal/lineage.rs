@@ -77,8 +77,13 @@ impl Lineage {
     #[inline]
     pub fn follow(before: Option<Self>, mark: Mark) -> Option<Self> {
         let Mark { journal, blocks, vote: Some(vote), .. } = mark else { return before };
-        let before = before.filter(|before| before.vote.instance == vote.instance && journal != 0);
-        let parent = before.map_or(0, |before| if before.journal == journal { before.parent } else { before.journal });
+        let parent = match before {
+            // Only a journal on disk takes another's place, and only within one instance.
+            Some(before) if before.vote.instance != vote.instance || journal == 0 => 0,
+            Some(before) if before.journal == journal => before.parent,
+            Some(before) => before.journal,
+            None => 0,
+        };
         Some(Self { vote, journal, blocks, parent })
     }
 
@@ -88,9 +93,10 @@ impl Lineage {
         if found.journal == self.journal {
             return found.blocks < self.blocks;
         }
-        found.vote.filter(|vote| vote.instance == self.vote.instance).is_some_and(|Vote { epoch, .. }| {
-            epoch < self.vote.epoch || (epoch == self.vote.epoch && found.journal == self.parent)
-        })
+        // Epochs of different instances cannot be compared.
+        let Some(vote) = found.vote.filter(|vote| vote.instance == self.vote.instance) else { return false };
+        let was_replaced = vote.epoch == self.vote.epoch && found.journal == self.parent;
+        vote.epoch < self.vote.epoch || was_replaced
     }
 
     /// Whether this journal should be there, and `found` is neither it nor a successor.

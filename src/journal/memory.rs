@@ -98,8 +98,10 @@ impl Memory {
                 Loss::Tail => index as u64 >= kept,
                 Loss::Scattered | Loss::Garbled => rng.bool(),
             };
+            if !is_lost {
+                continue;
+            }
             match undo {
-                _ if !is_lost => {}
                 Undo::Write { file, offset, mut old } => {
                     if loss == Loss::Garbled {
                         rng.fill(&mut old);
@@ -108,13 +110,22 @@ impl Memory {
                         bytes[offset..][..SECTOR].copy_from_slice(&old);
                     }
                 }
-                Undo::Create { file } => drop(files.remove(&file)),
-                Undo::Rename { from, to } => drop(files.remove(&to).map(|bytes| files.insert(from, bytes))),
-                Undo::Remove { file, old } => drop(files.insert(file, old)),
+                Undo::Create { file } => {
+                    files.remove(&file);
+                }
+                Undo::Rename { from, to } => {
+                    if let Some(bytes) = files.remove(&to) {
+                        files.insert(from, bytes);
+                    }
+                }
+                Undo::Remove { file, old } => {
+                    files.insert(file, old);
+                }
             }
         }
     }
 
+    /// Makes a change, unless the disk has failed. `change` returns `None` if a file is missing.
     fn step(&self, change: impl FnOnce(&mut Disk) -> Option<()>) -> io::Result<()> {
         let disk = &mut *self.0.borrow_mut();
         if let Some(steps) = &mut disk.steps_left {
@@ -179,7 +190,8 @@ impl Storage for Memory {
         self.step(|disk| {
             let mut bytes = vec![0; len as usize];
             bytes[..header.len()].copy_from_slice(header);
-            assert!(disk.files.insert(file, bytes).is_none(), "a new file has a new number");
+            let replaced = disk.files.insert(file, bytes);
+            assert!(replaced.is_none(), "a new file has a new number");
             disk.unsynced.push(Undo::Create { file });
             Some(())
         })
@@ -188,14 +200,19 @@ impl Storage for Memory {
     fn rename(&mut self, from: u64, to: u64) -> io::Result<()> {
         self.step(|disk| {
             let bytes = disk.files.remove(&from)?;
-            assert!(disk.files.insert(to, bytes).is_none(), "a reused file has a new number");
+            let replaced = disk.files.insert(to, bytes);
+            assert!(replaced.is_none(), "a reused file has a new number");
             disk.unsynced.push(Undo::Rename { from, to });
             Some(())
         })
     }
 
     fn remove(&mut self, file: u64) -> io::Result<()> {
-        self.step(|disk| disk.files.remove(&file).map(|old| disk.unsynced.push(Undo::Remove { file, old })))
+        self.step(|disk| {
+            let old = disk.files.remove(&file)?;
+            disk.unsynced.push(Undo::Remove { file, old });
+            Some(())
+        })
     }
 
     fn sync_names(&mut self) -> io::Result<()> {
@@ -216,7 +233,11 @@ impl Storage for Memory {
 
 impl Volume for Memory {
     fn release(&mut self, file: u64, offset: u32) -> io::Result<()> {
-        self.step(|disk| disk.files.get_mut(&file)?.get_mut(offset as usize..).map(|unused| unused.fill(0)))
+        self.step(|disk| {
+            let unused = disk.files.get_mut(&file)?.get_mut(offset as usize..)?;
+            unused.fill(0);
+            Some(())
+        })
     }
 
     fn move_aside(&mut self) -> io::Result<Option<PathBuf>> {
@@ -230,7 +251,9 @@ impl Volume for Memory {
     }
 
     fn step_aside(&mut self) -> PathBuf {
-        std::mem::take(self).0.borrow_mut().asides.push(self.clone());
+        let beside = Self::default();
+        self.0.borrow_mut().asides.push(beside.clone());
+        *self = beside;
         "aside".into()
     }
 

@@ -18,7 +18,7 @@ use super::format::{
 };
 use super::lineage::Mark;
 use super::storage::Storage;
-use super::writer::{Files, Space, Tail, Writer};
+use super::writer::{Files, RecordPosition, Space, Tail, Writer};
 
 /// The most bytes that are read at once.
 pub(super) const WINDOW: usize = 1 << 20;
@@ -44,6 +44,26 @@ pub struct Found {
     pub old_damage: Option<Damage>,
 }
 
+impl Found {
+    fn count_record(&mut self, record: Record<'_>, unfinished: &mut Option<Contents>) {
+        match record.kind {
+            Kind::Checkpoint | Kind::CheckpointAfterGap => *unfinished = Some(Contents::default()),
+            // An end whose beginning is in a released file completes nothing.
+            Kind::CheckpointEnd if unfinished.is_some() => self.checkpoint = unfinished.take(),
+            Kind::Discard => {
+                *unfinished = None;
+                self.checkpoint = None;
+            }
+            _ => {}
+        }
+        // Until the newer checkpoint ends, either of the two may be the one that is recovered.
+        for contents in unfinished.iter_mut().chain(&mut self.checkpoint) {
+            contents.note(record);
+        }
+        self.records += 1;
+    }
+}
+
 /// A journal that was verified, and not yet written to.
 pub struct Journal<S> {
     pub(super) files: Files<S>,
@@ -60,11 +80,11 @@ impl<S: Storage> Journal<S> {
 
     /// Like [`Self::open`], but gives up with an error once `goes_on` returns false.
     pub fn open_while(storage: S, me: ServerId, goes_on: impl FnMut(u64, u64) -> bool) -> Result<Self, JournalError> {
-        Self::scan(storage, goes_on)?.of(me)
+        Self::scan(storage, goes_on)?.owned_by(me)
     }
 
     /// Fails if the journal is another server's.
-    pub(super) fn of(mut self, me: ServerId) -> Result<Self, JournalError> {
+    pub(super) fn owned_by(mut self, me: ServerId) -> Result<Self, JournalError> {
         self.files.server = me.id().into();
         match self.found.server.filter(|&found| found != self.files.server) {
             Some(found) => Err(JournalError::OtherServer { dir: self.path(), found, me }),
@@ -110,7 +130,9 @@ impl<S: Storage> Journal<S> {
     /// Becomes an empty journal. The caller must get the files out of the way.
     pub(super) fn forget(&mut self) -> &mut S {
         self.tail = Tail { at: Position { file: FIRST_FILE, offset: S::SECTOR }, ..Tail::default() };
-        (self.found, self.files.first, self.files.journal) = (Found::default(), FIRST_FILE, 0);
+        self.found = Found::default();
+        self.files.first = FIRST_FILE;
+        self.files.journal = 0;
         self.files.lens.clear();
         self.storage()
     }
@@ -141,22 +163,22 @@ impl<S: Storage> Journal<S> {
     }
 
     fn read_headers(&mut self) -> Result<(), Stop> {
-        let (files, found) = (&mut self.files, &mut self.found);
+        let Self { files, found, .. } = self;
         let mut listed = files.storage.list()?;
         listed.sort_unstable();
         files.first = listed.first().map_or(FIRST_FILE, |&(file, _)| file);
-        (found.files, found.allocated_bytes) = (listed.len() as u64, listed.iter().map(|&(_, len)| len).sum());
+        found.files = listed.len() as u64;
+        found.allocated_bytes = listed.iter().map(|&(_, len)| len).sum();
         for (file, len) in listed {
-            let mut bytes = [0; FILE_HEADER_LEN];
-            if len >= FILE_HEADER_LEN as u64 {
-                read(&mut files.storage, file, 0, &mut bytes)?;
-            }
-            let header = FileHeader::decode(&bytes).ok_or(Damage::Header { file })?;
+            let header = read_header(&mut files.storage, file, len)?;
             if header.version != VERSION {
                 return Err(Stop::Version(header.version));
             }
             if found.server.is_none() {
-                (found.server, files.server, files.journal) = (Some(header.server), header.server, header.journal);
+                // The first file says which journal this is.
+                found.server = Some(header.server);
+                files.server = header.server;
+                files.journal = header.journal;
             }
             if file != files.end() {
                 return Err(Damage::MissingFile { file: files.end() }.into());
@@ -185,29 +207,33 @@ impl<S: Storage> Journal<S> {
         mut goes_on: impl FnMut(u64, u64) -> bool,
     ) -> Result<bool, Stop> {
         let Self { files, tail, found } = self;
-        let (mut cursor, mut begun, mut has_checkpoint) = (Cursor::new(files, from), None, false);
+        let mut cursor = Cursor::new(files, from);
+        // The checkpoint that has begun, and not ended yet.
+        let mut unfinished = None;
+        let mut has_checkpoint = false;
         tail.at = from;
-        while let Some((header, mut rest)) = cursor.next()? {
-            let (Position { file, offset }, len) = (header.at, u64::from(block_len(rest.len(), S::SECTOR)));
+        while let Some((header, records)) = cursor.next()? {
+            let Position { file, offset } = header.at;
+            let mut rest = records;
             while !rest.is_empty() {
                 let (record, after) = Record::split(rest).ok_or(Damage::Record { file, offset })?;
-                tail.note(record, (header.at, header.len as usize - rest.len()));
-                match record.kind {
-                    Kind::Checkpoint | Kind::CheckpointAfterGap => begun = Some(Contents::default()),
-                    Kind::CheckpointEnd => found.checkpoint = begun.take().or(found.checkpoint),
-                    Kind::Discard => (begun, found.checkpoint) = (None, None),
-                    _ => {}
-                }
-                begun.iter_mut().chain(&mut found.checkpoint).for_each(|contents| contents.note(record));
+                tail.note(record, RecordPosition { block: header.at, offset: records.len() - rest.len() });
+                found.count_record(record, &mut unfinished);
                 has_checkpoint |= found.checkpoint.is_some();
-                (rest, found.records) = (after, found.records + 1);
+                rest = after;
             }
-            for contents in begun.iter_mut().chain(&mut found.checkpoint) {
+            let len = u64::from(block_len(records.len(), S::SECTOR));
+            for contents in unfinished.iter_mut().chain(&mut found.checkpoint) {
                 contents.padding += len - u64::from(header.len);
             }
-            let Link { previous, sequence } = cursor.chain.unwrap_or_default();
-            (tail.at, tail.previous, tail.sequence, tail.writer) = (cursor.at, previous, sequence, header.nonce);
-            (found.blocks, found.bytes) = (found.blocks + 1, found.bytes + len);
+            found.blocks += 1;
+            found.bytes += len;
+
+            let link = cursor.chain.expect("a block was just read");
+            tail.at = cursor.at;
+            tail.previous = link.previous;
+            tail.sequence = link.sequence;
+            tail.writer = header.nonce;
             if !goes_on(found.bytes, found.allocated_bytes) {
                 return Err(Stop::Io(io::ErrorKind::Interrupted.into()));
             }
@@ -217,13 +243,18 @@ impl<S: Storage> Journal<S> {
     }
 
     fn replay(&mut self, visit: &mut dyn FnMut(Record<'_>) -> bool) -> Result<(), Stop> {
-        self.found.damage.map_or(Ok(()), Err)?;
-        let Some((start, mut skip)) = self.tail.checkpoint.position() else { return Ok(()) };
-        let mut cursor = Cursor::new(&mut self.files, start);
-        while cursor.chain != Some(Link { previous: self.tail.previous, sequence: self.tail.sequence }) {
+        if let Some(damage) = self.found.damage {
+            return Err(damage.into());
+        }
+        let Some(checkpoint) = self.tail.checkpoint.position() else { return Ok(()) };
+        let end = Link { previous: self.tail.previous, sequence: self.tail.sequence };
+        let mut cursor = Cursor::new(&mut self.files, checkpoint.block);
+        while cursor.chain != Some(end) {
             let Position { file, offset } = cursor.at;
-            let (_, records) = cursor.next()?.ok_or(Damage::LostBlock { file, offset })?;
-            let mut rest = records.get(std::mem::take(&mut skip)..).unwrap_or_default();
+            // The files were verified, but may have changed since.
+            let (header, records) = cursor.next()?.ok_or(Damage::LostBlock { file, offset })?;
+            let skipped = if header.at == checkpoint.block { checkpoint.offset } else { 0 };
+            let mut rest = records.get(skipped..).unwrap_or_default();
             while !rest.is_empty() {
                 let (record, after) = Record::split(rest).ok_or(Damage::Record { file, offset })?;
                 if !visit(record) {
@@ -243,16 +274,30 @@ fn to_the_end(mut progress: impl FnMut(u64, u64)) -> impl FnMut(u64, u64) -> boo
     }
 }
 
+/// The header of a file of `len` bytes.
+pub(super) fn read_header(storage: &mut impl Storage, file: u64, len: u64) -> Result<FileHeader, Stop> {
+    if len < FILE_HEADER_LEN as u64 {
+        return Err(Damage::Header { file }.into());
+    }
+    let mut bytes = [0; FILE_HEADER_LEN];
+    read(storage, file, 0, &mut bytes)?;
+    FileHeader::decode(&bytes).ok_or(Damage::Header { file }.into())
+}
+
 /// Reads from a file. A bad sector, or a checksum of the file system that does not match, fails each time: that is damage.
-pub(super) fn read(storage: &mut impl Storage, file: u64, offset: u32, bytes: &mut [u8]) -> Result<(), Stop> {
-    storage.read(file, offset, bytes).or_else(|_| storage.read(file, offset, bytes)).map_err(|error| {
-        match error.raw_os_error().map(Errno::from_raw) {
-            Some(cause @ (Errno::EIO | Errno::EBADMSG | Errno::EUCLEAN | Errno::ENODATA)) => {
-                Damage::Unreadable { file, cause }.into()
-            }
-            _ => error.into(),
+fn read(storage: &mut impl Storage, file: u64, offset: u32, bytes: &mut [u8]) -> Result<(), Stop> {
+    let first_attempt = storage.read(file, offset, bytes);
+    if first_attempt.is_ok() {
+        return Ok(());
+    }
+    // Damage gets a journal moved aside, so an error that passes must not count as that.
+    let Err(error) = storage.read(file, offset, bytes) else { return Ok(()) };
+    match error.raw_os_error().map(Errno::from_raw) {
+        Some(cause @ (Errno::EIO | Errno::EBADMSG | Errno::EUCLEAN | Errno::ENODATA)) => {
+            Err(Damage::Unreadable { file, cause }.into())
         }
-    })
+        _ => Err(error.into()),
+    }
 }
 
 /// Why reading ends early.
@@ -271,6 +316,18 @@ pub(super) enum Stop {
 struct Link {
     previous: u64,
     sequence: u64,
+}
+
+/// What a sector begins with.
+enum Sector {
+    /// No header that belongs there: zeros, records, or a block from before the file was reused.
+    NoBlock,
+    /// A block whose checksum is wrong.
+    Broken(BlockHeader),
+    Valid {
+        header: BlockHeader,
+        checksum: u64,
+    },
 }
 
 /// Follows the chain of blocks.
@@ -293,7 +350,7 @@ impl<'a, S: Storage> Cursor<'a, S> {
     fn next(&mut self) -> Result<Option<(BlockHeader, &[u8])>, Stop> {
         let next_file = self.chain.map(|_| Position { file: self.at.file + 1, offset: S::SECTOR });
         for at in [self.at].into_iter().chain(next_file) {
-            if let Some((header, Some(checksum))) = self.block(at)?
+            if let Sector::Valid { header, checksum } = self.sector(at)?
                 && self.chain.is_none_or(|chain| chain == Link { previous: header.previous, sequence: header.sequence })
             {
                 self.chain = Some(Link { previous: checksum, sequence: header.sequence.wrapping_add(1) });
@@ -310,8 +367,8 @@ impl<'a, S: Storage> Cursor<'a, S> {
         for file in self.at.file..self.files.end() {
             let mut offset = if file == self.at.file { self.at.offset } else { S::SECTOR };
             while offset < self.files.len_of(file) {
-                let step = match self.block(Position { file, offset }) {
-                    Ok(Some((header, Some(_)))) => return Ok(Some(header)),
+                let step = match self.sector(Position { file, offset }) {
+                    Ok(Sector::Valid { header, .. }) => return Ok(Some(header)),
                     Ok(_) => S::SECTOR,
                     // A disk may take seconds for each failure.
                     Err(Stop::Damage(_)) => u32::try_from(WINDOW).unwrap_or(u32::MAX),
@@ -325,7 +382,9 @@ impl<'a, S: Storage> Cursor<'a, S> {
 
     /// Looks for blocks after the end of the chain. Returns the length of the torn tail, unless they prove damage.
     fn search_beyond(&mut self) -> Result<u64, Stop> {
-        let (end, readable, mut torn) = (self.at, self.chain.map_or(0, |link| link.sequence), 0);
+        let end = self.at;
+        let readable = self.chain.map_or(0, |link| link.sequence);
+        let mut torn = 0;
         for file in end.file..self.files.end() {
             let from = if file == end.file { end.offset } else { S::SECTOR };
             for offset in (from..self.files.len_of(file)).step_by(S::SECTOR as usize) {
@@ -334,11 +393,12 @@ impl<'a, S: Storage> Cursor<'a, S> {
                 if may_be_spare && !self.begins_with_block(file)? {
                     break;
                 }
-                match self.block(Position { file, offset })? {
-                    Some((header, Some(_))) if header.synced > readable => {
+                match self.sector(Position { file, offset })? {
+                    Sector::Valid { header, .. } if header.synced > readable => {
                         return Err(Damage::LostBlock { file: end.file, offset: end.offset }.into());
                     }
-                    Some((header, _)) if header.sequence >= readable => {
+                    // A lower number is left over from an earlier crash.
+                    Sector::Valid { header, .. } | Sector::Broken(header) if header.sequence >= readable => {
                         torn += u64::from(block_len(header.len as usize, S::SECTOR));
                     }
                     _ => {}
@@ -354,12 +414,15 @@ impl<'a, S: Storage> Cursor<'a, S> {
         Ok(BlockHeader::decode(&bytes, Position { file, offset: S::SECTOR }).is_some())
     }
 
-    /// The header at `at`, if there is one, and the block's checksum, if that is right.
-    fn block(&mut self, at: Position) -> Result<Option<(BlockHeader, Option<u64>)>, Stop> {
+    fn sector(&mut self, at: Position) -> Result<Sector, Stop> {
         let header = self.bytes(at, BLOCK_HEADER_LEN)?.and_then(|bytes| BlockHeader::decode(bytes, at));
-        let (Some(header), journal) = (header, self.files.journal) else { return Ok(None) };
+        let Some(header) = header else { return Ok(Sector::NoBlock) };
+        let journal = self.files.journal;
         let block = self.bytes(at, BLOCK_HEADER_LEN + header.len as usize)?;
-        Ok(Some((header, block.and_then(|block| verify(journal, block)))))
+        Ok(match block.and_then(|block| verify(journal, block)) {
+            Some(checksum) => Sector::Valid { header, checksum },
+            None => Sector::Broken(header),
+        })
     }
 
     /// `len` bytes at `at`; `None` if the file ends before.
@@ -369,10 +432,8 @@ impl<'a, S: Storage> Cursor<'a, S> {
             return Ok(None);
         }
         let is_in_window = at.file == self.window_at.file
-            && at
-                .offset
-                .checked_sub(self.window_at.offset)
-                .is_some_and(|skip| skip as usize + len <= self.window.len());
+            && at.offset >= self.window_at.offset
+            && (at.offset - self.window_at.offset) as usize + len <= self.window.len();
         if !is_in_window {
             if self.window.len() < left.min(WINDOW) {
                 self.window = vec![0; left.min(WINDOW)];

@@ -20,16 +20,24 @@ impl<S: Storage> Journal<S> {
         mut has_memory: impl FnMut(usize) -> bool,
     ) -> Result<Option<Remains>, JournalError> {
         self.salvage()?;
-        let is_damaged = self.found.damage.take().is_some();
+        let is_damaged = self.found.damage.is_some();
+        // `read` refuses a damaged journal, but a restore wants what precedes the damage.
+        self.found.damage = None;
         let server = self.found().server.and_then(|id| ServerId::from_index((id as usize).checked_sub(1)?));
         let (Some(server), Some(_)) = (server, self.found().checkpoint) else { return Ok(None) };
         let mut failure = None;
         let mut read = |visit: &mut dyn FnMut(Record<'_>) -> bool| match self.read(visit) {
+            Ok(()) => {}
             Err(JournalError::Damaged { .. }) if is_damaged => {}
-            result => failure = failure.take().or(result.err()),
+            Err(error) => {
+                failure.get_or_insert(error);
+            }
         };
         let remains = Remains::of_journal(server, seed, &mut read, &mut has_memory);
-        failure.map_or(Ok(()), Err)?;
+        // A failed read is the cause of whatever the replay then complains of.
+        if let Some(error) = failure {
+            return Err(error);
+        }
         let mut remains = remains.map_err(|error| JournalError::of_recovery(self.path(), error))?;
         if is_damaged {
             remains.distrust();

@@ -5,8 +5,8 @@
 //! **Invariants**: nothing is written, and a salvaged journal takes no writer. A server never goes on from one (R-READ).
 
 use super::error::{Damage, JournalError};
-use super::format::{FILE_HEADER_LEN, FileHeader, Position};
-use super::reader::{Cursor, Found, Journal, Stop, read};
+use super::format::{FileHeader, Position};
+use super::reader::{Cursor, Found, Journal, Stop, read_header};
 use super::storage::Storage;
 use super::writer::Tail;
 
@@ -20,60 +20,78 @@ impl<S: Storage> Journal<S> {
         self.search(damage).map_err(|stop| self.explain(stop))
     }
 
+    /// Follows every unbroken chain of blocks, and keeps the one that has delivered the most.
     fn search(&mut self, first_damage: Damage) -> Result<(), Stop> {
         let last_unsound = self.list_all()?;
         let Found { server, files, allocated_bytes, .. } = self.found;
         let empty = Found { server, files, allocated_bytes, ..Found::default() };
-        let mut best = (Tail::default(), Found { damage: Some(first_damage), ..empty });
-        let (first, mut at) = (self.files.first, Position { file: self.files.first, offset: S::SECTOR });
-        while let Some(block) = Cursor::new(&mut self.files, at).seek()? {
-            let (tail, found) = &mut best;
-            if block.synced > tail.sequence {
-                found.damage.get_or_insert(Damage::LostBlock { file: tail.at.file, offset: tail.at.offset });
+        let mut best_tail = Tail::default();
+        let mut best = Found { damage: Some(first_damage), ..empty };
+        let start = Position { file: self.files.first, offset: S::SECTOR };
+        let mut search_from = start;
+        while let Some(block) = Cursor::new(&mut self.files, search_from).seek()? {
+            // This block proves that more was synced than the best chain has.
+            if block.synced > best_tail.sequence {
+                let Position { file, offset } = best_tail.at;
+                best.damage.get_or_insert(Damage::LostBlock { file, offset });
             }
-            (self.tail, self.found) = (Tail::default(), empty);
-            match self.read_chain(block.at, |_, _| true) {
-                Ok(_) => {}
-                Err(Stop::Damage(damage)) => self.found.damage = Some(damage),
-                Err(stop) => return Err(stop),
-            }
-            at = if self.tail.at == block.at {
-                Position { offset: block.at.offset + S::SECTOR, ..block.at }
-            } else {
-                self.tail.at
-            };
-            let progress = |found: &Found| found.checkpoint.map(|it| it.delivered_ts);
-            let Some((begins, _)) =
-                self.tail.checkpoint.position().filter(|_| progress(&self.found) >= progress(found))
-            else {
+            self.tail = Tail::default();
+            self.found = empty;
+            search_from = self.read_up_to_damage(block.at)?;
+
+            let Some(checkpoint) = self.tail.checkpoint.position() else { continue };
+            let delivered = |found: &Found| found.checkpoint.map(|contents| contents.delivered_ts);
+            if delivered(&self.found) < delivered(&best) {
                 continue;
-            };
-            if last_unsound.is_some_and(|file| file >= begins.file) {
+            }
+            // A file that is missing or cut may have held more of this chain.
+            if last_unsound.is_some_and(|file| file >= checkpoint.block.file) {
                 self.found.damage.get_or_insert(first_damage);
             }
-            let is_past_damage = self.found.damage.is_none() || block.at != Position { file: first, offset: S::SECTOR };
+            let is_past_damage = self.found.damage.is_none() || block.at != start;
             self.found.old_damage = is_past_damage.then_some(first_damage);
-            best = (std::mem::take(&mut self.tail), self.found);
+            best_tail = std::mem::take(&mut self.tail);
+            best = self.found;
         }
-        (self.tail, self.found) = best;
+        self.tail = best_tail;
+        self.found = best;
         Ok(())
     }
 
-    /// Takes every file as long as it is, and a missing one as empty. Returns the last that is not as it was made.
+    /// Reads the chain that begins at `first`, and returns where the next may begin.
+    fn read_up_to_damage(&mut self, first: Position) -> Result<Position, Stop> {
+        match self.read_chain(first, |_, _| true) {
+            Ok(_) => {}
+            Err(Stop::Damage(damage)) => self.found.damage = Some(damage),
+            Err(stop) => return Err(stop),
+        }
+        if self.tail.at == first {
+            // The records of the very first block are invalid. The search must not find it again.
+            return Ok(Position { offset: first.offset + S::SECTOR, ..first });
+        }
+        Ok(self.tail.at)
+    }
+
+    /// Lists the files with the lengths that they really have, and a missing one as empty. Returns the last file that is
+    /// missing, of another length, or without this journal's header.
     fn list_all(&mut self) -> Result<Option<u64>, Stop> {
         let files = &mut self.files;
-        let (mut listed, mut headers, mut last_unsound) = (files.storage.list()?, Vec::new(), None);
+        let mut listed = files.storage.list()?;
         listed.sort_unstable();
         listed.retain(|(file, _)| file.saturating_sub(files.first) < FILES_MAX);
+        let mut headers = Vec::new();
         for &(file, len) in &listed {
-            let mut bytes = [0; FILE_HEADER_LEN];
-            let is_read = len >= FILE_HEADER_LEN as u64 && read(&mut files.storage, file, 0, &mut bytes).is_ok();
-            headers.push(FileHeader::decode(&bytes).filter(|_| is_read));
+            headers.push(read_header(&mut files.storage, file, len).ok());
         }
-        let count = |of: &&FileHeader| headers.iter().flatten().filter(|it| it.journal == of.journal).count();
-        if let Some(usual) = headers.iter().flatten().rev().max_by_key(count) {
-            (self.found.server, files.server, files.journal) = (Some(usual.server), usual.server, usual.journal);
+        // Any file may be a stray one, also the first. So the journal is the one that most headers name.
+        let support =
+            |header: &&FileHeader| headers.iter().flatten().filter(|other| other.journal == header.journal).count();
+        if let Some(usual) = headers.iter().flatten().rev().max_by_key(support) {
+            self.found.server = Some(usual.server);
+            files.server = usual.server;
+            files.journal = usual.journal;
         }
+        let mut last_unsound = None;
         files.lens.clear();
         for ((file, len), header) in listed.into_iter().zip(&headers) {
             while files.end() < file {

@@ -42,7 +42,7 @@ pub fn is_in_memory(path: &Path) -> bool {
 #[must_use]
 pub fn copy_on_write(path: &Path) -> Option<&'static str> {
     let kind = kind(path);
-    COPY_ON_WRITE.into_iter().find_map(|(of, name)| (of == kind).then_some(name))
+    COPY_ON_WRITE.into_iter().find_map(|(known, name)| (known == kind).then_some(name))
 }
 
 pub(super) fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {

@@ -50,15 +50,17 @@ pub fn start<S: Volume, T>(
     replay: impl FnOnce(&mut Journal<S>) -> Result<T, JournalError>,
 ) -> Result<Start<S, T>, JournalError> {
     let mut start = Start { journal: None, state: None, instance: known.instance, problem: None, aside: None };
-    match opened.and_then(|journal| start.take(known, journal, replay)) {
+    match opened.and_then(|journal| start.adopt(known, journal, replay)) {
         Err(problem) if known.is_on => Err(problem),
+        // With the journal off, the server needs no disk to run.
         Err(problem) => Ok(Start { problem: Some(problem), ..start }),
         Ok(()) => Ok(start),
     }
 }
 
 impl<S: Volume, T> Start<S, T> {
-    fn take(
+    /// Recovers the state in `journal`, or clears the journal out of the way.
+    fn adopt(
         &mut self,
         known: &Known,
         mut journal: Journal<S>,
@@ -70,8 +72,12 @@ impl<S: Volume, T> Start<S, T> {
         }
         self.instance = known.instance_with(&journal);
         self.problem = known.missing(&journal).map(|_| JournalError::Missing { dir: journal.path() });
-        let checkpoint = journal.found().checkpoint;
-        match known.check(&journal).and_then(|()| checkpoint.map(|_| replay(&mut journal)).transpose()) {
+        let recovered = match known.check(&journal) {
+            Ok(()) if journal.found().checkpoint.is_some() => replay(&mut journal).map(Some),
+            Ok(()) => Ok(None),
+            Err(problem) => Err(problem),
+        };
+        match recovered {
             Ok(state) => self.state = state,
             Err(problem) if known.moves_aside(&problem) => {
                 self.aside = journal.move_aside()?;
@@ -82,7 +88,8 @@ impl<S: Volume, T> Start<S, T> {
         if known.is_on || self.state.is_some() {
             self.journal = Some(journal);
         } else if journal.found().files > 0 {
-            let _they_hold_no_state = journal.storage().clear();
+            // These files hold no state, so it costs only their space if they stay.
+            _ = journal.storage().clear();
         }
         Ok(())
     }
@@ -92,20 +99,31 @@ impl Known {
     /// Without an instance file, a journal supplies the instance. An unused one does not: the power may have failed
     /// during bootstrap, and the servers must be free to start over.
     fn instance_with(&self, journal: &Journal<impl Volume>) -> Instance {
-        let used = journal.found().checkpoint.filter(|it| self.instance == Instance::NONE && !it.is_unused());
-        used.and_then(|contents| contents.instance).unwrap_or(self.instance)
+        if self.instance != Instance::NONE {
+            return self.instance;
+        }
+        let used = journal.found().checkpoint.filter(|contents| !contents.is_unused());
+        used.and_then(|contents| contents.instance).unwrap_or(Instance::NONE)
     }
 
     /// The lineage, if it names a journal that is not there.
     pub fn missing(&self, journal: &Journal<impl Volume>) -> Option<Lineage> {
-        let is_missing = |lineage: &Lineage| lineage.vote.instance == self.instance && lineage.misses(journal.mark());
-        self.lineage.filter(is_missing).filter(|_| journal.found().damage.is_none())
+        // A damaged journal may be the one that is named, and is reported as damaged.
+        if journal.found().damage.is_some() {
+            return None;
+        }
+        self.lineage.filter(|lineage| lineage.vote.instance == self.instance && lineage.misses(journal.mark()))
     }
 
     /// Checks that a journal is of this server's instance, whole, and not older than what the server had.
     pub fn check(&self, journal: &Journal<impl Volume>) -> Result<(), JournalError> {
-        let (dir, contents, named) = (journal.path(), journal.found().checkpoint.unwrap_or_default(), self.instance);
-        if let Some(found) = contents.instance.filter(|found| ![Instance::NONE, *found].contains(&named)) {
+        let dir = journal.path();
+        let contents = journal.found().checkpoint.unwrap_or_default();
+        let named = self.instance;
+        if let Some(found) = contents.instance
+            && named != Instance::NONE
+            && named != found
+        {
             Err(JournalError::OtherInstance { dir, found, named, is_unused: contents.is_unused() })
         } else if let Some(damage) = journal.found().damage.or(journal.found().old_damage) {
             Err(JournalError::Damaged { dir, damage })
@@ -120,6 +138,7 @@ impl Known {
     #[must_use]
     pub fn moves_aside(&self, problem: &JournalError) -> bool {
         match problem {
+            // A sole server has no peer to get its state from, so it waits for the operator.
             JournalError::Damaged { .. } | JournalError::Outdated { .. } => self.has_peers || !self.is_on,
             JournalError::OtherInstance { is_unused, .. } => *is_unused,
             _ => false,

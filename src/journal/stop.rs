@@ -49,36 +49,77 @@ pub enum Saved {
     Beside(PathBuf),
 }
 
+/// Where the state goes: the table at the head of this file.
+#[derive(Clone, Copy, Debug)]
+enum Destination {
+    Append,
+    Nowhere,
+    /// Into a new directory, leaving the journal that was found in place.
+    Beside,
+    /// Into the place of the journal that was found, which is moved aside.
+    Replace,
+}
+
 impl Stopping {
     #[must_use]
     pub fn new<W: Copy>(replica: &Replica<W>, read: Mark, synced: Mark, named: Instance) -> Self {
         let installed = replica.configuration().filter(|_| replica.is_named_or_heir());
         let vote = installed.map(|installed| Vote { instance: installed.instance, epoch: installed.epoch });
-        let (is_member, max_ts) = (replica.is_in_configuration(), replica.max_ts());
-        Self { me: replica.sender().server, read, synced, vote, is_member, max_ts, named }
+        Self {
+            me: replica.sender().server,
+            read,
+            synced,
+            vote,
+            is_member: replica.is_in_configuration(),
+            max_ts: replica.max_ts(),
+            named,
+        }
     }
 
+    fn destination(&self, journal: &Journal<impl Volume>) -> Destination {
+        if self.owns(journal) {
+            return Destination::Append;
+        }
+        match self.vote {
+            // No other server counts on a state without a vote, but one may count on the journal that is there.
+            None => Destination::Nowhere,
+            Some(own) if self.yields_to(journal, own) => Destination::Beside,
+            Some(_) => Destination::Replace,
+        }
+    }
+
+    /// Whether there is no journal, or the one that this process has read or written, with all that it has synced.
     fn owns(&self, journal: &Journal<impl Volume>) -> bool {
-        let (found, mark) = (journal.found(), journal.mark());
+        if journal.found().files == 0 {
+            return true;
+        }
+        let mark = journal.mark();
+        if journal.found().damage.is_some() || mark.blocks < self.synced.blocks {
+            return false;
+        }
+        // Only a block names its writer, so a journal without blocks is known by its id alone.
         let is_written = mark.journal == self.synced.journal && (mark.writer == self.synced.writer || mark.blocks == 0);
-        let is_known = mark == self.read || is_written;
-        found.files == 0 || (found.damage.is_none() && is_known && mark.blocks >= self.synced.blocks)
+        mark == self.read || is_written
     }
 
     /// Whether a journal that this process does not own goes before its vote.
     fn yields_to(&self, journal: &Journal<impl Volume>, own: Vote) -> bool {
-        let (found, mark) = (journal.found(), journal.mark());
+        let found = journal.found();
+        let mark = journal.mark();
         if found.server.is_some_and(|server| server != u32::from(self.me.id())) {
             return true;
         }
         let Some(other) = mark.vote.filter(|_| found.damage.is_none()) else { return false };
         if other.instance != own.instance {
+            // A restore may have installed a successor meanwhile. The instance file says which of the two counts.
             return self.named != own.instance;
         }
         // This process may have started from an old copy, and its epochs then say nothing about the original. Of another
         // journal only what is delivered counts: its last frames may have been cut.
-        let (contents, is_twin) = (found.checkpoint.unwrap_or_default(), mark.journal == self.read.journal);
-        let has_more = self.max_ts < if is_twin { contents.max_ts } else { contents.delivered_ts };
+        let contents = found.checkpoint.unwrap_or_default();
+        let is_twin = mark.journal == self.read.journal;
+        let other_ts = if is_twin { contents.max_ts } else { contents.delivered_ts };
+        let has_more = other_ts > self.max_ts;
         let is_longer = is_twin && mark.blocks > self.read.blocks && mark.writer != self.synced.writer;
         other.epoch > own.epoch || has_more || (is_longer && !self.is_member)
     }
@@ -92,15 +133,19 @@ impl Stopping {
         fill: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> bool,
     ) -> Result<Saved, JournalError> {
         let mut journal = Journal::inspect(storage, |_, _| {})?;
-        let (dir, mut aside, mut beside) = (journal.path(), None, None);
-        match self.vote {
-            _ if self.owns(&journal) => {}
-            None => return Ok(Saved::Nothing),
-            Some(own) if self.yields_to(&journal, own) => beside = Some(journal.step_aside()),
-            Some(_) => aside = journal.move_aside()?,
+        let dir = journal.path();
+        let mut aside = None;
+        let mut beside = None;
+        match self.destination(&journal) {
+            Destination::Append => {}
+            Destination::Nowhere => return Ok(Saved::Nothing),
+            Destination::Beside => beside = Some(journal.step_aside()),
+            Destination::Replace => aside = journal.move_aside()?,
         }
-        let mut writer = journal.of(self.me)?.into_writer(Space::ON_DEMAND, rng)?;
-        let (mut records, mut written) = (Vec::new(), Ok(()));
+        let mut writer = journal.owned_by(self.me)?.into_writer(Space::ON_DEMAND, rng)?;
+        let mut records = Vec::new();
+        // `fill` cannot be stopped, so the first error waits until it has ended.
+        let mut written = Ok(());
         let has_state = fill(&mut |head, body| {
             if records.len() + head.len() + body.len() > PAYLOAD_MAX {
                 if written.is_ok() {
@@ -114,8 +159,10 @@ impl Stopping {
         if !has_state {
             return Ok(Saved::Nothing);
         }
-        let mark = written.and_then(|()| writer.write(&records)).and_then(|()| writer.close());
-        let mark = mark.map_err(|cause| JournalError::io(&dir, "write", cause))?;
+        let failed = |cause| JournalError::io(&dir, "write", cause);
+        written.map_err(failed)?;
+        writer.write(&records).map_err(failed)?;
+        let mark = writer.close().map_err(failed)?;
         Ok(beside.map_or(Saved::InPlace { mark, aside }, Saved::Beside))
     }
 }

@@ -5,7 +5,6 @@
 //! **Invariants**: the order thread never waits, locks or allocates here. After an error the thread ends (R-DISK).
 
 use std::io;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::thread::{self, Thread};
@@ -98,7 +97,8 @@ pub fn spawn<S: Storage + Send + 'static>(
     // Touches every page now, so that the order thread takes no page faults.
     producer.write_chunk(ring_bytes).expect("the ring is empty").commit_all();
     ring.read_chunk(ring_bytes).expect("the ring is full").commit_all();
-    let ((times, sync_times), (running, ended)) = (RingBuffer::new(SYNC_TIMES), mpsc::channel());
+    let (times, sync_times) = RingBuffer::new(SYNC_TIMES);
+    let (running, ended) = mpsc::channel();
     let shared = Arc::<Shared>::default();
     let mut worker = Worker { ring, sync_times: times, shared: Arc::clone(&shared), wake };
     let thread = thread::Builder::new().name("journal".to_owned()).spawn(move || {
@@ -121,7 +121,8 @@ impl Link {
     /// Appends one record, for which there must be room.
     #[inline]
     pub fn append(&mut self, head: &[u8], body: &[u8]) {
-        self.ring.push_entire_slice(head).and_then(|()| self.ring.push_entire_slice(body)).expect("there is room");
+        self.ring.push_entire_slice(head).expect("there is room");
+        self.ring.push_entire_slice(body).expect("there is room");
         self.appended += (head.len() + body.len()) as u64;
     }
 
@@ -189,16 +190,14 @@ struct Worker<F> {
 
 impl<F: Fn()> Worker<F> {
     fn run<S: Storage>(&mut self, job: Job<S>) -> Result<(), JournalError> {
-        let failed = |dir: &Path, action| {
-            let dir = dir.to_owned();
-            move |cause| JournalError::Io { dir, action, cause }
-        };
         match job {
             Job::Write(writer) => {
-                let failed = failed(writer.path(), "write");
-                self.write(*writer).map_err(failed)
+                let dir = writer.path().to_owned();
+                self.write(*writer).map_err(|cause| JournalError::io(&dir, "write", cause))
             }
-            Job::Discard(mut storage) => self.discard(&mut storage).map_err(failed(storage.path(), "remove")),
+            Job::Discard(mut storage) => {
+                self.discard(&mut storage).map_err(|cause| JournalError::io(storage.path(), "remove", cause))
+            }
         }
     }
 
@@ -209,11 +208,15 @@ impl<F: Fn()> Worker<F> {
     }
 
     fn write<S: Storage>(&mut self, mut writer: Writer<S>) -> io::Result<()> {
-        let (mut records, mut synced, mut synced_at) = (Vec::with_capacity(PAYLOAD_MAX), 0, clock::monotonic());
+        let mut joined = Vec::with_capacity(PAYLOAD_MAX);
+        let mut synced = 0;
+        let mut synced_at = clock::monotonic();
         let mut checked_at = synced_at;
-        self.show(writer.synced());
+        self.publish_mark(writer.synced());
         loop {
-            let (is_closed, now) = (self.is_closed(), clock::monotonic());
+            // This is read before `published`, so the last records before a close are not missed.
+            let is_closed = self.is_closed();
+            let now = clock::monotonic();
             if is_closed || now.since(checked_at) >= CHECK_EVERY {
                 writer.check_files()?;
                 // Under steady load the thread is never idle, and a start would read all files that are not recycled.
@@ -223,19 +226,28 @@ impl<F: Fn()> Worker<F> {
             let published = load(&self.shared.published);
             if published > synced {
                 while synced < published {
-                    synced += self.write_some(&mut writer, published - synced, &mut records)?;
+                    synced += self.write_some(&mut writer, published - synced, &mut joined)?;
                 }
                 writer.sync()?;
                 synced_at = clock::monotonic();
-                let _dropped_if_full = self.sync_times.push(synced_at.since(now));
+                // These times only feed a histogram, so one may be dropped.
+                _ = self.sync_times.push(synced_at.since(now));
                 store(&self.shared.padding, writer.padding());
-                self.report(synced);
-                self.show(writer.synced());
-            } else if is_closed {
-                return writer.close().map(|mark| self.show(mark));
-            } else if writer.recycle()? {
-                // One file at a time, so that new records wait for no more than that.
-            } else if now.since(synced_at) < IDLE {
+                self.report_synced(synced);
+                self.publish_mark(writer.synced());
+                continue;
+            }
+            if is_closed {
+                let mark = writer.close()?;
+                self.publish_mark(mark);
+                return Ok(());
+            }
+            // One file at a time, so that new records wait for no more than that.
+            let has_recycled = writer.recycle()?;
+            if has_recycled {
+                continue;
+            }
+            if now.since(synced_at) < IDLE {
                 thread::park_timeout(Duration::from_nanos(IDLE.get()));
             } else {
                 writer.seal()?;
@@ -266,12 +278,14 @@ impl<F: Fn()> Worker<F> {
     fn discard(&mut self, storage: &mut impl Storage) -> io::Result<()> {
         let mut synced = 0;
         loop {
-            let (is_closed, published) = (self.is_closed(), load(&self.shared.published));
+            let is_closed = self.is_closed();
+            let published = load(&self.shared.published);
             if published > synced {
-                let len = usize::try_from(published - std::mem::replace(&mut synced, published)).unwrap_or(usize::MAX);
+                let len = usize::try_from(published - synced).unwrap_or(usize::MAX);
                 self.ring.read_chunk(len).expect("published bytes are in the ring").commit_all();
                 storage.clear()?;
-                self.report(synced);
+                synced = published;
+                self.report_synced(synced);
             } else if is_closed {
                 return Ok(());
             } else {
@@ -280,11 +294,11 @@ impl<F: Fn()> Worker<F> {
         }
     }
 
-    fn show(&self, mark: Mark) {
+    fn publish_mark(&self, mark: Mark) {
         *self.shared.mark.lock().unwrap_or_else(PoisonError::into_inner) = mark;
     }
 
-    fn report(&self, synced: u64) {
+    fn report_synced(&self, synced: u64) {
         store(&self.shared.synced, synced);
         (self.wake)();
     }

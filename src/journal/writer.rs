@@ -106,6 +106,14 @@ impl<S: Storage> Files<S> {
     }
 }
 
+/// Where a record begins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct RecordPosition {
+    pub(super) block: Position,
+    /// Its offset among that block's records.
+    pub(super) offset: usize,
+}
+
 /// The end of the chain of blocks.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
@@ -114,8 +122,7 @@ pub(super) struct Tail {
     pub(super) previous: u64,
     /// The number of blocks so far.
     pub(super) sequence: u64,
-    /// A record's position is its block, and its offset among that block's records.
-    pub(super) checkpoint: LastCheckpoint<(Position, usize)>,
+    pub(super) checkpoint: LastCheckpoint<RecordPosition>,
     /// The nonce of the process that writes, or did last.
     pub(super) writer: u64,
     pub(super) writers: Writers,
@@ -123,13 +130,14 @@ pub(super) struct Tail {
 
 impl Tail {
     #[inline]
-    pub(super) fn note(&mut self, record: Record<'_>, at: (Position, usize)) {
+    pub(super) fn note(&mut self, record: Record<'_>, at: RecordPosition) {
         self.checkpoint.note(record.kind, at);
         self.writers.note(record);
     }
 
     pub(super) fn mark(&self, journal: u64) -> Mark {
-        let vote = self.checkpoint.position().and_then(|_| self.writers.vote());
+        // Without a complete checkpoint there is no state that could vote.
+        let vote = if self.checkpoint.position().is_some() { self.writers.vote() } else { None };
         Mark { journal, blocks: self.sequence, writer: self.writer, vote }
     }
 }
@@ -165,8 +173,9 @@ impl<S: Storage> Writer<S> {
         let dir = files.storage.path().to_owned();
         let failed = |cause| JournalError::io(&dir, "write", cause);
         let file_bytes = space.file_bytes.next_multiple_of(S::SECTOR).max(2 * S::SECTOR);
-        let missing = space.reserved.saturating_sub(files.bytes()).div_ceil(file_bytes.into());
-        let (needed, free) = (missing.saturating_mul(file_bytes.into()), files.storage.free_bytes().map_err(failed)?);
+        let missing_files = space.reserved.saturating_sub(files.bytes()).div_ceil(file_bytes.into());
+        let needed = missing_files.saturating_mul(file_bytes.into());
+        let free = files.storage.free_bytes().map_err(failed)?;
         if needed > free {
             return Err(JournalError::NoRoom { dir, needed, free });
         }
@@ -175,7 +184,9 @@ impl<S: Storage> Writer<S> {
         if !files.lens.is_empty() {
             files.storage.sync(tail.at.file).map_err(failed)?;
         }
-        (0..missing).try_for_each(|_| files.create(file_bytes)).map_err(failed)?;
+        for _ in 0..missing_files {
+            files.create(file_bytes).map_err(failed)?;
+        }
         // `journal.size` may have been lowered. The file after the tail's stays as the spare.
         let is_surplus = |files: &Files<S>| files.bytes() - u64::from(files.len_of(files.end() - 1)) >= space.reserved;
         while space.reserved > 0 && files.end() > tail.at.file + 2 && is_surplus(&files) {
@@ -186,7 +197,7 @@ impl<S: Storage> Writer<S> {
             space: Space { file_bytes, ..space },
             synced: tail.mark(files.journal),
             has_grown: false,
-            needed_from: tail.checkpoint.position().map_or(files.first, |(at, _)| at.file),
+            needed_from: tail.checkpoint.position().map_or(files.first, |checkpoint| checkpoint.block.file),
             is_sealed: true,
             has_failed: false,
             padding,
@@ -212,7 +223,8 @@ impl<S: Storage> Writer<S> {
 
     /// Appends whole records. They are durable after the next [`Self::sync`], and may be so earlier.
     pub fn write(&mut self, records: &[u8]) -> io::Result<()> {
-        assert_eq!(self.write_whole(records)?, records.len(), "only whole records are appended");
+        let written = self.write_whole(records)?;
+        assert_eq!(written, records.len(), "only whole records are appended");
         Ok(())
     }
 
@@ -221,10 +233,13 @@ impl<S: Storage> Writer<S> {
         self.unless_failed(|writer| {
             let mut rest = bytes;
             while let Some((_, after)) = Record::split(rest) {
-                let room = writer.make_room(rest.len() - after.len())?;
-                let (fitting, mut len) = (&rest[..room.min(rest.len())], 0);
+                // A record never spans two blocks, so the block needs room for the first. It takes all others that fit.
+                let first_len = rest.len() - after.len();
+                let room = writer.make_room(first_len)?;
+                let fitting = &rest[..room.min(rest.len())];
+                let mut len = 0;
                 while let Some((record, after)) = Record::split(&fitting[len..]) {
-                    writer.tail.note(record, (writer.tail.at, len));
+                    writer.tail.note(record, RecordPosition { block: writer.tail.at, offset: len });
                     len = fitting.len() - after.len();
                 }
                 writer.put_block(&rest[..len])?;
@@ -277,9 +292,13 @@ impl<S: Storage> Writer<S> {
     pub(crate) fn close(mut self) -> io::Result<Mark> {
         self.seal()?;
         self.sync()?;
-        while self.space.reserved == 0 && self.recycle()? {}
-        while self.space.reserved == 0 && self.files.end() > self.tail.at.file + 1 {
-            self.files.remove_last()?;
+        if self.space.reserved == 0 {
+            while self.files.first < self.needed_from {
+                self.recycle()?;
+            }
+            while self.files.end() > self.tail.at.file + 1 {
+                self.files.remove_last()?;
+            }
         }
         Ok(self.synced)
     }
@@ -289,14 +308,17 @@ impl<S: Storage> Writer<S> {
         if self.has_failed {
             return Err(io::Error::other("an earlier write or sync has failed"));
         }
-        step(self).inspect_err(|_| self.has_failed = true)
+        let result = step(self);
+        self.has_failed = result.is_err();
+        result
     }
 
     fn sync_blocks(&mut self) -> io::Result<()> {
         if self.synced.blocks < self.tail.sequence {
             self.files.storage.sync(self.tail.at.file)?;
             self.synced = self.tail.mark(self.files.journal);
-            self.needed_from = self.tail.checkpoint.position().map_or(self.needed_from, |(at, _)| at.file);
+            self.needed_from =
+                self.tail.checkpoint.position().map_or(self.needed_from, |checkpoint| checkpoint.block.file);
         }
         Ok(())
     }
@@ -306,7 +328,9 @@ impl<S: Storage> Writer<S> {
         let needed = block_len(least, S::SECTOR);
         loop {
             let Position { file, offset } = self.tail.at;
-            if offset == S::SECTOR {
+            let is_file_empty = offset == S::SECTOR;
+            if is_file_empty {
+                // The spare comes before the first block, so that the loss of this file would leave a gap.
                 let spares = u64::from(self.space.reserved > 0);
                 while self.files.end() <= file + spares {
                     self.add_file(S::SECTOR + needed)?;
@@ -316,18 +340,23 @@ impl<S: Storage> Writer<S> {
             if needed <= left {
                 return Ok((left as usize - BLOCK_HEADER_LEN).min(PAYLOAD_MAX));
             }
-            if offset == S::SECTOR {
+            if is_file_empty {
                 // The chain skips no file, not even one that is too short for this record.
                 self.put_block(&[])?;
             }
             self.sync_blocks()?;
+            assert_eq!(
+                self.synced.blocks, self.tail.sequence,
+                "only the file that is being written has unsynced blocks"
+            );
             self.tail.at = Position { file: file + 1, offset: S::SECTOR };
         }
     }
 
     /// Reuses or removes a released file, or else creates one of at least `least` bytes.
     fn add_file(&mut self, least: u32) -> io::Result<()> {
-        if self.recycle_first()? {
+        let has_recycled = self.recycle_first()?;
+        if has_recycled {
             return Ok(());
         }
         // Without a reservation the files grow with the journal, so they are few, and little space is left unused.
@@ -341,8 +370,10 @@ impl<S: Storage> Writer<S> {
         if files.first >= self.needed_from {
             return Ok(false);
         }
+        assert!(files.first < self.tail.at.file, "the file that is being written is never released");
         let has_spare = self.space.reserved == 0 || files.end() > self.tail.at.file + 1;
-        let kept = self.space.reserved.saturating_mul(1 + u64::from(self.has_grown));
+        // Allocating holds up records, so a journal that has had to grow keeps more.
+        let kept = if self.has_grown { self.space.reserved.saturating_mul(2) } else { self.space.reserved };
         if has_spare && files.bytes() - u64::from(files.lens[0]) >= kept {
             files.storage.remove(files.first)?;
             files.lens.pop_front();
@@ -351,7 +382,8 @@ impl<S: Storage> Writer<S> {
             files.lens.rotate_left(1);
         }
         files.first += 1;
-        files.storage.sync_names().map(|()| true)
+        files.storage.sync_names()?;
+        Ok(true)
     }
 
     fn put_block(&mut self, records: &[u8]) -> io::Result<()> {
@@ -361,6 +393,7 @@ impl<S: Storage> Writer<S> {
         self.tail.previous = header.encode(self.files.journal, records, S::SECTOR, &mut self.block);
         self.tail.sequence += 1;
         self.tail.at.offset += block_len(records.len(), S::SECTOR);
+        assert!(self.tail.at.offset <= self.files.len_of(at.file), "a block lies within its file");
         self.padding += (self.block.len() - records.len()) as u64;
         self.is_sealed = records.is_empty();
         self.files.storage.write(at.file, at.offset, &self.block)

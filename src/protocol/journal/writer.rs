@@ -213,7 +213,9 @@ impl Journal {
     /// R-DISK. After a failed sync the kernel may call pages clean that it never wrote, so no retry can be trusted.
     pub(crate) fn on_failed(&mut self) {
         if self.is_on() {
-            (self.health, self.is_following, self.turn) = (Health::Failed, false, Turn::Unclaimed);
+            self.health = Health::Failed;
+            self.is_following = false;
+            self.turn = Turn::Unclaimed;
         }
     }
 
@@ -243,10 +245,17 @@ impl Journal {
 impl Journal {
     /// Continues a journal from which `streams` and `votes` were just recovered.
     pub(crate) fn resume(&mut self, incarnation: Incarnation, streams: &mut Streams, votes: Votes<'_>, bytes: u64) {
-        streams.live_mut().iter_mut().for_each(|stream| stream.journaled = stream.len());
-        (self.has_state, self.is_following, self.start) = (true, self.is_on(), Some(incarnation));
-        (self.ballots, self.ballots_end) = (votes.ballots(), 0);
-        (self.delivered, self.since_checkpoint) = (streams.last_delivered(), bytes);
+        for stream in streams.live_mut() {
+            stream.journaled = stream.len();
+        }
+        self.has_state = true;
+        self.is_following = self.is_on();
+        self.start = Some(incarnation);
+        // These votes were read from the disk, so they wait for no sync.
+        self.ballots = votes.ballots();
+        self.ballots_end = 0;
+        self.delivered = streams.last_delivered();
+        self.since_checkpoint = bytes;
     }
 
     /// Whether the journal is off, and the state that an earlier process saved is still on the disk.
@@ -264,13 +273,17 @@ impl Journal {
         self.on_gap();
         self.marks.forget_lengths();
         if self.has_state && self.health != Health::Failed {
-            self.has_state = !self.append(Kind::Discard, &[], out);
+            let is_appended = self.append(Kind::Discard, &[], out);
+            self.has_state = !is_appended;
         }
     }
 
     /// The server's state no longer follows from the records.
     pub(crate) fn on_gap(&mut self) {
-        (self.is_following, self.whole_at, self.start, self.checkpoint) = (false, None, None, None);
+        self.is_following = false;
+        self.whole_at = None;
+        self.start = None;
+        self.checkpoint = None;
         self.turn = Turn::Unclaimed;
         if self.health == Health::Synced {
             self.health = Health::Rewriting;
@@ -279,12 +292,18 @@ impl Journal {
 
     /// Records the configuration that is about to be installed. It cannot wait for room, since frames past its cuts go.
     pub(crate) fn on_install<W>(&mut self, next: &Configuration, streams: &mut Streams, out: &mut impl Outbox<W>) {
-        let is_written = self.is_following && self.append_log(streams, true, out) && {
-            let len = Row::Configuration(next.body()).write(&mut self.buffer).unwrap_or_default();
-            self.append_buffer(Kind::Install, len, out)
-        };
-        (self.ballots, self.ballots_end) = Default::default();
-        if !is_written {
+        self.ballots = Ballots::default();
+        self.ballots_end = 0;
+        if !self.is_following {
+            return self.on_gap();
+        }
+        let has_all_frames = self.append_log(streams, Delivery::Always, out);
+        if !has_all_frames {
+            return self.on_gap();
+        }
+        let len = Row::Configuration(next.body()).write(&mut self.buffer).unwrap_or_default();
+        let is_appended = self.append_buffer(Kind::Install, len, out);
+        if !is_appended {
             self.on_gap();
         }
     }
@@ -295,30 +314,36 @@ impl Journal {
             return false;
         }
         let mut is_current = self.append_changes(&mut source, out);
-        // After a gap, the disk must first show that it works.
-        let is_due = match self.is_following {
-            true => {
-                is_current
-                    && self.checkpoint.is_none()
-                    && (matches!(self.turn, Turn::Granted | Turn::Taken) || self.since_checkpoint >= self.distance())
-            }
-            false => self.synced == self.appended,
+        let is_due = if self.is_following {
+            let may_begin =
+                matches!(self.turn, Turn::Granted | Turn::Taken) || self.since_checkpoint >= self.distance();
+            is_current && self.checkpoint.is_none() && may_begin
+        } else {
+            // After a gap, the disk must first show that it works.
+            self.synced == self.appended
         };
         if is_due && !source.is_snapshot_in_use {
             self.begin_checkpoint(&mut source, out);
             is_current = self.append_changes(&mut source, out);
         }
-        let has_more = is_current && self.checkpoint.is_some() && self.append_slices(source.ledger, out);
+        // Votes wait for the changes, so a checkpoint gets only the room that those leave.
+        let mut has_more = false;
+        if is_current && self.checkpoint.is_some() {
+            has_more = self.append_slices(source.ledger, out);
+        }
         self.marks.mark(now, self.appended, || {
             let mut lengths = source.streams.lens();
-            let journaled = source.streams.open().iter().map(|stream| stream.journaled);
-            lengths.as_mut_slice().iter_mut().zip(journaled).for_each(|(length, journaled)| *length = journaled);
+            for (length, stream) in lengths.as_mut_slice().iter_mut().zip(source.streams.open()) {
+                *length = stream.journaled;
+            }
             self.whole_at.map(|_| (source.configuration.epoch, lengths))
         });
-        self.health = match self.is_whole() {
-            _ if self.marks.is_stalled(now) => Health::Stalled,
-            true => Health::Synced,
-            false => Health::Rewriting,
+        self.health = if self.marks.is_stalled(now) {
+            Health::Stalled
+        } else if self.is_whole() {
+            Health::Synced
+        } else {
+            Health::Rewriting
         };
         has_more
     }
@@ -329,31 +354,45 @@ impl Journal {
         // A value may need the memory of streams that are delivered. If recovery had to deliver those again, it might
         // wait for a dead server's promise, and could never install the value.
         let has_voted = self.ballots != source.votes.ballots();
-        let must_be_exact = (has_voted && !self.mutation.is(RemovedRule::VoteWithoutDelivered))
-            | core::mem::take(&mut self.is_delivered_due);
-        self.is_following
-            && self.append_log(source.streams, must_be_exact, out)
-            && ((!has_voted && self.profiles == source.profiles.changes()) || self.append_votes(source, out))
+        let vote_needs_position = has_voted && !self.mutation.is(RemovedRule::VoteWithoutDelivered);
+        let delivery =
+            if vote_needs_position || self.is_delivered_due { Delivery::Always } else { Delivery::WithFrames };
+        self.is_delivered_due = false;
+        if !self.is_following {
+            return false;
+        }
+        let has_all_frames = self.append_log(source.streams, delivery, out);
+        if !has_all_frames {
+            // A vote must follow every frame that was held at its time.
+            return false;
+        }
+        if has_voted || self.profiles != source.profiles.changes() {
+            return self.append_votes(source, out);
+        }
+        true
     }
 
-    /// Appends the new frames, oldest first, so that recovery can deliver as it reads. The delivery position goes with
-    /// them, and alone only if it `must_be_exact`: it is not worth a sync. Returns whether all is appended.
-    fn append_log<W>(&mut self, streams: &mut Streams, must_be_exact: bool, out: &mut impl Outbox<W>) -> bool {
+    /// Appends the new frames, oldest first, so that recovery can deliver as it reads. Returns whether all is appended.
+    fn append_log<W>(&mut self, streams: &mut Streams, delivery: Delivery, out: &mut impl Outbox<W>) -> bool {
         if let Some(incarnation) = self.start {
             if !self.append(Kind::Start, &incarnation.get().to_le_bytes(), out) {
                 return false;
             }
-            (self.start, self.whole_at) = (None, Some(self.appended));
+            self.start = None;
+            self.whole_at = Some(self.appended);
         }
-        let (before, mut delivered) = (self.appended, streams.last_delivered());
+        let before = self.appended;
+        let mut delivered = streams.last_delivered();
         let is_complete = loop {
             let unwritten = streams.live_mut().iter_mut().filter(|stream| stream.journaled < stream.len());
             let Some(stream) = unwritten.min_by_key(|stream| first_unwritten(stream)) else { break true };
             let Some(frame) = stream.store.bytes(stream.journaled.next()) else {
+                // The frame was truncated before the disk had room for it.
                 self.on_gap();
                 return false;
             };
             if out.journal_room() < frame.len() + 2 * HEAD_LEN + DELIVERED_LEN {
+                // The position that is appended below must not cover a frame that is left out.
                 let written = first_unwritten(stream).unwrap_or_default().get().saturating_sub(1);
                 delivered = delivered.min((Timestamp::new(written), stream.id.server));
                 break false;
@@ -361,9 +400,11 @@ impl Journal {
             self.append(Kind::Frame, frame, out);
             stream.journaled = stream.journaled.next();
         };
-        if delivered > self.delivered && (must_be_exact || self.appended > before) {
-            let mut body = [delivered.1.byte(); DELIVERED_LEN];
-            body[..8].copy_from_slice(&delivered.0.get().to_le_bytes());
+        if delivered > self.delivered && (delivery == Delivery::Always || self.appended > before) {
+            let (ts, server) = delivered;
+            let mut body = [0; DELIVERED_LEN];
+            body[..8].copy_from_slice(&ts.get().to_le_bytes());
+            body[8] = server.byte();
             if !self.append(Kind::Delivered, &body, out) {
                 return false;
             }
@@ -388,7 +429,8 @@ impl Journal {
         if is_appended {
             self.profiles = profiles.changes();
             if self.ballots != ballots {
-                (self.ballots, self.ballots_end) = (ballots, self.appended);
+                self.ballots = ballots;
+                self.ballots_end = self.appended;
             }
         }
         is_appended
@@ -415,6 +457,14 @@ impl Journal {
     }
 }
 
+/// When a new delivery position is appended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    /// Only after new frames: alone it is not worth a sync.
+    WithFrames,
+    Always,
+}
+
 /// The length of the body of [`Kind::Delivered`].
 const DELIVERED_LEN: usize = 9;
 
@@ -428,7 +478,8 @@ fn first_unwritten(stream: &Stream) -> Option<Timestamp> {
 impl Journal {
     /// Counts the disk's padding like records. At light load it is most of the journal.
     pub(crate) fn on_padding(&mut self, total: u64) {
-        self.since_checkpoint += total.saturating_sub(core::mem::replace(&mut self.padding, total));
+        self.since_checkpoint += total.saturating_sub(self.padding);
+        self.padding = total;
     }
 
     pub(crate) fn set_checkpoint_room(&mut self, bytes: u64) {
@@ -499,7 +550,9 @@ impl Journal {
     /// Abandons the checkpoint that is being written, if there is one. Its rows keep their space for now.
     pub(crate) fn abort_checkpoint(&mut self) {
         if let Some(checkpoint) = self.checkpoint.take() {
-            (self.since_checkpoint, self.has_abandoned) = (self.since_checkpoint + checkpoint.bytes(), true);
+            self.since_checkpoint += checkpoint.bytes();
+            self.has_abandoned = true;
+            // After a gap, the records built on this checkpoint alone.
             self.is_following &= self.whole_at.is_some();
         }
     }
@@ -526,7 +579,9 @@ impl Journal {
             self.turn = Turn::Taken;
         }
         // The delivery position is repeated too: if this checkpoint is never finished, recovery does not learn it here.
-        (self.checkpoint, self.is_following, self.delivered) = (Some(checkpoint), true, Default::default());
+        self.delivered = Default::default();
+        self.checkpoint = Some(checkpoint);
+        self.is_following = true;
     }
 
     /// Appends the next slices of the checkpoint, and its end. Returns true if more could be appended at once.
@@ -534,9 +589,11 @@ impl Journal {
     fn append_slices<W>(&mut self, ledger: &mut Ledger, out: &mut impl Outbox<W>) -> bool {
         let size = usize::try_from(self.options.checkpoint_bytes / 8).unwrap_or(usize::MAX).clamp(SLICE_MIN, SLICE_MAX);
         let hurries = self.is_checkpoint_urgent() || self.checkpoint.as_ref().is_some_and(|it| it.is_behind(ledger));
-        for _ in 0..if hurries { SLICES_HURRIED } else { 1 } {
+        let slices = if hurries { SLICES_HURRIED } else { 1 };
+        for _ in 0..slices {
             // Half of the room stays free for frames and configurations.
-            let (room, unsynced) = (out.journal_room(), usize::try_from(self.appended - self.synced).unwrap_or(0));
+            let room = out.journal_room();
+            let unsynced = usize::try_from(self.appended - self.synced).unwrap_or(0);
             let size = size.min(room.saturating_sub(HEAD_LEN));
             let may_append = size >= SLICE_MIN && unsynced < room && (hurries || unsynced < SLICES_UNSYNCED * size);
             let Some(checkpoint) = self.checkpoint.as_mut().filter(|_| may_append) else { return false };
@@ -547,7 +604,10 @@ impl Journal {
             }
             match checkpoint.next_slice(ledger, &mut self.buffer[..size]) {
                 Ok(0) => {}
-                Ok(len) => assert!(self.append_buffer(Kind::Rows, len, out), "the slice was cut to the room"),
+                Ok(len) => {
+                    let is_appended = self.append_buffer(Kind::Rows, len, out);
+                    assert!(is_appended, "the slice was cut to the room");
+                }
                 Err(_overtaken) => self.abort_checkpoint(),
             }
         }
