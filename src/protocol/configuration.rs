@@ -46,7 +46,7 @@ impl Configuration {
         if incarnations.is_empty() || incarnations.len() > SERVERS_MAX || rows.len() > ROWS_MAX {
             return None;
         }
-        let mut held = Self {
+        let mut configuration = Self {
             epoch,
             instance,
             servers: u8::try_from(incarnations.len()).ok()?,
@@ -55,9 +55,9 @@ impl Configuration {
             row_count: u8::try_from(rows.len()).ok()?,
             writers: rows.iter().filter(|row| row.open).map(|row| row.stream.server).collect(),
         };
-        held.incarnations.iter_mut().zip(incarnations).for_each(|(to, from)| *to = *from);
-        held.rows.iter_mut().zip(rows).for_each(|(to, from)| *to = *from);
-        Some(held)
+        configuration.incarnations[..incarnations.len()].copy_from_slice(incarnations);
+        configuration.rows[..rows.len()].copy_from_slice(rows);
+        Some(configuration)
     }
 
     /// Creates `C_0`, in which each incarnation has an open stream that starts at timestamp 0. A vacant server
@@ -135,28 +135,30 @@ impl Configuration {
     /// same instance and servers, and list exactly the previously open streams and those it opens, open rows first.
     #[must_use]
     pub fn follows(&self, before: &Self) -> bool {
-        let same = self.epoch.get().checked_sub(1) == Some(before.epoch.get())
-            && self.instance == before.instance
-            && self.servers == before.servers
-            && self.rows().is_sorted_by_key(|row| !row.open);
-        let was_open = |row: &&Row| row.open;
-        let goes_on = |old: &Row| {
-            let new = self.row_of(old.stream).and_then(|at| self.rows().get(at));
-            new.is_some_and(|new| new.ts0 == old.ts0 && new.base >= old.base)
-        };
-        // A new incarnation must write a new stream.
-        let continues = |row: &Row| {
-            row.open
-                && row.stream.opened < self.epoch
-                && self.incarnation(row.stream.server) != before.incarnation(row.stream.server)
-        };
-        let listed = |row: &Row| {
-            let is_new = row.stream.opened == self.epoch && row.open && row.base == FrameNo::default();
-            is_new || before.rows().iter().any(|old| old.open && old.stream == row.stream)
-        };
-        same && before.rows().iter().filter(was_open).all(goes_on)
-            && self.rows().iter().all(listed)
-            && !self.rows().iter().any(continues)
+        let is_next_epoch = self.epoch.get().checked_sub(1) == Some(before.epoch.get());
+        let is_same_cluster = self.instance == before.instance && self.servers == before.servers;
+        is_next_epoch
+            && is_same_cluster
+            && self.rows().is_sorted_by_key(|row| !row.open)
+            && before.rows().iter().filter(|old| old.open).all(|old| self.carries_over(old))
+            && self.rows().iter().all(|row| self.may_list(row, before))
+    }
+
+    /// Whether this configuration lists a stream of its predecessor, and keeps all of its base.
+    fn carries_over(&self, old: &Row) -> bool {
+        let new = self.rows().iter().find(|new| new.stream == old.stream);
+        new.is_some_and(|new| new.ts0 == old.ts0 && new.base >= old.base)
+    }
+
+    /// Whether one of this configuration's rows can follow from `before`.
+    fn may_list(&self, row: &Row, before: &Self) -> bool {
+        let stays_open = row.open && row.stream.opened < self.epoch;
+        if stays_open && self.incarnation(row.stream.server) != before.incarnation(row.stream.server) {
+            // A new incarnation must write a new stream.
+            return false;
+        }
+        let is_new = row.stream.opened == self.epoch && row.open && row.base == FrameNo::default();
+        is_new || before.rows().iter().any(|old| old.open && old.stream == row.stream)
     }
 
     /// Converts to the wire representation.
@@ -168,8 +170,8 @@ impl Configuration {
         let mut rows = Few::new();
         for row in self.rows() {
             let state = if row.open { RowState::Open } else { RowState::Closed };
-            let fits = rows.push(ConfigRow { stream: row.stream, state, ts0: row.ts0, base: row.base });
-            assert!(fits.is_ok(), "more rows than a configuration has");
+            let row = ConfigRow { stream: row.stream, state, ts0: row.ts0, base: row.base };
+            rows.push(row).expect("the message holds as many rows as a configuration");
         }
         ConfigBody {
             epoch: self.epoch,

@@ -3,6 +3,38 @@ use ordain_types::{Epoch, Incarnation, LocalTime, ServerSet, Span, Timestamp};
 use ordain_wire::StateFlags;
 use ordain_wire::header::Header;
 
+/// What the lengths in a header mean.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HeaderKind {
+    /// HELD: the frames are in the sender's memory, but not synced yet. That steers repair, and decides nothing.
+    Held,
+    /// HDR: they are acknowledgements.
+    Vote,
+}
+
+/// A smoothed delay and its mean deviation, in nanoseconds (RFC 6298).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SmoothedDelay {
+    mean: u64,
+    deviation: u64,
+}
+
+impl SmoothedDelay {
+    /// The estimate after one more sample.
+    #[inline]
+    pub(crate) fn updated(before: Option<Self>, sample: Span) -> Self {
+        let sample = sample.get();
+        let Some(Self { mean, deviation }) = before else { return Self { mean: sample, deviation: sample / 2 } };
+        Self { mean: (mean * 7 + sample) / 8, deviation: (deviation * 3 + mean.abs_diff(sample)) / 4 }
+    }
+
+    /// A delay that few samples exceed.
+    #[inline]
+    pub(crate) fn upper_bound(self) -> Span {
+        Span::new(self.mean + 4 * self.deviation)
+    }
+}
+
 /// What this server knows of a peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Peer {
@@ -10,7 +42,8 @@ pub(crate) struct Peer {
     pub(crate) heard: Option<LocalTime>,
     /// The incarnation and `sent` of the newest header that proved the peer alive. The value is not capped, so it may
     /// be far ahead.
-    pub(crate) newest_header: (Incarnation, Timestamp),
+    pub(crate) newest_incarnation: Incarnation,
+    pub(crate) newest_sent: Timestamp,
     /// The flags in that header's envelope.
     pub(crate) flags: StateFlags,
     /// The epoch of that header, if the peer was a member of it.
@@ -24,8 +57,8 @@ pub(crate) struct Peer {
     pub(crate) echoed_at: Option<LocalTime>,
     /// The `sent` of the header that `status` came with.
     pub(crate) status_sent: Timestamp,
-    /// Smoothed one-way delay and its mean deviation (RFC 6298), for retransmission timeouts.
-    pub(crate) delay: Option<(Span, Span)>,
+    /// The one-way delay, for retransmission timeouts.
+    pub(crate) delay: Option<SmoothedDelay>,
     /// Its prefix hash differed from ours at the same number.
     pub(crate) hash_differs: bool,
     /// The status from its newest header in the current configuration.
@@ -41,11 +74,7 @@ impl Peer {
     /// timeouts are clamped where they are used.
     #[inline]
     pub(crate) fn sample_delay(&mut self, sample: Span) {
-        let sample = sample.min(Span::millis(100)).get();
-        let (mean, deviation) = self.delay.map_or((sample, sample / 2), |(mean, deviation)| {
-            ((mean.get() * 7 + sample) / 8, (deviation.get() * 3 + mean.get().abs_diff(sample)) / 4)
-        });
-        self.delay = Some((Span::new(mean), Span::new(deviation)));
+        self.delay = Some(SmoothedDelay::updated(self.delay, sample.min(Span::millis(100))));
     }
 
     /// Stores the status in `header`, unless a newer header has come.
@@ -65,11 +94,15 @@ impl Peer {
     }
 
     /// Keeps the newest header of an epoch that this server has not installed yet.
-    pub(crate) fn on_later_epoch(&mut self, now: LocalTime, header: &Header, is_vote: bool) {
+    pub(crate) fn on_later_epoch(&mut self, now: LocalTime, header: &Header, kind: HeaderKind) {
         self.heard_in_future = header.flags.member.then_some(now);
         if self.future_header.is_none_or(|held| (held.epoch, held.sent) <= (header.epoch, header.sent)) {
-            self.future_header =
-                Some(Header { acks: if is_vote { header.acks } else { Default::default() }, ..*header });
+            // The header will be applied as a vote, so lengths that are merely held are left out.
+            let acks = match kind {
+                HeaderKind::Vote => header.acks,
+                HeaderKind::Held => Default::default(),
+            };
+            self.future_header = Some(Header { acks, ..*header });
         }
     }
 }

@@ -8,7 +8,7 @@
 //! **Invariants**: the value with the highest ballot in a majority's reports is adopted unchanged; no ballot below the
 //! promised one is accepted; votes count for one ballot only (S10).
 //! **Limits**: only the highest ACCEPT waits for its bases.
-use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
+use ordain_types::{SERVERS_MAX, ServerId};
 use ordain_wire::config::{CONFIG_LEN_MAX, ConfigBody};
 use ordain_wire::peer::{Accept, Accepted, Value, ValueRequest};
 
@@ -16,7 +16,6 @@ use super::choose::{Wishes, choose, is_idle, without_new_streams};
 use super::paxos::{Proposal, base_in};
 use crate::configuration::Configuration;
 use crate::interface::io::{Now, Outbox, To};
-use crate::membership::heirs::suffice;
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
@@ -33,58 +32,59 @@ impl<W: Copy> Replica<W> {
         if self.state.change.needs_value() {
             self.try_choose(now, out);
         }
-        let (voter, streams) = (self.voter(), &self.streams);
-        self.state.change.try_accept(now.local, voter, |it| streams.holds(it), |it| streams.has_room_for(it));
+        let voter = self.voter();
+        let holds_bases = |value: &Configuration| self.streams.holds(value);
+        let has_room = |value: &Configuration| self.streams.has_room_for(value);
+        self.state.change.try_accept(now.local, voter, holds_bases, has_room);
         self.try_decide(now, out);
     }
 
     /// R-CHOOSE: the ballot's owner picks a value once a majority has reported.
     fn try_choose(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let (voter, own) = (self.voter(), self.own_report());
+        let voter = self.voter();
+        let own = self.own_report();
         let Some(reporters) = self.state.change.count_reports(voter, &own) else { return };
-        if self.may_have_forgotten_a_value(reporters) {
+        if self.state.change.may_have_forgotten_a_value(voter, self.is_behind()) {
             self.state.change.wait_for_one_more(now.local);
             return;
         }
-        if !self.suffice(now, reporters, out) {
+        if !self.poll_one_more(now, reporters, out) {
             return;
         }
+        // A value that a reporter has accepted may be decided already, so no other may be proposed.
         let adopted = self.state.change.highest_reported_value(voter.mutation);
         if let Some(value) = adopted.or_else(|| self.new_value(now)) {
             self.state.change.choose(self.quorum.me(), value);
         }
     }
 
-    /// R-ONE-MORE: a later epoch exists, yet a bare majority with heirs reports no value. Either a higher ballot has
-    /// decided it since, or a journal was set back, and a new value would give that epoch two configurations (S122).
-    fn may_have_forgotten_a_value(&self, reporters: ServerSet) -> bool {
-        let change = &self.state.change;
-        let heirs = change.heirs() & reporters;
-        (self.is_behind() || change.is_outcome_requested)
-            && !(heirs.is_empty() || suffice(self.quorum, reporters, heirs))
-            && change.highest_reported_value(self.settings.mutation()).is_none()
-            && !self.settings.omits(RemovedRule::IgnoreLaterEpoch)
-    }
-
     /// The value to propose if no reporter has accepted one; `None` while it is better to wait for more reports.
     fn new_value(&self, now: Now) -> Option<Configuration> {
-        let (change, installed) = (&self.state.change, self.configuration()?);
-        let (heirs, reports) = (change.reporters() & change.heirs(), change.reports_by_role());
-        let with = |wishes| choose(installed, &reports, &wishes, self.quorum.me().index(), self.settings.mutation());
+        let installed = self.configuration()?;
+        let change = &self.state.change;
+        let reports = change.reports_by_role();
+        let proposer = self.quorum.me().index();
+        let value_for = |wishes| choose(installed, &reports, &wishes, proposer, self.settings.mutation());
         // A value that nobody has the capacity to install would stop all delivery, which alone frees capacity.
         let fits = |value: &Configuration| self.streams.has_room_for(value);
+
+        let heirs = change.reporters() & change.heirs();
         let members = change.reporters() - heirs;
         if !heirs.is_empty() && !self.quorum.is_majority(members) {
-            let value = with(self.wishes_with_heirs(now))?;
+            // The order needs these heirs as members, even if their streams have to wait for a later change.
+            let value = value_for(self.wishes_with_heirs(now))?;
             return if fits(&value) { Some(value) } else { without_new_streams(&value) };
         }
-        let value = with(self.wishes(now)).filter(fits);
-        let value = value.or_else(|| with(Wishes::default()))?;
+        let value = match value_for(self.wishes(now)) {
+            Some(value) if fits(&value) => value,
+            _ => value_for(Wishes::default())?,
+        };
         // If the value would change nothing, further reports may still show that a majority suspects a server.
-        let waits = is_idle(installed, &value)
+        let unsuspected = self.quorum.all() - self.state.failure_detector.suspects();
+        let awaits_reports = is_idle(installed, &value)
             && change.is_recent_suspicion(now.local, self.retry_interval())
-            && members.len() < (self.quorum.all() - self.state.failure_detector.suspects()).len();
-        (!waits).then_some(value)
+            && members.len() < unsuspected.len();
+        if awaits_reports { None } else { Some(value) }
     }
 
     /// Sends ACCEPT to the peers that have not accepted, with the frames of its bases that their reports lack.
@@ -107,8 +107,9 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_accept(&mut self, now: Now, from: ServerId, accept: &Accept<'_>, out: &mut impl Outbox<W>) {
         let Some(value) = self.decode_value(&accept.value.body()) else { return self.report_defect(from, out) };
         let proposal = Proposal { ballot: accept.ballot, value, digest: accept.value.digest() };
-        let taken = self.state.change.on_accept(now.local, self.voter(), from, proposal);
-        self.object(from, taken, out);
+        if let Err(objection) = self.state.change.on_accept(now.local, self.voter(), from, proposal) {
+            self.object(from, objection, out);
+        }
     }
 
     /// Sends this server's vote to all peers, so that each learns the outcome by itself.
@@ -126,9 +127,12 @@ impl<W: Copy> Replica<W> {
         }
         let is_synced = self.fence() == 0 || self.are_votes_synced();
         let Some((voters, digest)) = self.state.change.majority_vote(self.voter(), is_synced) else { return };
-        let Some(voter) = voters.into_iter().next().filter(|_| self.suffice(now, voters, out)) else { return };
+        let Some(holder) = voters.into_iter().next() else { return };
+        if !self.poll_one_more(now, voters, out) {
+            return;
+        }
         if let Some(value) = self.state.change.value_of(digest) {
-            self.state.change.decide(value, voter);
+            self.state.change.decide(value, holder);
         } else if self.state.change.is_send_due(now.local) {
             self.state.change.send_at(now.local.plus(self.retry_interval()));
             let request = ValueRequest { epoch: self.epoch(), digest };

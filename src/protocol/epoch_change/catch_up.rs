@@ -16,11 +16,6 @@ impl<W: Copy> Replica<W> {
         self.state.history.get(epoch)
     }
 
-    /// Notes that a peer is in a later epoch, so that the next configuration will be requested.
-    pub(crate) fn note_later_epoch(&mut self, peer: ServerId) {
-        self.state.history.note_later_epoch(peer);
-    }
-
     /// Whether there is a later epoch, which this server cannot install yet.
     pub(crate) fn is_behind(&self) -> bool {
         self.state.history.peer_ahead().is_some() || self.state.change.decided().is_some()
@@ -44,22 +39,26 @@ impl<W: Copy> Replica<W> {
     /// Handles CONFIG_REQ. A peer whose next configuration is no longer kept learns the installed one.
     pub(crate) fn on_config_request(&mut self, from: Sender, have: Option<Epoch>, out: &mut impl Outbox<W>) {
         self.state.change.is_outcome_requested |= have == Some(self.epoch());
-        if !have.is_some_and(|have| self.send_next_config(from.server, have, out)) {
-            self.send_exists(from, out);
+        match have {
+            // The next configuration is kept here, or this server does not know it either.
+            Some(have) if self.kept(have.next()).is_some() || have >= self.epoch() => {
+                self.send_next_config(from.server, have, out)
+            }
+            _ => self.send_exists(from, out),
         }
     }
 
-    /// Sends the configuration after `have`. Returns false if it is no longer kept.
-    pub(super) fn send_next_config(&mut self, to: ServerId, have: Epoch, out: &mut impl Outbox<W>) -> bool {
-        let Some(config) = self.kept(have.next()).map(Configuration::body) else { return have >= self.epoch() };
-        self.send_message(To::One(to), out, |body| config.put(body));
-        true
+    /// Sends the configuration after `have`, if it is kept.
+    pub(super) fn send_next_config(&mut self, to: ServerId, have: Epoch, out: &mut impl Outbox<W>) {
+        if let Some(config) = self.kept(have.next()).map(Configuration::body) {
+            self.send_message(To::One(to), out, |body| config.put(body));
+        }
     }
 
     /// Handles CONFIG. If it directly follows the installed configuration, it is the decided next one.
     pub(crate) fn on_config(&mut self, from: ServerId, config: &ConfigBody, out: &mut impl Outbox<W>) {
         if config.epoch > self.epoch().next() {
-            self.note_later_epoch(from);
+            self.state.history.note_later_epoch(from);
         } else if config.epoch == self.epoch().next() {
             let Some(value) = self.decode_value(config) else { return self.report_defect(from, out) };
             self.state.change.decide(value, from);

@@ -7,6 +7,7 @@
 //! replaced. Never close the stream of a server that reported, unless it asked. Open streams for members that ask.
 //! **Not here**: values adopted from an earlier ballot (`accept`).
 use ordain_types::{FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, StreamId, Timestamp};
+use ordain_wire::Few;
 use ordain_wire::peer::Reason;
 
 use super::paxos::Reported;
@@ -27,11 +28,50 @@ pub struct Wishes {
 impl Wishes {
     /// Why a change is needed; `None` if nothing is asked for.
     pub(crate) fn reason(&self) -> Option<Reason> {
-        match self.drain {
-            0 if self.admit.iter().any(|learner| learner.get() != 0) => Some(Reason::Admit),
-            0 => (self.open != 0).then_some(Reason::Reopen),
-            _ => Some(Reason::Drain),
+        if self.drain != 0 {
+            Some(Reason::Drain)
+        } else if self.admit.iter().any(|learner| learner.get() != 0) {
+            Some(Reason::Admit)
+        } else if self.open != 0 {
+            Some(Reason::Reopen)
+        } else {
+            None
         }
+    }
+}
+
+/// The reports from which a value is built.
+struct Reports<'a> {
+    all: &'a [Option<Reported>],
+    proposer: usize,
+    mutation: Mutation,
+}
+
+impl Reports<'_> {
+    fn of_member(&self, index: usize) -> Option<&Reported> {
+        self.all.get(index)?.as_ref()
+    }
+
+    /// The largest reported length of a stream. No decided frame lies past it.
+    fn longest(&self, row: usize) -> FrameNo {
+        let len = |report: &Reported| report.lens.get(row).copied();
+        if self.mutation.is(RemovedRule::CutAtOwnLength) {
+            return self.of_member(self.proposer).and_then(len).unwrap_or_default();
+        }
+        self.all.iter().flatten().filter_map(len).max().unwrap_or_default()
+    }
+
+    /// The timestamp above which a new stream begins. No decided entry is later.
+    fn start_timestamp(&self) -> Timestamp {
+        if self.mutation.is(RemovedRule::OpenFromZero) || self.mutation.is(RemovedRule::StampAnywhere) {
+            return Timestamp::default();
+        }
+        self.all.iter().flatten().map(|report| report.max_ts).max().unwrap_or_default()
+    }
+
+    /// How many reporters suspect `server`.
+    fn accusers(&self, server: ServerId) -> usize {
+        self.all.iter().flatten().filter(|report| ServerSet::from_bits(report.suspects).contains(server)).count()
     }
 }
 
@@ -46,60 +86,60 @@ pub fn choose(
     mutation: Mutation,
 ) -> Option<Configuration> {
     let epoch = current.epoch.next();
-    let reported = || reports.iter().flatten();
-    let longest = |row: usize| {
-        let largest = reported().filter_map(|report| report.lens.get(row)).max().copied().unwrap_or_default();
-        let own = reports.get(proposer).and_then(Option::as_ref).and_then(|report| report.lens.get(row));
-        if mutation.is(RemovedRule::CutAtOwnLength) { own.copied().unwrap_or_default() } else { largest }
-    };
-    // A server that reported is alive, so it is not replaced.
+    let reports = Reports { all: reports, proposer, mutation };
+
+    // A member that has reported is alive, so it is neither replaced nor closed on suspicion.
     let all = ServerSet::all(current.servers());
-    let silent = all.filter(|server| reports.get(server.index()).is_none_or(Option::is_none));
+    let silent = all.filter(|server| reports.of_member(server.index()).is_none());
     let promoted = silent.filter(|server| wishes.admit[server.index()].get() != 0);
-    let closes = |server: ServerId| {
-        let accusers = reported().filter(|report| ServerSet::from_bits(report.suspects).contains(server));
-        let suspected = accusers.count() >= current.majority();
-        let replaced = promoted.contains(server) && !mutation.is(RemovedRule::ContinueStream);
-        (suspected && silent.contains(server)) || ServerSet::from_bits(wishes.drain).contains(server) || replaced
-    };
-    let mut rows = [Row::default(); ROWS_MAX];
-    let mut count = 0;
-    let mut push = |row: Row| {
-        rows[count] = row;
-        count += 1;
-    };
-    let listed = || current.rows().iter().enumerate().filter(|(_, row)| row.open);
-    let ts0 = reported().map(|report| report.max_ts).max().unwrap_or_default();
-    let anywhere = mutation.is(RemovedRule::OpenFromZero) || mutation.is(RemovedRule::StampAnywhere);
-    let ts0 = if anywhere { Timestamp::default() } else { ts0 };
+    let suspected = silent.filter(|server| reports.accusers(server) >= current.majority());
+    let opening = promoted | ServerSet::from_bits(wishes.open);
+    let mut closing = suspected | ServerSet::from_bits(wishes.drain);
+    if !mutation.is(RemovedRule::ContinueStream) {
+        closing |= promoted;
+    }
+
+    // The open rows come first, by server.
+    let mut rows = Rows::new();
     for server in all {
-        let stays_open = listed().find(|(_, row)| row.stream.server == server && !closes(server));
-        if let Some((at, row)) = stays_open {
-            let base = if mutation.is(RemovedRule::NoBaseForOpen) { row.base } else { longest(at) };
-            push(Row { base, ..*row });
-        } else if (promoted | ServerSet::from_bits(wishes.open)).contains(server) {
+        if let Some(index) = current.open_row(server)
+            && !closing.contains(server)
+        {
+            let row = current.rows()[index];
+            let base = if mutation.is(RemovedRule::NoBaseForOpen) { row.base } else { reports.longest(index) };
+            add_row(&mut rows, Row { base, ..row });
+        } else if opening.contains(server) {
             let stream = StreamId { server, opened: epoch };
-            push(Row { stream, ts0, open: true, base: FrameNo::default() });
+            add_row(&mut rows, Row { stream, ts0: reports.start_timestamp(), open: true, base: FrameNo::default() });
         }
     }
-    for (at, row) in listed().filter(|(_, row)| closes(row.stream.server)) {
-        push(Row { open: false, base: longest(at), ..*row });
+    for (index, row) in current.rows().iter().enumerate() {
+        if row.open && closing.contains(row.stream.server) {
+            add_row(&mut rows, Row { open: false, base: reports.longest(index), ..*row });
+        }
     }
+
     let mut incarnations = [Incarnation::default(); SERVERS_MAX];
     incarnations[..current.servers()].copy_from_slice(current.incarnations());
     for server in promoted {
         incarnations[server.index()] = wishes.admit[server.index()];
     }
-    Configuration::new(epoch, current.instance, incarnations.get(..current.servers())?, rows.get(..count)?)
+    Configuration::new(epoch, current.instance, &incarnations[..current.servers()], rows.as_slice())
+}
+
+type Rows = Few<Row, ROWS_MAX>;
+
+fn add_row(rows: &mut Rows, row: Row) {
+    rows.push(row).expect("a server has at most one open row and one closed row");
 }
 
 /// `value` without the streams that it opens.
 pub(super) fn without_new_streams(value: &Configuration) -> Option<Configuration> {
-    let (mut rows, mut count) = ([Row::default(); ROWS_MAX], 0);
+    let mut rows = Rows::new();
     for row in value.rows().iter().filter(|row| row.stream.opened < value.epoch) {
-        (rows[count], count) = (*row, count + 1);
+        add_row(&mut rows, *row);
     }
-    Configuration::new(value.epoch, value.instance, value.incarnations(), &rows[..count])
+    Configuration::new(value.epoch, value.instance, value.incarnations(), rows.as_slice())
 }
 
 /// Whether `value` changes nothing: it closes no stream, opens none, and promotes no learner.
@@ -118,7 +158,7 @@ mod tests {
 
     fn report(lens: [u64; 3], max_ts: u64, suspects: u8) -> Option<Reported> {
         let mut held = [FrameNo::default(); ROWS_MAX];
-        held.iter_mut().zip(lens).for_each(|(to, len)| *to = FrameNo::new(len));
+        held[..3].copy_from_slice(&lens.map(FrameNo::new));
         Some(Reported { lens: held, max_ts: Timestamp::new(max_ts), suspects, accepted: None })
     }
 

@@ -50,11 +50,18 @@ impl Drain {
         self.is_requested
     }
 
-    pub(crate) fn request(&mut self, last_sent: Timestamp, is_cluster_wide: bool) {
-        if !core::mem::replace(&mut self.is_requested, true) {
+    /// This server is asked to stop. A repeated request changes nothing.
+    pub(crate) fn request(&mut self, last_sent: Timestamp) {
+        if !self.is_requested {
+            self.is_requested = true;
             self.since = last_sent;
         }
-        self.is_cluster_wide |= is_cluster_wide;
+    }
+
+    /// An operator stops all servers.
+    pub(crate) fn request_cluster_wide(&mut self, last_sent: Timestamp) {
+        self.request(last_sent);
+        self.is_cluster_wide = true;
     }
 
     pub(super) fn on_install(&mut self, last_sent: Timestamp) {
@@ -62,7 +69,9 @@ impl Drain {
     }
 
     pub(crate) fn on_stop_announced(&mut self, by: Sender, last_sent: Timestamp) {
-        if core::mem::replace(&mut self.announced[by.server.index()], by.incarnation) != by.incarnation {
+        let announced = &mut self.announced[by.server.index()];
+        if *announced != by.incarnation {
+            *announced = by.incarnation;
             self.announced_at = last_sent;
         }
     }
@@ -75,27 +84,35 @@ impl Drain {
         peers: &[Peer],
         gone: ServerSet,
     ) -> bool {
-        let all_announced = |installed: &Configuration| {
-            (ServerSet::all(installed.servers()) - gone).into_iter().all(|server| {
-                !installed.vacant().contains(server)
-                    && installed.incarnation(server) == Some(self.announced[server.index()])
-                    && (server == me || peers[server.index()].echoed > self.announced_at)
-            })
-        };
-        self.is_cluster_wide || config.is_some_and(all_announced)
+        if self.is_cluster_wide {
+            return true;
+        }
+        let Some(installed) = config else { return false };
+        (ServerSet::all(installed.servers()) - gone).into_iter().all(|server| {
+            let has_announced = !installed.vacant().contains(server)
+                && installed.incarnation(server) == Some(self.announced[server.index()]);
+            // A peer that left before the last announcement may have a successor by now, which stays.
+            let has_answered_since = server == me || peers[server.index()].echoed > self.announced_at;
+            has_announced && has_answered_since
+        })
     }
 
     /// Why this server must keep running, given that the order goes on.
     pub(crate) fn stays(&self, roster: &Roster, peers: &[Peer], is_behind: bool, mutation: Mutation) -> Stays {
         let me = roster.quorum.me();
-        let alive = match mutation.is(RemovedRule::LeaveOnOldNews) {
-            false => roster.healthy().filter(|peer| peers[peer.index()].echoed > self.since),
-            true => roster.installed - roster.suspects,
+        let alive = if mutation.is(RemovedRule::LeaveOnOldNews) {
+            roster.installed - roster.suspects
+        } else {
+            roster.healthy().filter(|peer| peers[peer.index()].echoed > self.since)
         };
-        match roster.quorum.is_majority((alive & roster.writers).without(me)) {
-            false => Stays::UntilReplaced,
-            true if roster.writers.contains(me) || is_behind => Stays::UntilClosed,
-            true => Stays::No,
+        let other_writers = (alive & roster.writers).without(me);
+        if !roster.quorum.is_majority(other_writers) {
+            Stays::UntilReplaced
+        } else if roster.writers.contains(me) || is_behind {
+            // An epoch that is not installed here may have given this server a stream again.
+            Stays::UntilClosed
+        } else {
+            Stays::No
         }
     }
 }

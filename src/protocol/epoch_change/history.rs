@@ -19,7 +19,8 @@ pub(crate) struct History {
     peer_ahead: Option<ServerId>,
     request_at: LocalTime,
     /// An epoch and an order number that peers have reached, and by when this server should have.
-    goal: (Epoch, OrderNo),
+    goal_epoch: Epoch,
+    goal_order: OrderNo,
     goal_due: LocalTime,
 }
 
@@ -40,7 +41,7 @@ impl History {
         self.peer_ahead
     }
 
-    pub(super) fn note_later_epoch(&mut self, peer: ServerId) {
+    pub(crate) fn note_later_epoch(&mut self, peer: ServerId) {
         self.peer_ahead.get_or_insert(peer);
     }
 
@@ -50,13 +51,15 @@ impl History {
     }
 
     #[inline]
-    pub(super) fn has_reached_goal(&self, (epoch, order): (Epoch, OrderNo)) -> bool {
-        epoch >= self.goal.0 && order >= self.goal.1
+    pub(super) fn has_reached_goal(&self, epoch: Epoch, order: OrderNo) -> bool {
+        epoch >= self.goal_epoch && order >= self.goal_order
     }
 
     #[inline]
-    pub(super) fn set_goal(&mut self, goal: (Epoch, OrderNo), due: LocalTime) {
-        (self.goal, self.goal_due) = (goal, due);
+    pub(super) fn set_goal(&mut self, epoch: Epoch, order: OrderNo, due: LocalTime) {
+        self.goal_epoch = epoch;
+        self.goal_order = order;
+        self.goal_due = due;
     }
 
     #[inline]
@@ -67,8 +70,10 @@ impl History {
     /// Returns whom to ask now. Others may know the configuration too, so the retry goes to the next peer.
     pub(super) fn next_request(&mut self, retry_at: LocalTime, quorum: Quorum) -> Option<ServerId> {
         let asked = self.peer_ahead?;
-        let next = quorum.peers().into_iter().min_by_key(|peer| *peer <= asked);
-        (self.peer_ahead, self.request_at) = (next.or(Some(asked)), retry_at);
+        let following = quorum.peers().into_iter().find(|peer| *peer > asked);
+        let lowest = quorum.peers().into_iter().next();
+        self.peer_ahead = Some(following.or(lowest).unwrap_or(asked));
+        self.request_at = retry_at;
         Some(asked)
     }
 }

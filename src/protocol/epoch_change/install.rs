@@ -10,27 +10,41 @@ use ordain_wire::peer::Reason;
 
 use super::choose::is_idle;
 use crate::configuration::{Configuration, Row};
+use crate::failure_detector::FailureDetector;
 use crate::interface::events::{Event, Step};
 use crate::interface::io::{Now, Outbox, Request};
 use crate::ledger::Participants;
 use crate::log::stream::Stream;
 use crate::mutations::RemovedRule;
+use crate::peer::HeaderKind;
 use crate::replica::Replica;
 use crate::replication::acks::Acks;
+use crate::replication::header_rx::Route;
+
+/// There are no free slots for the streams that a configuration opens.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NoRoomForStreams;
 
 impl<W: Copy> Replica<W> {
     /// Installs the next configuration if it is decided and all its bases are held. Returns whether it did.
     pub(super) fn try_install(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
         let Some(&next) = self.state.change.decided() else { return false };
-        let holds_bases = self.streams.holds(&next) || self.settings.omits(RemovedRule::EnterWithoutBase);
-        holds_bases && self.install(now, next, out)
+        if !self.streams.holds(&next) && !self.settings.omits(RemovedRule::EnterWithoutBase) {
+            return false;
+        }
+        self.install(now, next, out).is_ok()
     }
 
-    /// Installs a configuration: the first, the next, or that of a snapshot (R-JUMP); no other function does. Returns
-    /// false, and changes nothing, if there are no free slots for the streams it opens.
-    pub(crate) fn install(&mut self, now: Now, new: Configuration, out: &mut impl Outbox<W>) -> bool {
+    /// Installs a configuration: the first, the next, or that of a snapshot (R-JUMP); no other function does. After an
+    /// error, nothing has changed.
+    pub(crate) fn install(
+        &mut self,
+        now: Now,
+        new: Configuration,
+        out: &mut impl Outbox<W>,
+    ) -> Result<(), NoRoomForStreams> {
         if !self.streams.has_room_for(&new) {
-            return false;
+            return Err(NoRoomForStreams);
         }
         let is_named = new.incarnation(self.quorum.me()) == Some(self.incarnation);
         if is_named {
@@ -38,79 +52,128 @@ impl<W: Copy> Replica<W> {
         }
         // Entries that are already stamped belong to the old stream.
         self.streams.close_frame(now.local);
-        let (old, old_detector, stopping) = (self.state.configuration, self.state.failure_detector, self.stopping());
-        let step = old.map(|old| self.describe_step(now, &old, &new));
-        let own_stream = self.streams.own_id();
-        self.journal.on_install(&new, &mut self.streams, out);
-        self.streams.install(&new, is_named);
-        let votes_at_once = [RemovedRule::JumpWithoutBase, RemovedRule::EnterWithoutBase];
-        self.lacks_bases =
-            !self.streams.holds(&new) && !votes_at_once.into_iter().any(|rule| self.settings.omits(rule));
-        if self.streams.own_id() != own_stream {
-            self.state.heartbeat.begin_stream();
-        }
-        for row in new.rows().iter().filter(|row| row.open) {
-            self.hlc.raise(row.ts0);
-        }
 
-        if let Some(installed) = old.as_ref().zip(self.state.acks.as_ref()) {
-            self.state.witness.on_leave(installed);
-        }
+        // The events describe what has led to the change, which the steps below erase.
+        let old = self.state.configuration;
+        let old_detector = self.state.failure_detector;
+        let stopping = self.stopping();
+        let step = old.map(|old| self.describe_step(now, &old, &new));
         let was_heir = self.state.heirs.is_heir();
-        self.state.configuration = Some(new);
-        self.state.acks = Some(Acks::new(&new));
-        let joined = core::mem::take(&mut self.state.change).began_at().unwrap_or(now.local);
-        let is_idle = old.is_some_and(|old| new.follows(&old) && is_idle(&old, &new));
-        let idle_from = (is_idle && !self.settings.omits(RemovedRule::RestartAllTimeouts)).then_some(joined);
-        self.state.failure_detector.on_install(now.local, &new, idle_from);
+
+        self.install_streams(&new, is_named, out);
+        self.begin_epoch(now, old.as_ref(), &new);
         self.state.left = (self.state.left | stopping) - new.writers();
         self.notify_mechanisms(now, old.as_ref(), &new);
         // Acknowledge now: a ballot may be promised in this turn, and peers must know that the bases are held here.
         self.acknowledge();
-        self.state.peers.iter_mut().for_each(|peer| peer.status = Default::default());
+        // Suspicions and wishes hold for one epoch. Stale ones would begin the next change at once.
+        for peer in &mut self.state.peers {
+            peer.status = Default::default();
+        }
 
         self.counters.epochs += 1;
         out.event(Event::Entered { epoch: new.epoch, instance: new.instance, step });
         if was_heir && !self.state.heirs.is_heir() && !is_named {
             out.event(Event::JournalSuperseded);
         }
-        for row in new.rows().iter().filter(|_| old.is_some()) {
-            let (server, epoch) = (row.stream.server, new.epoch);
-            let waited = old_detector.waited_for(server);
-            // An heir's predecessor is closed by the epoch that opens the heir's own stream.
-            if !row.open && waited.is_none() && new.writers().contains(server) {
-                continue;
-            }
-            if !row.open && stopping.contains(server) {
-                out.event(Event::Left { server, epoch });
-            } else if !row.open && !self.aside().contains(server) {
-                out.event(Event::Closed { server, epoch, waited });
-            } else if row.open && row.stream.opened == epoch {
-                out.event(Event::Opened { server, epoch });
-            }
+        if old.is_some() {
+            self.report_streams(&new, &old_detector, stopping, out);
         }
+
         self.poll_idempotency(now);
         self.apply_early_headers(now, out);
         self.restamp_backlog(now);
-        true
+        Ok(())
+    }
+
+    /// Closes and opens the streams, and raises the clock to the start of every open one.
+    fn install_streams(&mut self, new: &Configuration, is_named: bool, out: &mut impl Outbox<W>) {
+        let old_own_stream = self.streams.own_id();
+        self.journal.on_install(new, &mut self.streams, out);
+        self.streams.install(new, is_named);
+        let votes_at_once =
+            self.settings.omits(RemovedRule::JumpWithoutBase) || self.settings.omits(RemovedRule::EnterWithoutBase);
+        self.lacks_bases = !self.streams.holds(new) && !votes_at_once;
+        if self.streams.own_id() != old_own_stream {
+            self.state.heartbeat.begin_stream();
+        }
+        for row in new.rows().iter().filter(|row| row.open) {
+            self.hlc.raise(row.ts0);
+        }
+    }
+
+    /// Replaces what belongs to one epoch: the configuration, the acknowledgements, the run of Paxos and the timeouts.
+    fn begin_epoch(&mut self, now: Now, old: Option<&Configuration>, new: &Configuration) {
+        if let Some(old) = old {
+            assert!(new.epoch > old.epoch, "epoch {} must not follow epoch {}", new.epoch, old.epoch);
+            if let Some(acks) = &self.state.acks {
+                self.state.witness.on_leave(old, acks);
+            }
+        }
+        let joined_change_at = self.state.change.began_at().unwrap_or(now.local);
+        self.state.configuration = Some(*new);
+        self.state.acks = Some(Acks::new(new));
+        self.state.change = Default::default();
+
+        let changes_nothing = old.is_some_and(|old| new.follows(old) && is_idle(old, new));
+        let keeps_timeouts = changes_nothing && !self.settings.omits(RemovedRule::RestartAllTimeouts);
+        self.state.failure_detector.on_install(now.local, new, keeps_timeouts.then_some(joined_change_at));
+    }
+
+    /// Reports the streams that a configuration opens and closes.
+    fn report_streams(
+        &self,
+        new: &Configuration,
+        old_detector: &FailureDetector,
+        stopping: ServerSet,
+        out: &mut impl Outbox<W>,
+    ) {
+        let epoch = new.epoch;
+        for row in new.rows() {
+            let server = row.stream.server;
+            if row.open {
+                if row.stream.opened == epoch {
+                    out.event(Event::Opened { server, epoch });
+                }
+                continue;
+            }
+            let waited = old_detector.waited_for(server);
+            // An heir's predecessor is closed by the epoch that opens the heir's own stream. That is no failure.
+            if waited.is_none() && new.writers().contains(server) {
+                continue;
+            }
+            if stopping.contains(server) {
+                out.event(Event::Left { server, epoch });
+            } else if !self.aside().contains(server) {
+                out.event(Event::Closed { server, epoch, waited });
+            }
+        }
     }
 
     fn notify_mechanisms(&mut self, now: Now, old: Option<&Configuration>, new: &Configuration) {
         let is_replaced = |server| old.and_then(|old| old.incarnation(server)) != new.incarnation(server);
         // Whoever else asked to run as a replaced server has probably died, and must not displace the live one (S65).
-        let forgets = !self.settings.omits(RemovedRule::KeepOldJoiners);
-        let replaced = self.quorum.all().filter(|server| forgets && is_replaced(server));
+        let forgets_joiners = !self.settings.omits(RemovedRule::KeepOldJoiners);
+        let replaced = self.quorum.all().filter(|server| forgets_joiners && is_replaced(server));
         self.state.promotion.on_install(now.local, replaced);
-        replaced.into_iter().for_each(|server| self.state.nonces.revoke(server));
-        let keeps = self.settings.omits(RemovedRule::KeepOldApplicants);
-        self.instance_loss.on_install(replaced.filter(|_| !keeps), !self.is_taking());
+        for server in replaced {
+            self.state.nonces.revoke(server);
+        }
+        if !self.settings.omits(RemovedRule::KeepOldApplicants) {
+            self.instance_loss.forget_applicants(replaced);
+        }
+        // A process that has a ledger and installs a configuration shows that the instance goes on.
+        if !self.is_taking() {
+            self.instance_loss.declare_alive();
+        }
         self.state.heirs.on_install(self.quorum, new, self.incarnation);
         self.state.no_vote -= replaced;
         self.state.history.on_install(*new, &self.state.peers);
         let is_named = new.incarnation(self.quorum.me()) == Some(self.incarnation);
         self.state.reopen.on_install(now.local, new, is_named && self.streams.own_row().is_none());
         self.drain.on_install(self.state.heartbeat.last_sent());
-        self.slow_servers.forget(self.delays.on_install(new));
+        let restarted = self.delays.on_install(new);
+        self.slow_servers.forget(restarted);
         self.state.retransmit.on_install(new);
         self.update_timeout(now);
         self.flow.excuse(now.local);
@@ -140,12 +203,16 @@ impl<W: Copy> Replica<W> {
         let closed = new.rows().iter().filter(|row| !row.open && !is_replaced(row));
         let closed: ServerSet = closed.map(|row| row.stream.server).collect();
         let staying = closed - self.stopping();
-        let reason = match self.aside().contains_all(staying) {
-            false => Reason::Suspected,
-            true if !staying.is_empty() => Reason::Slow,
-            true if !closed.is_empty() => Reason::Drain,
-            true if new.rows().iter().any(is_replaced) => Reason::Admit,
-            true => Reason::Reopen,
+        let reason = if !self.aside().contains_all(staying) {
+            Reason::Suspected
+        } else if !staying.is_empty() {
+            Reason::Slow
+        } else if !closed.is_empty() {
+            Reason::Drain
+        } else if new.rows().iter().any(is_replaced) {
+            Reason::Admit
+        } else {
+            Reason::Reopen
         };
         // Entries past a cut do not count: they were stamped again long ago.
         let since = self.streams.live().iter().filter_map(Stream::head_accepted).min();
@@ -156,9 +223,12 @@ impl<W: Copy> Replica<W> {
     fn apply_early_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
         for server in self.quorum.all() {
-            let early = self.state.peers[server.index()].future_header.take_if(|header| header.epoch <= epoch);
-            if let Some(header) = early.filter(|header| header.epoch == epoch) {
-                self.apply_header(now, &header, true, true, out);
+            let peer = &mut self.state.peers[server.index()];
+            let Some(header) = peer.future_header.filter(|header| header.epoch <= epoch) else { continue };
+            peer.future_header = None;
+            // A header of an epoch that a snapshot has skipped is only dropped.
+            if header.epoch == epoch {
+                self.apply_header(now, &header, Route::Direct, HeaderKind::Vote, out);
             }
         }
     }
@@ -170,34 +240,41 @@ impl<W: Copy> Replica<W> {
         // Without an open stream, leave the entries where they are. Stamping them into the closed stream would reorder
         // them.
         while self.streams.own_row().is_some() {
-            let Some(at) = self.streams.next_to_restamp() else { return };
-            let Some((entry, next)) = self.streams[at].pending_entry() else { return };
-            if !self.streams.is_awaited(self.streams[at].id, entry.ts) {
-                self.streams[at].pending_advance(next);
+            let Some(row) = self.streams.next_to_restamp() else { return };
+            let Some((entry, next_offset)) = self.streams[row].pending_entry() else { return };
+            if !self.streams.is_awaited(self.streams[row].id, entry.ts) {
+                // Its client was released, and its retry will be stamped as a new request.
+                self.streams[row].pending_advance(next_offset);
                 continue;
             }
-            let mut ids = [0; 4 * PARTICIPANTS_MAX];
-            let bytes = entry.participants.bytes();
-            ids[..bytes.len()].copy_from_slice(bytes);
-            let (count, mut copy, data) = (bytes.len(), [0; DATA_MAX], self.streams[at].pending_data());
-            let copy = &mut copy[..data.len()];
-            copy.copy_from_slice(data);
+            // The entry lies in the streams, which stamping changes. So its parts are copied out first.
+            let mut participants_buffer = [0; 4 * PARTICIPANTS_MAX];
+            let participants = copy_into(&mut participants_buffer, entry.participants.bytes());
+            let mut data_buffer = [0; DATA_MAX];
+            let data = copy_into(&mut data_buffer, self.streams[row].pending_data());
             let request = Request {
                 principal: entry.principal,
                 session: entry.session,
                 request: entry.request,
                 tx: entry.tx,
-                participants: Participants::new(&ids[..count]),
+                participants: Participants::new(participants),
                 depth: 0,
                 instance: Instance::NONE,
                 is_retry: false,
             };
-            if !self.restamp(now, &request, copy) {
+            if !self.restamp(now, &request, data) {
+                // The open stream is full. New requests are refused until a later turn has stamped the rest.
                 self.streams.set_backlog(true);
                 return;
             }
-            self.streams[at].pending_advance(next);
+            self.streams[row].pending_advance(next_offset);
             self.counters.restamped += 1;
         }
     }
+}
+
+fn copy_into<'a>(buffer: &'a mut [u8], bytes: &[u8]) -> &'a [u8] {
+    let copy = &mut buffer[..bytes.len()];
+    copy.copy_from_slice(bytes);
+    copy
 }

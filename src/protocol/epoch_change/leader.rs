@@ -9,6 +9,7 @@
 use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
 
 use super::paxos::{Promised, Voter, ballot_above};
+use crate::membership::heirs::suffice;
 use crate::mutations::RemovedRule;
 
 /// Why a server wants a new ballot.
@@ -61,18 +62,20 @@ pub(crate) struct Outlook {
 
 impl Outlook {
     pub(crate) fn turn(&self) -> Turn {
-        let (Some(need), me) = (self.need(), self.voter.quorum.me()) else { return Turn::Wait };
+        let Some(need) = self.need() else { return Turn::Wait };
+        let me = self.voter.quorum.me();
         let first = self.line().into_iter().min_by_key(|server| self.rank(*server));
         match first.filter(|first| *first != me && !self.all_heirs().contains(*first)) {
             Some(first) if need == Need::Suspicion => Turn::Follow(first),
-            _ if self.can_lead() => Turn::Lead(need, self.place()),
+            _ if self.can_lead() => Turn::Lead(need, self.servers_ahead()),
             _ => Turn::Wait,
         }
     }
 
     /// How many servers go before this one. The owner of the promised ballot does, unless it is gone.
-    pub(crate) fn place(&self) -> usize {
-        let (line, me) = (self.line(), self.voter.quorum.me());
+    pub(crate) fn servers_ahead(&self) -> usize {
+        let line = self.line();
+        let me = self.voter.quorum.me();
         if !line.contains(me) {
             return self.voter.quorum.servers();
         }
@@ -89,6 +92,20 @@ impl Outlook {
     pub(crate) fn all_heirs(&self) -> ServerSet {
         let counts = self.voter.is_heir || !self.omits(RemovedRule::LeaveItToHeirs);
         if counts { self.linked(self.heirs, self.voter.is_heir) } else { ServerSet::EMPTY }
+    }
+
+    /// R-WAIT: those of the `syncing` servers whose votes a ballot of this server would have to wait for again.
+    pub(crate) fn needed_disks(&self, syncing: ServerSet, trusts_journals: bool) -> ServerSet {
+        let quorum = self.voter.quorum;
+        let ready = self.in_touch() - syncing - self.no_vote;
+        if !quorum.is_majority(ready) {
+            syncing
+        } else if suffice(quorum, ready, self.all_heirs()) || trusts_journals {
+            syncing & ServerSet::of(quorum.me())
+        } else {
+            // A disk that never answers must not keep a bare majority from beginning its wait (R-ONE-MORE).
+            syncing - self.no_vote
+        }
     }
 
     fn members(&self) -> ServerSet {

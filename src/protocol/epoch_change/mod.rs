@@ -59,16 +59,26 @@ pub use paxos::{Ballots, Reported};
 /// A change that takes this much longer than its round trips counts as an outage.
 const OVERDUE_AFTER: Span = Span::secs(1);
 
+/// The epoch whose run of Paxos a message belongs to; `None` if it is no message of Paxos.
+pub(crate) fn paxos_epoch(message: &PeerMessage<'_>) -> Option<Epoch> {
+    match message {
+        PeerMessage::Prepare(prepare) => Some(prepare.epoch),
+        PeerMessage::Report(report) => Some(report.epoch),
+        PeerMessage::Refuse(refuse) => Some(refuse.epoch),
+        PeerMessage::Accept(accept) => Some(accept.epoch),
+        PeerMessage::Accepted(accepted) => Some(accepted.epoch),
+        PeerMessage::ValueRequest(request) => Some(request.epoch),
+        PeerMessage::Value(value) => Some(value.epoch),
+        _ => None,
+    }
+}
+
 impl<W: Copy> Replica<W> {
     /// Advances the change as far as possible. Returns when to call again.
     pub(super) fn poll_epoch_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let mut due = self.poll_failure_detector(now, out);
         self.poll_config_request(now, out);
-        let position = (self.epoch(), self.ledger.last_order());
-        if self.state.history.has_reached_goal(position) {
-            let epoch = if self.is_behind() { position.0.next() } else { position.0 };
-            self.state.history.set_goal((epoch, self.last_given()), now.local.plus(OVERDUE_AFTER));
-        }
+        self.renew_goal(now);
         if self.votes() {
             if self.is_heir() {
                 self.poll_heir(now);
@@ -77,6 +87,7 @@ impl<W: Copy> Replica<W> {
             let fence = self.fence();
             due = due.min(self.poll_leader(now));
             if self.fence() != fence {
+                // A new ballot may need no message to go on: in a cluster of one, the own report is a majority.
                 self.run_paxos(now, out);
             }
             if self.fence() != 0 && self.state.change.is_send_due(now.local) {
@@ -94,48 +105,51 @@ impl<W: Copy> Replica<W> {
         due.min(self.state.change.due()).min(self.config_request_due())
     }
 
-    /// Whether `message` belongs to a run of Paxos in which it does not count: that of another epoch, or one in which
-    /// its sender or this process has no vote. Whichever of the two is behind is helped to catch up.
-    pub(super) fn drops_paxos_message(
-        &mut self,
-        now: Now,
-        from: Sender,
-        message: &PeerMessage<'_>,
-        out: &mut impl Outbox<W>,
-    ) -> bool {
-        let epoch = match message {
-            PeerMessage::Prepare(got) => got.epoch,
-            PeerMessage::Report(got) => got.epoch,
-            PeerMessage::Refuse(got) => got.epoch,
-            PeerMessage::Accept(got) => got.epoch,
-            PeerMessage::Accepted(got) => got.epoch,
-            PeerMessage::ValueRequest(got) => got.epoch,
-            PeerMessage::Value(got) => got.epoch,
-            _ => return false,
-        };
-        if epoch < self.epoch() {
-            self.send_next_config(from.server, epoch, out);
-        } else if epoch > self.epoch() {
-            self.note_later_epoch(from.server);
+    /// Once this server has come as far as its peers were, notes where they are now. If it does not get there in time,
+    /// it is [left behind](Self::is_left_behind).
+    #[inline]
+    fn renew_goal(&mut self, now: Now) {
+        if self.state.history.has_reached_goal(self.epoch(), self.ledger.last_order()) {
+            let epoch = if self.is_behind() { self.epoch().next() } else { self.epoch() };
+            self.state.history.set_goal(epoch, self.last_given(), now.local.plus(OVERDUE_AFTER));
         }
+    }
+
+    /// A peer has sent a Paxos message of `epoch`. Whichever of the two servers is behind is helped to catch up.
+    pub(super) fn reconcile_epochs(&mut self, peer: ServerId, epoch: Epoch, out: &mut impl Outbox<W>) {
+        if epoch < self.epoch() {
+            self.send_next_config(peer, epoch, out);
+        } else if epoch > self.epoch() {
+            self.state.history.note_later_epoch(peer);
+        }
+    }
+
+    /// Returns whether a Paxos message of `epoch` counts: that is the installed one, and both its sender and this
+    /// process vote in it. Records a sender that votes as an heir, for R-ONE-MORE.
+    pub(super) fn admit_voter(&mut self, now: Now, from: Sender, epoch: Epoch) -> bool {
         if epoch != self.epoch() || !self.votes() {
-            return true;
+            return false;
         }
         let is_heir = self.is_voting_heir(now, from);
         if is_heir {
             self.state.change.note_heir(from.server, from.incarnation);
         }
-        !(is_heir || self.is_named(from) || self.settings.omits(RemovedRule::LearnerVotes))
+        is_heir || self.is_named(from) || self.settings.omits(RemovedRule::LearnerVotes)
     }
 
     /// Sends or retransmits the message of the current phase. A vote waits for the journal (R-SYNC).
     fn send_current_phase(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let least =
-            if self.state.change.takeover.waits_for_slow_disks() { self.settings.beat } else { Span::default() };
-        self.state.change.send_at(now.local.plus(self.retry_interval().max(least)));
+        let mut interval = self.retry_interval();
+        if self.state.change.takeover.waits_for_slow_disks() {
+            // No datagram was lost, so quick retransmissions would not help.
+            interval = interval.max(self.settings.beat);
+        }
+        self.state.change.send_at(now.local.plus(interval));
         if self.is_syncing_vote() {
-            // The peers' timeouts may be shorter than a heartbeat (R-WAIT).
-            self.quorum.peers().into_iter().for_each(|peer| self.state.heartbeat.schedule_header(peer));
+            // R-WAIT: tell the peers at once that this server is syncing. Their timeouts may end before a heartbeat.
+            for peer in self.quorum.peers() {
+                self.state.heartbeat.schedule_header(peer);
+            }
         }
         match self.state.change.phase(self.voter(), self.are_votes_synced()) {
             Some(Phase::Prepare) => self.send_prepares(out),
@@ -209,21 +223,26 @@ impl<W: Copy> Replica<W> {
     /// If a change has held up the order for long: the servers whose disks it waits for now, which may be none.
     #[must_use]
     pub fn overdue_change(&self, now: LocalTime) -> Option<ServerSet> {
-        let is_overdue =
-            || self.state.change.age(now).get() >= OVERDUE_AFTER.get() + 4 * self.majority_round_trip().get();
-        (self.fence() != 0 && is_overdue()).then(|| self.state.change.takeover.awaited())
+        if self.fence() == 0 {
+            return None;
+        }
+        let allowed = Span::new(OVERDUE_AFTER.get() + 4 * self.majority_round_trip().get());
+        (self.state.change.age(now) >= allowed).then(|| self.state.change.takeover.awaited())
     }
 
     /// Whether this server has long failed to get as far as a peer: to its epoch (S245), or to its order number (S252).
     /// Or it has long been without a stream (S255). Its clients must fail over, whatever the cause.
     #[inline]
     pub(crate) fn is_left_behind(&self, now: LocalTime) -> bool {
+        if self.settings.omits(RemovedRule::OverloadedWhileBehind) {
+            return false;
+        }
         let history = &self.state.history;
         let is_long_past = |due: LocalTime| now >= due && now.since(due).get() >= 4 * self.majority_round_trip().get();
-        let is_behind =
-            is_long_past(history.goal_due()) && !history.has_reached_goal((self.epoch(), self.ledger.last_order()));
-        (is_behind || self.state.reopen.lacks_stream_since.is_some_and(|at| is_long_past(at.plus(OVERDUE_AFTER))))
-            && !self.settings.omits(RemovedRule::OverloadedWhileBehind)
+        if is_long_past(history.goal_due()) && !history.has_reached_goal(self.epoch(), self.ledger.last_order()) {
+            return true;
+        }
+        self.state.reopen.lacks_stream_since.is_some_and(|since| is_long_past(since.plus(OVERDUE_AFTER)))
     }
 
     /// The length of a stream that a decided or proposed next configuration requires; zero if there is none.

@@ -25,9 +25,13 @@ pub(crate) fn owner_of(ballot: u32, quorum: Quorum) -> ServerId {
 
 /// The smallest ballot above `ballot` that `owner` owns. Ballots begin at n, so 0 can mean none.
 pub(crate) fn ballot_above(ballot: u32, owner: ServerId, quorum: Quorum) -> u32 {
-    let [n, index] = [quorum.servers(), owner.index()].map(|small| u32::try_from(small).unwrap_or(1));
-    let first = n + index;
-    if ballot < first { first } else { first + ((ballot - first) / n + 1) * n }
+    let servers = u32::try_from(quorum.servers()).expect("a cluster has few servers");
+    let first = servers + u32::try_from(owner.index()).expect("a cluster has few servers");
+    if ballot < first {
+        return first;
+    }
+    let rounds = (ballot - first) / servers + 1;
+    first + rounds * servers
 }
 
 /// The base of a stream in a value; zero if the value does not list it.
@@ -98,6 +102,19 @@ pub(super) struct Proposal {
     pub(super) digest: u64,
 }
 
+impl Proposal {
+    pub(super) fn new(ballot: u32, value: Configuration) -> Self {
+        Self { ballot, value, digest: value.body().digest() }
+    }
+}
+
+/// A peer's proposal that waits for its bases.
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    proposal: Proposal,
+    from: ServerId,
+}
+
 /// What an acceptor must not forget.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Votes<'a> {
@@ -137,8 +154,7 @@ pub(crate) struct Change {
     promised: u32,
     highest_seen: u32,
     accepted: Option<Proposal>,
-    /// A proposal that waits for its bases, and its sender.
-    pending: Option<(Proposal, ServerId)>,
+    pending: Option<Pending>,
 
     /// The last ballot that this server led; 0 if none. The reports and the chosen value belong to it.
     led: u32,
@@ -206,9 +222,10 @@ impl Change {
 
     /// Takes over the votes in a journal. The ballot is not led here, even if this server owns it.
     pub(crate) fn restore(&mut self, me: ServerId, fence: u32, accepted: Option<(u32, Configuration)>) {
-        (self.promised, self.highest_seen) = (fence, fence);
+        self.promised = fence;
+        self.highest_seen = fence;
         if let Some((ballot, value)) = accepted {
-            self.accept(LocalTime::default(), me, Proposal { ballot, value, digest: value.body().digest() });
+            self.accept(LocalTime::default(), me, Proposal::new(ballot, value));
         }
     }
 
@@ -218,19 +235,22 @@ impl Change {
     }
 
     pub(crate) fn promised_here(&self, quorum: Quorum) -> Promised {
-        match self.has_promised_here() {
-            false => Promised::Nothing,
-            true if self.orphan == self.promised => Promised::Orphan,
-            true => Promised::To(owner_of(self.promised, quorum)),
+        if !self.has_promised_here() {
+            Promised::Nothing
+        } else if self.orphan == self.promised {
+            Promised::Orphan
+        } else {
+            Promised::To(owner_of(self.promised, quorum))
         }
     }
 
-    /// A new heir never finishes its predecessor's ballot. One that restarts again and again would begin the next before
-    /// any timeout (S240). An accepted ballot needs no owner.
+    /// Gives up the promised ballot if its owner is the `server` that has restarted: an heir never finishes it.
+    /// A timeout would not do, since a server that keeps restarting begins its next ballot sooner (S240).
     pub(crate) fn note_restart(&mut self, voter: Voter, server: ServerId) {
-        let is_open = self.votes().ballots().accepted < self.promised;
-        let is_its = self.promised_here(voter.quorum) == Promised::To(server);
-        if is_open && is_its && !voter.mutation.is(RemovedRule::AwaitRestartedOwner) {
+        // Once a value is accepted, the votes go to all and decide it without the owner.
+        let needs_owner = self.votes().ballots().accepted < self.promised;
+        let is_owner = self.promised_here(voter.quorum) == Promised::To(server);
+        if needs_owner && is_owner && !voter.mutation.is(RemovedRule::AwaitRestartedOwner) {
             self.orphan = self.promised;
         }
     }
@@ -254,12 +274,17 @@ impl Change {
     /// If `ballot` is not above the one promised.
     pub(crate) fn promise(&mut self, now: LocalTime, voter: Voter, ballot: u32, reason: Reason) {
         assert!(ballot > self.promised, "fence {} must not fall to {ballot}", self.promised);
-        (self.promised, self.reason) = (ballot, Some(reason));
-        (self.promised_at, self.send_at) = (now, now);
+        self.promised = ballot;
+        self.reason = Some(reason);
+        self.promised_at = now;
+        self.send_at = now;
         self.began_at.get_or_insert(now);
         self.note_ballot(ballot);
         if owner_of(ballot, voter.quorum) == voter.quorum.me() {
-            (self.led, self.chosen, self.is_proposed, self.reports) = (ballot, None, false, Default::default());
+            self.led = ballot;
+            self.chosen = None;
+            self.is_proposed = false;
+            self.reports = Default::default();
         }
     }
 
@@ -272,7 +297,10 @@ impl Change {
         ballot: u32,
         reason: Reason,
     ) -> Result<(), Objection> {
-        self.admit(voter, owner_of(ballot, voter.quorum) == from, ballot)?;
+        if owner_of(ballot, voter.quorum) != from {
+            return Err(Objection::Defect);
+        }
+        self.check_fence(voter, ballot)?;
         if ballot > self.promised {
             self.promise(now, voter, ballot, reason);
         }
@@ -280,14 +308,11 @@ impl Change {
         Ok(())
     }
 
-    fn admit(&self, voter: Voter, is_owner: bool, ballot: u32) -> Result<(), Objection> {
-        if !is_owner {
-            Err(Objection::Defect)
-        } else if ballot < self.promised && !voter.mutation.is(RemovedRule::TakeLowerBallots) {
-            Err(Objection::Outdated)
-        } else {
-            Ok(())
+    fn check_fence(&self, voter: Voter, ballot: u32) -> Result<(), Objection> {
+        if ballot < self.promised && !voter.mutation.is(RemovedRule::TakeLowerBallots) {
+            return Err(Objection::Outdated);
         }
+        Ok(())
     }
 
     /// Handles ACCEPT, which counts as its sender's vote. The highest proposal then waits for its bases.
@@ -298,13 +323,17 @@ impl Change {
         from: ServerId,
         proposal: Proposal,
     ) -> Result<(), Objection> {
-        let is_owner = owner_of(proposal.ballot, voter.quorum) == from;
-        self.admit(voter, is_owner || voter.mutation.is(RemovedRule::TakeForeignBallots), proposal.ballot)?;
+        if owner_of(proposal.ballot, voter.quorum) != from && !voter.mutation.is(RemovedRule::TakeForeignBallots) {
+            return Err(Objection::Defect);
+        }
+        self.check_fence(voter, proposal.ballot)?;
         self.on_vote(from, proposal.ballot, proposal.digest);
         if self.accepted.is_some_and(|accepted| accepted.ballot == proposal.ballot) {
+            // The owner has missed this server's vote.
             self.send_at = now;
-        } else if self.pending.is_none_or(|(pending, _)| pending.ballot <= proposal.ballot) {
-            (self.pending, self.holder) = (Some((proposal, from)), Some(from));
+        } else if self.pending.is_none_or(|pending| pending.proposal.ballot <= proposal.ballot) {
+            self.pending = Some(Pending { proposal, from });
+            self.holder = Some(from);
         }
         Ok(())
     }
@@ -319,19 +348,28 @@ impl Change {
         holds: impl Fn(&Configuration) -> bool,
         has_room: impl Fn(&Configuration) -> bool,
     ) {
-        let (me, mutation) = (voter.quorum.me(), voter.mutation);
+        let me = voter.quorum.me();
+        let mutation = voter.mutation;
         let can_install = |value: &Configuration| {
             (holds(value) || mutation.is(RemovedRule::AcceptWithoutBase))
                 && (has_room(value) || mutation.is(RemovedRule::AcceptWithoutRoom))
         };
-        if let Some(&value) = self.chosen().filter(|value| !self.is_proposed && self.is_leading() && can_install(value))
+        if let Some(chosen) = &self.chosen
+            && !self.is_proposed
+            && self.is_leading()
+            && can_install(chosen)
         {
+            let proposal = Proposal::new(self.led, *chosen);
             self.is_proposed = true;
-            self.accept(now, me, Proposal { ballot: self.led, value, digest: value.body().digest() });
+            self.accept(now, me, proposal);
         }
-        let takes_lower = mutation.is(RemovedRule::TakeLowerBallots);
-        self.pending.take_if(|(pending, _)| pending.ballot < self.promised && !takes_lower);
-        if let Some((proposal, from)) = self.pending.take_if(|(pending, _)| can_install(&pending.value)) {
+
+        let Some(Pending { proposal, from }) = self.pending else { return };
+        if self.check_fence(voter, proposal.ballot).is_err() {
+            // A higher ballot was promised while the proposal waited for its bases.
+            self.pending = None;
+        } else if can_install(&proposal.value) {
+            self.pending = None;
             if proposal.ballot > self.promised {
                 self.promise(now, voter, proposal.ballot, Reason::Suspected);
             }
@@ -350,9 +388,10 @@ impl Change {
         } else if self.accepted.is_some_and(|accepted| accepted.ballot == self.promised) {
             may_accept.then_some(Phase::Accepted)
         } else {
-            // Nobody waits for a report for a predecessor's ballot.
+            // A ballot that this server owns and does not lead is its predecessor's, and nobody collects its reports.
             let is_awaited = self.promised != 0 && owner_of(self.promised, voter.quorum) != voter.quorum.me();
-            (is_awaited && (is_synced || voter.mutation.is(RemovedRule::ReportUnsynced))).then_some(Phase::Report)
+            let may_report = is_synced || voter.mutation.is(RemovedRule::ReportUnsynced);
+            (is_awaited && may_report).then_some(Phase::Report)
         }
     }
 
@@ -373,7 +412,10 @@ impl Change {
 
     /// Leads this server's smallest ballot above all that it has seen. An heir's first is higher by `skip`.
     pub(super) fn lead(&mut self, now: LocalTime, voter: Voter, reason: Reason, skip: impl FnOnce() -> u32) {
-        let above = self.highest_seen + if self.led == 0 && !voter.may_lead_old_ballots() { skip() } else { 0 };
+        let mut above = self.highest_seen;
+        if self.led == 0 && !voter.may_lead_old_ballots() {
+            above += skip();
+        }
         self.promise(now, voter, ballot_above(above, voter.quorum.me(), voter.quorum), reason);
     }
 
@@ -400,7 +442,10 @@ impl Change {
         ballot: u32,
         report: &Reported,
     ) -> Result<(), Objection> {
-        self.admit(voter, owner_of(ballot, voter.quorum) == voter.quorum.me(), ballot)?;
+        if owner_of(ballot, voter.quorum) != voter.quorum.me() {
+            return Err(Objection::Defect);
+        }
+        self.check_fence(voter, ballot)?;
         self.note_ballot(ballot);
         if ballot > self.promised && voter.may_lead_old_ballots() {
             self.promise(now, voter, ballot, Reason::Suspected);
@@ -420,15 +465,17 @@ impl Change {
     pub(super) fn count_reports(&mut self, voter: Voter, own: &Reported) -> Option<ServerSet> {
         self.reports[voter.quorum.me().index()].get_or_insert(*own);
         let enough = voter.quorum.majority() - usize::from(voter.mutation.is(RemovedRule::TooFewReports));
-        Some(self.reporters()).filter(|reporters| reporters.len() >= enough)
+        let reporters = self.reporters();
+        (reporters.len() >= enough).then_some(reporters)
     }
 
     /// The reports as [`choose`](super::choose::choose) takes them: those of members by server, and then those of heirs.
     pub(super) fn reports_by_role(&self) -> [Option<Reported>; 2 * SERVERS_MAX] {
-        let (heirs, mut reports) = (self.heirs(), [None; 2 * SERVERS_MAX]);
+        let heirs = self.heirs();
+        let mut reports = [None; 2 * SERVERS_MAX];
         for server in self.reporters() {
-            reports[server.index() + if heirs.contains(server) { SERVERS_MAX } else { 0 }] =
-                self.reports[server.index()];
+            let role_offset = if heirs.contains(server) { SERVERS_MAX } else { 0 };
+            reports[role_offset + server.index()] = self.reports[server.index()];
         }
         reports
     }
@@ -440,13 +487,17 @@ impl Change {
 
     /// The reported value with the highest ballot, which the proposer must adopt.
     pub(super) fn highest_reported_value(&self, mutation: Mutation) -> Option<Configuration> {
+        if mutation.is(RemovedRule::ForgetAccepted) {
+            return None;
+        }
         let accepted = self.reports.iter().flatten().filter_map(|report| report.accepted);
-        let highest = accepted.max_by_key(|(ballot, _)| *ballot).map(|(_, value)| value);
-        highest.filter(|_| !mutation.is(RemovedRule::ForgetAccepted))
+        accepted.max_by_key(|(ballot, _)| *ballot).map(|(_, value)| value)
     }
 
     pub(super) fn choose(&mut self, me: ServerId, value: Configuration) {
-        (self.chosen, self.holder) = (Some(value), Some(me));
+        assert!(self.needs_value(), "a ballot has one value, which its owner chooses");
+        self.chosen = Some(value);
+        self.holder = Some(me);
     }
 }
 
@@ -476,18 +527,25 @@ impl Change {
         let Voter { quorum, mutation, .. } = voter;
         let among = if is_synced || mutation.is(RemovedRule::AcceptUnsynced) { quorum.all() } else { quorum.peers() };
         let voted = among.filter(|server| self.votes[server.index()].ballot != 0);
-        voted.into_iter().map(|server| self.votes[server.index()]).find_map(|vote| {
-            let voters =
-                voted.filter(|other| self.votes[other.index()] == vote || mutation.is(RemovedRule::AddUpBallots));
-            quorum.is_majority(voters).then_some((voters, vote.digest))
-        })
+        let adds_up_ballots = mutation.is(RemovedRule::AddUpBallots);
+        for server in voted {
+            let vote = self.votes[server.index()];
+            let voters = voted.filter(|other| self.votes[other.index()] == vote || adds_up_ballots);
+            if quorum.is_majority(voters) {
+                return Some((voters, vote.digest));
+            }
+        }
+        None
     }
 
     /// The value with this digest, if this server has it.
     pub(super) fn value_of(&self, digest: u64) -> Option<Configuration> {
-        let proposals = self.accepted.into_iter().chain(self.pending.map(|(pending, _)| pending));
-        let mut known = proposals.map(|proposal| (proposal.digest, proposal.value)).chain(self.fetched);
-        known.find(|(of, _)| *of == digest).map(|(_, value)| value)
+        let mut proposals = self.accepted.into_iter().chain(self.pending.map(|pending| pending.proposal));
+        if let Some(proposal) = proposals.find(|proposal| proposal.digest == digest) {
+            return Some(proposal.value);
+        }
+        let (fetched_digest, value) = self.fetched?;
+        (fetched_digest == digest).then_some(value)
     }
 
     pub(super) fn on_value(&mut self, digest: u64, value: Configuration) {
@@ -500,12 +558,13 @@ impl Change {
     /// If a different one was decided (I1).
     pub(super) fn decide(&mut self, value: Configuration, holder: ServerId) {
         assert!(self.decided.is_none_or(|decided| decided == value), "two configurations of epoch {}", value.epoch);
-        (self.decided, self.holder) = (Some(value), Some(holder));
+        self.decided = Some(value);
+        self.holder = Some(holder);
     }
 
     /// The decided, the pending and the chosen value.
     pub(crate) fn wanted(&self) -> impl Iterator<Item = &Configuration> {
-        let pending = self.pending.as_ref().map(|(pending, _)| &pending.value);
+        let pending = self.pending.as_ref().map(|pending| &pending.proposal.value);
         [self.decided(), pending, self.chosen()].into_iter().flatten()
     }
 
@@ -522,7 +581,8 @@ impl Change {
 
     /// The servers whose reports include this frame.
     pub(super) fn reporters_of(&self, row: usize, frame: FrameNo) -> ServerSet {
-        servers_where(|index| self.reports[index].as_ref().and_then(|report| report.lens.get(row)) >= Some(&frame))
+        let includes_frame = |report: &Reported| report.lens.get(row).is_some_and(|len| *len >= frame);
+        servers_where(|index| self.reports[index].as_ref().is_some_and(includes_frame))
     }
 }
 
@@ -543,14 +603,29 @@ impl Change {
 
     /// Whether the reports or votes of this majority suffice without a further wait.
     pub(crate) fn suffices(&self, voter: Voter, voters: ServerSet) -> bool {
+        !self.relies_on_journals(voter.quorum, voters)
+            || self.trusts_journals
+            || voter.mutation.is(RemovedRule::NoOneMore)
+    }
+
+    /// Whether `voters` are a bare majority with heirs, which one journal that was set back could mislead.
+    fn relies_on_journals(&self, quorum: Quorum, voters: ServerSet) -> bool {
         let heirs = self.heirs() & voters;
-        let is_enough = heirs.is_empty() || suffice(voter.quorum, voters, heirs);
-        is_enough || self.trusts_journals || voter.mutation.is(RemovedRule::NoOneMore)
+        !heirs.is_empty() && !suffice(quorum, voters, heirs)
+    }
+
+    /// Whether a later epoch exists, yet a bare majority with heirs reports no value. Either a higher ballot has
+    /// decided it since, or a journal was set back, and a new value would give that epoch two configurations (S122).
+    pub(super) fn may_have_forgotten_a_value(&self, voter: Voter, has_seen_later_epoch: bool) -> bool {
+        (has_seen_later_epoch || self.is_outcome_requested)
+            && self.relies_on_journals(voter.quorum, self.reporters())
+            && self.highest_reported_value(voter.mutation).is_none()
+            && !voter.mutation.is(RemovedRule::IgnoreLaterEpoch)
     }
 
     /// Records whether this server is in touch with a majority that has heirs.
-    pub(crate) fn note_majority(&mut self, now: LocalTime, is_there: bool) {
-        self.majority_since = is_there.then(|| self.majority_since.unwrap_or(now));
+    pub(crate) fn note_majority(&mut self, now: LocalTime, is_in_touch: bool) {
+        self.majority_since = is_in_touch.then(|| self.majority_since.unwrap_or(now));
     }
 
     /// Records that a bare majority waits for another server, and returns since when. The wait belongs to the change,
@@ -560,7 +635,7 @@ impl Change {
     }
 
     pub(crate) fn waits_for_one_more(&self) -> Option<LocalTime> {
-        self.waits_since.filter(|_| !self.trusts_journals && self.decided.is_none())
+        if self.trusts_journals || self.decided.is_some() { None } else { self.waits_since }
     }
 
     pub(crate) fn trusts_journals(&self) -> bool {
@@ -610,9 +685,11 @@ impl Change {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { promised, highest_seen, led, is_proposed, votes, .. } = self;
-        let (reports, chosen, decided) = (self.reporters(), self.chosen.is_some(), self.decided.is_some());
+        let reports = self.reporters();
+        let chosen = self.chosen.is_some();
+        let decided = self.decided.is_some();
         let accepted = self.accepted.map(|accepted| accepted.ballot);
-        let pending = self.pending.map(|(pending, _)| pending.ballot);
+        let pending = self.pending.map(|pending| pending.proposal.ballot);
         write!(f, "promised {promised} seen {highest_seen} led {led} reports {reports:?} chosen {chosen} ")?;
         let votes = votes.map(|vote| vote.ballot);
         write!(f, "proposed {is_proposed} accepted {accepted:?} pending {pending:?} votes {votes:?} decided {decided}")
@@ -625,11 +702,14 @@ impl core::hash::Hash for Change {
     fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
         let ballot = |proposal: &Proposal| (proposal.ballot, proposal.digest);
         (self.promised, self.highest_seen, self.orphan, self.has_promised_here()).hash(state);
-        (self.accepted.as_ref().map(ballot), self.pending.as_ref().map(|(pending, _)| ballot(pending))).hash(state);
+        (self.accepted.as_ref().map(ballot), self.pending.as_ref().map(|pending| ballot(&pending.proposal)))
+            .hash(state);
         (self.votes, &self.fetched, self.decided(), self.heirs().bits(), self.trusts_journals).hash(state);
         (self.led != 0, self.is_leading().then_some((self.chosen(), self.is_proposed))).hash(state);
-        for report in self.reports.iter().filter(|_| self.needs_value()) {
-            report.as_ref().map(|it| (it.lens, it.max_ts, it.suspects, &it.accepted)).hash(state);
+        if self.needs_value() {
+            for report in &self.reports {
+                report.as_ref().map(|it| (it.lens, it.max_ts, it.suspects, &it.accepted)).hash(state);
+            }
         }
     }
 }

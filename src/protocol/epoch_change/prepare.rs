@@ -36,16 +36,19 @@ impl<W: Copy> Replica<W> {
     /// Handles PREPARE.
     pub(crate) fn on_prepare(&mut self, now: Now, from: ServerId, prepare: &Prepare, out: &mut impl Outbox<W>) {
         let taken = self.state.change.on_prepare(now.local, self.voter(), from, prepare.ballot, prepare.reason);
-        self.object(from, taken, out);
+        if let Err(objection) = taken {
+            self.object(from, objection, out);
+        }
     }
 
     /// Acts on a peer's message that was not taken.
-    pub(super) fn object(&mut self, to: ServerId, taken: Result<(), Objection>, out: &mut impl Outbox<W>) {
-        let refuse = Refuse { epoch: self.epoch(), ballot: self.fence(), entered: self.epoch() };
-        match taken {
-            Ok(()) => {}
-            Err(Objection::Outdated) => self.send_message(To::One(to), out, |body| refuse.put(body)),
-            Err(Objection::Defect) => self.report_defect(to, out),
+    pub(super) fn object(&mut self, to: ServerId, objection: Objection, out: &mut impl Outbox<W>) {
+        match objection {
+            Objection::Outdated => {
+                let refuse = Refuse { epoch: self.epoch(), ballot: self.fence(), entered: self.epoch() };
+                self.send_message(To::One(to), out, |body| refuse.put(body));
+            }
+            Objection::Defect => self.report_defect(to, out),
         }
     }
 
@@ -53,19 +56,23 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_refuse(&mut self, from: ServerId, refuse: &Refuse) {
         self.state.change.note_ballot(refuse.ballot);
         if refuse.entered > self.epoch() {
-            self.note_later_epoch(from);
+            self.state.history.note_later_epoch(from);
         }
     }
 
     pub(super) fn own_report(&self) -> Reported {
+        assert!(self.fence() != 0, "a report is built after its fence");
         let mut lens = [FrameNo::default(); ROWS_MAX];
-        lens.iter_mut().zip(self.streams.listed()).for_each(|(len, stream)| *len = stream.len());
+        for (len, stream) in lens.iter_mut().zip(self.streams.listed()) {
+            *len = stream.len();
+        }
         self.state.change.report(lens, self.streams.max_ts(), self.suspects())
     }
 
     /// Sends REPORT to the owner of the promised ballot, with the frames that it has not acknowledged.
     pub(super) fn send_report(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let (epoch, ballot) = (self.epoch(), self.fence());
+        let epoch = self.epoch();
+        let ballot = self.fence();
         let owner = owner_of(ballot, self.quorum);
         let Reported { lens, max_ts, suspects, accepted } = self.own_report();
         let lens = Few::from_slice(&lens[..self.streams.listed().len()]).unwrap_or_default();
@@ -94,14 +101,22 @@ impl<W: Copy> Replica<W> {
     /// Handles REPORT.
     pub(crate) fn on_report(&mut self, now: Now, from: ServerId, report: &Report<'_>, out: &mut impl Outbox<W>) {
         let Report { ballot, suspects, max_ts, .. } = *report;
-        let accepted = report.accepted.and_then(|(ballot, value)| Some((ballot, self.decode_value(&value.body())?)));
-        if accepted.is_some() != report.accepted.is_some() || report.lens.len() != self.streams.listed().len() {
-            return self.report_defect(from, out);
+        if report.lens.len() != self.streams.listed().len() {
+            self.report_defect(from, out);
+            return;
+        }
+        let mut accepted = None;
+        if let Some((accepted_ballot, value)) = report.accepted {
+            let Some(value) = self.decode_value(&value.body()) else { return self.report_defect(from, out) };
+            accepted = Some((accepted_ballot, value));
         }
         let mut lens = [FrameNo::default(); ROWS_MAX];
-        lens.iter_mut().zip(report.lens.as_slice()).for_each(|(to, from)| *to = *from);
+        for (len, reported) in lens.iter_mut().zip(report.lens.as_slice()) {
+            *len = *reported;
+        }
         let report = Reported { lens, max_ts, suspects, accepted };
-        let taken = self.state.change.on_report(now.local, self.voter(), from, ballot, &report);
-        self.object(from, taken, out);
+        if let Err(objection) = self.state.change.on_report(now.local, self.voter(), from, ballot, &report) {
+            self.object(from, objection, out);
+        }
     }
 }

@@ -12,7 +12,7 @@ use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span};
 use super::choose::Wishes;
 use super::roster::Roster;
 use crate::configuration::Configuration;
-use crate::membership::promotion::Candidates;
+use crate::membership::promotion::{Candidate, Candidates};
 use crate::mutations::{Mutation, RemovedRule};
 
 const BACKOFF_MIN: Span = Span::millis(10);
@@ -31,10 +31,13 @@ struct Backoff {
 
 impl Backoff {
     fn on_open(&mut self, now: LocalTime) {
-        let passed = self.opened_at.replace(now).map_or(0, |last| now.since(last).get());
-        // It grows only by time that has passed, so not when it was lifted.
-        let wait = (2 * self.wait.get().min(passed)).max(self.wait.get());
-        let wait = wait.clamp(BACKOFF_MIN.get(), BACKOFF_MAX.get()) >> (passed / HALF_LIFE.get()).min(63);
+        let passed = self.opened_at.map_or(0, |last| now.since(last).get());
+        self.opened_at = Some(now);
+        // Only time that has really passed is doubled. So a back-off that was cut short, because the order needed the
+        // server, does not grow.
+        let doubled = (2 * self.wait.get().min(passed)).max(self.wait.get());
+        let halvings = (passed / HALF_LIFE.get()).min(63);
+        let wait = doubled.clamp(BACKOFF_MIN.get(), BACKOFF_MAX.get()) >> halvings;
         self.wait = if wait < BACKOFF_MIN.get() { Span::default() } else { Span::new(wait) };
     }
 }
@@ -72,24 +75,32 @@ impl Reopen {
         (!roster.lagging.contains(server)).then(|| closed_at.plus(wait))
     }
 
-    /// The learner that may replace `server`, and when.
-    fn admission(
+    /// The learner that may replace `server`, with the back-off added to its time.
+    fn promotion(
         &self,
         server: ServerId,
-        (roster, learners): (&Roster, &Candidates),
+        roster: &Roster,
+        learners: &Candidates,
         mutation: Mutation,
-    ) -> Option<(Incarnation, LocalTime)> {
-        let (learner, ready_at) = learners[server.index()]?;
+    ) -> Option<Candidate> {
+        let candidate = learners[server.index()]?;
         let Backoff { opened_at, closed_at, wait } = self.backoff[server.index()];
         let can_wait = roster.has_enough_writers()
             && roster.quorum.is_majority(roster.healthy() & roster.writers)
             && !mutation.is(RemovedRule::PromoteWithoutBackoff);
-        let allowed_at = match opened_at.filter(|_| can_wait) {
-            Some(opened_at) if roster.writers.contains(server) => opened_at.plus(wait.min(SHORT_LIFE)),
-            Some(opened_at) if closed_at.since(opened_at) < SHORT_LIFE => closed_at.plus(wait),
-            _ => ready_at,
+        let Some(opened_at) = opened_at else { return Some(candidate) };
+        if !can_wait {
+            return Some(candidate);
+        }
+        let allowed_at = if roster.writers.contains(server) {
+            // The predecessor's stream is still open, so its life is not known to be short yet.
+            opened_at.plus(wait.min(SHORT_LIFE))
+        } else if closed_at.since(opened_at) < SHORT_LIFE {
+            closed_at.plus(wait)
+        } else {
+            candidate.ready_at
         };
-        Some((learner, ready_at.max(allowed_at)))
+        Some(Candidate { ready_at: candidate.ready_at.max(allowed_at), ..candidate })
     }
 
     /// The openings, closings and promotions that a change proposed now should include.
@@ -97,17 +108,23 @@ impl Reopen {
         let may_open = |server| self.opens_at(server, roster, mutation).is_some_and(|at| at <= now);
         let mut admit = [Incarnation::default(); SERVERS_MAX];
         for server in roster.quorum.all() {
-            let admission = self.admission(server, (roster, learners), mutation);
-            admit[server.index()] = admission.filter(|(_, at)| *at <= now).unwrap_or_default().0;
+            if let Some(candidate) = self.promotion(server, roster, learners, mutation)
+                && candidate.ready_at <= now
+            {
+                admit[server.index()] = candidate.learner;
+            }
         }
         Wishes { open: roster.quorum.all().filter(may_open).bits(), drain: roster.closable().bits(), admit }
     }
 
     /// When the first request may be granted.
     pub(crate) fn due(&self, roster: &Roster, learners: &Candidates, mutation: Mutation) -> LocalTime {
-        let admits_at = |server| self.admission(server, (roster, learners), mutation).map(|(_, at)| at);
-        let allowed_at = |server| self.opens_at(server, roster, mutation).or_else(|| admits_at(server));
-        let closing = (!roster.closable().is_empty()).then(LocalTime::default);
-        roster.quorum.all().into_iter().filter_map(allowed_at).chain(closing).min().unwrap_or(LocalTime::NEVER)
+        if !roster.closable().is_empty() {
+            // Closing a stream has no back-off.
+            return LocalTime::default();
+        }
+        let promotes_at = |server| Some(self.promotion(server, roster, learners, mutation)?.ready_at);
+        let allowed_at = |server| self.opens_at(server, roster, mutation).or_else(|| promotes_at(server));
+        roster.quorum.all().into_iter().filter_map(allowed_at).min().unwrap_or(LocalTime::NEVER)
     }
 }

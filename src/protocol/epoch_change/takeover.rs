@@ -14,7 +14,7 @@ const WITH_DISKS: Span = Span::millis(500);
 pub(crate) struct Takeover {
     /// The ballot for which the timer runs.
     pub(crate) ballot: u32,
-    at: LocalTime,
+    expires_at: LocalTime,
     timeouts: u32,
     /// The current timeout, without its jitter.
     timeout: Span,
@@ -27,19 +27,22 @@ pub(crate) struct Takeover {
     awaited: ServerSet,
     /// When the ballot last could not have gone on, whoever led it.
     blocked_at: LocalTime,
-    needed_since: Option<LocalTime>,
+    in_line_since: Option<LocalTime>,
 }
 
 impl Takeover {
     pub(crate) fn due(&self) -> LocalTime {
-        self.at
+        self.expires_at
     }
 
-    /// Records whether this server stands in line to lead, and returns since when.
+    /// Records that this server stands in line to lead, and returns since when.
+    pub(crate) fn stand_in_line(&mut self, now: LocalTime) -> LocalTime {
+        *self.in_line_since.get_or_insert(now)
+    }
+
     #[inline]
-    pub(crate) fn needed_since(&mut self, now: LocalTime, is_needed: bool) -> LocalTime {
-        self.needed_since = is_needed.then(|| self.needed_since.unwrap_or(now));
-        self.needed_since.unwrap_or(now)
+    pub(crate) fn leave_line(&mut self) {
+        self.in_line_since = None;
     }
 
     /// Starts the timer. Each of the first two timeouts doubles `wait`, and with disks so do later ones.
@@ -47,19 +50,21 @@ impl Takeover {
         let doubled = |times: u32| wait.get() << self.timeouts.min(times);
         let for_disks = doubled(16).min(WITH_DISKS.get()).max(2 * self.too_short.get());
         self.timeout = Span::new(doubled(2).max(if has_disks { for_disks } else { 0 }));
-        self.at = now.plus(self.timeout).plus(extra);
+        self.expires_at = now.plus(self.timeout).plus(extra);
     }
 
     /// Whether the timer has expired. Counts the timeout.
     pub(crate) fn poll(&mut self, now: LocalTime) -> bool {
-        let is_due = now >= self.at;
-        self.timeouts = self.timeouts.saturating_add(is_due.into());
+        let is_due = now >= self.expires_at;
+        if is_due {
+            self.timeouts = self.timeouts.saturating_add(1);
+        }
         is_due
     }
 
     /// Whether a long wait rests on delays far above the present ones, as when none had been measured yet.
     pub(crate) fn is_overlong(&self, now: LocalTime, basis: impl FnOnce() -> Span) -> bool {
-        self.at.since(now) > Span::secs(1) && self.basis.get() > 8 * basis().get()
+        self.expires_at.since(now) > Span::secs(1) && self.basis.get() > 8 * basis().get()
     }
 
     pub(crate) fn give_up_ballot(&mut self) {
@@ -69,10 +74,15 @@ impl Takeover {
     /// Records who is heard, and whose disks are awaited. Returns true if the timer must start anew: the disks are
     /// done, or a long back-off was earned among other servers.
     pub(crate) fn observe(&mut self, heard: ServerSet, awaited: ServerSet) -> bool {
-        let is_outdated = core::mem::replace(&mut self.heard, heard) != heard
-            && 2 * core::mem::take(&mut self.too_short).get() > WITH_DISKS.get();
-        let was_waiting = !core::mem::replace(&mut self.awaited, awaited).is_empty();
-        is_outdated || (was_waiting && awaited.is_empty())
+        let mut drops_long_backoff = false;
+        if heard != self.heard {
+            drops_long_backoff = 2 * self.too_short.get() > WITH_DISKS.get();
+            self.heard = heard;
+            self.too_short = Span::default();
+        }
+        let are_disks_done = !self.awaited.is_empty() && awaited.is_empty();
+        self.awaited = awaited;
+        drops_long_backoff || are_disks_done
     }
 
     pub(crate) fn awaited(&self) -> ServerSet {

@@ -44,14 +44,17 @@ impl StepDetector {
         let near = |other: u64| offset.wrapping_sub(other).min(other.wrapping_sub(offset)) <= STEP;
         self.is_steady = self.usual.is_none_or(near);
         if self.is_steady {
-            (self.usual, self.outlier) = (Some(offset), None);
+            self.usual = Some(offset);
+            self.outlier = None;
             return Reading::Steady;
         }
         if !self.outlier.is_some_and(near) {
+            // One reading may have been interrupted between the two clocks. Only a second like it shows a step.
             self.outlier = Some(offset);
             return Reading::Outlier;
         }
-        (self.usual, self.outlier) = (Some(offset), None);
+        self.usual = Some(offset);
+        self.outlier = None;
         self.settled_at = now.local.plus(SETTLE);
         Reading::Stepped
     }

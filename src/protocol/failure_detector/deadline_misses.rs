@@ -128,7 +128,8 @@ impl DeadlineMisses {
     /// From `now` on an entry is ordered `deadline` (D + eps) after its timestamp; `None`: the rule cannot be used.
     pub fn set(&mut self, now: LocalTime, deadline: Option<Span>) {
         let Some(deadline) = deadline else {
-            (self.held, self.least) = (0, Span::new(u64::MAX));
+            self.held = 0;
+            self.least = Span::new(u64::MAX);
             return;
         };
         self.periods.rotate_right(1);
@@ -248,7 +249,9 @@ mod tests {
                 (from, *deadline)
             }).collect();
 
-            let (mut counter, mut next, mut delivered) = (DeadlineMisses::default(), 0, 0);
+            let mut counter = DeadlineMisses::default();
+            let mut next = 0;
+            let mut delivered = 0;
             let mut found = Vec::new();
             for (ts, reading) in &sent {
                 let arrival = readings[*reading];

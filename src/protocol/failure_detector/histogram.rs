@@ -52,7 +52,8 @@ impl Window {
 
     fn clear(&mut self) {
         self.counts.fill(0);
-        (self.samples, self.end) = (0, 0);
+        self.samples = 0;
+        self.end = 0;
     }
 }
 
@@ -101,7 +102,7 @@ impl Delays {
             return;
         }
         if age >= 2 * self.length.get() {
-            self.windows.iter_mut().for_each(Window::clear);
+            self.clear();
         } else {
             self.filling = 1 - self.filling;
             self.windows[self.filling].clear();
@@ -109,10 +110,17 @@ impl Delays {
         self.since = Some(now);
     }
 
+    fn clear(&mut self) {
+        for window in &mut self.windows {
+            window.clear();
+        }
+    }
+
     /// Discards all samples. Those measured by an untrusted clock are meaningless.
     pub fn restart(&mut self) {
-        self.windows.iter_mut().for_each(Window::clear);
-        (self.since, self.last) = (None, None);
+        self.clear();
+        self.since = None;
+        self.last = None;
     }
 
     /// The number of samples in both windows.
@@ -132,19 +140,20 @@ impl Delays {
     #[must_use]
     pub fn exceeded_by<const N: usize>(&self, above: &[u64; N]) -> [u64; N] {
         let mut found = [0; N];
-        let (mut seen, mut at) = (0, N);
+        let mut seen = 0;
+        let mut unanswered = N;
         for index in (0..self.windows[0].end.max(self.windows[1].end)).rev() {
-            let here = self.windows.iter().map(|window| u64::from(window.counts[index])).sum::<u64>();
-            if here == 0 {
+            let in_bucket = self.windows.iter().map(|window| u64::from(window.counts[index])).sum::<u64>();
+            if in_bucket == 0 {
                 continue;
             }
-            seen += here;
+            seen += in_bucket;
             // Scanning from the largest delay down, this bucket answers every count that `seen` has just exceeded.
-            while at > 0 && above[at - 1] < seen {
-                at -= 1;
-                found[at] = ceiling(index);
+            while unanswered > 0 && above[unanswered - 1] < seen {
+                unanswered -= 1;
+                found[unanswered] = ceiling(index);
             }
-            if at == 0 {
+            if unanswered == 0 {
                 break;
             }
         }
@@ -157,9 +166,8 @@ impl Delays {
         let first = bucket(delay) + 1;
         let mut sum = 0_u64;
         for window in &self.windows {
-            for (index, count) in
-                window.counts[..window.end].iter().enumerate().skip(first).filter(|(_, count)| **count > 0)
-            {
+            let buckets = window.counts[..window.end].iter().enumerate().skip(first);
+            for (index, count) in buckets.filter(|(_, count)| **count > 0) {
                 let beyond = ceiling(index).saturating_sub(delay);
                 sum = sum.saturating_add(u64::from(*count).saturating_mul(beyond));
             }
@@ -192,7 +200,9 @@ mod tests {
     fn what_so_many_samples_exceed_is_found() {
         let mut delays = Delays::new(Span::secs(30));
         assert_eq!(delays.exceeded_by(&[5, 0]), [0, 0]);
-        (1..=20).for_each(|delay| delays.record(Span::new(delay), LocalTime::new(1)));
+        for delay in 1..=20 {
+            delays.record(Span::new(delay), LocalTime::new(1));
+        }
         assert_eq!(delays.exceeded_by(&[19, 10, 1, 0]), [1, 10, 19, 20]);
         assert_eq!(delays.excess(18), 3);
     }
@@ -211,7 +221,9 @@ mod tests {
         delays.restart();
         assert_eq!((delays.samples(), delays.last()), (0, None));
         let mut short = Delays::new(Span::secs(2));
-        [1, 4, 7].into_iter().for_each(|s| short.record(Span::new(s), at(s)));
+        for second in [1, 4, 7] {
+            short.record(Span::new(second), at(second));
+        }
         assert_eq!((short.samples(), short.exceeded_by(&[1])), (2, [4]));
     }
 }

@@ -103,6 +103,26 @@ impl View<'_> {
     }
 }
 
+/// When a suspicion was raised, and the D at that time.
+#[derive(Clone, Copy, Debug, Default)]
+struct Raised {
+    at: LocalTime,
+    d: Span,
+}
+
+/// What the timeouts say of the writer of an open stream.
+#[derive(Clone, Copy, Debug)]
+enum Finding {
+    /// Nothing times out before `due`.
+    InTime { due: LocalTime },
+    /// It is heard, but an entry has waited too long for its promise.
+    Late(Waited),
+    /// It has not been heard for too long.
+    Silent(Waited),
+    /// It is suspected already, and has not been heard since.
+    StillSilent,
+}
+
 /// Whom this server suspects, and its timers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FailureDetector {
@@ -122,8 +142,8 @@ pub(crate) struct FailureDetector {
     expected: Option<LocalTime>,
     /// By server: the wait that caused its first suspicion in this configuration.
     waits: [Option<Waited>; SERVERS_MAX],
-    /// By server: when the current suspicion was raised, and the D at that time.
-    raised: [(LocalTime, Span); SERVERS_MAX],
+    /// By server: its current suspicion.
+    raised: [Raised; SERVERS_MAX],
     /// The time up to which all received datagrams have been processed. It never moves backwards.
     read_until: LocalTime,
     /// How long a majority may be out of touch; `None` if servers are never suspected.
@@ -171,10 +191,17 @@ impl FailureDetector {
         let is_in_touch = |server: &ServerId| {
             let peer = &peers[server.index()];
             let last = peer.heard.unwrap_or_default().min(peer.echoed_at.unwrap_or_default());
-            // Otherwise a server that stutters would never tell its clients that it is cut off.
-            now.since(last) < timeout || (last >= self.stalls[0] && now.since(self.since) < timeout)
+            // A stall of this process restarts the timeout, but only a few times in a row. Otherwise a server that
+            // stutters would never tell its clients that it is cut off.
+            now.since(last) < timeout || (last >= self.oldest_stall() && now.since(self.since) < timeout)
         };
         quorum.peers().into_iter().filter(is_in_touch).count() + 1 >= quorum.majority()
+    }
+
+    /// A peer that was last heard before this time has used up the [excuse](STALLS_EXCUSED) of this process's stalls.
+    #[inline]
+    fn oldest_stall(&self) -> LocalTime {
+        self.stalls[0]
     }
 
     /// Adapts [`has_quorum`](Self::has_quorum) to a new D. The part of D that is distance does not vary, so it is not
@@ -191,15 +218,18 @@ impl FailureDetector {
     /// expired by then. Otherwise servers with a shorter D could keep this one from ever suspecting a dead peer (S253).
     pub(crate) fn on_install(&mut self, now: LocalTime, installed: &Configuration, idle_from: Option<LocalTime>) {
         let restarted = match idle_from {
-            Some(joined) => self.suspects.filter(|server| self.raised[server.index()].0 <= joined),
+            Some(joined) => self.suspects.filter(|server| self.raised[server.index()].at <= joined),
             None => ServerSet::all(SERVERS_MAX),
         };
         self.suspects -= installed.writers() & restarted;
         self.silent -= installed.writers() & restarted;
         for server in restarted {
-            (self.watched_since[server.index()], self.waits[server.index()]) = (now, None);
+            self.watched_since[server.index()] = now;
+            self.waits[server.index()] = None;
         }
-        (self.since, self.check_at, self.stalls) = (now, now, Default::default());
+        self.since = now;
+        self.check_at = now;
+        self.stalls = Default::default();
     }
 
     /// A server without an open stream was heard.
@@ -210,7 +240,9 @@ impl FailureDetector {
 
     /// Restarts the timeouts, because this server could not watch its peers until now.
     pub(crate) fn restart(&mut self, now: LocalTime) {
-        (self.since, self.check_at, self.watched_since) = (now, now, [now; SERVERS_MAX]);
+        self.since = now;
+        self.check_at = now;
+        self.watched_since = [now; SERVERS_MAX];
     }
 
     /// A deadline may have come closer, so the next poll must check.
@@ -226,7 +258,8 @@ impl FailureDetector {
     /// Notices a stall of this process. Returns whether a [`check`](Self::check) is due.
     #[inline]
     pub(crate) fn poll(&mut self, now: Now, d: Span) -> bool {
-        if self.expected.is_some_and(|at| now.local.since(at).get() * 2 > d.get()) {
+        let has_stalled = self.expected.is_some_and(|at| now.local.since(at).get() * 2 > d.get());
+        if has_stalled {
             self.restart(now.local);
             self.stalls.rotate_left(1);
             self.stalls[STALLS_EXCUSED - 1] = now.local;
@@ -244,36 +277,24 @@ impl FailureDetector {
     pub(crate) fn check(&mut self, now: Now, view: &View<'_>) -> ServerSet {
         self.read_until = self.read_until.max(now.heard);
         let View { timeouts, streams, .. } = *view;
-        let (writers, vacant) = (view.configuration.writers(), view.configuration.vacant());
+        let writers = view.configuration.writers();
+        let vacant = view.configuration.vacant();
         let mut silent = (self.suspects - writers) | vacant;
-        let (mut late, mut next) = (ServerSet::EMPTY, LocalTime::NEVER);
+        let mut late = ServerSet::EMPTY;
+        let mut next = LocalTime::NEVER;
         for row in streams.open_rows().filter(|row| Some(*row) != streams.own_row()) {
             let server = streams[row].id.server;
-            let Some(timeouts) = self.timeouts_for(server, view) else {
-                silent.insert(server);
-                continue;
-            };
-            let timeouts = view.timeouts_of(server, timeouts);
-            let silence = self.silent_since(server, view).plus(timeouts.silence());
-            let promise = if view.inherited.contains(server) {
-                LocalTime::NEVER
-            } else {
-                self.promise_due(now, &streams[row], timeouts, view)
-            };
-            let due = silence.min(promise);
-            if due > self.read_until {
-                next = next.min(due);
-                continue;
-            }
-            if silence <= self.read_until {
-                silent.insert(server);
-            } else {
-                late.insert(server);
-            }
-            let bound = if silence <= promise { timeouts.silence() } else { timeouts.promise() };
-            let waited = Span::new(now.local.since(due).get() + bound.get());
-            if !self.suspects.contains(server) || self.waits[server.index()].is_none() {
-                self.waits[server.index()] = Some(Waited { waited, bound, silent: silence <= promise });
+            match self.judge_writer(now, &streams[row], view) {
+                Finding::InTime { due } => next = next.min(due),
+                Finding::Late(waited) => {
+                    late.insert(server);
+                    self.note_wait(server, waited);
+                }
+                Finding::Silent(waited) => {
+                    silent.insert(server);
+                    self.note_wait(server, waited);
+                }
+                Finding::StillSilent => silent.insert(server),
             }
         }
         // A server without a stream blocks no entry, but promoting a successor depends on whether it is alive.
@@ -288,12 +309,46 @@ impl FailureDetector {
         }
         let new = (silent | late) - self.suspects - vacant;
         for server in new {
-            self.raised[server.index()] = (now.local, timeouts.d);
+            self.raised[server.index()] = Raised { at: now.local, d: timeouts.d };
         }
-        (self.suspects, self.silent, self.lagging) = (silent | late, silent, self.lagging_at(self.read_until, view));
+        self.lagging = self.lagging_at(self.read_until, view);
+        self.suspects = silent | late;
+        self.silent = silent;
+        self.deadline = next;
         // An entry accepted later cannot time out before D from now.
-        (self.deadline, self.check_at) = (next, next.min(now.local.plus(timeouts.promise())));
+        self.check_at = next.min(now.local.plus(timeouts.promise()));
         new
+    }
+
+    /// R-SUSPECT for the writer of an open stream. A deadline has passed only once all input up to it has been read.
+    fn judge_writer(&self, now: Now, stream: &Stream, view: &View<'_>) -> Finding {
+        let server = stream.id.server;
+        let Some(timeouts) = self.timeouts_for(server, view) else { return Finding::StillSilent };
+        let timeouts = view.timeouts_of(server, timeouts);
+        let silence_due = self.silent_since(server, view).plus(timeouts.silence());
+        // D is zero for a server with an heir, so any promise would be late. Its silence alone decides.
+        let promise_due = if view.inherited.contains(server) {
+            LocalTime::NEVER
+        } else {
+            self.promise_due(now, stream, timeouts, view)
+        };
+        let due = silence_due.min(promise_due);
+        if due > self.read_until {
+            return Finding::InTime { due };
+        }
+        // The log names the timeout that has expired first.
+        let is_silence_first = silence_due <= promise_due;
+        let bound = if is_silence_first { timeouts.silence() } else { timeouts.promise() };
+        let overdue = now.local.since(due);
+        let waited = Waited { waited: Span::new(bound.get() + overdue.get()), bound, silent: is_silence_first };
+        if silence_due <= self.read_until { Finding::Silent(waited) } else { Finding::Late(waited) }
+    }
+
+    /// Keeps the wait with which a suspicion began.
+    fn note_wait(&mut self, server: ServerId, waited: Waited) {
+        if !self.suspects.contains(server) || self.waits[server.index()].is_none() {
+            self.waits[server.index()] = Some(waited);
+        }
     }
 
     /// The peers that do not keep up: they have not [recently](Timeouts::recent) shown that they hear this server, or
@@ -303,13 +358,16 @@ impl FailureDetector {
         view.quorum.peers().filter(|peer| {
             let allowed = view.round_trips.to(peer).unwrap_or_default().max(view.grace(peer));
             let is_old = |at: LocalTime| now.since(at.plus(allowed)) > recent;
-            let lacks = |(stream, acked): (&Stream, &FrameNo)| {
-                acked.next() < stream.head_frame()
-                    && stream.store.held(acked.next()).is_none_or(|held| is_old(held.accepted))
+            if is_old(self.last_heard_by(&view.peers[peer.index()])) {
+                return true;
+            }
+            let lacks_old_frame = |(stream, len): (&Stream, &FrameNo)| {
+                let is_delivered = len.next() < stream.head_frame();
+                // A frame that has been truncated here counts as old.
+                is_delivered && stream.store.held(len.next()).is_none_or(|frame| is_old(frame.accepted))
             };
-            is_old(self.last_heard_by(&view.peers[peer.index()]))
-                || (view.acks.installed().contains(peer)
-                    && view.streams.open().iter().zip(view.acks.held_by(peer)).any(lacks))
+            view.acks.installed().contains(peer)
+                && view.streams.open().iter().zip(view.acks.held_by(peer)).any(lacks_old_frame)
         })
     }
 
@@ -320,14 +378,14 @@ impl FailureDetector {
         if !self.suspects.contains(server) {
             return Some(view.timeouts);
         }
-        let (raised, d) = self.raised[server.index()];
-        (view.heard(server) > raised).then(|| Timeouts { d: d.min(view.timeouts.d), ..view.timeouts })
+        let raised = self.raised[server.index()];
+        (view.heard(server) > raised.at).then(|| Timeouts { d: raised.d.min(view.timeouts.d), ..view.timeouts })
     }
 
     /// From when the silence of a peer counts.
     fn silent_since(&self, server: ServerId, view: &View<'_>) -> LocalTime {
         let heard = view.heard(server);
-        if heard < self.stalls[0] { self.stalls[0] } else { heard.max(self.watched_since[server.index()]) }
+        if heard < self.oldest_stall() { self.oldest_stall() } else { heard.max(self.watched_since[server.index()]) }
     }
 
     /// When the first entry that waits for the promise of `awaited` times out. Any entry, not only the smallest: a
@@ -339,8 +397,11 @@ impl FailureDetector {
         let ahead_max = Span::new(if timeouts.clock_is_trusted { max_ahead.get() + eps.get() } else { 0 });
         let waiting = view.streams.live().iter().filter_map(|stream| stream.undelivered_above(awaited.promise()));
         let begins = waiting.map(|(accepted, ts)| {
-            let stamped = now.local.plus(ts.since(now.clock)).get().saturating_sub(now.clock.since(ts).get());
-            accepted.max(LocalTime::new(stamped).min(accepted.plus(ahead_max)))
+            // The timestamp is ahead of the clock or behind it, so one of these two is zero.
+            let ahead = ts.since(now.clock);
+            let behind = now.clock.since(ts);
+            let stamped = LocalTime::new(now.local.plus(ahead).get().saturating_sub(behind.get()));
+            accepted.max(stamped.min(accepted.plus(ahead_max)))
         });
         let since = since.max(self.watched_since[awaited.id.server.index()]);
         begins.min().map_or(LocalTime::NEVER, |begin| begin.max(since).plus(timeouts.promise()))
@@ -353,7 +414,8 @@ mod tests {
 
     #[test]
     fn only_a_few_stalls_excuse_a_majority_that_is_out_of_touch() {
-        let (mut detector, d) = (FailureDetector::default(), Span::millis(1));
+        let mut detector = FailureDetector::default();
+        let d = Span::millis(1);
         detector.set_quorum_timeout(Some(d), Span::default(), d);
         for stall in 1..=STALLS_EXCUSED {
             let local = LocalTime::default().plus(Span::secs(stall as u64));

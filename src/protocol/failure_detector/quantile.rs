@@ -94,17 +94,19 @@ const LOGS: [u64; POINTS - TAIL] = [
     0, 45_426, 105_476, 150_902, 196_328, 256_378, 301_804, 347_231, 407_281, 452_707, 498_133, 558_183, 603_609,
     649_035, 709_085,
 ];
-/// ln 20 as a ratio: -ln 0.05.
-const LN20: (u64, u64) = (2_995_732, 1_000_000);
+/// ln 20, which is -ln 0.05, in millionths.
+const LN20_MILLIONTHS: u128 = 2_995_732;
 
 const _: () = {
-    let (mut at, mut share) = (0, WHOLE / 100);
+    let mut at = 0;
+    let mut share = WHOLE / 100;
     while at < Missed::ALL.len() {
         let point = Missed::ALL[at].point();
         // The next point has half the share, so two delays together exceed it no more often than `share`, whatever
         // their dependence.
         assert!(BEYOND[point] == share && BEYOND[point + 1] * 2 == share);
-        (at, share) = (at + 1, share / 10);
+        at += 1;
+        share /= 10;
     }
 };
 
@@ -113,18 +115,23 @@ pub type Points = [u32; POINTS];
 
 /// Whether there are enough samples to measure the quantile with tail share `beyond`: N * beyond >= ln 20, since
 /// -ln(1 - p) >= p.
-fn shown(samples: u64, beyond: u64) -> bool {
-    u128::from(samples) * u128::from(beyond) * u128::from(LN20.1) >= u128::from(LN20.0) * u128::from(WHOLE)
+fn is_measurable(samples: u64, beyond: u64) -> bool {
+    u128::from(samples) * u128::from(beyond) * 1_000_000 >= LN20_MILLIONTHS * u128::from(WHOLE)
+}
+
+/// How many samples are expected beyond the quantile with tail share `beyond`.
+fn expected_beyond(samples: u64, beyond: u64) -> u64 {
+    u64::try_from(u128::from(samples) * u128::from(beyond) / u128::from(WHOLE)).unwrap_or(u64::MAX)
 }
 
 /// How many samples may exceed the bound for the quantile with tail share `beyond`: the expected number minus two
 /// standard deviations.
 fn allowed(samples: u64, beyond: u64) -> u64 {
-    let expected = u64::try_from(u128::from(samples) * u128::from(beyond) / u128::from(WHOLE)).unwrap_or(u64::MAX);
+    let expected = expected_beyond(samples, beyond);
     // ceil(2 sqrt(m)) = ceil(sqrt(4 m)).
-    let four = expected.saturating_mul(4);
-    let root = four.isqrt();
-    expected.saturating_sub(root + u64::from(root * root < four))
+    let quadrupled = expected.saturating_mul(4);
+    let root = quadrupled.isqrt();
+    expected.saturating_sub(root + u64::from(root * root < quadrupled))
 }
 
 /// An exponential tail.
@@ -144,14 +151,14 @@ impl Tail {
     /// in the quantile's own bucket count with zero excess. Otherwise one spike among equal delays would be the whole
     /// tail.
     fn fit(delays: &Delays, samples: u64, from: usize) -> Option<Self> {
-        let count =
-            u64::try_from(u128::from(samples) * u128::from(BEYOND[from]) / u128::from(WHOLE)).unwrap_or(u64::MAX);
-        if count < if from == TAIL { 1 } else { FURTHER_MIN } {
+        let count = expected_beyond(samples, BEYOND[from]);
+        let count_min = if from == TAIL { 1 } else { FURTHER_MIN };
+        if count < count_min {
             return None;
         }
         let [start] = delays.exceeded_by(&[count]);
         let mean = delays.excess(start) / count;
-        // mean * (1 + 2 / sqrt(count)).
+        // This is mean * (1 + 2 / sqrt(count)), with the root and the result in 65,536ths.
         let root = (count << 32).isqrt().max(1);
         Some(Self { from, start, mean: u128::from(mean) * (65_536 + u128::from((2_u64 << 32) / root)) })
     }
@@ -179,23 +186,43 @@ pub fn points(delays: &Delays, largest_counts: bool) -> Option<Points> {
     let tails = [TAIL, TAIL + 1].map(|from| Tail::fit(delays, samples, from));
     let mut least = 0;
     let mut points = [0; POINTS];
-    for (at, point) in points.iter_mut().enumerate() {
-        let value = if at <= TAIL || shown(samples, BEYOND[at]) {
-            seen[at]
+    for (index, point) in points.iter_mut().enumerate() {
+        let value = if index <= TAIL || is_measurable(samples, BEYOND[index]) {
+            seen[index]
         } else {
-            let value = tails.iter().flatten().map(|tail| tail.at(at)).max().unwrap_or(largest);
+            let value = tails.iter().flatten().map(|tail| tail.at(index)).max().unwrap_or(largest);
             if largest_counts { value.max(largest) } else { value }
         };
         least = value.max(least);
         *point = u32::try_from(least).unwrap_or(u32::MAX);
     }
+    debug_assert!(points.is_sorted(), "quantiles never decrease along the grid");
     Some(points)
 }
 
 /// Share of delays between each point and the one before; the last one has all that is left.
-fn mass(at: usize) -> u64 {
-    let before = if at == 0 { WHOLE } else { BEYOND[at - 1] };
-    if at == POINTS - 1 { before } else { before - BEYOND[at] }
+fn mass(index: usize) -> u64 {
+    let before = if index == 0 { WHOLE } else { BEYOND[index - 1] };
+    if index == POINTS - 1 { before } else { before - BEYOND[index] }
+}
+
+/// The share of the sums of two independent delays that exceed `limit`, in parts of [`WHOLE`] squared.
+fn share_of_sums_above(first: &Points, second: &Points, limit: u64) -> u64 {
+    let mut share = 0;
+    // Both lists ascend, so as the first delay grows, fewer values of the second fit under the limit.
+    let mut fitting = POINTS;
+    for (index, delay) in first.iter().enumerate() {
+        while fitting > 0 && u64::from(*delay) + u64::from(second[fitting - 1]) > limit {
+            fitting -= 1;
+        }
+        let too_long = match fitting {
+            0 => WHOLE,
+            POINTS => 0,
+            _ => BEYOND[fitting - 1],
+        };
+        share += mass(index) * too_long;
+    }
+    share
 }
 
 /// The value that the sum of two independent delays exceeds at most as often as `missed` allows. Convolves the two,
@@ -203,29 +230,15 @@ fn mass(at: usize) -> u64 {
 #[must_use]
 pub fn sum_point(first: &Points, second: &Points, missed: Missed) -> Span {
     let allowed = missed.share() * WHOLE;
-    let beyond = |limit: u64| {
-        let mut missed = 0_u64;
-        // Both lists ascend, so as the first delay grows, fewer values of the second fit under the limit.
-        let mut fits = POINTS;
-        for (at, one) in first.iter().enumerate() {
-            while fits > 0 && u64::from(*one) + u64::from(second[fits - 1]) > limit {
-                fits -= 1;
-            }
-            let rest = if fits == 0 {
-                WHOLE
-            } else if fits == POINTS {
-                0
-            } else {
-                BEYOND[fits - 1]
-            };
-            missed += mass(at) * rest;
-        }
-        missed
-    };
-    let (mut low, mut high) = (0, u64::from(first[POINTS - 1]) + u64::from(second[POINTS - 1]));
+    let mut low = 0;
+    let mut high = u64::from(first[POINTS - 1]) + u64::from(second[POINTS - 1]);
     while low < high {
         let middle = low + (high - low) / 2;
-        if beyond(middle) <= allowed { high = middle } else { low = middle + 1 }
+        if share_of_sums_above(first, second, middle) <= allowed {
+            high = middle;
+        } else {
+            low = middle + 1;
+        }
     }
     Span::new(low)
 }

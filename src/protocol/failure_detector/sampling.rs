@@ -118,12 +118,11 @@ impl DelaySampler {
 
     /// The sketches of this server's incoming links.
     pub(crate) fn sketches(&self) -> impl Iterator<Item = Sketch> {
-        let sketch = |(link, samples, points): (_, u64, &_)| Sketch {
+        self.bound.sketches().map(|(link, samples, points)| Sketch {
             link,
             samples: u32::try_from(samples).unwrap_or(u32::MAX),
             points: *points,
-        };
-        self.bound.sketches().map(sketch)
+        })
     }
 
     #[inline]
@@ -175,8 +174,10 @@ impl DelaySampler {
     /// A peer's datagram is read. The first one of a turn shows how long input has been waiting.
     #[inline]
     pub(crate) fn on_datagram(&mut self, now: Now, stamps: Stamps) {
-        let since = || u32::try_from(now.clock.since(stamps.received).get()).unwrap_or(u32::MAX);
-        self.unread_ns.get_or_insert_with(since);
+        if self.unread_ns.is_none() {
+            let unread = now.clock.since(stamps.received);
+            self.unread_ns = Some(u32::try_from(unread.get()).unwrap_or(u32::MAX));
+        }
     }
 
     pub(crate) fn end_turn(&mut self) {
@@ -213,7 +214,8 @@ impl DelaySampler {
         self.bound.take_stated(from, header.d_ns);
         let link = &mut self.links[from.index()];
         link.eta = Span::new(u64::from(header.eta_ns));
-        let distrusted_before = core::mem::replace(&mut link.distrusts_its_clock, !header.flags.clock_ok);
+        let distrusted_before = link.distrusts_its_clock;
+        link.distrusts_its_clock = !header.flags.clock_ok;
         if !header.flags.clock_ok {
             if !distrusted_before {
                 self.bound.restart_link(from);
@@ -227,6 +229,7 @@ impl DelaySampler {
     fn sample(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) {
         let mut unread = now.clock.since(stamps.received);
         if unread > self.bound.ceiling() {
+            // This process was stalled, which no D could cover. All that has arrived until now has waited for that.
             self.stalled_until = now.clock;
         }
         if stamps.received <= self.stalled_until {
@@ -249,7 +252,8 @@ impl DelaySampler {
         now: LocalTime,
         from: ServerId,
         own: &Stream,
-        (before, through): (FrameNo, FrameNo),
+        before: FrameNo,
+        through: FrameNo,
         since: LocalTime,
     ) {
         let Some(delays) = self.ack_delays.get_mut(from.index()) else { return };
@@ -303,7 +307,8 @@ impl DelaySampler {
         // Entries also wait for links between other servers. A measured eta is at most two round trips and a beat.
         let theirs = if settings.delays.eta.is_some() { 0 } else { eta.get().saturating_sub(settings.beat.get()) };
         self.bound.set_round_trip(round_trip.max(Span::new(theirs / 2)));
-        let before = core::mem::replace(&mut self.terms, self.bound.parts(writers.bits(), eta, now));
-        self.terms.d < before.d
+        let d_before = self.terms.d;
+        self.terms = self.bound.parts(writers.bits(), eta, now);
+        self.terms.d < d_before
     }
 }

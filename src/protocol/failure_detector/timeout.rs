@@ -194,11 +194,14 @@ impl Bound {
 
     /// Discards all earlier measurements, local and reported, when the clock becomes trusted again.
     pub fn restart(&mut self) {
-        self.links.iter_mut().for_each(Delays::restart);
+        for link in &mut self.links {
+            link.restart();
+        }
         self.own = [None; SERVERS_MAX];
         self.reported = [[None; SERVERS_MAX]; SERVERS_MAX];
         self.stated = [0; SERVERS_MAX];
-        (self.refreshed, self.own_d) = (None, 0);
+        self.refreshed = None;
+        self.own_d = 0;
     }
 
     /// Discards the measurements of all links to and from a server that has restarted or whose clock was stepped.
@@ -272,7 +275,8 @@ impl Bound {
             let heard = link.last().is_some_and(|last| now.since(last) < SILENT_AFTER);
             *own = if heard { points(link, largest_counts) } else { None };
         }
-        (self.refreshed, self.own_d) = (Some(now), self.worst_link());
+        self.own_d = self.worst_link();
+        self.refreshed = Some(now);
     }
 
     /// The sketches to publish, as (link, number of samples, quantiles).
@@ -298,14 +302,15 @@ impl Bound {
     /// D over the servers whose bits are set in `counted`, with the largest eta that any of them states.
     #[must_use]
     pub fn parts(&self, counted: u8, eta: Span, now: LocalTime) -> BoundTerms {
-        let (Limits { floor, omega, .. }, ceil) = (self.limits, self.ceiling());
+        let Limits { floor, omega, .. } = self.limits;
+        let ceil = self.ceiling();
         let put_off = self.limits.put_off(self.servers);
         let counted = (ServerSet::from_bits(counted) & ServerSet::all(self.servers)).without(self.me);
         let others = || counted.into_iter().map(ServerId::index);
         let mut hops: Option<Span> = None;
         for relay in others() {
             for sender in others().filter(|sender| counted.len() == 1 || *sender != relay) {
-                hops = hops.max(self.pair(sender, relay, now));
+                hops = hops.max(self.two_hops(sender, relay, now));
             }
         }
         let d = hops.map_or(ceil, |hops| {
@@ -317,7 +322,7 @@ impl Bound {
 
     /// The delay of the two hops from `sender` via `relay` to here. With only one other server left there is no relay,
     /// so that server's own retransmission takes its place.
-    fn pair(&self, sender: usize, relay: usize, now: LocalTime) -> Option<Span> {
+    fn two_hops(&self, sender: usize, relay: usize, now: LocalTime) -> Option<Span> {
         let second = self.own[relay].as_ref();
         let fresh = |reported: &&PeerSketch| now.since(reported.at) < SILENT_AFTER;
         let first = if sender == relay {
@@ -332,7 +337,8 @@ impl Bound {
             });
         }
         // A hop that nobody has measured counts as long as the other.
-        let (here, there) = (self.own_d(), self.stated[relay]);
+        let here = self.own_d();
+        let there = self.stated[relay];
         let hop = |delay: u32| u64::from(if delay == 0 { here.max(there) } else { delay });
         (here.max(there) > 0).then(|| Span::new(hop(here) + hop(there)))
     }
@@ -358,7 +364,9 @@ mod tests {
     }
 
     fn filled(bound: &mut Bound, from: usize, us: u64, now: LocalTime) {
-        (0..1_000).for_each(|_| bound.sample(server(from), Span::micros(us), None, now));
+        for _ in 0..1_000 {
+            bound.sample(server(from), Span::micros(us), None, now);
+        }
         bound.refresh(now);
     }
 
@@ -398,7 +406,9 @@ mod tests {
             let mut bound = Bound::new(server(0), 3, limits, Hops::Independent);
             let delay = |n: u64| Span::micros(if n.is_multiple_of(500) { 5_000 } else { 50 });
             for from in [1, 2] {
-                (1..=50_000).for_each(|n| bound.sample(server(from), delay(n), None, at(5)));
+                for n in 1..=50_000 {
+                    bound.sample(server(from), delay(n), None, at(5));
+                }
             }
             bound.refresh(at(5));
             let points = bound.own[1].unwrap();
@@ -430,7 +440,9 @@ mod tests {
     #[test]
     fn a_delay_is_capped_at_the_round_trip() {
         let mut bound = bound();
-        (0..200).for_each(|_| bound.sample(server(1), Span::millis(90), Some(Span::micros(128)), at(1)));
+        for _ in 0..200 {
+            bound.sample(server(1), Span::millis(90), Some(Span::micros(128)), at(1));
+        }
         bound.refresh(at(1));
         assert!((128_000..=132_000).contains(&bound.own_d()), "{}", bound.own_d());
         bound.restart();

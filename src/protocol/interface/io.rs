@@ -128,7 +128,8 @@ pub struct Refused {
 impl Refused {
     /// Without `retry_after`, the refusal is final.
     pub(crate) fn new(key: RequestKey, why: Why, retry_after: Option<Span>, grant: u16) -> Self {
-        let (is_final, retry_after) = (retry_after.is_none(), retry_after.unwrap_or_default());
+        let is_final = retry_after.is_none();
+        let retry_after = retry_after.unwrap_or_default();
         Self { key, why: why.refusal(), detail: why.detail(), is_final, retry_after, grant }
     }
 }
@@ -155,7 +156,9 @@ pub trait Outbox<W> {
     where
         W: Copy,
     {
-        (0..count).for_each(|steps| self.answer(waiter, &first.later(steps)));
+        for steps in 0..count {
+            self.answer(waiter, &first.later(steps));
+        }
     }
     /// Tells a waiting client that its provisional answer was right.
     fn confirm(&mut self, waiter: W, key: &RequestKey);
@@ -210,7 +213,9 @@ pub trait Outbox<W> {
     /// The same for the `count` entries that were delivered with the one at `head`.
     #[doc(hidden)]
     fn merged_tail(&mut self, stream: StreamId, head: Timestamp, count: u32) {
-        (1..=count).for_each(|steps| self.merged(stream, head.plus(Span::new(steps.into()))));
+        for steps in 0..u64::from(count) {
+            self.merged(stream, head.plus(Span::new(steps + 1)));
+        }
     }
 }
 

@@ -28,7 +28,9 @@ impl LedgerPlan {
             ledger.mutate_forget_duplicates(self.mutation.is(RemovedRule::LedgerKeepsDuplicates));
             ledger.mutate_forget_ends(self.mutation.is(RemovedRule::LedgerForgetsEnds));
         }
-        self.data.into_iter().for_each(|data| ledger.reserve_data(data));
+        if let Some(data) = self.data {
+            ledger.reserve_data(data);
+        }
         ledger
     }
 }

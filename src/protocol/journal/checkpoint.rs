@@ -11,6 +11,7 @@ use ordain_wire::snapshot::{Moment, Row};
 use crate::configuration::Configuration;
 use crate::ledger::{Ledger, Overtaken, Snapshot};
 use crate::log::Streams;
+use crate::state_transfer::row_writer::RowWriter;
 use crate::state_transfer::throttle::has_too_many_records;
 
 /// The least and the most bytes of rows in one record. Every row fits the smaller.
@@ -29,12 +30,15 @@ pub(super) fn put_head(
     ledger: &Ledger,
     hlc: Timestamp,
 ) -> usize {
+    // The first byte counts the incarnations that follow it.
+    let mut count = 0;
     let mut len = 1;
-    buffer[0] = 0;
     for incarnation in incarnations {
         buffer[len..len + 8].copy_from_slice(&incarnation.get().to_le_bytes());
-        (buffer[0], len) = (buffer[0] + 1, len + 8);
+        count += 1;
+        len += 8;
     }
+    buffer[0] = count;
     let moment = Moment { hlc, max_ts: streams.max_ts(), merged: streams.last_delivered() };
     let head = [Row::Configuration(configuration.body()), Row::Moment(moment), Row::Limits(ledger.limits_row())];
     for row in head.into_iter().chain(streams.positions().as_slice().iter().map(|row| Row::Stream(*row))) {
@@ -73,11 +77,9 @@ impl Checkpoint {
 
     /// Fills `buffer` with the next rows, and returns their length.
     pub(super) fn next_slice(&mut self, ledger: &Ledger, buffer: &mut [u8]) -> Result<usize, Overtaken> {
-        let mut len = 0;
-        self.next = ledger.tell_within(&self.snapshot, self.next, (POSITIONS_MAX, STEPS_MAX), |row| {
-            row.write(&mut buffer[len..]).map(|written| len += written).is_some()
-        })?;
-        self.bytes += len as u64;
-        Ok(len)
+        let mut slice = RowWriter::new(buffer);
+        self.next = ledger.tell_within(&self.snapshot, self.next, (POSITIONS_MAX, STEPS_MAX), |row| slice.put(row))?;
+        self.bytes += slice.len() as u64;
+        Ok(slice.len())
     }
 }

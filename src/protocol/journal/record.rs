@@ -99,8 +99,15 @@ impl<P: Copy> LastCheckpoint<P> {
     pub fn note(&mut self, kind: Kind, position: P) {
         match kind {
             Kind::Checkpoint | Kind::CheckpointAfterGap => self.begun = Some(position),
-            Kind::CheckpointEnd => self.complete = self.begun.take().or(self.complete),
-            Kind::Discard => (self.begun, self.complete) = (None, None),
+            Kind::CheckpointEnd => {
+                if let Some(begun) = self.begun.take() {
+                    self.complete = Some(begun);
+                }
+            }
+            Kind::Discard => {
+                self.begun = None;
+                self.complete = None;
+            }
             _ => {}
         }
     }

@@ -25,12 +25,21 @@ pub(crate) struct Claims<'a> {
     pub(crate) last_sent: Timestamp,
 }
 
+impl Claims<'_> {
+    /// Whether a checkpoint may begin if these peers write none. Where they are no majority, all peers must be free.
+    fn suffice(&self, free: ServerSet) -> bool {
+        self.quorum.is_majority(free) || (free == self.voters && !free.is_empty() && !self.is_other_busy)
+    }
+}
+
+/// How far a server has come in getting its turn at a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Turn {
     #[default]
     Unclaimed,
-    /// In all headers after the one with this `sent`.
+    /// The claim is in all headers after the one with this `sent`.
     Claimed(Timestamp),
+    /// A majority has seen the claim, and made none of its own.
     Granted,
     /// Without a majority: the checkpoint could not wait, or too few peers vote.
     Taken,
@@ -38,17 +47,26 @@ pub(super) enum Turn {
 
 impl Turn {
     /// The next step of a server that wants to write a checkpoint.
-    pub(super) fn next(self, Claims { quorum, peers, voters, is_other_busy, last_sent }: Claims<'_>) -> Self {
+    pub(super) fn next(self, claims: Claims<'_>) -> Self {
+        let Claims { quorum, peers, voters, .. } = claims;
         let free = voters.filter(|peer| !peers[peer.index()].flags.has(StateFlags::CHECKPOINT));
-        let after_me = voters.filter(|peer| peer.index() > quorum.me().index());
-        let echoed = |sent| free.filter(|peer| peers[peer.index()].echoed > sent);
-        let suffices = |set: ServerSet| quorum.is_majority(set) || (set == voters && !set.is_empty() && !is_other_busy);
         match self {
-            Self::Unclaimed if suffices(free) => Self::Claimed(last_sent),
-            Self::Claimed(sent) if quorum.is_majority(echoed(sent)) => Self::Granted,
-            Self::Claimed(sent) if suffices(echoed(sent)) => Self::Taken,
-            Self::Claimed(_) if !suffices(free | after_me) => Self::Unclaimed,
-            same => same,
+            Self::Unclaimed if claims.suffice(free) => Self::Claimed(claims.last_sent),
+            Self::Claimed(sent) => {
+                let have_seen_claim = free.filter(|peer| peers[peer.index()].echoed > sent);
+                let higher_ids = voters.filter(|peer| peer.index() > quorum.me().index());
+                if quorum.is_majority(have_seen_claim) {
+                    Self::Granted
+                } else if claims.suffice(have_seen_claim) {
+                    Self::Taken
+                } else if claims.suffice(free | higher_ids) {
+                    // Those that are in the way will withdraw for this server.
+                    self
+                } else {
+                    Self::Unclaimed
+                }
+            }
+            Self::Unclaimed | Self::Granted | Self::Taken => self,
         }
     }
 }

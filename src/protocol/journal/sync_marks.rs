@@ -50,29 +50,49 @@ impl SyncMarks {
     /// Ends a turn. `lengths` is called only if the turn has appended something.
     #[inline]
     pub(super) fn mark(&mut self, now: LocalTime, end: u64, lengths: impl FnOnce() -> Option<Lengths>) {
-        if core::mem::replace(&mut self.marked, end) != end {
-            let merged = if self.waiting.len() == MARKS_MAX { self.waiting.pop_back() } else { None };
-            let lengths = lengths().or(merged.and_then(|mark| mark.lengths));
-            self.waiting.push_back(Mark { end, at: merged.map_or(now, |mark| mark.at), lengths });
+        if end == self.marked {
+            return;
         }
+        self.marked = end;
+        let mut mark = Mark { end, at: now, lengths: lengths() };
+        if self.waiting.len() == MARKS_MAX
+            && let Some(newest) = self.waiting.pop_back()
+        {
+            // The merged mark keeps the earlier time, since its first records have waited that long.
+            mark.at = newest.at;
+            mark.lengths = mark.lengths.or(newest.lengths);
+        }
+        debug_assert!(self.waiting.len() < MARKS_MAX, "the queue must not allocate");
+        self.waiting.push_back(mark);
     }
 
     pub(super) fn on_synced(&mut self, now: LocalTime, bytes: u64) {
         if let Some(oldest) = self.waiting.front().filter(|mark| mark.end <= bytes) {
-            let (waited, before, recent) = (now.since(oldest.at).get(), self.sync_time.get(), self.recent_wait.get());
-            let most = (2 * before + SYNC_TIME_STEP.get()).min(SYNC_TIME_MAX.get());
-            self.sync_time = Span::new(waited.min(most).max(before - before / 16));
-            self.recent_wait = Span::new(waited.min(2 * recent + RECENT_WAIT_STEP.get()).max(recent / 2));
+            self.sample_wait(now.since(oldest.at));
         }
         while let Some(mark) = self.waiting.pop_front_if(|mark| mark.end <= bytes) {
             self.synced = mark.lengths.or(self.synced);
         }
     }
 
+    /// Moves both estimates towards the wait for one sync, each as far as it may move in one step.
+    fn sample_wait(&mut self, waited: Span) {
+        let sync_time = self.sync_time.get();
+        let most = (2 * sync_time + SYNC_TIME_STEP.get()).min(SYNC_TIME_MAX.get());
+        let least = sync_time - sync_time / 16;
+        self.sync_time = Span::new(waited.get().min(most).max(least));
+
+        let recent_wait = self.recent_wait.get();
+        let most = 2 * recent_wait + RECENT_WAIT_STEP.get();
+        let least = recent_wait / 2;
+        self.recent_wait = Span::new(waited.get().min(most).max(least));
+    }
+
     /// The lengths that may be acknowledged in `epoch`.
     #[inline]
     pub(super) fn synced_in(&self, epoch: Epoch) -> Option<&[FrameNo]> {
-        self.synced.as_ref().filter(|(of, _)| *of == epoch).map(|(_, lengths)| lengths.as_slice())
+        let (synced_epoch, lengths) = self.synced.as_ref()?;
+        (*synced_epoch == epoch).then(|| lengths.as_slice())
     }
 
     /// How long the oldest record that is not synced has waited.
@@ -98,6 +118,8 @@ impl SyncMarks {
     /// Forgets all lengths, because the process has discarded its state.
     pub(super) fn forget_lengths(&mut self) {
         self.synced = None;
-        self.waiting.iter_mut().for_each(|mark| mark.lengths = None);
+        for mark in &mut self.waiting {
+            mark.lengths = None;
+        }
     }
 }

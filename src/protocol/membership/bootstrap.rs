@@ -51,8 +51,10 @@ impl Bootstrap {
     pub(crate) fn awaited(&self, me: ServerId, founders: ServerSet) -> ServerSet {
         if me == coordinator(founders) {
             founders.without(me).filter(|peer| self.votes[peer.index()].is_none())
+        } else if self.voted_for.is_none() || self.has_lapsed {
+            founders & ServerSet::of(coordinator(founders))
         } else {
-            founders.filter(|peer| peer == coordinator(founders) && (self.voted_for.is_none() || self.has_lapsed))
+            ServerSet::EMPTY
         }
     }
 
@@ -78,7 +80,11 @@ impl Bootstrap {
     /// Abandons this process's vote if it has lapsed and is asked for. Returns true if so: it needs a new incarnation.
     pub(crate) fn expire_own_vote(&mut self, now: LocalTime) -> bool {
         self.has_lapsed = self.voted_for.is_some_and(|vote| now.since(vote.renewed) >= PLEDGE_TTL);
-        self.voted_for.take_if(|_| self.has_lapsed && self.has_rival).is_some()
+        let is_abandoned = self.has_lapsed && self.has_rival;
+        if is_abandoned {
+            self.voted_for = None;
+        }
+        is_abandoned
     }
 
     pub(crate) fn on_vote(&mut self, now: LocalTime, from: ServerId, incarnation: Incarnation) {
@@ -88,7 +94,9 @@ impl Bootstrap {
     /// Forgets votes that were not repeated recently, and so may have been abandoned.
     pub(crate) fn expire_votes(&mut self, now: LocalTime) {
         for vote in &mut self.votes {
-            vote.take_if(|vote| now.since(vote.renewed).get() * 2 > PLEDGE_TTL.get());
+            if vote.is_some_and(|vote| now.since(vote.renewed).get() * 2 > PLEDGE_TTL.get()) {
+                *vote = None;
+            }
         }
     }
 

@@ -61,7 +61,18 @@ impl Advertised {
 
 /// The features of all peers.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct PeerFeatures([Advertised; SERVERS_MAX]);
+pub(crate) struct PeerFeatures {
+    by_server: [Advertised; SERVERS_MAX],
+}
+
+/// Whether a set of peers supports a feature.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Support {
+    All,
+    NotAll,
+    /// A peer that may be running has not been heard yet.
+    Unknown,
+}
 
 impl PeerFeatures {
     /// Records the features of the sender of an authentic datagram. Returns whether it is an older build, which lacks
@@ -69,24 +80,25 @@ impl PeerFeatures {
     #[inline]
     pub(crate) fn on_datagram(&mut self, now: LocalTime, from: Sender, own: Features) -> bool {
         let own = own.without_state();
-        let Some(peer) = self.0.get_mut(from.server.index()) else { return false };
+        let Some(peer) = self.by_server.get_mut(from.server.index()) else { return false };
         peer.last = Announcement { incarnation: from.incarnation, features: from.features(), flags: from.flags() };
         let is_older = !from.supports(own);
         if is_older {
-            (peer.lacked, peer.lacked_at) = (peer.lacked_recently(now).with(own.without(from.features())), now);
+            peer.lacked = peer.lacked_recently(now).with(own.without(from.features()));
+            peer.lacked_at = now;
         }
         is_older
     }
 
-    /// Of the process of a server that was heard last.
+    /// What the last process that was heard from a server has announced.
     #[inline]
     pub(crate) fn of(&self, server: ServerId) -> Announcement {
-        self.0.get(server.index()).map(|peer| peer.last).unwrap_or_default()
+        self.by_server.get(server.index()).map(|peer| peer.last).unwrap_or_default()
     }
 
     /// Whether any peer has `flag` set.
     pub(crate) fn any_has(&self, flag: StateFlags) -> bool {
-        self.0.iter().any(|peer| peer.last.flags.has(flag))
+        self.by_server.iter().any(|peer| peer.last.flags.has(flag))
     }
 
     /// Whether all members among `peers` support `feature`, and no process without it was heard recently. `supports`
@@ -101,26 +113,31 @@ impl PeerFeatures {
     ) -> bool {
         peers.into_iter().all(|server| {
             let is_fine = |member: Incarnation| member.get() == 0 || supports(member, self.of(server));
-            configuration.incarnation(server).is_some_and(is_fine) && !self.0[server.index()].has_lacked(feature, now)
+            configuration.incarnation(server).is_some_and(is_fine)
+                && !self.by_server[server.index()].has_lacked(feature, now)
         })
     }
 
-    /// Whether all `peers` support `feature`; `None` if that is not known yet. A peer that is still unheard, and
-    /// not among the `recent` members, counts as down and is ignored.
+    /// Whether all `peers` support `feature`. A peer that is still unheard, and not among the `recent` members, counts
+    /// as down and is ignored.
     pub(crate) fn peers_support(
         &self,
         feature: Features,
         now: LocalTime,
         peers: ServerSet,
         recent: ServerSet,
-    ) -> Option<bool> {
-        peers.into_iter().try_fold(true, |all, server| {
-            let peer = &self.0[server.index()];
+    ) -> Support {
+        let mut support = Support::All;
+        for server in peers {
+            let peer = &self.by_server[server.index()];
             if peer.last.is_missing() {
-                (!recent.contains(server)).then_some(all)
-            } else {
-                Some(all && peer.last.features.has(feature) && !peer.has_lacked(feature, now))
+                if recent.contains(server) {
+                    return Support::Unknown;
+                }
+            } else if !peer.last.features.has(feature) || peer.has_lacked(feature, now) {
+                support = Support::NotAll;
             }
-        })
+        }
+        support
     }
 }

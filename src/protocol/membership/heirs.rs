@@ -22,6 +22,20 @@ pub(crate) fn suffice(quorum: Quorum, voters: ServerSet, heirs: ServerSet) -> bo
     quorum.is_majority(voters - heirs) || voters.len() > quorum.majority() || voters == quorum.all()
 }
 
+/// A peer's heir whose settings were accepted.
+#[derive(Clone, Copy, Debug)]
+struct PeerHeir {
+    incarnation: Incarnation,
+    heard_at: LocalTime,
+}
+
+/// The `sent` of the newest header of this process that an heir has echoed, and when that last rose.
+#[derive(Clone, Copy, Debug, Default)]
+struct Echo {
+    sent: Timestamp,
+    rose_at: LocalTime,
+}
+
 /// In whose name this process may vote, and which peers are heirs.
 #[derive(Debug, Default)]
 pub(crate) struct Heirs {
@@ -29,10 +43,9 @@ pub(crate) struct Heirs {
     predecessors: Few<Incarnation, PREDECESSORS_MAX>,
     /// The installed configuration names one of them.
     is_heir: bool,
-    /// By server: the heir whose settings were accepted, and when it was last heard.
-    peers: [Option<(Incarnation, LocalTime)>; SERVERS_MAX],
-    /// By server: the newest header of this process that an heir has echoed, and when that last rose.
-    echoes: [Option<(Timestamp, LocalTime)>; SERVERS_MAX],
+    /// By server.
+    peers: [Option<PeerHeir>; SERVERS_MAX],
+    echoes: [Option<Echo>; SERVERS_MAX],
 }
 
 impl Heirs {
@@ -47,59 +60,69 @@ impl Heirs {
 
     /// Adds a writer of the journal. If there are too many, the oldest goes for which `is_named` is false.
     pub(crate) fn inherit(&mut self, incarnation: Incarnation, is_named: impl Fn(Incarnation) -> bool) {
-        if self.predecessors.push(incarnation).is_err() {
-            let all = self.predecessors.as_mut_slice();
-            let oldest = all.iter().position(|old| !is_named(*old)).unwrap_or(0);
-            all[oldest] = incarnation;
-            all[oldest..].rotate_left(1);
+        let has_room = self.predecessors.push(incarnation).is_ok();
+        if has_room {
+            return;
         }
+        let all = self.predecessors.as_mut_slice();
+        let oldest = all.iter().position(|old| !is_named(*old)).unwrap_or(0);
+        // The new writer takes that slot and then moves to the end, so the list stays sorted by age.
+        all[oldest] = incarnation;
+        all[oldest..].rotate_left(1);
     }
 
     /// Forgets the incarnations before the one that is named: they had ended by then, so no later epoch names them.
     pub(crate) fn on_install(&mut self, quorum: Quorum, installed: &Configuration, own: Incarnation) {
         let named = installed.incarnation(quorum.me());
-        let at = self.predecessors().iter().chain([&own]).position(|it| Some(*it) == named);
-        self.is_heir = at.is_some() && named != Some(own);
-        if let Some(at @ 1..) = at {
-            self.predecessors = Few::from_slice(&self.predecessors()[at..]).unwrap_or_default();
+        let named_index = self.predecessors().iter().chain([&own]).position(|writer| Some(*writer) == named);
+        self.is_heir = named_index.is_some() && named != Some(own);
+        if let Some(index) = named_index
+            && index > 0
+        {
+            self.predecessors = Few::from_slice(&self.predecessors()[index..]).unwrap_or_default();
         }
-        for (peer, named) in self.peers.iter_mut().zip(installed.incarnations()) {
-            peer.take_if(|(heir, _)| heir == named);
+        // An heir that this configuration has promoted votes in its own name from now on.
+        for (peer, member) in self.peers.iter_mut().zip(installed.incarnations()) {
+            if peer.is_some_and(|heir| heir.incarnation == *member) {
+                *peer = None;
+            }
         }
     }
 
     /// Handles a JOIN whose settings are acceptable. Returns true if it is of a new heir.
     pub(crate) fn on_join(&mut self, now: LocalTime, from: Sender) -> bool {
         let was_known = self.contains(from);
-        self.peers[from.server.index()] = from.flags().has(StateFlags::HEIR).then_some((from.incarnation, now));
-        !was_known && self.contains(from)
+        let is_heir = from.flags().has(StateFlags::HEIR);
+        self.peers[from.server.index()] = is_heir.then_some(PeerHeir { incarnation: from.incarnation, heard_at: now });
+        is_heir && !was_known
     }
 
     /// Handles a header of a process that the configuration does not name, and its `echo` of this one's headers.
     pub(crate) fn on_header(&mut self, now: LocalTime, from: Sender, echo: Timestamp) {
-        if self.contains(from) {
-            self.on_join(now, from);
-            let newest = &mut self.echoes[from.server.index()];
-            if echo > newest.unwrap_or_default().0 {
-                *newest = Some((echo, now));
-            }
+        if !self.contains(from) {
+            return;
+        }
+        self.peers[from.server.index()] = Some(PeerHeir { incarnation: from.incarnation, heard_at: now });
+        let newest = &mut self.echoes[from.server.index()];
+        if echo > newest.unwrap_or_default().sent {
+            *newest = Some(Echo { sent: echo, rose_at: now });
         }
     }
 
     /// When an heir of `server` last showed that it hears this member.
     pub(crate) fn echoed_at(&self, server: ServerId) -> Option<LocalTime> {
-        self.echoes[server.index()].map(|(_, at)| at)
+        self.echoes[server.index()].map(|echo| echo.rose_at)
     }
 
     /// Whether the sender is a known heir.
     pub(crate) fn contains(&self, from: Sender) -> bool {
         from.flags().has(StateFlags::HEIR)
-            && self.peers[from.server.index()].is_some_and(|(heir, _)| heir == from.incarnation)
+            && self.peers[from.server.index()].is_some_and(|heir| heir.incarnation == from.incarnation)
     }
 
     /// The peers of which an heir was heard `within` this time.
     pub(crate) fn heard(&self, now: LocalTime, within: Span) -> ServerSet {
-        let is_recent = |(_, at): (Incarnation, LocalTime)| now.since(at) <= within;
+        let is_recent = |heir: PeerHeir| now.since(heir.heard_at) <= within;
         ServerSet::all(SERVERS_MAX).filter(|server| self.peers[server.index()].is_some_and(is_recent))
     }
 }

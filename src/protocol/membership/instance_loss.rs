@@ -43,7 +43,7 @@ struct Applicant {
 pub(crate) struct InstanceLoss {
     /// The instance this server belongs to, once that is certain: from an earlier incarnation's file, or from this run.
     remembered: Instance,
-    /// R-BEGIN: that no instance is remembered proves nothing here, since the disk may be missing.
+    /// R-BEGIN: this server's disk may be missing, so it may belong to an instance although it remembers none.
     needs_permission: bool,
     applicants: [Applicant; SERVERS_MAX],
     /// A running instance that differs from the remembered one.
@@ -83,17 +83,23 @@ impl InstanceLoss {
         self.is_lost = true;
     }
 
-    /// Whoever applied for a `replaced` server proves nothing about its new process. A process that has a ledger and
-    /// installs a configuration shows that the instance goes on.
-    pub(crate) fn on_install(&mut self, replaced: ServerSet, has_ledger: bool) {
-        replaced.into_iter().for_each(|server| self.applicants[server.index()].last_heard = None);
-        self.is_lost &= !has_ledger;
+    pub(crate) fn declare_alive(&mut self) {
+        self.is_lost = false;
+    }
+
+    /// Whoever applied for a `replaced` server proves nothing about its new process.
+    pub(crate) fn forget_applicants(&mut self, replaced: ServerSet) {
+        for server in replaced {
+            self.applicants[server.index()].last_heard = None;
+        }
     }
 
     /// This process leaves a configuration. What its members said before they became members must not count again.
     pub(crate) fn forget_members(&mut self, members: &[Incarnation]) {
         for (applicant, member) in self.applicants.iter_mut().zip(members) {
-            applicant.last_heard.take_if(|_| applicant.incarnation == *member);
+            if applicant.incarnation == *member {
+                applicant.last_heard = None;
+            }
         }
     }
 
@@ -102,15 +108,15 @@ impl InstanceLoss {
         self.applicants[server.index()].last_heard.is_some()
     }
 
-    /// Records a HELLO, PLEDGE or JOIN. Returns an event if a stateless process learns that a peer belongs to another
-    /// instance.
-    pub(crate) fn on_applicant(&mut self, now: LocalTime, from: Sender, is_stateless: bool) -> Option<Event> {
+    /// Records a HELLO, PLEDGE or JOIN.
+    pub(crate) fn on_applicant(&mut self, now: LocalTime, from: Sender) {
         let applicant = &mut self.applicants[from.server.index()];
-        (applicant.last_heard, applicant.is_heir) = (Some(now), from.flags().has(StateFlags::HEIR));
+        applicant.last_heard = Some(now);
+        applicant.is_heir = from.flags().has(StateFlags::HEIR);
         if applicant.incarnation != from.incarnation {
-            (applicant.incarnation, applicant.first_heard) = (from.incarnation, now);
+            applicant.incarnation = from.incarnation;
+            applicant.first_heard = now;
         }
-        is_stateless.then(|| self.on_instance_of(from))?
     }
 
     /// Returns an event when a peer without a vote here first names an instance that is not this server's.
@@ -124,12 +130,20 @@ impl InstanceLoss {
             .then_some(Event::PeerRemembers { server: from.server, instance: from.instance })
     }
 
-    /// Whether this process may join a running instance, and an event when it first meets one that it may not join.
-    pub(crate) fn on_running_instance(&mut self, living: Instance) -> (bool, Option<Event>) {
-        let remembered = self.remembered;
-        let may_join = remembered == Instance::NONE || remembered == living;
-        let is_news = core::mem::replace(&mut self.other, (!may_join).then_some(living)) != Some(living);
-        (may_join, (!may_join && is_news).then_some(Event::OtherInstance { remembered, living }))
+    /// Whether this process may join a running instance.
+    pub(crate) fn may_join(&self, running: Instance) -> bool {
+        self.remembered == Instance::NONE || self.remembered == running
+    }
+
+    /// Records a running instance. Returns an event when this process first meets one that it may not join.
+    pub(crate) fn on_running_instance(&mut self, running: Instance) -> Option<Event> {
+        if self.may_join(running) {
+            self.other = None;
+            return None;
+        }
+        let is_news = self.other != Some(running);
+        self.other = Some(running);
+        is_news.then_some(Event::OtherInstance { remembered: self.remembered, living: running })
     }
 
     /// Whether an applicant is a second process of a live server: the member was heard after the applicant appeared.
@@ -146,18 +160,21 @@ impl InstanceLoss {
         installed: Option<&Configuration>,
         peers: &[Peer],
     ) -> ServerSet {
-        (quorum.peers() - installed.map_or(ServerSet::EMPTY, Configuration::vacant)).filter(|server| {
+        let vacant = installed.map_or(ServerSet::EMPTY, Configuration::vacant);
+        (quorum.peers() - vacant).filter(|server| {
             let applicant = &self.applicants[server.index()];
-            let Some(at) = applicant.last_heard.filter(|_| !applicant.is_heir) else { return false };
-            let member = installed.and_then(|installed| installed.incarnation(server));
-            let member_heard = peers[server.index()].heard.filter(|_| member.is_some());
-            let is_dead = member_heard.is_none_or(|heard| at.since(heard) >= DEAD_AFTER);
-            Some(applicant.incarnation) != member && now.since(at) < STATELESS_TTL && is_dead
+            let Some(applied_at) = applicant.last_heard else { return false };
+            if applicant.is_heir || now.since(applied_at) >= STATELESS_TTL {
+                return false;
+            }
+            let Some(member) = installed.and_then(|installed| installed.incarnation(server)) else { return true };
+            let is_member_dead = peers[server.index()].heard.is_none_or(|heard| applied_at.since(heard) >= DEAD_AFTER);
+            applicant.incarnation != member && is_member_dead
         })
     }
 
-    /// Those of the `stateless` peers that still were so well after the last of them appeared. Otherwise one may have
-    /// got a vote before the next lost its own.
+    /// Those of the `stateless` peers that were still stateless well after the last of them appeared. Otherwise one may
+    /// have got a vote before the next lost its own.
     pub(crate) fn lasting(&self, stateless: ServerSet, round_trip: Span) -> ServerSet {
         let applicant = |server: ServerId| &self.applicants[server.index()];
         let last_appeared = stateless.into_iter().map(|server| applicant(server).first_heard).max().unwrap_or_default();
@@ -182,9 +199,13 @@ impl InstanceLoss {
         let vacant = installed.map_or(ServerSet::EMPTY, Configuration::vacant) & quorum.peers();
         let stateless = self.stateless(now, quorum, installed, peers);
         let together = if stateless.is_empty() { stateless } else { self.lasting(stateless, round_trip()) };
+        let without_vote = (together | vacant).len() + usize::from(!is_named);
+        if without_vote < quorum.majority() {
+            return false;
+        }
         // A member of a later epoch may know a successor that was promoted.
-        let is_outdated =
-            || peers.iter().filter_map(|peer| peer.heard_in_future).any(|at| now.since(at) < STATELESS_TTL);
-        (together | vacant).len() + usize::from(!is_named) >= quorum.majority() && !is_outdated()
+        let hears_later_epoch =
+            peers.iter().filter_map(|peer| peer.heard_in_future).any(|at| now.since(at) < STATELESS_TTL);
+        !hears_later_epoch
     }
 }

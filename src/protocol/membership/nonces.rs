@@ -24,8 +24,9 @@ impl Issued {
 /// By server. Zero is no nonce.
 #[derive(Debug, Default)]
 pub(crate) struct Nonces {
-    /// The newest, and the one before it, whose echoes may still be in flight.
-    issued: [[Issued; 2]; SERVERS_MAX],
+    newest: [Issued; SERVERS_MAX],
+    /// Echoes of the nonce before the newest may still be in flight.
+    previous: [Issued; SERVERS_MAX],
     received: [u64; SERVERS_MAX],
 }
 
@@ -33,27 +34,31 @@ impl Nonces {
     /// The nonce to send to a peer: a new one, unless there is a recent one.
     pub(super) fn issue(&mut self, now: LocalTime, to: ServerId, rng: &mut fastrand::Rng) -> u64 {
         if self.needs_renewal(now, to) {
-            self.issued[to.index()] = [Issued { nonce: rng.u64(1..), issued_at: now }, self.issued[to.index()][0]];
+            self.previous[to.index()] = self.newest[to.index()];
+            self.newest[to.index()] = Issued { nonce: rng.u64(1..), issued_at: now };
         }
-        self.issued[to.index()][0].nonce
+        self.newest[to.index()].nonce
     }
 
     pub(super) fn needs_renewal(&self, now: LocalTime, peer: ServerId) -> bool {
-        let Issued { nonce, issued_at } = self.issued[peer.index()][0];
+        let Issued { nonce, issued_at } = self.newest[peer.index()];
         nonce == 0 || now.since(issued_at) >= NONCE_TTL
     }
 
     pub(crate) fn is_valid(&self, now: LocalTime, peer: ServerId, echoed: u64) -> bool {
-        self.issued[peer.index()].iter().any(|issued| issued.is_echoed(now, echoed))
+        self.newest[peer.index()].is_echoed(now, echoed) || self.previous[peer.index()].is_echoed(now, echoed)
     }
 
     pub(crate) fn revoke(&mut self, peer: ServerId) {
-        self.issued[peer.index()] = Default::default();
+        self.newest[peer.index()] = Issued::default();
+        self.previous[peer.index()] = Issued::default();
     }
 
     /// Returns whether the nonce is new.
     pub(super) fn on_challenge(&mut self, from: ServerId, nonce: u64) -> bool {
-        core::mem::replace(&mut self.received[from.index()], nonce) != nonce
+        let is_new = self.received[from.index()] != nonce;
+        self.received[from.index()] = nonce;
+        is_new
     }
 
     /// The nonce that a request to `peer` must echo.

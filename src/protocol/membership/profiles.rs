@@ -21,17 +21,19 @@ pub(crate) fn profile(inc: Incarnation, features: Features, offer: Option<DataLi
 /// The profile that was learned last of each server's member.
 #[derive(Debug, Default)]
 pub(crate) struct Profiles {
-    of: [Option<Profile>; SERVERS_MAX],
+    by_server: [Option<Profile>; SERVERS_MAX],
     changes: u64,
 }
 
 impl Profiles {
     /// Keeps a profile if it is of a member, and adds to what is known.
     pub(crate) fn learn(&mut self, configuration: &Configuration, new: Profile) {
-        let at = configuration.incarnations().iter().position(|inc| *inc == new.inc && inc.get() != 0);
-        let is_news = |at: &usize| self.of[*at].is_none_or(|old| old.inc != new.inc || old.backlog < new.backlog);
-        if let Some(at) = at.filter(is_news) {
-            self.of[at] = Some(Profile { wanted: 0, ..new });
+        let is_its_member = |member: &Incarnation| *member == new.inc && member.get() != 0;
+        let Some(index) = configuration.incarnations().iter().position(is_its_member) else { return };
+        // A profile that was inferred from a datagram has no offer, so its backlog is zero. The full one replaces it.
+        let is_news = self.by_server[index].is_none_or(|old| old.inc != new.inc || old.backlog < new.backlog);
+        if is_news {
+            self.by_server[index] = Some(Profile { wanted: 0, ..new });
             self.changes += 1;
         }
     }
@@ -44,11 +46,11 @@ impl Profiles {
 
     #[inline(never)]
     pub(crate) fn features(&self, member: Incarnation) -> Option<Features> {
-        self.of.iter().flatten().find(|known| known.inc == member).map(|known| known.features)
+        self.by_server.iter().flatten().find(|known| known.inc == member).map(|known| known.features)
     }
 
     fn of_member(&self, configuration: &Configuration, server: ServerId) -> Option<&Profile> {
-        self.of[server.index()].as_ref().filter(|known| Some(known.inc) == configuration.incarnation(server))
+        self.by_server[server.index()].as_ref().filter(|known| Some(known.inc) == configuration.incarnation(server))
     }
 
     pub(crate) fn offer(&self, configuration: &Configuration, server: ServerId) -> Option<DataLimits> {
@@ -57,11 +59,11 @@ impl Profiles {
     }
 
     /// Whether there is more to learn of a member. An older build tells no offer.
-    pub(crate) fn lacks(&self, configuration: &Configuration, server: ServerId) -> bool {
+    pub(crate) fn is_incomplete(&self, configuration: &Configuration, server: ServerId) -> bool {
         self.of_member(configuration, server).is_none_or(|it| it.backlog == 0 && it.features.has(Features::PROFILES))
     }
 
     pub(crate) fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
-        self.of.iter().flatten().try_for_each(|known| known.put(body))
+        self.by_server.iter().flatten().try_for_each(|known| known.put(body))
     }
 }

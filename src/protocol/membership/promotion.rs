@@ -14,8 +14,15 @@ const JOIN_INTERVAL: Span = Span::millis(5);
 /// How far a learner may lag behind, if there is no D to use for that.
 const DEFAULT_LAG: Span = Span::millis(50);
 
-/// By server: the learner that may be promoted, and the earliest time to propose it.
-pub(crate) type Candidates = [Option<(Incarnation, LocalTime)>; SERVERS_MAX];
+/// A learner that may be promoted, and the earliest time to propose it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate {
+    pub(crate) learner: Incarnation,
+    pub(crate) ready_at: LocalTime,
+}
+
+/// By server.
+pub(crate) type Candidates = [Option<Candidate>; SERVERS_MAX];
 
 /// A learner's latest JOIN.
 #[derive(Clone, Copy, Debug)]
@@ -28,8 +35,11 @@ struct Learner {
 #[derive(Debug, Default)]
 pub(crate) struct Promotion {
     learners: [Option<Learner>; SERVERS_MAX],
-    /// Two samples of (time, entries delivered here), the newer one first.
-    progress: [(LocalTime, u64); 2],
+    /// When this server's progress was last sampled, and how many entries it had delivered then.
+    sampled_at: LocalTime,
+    sampled: u64,
+    /// The sample before that. A learner has caught up once it has delivered as many.
+    required: u64,
     installed_at: LocalTime,
     /// When this process first installed a configuration with each server's present member.
     named_at: [Option<LocalTime>; SERVERS_MAX],
@@ -42,9 +52,13 @@ impl Promotion {
     /// Other learners of the `replaced` servers must ask again.
     pub(crate) fn on_install(&mut self, now: LocalTime, replaced: ServerSet) {
         self.installed_at = now;
-        replaced.into_iter().for_each(|server| self.named_at[server.index()] = None);
-        self.named_at.iter_mut().for_each(|at| _ = at.get_or_insert(now));
-        replaced.into_iter().for_each(|server| self.learners[server.index()] = None);
+        for server in replaced {
+            self.named_at[server.index()] = Some(now);
+            self.learners[server.index()] = None;
+        }
+        for named_at in &mut self.named_at {
+            named_at.get_or_insert(now);
+        }
     }
 
     /// The servers that have been members for so short a time that they may run although they are unheard. Changes of
@@ -57,12 +71,14 @@ impl Promotion {
     /// Whether it is time to sample this server's progress. A learner counts as caught up once it has reached the
     /// progress of about one D and a round trip ago.
     pub(super) fn is_sample_due(&self, now: LocalTime, d: Option<Span>, round_trip: impl FnOnce() -> Span) -> bool {
-        let after_d = self.progress[0].0.plus(d.unwrap_or(DEFAULT_LAG));
+        let after_d = self.sampled_at.plus(d.unwrap_or(DEFAULT_LAG));
         now >= after_d && now >= after_d.plus(round_trip())
     }
 
     pub(super) fn sample_progress(&mut self, now: LocalTime, delivered: u64) {
-        self.progress = [(now, delivered), self.progress[0]];
+        self.required = self.sampled;
+        self.sampled = delivered;
+        self.sampled_at = now;
     }
 
     pub(super) fn on_join(&mut self, now: LocalTime, from: ServerId, incarnation: Incarnation, delivered: u64) {
@@ -75,11 +91,13 @@ impl Promotion {
         for server in (config.vacant() | gone) & ServerSet::all(config.servers()) {
             let is_ready = |learner: &Learner| {
                 now.since(learner.heard_at) < NONCE_TTL
-                    && learner.delivered >= self.progress[1].1
+                    && learner.delivered >= self.required
                     && Some(learner.incarnation) != config.incarnation(server)
             };
-            let learner = self.learners[server.index()].filter(is_ready);
-            candidates[server.index()] = learner.map(|learner| (learner.incarnation, self.installed_at.plus(gap)));
+            if let Some(learner) = self.learners[server.index()].filter(is_ready) {
+                let ready_at = self.installed_at.plus(gap);
+                candidates[server.index()] = Some(Candidate { learner: learner.incarnation, ready_at });
+            }
         }
         candidates
     }

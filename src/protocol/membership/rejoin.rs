@@ -28,11 +28,15 @@ impl<W: Copy> Replica<W> {
             self.reset(SnapshotReason::Replaced, out);
             return now.local;
         }
-        if let Some(witness) = self.state.exposed_by.filter(|_| self.state.heirs.is_heir()) {
+        if let Some(witness) = self.state.exposed_by
+            && self.state.heirs.is_heir()
+        {
+            // R-WITNESS: the journal was set back. Discarding it makes the evidence outlive the witness.
             self.reset(SnapshotReason::SetBack { witness }, out);
             return now.local;
         }
         if self.lacks_bases && self.configuration().is_some_and(|installed| self.streams.holds(installed)) {
+            // R-JUMP: this server votes again. It has not watched its peers meanwhile, so their timeouts begin now.
             self.lacks_bases = false;
             self.state.failure_detector.restart(now.local);
         }
@@ -43,30 +47,47 @@ impl<W: Copy> Replica<W> {
                 self.state.promotion.sample_progress(now.local, self.ledger.delivered());
             }
         }
-        let due = receive_at.min(self.poll_snapshot_sender(now, out));
-        let is_learner = self.state.configuration.is_some() && !self.is_in_configuration();
-        // An heir's vote counts only after its JOIN, and memory may never come.
-        let is_receiving = || self.snapshot_receiver.source().is_some() && self.snapshot_receiver.memory_lacking() == 0;
-        if is_learner && !is_receiving() { due.min(self.poll_join(now, out)) } else { due }
+        let send_at = self.poll_snapshot_sender(now, out);
+        let mut due = receive_at.min(send_at);
+        if self.wants_promotion() {
+            due = due.min(self.poll_join(now, out));
+        }
+        due
+    }
+
+    /// Whether this process is a learner, and is not in the middle of a snapshot.
+    #[inline]
+    fn wants_promotion(&self) -> bool {
+        if self.state.configuration.is_none() || self.is_in_configuration() {
+            return false;
+        }
+        // A transfer that waits for memory may never end, and an heir's vote counts only after its JOIN.
+        self.snapshot_receiver.source().is_none() || self.snapshot_receiver.memory_lacking() > 0
     }
 
     /// The running instance that does not name this process yet, if a member has reported one.
     #[must_use]
     pub fn not_named(&self) -> Option<Instance> {
-        self.state.not_named.filter(|_| !self.is_member())
+        if self.is_member() { None } else { self.state.not_named }
     }
 
     /// Sends the installed configuration, and the incarnation that it names as the requester's server.
     pub(crate) fn send_exists(&mut self, to: Sender, out: &mut impl Outbox<W>) {
         // A learner cannot vouch for the configuration.
-        let Some(installed) = self.state.configuration.filter(|_| self.is_member_or_heir()) else { return };
+        if !self.is_member_or_heir() {
+            return;
+        }
+        let Some(installed) = self.state.configuration else { return };
         let standing = installed.incarnation(to.server).unwrap_or_default();
         if standing != to.incarnation && !to.flags().has(StateFlags::HEIR) {
             let is_second = self.instance_loss.is_duplicate(to, &self.state.peers);
             out.event(Event::PeerNotNamed { server: to.server, incarnation: to.incarnation, is_second });
         }
         let exists = Exists { instance: installed.instance, standing, epoch: installed.epoch };
-        self.send_message(To::One(to.server), out, |body| exists.put(body).and_then(|()| installed.body().put(body)));
+        self.send_message(To::One(to.server), out, |body| {
+            exists.put(body)?;
+            installed.body().put(body)
+        });
     }
 
     /// Handles EXISTS from outside this process's instance. A stateless process asks its sender for a snapshot.
@@ -75,7 +96,11 @@ impl<W: Copy> Replica<W> {
             self.counters.other_instance += 1;
             return;
         }
-        if from.instance != exists.instance || !self.may_join(exists.instance, out) {
+        if from.instance != exists.instance {
+            return;
+        }
+        self.note_running_instance(exists.instance, out);
+        if !self.instance_loss.may_join(exists.instance) {
             return;
         }
         if exists.standing == self.incarnation {
@@ -89,7 +114,8 @@ impl<W: Copy> Replica<W> {
             self.state.bootstrap = Bootstrap::default();
         }
         // Every member replies to every HELLO, so report the event only once.
-        if self.state.not_named.replace(exists.instance) != Some(exists.instance) {
+        if self.state.not_named != Some(exists.instance) {
+            self.state.not_named = Some(exists.instance);
             out.event(Event::NotNamed { instance: exists.instance, standing: exists.standing });
         }
         self.snapshot_receiver.poll_memory(now.local, |bytes| out.has_memory(bytes));
@@ -106,38 +132,49 @@ impl<W: Copy> Replica<W> {
 
     /// A learner whose ledger is whole asks every member for promotion.
     fn poll_join(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if self.state.promotion.poll_join(now.local) && self.may_ask_to_join() {
-            let (inc, pos, terms) = (self.incarnation, self.ledger.delivered(), self.settings.terms);
+        let is_due = self.state.promotion.poll_join(now.local);
+        if is_due && self.may_ask_to_join() {
             for peer in self.quorum.peers() {
-                let join = Join { inc, nonce: self.state.nonces.echo_for(peer), pos, terms };
-                let recovered = self.recovered_for(peer);
-                self.send_message(To::One(peer), out, |body| {
-                    recovered.map_or(Ok(()), |recovered| recovered.put(body)).and_then(|()| join.put(body))
-                });
+                self.send_join(peer, out);
             }
         }
         self.state.promotion.join_due()
     }
 
+    fn send_join(&mut self, to: ServerId, out: &mut impl Outbox<W>) {
+        let nonce = self.state.nonces.echo_for(to);
+        let join = Join { inc: self.incarnation, nonce, pos: self.ledger.delivered(), terms: self.settings.terms };
+        let recovered = self.recovered_for(to);
+        self.send_message(To::One(to), out, |body| {
+            if let Some(recovered) = recovered {
+                recovered.put(body)?;
+            }
+            join.put(body)
+        });
+    }
+
     /// Handles JOIN: records the learner if it echoes a recent nonce, and otherwise challenges it.
     pub(crate) fn on_join(&mut self, now: Now, from: Sender, join: &Join, out: &mut impl Outbox<W>) {
         self.note_stateless(now, from, out);
-        // A process that cannot vote yet may need an heir's snapshot to get there.
+        // A process that cannot vote yet still takes note of heirs, because it may need a snapshot from one.
         let is_valid = (self.is_member_or_heir() || from.flags().has(StateFlags::HEIR)) && join.inc == from.incarnation;
         if !is_valid || self.refuses_settings(now, from, &join.terms, out) {
             return;
         }
         // An heir that has been promoted, and does not know it yet, has no vote as an heir any more.
-        if !self.is_named(from) && self.state.heirs.on_join(now.local, from) {
-            // The change may be waiting for this heir, which first has to know this process.
-            self.state.promotion.join_now(now.local);
-            self.state.change.send_at(now.local);
-            self.state.change.note_restart(self.voter(), from.server);
-        }
         if !self.is_named(from) {
+            let is_new_heir = self.state.heirs.on_join(now.local, from);
+            if is_new_heir {
+                // The change may be waiting for this heir, which first has to know this process.
+                self.state.promotion.join_now(now.local);
+                self.state.change.send_at(now.local);
+                self.state.change.note_restart(self.voter(), from.server);
+            }
+            // R-SUSPECT: an heir shortens the timeout of its predecessor.
             self.state.failure_detector.reset_timer();
         }
         self.state.settings_exchange.on_offer(from, &join.terms);
+        // A process that asks to join receives no snapshot, so another may have one.
         self.snapshot_sender.finish(from, &mut self.ledger);
         if !self.is_member() {
             return;
@@ -156,9 +193,11 @@ impl<W: Copy> Replica<W> {
         self.send_message(To::One(to), out, |body| Challenge { nonce }.put(body));
     }
 
-    pub(crate) fn on_challenge(&mut self, now: Now, from: ServerId, Challenge { nonce }: Challenge) {
+    pub(crate) fn on_challenge(&mut self, now: Now, from: ServerId, challenge: Challenge) {
+        let nonce = challenge.nonce;
         // Every JOIN in flight draws the same CHALLENGE. If each drew a JOIN to all members, they would multiply.
-        if self.state.nonces.on_challenge(from, nonce) {
+        let is_new = self.state.nonces.on_challenge(from, nonce);
+        if is_new {
             self.state.promotion.join_now(now.local);
         }
         self.snapshot_receiver.on_challenge(now.local, from, nonce, self.settings.mutation());

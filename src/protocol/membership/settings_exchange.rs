@@ -19,7 +19,7 @@ use ordain_types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerI
 use ordain_wire::Features;
 use ordain_wire::peer::{SettingsMismatch, Terms};
 
-use super::features::{Announcement, PeerFeatures};
+use super::features::{Announcement, PeerFeatures, Support};
 use super::profiles::Profiles;
 use crate::configuration::Configuration;
 use crate::interface::events::Apart;
@@ -80,7 +80,7 @@ impl DataOffers<'_> {
 
     /// The members whose profiles are to be asked for.
     pub(crate) fn missing(&self) -> ServerSet {
-        self.members.without(self.me).filter(|server| self.profiles.lacks(self.configuration, server))
+        self.members.without(self.me).filter(|server| self.profiles.is_incomplete(self.configuration, server))
     }
 
     fn reduce(&self, servers: ServerSet, choose: fn(usize, usize) -> usize) -> DataLimits {
@@ -93,7 +93,8 @@ impl DataOffers<'_> {
 
     /// The limits that should be in force; `None` while a member that is up has yet to tell its offer.
     pub(crate) fn agreed(&self) -> Option<DataLimits> {
-        let (up, in_force) = (self.configuration.writers() & self.members, self.ledger.data_limits());
+        let up = self.configuration.writers() & self.members;
+        let in_force = self.ledger.data_limits();
         if !(self.missing() & up).is_empty() {
             return None;
         }
@@ -102,19 +103,31 @@ impl DataOffers<'_> {
             // Nothing rises without that member. At first it is trusted with the smallest default.
             limits = limits.with(in_force.unwrap_or(DataLimits::LAPTOP), usize::min);
         }
-        if let Some(in_force) = in_force.filter(|_| limits.retain_data < self.ledger.data_retained()) {
+        if let Some(in_force) = in_force
+            && limits.retain_data < self.ledger.data_retained()
+        {
             // One host's setting drops no records. A host that is down may be waiting for a lower limit.
             limits.retain_data = in_force.retain_data.min(self.reduce(up, usize::max).retain_data);
         }
+        // The backlog must hold the quotas that have been granted.
         Some(limits.with(DataLimits::from_words([0, self.ledger.quotas()]), usize::max))
     }
 
     /// The servers whose values in the ledger have to be set to `limits`.
     pub(crate) fn outdated(&self, limits: DataLimits) -> ServerSet {
-        let is_outdated =
-            |server| self.ledger.offer_of(server).is_none_or(|it| it != limits && self.announced(server).is_some());
-        self.members.filter(is_outdated)
+        self.members.filter(|server| match self.ledger.offer_of(server) {
+            None => true,
+            // A build without profiles announces nothing, and its value in the ledger is its own offer.
+            Some(in_ledger) => in_ledger != limits && self.announced(server).is_some(),
+        })
     }
+}
+
+/// New limits that all members offer, and when this server appends them.
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    limits: Agreed,
+    due: LocalTime,
 }
 
 /// The peers' offers, and the timers of the exchange.
@@ -125,9 +138,9 @@ pub(crate) struct SettingsExchange {
     check_at: LocalTime,
     poll_at: LocalTime,
     /// When to ask again, unless a later epoch brings new members.
-    ask_at: (Epoch, LocalTime),
-    /// The new limits that all offer, and when this server appends them.
-    pending: Option<(Agreed, LocalTime)>,
+    ask_at: LocalTime,
+    asked_in: Epoch,
+    pending: Option<Pending>,
 }
 
 impl SettingsExchange {
@@ -158,9 +171,9 @@ impl SettingsExchange {
     pub(crate) fn agreed_limits(&self, view: &View<'_>) -> Option<Limits> {
         let members = view.peers - view.member_of?.vacant();
         let mut words = view.in_force.words();
-        for (at, (differs, own)) in view.settings.differ.iter().zip(view.settings.terms.settings.as_slice()).enumerate()
-        {
-            let agrees = |server| self.offer_of(server, view).and_then(|offer| offer.get(at)) == Some(own);
+        let own_settings = view.settings.terms.settings.as_slice();
+        for (index, (differs, own)) in view.settings.differ.iter().zip(own_settings).enumerate() {
+            let agrees = |server| self.offer_of(server, view).and_then(|offer| offer.get(index)) == Some(own);
             if let Differs::Limit(limit) = *differs
                 && members.into_iter().all(agrees)
                 && let Some(word) = words.get_mut(limit)
@@ -177,7 +190,8 @@ impl SettingsExchange {
     pub(crate) fn begin_check(&mut self, now: LocalTime) -> bool {
         let is_due = now >= self.check_at;
         if is_due {
-            (self.check_at, self.poll_at) = (now.plus(CHECK_EVERY), LocalTime::NEVER);
+            self.check_at = now.plus(CHECK_EVERY);
+            self.poll_at = LocalTime::NEVER;
         }
         is_due
     }
@@ -193,80 +207,106 @@ impl SettingsExchange {
 
     /// Whether to ask for what is missing now.
     pub(crate) fn ask(&mut self, now: LocalTime, epoch: Epoch) -> bool {
-        let is_due = (epoch, now) >= self.ask_at;
+        let is_due = epoch > self.asked_in || (epoch == self.asked_in && now >= self.ask_at);
         if is_due {
-            self.ask_at = (epoch, now.plus(ASK_EVERY));
+            self.asked_in = epoch;
+            self.ask_at = now.plus(ASK_EVERY);
         }
-        self.wake_at(self.ask_at.1);
+        self.wake_at(self.ask_at);
         is_due
     }
 
     /// The `agreed` limits, once it is this server's turn to append them. The caller reports to
-    /// [`on_append`](Self::on_append).
+    /// [`on_appended`](Self::on_appended) or [`on_append_failed`](Self::on_append_failed).
     pub(crate) fn limits_to_append(&mut self, now: LocalTime, me: ServerId, agreed: Agreed) -> Option<Agreed> {
-        let agreed = Some(agreed).filter(|agreed| *agreed != Agreed::default());
-        let first_due = |limits| (limits, now.plus(Span::new(STAGGER.get() * me.index() as u64)));
-        self.pending = self.pending.filter(|(limits, _)| Some(*limits) == agreed).or(agreed.map(first_due));
-        let (limits, due) = self.pending?;
+        if agreed == Agreed::default() {
+            self.pending = None;
+            return None;
+        }
+        let due = match self.pending {
+            Some(pending) if pending.limits == agreed => pending.due,
+            _ => now.plus(Span::new(STAGGER.get() * me.index() as u64)),
+        };
+        self.pending = Some(Pending { limits: agreed, due });
         if now < due {
             self.wake_at(due);
+            return None;
         }
-        (now >= due).then_some(limits)
+        Some(agreed)
     }
 
-    pub(crate) fn on_append(&mut self, now: LocalTime, limits: Agreed, has_succeeded: bool) {
-        if has_succeeded {
-            self.pending = Some((limits, now.plus(RETRY_AFTER)));
-        } else {
-            self.wake_at(now.plus(STAGGER));
-        }
+    pub(crate) fn on_appended(&mut self, now: LocalTime, limits: Agreed) {
+        self.pending = Some(Pending { limits, due: now.plus(RETRY_AFTER) });
     }
 
-    /// The first difference to the sender's `terms` that matters, and why it does. `others_exchange`: all other peers
-    /// are known to support this exchange.
+    pub(crate) fn on_append_failed(&mut self, now: LocalTime) {
+        self.wake_at(now.plus(STAGGER));
+    }
+
+    /// The first difference to the sender's `terms` that matters, and why it does. `others` says whether the other
+    /// peers support this exchange.
     pub(crate) fn mismatch(
         &self,
         from: Sender,
         terms: &Terms,
-        others_exchange: bool,
+        others: Support,
         view: &View<'_>,
     ) -> Option<(SettingsMismatch, Apart)> {
-        let (settings, is_member) = (view.settings, view.member_of.is_some());
         let is_bootstrap = !view.has_instance && from.instance == Instance::NONE;
-        let both_exchange = from.features().and(settings.speaks).has(Features::SETTINGS);
-        let may_differ = both_exchange && (!is_member || others_exchange);
-        let mut own = settings.terms;
-        if !is_bootstrap {
-            // The list of omitted servers matters only during bootstrap.
-            own.vacant = terms.vacant;
-        }
-        // A build that cannot learn limits uses its own settings, so these must equal the limits in force.
-        let in_force = view.in_force.words();
-        let theirs = terms.settings.as_slice();
-        for ((own, theirs), differs) in own.settings.as_mut_slice().iter_mut().zip(theirs).zip(&settings.differ) {
-            match *differs {
-                Differs::Freely if may_differ => *own = *theirs,
-                Differs::Limit(_) if may_differ && !is_bootstrap => *own = *theirs,
-                Differs::Limit(at) if is_member => *own = in_force.get(at).copied().unwrap_or(*own),
-                _ => {}
-            }
-        }
-        let with_members = || {
-            // An older build rejects datagrams longer than its own, so its settings must match those of every member.
-            let others = view.peers.without(from.server).into_iter().filter(|_| !both_exchange);
-            others.filter_map(|server| self.offer_of(server, view)).find_map(|offer| {
-                let mut member = own;
-                for ((own, offered), differs) in
-                    member.settings.as_mut_slice().iter_mut().zip(offer).zip(&settings.differ)
-                {
-                    *own = if *differs == Differs::Freely { *offered } else { *own };
-                }
-                member.mismatch(terms)
-            })
+        let both_exchange = from.features().and(view.settings.speaks).has(Features::SETTINGS);
+        let may_differ = both_exchange && (view.member_of.is_none() || others == Support::All);
+        let required = required_terms(terms, may_differ, is_bootstrap, view);
+        let mismatch = match required.mismatch(terms) {
+            Some(mismatch) => mismatch,
+            None if both_exchange => return None,
+            None => self.mismatch_with_members(from.server, terms, &required, view)?,
         };
-        let mismatch = own.mismatch(terms).or_else(with_members)?;
-        Some((mismatch, mismatch_reason(settings, mismatch.index, both_exchange && is_bootstrap)))
+        Some((mismatch, mismatch_reason(view.settings, mismatch.index, both_exchange && is_bootstrap)))
     }
+
+    /// An older build rejects datagrams longer than its own, so its settings must match those of every member.
+    fn mismatch_with_members(
+        &self,
+        sender: ServerId,
+        terms: &Terms,
+        required: &Terms,
+        view: &View<'_>,
+    ) -> Option<SettingsMismatch> {
+        view.peers.without(sender).into_iter().find_map(|member| {
+            let offer = self.offer_of(member, view)?;
+            let mut of_member = *required;
+            let values = of_member.settings.as_mut_slice().iter_mut().zip(offer);
+            for ((value, offered), differs) in values.zip(&view.settings.differ) {
+                if *differs == Differs::Freely {
+                    *value = *offered;
+                }
+            }
+            of_member.mismatch(terms)
+        })
+    }
+}
+
+/// The terms that a peer must have: this server's, with the peer's own value wherever any value will do.
+fn required_terms(theirs: &Terms, may_differ: bool, is_bootstrap: bool, view: &View<'_>) -> Terms {
+    let mut required = view.settings.terms;
+    if !is_bootstrap {
+        // The list of omitted servers matters only during bootstrap.
+        required.vacant = theirs.vacant;
+    }
+    let in_force = view.in_force.words();
+    let values = required.settings.as_mut_slice().iter_mut().zip(theirs.settings.as_slice());
+    for ((value, their_value), differs) in values.zip(&view.settings.differ) {
+        match *differs {
+            Differs::Freely if may_differ => *value = *their_value,
+            Differs::Limit(_) if may_differ && !is_bootstrap => *value = *their_value,
+            // A build that cannot learn limits uses its own settings, so these must equal the limits in force.
+            Differs::Limit(limit) if view.member_of.is_some() => {
+                *value = in_force.get(limit).copied().unwrap_or(*value)
+            }
+            _ => {}
+        }
+    }
+    required
 }
 
 /// Why the setting at `index` must not differ. `is_bootstrap`: two servers that both support this exchange are forming

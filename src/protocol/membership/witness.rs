@@ -17,23 +17,27 @@ use crate::replication::acks::Acks;
 pub(crate) struct Witness {
     /// By server: its last acknowledgement before the installed epoch.
     earlier: [Option<Recovered>; SERVERS_MAX],
-    /// By server: the last heir that has sent RECOVERED, and what it has stated.
-    stated: [Option<(Incarnation, Recovered)>; SERVERS_MAX],
+    /// By server.
+    statements: [Option<Statement>; SERVERS_MAX],
 }
 
-/// The installed configuration, and the acknowledgements in it.
-pub(crate) type Installed<'a> = (&'a Configuration, &'a Acks);
+/// The last heir of a server that has sent RECOVERED, and the position that counts for it.
+#[derive(Clone, Copy, Debug)]
+struct Statement {
+    heir: Incarnation,
+    position: Recovered,
+}
 
 impl Witness {
     /// Keeps the acknowledgements of an epoch that ends.
-    pub(crate) fn on_leave(&mut self, installed: Installed<'_>) {
-        for server in installed.1.voters() {
-            self.earlier[server.index()] = self.seen(server, installed);
+    pub(crate) fn on_leave(&mut self, configuration: &Configuration, acks: &Acks) {
+        for server in acks.voters() {
+            self.earlier[server.index()] = self.seen(server, configuration, acks);
         }
     }
 
     /// The last acknowledgement of the member that is named for `server`.
-    fn seen(&self, server: ServerId, (configuration, acks): Installed<'_>) -> Option<Recovered> {
+    fn seen(&self, server: ServerId, configuration: &Configuration, acks: &Acks) -> Option<Recovered> {
         let member = configuration.incarnation(server)?;
         if acks.voters().contains(server) {
             let lens = Few::from_slice(acks.of(server)).unwrap_or_default();
@@ -44,20 +48,29 @@ impl Witness {
 
     /// A position to which other heirs have added does not replace the one that the first of them stated.
     pub(crate) fn on_recovered(&mut self, from: Sender, recovered: &Recovered) {
-        let stated = &mut self.stated[from.server.index()];
-        let first = stated.filter(|(_, first)| first.member == recovered.member && recovered.later_writers > 0);
-        *stated = Some((from.incarnation, first.map_or(*recovered, |(_, first)| first)));
+        let statement = &mut self.statements[from.server.index()];
+        let position = match *statement {
+            Some(first) if first.position.member == recovered.member && recovered.later_writers > 0 => first.position,
+            _ => *recovered,
+        };
+        *statement = Some(Statement { heir: from.incarnation, position });
     }
 
     /// Whether an heir has yet to show that its journal holds all that was seen here. An older build cannot show it.
-    pub(crate) fn doubts(&self, heir: Sender, installed: Installed<'_>) -> bool {
-        let Some(seen) = self.seen(heir.server, installed) else { return false };
-        match &self.stated[heir.server.index()] {
-            Some((by, stated)) if *by == heir.incarnation => {
-                let mut lens = stated.lens.as_slice().iter().zip(seen.lens.as_slice());
-                stated.epoch < seen.epoch || (stated.epoch == seen.epoch && lens.any(|(held, acked)| held < acked))
-            }
+    pub(crate) fn doubts(&self, heir: Sender, configuration: &Configuration, acks: &Acks) -> bool {
+        let Some(seen) = self.seen(heir.server, configuration, acks) else { return false };
+        match &self.statements[heir.server.index()] {
+            Some(statement) if statement.heir == heir.incarnation => is_set_back(&statement.position, &seen),
             _ => heir.supports(Features::WITNESS),
         }
     }
+}
+
+/// Whether a journal ends before what its member was seen to acknowledge.
+fn is_set_back(journal: &Recovered, seen: &Recovered) -> bool {
+    if journal.epoch != seen.epoch {
+        // Each epoch has its own rows, so the lengths cannot be compared.
+        return journal.epoch < seen.epoch;
+    }
+    journal.lens.as_slice().iter().zip(seen.lens.as_slice()).any(|(held, acked)| held < acked)
 }

@@ -30,21 +30,23 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// The sources of frame `s` of `row`. `base_holders` are those known from an epoch change.
-    pub(crate) fn new(view: &View<'_>, row: usize, s: FrameNo, is_member: bool, base_holders: ServerSet) -> Self {
-        let (stream, peers) = (&view.streams[row], view.quorum.peers());
+    /// The sources of frame `frame` of `row`. `base_holders` are those known from an epoch change.
+    pub(crate) fn new(view: &View<'_>, row: usize, frame: FrameNo, is_member: bool, base_holders: ServerSet) -> Self {
+        let stream = &view.streams[row];
+        let peers = view.quorum.peers();
         let writer = stream.id.server;
         let holders = if !is_member {
             // A learner's streams start where its snapshot's sender stood. That server may hold frames that their
             // writers have truncated.
             peers
         } else if view.streams.is_open(row) {
-            base_holders.with(writer) | peers.filter(|peer| view.held(peer, row) >= s)
+            base_holders.with(writer) | peers.filter(|peer| view.held(peer, row) >= frame)
         } else {
             // Whoever has installed this configuration holds, or held, all of its closed streams.
             base_holders.with(writer) | view.acks.map_or(ServerSet::EMPTY, |acks| acks.installed())
         };
-        let (gone, tries) = (stream.repair().gone_from(s), stream.repair().tries());
+        let gone = stream.repair().gone_from(frame);
+        let tries = stream.repair().tries();
         Self {
             writer,
             peers,
@@ -60,18 +62,25 @@ impl Sources {
     pub(crate) fn target(&self) -> ServerId {
         // If only suspected peers remain, also ask those that replied GONE: they may have the frame by now, and repeat
         // GONE if not. Otherwise a dead peer would be asked for ever.
-        let left = self.holders - self.gone;
-        let candidates = self.peers & if (left - self.suspects).is_empty() { self.holders } else { left };
-        let (live, writer) = (candidates - self.suspects, ServerSet::of(self.writer));
+        let remaining = self.holders - self.gone;
+        let are_all_suspected = (remaining - self.suspects).is_empty();
+        let holders = if are_all_suspected { self.holders } else { remaining };
+        let candidates = holders & self.peers;
+        if candidates.is_empty() {
+            // No peer is known to hold the frame. Any one may, and an unsuspected one is likelier to reply.
+            return (self.peers - self.suspects).into_iter().chain(self.peers).next().unwrap_or(self.writer);
+        }
+        let live = candidates - self.suspects;
+        let writer = ServerSet::of(self.writer);
         let mut cycle = (live & writer).into_iter().chain(live - writer).chain(candidates & self.suspects);
-        let any = || (self.peers - self.suspects).into_iter().chain(self.peers).next();
-        cycle.nth(self.tries as usize % candidates.len().max(1)).or_else(any).unwrap_or(self.writer)
+        cycle.nth(self.tries as usize % candidates.len()).expect("the cycle has every candidate")
     }
 
     /// If only a snapshot can help now: the peers that replied GONE, which are able to send one.
     pub(crate) fn exhausted(&self, among: ServerSet) -> Option<ServerSet> {
-        let left = (self.holders & self.peers & among) - self.suspects - self.gone;
-        (!self.gone.is_empty() && (left.is_empty() || self.fruitless >= PULLS_AFTER_GONE)).then_some(self.gone)
+        let remaining = (self.holders & self.peers & among) - self.suspects - self.gone;
+        let are_pulls_in_vain = remaining.is_empty() || self.fruitless >= PULLS_AFTER_GONE;
+        (are_pulls_in_vain && !self.gone.is_empty()).then_some(self.gone)
     }
 }
 
@@ -92,22 +101,23 @@ pub(crate) struct BlockedEntry {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AskTimer {
     /// The entry's timestamp and row.
-    entry: (Timestamp, usize),
+    ts: Timestamp,
+    row: usize,
     due: LocalTime,
     tries: u32,
 }
 
 impl AskTimer {
-    pub(crate) fn new(entry: (Timestamp, usize), due: LocalTime) -> Self {
-        Self { entry, due, tries: 0 }
+    pub(crate) fn new(ts: Timestamp, row: usize, due: LocalTime) -> Self {
+        Self { ts, row, due, tries: 0 }
     }
 
     pub(crate) fn reset(&mut self) {
         *self = Self::default();
     }
 
-    pub(crate) fn runs_for(&self, entry: (Timestamp, usize)) -> bool {
-        self.entry == entry
+    pub(crate) fn runs_for(&self, ts: Timestamp, row: usize) -> bool {
+        self.ts == ts && self.row == row
     }
 
     #[inline]
@@ -127,8 +137,8 @@ impl AskTimer {
         // First ask only the writer, if it was heard since the entry arrived. Later ask all peers, because the writer
         // may be unreachable from here.
         let is_heard = view.peers[writer.index()].heard >= Some(entry.accepted);
-        let is_enough = !needs_promise || (self.tries == 0 && is_heard && !entry.was_quiet);
-        Some(if is_enough && writer != view.quorum.me() { To::One(writer) } else { To::Others })
+        let asks_writer_alone = !needs_promise || (self.tries == 0 && is_heard && !entry.was_quiet);
+        Some(if asks_writer_alone && writer != view.quorum.me() { To::One(writer) } else { To::Others })
     }
 
     pub(crate) fn on_asks_sent(&mut self, now: LocalTime, settings: &Settings, eta: Span) {

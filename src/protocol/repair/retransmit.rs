@@ -96,9 +96,12 @@ impl Retransmitter {
             if before[writer] != Some(row.stream) {
                 self.sent[writer] = Default::default();
             }
-            self.sent[writer].iter_mut().for_each(|sent| *sent = (*sent).max(row.base));
+            for sent in &mut self.sent[writer] {
+                *sent = (*sent).max(row.base);
+            }
         }
-        (self.probes, self.scan) = Default::default();
+        self.probes = Default::default();
+        self.scan = Scan::default();
     }
 
     /// Forgets which frames of `writer` were sent to `peer`, so that they are sent again, beginning with a loss probe.
@@ -112,9 +115,13 @@ impl Retransmitter {
     /// among its `echoes`.
     #[inline]
     pub(crate) fn on_echoes(&mut self, peer: ServerId, mine: Timestamp, echoes: &[Timestamp]) {
-        let Some((_, until)) = self.probes[peer.index()].began.filter(|(sent, _)| *sent <= mine) else { return };
+        let Some((probe_sent, until)) = self.probes[peer.index()].began else { return };
+        if mine < probe_sent {
+            return;
+        }
         let heard = core::array::from_fn(|index| echoes.get(index).copied().unwrap_or_default());
-        (self.probes[peer.index()], self.results[peer.index()]) = (LossProbe::default(), ProbeResult { until, heard });
+        self.probes[peer.index()] = LossProbe::default();
+        self.results[peer.index()] = ProbeResult { until, heard };
         self.reset_timer();
     }
 
@@ -134,11 +141,16 @@ impl Retransmitter {
     #[inline]
     pub(crate) fn idle_until(&self, now: LocalTime, view: &View<'_>) -> Option<LocalTime> {
         let Scan { at, recipients, frames, min_eta, due } = self.scan;
+        // Frames that have come since the last scan are not in its timer.
         let due = if open_frames(view) == frames { due } else { due.min(at.plus(min_eta)) };
         if now >= due {
             return None;
         }
-        let Some(acks) = view.acks.filter(|_| !recipients.is_empty()) else { return Some(LocalTime::NEVER) };
+        let Some(acks) = view.acks else { return Some(LocalTime::NEVER) };
+        if recipients.is_empty() {
+            return Some(LocalTime::NEVER);
+        }
+        // Usually all frames are acknowledged in time, and then the server need not wake up for the timer.
         let is_pending = |row: usize| {
             let stream = &view.streams[row];
             let done = if is_sent_twice(view, row) {
@@ -162,34 +174,40 @@ impl Retransmitter {
         eta: Span,
     ) -> Option<Batch> {
         scan.min_eta = scan.min_eta.min(eta);
-        let (stream, writer) = (&view.streams[row], view.streams[row].id.server);
+        let stream = &view.streams[row];
+        let writer = stream.id.server;
         if writer == peer || !is_watched(view, row) {
             return None;
         }
-        let (is_mine, always) = (writer == view.quorum.me(), is_sent_twice(view, row));
+        let is_own = writer == view.quorum.me();
+        let sends_all_twice = is_sent_twice(view, row);
         let sent = self.sent[writer.index()][peer.index()];
-        let first = if always { sent } else { sent.max(view.held(peer, row)) }.next().max(stream.store.first());
+        let done = if sends_all_twice { sent } else { sent.max(view.held(peer, row)) };
+        let first = done.next().max(stream.store.first());
+        // R-QUIET delays no acknowledgement to a frame's writer, so only a relay allows for that.
         let (end, since) = if Some(row) == view.streams.own_row() {
             (view.broadcast_through, view.installed_at)
         } else {
             (stream.len(), view.installed_at.max(view.waits_from))
         };
         let delay =
-            if is_mine { Span::default() } else { relay_delay(view.settings, writer, self.jitter[writer.index()]) };
+            if is_own { Span::default() } else { relay_delay(view.settings, writer, self.jitter[writer.index()]) };
         let result = &self.results[peer.index()];
-        let (mut s, mut probe_bytes) = (first, self.probes[peer.index()].bytes[writer.index()]);
+        let mut next = first;
+        let mut probe_bytes = self.probes[peer.index()].bytes[writer.index()];
         let mut is_probe_full = false;
-        while s <= end && s.get() - first.get() < FRAMES_MAX {
-            let Some(frame) = stream.store.held(s) else { break };
+        while next <= end && next.get() - first.get() < FRAMES_MAX {
+            let Some(frame) = stream.store.held(next) else { break };
             let due = frame.accepted.max(since).plus(eta).plus(delay);
             if due > scan.at {
                 scan.due = scan.due.min(due);
                 break;
             }
-            // Has the last probe shown that the peer lacks this frame, and must get it from this server?
+            // The frame is lost if the peer has read past it and still lacks it. A relay leaves even that to the
+            // writer, unless the peer is cut off from there.
             let is_cut_off = result.heard[writer.index()] < frame.last_ts || view.suspects.contains(writer);
-            let is_lost = due <= result.until && (is_mine || is_cut_off);
-            if !always && !is_lost {
+            let is_lost = due <= result.until && (is_own || is_cut_off);
+            if !sends_all_twice && !is_lost {
                 // If the probe is full, the peer's echo of it causes the next scan.
                 is_probe_full = probe_bytes > 0 && probe_bytes + frame.range().len() > view.settings.body_max;
                 if is_probe_full {
@@ -197,15 +215,19 @@ impl Retransmitter {
                 }
                 probe_bytes += frame.range().len();
             }
-            s = s.next();
+            next = next.next();
         }
-        let has_more = s <= end && !is_probe_full;
-        (s > first).then(|| Batch { first, last: FrameNo::new(s.get() - 1), peer, writer, probe_bytes, has_more })
+        let has_more = next <= end && !is_probe_full;
+        if next == first {
+            return None;
+        }
+        Some(Batch { first, last: FrameNo::new(next.get() - 1), peer, writer, probe_bytes, has_more })
     }
 
     /// The first `count` frames of a batch have been sent, the last of them with a header of time `header_sent`.
     pub(crate) fn on_sent(&mut self, scan: &mut Scan, batch: &Batch, count: u64, header_sent: Timestamp) {
-        let (writer, peer) = (batch.writer.index(), batch.peer.index());
+        let writer = batch.writer.index();
+        let peer = batch.peer.index();
         let last = FrameNo::new(batch.first.get() + count - 1);
         if count > 0 {
             self.sent[writer][peer] = last;

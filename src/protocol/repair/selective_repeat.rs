@@ -71,7 +71,8 @@ pub(crate) struct SelectiveRepeat {
     sweep: Sweep,
     timeout: PullTimeout,
     /// The next missing frame, and the peers that replied GONE for it.
-    gone: (FrameNo, ServerSet),
+    gone_frame: FrameNo,
+    gone_peers: ServerSet,
     /// The PULLs since the last new GONE. Unlike `tries`, that does not begin again with the backoff.
     pulls_since_gone: u32,
 }
@@ -104,9 +105,9 @@ impl SelectiveRepeat {
         self.tries().max(self.pulls_since_gone)
     }
 
-    /// The peers that replied GONE for frame `s`, if that is the next missing frame.
-    pub(crate) fn gone_from(&self, s: FrameNo) -> ServerSet {
-        if self.gone.0 == s { self.gone.1 } else { ServerSet::EMPTY }
+    /// The peers that replied GONE for frame `frame`, if that is the next missing frame.
+    pub(crate) fn gone_from(&self, frame: FrameNo) -> ServerSet {
+        if self.gone_frame == frame { self.gone_peers } else { ServerSet::EMPTY }
     }
 
     /// Some server holds the frames up to `last`, and this one up to `len`.
@@ -122,6 +123,7 @@ impl SelectiveRepeat {
     /// the reordering window starts again, or each frame would be pulled while in flight.
     #[inline]
     pub(crate) fn on_progress(&mut self, len: FrameNo, now: LocalTime, omega: Span) {
+        // After a repeated PULL, it is not known which one this frame answers (Karn's algorithm).
         if let Phase::Pulling { at, tries: 1, .. } = self.phase {
             self.timeout.sample(now.since(at));
         }
@@ -140,23 +142,25 @@ impl SelectiveRepeat {
         }
     }
 
-    /// `peer` has truncated `s`, the next missing frame. That is a reply, so the next holder is asked at once.
-    pub(crate) fn on_gone(&mut self, s: FrameNo, peer: ServerId, now: LocalTime) {
-        let before = self.gone_from(s);
-        self.gone = (s, before.with(peer));
-        if !before.contains(peer) {
-            self.pulls_since_gone = 0;
+    /// `peer` has truncated `frame`, the next missing frame. That is a reply, so the next holder is asked at once.
+    pub(crate) fn on_gone(&mut self, frame: FrameNo, peer: ServerId, now: LocalTime) {
+        let before = self.gone_from(frame);
+        if before.contains(peer) {
+            // A repeated GONE must not cause the next PULL, or the two would chase each other without a pause.
+            return;
         }
-        if let Phase::Pulling { due, tries, .. } = &mut self.phase
-            && !before.contains(peer)
-        {
-            (*due, *tries) = (now, tries.saturating_sub(1));
+        self.gone_frame = frame;
+        self.gone_peers = before.with(peer);
+        self.pulls_since_gone = 0;
+        if let Phase::Pulling { due, tries, .. } = &mut self.phase {
+            *due = now;
+            *tries = tries.saturating_sub(1);
         }
     }
 
     /// The stream was closed, so frames that were known to exist may lie past its end.
     pub(crate) fn on_close(&mut self) {
-        *self = Self { gone: self.gone, ..Self::default() };
+        *self = Self { gone_frame: self.gone_frame, gone_peers: self.gone_peers, ..Self::default() };
     }
 
     /// The frames up to `to` were pulled.
@@ -198,11 +202,13 @@ impl SelectiveRepeat {
         eta: Span,
         round_trip: Span,
     ) -> Burst {
-        let (len, reach) = (received.len.get(), received.early.reach());
+        let len = received.len.get();
+        let reach = received.early.reach();
         let behind = self.known.get().saturating_sub(len);
         let has_timed_out = matches!(self.phase, Phase::Pulling { .. });
         let window = if has_timed_out { reach } else { (2 * self.sweep.window).min(2 * behind).max(reach) };
         let wanted = if behind > reach {
+            // New frames are out of reach and are dropped, so also ask for those that will be written meanwhile.
             2 * behind
         } else {
             // Frames after the last buffered one may still be in flight.
@@ -218,9 +224,14 @@ impl SelectiveRepeat {
     /// The next burst and whom it goes to, if the sweep has not timed out.
     pub(crate) fn continue_sweep(&mut self, received: &Received<'_>, now: LocalTime) -> Option<(ServerId, Burst)> {
         let Phase::Pulling { to, due, .. } = &mut self.phase else { return None };
-        self.sweep.due.filter(|_| now < self.sweep.earliest_reply.max(*due))?;
+        let has_timed_out = now >= self.sweep.earliest_reply.max(*due);
+        if self.sweep.due.is_none() || has_timed_out {
+            return None;
+        }
         let burst = self.sweep.burst(received, now);
-        *to = burst.as_slice().last().map_or(*to, |(_, to)| *to);
+        if let Some(&(_, last_pulled)) = burst.as_slice().last() {
+            *to = last_pulled;
+        }
         Some((self.sweep.target, burst))
     }
 }
@@ -228,19 +239,27 @@ impl SelectiveRepeat {
 impl Sweep {
     fn burst(&mut self, received: &Received<'_>, now: LocalTime) -> Burst {
         let frame_max = received.early.frame_max();
-        let mut left = DATAGRAMS * (frame_max / received.ring.mean_len().unwrap_or(frame_max).max(1)).max(1) as u64;
+        let frame_len = received.ring.mean_len().unwrap_or(frame_max).max(1);
+        let frames_per_datagram = (frame_max / frame_len).max(1) as u64;
+        let mut frames_left = DATAGRAMS * frames_per_datagram;
         // The very next frame may be buffered too, waiting for room in the ring. It is accepted only when it comes
         // again.
         let first = received.len.get() + 1;
-        let is_missing = |s: &u64| *s == first || received.early.get(FrameNo::new(*s)).is_none();
-        let (mut burst, mut next) = (Burst::new(), self.next);
+        let is_missing = |frame: &u64| *frame == first || received.early.get(FrameNo::new(*frame)).is_none();
+        let mut burst = Burst::new();
+        let mut next = self.next;
         while let Some(from) = (next.max(first)..=self.last).find(is_missing) {
-            let count = (from..=self.last.min(from + PULL_MAX.min(left) - 1)).take_while(is_missing).count() as u64;
-            if count == 0 || burst.push((FrameNo::new(from), FrameNo::new(from + count - 1))).is_err() {
-                (self.next, self.due) = (from, Some(now.plus(PACE)));
+            if frames_left == 0 || burst.len() == PULLS {
+                // The burst is full, and the next one goes on from here.
+                self.next = from;
+                self.due = Some(now.plus(PACE));
                 return burst;
             }
-            (next, left) = (from + count, left - count);
+            let furthest = self.last.min(from + PULL_MAX.min(frames_left) - 1);
+            let count = (from..=furthest).take_while(is_missing).count() as u64;
+            burst.push((FrameNo::new(from), FrameNo::new(from + count - 1))).expect("the burst has room");
+            next = from + count;
+            frames_left -= count;
         }
         self.due = None;
         burst
@@ -254,7 +273,9 @@ mod tests {
     /// A holder that flaps resets the backoff whenever it is heard again, and is asked in vain if it is also deaf.
     #[test]
     fn pulls_after_a_gone_are_counted_across_resets_of_the_backoff() {
-        let (mut repair, frame, now) = (SelectiveRepeat::default(), FrameNo::new(1), LocalTime::default());
+        let mut repair = SelectiveRepeat::default();
+        let frame = FrameNo::new(1);
+        let now = LocalTime::default();
         repair.on_gone(frame, ServerId::default(), now);
         for _ in 0..6 {
             repair.on_pull_sent(frame, now, Span::millis(1));

@@ -9,7 +9,7 @@
 use ordain_types::{ServerId, Span};
 
 use crate::interface::settings::Settings;
-use crate::peer::Peer;
+use crate::peer::{Peer, SmoothedDelay};
 
 pub(crate) const ETA_MIN: Span = Span::micros(100);
 /// The minimum timeout of a PULL or an ASK.
@@ -22,8 +22,9 @@ const PULL_TIMEOUT_MAX: Span = Span::secs(1);
 #[inline]
 pub(crate) fn eta(settings: &Settings, peer: Option<&Peer>, ack_p99: Option<Span>, round_trip: Span) -> Span {
     let delay = peer.and_then(|peer| peer.delay);
-    let smoothed = delay.map_or(0, |(mean, deviation)| 2 * (mean.get() + 4 * deviation.get()));
-    let (usual, trip) = (ack_p99.map_or(smoothed, Span::get), round_trip.get());
+    let smoothed = delay.map_or(0, |one_way| 2 * one_way.upper_bound().get());
+    let usual = ack_p99.map_or(smoothed, Span::get);
+    let trip = round_trip.get();
     let eta = usual.saturating_add(settings.ack_delay.get()).min(settings.beat.get() + 2 * trip);
     Span::new(eta.max(trip + trip / 8)).max(ETA_MIN)
 }
@@ -49,22 +50,17 @@ pub(crate) fn pull_backoff_max(settings: &Settings, failure_timeout: Span, round
 /// The timeout of a PULL, from the times that earlier ones took to bring their first frame (RFC 6298).
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PullTimeout {
-    /// The smoothed time and its mean deviation.
-    estimate: Option<(u64, u64)>,
+    estimate: Option<SmoothedDelay>,
 }
 
 impl PullTimeout {
     pub(super) fn sample(&mut self, took: Span) {
-        let took = took.get();
-        self.estimate = Some(match self.estimate {
-            None => (took, took / 2),
-            Some((mean, deviation)) => ((mean * 7 + took) / 8, (deviation * 3 + mean.abs_diff(took)) / 4),
-        });
+        self.estimate = Some(SmoothedDelay::updated(self.estimate, took));
     }
 
     /// The timeout after `tries` unanswered PULLs. Before the first sample it starts at twice `guess`.
     pub(super) fn get(&self, guess: Span, tries: u32) -> Span {
-        let usual = self.estimate.map_or(guess.get() * 2, |(mean, deviation)| mean + 4 * deviation);
+        let usual = self.estimate.map_or(guess.get() * 2, |estimate| estimate.upper_bound().get());
         let timeout = usual.clamp(RETRY_MIN.get(), PULL_TIMEOUT_MAX.get()) << tries.min(10);
         Span::new(timeout).min(PULL_TIMEOUT_MAX)
     }

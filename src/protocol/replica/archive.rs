@@ -19,7 +19,7 @@ use crate::requests::submission::Submission;
 const TICK_AFTER: Span = Span::millis(200);
 const TICK_STAGGER: Span = Span::millis(50);
 
-/// If so many entries have not told a session a place, there is no room for that session.
+/// How many entries may try to record a place in a request's session. If all fail, the ledger has no room for it.
 const PLACED_MAX: u8 = 3;
 
 impl<W: Copy> Replica<W> {
@@ -31,7 +31,10 @@ impl<W: Copy> Replica<W> {
         self.require(now, Features::AFTER_8CEFF1D)?;
         self.supports_data(now)?;
         self.begin_data(now);
-        self.ledger.data_limits().map(drop).ok_or(Declined::NotNow)
+        match self.ledger.data_limits() {
+            Some(_) => Ok(()),
+            None => Err(Declined::NotNow),
+        }
     }
 
     /// Whether this process has founded the instance with servers that all have that format, and may use it.
@@ -70,35 +73,51 @@ impl<W: Copy> Replica<W> {
         self.commands.waits_for_archives = waits;
     }
 
-    /// Orders what a majority of the archives is doing.
+    /// Puts the health of a majority of the archives into the order. Returns whether that command is in flight.
     pub fn note_archives(&mut self, now: Now, health: Health) -> bool {
-        self.require_archive_format(now).is_ok() && self.append_command(now, Command::Archives(health))
+        if self.require_archive_format(now).is_err() {
+            return false;
+        }
+        self.append_command(now, Command::Archives(health))
     }
 
     /// R-ARCHIVED: frees a backlog up to an order number, if that is worth a command. Returns whether one is in flight.
-    pub fn note_archived(&mut self, now: Now, of: Option<NodeId>, last: OrderNo) -> bool {
-        self.ledger.archived(of, last).is_some_and(|it| self.append_command(now, Command::Archived(it)))
+    pub fn note_archived(&mut self, now: Now, participant: Option<NodeId>, last: OrderNo) -> bool {
+        let Some(archived) = self.ledger.archived(participant, last) else { return false };
+        self.append_command(now, Command::Archived(archived))
     }
 
     /// R-DROP: keeps service time running while the order is idle. Returns whether it has appended an entry.
     pub fn tick(&mut self, now: Now) -> bool {
         let idle = Span::new(TICK_AFTER.get() + u64::from(self.settings.me.byte()) * TICK_STAGGER.get());
-        self.ledger.needs_tick(now.clock, idle) && self.append_barrier(now)
+        if !self.ledger.needs_tick(now.clock, idle) {
+            return false;
+        }
+        self.append_barrier(now)
     }
 
     /// R-LATE: if only an archive can tell whether a request with this token has a place, the number after which to look.
     #[must_use]
     pub fn late_retry_after(&mut self, new: &Submission<'_>) -> Option<OrderNo> {
-        let (request, key, since, ledger) = (&new.request, new.request.key(), new.since?, &self.ledger);
-        let is_late = !ledger.is_unknown_since(request.tx, since)
-            && ledger.checks_retries()
-            && ledger.by_tx(request.tx).is_none()
-            && self.is_member()
-            && request.instance == self.instance()
-            && self.in_flight.position(&key).is_none()
-            && self.known(new).is_none_or(|known| known.is_err_and(|why| why.refusal() == Refusal::WindowExceeded));
-        // An earlier place does not keep another copy of the request from being numbered.
-        is_late.then_some(since)
+        let since = new.since?;
+        let request = &new.request;
+        let may_be_forgotten = !self.ledger.is_unknown_since(request.tx, since)
+            && self.ledger.checks_retries()
+            && self.ledger.by_tx(request.tx).is_none();
+        if !may_be_forgotten {
+            return None;
+        }
+        // Admission refuses these, or joins them to their copy in flight.
+        if !self.is_member() || request.instance != self.instance() || self.in_flight.contains(&request.key()) {
+            return None;
+        }
+        let session_knows = match self.known(new) {
+            Some(Ok(_)) => true,
+            Some(Err(why)) => why.refusal() != Refusal::WindowExceeded,
+            None => false,
+        };
+        // Only a place after the token counts. An earlier one does not keep another copy from being numbered.
+        if session_knows { None } else { Some(since) }
     }
 
     /// R-LATE: whether a request may be told the place that an archive has for it. Its session must remember that first,
@@ -131,7 +150,9 @@ impl<W: Copy> Replica<W> {
                 return Ok(false);
             }
             self.commands.has_placed = true;
-            *entries += u8::from(self.append_command(now, command));
+            if self.append_command(now, command) {
+                *entries += 1;
+            }
         }
         Err(Declined::NotNow)
     }

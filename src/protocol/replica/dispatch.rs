@@ -8,8 +8,10 @@ use ordain_wire::path::PathMessage;
 use ordain_wire::peer::{PeerMessage, Unread, messages, unread};
 
 use super::Replica;
+use crate::epoch_change::paxos_epoch;
 use crate::interface::io::{Now, Outbox, Sender, Stamps};
 use crate::log::stream::Acceptance;
+use crate::peer::HeaderKind;
 
 /// How a datagram has arrived.
 #[derive(Clone, Copy)]
@@ -43,16 +45,22 @@ impl<W: Copy> Replica<W> {
             return self.state.configuration.is_none();
         }
         self.delays.on_datagram(now, stamps);
-        let (mut header, mut is_vote, mut is_newest, mut has_duplicate) = (None, false, false, false);
+        let mut header = None;
+        let mut kind = HeaderKind::Held;
+        let mut is_newest = false;
+        let mut has_duplicate = false;
         for message in unread(body) {
             let message = message.and_then(Unread::read);
             match &message {
-                Ok(PeerMessage::Header(got) | PeerMessage::Held(Held { 0: got, .. })) => {
-                    is_newest |= self.on_header(now, from, stamps, got);
-                    (header, is_vote) = (Some(*got), matches!(message, Ok(PeerMessage::Header(_))));
+                Ok(PeerMessage::Header(received) | PeerMessage::Held(Held { 0: received, .. })) => {
+                    is_newest |= self.on_header(now, from, stamps, received);
+                    header = Some(*received);
+                    let is_vote = matches!(message, Ok(PeerMessage::Header(_)));
+                    kind = if is_vote { HeaderKind::Vote } else { HeaderKind::Held };
                 }
                 Ok(PeerMessage::Frame(frame)) => {
-                    has_duplicate |= self.on_frame(now, from.server, stamps, frame, out) == Some(Acceptance::Duplicate);
+                    let acceptance = self.on_frame(now, from.server, stamps, frame, out);
+                    has_duplicate |= acceptance == Some(Acceptance::Duplicate);
                 }
                 // A sketch follows its header. If the header is stale, so is the sketch.
                 Ok(PeerMessage::Sketch(_)) if !is_newest => {}
@@ -63,8 +71,9 @@ impl<W: Copy> Replica<W> {
                 }
             }
         }
+        // The header's promise refers to the frames beside it, so it is applied after them.
         if let Some(header) = &header {
-            self.on_header_after_frames(now, from.server, is_newest.then_some(stamps), header, is_vote, out);
+            self.on_header_after_frames(now, from.server, is_newest.then_some(stamps), header, kind, out);
         }
         if has_duplicate {
             // The sender has missed an acknowledgement.
@@ -78,6 +87,13 @@ impl<W: Copy> Replica<W> {
         use PeerMessage as M;
         let Origin { from, stamps, is_foreign } = origin;
         self.fast_turn.invalidate();
+        // Paxos messages count only between the members of one epoch and their heirs.
+        if !is_foreign && let Some(epoch) = paxos_epoch(message) {
+            self.reconcile_epochs(from.server, epoch, out);
+            if !self.admit_voter(now, from, epoch) {
+                return;
+            }
+        }
         match message {
             // From any instance.
             M::Hello(hello) => self.on_hello(now, from, hello, out),
@@ -92,9 +108,12 @@ impl<W: Copy> Replica<W> {
             M::SettingsMismatch(mismatch) if is_foreign => self.on_settings_mismatch(from, mismatch, out),
             _ if is_foreign => {
                 self.counters.other_instance += 1;
-                // Heirs of two restores exchange nothing else.
-                if matches!(message, M::Join(_)) && self.state.configuration.is_some() {
-                    self.instance_loss.on_instance_of(from).into_iter().for_each(|event| out.event(event));
+                // The heirs of two different restores send each other only JOIN, so that must reveal the mix-up.
+                if matches!(message, M::Join(_))
+                    && self.state.configuration.is_some()
+                    && let Some(event) = self.instance_loss.on_instance_of(from)
+                {
+                    out.event(event);
                 }
             }
 
@@ -109,8 +128,7 @@ impl<W: Copy> Replica<W> {
             M::Ping(ping) => self.on_ping(now, from, stamps, ping, out),
             M::Pong(pong) => self.on_pong(now, from, pong),
 
-            // Epoch change. Paxos messages count only between the members of one epoch and their heirs.
-            _ if self.drops_paxos_message(now, from, message, out) => {}
+            // Epoch change.
             M::Prepare(prepare) => self.on_prepare(now, from.server, prepare, out),
             M::Report(report) => self.on_report(now, from.server, report, out),
             M::Refuse(refuse) => self.on_refuse(from.server, refuse),
@@ -181,7 +199,11 @@ impl<W: Copy> Replica<W> {
             Ok(PeerMessage::Hello(hello)) => Some(hello),
             _ => None,
         });
-        if !hello.is_some_and(|hello| self.refuses_settings(now, from, &hello.terms, out)) {
+        let is_reported = match hello {
+            Some(hello) => self.refuses_settings(now, from, &hello.terms, out),
+            None => false,
+        };
+        if !is_reported {
             self.counters.messages_refused += 1;
         }
     }

@@ -24,7 +24,8 @@ pub(crate) struct FastTurn {
     /// The earliest timer of the full turn, except those of waiting frames.
     due: LocalTime,
     /// Turns may be fast before this time, and before this many entries are delivered.
-    until: (LocalTime, u64),
+    until: LocalTime,
+    until_delivered: u64,
     /// When the replica asked to be called again.
     wake: LocalTime,
     /// Nothing is due for a frame of this server until it has waited this long.
@@ -41,18 +42,20 @@ impl FastTurn {
 
     /// Allows the next turns to be fast.
     pub(crate) fn allow(&mut self, now: LocalTime, beat: Span, delivered: u64, timeout: Span) {
-        self.until = (now.plus(Span::new(beat.get() * BEATS_MAX)), delivered + ENTRIES_MAX);
+        self.until = now.plus(Span::new(beat.get() * BEATS_MAX));
+        self.until_delivered = delivered + ENTRIES_MAX;
         self.timeout = timeout;
     }
 
     /// Forces a full turn: something other than frames and headers has come, or a timeout has become shorter.
     pub(crate) fn invalidate(&mut self) {
-        self.until = Default::default();
+        self.until = LocalTime::default();
+        self.until_delivered = 0;
     }
 
     #[inline]
     pub(crate) fn is_allowed(&self, now: LocalTime, delivered: u64) -> bool {
-        now < self.until.0.min(self.wake) && delivered < self.until.1
+        now < self.until.min(self.wake) && delivered < self.until_delivered
     }
 
     pub(crate) fn due(&self) -> LocalTime {
@@ -71,18 +74,20 @@ impl FastTurn {
 
     /// Before this time, no frame must be requested or retransmitted, and no entry is late.
     pub(crate) fn repair_due(&self, streams: &Streams, acks: Option<&Acks>, beat: Span) -> LocalTime {
-        let mut first = LocalTime::NEVER;
+        let mut due = LocalTime::NEVER;
         for (row, stream) in streams.live().iter().enumerate() {
-            let since = if Some(row) == streams.own_row() {
+            let waits_since = if Some(row) == streams.own_row() {
+                // An own frame waits until it is delivered here and every peer has acknowledged it.
                 let everywhere = acks.map(|acks| acks.everywhere(row)).unwrap_or_default();
                 let oldest = everywhere.next().min(stream.head_frame()).max(stream.store.first());
                 stream.store.held(oldest).map(|held| held.accepted)
             } else {
+                // R-QUIET: the acknowledgements of a peer's frame may take a heartbeat.
                 stream.head_accepted().map(|accepted| accepted.plus(beat))
             };
-            first = first.min(since.map_or(LocalTime::NEVER, |since| since.plus(self.timeout)));
-            first = first.min(stream.pull_due().unwrap_or(LocalTime::NEVER));
+            due = due.min(waits_since.map_or(LocalTime::NEVER, |waits_since| waits_since.plus(self.timeout)));
+            due = due.min(stream.pull_due().unwrap_or(LocalTime::NEVER));
         }
-        first
+        due
     }
 }

@@ -37,6 +37,7 @@ use super::log::stream::Stream;
 use super::membership::instance_loss::InstanceLoss;
 use super::quorum::Quorum;
 use super::replication::acks::Acks;
+use super::replication::blocked::Delivery;
 use super::replication::delayed_acks::DelayedAcks;
 use super::replication::hlc::{Hlc, PeerClocks};
 use super::requests::commands::Commands;
@@ -168,7 +169,7 @@ impl<W: Copy> Replica<W> {
         self.poll_delayed_acks(now);
         due = due.min(self.poll_epoch_change(now, out));
         if self.state.configuration.is_none() {
-            return now.local;
+            return now.local; // The process has reset.
         }
         if self.streams.has_backlog() {
             self.restamp_backlog(now);
@@ -176,6 +177,7 @@ impl<W: Copy> Replica<W> {
         if self.journal.has_leftover() {
             self.poll_leftover(out);
         }
+        // The change may have had entries stamped again.
         self.streams.close_frame(now.local);
         self.plan_fast_turns(now, due);
         due.min(self.poll_replication(now, more_input, out))
@@ -183,6 +185,7 @@ impl<W: Copy> Replica<W> {
 
     /// Appends the turn's changes to the journal, and sends the frames and headers that are due.
     fn poll_replication(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+        debug_assert!(self.streams.is_frame_closed(), "the journal and the peers must get all that is stamped");
         let due = if self.journal.is_on() { self.poll_journal(now.local, out) } else { LocalTime::NEVER };
         self.acknowledge();
         let due = due.min(self.poll_broadcast(now, more_input, out));
@@ -198,13 +201,16 @@ impl<W: Copy> Replica<W> {
                 // Before delivery, so that an observer between turns sees every frame at least once.
                 self.truncate_log();
             }
-            if !self.deliver(now, out) {
+            if self.deliver(now, out) == Delivery::OutOfTime {
                 self.delayed_acks.note_backlog(now.local);
                 due = due.min(now.local);
             }
             self.poll_flow_control(now);
-            let repair_due = if is_full { now.local } else { self.repair_due() };
-            due = due.min(if repair_due > now.local { repair_due } else { self.poll_waiting_frames(now, out) });
+            let mut repair_due = if is_full { now.local } else { self.repair_due() };
+            if repair_due <= now.local {
+                repair_due = self.poll_waiting_frames(now, out);
+            }
+            due = due.min(repair_due);
             due = due.min(self.snapshot_receiver.due());
             self.fast_turn.expect_poll(due);
             self.state.failure_detector.expect_poll(due.max(now.local));
@@ -267,8 +273,9 @@ impl<W: Copy> Replica<W> {
     /// The size in bytes of the tables of a replica with these settings, while it has a spare ledger.
     #[must_use]
     pub fn memory(settings: &Settings) -> usize {
+        let ledgers = if settings.servers > 1 { 2 } else { 1 };
         Streams::memory(settings)
-            + settings.limits.bytes() * if settings.servers > 1 { 2 } else { 1 }
+            + settings.limits.bytes() * ledgers
             + DelaySampler::memory(settings.servers)
             + Transport::memory(settings)
             + InFlight::<W>::memory(settings.inflight)
@@ -377,7 +384,7 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
         put: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
     ) {
-        self.send(to, out, |body, _| assert!(put(body).is_ok(), "a message must fit a datagram"));
+        self.send(to, out, |body, _| put(body).expect("a message must fit a datagram"));
     }
 
     /// Writes a body into the scratch memory and sends it.
@@ -394,8 +401,10 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
         write: impl FnOnce(&mut BodyWriter<'_>, &Self),
     ) {
+        // The buffer is moved out, so that `write` can read the replica while it fills it.
         let mut scratch = core::mem::take(&mut self.scratch);
         let limit = limit.min(scratch.len());
+        // A body that needs no fragments is written straight into the outbox, which saves a copy.
         let space = if self.transport.carries_whole(limit) { out.body_space(limit) } else { None };
         let is_in_place = space.is_some();
         let mut body = BodyWriter::new(space.unwrap_or(&mut scratch[..limit]));

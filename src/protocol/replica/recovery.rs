@@ -26,7 +26,7 @@ use crate::log::stream::Acceptance;
 use crate::mutations::RemovedRule;
 use crate::requests::answer::Answer;
 use crate::requests::in_flight::RequestKey;
-use crate::state_transfer::receiver::Preamble;
+use crate::state_transfer::receiver::{Keep, Preamble};
 
 /// What a journal has yielded.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +85,25 @@ impl<W, F: FnMut(usize) -> bool> Outbox<W> for Silent<F> {
 }
 
 fn reserve<W>(bytes: usize, out: &mut impl Outbox<W>) -> Result<(), RecoveryError> {
-    (bytes == 0 || out.has_memory(bytes)).then_some(()).ok_or(RecoveryError::NoMemory { bytes })
+    if bytes > 0 && !out.has_memory(bytes) {
+        return Err(RecoveryError::NoMemory { bytes });
+    }
+    Ok(())
+}
+
+/// How far the first pass has come with the checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Loaded {
+    Partly,
+    Whole,
+}
+
+/// What the second pass has read.
+#[derive(Default)]
+struct Replayed {
+    records: u64,
+    /// The length of all records but the rows of checkpoints. It counts towards the next checkpoint.
+    bytes: u64,
 }
 
 impl<W: Copy> Replica<W> {
@@ -98,27 +116,10 @@ impl<W: Copy> Replica<W> {
         mut read: impl FnMut(&mut dyn FnMut(Record<'_>) -> bool),
         has_memory: impl FnMut(usize) -> bool,
     ) -> Result<Recovered, RecoveryError> {
-        let (now, out) = (Now { clock: Timestamp::default(), local: now, heard: now }, &mut Silent(has_memory));
-        let (mut loader, mut is_loaded) = (SnapshotLoader::new(), Ok(false));
-        read(&mut |record| {
-            is_loaded = self.load_checkpoint(now, record, &mut loader, out);
-            is_loaded == Ok(false)
-        });
-        is_loaded?.then_some(()).ok_or(Invalid("the end of the checkpoint"))?;
-
-        let (mut records, mut bytes, mut is_past_gap, mut result) = (0, 0, false, Ok(()));
-        read(&mut |record| {
-            // What follows a gap builds on a checkpoint that was never finished. The next process began before it.
-            let is_gap = record.kind == Kind::CheckpointAfterGap && !self.settings.omits(RemovedRule::ReplayPastGap);
-            is_past_gap = (is_past_gap || (is_gap && records > 0)) && record.kind != Kind::Start;
-            records += 1;
-            bytes += if record.kind == Kind::Rows { 0 } else { (HEAD_LEN + record.body.len()) as u64 };
-            if !is_past_gap {
-                result = self.replay(now, record, out);
-            }
-            result.is_ok()
-        });
-        result?;
+        let now = Now { clock: Timestamp::default(), local: now, heard: now };
+        let out = &mut Silent(has_memory);
+        self.load_checkpoint(now, &mut read, out)?;
+        let Replayed { records, bytes } = self.replay_records(now, &mut read, out)?;
 
         let installed = self.state.configuration.ok_or(Invalid("the configuration"))?;
         self.lacks_bases = !self.streams.holds(&installed);
@@ -126,6 +127,7 @@ impl<W: Copy> Replica<W> {
         self.note_member_end();
         self.hlc.raise(self.streams.max_ts());
         self.journal.resume(self.incarnation, &mut self.streams, self.state.change.votes(), bytes);
+        // What was replayed is the predecessor's work, and says nothing about this process or its load.
         self.counters = Counters::default();
         self.flow.clear();
         if self.settings.omits(RemovedRule::ResumeIncarnation) && self.is_heir() {
@@ -133,22 +135,84 @@ impl<W: Copy> Replica<W> {
             self.streams.note_named(&installed);
             self.streams.install(&installed, true);
         }
-        let (instance, epoch, last_order) = (installed.instance, installed.epoch, self.ledger.last_order());
-        Ok(Recovered { instance, epoch, last_order, records, max_ts: self.streams.max_ts(), is_heir: self.is_heir() })
+        Ok(Recovered {
+            instance: installed.instance,
+            epoch: installed.epoch,
+            last_order: self.ledger.last_order(),
+            records,
+            max_ts: self.streams.max_ts(),
+            is_heir: self.is_heir(),
+        })
     }
 
-    /// The first pass. Returns true at the checkpoint's end.
+    /// The first pass: reads up to the checkpoint's end, and skips the other records between its rows.
     fn load_checkpoint(
+        &mut self,
+        now: Now,
+        read: &mut impl FnMut(&mut dyn FnMut(Record<'_>) -> bool),
+        out: &mut impl Outbox<W>,
+    ) -> Result<(), RecoveryError> {
+        let mut loader = SnapshotLoader::new();
+        let mut loaded = Ok(Loaded::Partly);
+        read(&mut |record| {
+            loaded = self.load_record(now, record, &mut loader, out);
+            loaded == Ok(Loaded::Partly)
+        });
+        match loaded? {
+            Loaded::Whole => Ok(()),
+            Loaded::Partly => Err(Invalid("the end of the checkpoint")),
+        }
+    }
+
+    /// The second pass: applies the records that follow the checkpoint's beginning.
+    fn replay_records(
+        &mut self,
+        now: Now,
+        read: &mut impl FnMut(&mut dyn FnMut(Record<'_>) -> bool),
+        out: &mut impl Outbox<W>,
+    ) -> Result<Replayed, RecoveryError> {
+        let mut replayed = Replayed::default();
+        let mut is_past_gap = false;
+        let mut result = Ok(());
+        read(&mut |record| {
+            match record.kind {
+                // The first record begins the last complete checkpoint. So a later one was never finished, and the
+                // records after its gap build on a state that is lost.
+                Kind::CheckpointAfterGap if replayed.records > 0 => {
+                    is_past_gap = !self.settings.omits(RemovedRule::ReplayPastGap);
+                }
+                // The next process has skipped those records too, so its own build on the state before the gap.
+                Kind::Start => is_past_gap = false,
+                _ => {}
+            }
+            replayed.records += 1;
+            if record.kind != Kind::Rows {
+                replayed.bytes += (HEAD_LEN + record.body.len()) as u64;
+            }
+            if !is_past_gap {
+                result = self.replay(now, record, out);
+            }
+            result.is_ok()
+        });
+        result?;
+        Ok(replayed)
+    }
+
+    fn load_record(
         &mut self,
         now: Now,
         record: Record<'_>,
         loader: &mut SnapshotLoader,
         out: &mut impl Outbox<W>,
-    ) -> Result<bool, RecoveryError> {
+    ) -> Result<Loaded, RecoveryError> {
+        // The first record must begin the checkpoint, and no other may begin before that one ends.
+        let is_first = self.state.configuration.is_none();
         let is_head = matches!(record.kind, Kind::Checkpoint | Kind::CheckpointAfterGap);
+        if is_head != is_first {
+            return Err(Invalid("a checkpoint"));
+        }
         match record.kind {
-            _ if is_head != self.state.configuration.is_none() => return Err(Invalid("a checkpoint")),
-            _ if is_head => self.load_head(now, record.body, out)?,
+            Kind::Checkpoint | Kind::CheckpointAfterGap => self.load_head(now, record.body, out)?,
             Kind::Rows => {
                 for row in rows(record.body) {
                     let row = row.map_err(|_| Invalid("a row of the ledger"))?;
@@ -158,10 +222,13 @@ impl<W: Copy> Replica<W> {
                     loader.row(&mut self.ledger, &row).map_err(|_| Invalid("a row of the ledger"))?;
                 }
             }
-            Kind::CheckpointEnd => loader.finish(&mut self.ledger).map_err(|_| Invalid("the ledger's total"))?,
+            Kind::CheckpointEnd => {
+                loader.finish(&mut self.ledger).map_err(|_| Invalid("the ledger's total"))?;
+                return Ok(Loaded::Whole);
+            }
             _ => {}
         }
-        Ok(record.kind == Kind::CheckpointEnd)
+        Ok(Loaded::Partly)
     }
 
     /// Loads a checkpoint's first record, as a stateless process loads the preamble of a snapshot.
@@ -177,40 +244,53 @@ impl<W: Copy> Replica<W> {
                 Row::Stream(stream) => head.streams.push(stream).map_err(|_| INVALID)?,
                 Row::Limits(limits) => {
                     reserve(self.ledger.growth_for(&Row::Limits(limits)), out)?;
-                    self.ledger.prepare(&limits).then_some(()).ok_or(INVALID)?;
+                    if !self.ledger.prepare(&limits) {
+                        return Err(INVALID);
+                    }
                 }
                 _ => return Err(INVALID),
             }
         }
-        let (found, configured) = (head.configuration.ok_or(INVALID)?.servers(), self.quorum.servers());
+        let found = head.configuration.ok_or(INVALID)?.servers();
+        let configured = self.quorum.servers();
         if found != configured {
             return Err(RecoveryError::Servers { found, configured });
         }
-        self.install_preamble(now, &head, true, out).ok_or(INVALID)?;
-        incarnations.as_chunks().0.iter().for_each(|bytes| self.inherit(*bytes));
+        self.install_preamble(now, &head, Keep::SnapshotLedger, out).map_err(|_| INVALID)?;
+        let (incarnations, _) = incarnations.as_chunks();
+        for incarnation in incarnations {
+            self.inherit(*incarnation);
+        }
         Ok(())
     }
 
     /// R-WITNESS: a writer's records end here, so the member that is named has acknowledged nothing beyond them.
     fn note_member_end(&mut self) {
         let member = self.configuration().and_then(|it| it.incarnation(self.quorum.me())).unwrap_or_default();
-        if self.state.recovered.is_none_or(|earlier| earlier.member != member) {
-            let later = self.state.heirs.predecessors().iter().rev().take_while(|writer| **writer != member).count();
-            let (later_writers, lens) = (u8::try_from(later).unwrap_or(u8::MAX), self.streams.lens());
-            self.state.recovered = Some(peer::Recovered::from_parts(member, self.epoch(), later_writers, lens));
+        // What the member's heirs have fetched since must not hide that its own records were set back.
+        if self.state.recovered.is_some_and(|earlier| earlier.member == member) {
+            return;
         }
+        let newest_first = self.state.heirs.predecessors().iter().rev();
+        let later_writers = newest_first.take_while(|writer| **writer != member).count();
+        let later_writers = u8::try_from(later_writers).unwrap_or(u8::MAX);
+        let lens = self.streams.lens();
+        self.state.recovered = Some(peer::Recovered::from_parts(member, self.epoch(), later_writers, lens));
     }
 
+    /// Records an earlier writer of the journal.
     fn inherit(&mut self, incarnation: [u8; 8]) {
         if self.settings.omits(RemovedRule::ForgetPredecessors) {
             self.state.heirs = Default::default();
         }
-        let (me, accepted) = (self.quorum.me(), self.state.change.votes().accepted.map(|(_, value)| value));
+        // A writer that this or the next configuration names carries the vote, so it must never be forgotten.
+        let me = self.quorum.me();
+        let accepted = self.state.change.votes().accepted.map(|(_, value)| value);
         let names = [self.state.configuration.as_ref(), accepted].map(|value| value?.incarnation(me));
         self.state.heirs.inherit(Incarnation::new(u64::from_le_bytes(incarnation)), |old| names.contains(&Some(old)));
     }
 
-    /// The second pass. A later checkpoint that was never finished repeats frames and votes, which changes nothing.
+    /// Applies one record. A later checkpoint that was never finished repeats frames and votes, which changes nothing.
     fn replay(&mut self, now: Now, record: Record<'_>, out: &mut impl Outbox<W>) -> Result<(), RecoveryError> {
         match record.kind {
             Kind::Start => {
@@ -222,20 +302,24 @@ impl<W: Copy> Replica<W> {
                 let Some((ts, [server])) = record.body.split_first_chunk() else { return Err(Invalid("a delivery")) };
                 let server = ServerId::from_index((*server).into()).ok_or(Invalid("a delivery"))?;
                 self.deliver_through(now, (Timestamp::new(u64::from_le_bytes(*ts)), server), out);
-                if let Some((bytes, _)) = self.state.shortage {
-                    return Err(RecoveryError::NoMemory { bytes });
+                if let Some(shortage) = self.state.shortage {
+                    return Err(RecoveryError::NoMemory { bytes: shortage.bytes });
                 }
             }
-            Kind::Install => {
-                let next = self
-                    .next_configuration(record.body)
-                    .filter(|next| self.streams.holds(next) && self.streams.fits_cuts(next));
-                next.filter(|next| self.install(now, *next, out)).ok_or(Invalid("a configuration"))?;
-            }
-            Kind::Vote => self.replay_votes(record.body).ok_or(Invalid("a vote"))?,
+            Kind::Install => self.replay_install(now, record.body, out)?,
+            Kind::Vote => self.replay_votes(record.body)?,
             Kind::Checkpoint | Kind::CheckpointAfterGap | Kind::Rows | Kind::CheckpointEnd | Kind::Discard => {}
         }
         Ok(())
+    }
+
+    fn replay_install(&mut self, now: Now, body: &[u8], out: &mut impl Outbox<W>) -> Result<(), RecoveryError> {
+        const INVALID: RecoveryError = Invalid("a configuration");
+        let next = self.next_configuration(body).ok_or(INVALID)?;
+        if !self.streams.holds(&next) || !self.streams.fits_cuts(&next) {
+            return Err(INVALID);
+        }
+        self.install(now, next, out).map_err(|_| INVALID)
     }
 
     fn replay_frame(&mut self, now: Now, body: &[u8], out: &mut impl Outbox<W>) -> Result<(), RecoveryError> {
@@ -247,26 +331,32 @@ impl<W: Copy> Replica<W> {
                 Acceptance::NoRoom if frame.number() == self.streams[row].len().next() => {}
                 _ => return Err(Invalid("a frame")),
             }
+            // The predecessor had room for this frame, and may have acknowledged it. So the ring must grow.
             reserve(FrameRing::memory(2 * self.streams[row].store.size()), out)?;
             self.streams[row].store.enlarge();
         }
     }
 
-    fn replay_votes(&mut self, body: &[u8]) -> Option<()> {
-        let (fence, rest) = body.split_first_chunk()?;
-        let (ballot, value) = rest.split_first_chunk()?;
-        let ballot = u32::from_le_bytes(*ballot);
-        let accepted = if ballot == 0 { None } else { Some((ballot, self.next_configuration(value)?)) };
+    fn replay_votes(&mut self, body: &[u8]) -> Result<(), RecoveryError> {
+        const INVALID: RecoveryError = Invalid("a vote");
+        let (fence, rest) = body.split_first_chunk().ok_or(INVALID)?;
+        let (ballot, rest) = rest.split_first_chunk().ok_or(INVALID)?;
+        let accepted = match u32::from_le_bytes(*ballot) {
+            0 => None,
+            ballot => Some((ballot, self.next_configuration(rest).ok_or(INVALID)?)),
+        };
         self.state.change.restore(self.quorum.me(), u32::from_le_bytes(*fence), accepted);
-        let row_len = accepted.map_or(0, |(_, value)| Row::Configuration(value.body()).bytes());
-        for message in messages(value.get(row_len..)?) {
-            if let (Ok(PeerMessage::Profile(profile)), false) =
-                (message, self.settings.omits(RemovedRule::ForgetProfiles))
+
+        let value_len = accepted.map_or(0, |(_, value)| Row::Configuration(value.body()).bytes());
+        let profiles = rest.get(value_len..).ok_or(INVALID)?;
+        for message in messages(profiles) {
+            if let Ok(PeerMessage::Profile(profile)) = message
+                && !self.settings.omits(RemovedRule::ForgetProfiles)
             {
                 self.learn_profile(profile);
             }
         }
-        Some(())
+        Ok(())
     }
 
     /// Decodes the row of a configuration that follows the installed one.

@@ -2,7 +2,7 @@
 //!
 //! **Why one struct.** A reset must look like a crash to the other servers. It replaces this struct whole, so no field
 //! can be forgotten. Nothing in it owns heap memory, so a reset allocates nothing.
-use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet};
+use ordain_types::{Instance, SERVERS_MAX, ServerId, ServerSet};
 use ordain_wire::peer::Recovered;
 
 use crate::configuration::Configuration;
@@ -26,6 +26,7 @@ use crate::replication::heartbeat::Heartbeat;
 use crate::requests::participant_expiry::ParticipantExpiry;
 use crate::state_transfer::backup::BackupSender;
 use crate::state_transfer::lagging::Lagging;
+use crate::state_transfer::receiver::Shortage;
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
@@ -51,7 +52,7 @@ pub(crate) struct State {
 
     // Membership.
     pub(crate) bootstrap: Bootstrap,
-    /// It has coordinated the bootstrap, and all who voted support these.
+    /// If this process has coordinated the bootstrap: the features that all its voters support.
     pub(crate) founded_with: ordain_wire::Features,
     /// A running instance that does not name this process, if a member has reported one.
     pub(crate) not_named: Option<Instance>,
@@ -70,6 +71,6 @@ pub(crate) struct State {
     pub(crate) participant_expiry: ParticipantExpiry,
     pub(crate) lagging: Lagging,
     pub(crate) backup: BackupSender,
-    /// The bytes that the next entry needs and this host lacks, and when to ask for them again (R-MEMORY).
-    pub(crate) shortage: Option<(usize, LocalTime)>,
+    /// The memory that the next entry needs and this host lacks (R-MEMORY).
+    pub(crate) shortage: Option<Shortage>,
 }

@@ -42,7 +42,9 @@ impl Acks {
             voters: ServerSet::EMPTY,
             rows: configuration.open_rows(),
         };
-        acks.decided.iter_mut().zip(configuration.rows()).for_each(|(decided, row)| *decided = row.base);
+        for (decided, row) in acks.decided.iter_mut().zip(configuration.rows()) {
+            *decided = row.base;
+        }
         acks
     }
 
@@ -56,10 +58,14 @@ impl Acks {
             self.voters.insert(server);
         }
         let mut grew = false;
-        for (row, got) in vector.iter().enumerate().take(self.rows) {
-            let (acked, held) = (&mut self.acked[server.index()][row], &mut self.held[server.index()][row]);
-            if *got > *acked {
-                (*acked, *held, grew) = (*got, (*held).max(*got), true);
+        for (row, &len) in vector.iter().enumerate().take(self.rows) {
+            let acked = &mut self.acked[server.index()][row];
+            let held = &mut self.held[server.index()][row];
+            debug_assert!(*held >= *acked, "a server holds all that it has acknowledged");
+            if len > *acked {
+                *acked = len;
+                *held = (*held).max(len);
+                grew = true;
                 self.recount(row);
             }
         }
@@ -70,13 +76,19 @@ impl Acks {
     pub(crate) fn take_held(&mut self, server: ServerId, vector: &[FrameNo]) {
         if server.index() < self.servers && !vector.is_empty() {
             self.installed.insert(server);
-            self.held[server.index()].iter_mut().zip(vector).for_each(|(held, got)| *held = (*held).max(*got));
+            for (held, &len) in self.held[server.index()].iter_mut().zip(vector) {
+                *held = (*held).max(len);
+            }
         }
     }
 
     fn recount(&mut self, row: usize) {
         let mut column = self.acked.each_ref().map(|acked| acked[row]);
-        self.decided[row] = self.decided[row].max(reached_by_majority(&mut column[..self.servers]));
+        let by_majority = reached_by_majority(&mut column[..self.servers]);
+        // The row's base is decided before anybody has acknowledged it.
+        self.decided[row] = self.decided[row].max(by_majority);
+        // The column is sorted now, so it begins with the shortest length.
+        debug_assert!(column[0] >= self.everywhere[row], "an acknowledgement never decreases");
         self.everywhere[row] = column[0];
     }
 

@@ -57,7 +57,7 @@ impl<W: Copy> Replica<W> {
             // The stream belongs to a configuration that is not installed yet, or finished long ago.
             self.counters.frames_unknown += 1;
             if id.opened > self.epoch() {
-                self.note_later_epoch(from);
+                self.state.history.note_later_epoch(from);
             }
             return None;
         };
@@ -65,7 +65,7 @@ impl<W: Copy> Replica<W> {
         if row >= self.streams.listed().len() && self.settings.omits(RemovedRule::RefuseCarried) {
             return None;
         }
-        let is_past_cut = stream.fin().is_some_and(|fin| frame.number() > fin);
+        let is_past_cut = stream.fin().is_some_and(|cut| frame.number() > cut);
         if is_past_cut && !self.settings.omits(RemovedRule::TakeFramesPastCut) {
             // R-ACCEPT: a stream accepts no frames past its cut (S13).
             self.counters.frames_past_cut += 1;
@@ -75,9 +75,9 @@ impl<W: Copy> Replica<W> {
         // R-QUIET: a server that relayed this frame also waits for its acknowledgement, as does the author of a later
         // entry.
         let concerns_all = from != id.server || frame.first_ts() <= self.streams.max_ts();
-        let accepted = self.streams.accept(row, frame, arrival, self.settings.delays.omega);
+        let acceptance = self.streams.accept(row, frame, arrival, self.settings.delays.omega);
         let stream = &mut self.streams[row];
-        match accepted {
+        match acceptance {
             Acceptance::Accepted => {
                 if !self.settings.omits(RemovedRule::StampAnywhere) {
                     self.hlc.raise(stream.last_ts());
@@ -89,10 +89,12 @@ impl<W: Copy> Replica<W> {
                 self.counters.frame_duplicate += 1;
             }
             Acceptance::Early => {
+                // The frame waits in the reorder buffer, and the gap before it will be pulled.
                 stream.note_known(frame.number(), now.local, self.settings.delays.omega);
                 self.counters.frame_early += 1;
             }
             Acceptance::NoRoom => {
+                // The frame is dropped, and will be pulled once delivery has made room.
                 stream.note_known(frame.number(), now.local, self.settings.delays.omega);
                 self.counters.frame_no_room += 1;
                 self.on_no_room(now, from, row, frame.number());
@@ -102,7 +104,7 @@ impl<W: Copy> Replica<W> {
                 out.event(Event::PeerDefect { server: frame.stream().server });
             }
         }
-        Some(accepted)
+        Some(acceptance)
     }
 
     /// R-ACK: acknowledges the length of each open stream, unless this server has promised a ballot in this epoch.

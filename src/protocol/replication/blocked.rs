@@ -23,3 +23,20 @@ pub enum Blocked {
         undecided: bool,
     },
 }
+
+impl Blocked {
+    /// Whether there is an undelivered entry, and it meets both conditions of R-DELIVER.
+    #[inline]
+    pub(crate) fn is_deliverable(self) -> bool {
+        matches!(self, Self::Head { unpromised: 0, undecided: false, .. })
+    }
+}
+
+/// Why a turn delivers no more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    /// No entry is left, or the next one waits for a peer or for memory.
+    Waiting,
+    /// The turn's time is up, although the next entry is deliverable.
+    OutOfTime,
+}

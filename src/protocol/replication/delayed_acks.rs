@@ -52,6 +52,14 @@ impl Audience {
     }
 }
 
+/// The span of time over which the load is measured.
+#[derive(Debug, Default)]
+struct Period {
+    began: LocalTime,
+    /// How many entries had been delivered by then.
+    delivered: u64,
+}
+
 /// Whether acknowledgements are delayed, as this server sees it.
 #[derive(Debug, Default)]
 pub(crate) struct DelayedAcks {
@@ -65,8 +73,7 @@ pub(crate) struct DelayedAcks {
     waits_from: LocalTime,
     /// A peer has sent an ASK, or an entry was late here, since the last poll.
     must_backdate: bool,
-    /// When the current period began, and how many entries were delivered by then.
-    period: (LocalTime, u64),
+    period: Period,
     audience: Audience,
     /// Who waits for the acknowledgement of frames that the journal has not synced.
     unsynced: Audience,
@@ -106,13 +113,17 @@ impl DelayedAcks {
     }
 
     pub(crate) fn is_nearly_idle(&self, delivered: u64) -> bool {
-        self.is_on && delivered.saturating_sub(self.period.1) <= SPARSE
+        self.is_on && delivered.saturating_sub(self.period.delivered) <= SPARSE
     }
 
     /// Until when readers should wait, if entries whose acknowledgements were withheld are still undelivered.
     pub(crate) fn readers_wait_until(&self, now: LocalTime, round_trip: Span, streams: &Streams) -> Option<LocalTime> {
         let until = self.ended.plus(CATCH_UP).plus(round_trip);
-        (now < until && oldest_waiting(streams).is_some_and(|accepted| accepted <= self.ended)).then_some(until)
+        if now >= until {
+            return None;
+        }
+        let accepted = oldest_waiting(streams)?;
+        (accepted <= self.ended).then_some(until)
     }
 
     /// Reads a peer's consent from the datagram with its newest header.
@@ -126,8 +137,9 @@ impl DelayedAcks {
     #[inline]
     pub(crate) fn on_frame(&mut self, author: ServerId, concerns_all: bool) {
         self.frames = self.frames.saturating_add(1);
-        let waits = if concerns_all || self.frames > FRAMES_MAX { Audience::All } else { Audience::Author(author) };
-        (self.audience, self.unsynced) = (self.audience.and(waits), self.unsynced.and(waits));
+        let waiting = if concerns_all || self.frames > FRAMES_MAX { Audience::All } else { Audience::Author(author) };
+        self.audience = self.audience.and(waiting);
+        self.unsynced = self.unsynced.and(waiting);
     }
 
     /// The journal has synced frames, so this server has new acknowledgements: the first of an epoch, or of all frames.
@@ -148,33 +160,34 @@ impl DelayedAcks {
 
     #[inline]
     pub(crate) fn note_broadcast(&mut self) {
-        (self.audience, self.frames) = (Audience::Nobody, 0);
+        self.audience = Audience::Nobody;
+        self.frames = 0;
     }
 
     pub(crate) fn note_reader(&mut self, now: LocalTime) {
-        self.refuse(now, AFTER_READER);
+        self.withhold_consent(now, AFTER_READER);
     }
 
     /// A turn could not deliver all that was ready. For this server the load is not light, whatever its rate.
     pub(crate) fn note_backlog(&mut self, now: LocalTime) {
-        self.refuse(now, AFTER_LOAD);
+        self.withhold_consent(now, AFTER_LOAD);
     }
 
     pub(crate) fn note_late_entry(&mut self, now: LocalTime) {
-        self.refuse(now, AFTER_LATE);
+        self.withhold_consent(now, AFTER_LATE);
         self.must_backdate = true;
     }
 
     pub(crate) fn note_load(&mut self, now: LocalTime, delivered: u64) {
-        if delivered.saturating_sub(self.period.1) > LIGHT {
-            self.refuse(now, AFTER_LOAD);
+        if delivered.saturating_sub(self.period.delivered) > LIGHT {
+            self.withhold_consent(now, AFTER_LOAD);
         }
-        if now.since(self.period.0) >= PERIOD {
-            self.period = (now, delivered);
+        if now.since(self.period.began) >= PERIOD {
+            self.period = Period { began: now, delivered };
         }
     }
 
-    fn refuse(&mut self, now: LocalTime, span: Span) {
+    fn withhold_consent(&mut self, now: LocalTime, span: Span) {
         self.refuses_until = self.refuses_until.max(now.plus(span));
     }
 
@@ -195,17 +208,20 @@ impl DelayedAcks {
 
     /// Turns the delay on or off, and backdates the timeouts by `waited`. Returns true if timers must be computed anew.
     pub(crate) fn poll(&mut self, now: LocalTime, peers: ServerSet, is_allowed: bool, waited: Option<Span>) -> bool {
-        let before = (self.is_on, self.waits_from);
+        let was_on = self.is_on;
+        let waited_from = self.waits_from;
         self.consents = is_allowed && self.is_willing(now);
         self.is_on = is_allowed && self.all_consent(now, peers);
-        if before.0 && !self.is_on {
-            (self.ended, self.waits_from) = (now, now);
+        if was_on && !self.is_on {
+            // Headers were withheld on purpose until now, so that time counts against no peer.
+            self.ended = now;
+            self.waits_from = now;
         }
         if let Some(waited) = waited {
             self.must_backdate = false;
             self.waits_from = self.waits_from.min(LocalTime::new(now.get().saturating_sub(waited.get())));
         }
-        before != (self.is_on, self.waits_from)
+        self.is_on != was_on || self.waits_from != waited_from
     }
 }
 

@@ -14,7 +14,7 @@ use ordain_types::{Cause, FrameNo, OrderNo, Refusal, ServerId, SessionId, Span, 
 use ordain_wire::command::{forgotten_through, required_by};
 use ordain_wire::frame::{ENTRY_HEAD_LEN, Entries, EntryView, FRAME_HEAD_LEN, Purpose, Tail, TailEntry};
 
-use super::blocked::Blocked;
+use super::blocked::{Blocked, Delivery};
 use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox, Refused};
 use crate::ledger::{Command, Format, Ledger, Limits, Verdict, Why};
@@ -22,27 +22,47 @@ use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::requests::admission::NO_ROOM;
 use crate::requests::answer::{Answer, Standing};
+use crate::requests::deadline_mode::Prediction;
 use crate::requests::in_flight::AnswerState;
-use crate::state_transfer::receiver::MEMORY_EVERY;
+use crate::state_transfer::receiver::Shortage;
+
+/// How the delivery of one frame has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FrameDelivery {
+    /// The turn's time is up, or memory is short.
+    Interrupted,
+    /// All entries up to the given timestamp are delivered.
+    Done,
+}
+
+/// What the runs of one frame share.
+#[derive(Clone, Copy)]
+struct Origin {
+    stream: StreamId,
+    format: Format,
+    /// Their requests are in flight at this server, which must answer them.
+    is_own: bool,
+}
 
 impl<W: Copy> Replica<W> {
     /// A closed or carried stream whose next frame is not held.
     fn lacking_row(&self) -> Option<usize> {
-        let skips = self.settings.omits(RemovedRule::DeliverPastLacking);
-        let closed = self.streams.closed_rows();
-        closed.filter(|_| !skips).find(|row| self.streams[*row].is_lacking())
+        if self.settings.omits(RemovedRule::DeliverPastLacking) {
+            return None;
+        }
+        self.streams.closed_rows().find(|row| self.streams[*row].is_lacking())
     }
 
     /// What each open stream has promised, by row.
     fn promises(&self) -> impl Iterator<Item = Timestamp> {
         let open = self.streams.open().iter().enumerate();
-        open.map(|(at, stream)| if Some(at) == self.streams.own_row() { self.hlc.last() } else { stream.promise() })
+        open.map(|(row, stream)| if Some(row) == self.streams.own_row() { self.hlc.last() } else { stream.promise() })
     }
 
     /// Up to this timestamp, the entries of `row` precede those of all other streams, and are not above `limit`.
     #[inline]
     fn last_deliverable(&self, row: usize, limit: Timestamp) -> Timestamp {
-        let others = self.streams.live().iter().enumerate().filter(|(at, _)| *at != row);
+        let others = self.streams.live().iter().enumerate().filter(|(other, _)| *other != row);
         let before_heads =
             others.filter_map(|(_, stream)| Some(Timestamp::new(stream.head()?.get().saturating_sub(1))));
         before_heads.fold(limit, Timestamp::min)
@@ -58,9 +78,9 @@ impl<W: Copy> Replica<W> {
         };
         let mut unpromised = 0_u16;
         if !mutation.is(RemovedRule::DeliverWithoutPromise) {
-            for (at, promise) in self.promises().enumerate() {
+            for (open_row, promise) in self.promises().enumerate() {
                 if promise < needed {
-                    unpromised |= 1 << at;
+                    unpromised |= 1 << open_row;
                 }
             }
         }
@@ -87,46 +107,52 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Applies R-DELIVER until an entry is blocked or the caller ends the turn. Peers wait for this server's headers,
-    /// so a backlog must not prolong the turn. Returns false if more entries are deliverable.
-    pub(crate) fn deliver(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
+    /// so a backlog must not prolong the turn.
+    pub(crate) fn deliver(&mut self, now: Now, out: &mut impl Outbox<W>) -> Delivery {
         assert!(self.streams.is_frame_closed(), "stamped entries must be in the stream before the merge looks at it");
         if self.lacking_row().is_some() || self.is_taking() {
-            return true;
+            return Delivery::Waiting;
         }
-        let (mut delivered, promised) = (0, self.promises().min().unwrap_or(Timestamp::new(u64::MAX)));
+        let promised = self.promises().min().unwrap_or(Timestamp::new(u64::MAX));
+        let mut delivered = 0;
         while let Some((row, ts)) = self.streams.smallest() {
-            if ts > promised || !self.is_decided(row, self.streams[row].head_frame()) {
-                let Blocked::Head { unpromised: 0, undecided: false, .. } = self.blocked_at(row, ts) else {
-                    return true;
-                };
+            // The first test is a shortcut for the second, which states the rule in full.
+            let is_deliverable = ts <= promised && self.is_decided(row, self.streams[row].head_frame());
+            if !is_deliverable && !self.blocked_at(row, ts).is_deliverable() {
+                return Delivery::Waiting;
             }
-            if !out.goes_on(delivered)
-                || !self.deliver_frame(now, row, self.last_deliverable(row, promised), &mut delivered, out)
-            {
-                return self.waits_for_memory(now, out);
+            if !out.goes_on(delivered) {
+                return self.on_delivery_interrupted(now, out);
+            }
+            let end = self.last_deliverable(row, promised);
+            if self.deliver_frame(now, row, end, &mut delivered, out) == FrameDelivery::Interrupted {
+                return self.on_delivery_interrupted(now, out);
             }
             // The next frame of this closed stream may be missing (S39).
             if !self.streams.is_open(row) && self.lacking_row() == Some(row) {
-                return true;
+                return Delivery::Waiting;
             }
         }
-        true
+        Delivery::Waiting
     }
 
     /// Delivers the entries up to `last` again, which a predecessor has delivered and journaled.
     pub(crate) fn deliver_through(&mut self, now: Now, last: (Timestamp, ServerId), out: &mut impl Outbox<W>) {
-        let before = Timestamp::new(last.0.get().saturating_sub(1));
-        while let Some((row, _)) =
-            self.streams.smallest().filter(|(row, ts)| (*ts, self.streams[*row].id.server) <= last)
+        // Entries with the last timestamp are ordered by their servers, so they are checked one by one.
+        let (last_ts, _) = last;
+        let before_last = Timestamp::new(last_ts.get().saturating_sub(1));
+        while let Some((row, ts)) = self.streams.smallest()
+            && (ts, self.streams[row].id.server) <= last
         {
-            if !self.deliver_frame(now, row, self.last_deliverable(row, before), &mut 0, out) {
+            let end = self.last_deliverable(row, before_last);
+            if self.deliver_frame(now, row, end, &mut 0, out) == FrameDelivery::Interrupted {
                 return;
             }
         }
     }
 
     /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to `end`.
-    /// Returns false if the caller ends the turn first, or memory is short.
+    /// Adds their number to `delivered`, which counts the entries of the turn.
     #[inline(never)]
     fn deliver_frame(
         &mut self,
@@ -135,69 +161,84 @@ impl<W: Copy> Replica<W> {
         end: Timestamp,
         delivered: &mut u32,
         out: &mut impl Outbox<W>,
-    ) -> bool {
+    ) -> FrameDelivery {
         let stream = &self.streams[row];
-        let Some((held, first)) = stream.head_place() else {
+        let Some((held, first_offset)) = stream.head_place() else {
             panic!("stream {} lost its undelivered frame {}", stream.id, stream.head_frame());
         };
-        let (id, oldest) = (stream.id, stream.head().unwrap_or_default());
+        let id = stream.id;
+        let oldest = stream.head().unwrap_or_default();
+        // The ring lends its bytes, so that the replica can change while they are read. Every exit gives them back.
         let bytes = self.streams[row].store.lend();
         let frame = bytes.get(held.range()).unwrap_or_default();
-        if first == FRAME_HEAD_LEN {
+        if first_offset == FRAME_HEAD_LEN {
             self.ledger.warm_frame(frame);
             prefetch_bytes(frame, frame.len(), frame.len());
         }
-        let (format, mut in_tails) = (Format::of(frame), 0);
+        let format = Format::of(frame);
+        let mut in_tails = 0;
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
-        let (mut entries, mut so_far) = (Entries::from(frame, first), *delivered);
+        let mut entries = Entries::from(frame, first_offset);
+        let mut so_far = *delivered;
         let is_own = self.streams.is_awaited(id, oldest);
+        let origin = Origin { stream: id, format, is_own };
         let previous = self.streams.last_delivered();
-        // Timestamps rise within a frame, so the first and the last entry stand for all.
+        // This asserts the order. Timestamps rise within a frame, so the first and the last entry stand for all.
         self.streams.note_delivered((oldest, id.server));
-        let goes_on = loop {
-            let (at, since) = (entries.offset(), entries.since());
+
+        let outcome = loop {
+            let entry_offset = entries.offset();
+            let since = entries.since();
             let Some((entry, data)) = entries.next_with_data() else { panic!("stream {id} lost an undelivered entry") };
-            if (entry.participants.is_empty() || (!data.is_empty() && self.ledger.may_grow_for_data()))
-                && !self.has_memory_for(now, &entry, data, out)
-            {
+            let is_control = entry.participants.is_empty();
+            let may_allocate = is_control || (!data.is_empty() && self.ledger.may_grow_for_data());
+            if may_allocate && !self.request_memory_for(now, &entry, data, out) {
                 if so_far == *delivered {
+                    // This is the first entry, which was noted as delivered too early.
                     self.streams[row].store.take_back(bytes);
                     self.streams.undo_delivered(previous);
-                    return false;
+                    return FrameDelivery::Interrupted;
                 }
-                entries = Entries::from(frame, at);
-                break false;
+                // Step back, so that the stream goes on with this entry.
+                entries = Entries::from(frame, entry_offset);
+                break FrameDelivery::Interrupted;
             }
             self.ledger.expect(since);
             if entries.is_in_tail() {
                 let mut tail = entries.tail();
                 tail.limit(out.tail_max(so_far));
                 self.limit_tail(&entry, &mut tail, end, is_own);
-                let more = self.deliver_run((id, format, is_own), &entry, data, Some(&mut tail), out);
+                let tail_len = self.deliver_run(origin, &entry, data, Some(&mut tail), out);
                 entries.catch_up(&tail);
-                (so_far, in_tails) = (so_far + more, in_tails + more as usize);
+                so_far += tail_len;
+                in_tails += tail_len as usize;
             } else {
-                self.deliver_run((id, format, is_own), &entry, data, None, out);
+                self.deliver_run(origin, &entry, data, None, out);
             }
             so_far += 1;
             if entries.next_ts().is_none_or(|ts| ts > end) {
-                break true;
+                break FrameDelivery::Done;
             }
             if !out.goes_on(so_far) {
-                break false;
+                break FrameDelivery::Interrupted;
             }
         };
-        let (count, offset) = (so_far - core::mem::replace(delivered, so_far), entries.offset());
+
+        let count = so_far - *delivered;
+        *delivered = so_far;
+        let next_offset = entries.offset();
         self.streams[row].store.take_back(bytes);
         if count > 1 {
             self.streams.note_delivered((self.ledger.time(), id.server));
         }
         if !is_own {
-            self.flow.merged(count, offset - first + in_tails * (ENTRY_HEAD_LEN - TailEntry::FIXED_LEN));
+            // Flow control is told the length that the entries would have outside a run.
+            let saved_by_runs = in_tails * (ENTRY_HEAD_LEN - TailEntry::FIXED_LEN);
+            self.flow.merged(count, next_offset - first_offset + saved_by_runs);
         }
         self.count_completions(now, oldest, count, &timing);
-        self.streams[row].advance(offset);
-        goes_on
+        self.streams[row].advance(next_offset);
+        outcome
     }
 
     /// R-RUN: splits a run after the timestamp `end`, and wherever its entries need care one by one.
@@ -207,10 +248,12 @@ impl<W: Copy> Replica<W> {
             tail.limit(usize::try_from(end.since(head.ts).get()).unwrap_or(usize::MAX));
         }
         if self.deadline_mode.has_predictions() {
+            // R-CONFIRM compares each entry with its prediction.
             tail.limit(0);
         }
         if is_own {
             self.in_flight.warm_oldest();
+            // Answers are read from the records after the run, so the run must not push its own out of the ledger.
             self.ledger.limit_to_retention(head, tail);
         }
     }
@@ -220,49 +263,77 @@ impl<W: Copy> Replica<W> {
     #[expect(clippy::cast_possible_truncation, reason = "a run is short")]
     fn deliver_run<'a>(
         &mut self,
-        (stream, format, is_own): (StreamId, Format, bool),
+        origin: Origin,
         head: &EntryView<'a>,
         data: &'a [u8],
         tail: Option<&mut Tail<'a>>,
         out: &mut impl Outbox<W>,
     ) -> u32 {
-        let (before, has_tail) = (self.ledger.last_order().get(), tail.is_some());
-        let last = if head.participants.is_empty() {
+        let order_before = self.ledger.last_order();
+        let has_tail = tail.is_some();
+        let last_verdict = if head.participants.is_empty() {
             self.deliver_control(head, data, out);
             None
         } else {
-            Some(self.ledger.deliver_run(head, data, tail, format))
+            Some(self.ledger.deliver_run(head, data, tail, origin.format))
         };
-        let more = if has_tail { self.ledger.time().since(head.ts).get() as u32 } else { 0 };
-        let predicted = self.was_predicted(head, stream.server, last);
-        out.merged(stream, head.ts);
-        if more > 0 {
-            out.merged_tail(stream, head.ts, more);
+        // The timestamps of a run are consecutive, so the ledger's time shows how far it has come.
+        let tail_len = if has_tail { self.ledger.time().since(head.ts).get() as u32 } else { 0 };
+        let prediction = self.settle_prediction(head, origin.stream.server, last_verdict);
+
+        out.merged(origin.stream, head.ts);
+        if tail_len > 0 {
+            out.merged_tail(origin.stream, head.ts, tail_len);
         }
-        (before..self.ledger.last_order().get()).for_each(|order| out.delivered(OrderNo::new(order + 1), &self.ledger));
+        for previous in order_before.get()..self.ledger.last_order().get() {
+            out.delivered(OrderNo::new(previous + 1), &self.ledger);
+        }
         out.delivered_run(&self.ledger);
-        if is_own && more > 0 {
-            self.ledger.warm_answers(OrderNo::new(before + 1));
+        if origin.is_own {
+            self.finish_own_run(head.request.get(), order_before, tail_len, last_verdict, prediction, out);
         }
-        let mut done = 0;
-        while is_own && done < more {
-            let verdict = Some(Verdict::Numbered(OrderNo::new(before + 1 + u64::from(done))));
-            let numbered = more + u32::from(matches!(last, Some(Verdict::Numbered(_)))) - done;
-            done += self.finish_own(head.request.get() + u64::from(done), verdict, numbered, false, out);
-        }
-        if is_own && done == more {
-            self.finish_own(head.request.get() + u64::from(more), last, 1, predicted, out);
-        }
-        more
+        tail_len
     }
 
-    /// R-MEMORY: whether the host has what the ledger allocates for this entry.
+    /// Answers a run of this server's requests. The ledger ends a run at an entry that gets no new number, so all but
+    /// the last have the numbers that follow `order_before`.
+    #[inline(always)]
+    fn finish_own_run(
+        &mut self,
+        first_request: u64,
+        order_before: OrderNo,
+        tail_len: u32,
+        last_verdict: Option<Verdict>,
+        prediction: Prediction,
+        out: &mut impl Outbox<W>,
+    ) {
+        if tail_len > 0 {
+            self.ledger.warm_answers(OrderNo::new(order_before.get() + 1));
+        }
+        // One pass is enough, unless a retry has split the run in the in-flight table.
+        let mut finished = 0;
+        while finished < tail_len {
+            let request = first_request + u64::from(finished);
+            let verdict = Verdict::Numbered(OrderNo::new(order_before.get() + 1 + u64::from(finished)));
+            let is_last_numbered = matches!(last_verdict, Some(Verdict::Numbered(_)));
+            let numbered_left = tail_len + u32::from(is_last_numbered) - finished;
+            finished += self.finish_own(request, Some(verdict), numbered_left, Prediction::Unconfirmed, out);
+        }
+        // The last request remains, unless it was answered with those before it.
+        if finished == tail_len {
+            self.finish_own(first_request + u64::from(tail_len), last_verdict, 1, prediction, out);
+        }
+    }
+
+    /// R-MEMORY: asks the host for what the ledger allocates for this entry. Returns whether it may be delivered.
     #[cold]
-    fn has_memory_for(&mut self, now: Now, entry: &EntryView<'_>, data: &[u8], out: &mut impl Outbox<W>) -> bool {
-        if self.state.shortage.is_some_and(|(_, ask_at)| now.local < ask_at) {
+    fn request_memory_for(&mut self, now: Now, entry: &EntryView<'_>, data: &[u8], out: &mut impl Outbox<W>) -> bool {
+        if self.state.shortage.is_some_and(|shortage| now.local < shortage.ask_at) {
             return false;
         }
-        let (bytes, was_short) = (self.ledger.growth_for_entry(entry, data), self.state.shortage.take().is_some());
+        let was_short = self.state.shortage.is_some();
+        self.state.shortage = None;
+        let bytes = self.ledger.growth_for_entry(entry, data);
         if bytes == 0 {
             return true;
         }
@@ -274,19 +345,20 @@ impl<W: Copy> Replica<W> {
         if !was_short {
             out.event(Event::LacksMemory { bytes });
         }
-        self.state.shortage = Some((bytes, now.local.plus(MEMORY_EVERY)));
+        self.state.shortage = Some(Shortage::new(now.local, bytes));
         false
     }
 
-    /// Whether delivery waits for memory. A peer's snapshot may lead past the entry, to lower limits.
+    /// Tells a lack of time from a lack of memory, and acts on the latter.
     #[cold]
-    fn waits_for_memory(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
-        let Some((bytes, _)) = self.state.shortage else { return false };
+    fn on_delivery_interrupted(&mut self, now: Now, out: &mut impl Outbox<W>) -> Delivery {
+        let Some(Shortage { bytes, .. }) = self.state.shortage else { return Delivery::OutOfTime };
+        // The memory may never come. A peer's snapshot may lead past the entry, to lower limits.
         if self.snapshot_receiver.may_begin(now.local) {
             self.catch_up_by_snapshot(now, SnapshotReason::NoMemory { bytes }, self.quorum.peers(), out);
             self.snapshot_receiver.on_no_memory(now.local, bytes);
         }
-        true
+        Delivery::Waiting
     }
 
     /// Delivers an entry that asks for no number.
@@ -315,14 +387,14 @@ impl<W: Copy> Replica<W> {
 
     /// Ends the oldest request in flight, whose entry has just been delivered, and more of its run that got the next
     /// numbers, up to `most` in all. Answers their client, and returns how many they were. One with a provisional answer
-    /// gets a confirmation if `predicted`, otherwise a correction.
+    /// gets a confirmation or a correction.
     #[inline(never)]
     fn finish_own(
         &mut self,
         request: u64,
         verdict: Option<Verdict>,
         most: u32,
-        predicted: bool,
+        prediction: Prediction,
         out: &mut impl Outbox<W>,
     ) -> u32 {
         let instance = self.instance();
@@ -331,20 +403,33 @@ impl<W: Copy> Replica<W> {
         };
         assert_eq!(key.request.get(), request, "own entries and requests in flight are out of step");
         self.flow.all_leave(waiting.share, count);
-        // A control entry has neither.
+        // A control entry has no client and no verdict.
         let (Some(waiter), Some(verdict)) = (waiting.waiter, verdict) else { return count };
         let was_provisional = waiting.told == AnswerState::Provisionally;
-        let (depth, share) = (waiting.depth, waiting.share);
-        if was_provisional && !self.needs_correction(&key, predicted, waiter, out) {
-            return count;
+        let depth = waiting.depth;
+        let share = waiting.share;
+        if was_provisional {
+            if prediction == Prediction::Confirmed {
+                self.counters.confirmed += 1;
+                out.confirm(waiter, &key);
+                return count;
+            }
+            // R-CONFIRM: the answer or the refusal below is the correction.
+            self.counters.corrected += 1;
+            if self.settings.omits(RemovedRule::WithholdCorrections) {
+                return count;
+            }
         }
         match verdict {
             Verdict::Numbered(order) | Verdict::Repeated(order) => {
                 let standing = if was_provisional { Standing::Corrected } else { Standing::Certain };
-                let (ledger, grant) = (&self.ledger, self.flow.grant(share));
+                let ledger = &self.ledger;
+                let grant = self.flow.grant(share);
                 let first = Answer { key, order, depth, instance, standing, grant, ledger, overlay: None };
                 out.answer_run(waiter, &first, count);
-                self.counters.answered += if was_provisional { 0 } else { count.into() };
+                if !was_provisional {
+                    self.counters.answered += u64::from(count);
+                }
             }
             Verdict::Refused(why) => {
                 if let Why::Plain(refusal) = why {
@@ -368,7 +453,8 @@ impl<W: Copy> Replica<W> {
             Why::Plain(Refusal::Overloaded) => Some(NO_ROOM),
             Why::Plain(Refusal::SessionsFull) => Some(Span::secs(1)),
             Why::Plain(Refusal::SessionUnknown) if is_early() => Some(Span::secs(1)),
-            // A request that has left the window may have been numbered, and a turn may come.
+            // A request that has left the window may have been numbered. One that is out of turn is taken once its
+            // predecessor has a place.
             Why::Plain(Refusal::WindowExceeded) | Why::Cause(Cause::OutOfTurn) => Some(Span::default()),
             _ => None,
         }
@@ -390,7 +476,9 @@ fn forget_idle<W>(ledger: &mut Ledger, entry: &EntryView<'_>, out: &mut impl Out
 fn put_in_force<W>(ledger: &mut Ledger, entry: &EntryView<'_>, out: &mut impl Outbox<W>) {
     let before = ledger.limits().words();
     ledger.put_in_force(entry.ts, Limits::of_entry(entry));
-    let now = ledger.limits().words();
-    let changed = before.iter().zip(now).enumerate().filter(|(_, (before, now))| *before != now);
-    changed.for_each(|(limit, (_, value))| out.event(Event::InForce { limit, value }));
+    for (limit, value) in ledger.limits().words().into_iter().enumerate() {
+        if value != before[limit] {
+            out.event(Event::InForce { limit, value });
+        }
+    }
 }

@@ -13,7 +13,16 @@ use crate::interface::events::Event;
 use crate::interface::io::{Now, Outbox, Sender, Stamps};
 use crate::log::stream::Stream;
 use crate::mutations::RemovedRule;
+use crate::peer::HeaderKind;
 use crate::replica::Replica;
+
+/// From whom a header has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    Relayed,
+    /// From its author.
+    Direct,
+}
 
 impl<W: Copy> Replica<W> {
     /// Records that a peer is alive, whether it hears this server, its clock, and its datagram's delay. Returns false
@@ -22,7 +31,8 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     pub(crate) fn on_header(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
         let echoed = header.echo.as_slice().get(self.settings.me.index()).copied().unwrap_or_default();
-        // A later time is that of a predecessor whose clock was ahead. It would pass for an answer to headers yet to be sent.
+        // An echo above all that this process has sent is of a predecessor whose clock was ahead. It would pass for an
+        // answer to headers yet to be sent.
         let echo = if echoed <= self.state.heartbeat.last_sent() { echoed } else { Timestamp::default() };
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
             self.state.heirs.on_header(now.local, from, echo);
@@ -31,44 +41,54 @@ impl<W: Copy> Replica<W> {
         let writers = self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default();
         let one_way = self.round_trip(from.server).unwrap_or_default().get() / 2;
         let Some(peer) = self.state.peers.get_mut(from.server.index()) else { return false };
-        let (of, newest) = peer.newest_header;
-        if of == header.inc && header.sent <= newest {
+        if peer.newest_incarnation == header.inc && header.sent <= peer.newest_sent {
             return false;
         }
-        (peer.newest_header, peer.flags) = ((header.inc, header.sent), from.flags());
+
+        peer.newest_incarnation = header.inc;
+        peer.newest_sent = header.sent;
+        peer.flags = from.flags();
         peer.member_of = header.flags.member.then_some(header.epoch);
         self.delayed_acks.on_header(from);
         self.slow_servers.on_header(from);
         let others = self.state.no_vote.without(from.server);
         self.state.no_vote = if from.flags().has(StateFlags::NO_VOTE) { others.with(from.server) } else { others };
-        let before = peer.heard.replace(now.local).unwrap_or_default();
+
+        let silence = now.local.since(peer.heard.unwrap_or_default());
+        peer.heard = Some(now.local);
         if self.state.failure_detector.suspects().contains(from.server) {
             peer.returned_at = now.local;
         }
-        if now.local.since(before) >= Span::new(self.settings.beat.get() * IDLE_BEATS * 2) {
+        if silence >= Span::new(self.settings.beat.get() * IDLE_BEATS * 2) {
             // Reset the NACK backoff only when a peer returns from silence. Otherwise failed requests must keep backing
             // off and move on to other peers.
-            self.streams.live_mut().iter_mut().for_each(|stream| stream.pull_anew(now.local));
+            for stream in self.streams.live_mut() {
+                stream.pull_anew(now.local);
+            }
         }
         if echo > peer.echoed {
-            (peer.echoed, peer.echoed_at) = (echo, Some(now.local));
+            peer.echoed = echo;
+            peer.echoed_at = Some(now.local);
         }
         if header.flags.draining {
             self.drain.on_stop_announced(from, self.state.heartbeat.last_sent());
         }
         self.state.retransmit.on_echoes(from.server, echoed, header.echo.as_slice());
+
+        // The peer read its clock before the datagram travelled, and before it waited here unread.
         let age = now.clock.since(stamps.received).get().saturating_add(one_way);
         let sent_at = LocalTime::new(now.local.get().saturating_sub(age));
         let clock = header.flags.clock_ok.then_some(stamps.sent);
         self.peer_clocks.heard(from.server, clock, sent_at, self.settings.servers);
         if !writers.contains(from.server) {
+            // It owes no promise, so being heard is enough to end a suspicion.
             self.state.failure_detector.on_heard(from.server);
         }
         peer.sample_delay(now.clock.since(stamps.sent));
         true
     }
 
-    /// The second step. `stamps` is `None` unless the header is its sender's newest. `is_vote` is false for HELD.
+    /// The second step. `stamps` is `None` unless the header is its sender's newest.
     #[inline(never)]
     pub(crate) fn on_header_after_frames(
         &mut self,
@@ -76,7 +96,7 @@ impl<W: Copy> Replica<W> {
         from: ServerId,
         stamps: Option<Stamps>,
         header: &Header,
-        is_vote: bool,
+        kind: HeaderKind,
         out: &mut impl Outbox<W>,
     ) {
         if let Some(stamps) = stamps {
@@ -85,7 +105,8 @@ impl<W: Copy> Replica<W> {
         if header.epoch != self.epoch() {
             self.fast_turn.invalidate();
         }
-        self.apply_header(now, header, header.from == from, is_vote, out);
+        let route = if header.from == from { Route::Direct } else { Route::Relayed };
+        self.apply_header(now, header, route, kind, out);
     }
 
     /// R-TAKE: a header's acknowledgements count only if its epoch and incarnation match the configuration (I9). Its
@@ -95,8 +116,8 @@ impl<W: Copy> Replica<W> {
         &mut self,
         now: Now,
         header: &Header,
-        is_direct: bool,
-        is_vote: bool,
+        route: Route,
+        kind: HeaderKind,
         out: &mut impl Outbox<W>,
     ) {
         let Some(configuration) = &self.state.configuration else { return };
@@ -105,6 +126,7 @@ impl<W: Copy> Replica<W> {
             return;
         }
         self.counters.headers_taken += 1;
+        let is_direct = route == Route::Direct;
         let is_current =
             header.epoch == configuration.epoch && configuration.incarnation(header.from) == Some(header.inc);
         if is_current || self.settings.omits(RemovedRule::CountForeignAcks) {
@@ -114,25 +136,15 @@ impl<W: Copy> Replica<W> {
             if is_direct {
                 self.sample_acks(now, header.from, header.acks.as_slice());
             }
-            match self.state.acks.as_mut() {
-                Some(acks) if is_vote => drop(acks.take(header.from, header.acks.as_slice())),
-                Some(acks) => acks.take_held(header.from, header.acks.as_slice()),
-                None => {}
-            }
-            let own = self.streams.own_row();
-            for (row, (stream, held)) in self.streams.open_mut().iter_mut().zip(header.acks.as_slice()).enumerate() {
-                if Some(row) != own {
-                    stream.note_known(*held, now.local, self.settings.delays.omega);
-                }
-            }
+            self.take_lengths(now, header, kind);
         }
         if let Some(own) = header.own {
             let stream = StreamId { server: header.from, opened: own.opened };
             self.on_own(now, stream, own.last, own.promise);
         }
         if header.epoch > epoch && is_direct {
-            self.note_later_epoch(header.from);
-            self.state.peers[header.from.index()].on_later_epoch(now.local, header, is_vote);
+            self.state.history.note_later_epoch(header.from);
+            self.state.peers[header.from.index()].on_later_epoch(now.local, header, kind);
         }
         // Take the status and the prefix hash only from their author, not from a relay.
         if is_current && is_direct {
@@ -141,13 +153,33 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// Records how much of each open stream a peer holds. The frames that are missing here will be pulled.
+    #[inline(always)]
+    fn take_lengths(&mut self, now: Now, header: &Header, kind: HeaderKind) {
+        let lens = header.acks.as_slice();
+        if let Some(acks) = self.state.acks.as_mut() {
+            match kind {
+                HeaderKind::Vote => {
+                    acks.take(header.from, lens);
+                }
+                HeaderKind::Held => acks.take_held(header.from, lens),
+            }
+        }
+        let own_row = self.streams.own_row();
+        for (row, (stream, len)) in self.streams.open_mut().iter_mut().zip(lens).enumerate() {
+            if Some(row) != own_row {
+                stream.note_known(*len, now.local, self.settings.delays.omega);
+            }
+        }
+    }
+
     /// Records a stream's promise, from a header's `own` field or from an OWN message. Either may be relayed.
     pub(crate) fn on_own(&mut self, now: Now, stream: StreamId, last: FrameNo, promise: Timestamp) {
         let omega = self.settings.delays.omega;
         let own = self.streams.own_id();
         let any_stream = self.settings.omits(RemovedRule::PromiseOfOtherStream);
-        let open = |held: &&mut Stream| held.id == stream || (any_stream && held.id.server == stream.server);
-        if let Some(held) = self.streams.open_mut().iter_mut().find(open)
+        let is_meant = |held: &&mut Stream| held.id == stream || (any_stream && held.id.server == stream.server);
+        if let Some(held) = self.streams.open_mut().iter_mut().find(is_meant)
             && Some(held.id) != own
         {
             held.take_promise(last, promise, now.local, omega);

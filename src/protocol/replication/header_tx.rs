@@ -2,7 +2,7 @@
 //!
 //! **Invariants**: a header is made only when the frame of the turn is closed, so its promise covers all stamped entries.
 //! **Limits**: a header is sent at most once per turn, and at least once per `beat` (once per two beats when idle).
-use ordain_types::{FrameNo, LocalTime, OrderNo, ServerSet, Span};
+use ordain_types::{FrameNo, LocalTime, OrderNo, SERVERS_MAX, ServerSet, Span};
 use ordain_wire::bulk::pad;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::frame::put_frame;
@@ -14,6 +14,23 @@ use super::heartbeat::Advertised;
 use crate::interface::io::{Now, Outbox, To};
 use crate::log::stream::Stream;
 use crate::replica::Replica;
+
+/// Why a header is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Occasion {
+    /// Something has changed here.
+    News,
+    /// It is a heartbeat or a reply. It repeats the acknowledgements, which may have been lost.
+    Repeat,
+}
+
+/// How the broadcast of this server's frames has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Burst {
+    /// Some frames must wait for the next turn.
+    OutboxFull,
+    Sent,
+}
 
 impl<W: Copy> Replica<W> {
     /// Broadcasts unsent own frames together with a header. Without frames, sends a header *now* if acknowledgements or
@@ -30,6 +47,7 @@ impl<W: Copy> Replica<W> {
         let beat = self.heartbeat_interval(now);
         let (beat_at, is_beat_due) = self.state.heartbeat.poll(now.local, beat);
         if self.quorum.servers() == 1 {
+            // There is nobody to send to, so all frames count as sent.
             self.state.heartbeat.note_frames(self.streams.own().map(Stream::len).unwrap_or_default());
             return LocalTime::NEVER;
         }
@@ -38,18 +56,15 @@ impl<W: Copy> Replica<W> {
             return LocalTime::NEVER;
         }
         if self.streams.own().is_some_and(|own| own.len() > self.state.heartbeat.sent_through()) {
-            let all = self.broadcast_frames(now, out);
-            return if all { now.local.plus(beat) } else { now.local };
+            return match self.broadcast_frames(now, out) {
+                Burst::Sent => now.local.plus(beat),
+                Burst::OutboxFull => now.local,
+            };
         }
         let advertised = self.advertised();
-        let audience = match self.state.heartbeat.has_advertised(advertised) {
-            // An heir's headers only show its epoch, and that it is alive.
-            true if self.is_heir() => Audience::Nobody,
-            true => self.delayed_acks.audience(),
-            false => Audience::All,
-        };
+        let audience = self.header_audience(advertised);
         let is_outdated = audience != Audience::Nobody && self.state.heartbeat.is_outdated(advertised, &self.streams);
-        if is_outdated {
+        let occasion = if is_outdated {
             let until = self.state.heartbeat.waiting_since(now.local).plus(self.settings.ack_delay);
             if more_input && now.local < until.min(beat_at) {
                 return until.min(beat_at);
@@ -58,112 +73,118 @@ impl<W: Copy> Replica<W> {
                 && now.local < beat_at
             {
                 self.counters.headers_to_author += 1;
-                self.send_header(now, To::One(author), false, out);
+                self.send_header(now, To::One(author), Occasion::News, out);
                 self.delayed_acks.note_unicast();
-                return self.state.heartbeat.note_unicast(now.local, author, self.quorum.peers()).plus(beat);
+                let interval_began = self.state.heartbeat.note_unicast(now.local, author, self.quorum.peers());
+                return interval_began.plus(beat);
             }
             self.counters.headers_alone += 1;
+            Occasion::News
         } else if is_beat_due {
             self.counters.headers_beat += 1;
+            Occasion::Repeat
         } else {
             return beat_at;
-        }
-        self.send_header(now, To::Others, !is_outdated, out);
+        };
+        self.send_header(now, To::Others, occasion, out);
         now.local.plus(beat)
+    }
+
+    /// Who must get the next header before the heartbeat, if it has news.
+    #[inline(always)]
+    fn header_audience(&self, advertised: Advertised) -> Audience {
+        if !self.state.heartbeat.has_advertised(advertised) {
+            Audience::All
+        } else if self.is_heir() {
+            // An heir's headers only show its epoch, and that it is alive.
+            Audience::Nobody
+        } else {
+            self.delayed_acks.audience()
+        }
     }
 
     /// The longest time for which this server may be silent now.
     fn heartbeat_interval(&mut self, now: Now) -> Span {
         let is_changing = || self.is_draining() || self.wants_open() || self.is_fenced() || self.suspects() != 0;
+        // Until D is known, heartbeats are needed as samples.
         let is_busy = self.streams.has_undelivered() || is_changing() || self.own_delay() == 0;
-        self.state.heartbeat.interval(now.local, self.settings.beat, is_busy, self.streams.last_delivered().0)
+        let (last_delivered, _) = self.streams.last_delivered();
+        self.state.heartbeat.interval(now.local, self.settings.beat, is_busy, last_delivered)
     }
 
-    /// Broadcasts the unsent own frames, as many per datagram as fit beside the header. Returns false if the outbox is
-    /// full and some must wait for the next turn.
+    /// Broadcasts the unsent own frames, as many per datagram as fit beside the header.
     ///
     /// Each datagram's header covers the stream only up to that datagram's last frame, and promises that frame's time
     /// stamp. Only the last datagram carries the full promise. So a receiver does not learn of frames that come later
     /// in the same burst. Builds with runs take a frame for that promise, so only the ends of a burst need a header.
-    fn broadcast_frames(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
+    fn broadcast_frames(&mut self, now: Now, out: &mut impl Outbox<W>) -> Burst {
         let mut header = self.header(now);
-        let kind = self.header_kind(now, &mut header, To::Others, false);
-        let Some(row) = self.streams.own_row() else { return true };
-        let (last, promised) = (self.streams[row].len(), header.own);
+        let kind = self.mark_if_unsynced(now, &mut header, To::Others, Occasion::News);
+        let Some(row) = self.streams.own_row() else { return Burst::Sent };
+        let last = self.streams[row].len();
+        let promised = header.own;
         // After a jump, peers may have pulled frames that were then delivered and discarded before any broadcast.
         let discarded = FrameNo::new(self.streams[row].store.first().get() - 1);
         self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded));
-        let full = self.transport.broadcast_body_max() - self.transport.trailer;
-        let room = full - header.len() - HEAD_LEN;
-        let start = self.state.heartbeat.sent_through().next();
-        let pads = start < last && self.all_support(Features::PAD, now);
+        let full_len = self.transport.broadcast_body_max() - self.transport.trailer;
+        let room = full_len - header.len() - HEAD_LEN;
+        let burst_start = self.state.heartbeat.sent_through().next();
+        let pads = burst_start < last && self.all_support(Features::PAD, now);
         while self.state.heartbeat.sent_through() < last {
             if out.room(To::Others) == 0 {
-                return false;
+                return Burst::OutboxFull;
             }
             let first = self.state.heartbeat.sent_through().next();
-            let through = self.last_that_fits(row, first, room);
-            let held = self.streams[row].store.held(through).map(|held| held.last_ts);
-            let (Some(opened), Some(promise)) = (promised.map(|own| own.opened), held) else { return true };
+            let through = last_that_fits(&self.streams[row], first, room);
+            let Some(OwnPart { opened, .. }) = promised else { return Burst::Sent };
+            let Some(held) = self.streams[row].store.held(through) else { return Burst::Sent };
+            let promise = held.last_ts;
             header.own = if through == last { promised } else { Some(OwnPart { opened, last: through, promise }) };
             // A frame of one long entry may exceed a datagram, and is then fragmented.
-            let len = self.streams[row].store.bytes(first).map_or(0, <[u8]>::len);
-            self.send_within(
-                self.settings.body_max.max(header.len() + len + 2 * HEAD_LEN),
-                To::Others,
-                out,
-                |body, replica| {
-                    // A datagram that is too short is not padded, and would leave in a batch of its own.
-                    let is_bare = start < first && through < last && replica.has_runs() && len > room / 6 * 5;
-                    let mut fits = if is_bare { Ok(()) } else { header.put_as(kind, body) };
-                    let mut next = first;
-                    while next <= through {
-                        let bytes = replica.streams[row].store.bytes(next).unwrap_or_default();
-                        fits = fits.and_then(|()| put_frame(body, bytes));
-                        next = next.next();
-                    }
-                    assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
-                    if through < last && pads {
-                        pad(body, full);
-                    }
-                },
-            );
+            let first_len = self.streams[row].store.bytes(first).map_or(0, <[u8]>::len);
+            let body_max = self.settings.body_max.max(header.len() + first_len + 2 * HEAD_LEN);
+            self.send_within(body_max, To::Others, out, |body, replica| {
+                // Only a nearly full datagram does without its header. A shorter one would not be padded, and would
+                // leave in a batch of its own.
+                let is_inside_burst = burst_start < first && through < last;
+                let omits_header = is_inside_burst && replica.has_runs() && first_len > room / 6 * 5;
+                if !omits_header {
+                    header.put_as(kind, body).expect("a header must fit a datagram");
+                }
+                let mut next = first;
+                while next <= through {
+                    let bytes = replica.streams[row].store.bytes(next).unwrap_or_default();
+                    put_frame(body, bytes).expect("the frames were chosen to fit a datagram");
+                    next = next.next();
+                }
+                if through < last && pads {
+                    pad(body, full_len);
+                }
+            });
             self.counters.frames_sent += through.get() - self.state.heartbeat.sent_through().get();
             self.counters.frame_datagrams += 1;
             self.state.heartbeat.note_frames(through);
         }
         self.note_broadcast(now, &header);
-        true
-    }
-
-    /// The last of the own frames from `first` on that fit into `room` bytes together; `first` itself always does.
-    fn last_that_fits(&self, row: usize, first: FrameNo, room: usize) -> FrameNo {
-        let size = |s| self.streams[row].store.bytes(s).map(|bytes| bytes.len() + HEAD_LEN);
-        let (mut through, mut used) = (first, size(first).unwrap_or_default());
-        while let Some(more) = size(through.next())
-            && used + more <= room
-        {
-            used += more;
-            through = through.next();
-        }
-        through
+        Burst::Sent
     }
 
     /// Sends the headers scheduled for single peers, unless this turn has broadcast one.
     pub(crate) fn send_scheduled_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
         for peer in self.state.heartbeat.take_scheduled() {
-            self.send_header(now, To::One(peer), true, out);
+            self.send_header(now, To::One(peer), Occasion::Repeat, out);
         }
     }
 
-    /// Turns a header into HELD if frames wait for the journal and the acknowledgements are no news. It `repeats` them
-    /// if they may have been lost. Returns the message type.
+    /// Turns a header into HELD if frames wait for the journal and no acknowledgement is owed. Returns the message
+    /// type.
     #[inline]
-    fn header_kind(&self, now: Now, header: &mut Header, to: To, repeats: bool) -> u8 {
+    fn mark_if_unsynced(&self, now: Now, header: &mut Header, to: To, occasion: Occasion) -> u8 {
         if !self.journal.is_on() || !self.is_member() || self.is_fenced() {
             return Header::KIND;
         }
-        let (held, is_owed) = (self.streams.lens(), repeats || self.state.heartbeat.owes_acks(to == To::Others));
+        let held = self.streams.lens();
+        let is_owed = occasion == Occasion::Repeat || self.state.heartbeat.owes_acks(to);
         if header.acks == held || (is_owed && !header.acks.is_empty()) || !self.may_send_held(now) {
             return Header::KIND;
         }
@@ -172,9 +193,9 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Sends a header alone. The frame of the turn must be closed.
-    fn send_header(&mut self, now: Now, to: To, repeats: bool, out: &mut impl Outbox<W>) {
+    fn send_header(&mut self, now: Now, to: To, occasion: Occasion, out: &mut impl Outbox<W>) {
         let mut header = self.header(now);
-        let kind = self.header_kind(now, &mut header, to, repeats);
+        let kind = self.mark_if_unsynced(now, &mut header, to, occasion);
         self.send_message(to, out, |body| header.put_as(kind, body));
         if to == To::Others {
             self.note_broadcast(now, &header);
@@ -192,27 +213,19 @@ impl<W: Copy> Replica<W> {
             own.promise_own(promise);
             OwnPart { opened: own.id.opened, last: own.len(), promise }
         });
-        let (is_member, fenced) = (self.is_member(), self.is_fenced());
+        let is_member = self.is_member();
+        let fenced = self.is_fenced();
         let sent = self.state.heartbeat.next_sent(now.clock);
         let mut echo = Few::new();
         for peer in self.state.peers.iter().take(self.quorum.servers()) {
-            let fits = echo.push(peer.newest_header.1);
-            assert!(fits.is_ok(), "more peers than servers");
+            echo.push(peer.newest_sent).expect("a header has an echo for every server");
         }
         Header {
             from: self.settings.me,
             inc: self.incarnation,
             epoch: self.state.configuration.as_ref().map(|held| held.epoch).unwrap_or_default(),
             own,
-            acks: match (is_member, self.state.acks.as_ref()) {
-                (true, _) if !fenced && !self.journal.is_on() => self.streams.lens(),
-                // Repeat the acknowledgements from before the fence: peers may have missed them, and the entries they
-                // decided are still delivered.
-                (true, Some(acks)) if !self.journal.is_on() || acks.voters().contains(self.settings.me) => {
-                    Few::from_slice(acks.of(self.settings.me)).unwrap_or_default()
-                }
-                _ => Few::new(),
-            },
+            acks: if is_member { self.own_acks() } else { Few::new() },
             ordered: if self.is_taking() { OrderNo::default() } else { self.ledger.last_order() },
             hash: self.ledger.hash(),
             sent,
@@ -230,6 +243,22 @@ impl<W: Copy> Replica<W> {
             echo,
             ..Header::default()
         }
+    }
+
+    /// R-ACK: the lengths that this member's headers acknowledge.
+    #[inline(always)]
+    fn own_acks(&self) -> Few<FrameNo, SERVERS_MAX> {
+        if !self.is_fenced() && !self.journal.is_on() {
+            return self.streams.lens();
+        }
+        let Some(acks) = &self.state.acks else { return Few::new() };
+        if self.journal.is_on() && !acks.voters().contains(self.settings.me) {
+            // R-SYNC: even lengths of zero would say that the configuration is synced.
+            return Few::new();
+        }
+        // These are synced, and from before any fence. They are repeated after it, because peers may have missed them,
+        // and the entries that they decided are still delivered.
+        Few::from_slice(acks.of(self.settings.me)).unwrap_or_default()
     }
 
     /// Records that `header` went to all peers.
@@ -253,4 +282,19 @@ impl<W: Copy> Replica<W> {
             accepts_delayed_acks: self.delayed_acks.consents(),
         }
     }
+}
+
+/// The last of the frames from `first` on that fit into `room` bytes together; `first` itself always does.
+#[inline]
+fn last_that_fits(stream: &Stream, first: FrameNo, room: usize) -> FrameNo {
+    let size = |frame| stream.store.bytes(frame).map(|bytes| bytes.len() + HEAD_LEN);
+    let mut through = first;
+    let mut used = size(first).unwrap_or_default();
+    while let Some(more) = size(through.next())
+        && used + more <= room
+    {
+        used += more;
+        through = through.next();
+    }
+    through
 }

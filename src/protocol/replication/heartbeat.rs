@@ -6,6 +6,7 @@
 //! **Budget**: 175 instructions an entry to decide what is sent to whom, and when (`bench/budget.rs`).
 use ordain_types::{Epoch, FrameNo, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 
+use crate::interface::io::To;
 use crate::log::Streams;
 use crate::log::stream::Stream;
 
@@ -32,7 +33,7 @@ pub(crate) struct Advertised {
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeat {
     /// Every peer was sent a header at this time or later.
-    at: LocalTime,
+    sent_to_all_at: LocalTime,
     /// By peer: when it last got a header that no other peer got (R-QUIET).
     unicast_at: [LocalTime; SERVERS_MAX],
     promise: Timestamp,
@@ -54,17 +55,25 @@ pub(crate) struct Heartbeat {
     /// A peer's header has woken this server since the last call of `poll`.
     woken: bool,
     /// Since when the cluster has been idle, as far as this server knows, and the last timestamp delivered by then.
-    idle_since: (LocalTime, Timestamp),
+    idle_since: LocalTime,
+    last_delivered: Timestamp,
 }
 
 impl Heartbeat {
     /// Records a header that went to all peers. It replaces those scheduled for single peers.
     pub(crate) fn note_header(&mut self, now: LocalTime, advertised: Advertised, promise: Timestamp, lens: &[FrameNo]) {
-        (self.at, self.advertised, self.promise, self.has_sent) = (now, advertised, promise, true);
+        self.sent_to_all_at = now;
+        self.advertised = advertised;
+        self.promise = promise;
+        self.has_sent = true;
         self.lens = [FrameNo::default(); ROWS_MAX];
-        self.lens.iter_mut().zip(lens).for_each(|(to, from)| *to = *from);
-        (self.has_acks_for_all, self.has_acks_for_any) = (false, false);
-        (self.waiting, self.scheduled) = (None, ServerSet::EMPTY);
+        for (recorded, len) in self.lens.iter_mut().zip(lens) {
+            *recorded = *len;
+        }
+        self.has_acks_for_all = false;
+        self.has_acks_for_any = false;
+        self.waiting = None;
+        self.scheduled = ServerSet::EMPTY;
     }
 
     /// Whether a header is due: the acknowledgements or the advertised state have changed, or an entry waits for a higher promise.
@@ -78,12 +87,17 @@ impl Heartbeat {
 
     /// The journal has synced frames, so this server has new acknowledgements.
     pub(crate) fn on_synced(&mut self) {
-        (self.has_acks_for_all, self.has_acks_for_any) = (true, true);
+        self.has_acks_for_all = true;
+        self.has_acks_for_any = true;
     }
 
     /// Whether a header must carry acknowledgements, because they are new to its recipients or were asked for.
-    pub(crate) fn owes_acks(&self, is_broadcast: bool) -> bool {
-        !self.scheduled.is_empty() || if is_broadcast { self.has_acks_for_all } else { self.has_acks_for_any }
+    pub(crate) fn owes_acks(&self, to: To) -> bool {
+        let has_new_acks = match to {
+            To::Others => self.has_acks_for_all,
+            To::One(_) => self.has_acks_for_any,
+        };
+        has_new_acks || !self.scheduled.is_empty()
     }
 
     pub(crate) fn has_advertised(&self, advertised: Advertised) -> bool {
@@ -93,11 +107,13 @@ impl Heartbeat {
     /// Records that the due header was sent to the only peer that needs it now. Such headers serve as a heartbeat once
     /// all `peers` have got one. Returns when the current interval began.
     pub(crate) fn note_unicast(&mut self, now: LocalTime, author: ServerId, peers: ServerSet) -> LocalTime {
-        (self.waiting, self.has_acks_for_any) = (None, false);
+        self.waiting = None;
+        self.has_acks_for_any = false;
         self.scheduled.remove(author);
         self.unicast_at[author.index()] = now;
-        self.at = self.at.max(peers.into_iter().map(|peer| self.unicast_at[peer.index()]).min().unwrap_or_default());
-        self.at
+        let oldest_unicast = peers.into_iter().map(|peer| self.unicast_at[peer.index()]).min().unwrap_or_default();
+        self.sent_to_all_at = self.sent_to_all_at.max(oldest_unicast);
+        self.sent_to_all_at
     }
 
     /// Records that a header is due, and returns since when.
@@ -150,24 +166,26 @@ impl Heartbeat {
     /// The current heartbeat interval: one beat, or [several](IDLE_BEATS) while the cluster is [idle](IDLE_AFTER).
     #[inline]
     pub(crate) fn interval(&mut self, now: LocalTime, beat: Span, is_busy: bool, delivered: Timestamp) -> Span {
-        if is_busy || self.idle_since.1 != delivered {
-            self.idle_since = (now, delivered);
+        if is_busy || self.last_delivered != delivered {
+            self.idle_since = now;
+            self.last_delivered = delivered;
         }
-        if now.since(self.idle_since.0) >= IDLE_AFTER { Span::new(beat.get() * IDLE_BEATS) } else { beat }
+        if now.since(self.idle_since) >= IDLE_AFTER { Span::new(beat.get() * IDLE_BEATS) } else { beat }
     }
 
     /// Returns when the next heartbeat is due, and whether to send it now. If a peer woke this server, half the
     /// interval is enough, unless entries came in that time: then a frame will probably take the heartbeat's place.
     #[inline]
     pub(crate) fn poll(&mut self, now: LocalTime, beat: Span) -> (LocalTime, bool) {
-        let ends = self.at.plus(beat);
-        let is_aligned =
-            core::mem::take(&mut self.woken) && now >= self.at.max(self.idle_since.0).plus(Span::new(beat.get() / 2));
+        let ends = self.sent_to_all_at.plus(beat);
+        let was_woken = core::mem::take(&mut self.woken);
+        let half_beat = Span::new(beat.get() / 2);
+        let is_aligned = was_woken && now >= self.sent_to_all_at.max(self.idle_since).plus(half_beat);
         (ends, is_aligned || now >= ends || !self.has_sent)
     }
 
     pub(crate) fn restart(&mut self, now: LocalTime) {
-        self.at = now;
+        self.sent_to_all_at = now;
     }
 
     pub(crate) fn on_peer_header(&mut self) {

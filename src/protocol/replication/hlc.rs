@@ -58,6 +58,19 @@ const VALID_FOR: Span = Span::secs(1);
 /// the difference, because most of the difference is delay.
 const LATE_PART: i64 = 64;
 
+/// The offset of a peer's clock from this host's local clock, as fast datagrams show it.
+#[derive(Clone, Copy, Debug)]
+struct Estimate {
+    offset: i64,
+    heard_at: LocalTime,
+}
+
+impl Estimate {
+    fn offset_if_valid(self, now: LocalTime) -> Option<i64> {
+        (now.since(self.heard_at) < VALID_FOR).then_some(self.offset)
+    }
+}
+
 /// Estimates the peers' clocks, so that one fast clock cannot drag the order's timestamps ahead.
 ///
 /// **Why the sender checks.** Receivers could refuse timestamps from far ahead. But that would block the sender's
@@ -67,10 +80,9 @@ const LATE_PART: i64 = 64;
 /// While fewer than f are known, there is no cap.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PeerClocks {
-    /// By server: the offset of the peer's clock from this host's local clock, as fast datagrams show it, and when the
-    /// peer was heard.
-    ahead: [Option<(i64, LocalTime)>; SERVERS_MAX],
-    /// The f-th largest offset in `ahead`.
+    /// By server.
+    estimates: [Option<Estimate>; SERVERS_MAX],
+    /// The f-th largest offset among them.
     limit: Option<i64>,
 }
 
@@ -78,18 +90,23 @@ impl PeerClocks {
     /// Records a datagram that was sent at `sent` by the peer's clock. `received` is its arrival, less half the round
     /// trip. `sent` is `None` if the peer does not trust its clock.
     pub fn heard(&mut self, from: ServerId, sent: Option<Timestamp>, received: LocalTime, servers: usize) {
-        let held = &mut self.ahead[from.index()];
-        *held = sent.map(|sent| {
-            let offset = sent.get().wrapping_sub(received.get()).cast_signed();
-            let before = held.filter(|(_, at)| received.since(*at) < VALID_FOR).map_or(offset, |(ahead, _)| ahead);
-            let late = before.saturating_sub(offset).max(0);
-            (offset.max(before.saturating_sub(late / LATE_PART)), received)
+        /// Sorts before every real offset.
+        const UNKNOWN: i64 = i64::MIN;
+
+        let estimate = &mut self.estimates[from.index()];
+        *estimate = sent.map(|sent| {
+            let sample = sent.get().wrapping_sub(received.get()).cast_signed();
+            let before = estimate.and_then(|old| old.offset_if_valid(received)).unwrap_or(sample);
+            let late = before.saturating_sub(sample).max(0);
+            Estimate { offset: sample.max(before.saturating_sub(late / LATE_PART)), heard_at: received }
         });
-        let recent = |(ahead, at)| if received.since(at) < VALID_FOR { ahead } else { i64::MIN };
-        let mut known = self.ahead.map(|held| held.map_or(i64::MIN, recent));
-        known[..servers].sort_unstable();
-        let wrong = (servers / 2).max(1);
-        self.limit = Some(known[servers - wrong]).filter(|limit| *limit > i64::MIN);
+
+        let valid_offset = |estimate: Estimate| estimate.offset_if_valid(received).unwrap_or(UNKNOWN);
+        let mut offsets = self.estimates.map(|estimate| estimate.map_or(UNKNOWN, valid_offset));
+        offsets[..servers].sort_unstable();
+        let wrong_clocks_max = (servers / 2).max(1);
+        let limit = offsets[servers - wrong_clocks_max];
+        self.limit = (limit != UNKNOWN).then_some(limit);
     }
 
     /// Caps `clock` at `max` ahead of the peers' clocks.
@@ -114,7 +131,8 @@ mod tests {
     /// little effect, and silent peers have none.
     #[test]
     fn a_clock_is_capped_by_the_clocks_of_enough_peers() {
-        let (mut clocks, max) = (PeerClocks::default(), Span::new(100));
+        let mut clocks = PeerClocks::default();
+        let max = Span::new(100);
         let at = LocalTime::new;
         assert_eq!(clocks.hold(ns(9_000_000), at(0), max), ns(9_000_000), "nobody was heard");
         clocks.heard(server(1), Some(ns(80_000)), at(1_000), 5);

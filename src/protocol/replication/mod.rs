@@ -18,7 +18,7 @@ mod append;
 pub mod blocked;
 pub(crate) mod delayed_acks;
 mod delivery;
-mod header_rx;
+pub(crate) mod header_rx;
 mod header_tx;
 pub(crate) mod heartbeat;
 pub mod hlc;

@@ -29,6 +29,26 @@ const UNAVAILABLE: Span = Span::millis(50);
 /// The request number of an entry that ends a session.
 const END: RequestNo = RequestNo::new(u64::MAX);
 
+/// Why admission refuses a request for now, and when its client may send it again.
+struct Deferral {
+    why: Why,
+    retry_after: Span,
+}
+
+impl Deferral {
+    fn new(why: impl Into<Why>, retry_after: Span) -> Self {
+        Self { why: why.into(), retry_after }
+    }
+}
+
+/// What a client's landmark means for its request (R-LANDMARK).
+enum LandmarkVerdict {
+    Fits,
+    /// The ledger cannot tell before it has delivered a barrier. The request is dropped, and its retry is judged.
+    AwaitsBarrier,
+    Refused(Why),
+}
+
 impl<W: Copy> Replica<W> {
     /// Creates a session id. Its creation time is the server's cluster time, never the client's clock.
     #[must_use]
@@ -66,41 +86,61 @@ impl<W: Copy> Replica<W> {
         waiter: W,
         out: &mut impl Outbox<W>,
     ) -> usize {
-        let before = self.in_flight.len();
+        let in_flight_before = self.in_flight.len();
         self.submit_one(now, head, waiter, out);
-        if tail.is_empty() || self.in_flight.len() == before || self.streams.room_for_tail() == 0 {
-            0
-        } else {
-            self.admit_tail(head.request.key(), tail, head.digests.after(1))
+        let is_stamped = self.in_flight.len() != in_flight_before;
+        if tail.is_empty() || !is_stamped || self.streams.room_for_tail() == 0 {
+            return 0;
         }
+        self.admit_tail(head.request.key(), tail, head.digests.after(1))
     }
 
     fn submit_one(&mut self, now: Now, new: &Submission<'_>, waiter: W, out: &mut impl Outbox<W>) {
-        let (request, key) = (&new.request, new.request.key());
+        let request = &new.request;
+        let key = new.request.key();
         if self.turns_requests_away() {
             self.turn_away(key, waiter, out);
-        } else if request.instance != Instance::NONE && request.instance != self.instance() {
-            self.refuse(key, waiter, Refusal::WrongInstance, None, out);
-        } else if !self.answer_known(now, new, waiter, out)
-            && (new.data.is_empty() || self.admits_data(now, key, new.data, waiter, out))
-        {
-            let since = new.since.filter(|_| !self.settings.omits(RemovedRule::IgnoreFirstAttempt));
-            // While an older build takes part, delivery cannot refuse a late retry. This server still can.
-            let is_late =
-                |since: OrderNo| since.next() < self.ledger.ids_from() && self.ledger.by_tx(request.tx).is_none();
-            if !self.ledger.checks_retries() {
-                core::hint::cold_path();
-                if self.settings.supports(Features::ONCE) && since.is_some_and(is_late) {
-                    return self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
-                }
-            }
-            self.admit(now, new, since.unwrap_or(self.ledger.last_order()), waiter, out);
+            return;
         }
+        if request.instance != Instance::NONE && request.instance != self.instance() {
+            self.refuse(key, waiter, Refusal::WrongInstance, None, out);
+            return;
+        }
+        if let Some(outcome) = self.known(new) {
+            self.repeat_outcome(now, new, outcome, waiter, out);
+            return;
+        }
+        if !new.data.is_empty()
+            && let Err(deferral) = self.prepare_for_data(now, key, new.data)
+        {
+            self.refuse(key, waiter, deferral.why, Some(deferral.retry_after), out);
+            return;
+        }
+        let token = if self.settings.omits(RemovedRule::IgnoreFirstAttempt) { None } else { new.since };
+        if !self.ledger.checks_retries() {
+            // While an older build takes part, delivery cannot refuse a late retry. This server still can.
+            core::hint::cold_path();
+            let is_late = || self.has_forgotten_ids_after(token) && self.ledger.by_tx(request.tx).is_none();
+            if self.settings.supports(Features::ONCE) && is_late() {
+                self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
+                return;
+            }
+        }
+        self.admit(now, new, token.unwrap_or(self.ledger.last_order()), waiter, out);
     }
 
+    /// R-ONCE: whether an earlier attempt with this retry token may have a place that the ledger no longer knows.
+    fn has_forgotten_ids_after(&self, token: Option<OrderNo>) -> bool {
+        token.is_some_and(|token| token.next() < self.ledger.ids_from())
+    }
+
+    /// R-RUN: stamps as much of `tail` as may follow `head`, and returns how many requests that is.
     #[inline(never)]
     fn admit_tail(&mut self, head: RequestKey, mut tail: Tail<'_>, digests: Digests<'_>) -> usize {
-        let Some(share) = self.in_flight.newest().filter(|it| it.key == head).map(|it| it.share) else { return 0 };
+        // What was just stamped may be a control entry that the head has caused, and not the head itself.
+        let Some(newest) = self.in_flight.newest().filter(|newest| newest.key == head) else { return 0 };
+        let share = newest.share;
+        // A request that may be a late retry, or may have an outcome already, needs the checks of a head.
         if !self.ledger.checks_retries() || !self.ledger.is_new(head.principal, head.session, head.request) {
             return 0;
         }
@@ -109,7 +149,8 @@ impl<W: Copy> Replica<W> {
         let count = self.flow.admit_more(share, fitting);
         tail.limit(count);
         self.in_flight.push_tail(tail.clone(), digests);
-        self.hlc.raise(self.streams.write_tail(tail));
+        let last_ts = self.streams.write_tail(tail);
+        self.hlc.raise(last_ts);
         self.counters.stamped += count as u64;
         self.counters.stamped_in_tails += count as u64;
         self.counters.runs_over_credit += u64::from(count < fitting);
@@ -121,152 +162,200 @@ impl<W: Copy> Replica<W> {
     pub fn check_landmark(
         &mut self,
         now: Now,
-        Submission { request, since, .. }: &Submission<'_>,
+        new: &Submission<'_>,
         landmark: Landmark,
         waiter: W,
         out: &mut impl Outbox<W>,
     ) -> bool {
-        if !self.is_staying() || self.is_catching_up() || request.instance != self.instance() {
+        if !self.is_staying() || self.is_catching_up() || new.request.instance != self.instance() {
+            // This ledger is no judge of that landmark.
             return true;
         }
-        let why = if landmark == Landmark::only_through(landmark.order) {
-            if self.ledger.has_place_through(request.tx, landmark.order) {
-                return true;
+        match self.judge_landmark(now, new, landmark) {
+            LandmarkVerdict::Fits => true,
+            LandmarkVerdict::AwaitsBarrier => false,
+            LandmarkVerdict::Refused(why) => {
+                self.refuse(new.request.key(), waiter, why, Some(Span::default()), out);
+                false
             }
-            // A forgotten id may have a place before the cut, which no reconciliation takes back.
-            let is_unsure = since.is_some_and(|since| self.ledger.has_forgotten_between(since, landmark.order));
-            if is_unsure { Refusal::WindowExceeded.into() } else { Why::BeyondCut }
+        }
+    }
+
+    /// Compares a landmark with the ledger, and orders a barrier if only that can tell.
+    #[inline]
+    fn judge_landmark(&mut self, now: Now, new: &Submission<'_>, landmark: Landmark) -> LandmarkVerdict {
+        if landmark == Landmark::only_through(landmark.order) {
+            return self.judge_retry_across_cut(new, landmark.order);
+        }
+        let fit = self.ledger.fit(landmark);
+        let awaits_barrier = self.note_fit(now, landmark, fit);
+        if fit == Fit::Lost {
+            LandmarkVerdict::Refused(Why::RolledBack)
+        } else if awaits_barrier {
+            LandmarkVerdict::AwaitsBarrier
         } else {
-            let fit = self.ledger.fit(landmark);
-            let is_unsure = self.note_fit(now, landmark, fit);
-            if fit != Fit::Lost {
-                return !is_unsure;
-            }
-            Why::RolledBack
-        };
-        self.refuse(request.key(), waiter, why, Some(Span::default()), out);
-        false
+            LandmarkVerdict::Fits
+        }
+    }
+
+    /// A request that was first sent before a restore gets only a place from before its `cut`.
+    fn judge_retry_across_cut(&self, new: &Submission<'_>, cut: OrderNo) -> LandmarkVerdict {
+        if self.ledger.has_place_through(new.request.tx, cut) {
+            LandmarkVerdict::Fits
+        } else if new.since.is_some_and(|token| self.ledger.has_forgotten_between(token, cut)) {
+            // A forgotten id may have a place before the cut, so the client must not be told that it has none.
+            LandmarkVerdict::Refused(Refusal::WindowExceeded.into())
+        } else {
+            LandmarkVerdict::Refused(Why::BeyondCut)
+        }
     }
 
     /// Refuses a request that names a participant which its principal may not name. Returns false if it is in flight
     /// or in its session's memory, or the ledger is behind: [`Self::submit`] then replies, and stamps nothing.
     #[cold]
     pub fn forbid(&mut self, new: &Submission<'_>, waiter: W, out: &mut impl Outbox<W>) -> bool {
-        let (key, Submission { request: Request { tx, participants, .. }, since, data, .. }) =
-            (new.request.key(), *new);
-        if self.known(new).is_some() || self.in_flight.position(&key).is_some() || !self.is_up_to_date() {
+        let key = new.request.key();
+        if self.known(new).is_some() || self.in_flight.contains(&key) || !self.is_up_to_date() {
             return false;
         }
-        // Its sender must not conclude that it has no place. But it may not own the id, so it is not told the place.
-        let is_late = since.is_some_and(|since| since.next() < self.ledger.ids_from());
-        let why = if is_late || self.ledger.may_have(tx, participants, data) {
-            Why::Plain(Refusal::WindowExceeded)
-        } else if self.streams.may_hold_unawaited() && !self.settings.omits(RemovedRule::ForbidAdmitted) {
-            // R-RIGHTS: it may have been admitted under other rules, before a restart or a snapshot (S150, S246).
-            Why::Plain(Refusal::NotMember)
-        } else {
-            Why::Cause(Cause::Forbidden)
-        };
+        let why = self.why_forbidden(new);
         // Another server may have other rules, and may have admitted an earlier attempt.
         let is_final = why == Cause::Forbidden.into() && self.quorum.peers().is_empty();
-        self.refuse(key, waiter, why, (!is_final).then(Span::default), out);
+        let retry_after = if is_final { None } else { Some(Span::default()) };
+        self.refuse(key, waiter, why, retry_after, out);
         true
     }
 
-    /// R-DATA: refuses a request with data, unless all members can follow it and the agreed limits go before it.
-    #[inline(never)]
-    fn admits_data(&mut self, now: Now, key: RequestKey, data: &[u8], waiter: W, out: &mut impl Outbox<W>) -> bool {
-        let (why, retry_after) = if data.len() > DATA_MAX {
-            (Cause::DataTooLong.into(), Span::default())
-        } else if self.ledger.data_limits().is_some() || self.in_flight.position(&key).is_some() {
-            return true;
-        } else if !self.has_quorum(now) {
-            (Why::Plain(Refusal::NoQuorum), UNAVAILABLE)
-        } else if self.supports_data(now) == Err(Declined::Unsupported) {
-            (Cause::DataUnsupported.into(), Span::default())
-        } else if self.supports_data(now).is_ok() && self.begin_data(now) {
-            return true;
+    /// R-RIGHTS: `forbidden` says that no attempt at this server has a place, so it is given only where that is sure.
+    fn why_forbidden(&self, new: &Submission<'_>) -> Why {
+        let Request { tx, participants, .. } = new.request;
+        if self.has_forgotten_ids_after(new.since) || self.ledger.may_have(tx, participants, new.data) {
+            // The id may have a place. The sender may not own that id, so it is not told the place either.
+            Why::Plain(Refusal::WindowExceeded)
+        } else if self.streams.may_hold_unawaited() && !self.settings.omits(RemovedRule::ForbidAdmitted) {
+            // It may have been admitted under other rules, before a restart or a snapshot (S150, S246).
+            Why::Plain(Refusal::NotMember)
         } else {
-            (Why::Plain(Refusal::Overloaded), NO_ROOM)
-        };
-        self.refuse(key, waiter, why, Some(retry_after), out);
-        false
+            Why::Cause(Cause::Forbidden)
+        }
     }
 
-    /// R-TURN: refuses a request unless its predecessor is in flight here or has a place. The ledger would too, but this
-    /// tells of a loss at once, and spares all servers the entries behind it.
+    /// R-DATA: a request may have data if all members can follow it and the agreed limits go before it. The first such
+    /// request has those limits appended.
     #[inline(never)]
-    fn admits_in_order(&mut self, now: Now, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) -> bool {
+    fn prepare_for_data(&mut self, now: Now, key: RequestKey, data: &[u8]) -> Result<(), Deferral> {
+        if data.len() > DATA_MAX {
+            return Err(Deferral::new(Cause::DataTooLong, Span::default()));
+        }
+        if self.ledger.data_limits().is_some() || self.in_flight.contains(&key) {
+            return Ok(());
+        }
+        if !self.has_quorum(now) {
+            return Err(Deferral::new(Refusal::NoQuorum, UNAVAILABLE));
+        }
+        let has_begun = match self.supports_data(now) {
+            Ok(()) => self.begin_data(now),
+            Err(Declined::Unsupported) => return Err(Deferral::new(Cause::DataUnsupported, Span::default())),
+            Err(_) => false,
+        };
+        if has_begun { Ok(()) } else { Err(Deferral::new(Refusal::Overloaded, NO_ROOM)) }
+    }
+
+    /// R-TURN: a request is in turn if its predecessor is in flight here or has a place. The ledger checks that too,
+    /// but this tells of a loss at once, and spares all servers the entries behind it. The first such request has the
+    /// rule put in force.
+    #[inline(never)]
+    fn require_turn(&mut self, now: Now, key: RequestKey) -> Result<(), Cause> {
         let is_next = key.request.predecessor().is_none_or(|request| {
-            self.in_flight.position(&RequestKey { request, ..key }).is_some()
+            self.in_flight.contains(&RequestKey { request, ..key })
                 || self.ledger.has_place(key.principal, key.session, request)
         });
-        let cause = match self.require(now, Features::IN_ORDER) {
-            Ok(()) if is_next => return true,
-            Err(Declined::Unsupported) => Cause::InOrderUnsupported,
-            _ => Cause::OutOfTurn,
-        };
-        self.refuse(key, waiter, cause, Some(Span::default()), out);
-        false
+        match self.require(now, Features::IN_ORDER) {
+            Ok(()) if is_next => Ok(()),
+            Err(Declined::Unsupported) => Err(Cause::InOrderUnsupported),
+            _ => Err(Cause::OutOfTurn),
+        }
     }
 
     /// The outcome that its session remembers for a request.
     #[inline(always)]
-    pub(crate) fn known(&self, Submission { request, data, .. }: &Submission<'_>) -> Option<Result<OrderNo, Why>> {
+    pub(crate) fn known(&self, new: &Submission<'_>) -> Option<Result<OrderNo, Why>> {
+        let Submission { request, data, .. } = new;
         self.ledger.known(request.principal, request.session, request.request, request.tx, request.participants, data)
     }
 
-    /// Answers or refuses a request whose outcome the ledger already knows. Returns false if it does not know it.
-    fn answer_known(&mut self, now: Now, new: &Submission<'_>, waiter: W, out: &mut impl Outbox<W>) -> bool {
-        let (request, key) = (&new.request, new.request.key());
-        match self.known(new) {
-            Some(Ok(_)) if !self.flow.may_repeat(now.local, key.principal, new.cost()) => {
-                self.counters.repeats_withheld += 1;
-                true
-            }
-            Some(Ok(order)) => {
-                let (depth, instance, standing) = (request.depth, self.instance(), Standing::Certain);
-                let (ledger, grant) = (&self.ledger, self.flow.grant_of(key.principal));
-                out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: None });
+    /// Answers or refuses a request whose outcome the ledger already knows.
+    fn repeat_outcome(
+        &mut self,
+        now: Now,
+        new: &Submission<'_>,
+        outcome: Result<OrderNo, Why>,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) {
+        let key = new.request.key();
+        match outcome {
+            Ok(order) => {
+                if !self.flow.may_repeat(now.local, key.principal, new.cost()) {
+                    // A refusal would say that the request has no place, so the client is left to ask again.
+                    self.counters.repeats_withheld += 1;
+                    return;
+                }
+                let answer = Answer {
+                    key,
+                    order,
+                    depth: new.request.depth,
+                    instance: self.instance(),
+                    standing: Standing::Certain,
+                    grant: self.flow.grant_of(key.principal),
+                    ledger: &self.ledger,
+                    overlay: None,
+                };
+                out.answer(waiter, &answer);
                 self.counters.answered += 1;
-                true
             }
-            Some(Err(why)) => {
+            Err(why) => {
                 // A request that has left the window or retention may have been numbered, so that refusal is not final.
-                self.refuse(key, waiter, why, (why.refusal() == Refusal::WindowExceeded).then(Span::default), out);
-                true
+                let retry_after = (why.refusal() == Refusal::WindowExceeded).then(Span::default);
+                self.refuse(key, waiter, why, retry_after, out);
             }
-            None => false,
         }
     }
 
     /// Joins a request to its earlier copy if that is in flight. Otherwise stamps it, if there is a quorum and room.
     fn admit(&mut self, now: Now, new: &Submission<'_>, since: OrderNo, waiter: W, out: &mut impl Outbox<W>) {
-        let (request, key, body) = (&new.request, new.request.key(), new.digest());
+        let request = &new.request;
+        let key = new.request.key();
+        let body = new.digest();
         let has_quorum = self.has_quorum(now) && !self.is_left_behind(now.local);
         if let Some(waiting) = self.in_flight.find(&key) {
-            if waiting.tx == request.tx && waiting.body == body {
-                waiting.waiter = Some(waiter);
-                if core::mem::replace(&mut waiting.depth, request.depth) != request.depth {
-                    self.flow.recharge(&mut waiting.share, new.cost());
-                }
-                waiting.told = AnswerState::Certainty;
-                self.counters.retries_joined += 1;
-                if !has_quorum {
-                    // The request stays in flight and is answered if a majority returns. Tell the client why it waits.
-                    self.refuse(key, waiter, Refusal::NoQuorum, Some(UNAVAILABLE), out);
-                }
-            } else {
+            if waiting.tx != request.tx || waiting.body != body {
                 self.refuse(key, waiter, Refusal::RequestDiffers, None, out);
+                return;
+            }
+            // The answer goes to the newest attempt, with the history that it asks for.
+            waiting.waiter = Some(waiter);
+            if waiting.depth != request.depth {
+                waiting.depth = request.depth;
+                self.flow.recharge(&mut waiting.share, new.cost());
+            }
+            waiting.told = AnswerState::Certainty;
+            self.counters.retries_joined += 1;
+            if !has_quorum {
+                // The request stays in flight and is answered if a majority returns. Tell the client why it waits.
+                self.refuse(key, waiter, Refusal::NoQuorum, Some(UNAVAILABLE), out);
             }
             return;
         }
         if !has_quorum {
-            // Repeating an answer (above) needs no quorum, but ordering a new request does.
+            // Repeating an answer needs no quorum, but ordering a new request does.
             self.refuse(key, waiter, Refusal::NoQuorum, Some(UNAVAILABLE), out);
             return;
         }
-        if key.request.is_in_order() && !self.admits_in_order(now, key, waiter, out) {
+        if key.request.is_in_order()
+            && let Err(cause) = self.require_turn(now, key)
+        {
+            self.refuse(key, waiter, cause, Some(Span::default()), out);
             return;
         }
         if self.streams.has_backlog() || self.in_flight.is_full() || self.commands.waits_for_archives {
@@ -281,6 +370,7 @@ impl<W: Copy> Replica<W> {
         let told = if request.is_retry { AnswerState::Certainty } else { AnswerState::Nothing };
         let waiting = Waiting { key, tx: request.tx, body, depth: request.depth, told, waiter: Some(waiter), share };
         if !self.put_in_flight(now, request, since, new.data, waiting) {
+            // The stream is full, so the window is larger than this server can hold.
             self.flow.shrink_to_in_flight();
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
         }
@@ -301,6 +391,7 @@ impl<W: Copy> Replica<W> {
         data: &[u8],
         waiting: Waiting<W>,
     ) -> bool {
+        debug_assert!(!self.in_flight.contains(&waiting.key), "a request is in flight at most once");
         if !self.stamp(now, request, since, data) {
             self.flow.leave(waiting.share);
             return false;
@@ -310,11 +401,12 @@ impl<W: Copy> Replica<W> {
         true
     }
 
-    /// Stamps a request in flight again. It names the same number as before, because it is as old as before.
+    /// Stamps a request in flight again. It keeps its retry token, because its first attempt is as old as before.
     pub(crate) fn restamp(&mut self, now: Now, request: &Request<'_>, data: &[u8]) -> bool {
         let as_new = self.settings.omits(RemovedRule::RestampAsNew);
         let since = if as_new { self.last_given() } else { self.in_flight.since(&request.key()).unwrap_or_default() };
-        self.stamp(now, request, since, if self.settings.omits(RemovedRule::RestampWithoutData) { &[] } else { data })
+        let data = if self.settings.omits(RemovedRule::RestampWithoutData) { &[] } else { data };
+        self.stamp(now, request, since, data)
     }
 
     /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or
@@ -338,12 +430,20 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn append_control_data(&mut self, now: Now, key: RequestKey, tx: TxId, data: &[u8]) -> bool {
         let has_room = !self.streams.has_backlog() && !self.in_flight.is_full();
         let is_ready = self.is_staying() && !self.steps_aside() && has_room && self.has_quorum(now);
-        if !is_ready || self.in_flight.position(&key).is_some() {
+        if !is_ready || self.in_flight.contains(&key) {
             return false;
         }
         let RequestKey { principal, session, request } = key;
-        let (participants, instance) = (Participants::default(), Instance::NONE);
-        let request = &Request { principal, session, request, tx, participants, depth: 0, instance, is_retry: false };
+        let request = &Request {
+            principal,
+            session,
+            request,
+            tx,
+            participants: Participants::default(),
+            depth: 0,
+            instance: Instance::NONE,
+            is_retry: false,
+        };
         let share = self.flow.enter_always(now.local, principal);
         let waiting = Waiting { key, tx, body: 0, depth: 0, told: AnswerState::Certainty, waiter: None, share };
         self.put_in_flight(now, request, self.ledger.last_order(), data, waiting)
@@ -363,7 +463,7 @@ impl<W: Copy> Replica<W> {
         retry_after: Option<Span>,
         out: &mut impl Outbox<W>,
     ) {
-        // R-LATE: that entry may yet give it a place, so the request is as good as in flight.
+        // R-LATE: an entry in flight is about to give this request its archived place. A refusal would deny that.
         if self.commands.has_placed && self.is_being_placed(key) {
             return;
         }

@@ -40,7 +40,8 @@ impl Barriers {
     }
 
     pub(crate) fn on_append(&mut self, key: RequestKey) {
-        (self.appended, self.last) = (self.next(), Some(key));
+        self.appended = self.next();
+        self.last = Some(key);
     }
 
     pub(crate) fn on_session_end(&mut self, session: SessionId) {

@@ -29,9 +29,9 @@ pub(crate) struct Commands {
     pub(crate) runs: Consent,
     /// Backpressure: too few archives keep up.
     pub(crate) waits_for_archives: bool,
-    /// It has told a session a place (R-LATE). Until then no refusal looks for such an entry.
+    /// This server has recorded an archived place in a session (R-LATE). Until then no refusal looks for such an entry.
     pub(crate) has_placed: bool,
-    /// When the next small ack may be appended, by a cursor's place among all.
+    /// When the next small ack may be appended, by the cursor's index.
     ack_at: Box<[LocalTime]>,
 }
 
@@ -59,12 +59,12 @@ impl Commands {
         now < self.offers_until
     }
 
-    /// Whether an ack has to wait, given its cursor's place and whether it is large.
-    pub(crate) fn ack_waits(&self, now: LocalTime, (at, is_large): (usize, bool)) -> bool {
-        !is_large && now < self.ack_at[at]
+    /// Whether it is too early for another small ack of the cursor with this index.
+    pub(crate) fn small_ack_waits(&self, now: LocalTime, cursor: usize) -> bool {
+        now < self.ack_at[cursor]
     }
 
-    pub(crate) fn note_ack(&mut self, now: LocalTime, (at, _): (usize, bool)) {
-        self.ack_at[at] = now.plus(ACK_EVERY);
+    pub(crate) fn note_ack(&mut self, now: LocalTime, cursor: usize) {
+        self.ack_at[cursor] = now.plus(ACK_EVERY);
     }
 }

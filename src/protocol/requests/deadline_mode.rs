@@ -4,14 +4,25 @@ use alloc::boxed::Box;
 use crate::interface::settings::Settings;
 use crate::ledger::Speculation;
 
-/// The predicted records behind provisional answers, if the settings allow those.
+/// What the delivery of an entry means for its provisional answer (R-CONFIRM).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Prediction {
+    /// It had none, or that one needs a correction.
+    Unconfirmed,
+    /// This entry and all numbered ones before it came in the predicted order, with the predicted outcomes.
+    Confirmed,
+}
+
 #[derive(Debug)]
-pub(crate) struct DeadlineMode(pub(super) Option<Box<Speculation>>);
+pub(crate) struct DeadlineMode {
+    /// The predicted records behind provisional answers, if the settings allow those.
+    pub(super) overlay: Option<Box<Speculation>>,
+}
 
 impl DeadlineMode {
     pub(crate) fn new(settings: &Settings) -> Self {
         let overlay = || Box::new(Speculation::new(settings.provisional_max, settings.table_seed));
-        Self(settings.has_deadline_mode().then(overlay))
+        Self { overlay: settings.has_deadline_mode().then(overlay) }
     }
 
     pub(crate) const fn memory(settings: &Settings) -> usize {
@@ -21,6 +32,6 @@ impl DeadlineMode {
     /// Whether delivered entries must be compared with predictions, one by one.
     #[inline(always)]
     pub(crate) fn has_predictions(&self) -> bool {
-        self.0.as_ref().is_some_and(|overlay| overlay.first().is_some())
+        self.overlay.as_ref().is_some_and(|overlay| overlay.first().is_some())
     }
 }

@@ -39,6 +39,7 @@ impl<'a> Digests<'a> {
 #[must_use]
 pub fn digest(participants: Participants<'_>, data: &[u8]) -> u64 {
     match participants.bytes().try_into() {
+        // Two participants without data are the common case, and fit one word.
         Ok(pair) if data.is_empty() => hash::fold(2, u64::from_le_bytes(pair)),
         _ => hash::content(participants, data),
     }

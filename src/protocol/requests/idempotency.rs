@@ -21,8 +21,9 @@ pub(crate) struct Idempotency {
     suspended_until: LocalTime,
     /// No older build gets a snapshot before this time.
     barred_until: LocalTime,
-    /// The highest order number that a member has reported.
-    reported: (Instance, OrderNo),
+    /// The highest order number that a member has reported, and the instance that it belongs to.
+    reported: OrderNo,
+    reported_in: Instance,
 }
 
 impl Idempotency {
@@ -53,11 +54,12 @@ impl Idempotency {
     /// Records the last order number of a member.
     #[inline]
     pub(crate) fn on_reported(&mut self, instance: Instance, order: OrderNo) {
-        self.reported = (instance, order.max(self.reported(instance)));
+        self.reported = order.max(self.reported(instance));
+        self.reported_in = instance;
     }
 
     #[inline]
     pub(crate) fn reported(&self, instance: Instance) -> OrderNo {
-        if self.reported.0 == instance { self.reported.1 } else { OrderNo::default() }
+        if self.reported_in == instance { self.reported } else { OrderNo::default() }
     }
 }

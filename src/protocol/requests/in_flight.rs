@@ -31,7 +31,7 @@ pub struct RequestKey {
 }
 
 impl RequestKey {
-    /// Of the request that came so many before it in its session.
+    /// The key of the request that came `steps` before this one in its session.
     #[inline(always)]
     fn back(self, steps: u32) -> Self {
         Self { request: RequestNo::new(self.request.get() - u64::from(steps)), ..self }
@@ -71,8 +71,14 @@ pub struct Waiting<W> {
 /// Under load a slot has left the cache when it is filled, and again when it is emptied. So prefetch this far ahead.
 const AHEAD: usize = 3;
 
-/// The last request of a run, and the number that its entries name (R-ONCE).
-type Row<W> = Option<(Waiting<W>, OrderNo)>;
+/// What the requests of a run share.
+#[derive(Clone, Copy, Debug)]
+struct Row<W> {
+    /// The last request of the run.
+    waiting: Waiting<W>,
+    /// The retry token that its entries name (R-ONCE).
+    since: OrderNo,
+}
 
 /// What each request has for itself.
 #[derive(Clone, Copy, Debug, Default)]
@@ -80,9 +86,9 @@ struct Slot {
     tx: TxId,
     body: u64,
     /// The ticket of the request that entered its bucket before it.
-    before: u32,
+    older_ticket: u32,
     /// How many requests of its run follow.
-    more: u32,
+    followers: u32,
 }
 
 /// So many consecutive requests of a session get neighbouring buckets, which share a hash and cache lines.
@@ -97,21 +103,29 @@ const GROUP: u64 = 64;
 pub struct InFlight<W> {
     /// A ring. It starts anew when it is empty, so a light load stays in the cache.
     slots: Box<[Slot]>,
-    rows: Box<[Row<W>]>,
+    rows: Box<[Option<Row<W>>]>,
     /// The newest ticket of each bucket.
     index: Box<[u32]>,
     /// The oldest request's slot and ticket.
     head: usize,
-    first: u32,
+    oldest_ticket: u32,
     len: usize,
     /// Seeded: a client names its sessions and numbers its requests, and must not be able to make them meet in one bucket.
     hasher: TableHasher,
-    /// The group of requests that was hashed last, and its hash.
-    hashed: (RequestKey, u32),
+    last_group: HashedGroup,
 }
 
-fn hashed(hasher: TableHasher, group: RequestKey) -> (RequestKey, u32) {
-    (group, hasher.request(group.principal, group.session, group.request))
+/// The [group](GROUP) of requests that was hashed last. The next request is usually in the same.
+#[derive(Debug)]
+struct HashedGroup {
+    key: RequestKey,
+    hash: u32,
+}
+
+impl HashedGroup {
+    fn new(hasher: TableHasher, key: RequestKey) -> Self {
+        Self { key, hash: hasher.request(key.principal, key.session, key.request) }
+    }
 }
 
 impl<W: Copy> InFlight<W> {
@@ -124,17 +138,17 @@ impl<W: Copy> InFlight<W> {
             rows: vec![None; capacity].into_boxed_slice(),
             index: vec![0; (capacity * 2).next_power_of_two()].into_boxed_slice(),
             head: 0,
-            first: 1,
+            oldest_ticket: 1,
             len: 0,
             hasher: TableHasher::new(seed),
-            hashed: hashed(TableHasher::new(seed), RequestKey::default()),
+            last_group: HashedGroup::new(TableHasher::new(seed), RequestKey::default()),
         }
     }
 
     /// Memory that a table for `capacity` requests takes.
     #[must_use]
     pub fn memory(capacity: usize) -> usize {
-        capacity * (size_of::<Slot>() + size_of::<Row<W>>()) + (capacity * 2).next_power_of_two() * 4
+        capacity * (size_of::<Slot>() + size_of::<Option<Row<W>>>()) + (capacity * 2).next_power_of_two() * 4
     }
 
     /// How many are in flight.
@@ -156,19 +170,19 @@ impl<W: Copy> InFlight<W> {
     }
 
     /// The slot at a given distance from the head, computed without a division.
-    fn after_head(&self, steps: usize) -> usize {
-        let at = self.head + steps;
-        at.checked_sub(self.slots.len()).unwrap_or(at)
+    fn after_head(&self, position: usize) -> usize {
+        let slot = self.head + position;
+        slot.checked_sub(self.slots.len()).unwrap_or(slot)
     }
 
     #[inline(always)]
     fn bucket(&mut self, key: &RequestKey) -> usize {
-        let (group, within) = (RequestNo::new(key.request.get() / GROUP), (key.request.get() % GROUP) as usize);
-        let group = RequestKey { request: group, ..*key };
-        if self.hashed.0 != group {
-            self.hashed = hashed(self.hasher, group);
+        let group = RequestKey { request: RequestNo::new(key.request.get() / GROUP), ..*key };
+        let within_group = (key.request.get() % GROUP) as usize;
+        if self.last_group.key != group {
+            self.last_group = HashedGroup::new(self.hasher, group);
         }
-        (self.hashed.1 as usize ^ within) & (self.index.len() - 1)
+        (self.last_group.hash as usize ^ within_group) & (self.index.len() - 1)
     }
 
     /// Steps from a key and its bucket to those of the next request.
@@ -180,62 +194,82 @@ impl<W: Copy> InFlight<W> {
             core::hint::cold_path();
             return self.bucket(key);
         }
-        (bucket ^ ((before ^ key.request.get()) % GROUP) as usize) & self.index.len().wrapping_sub(1)
+        // Within a group, two buckets differ in the same bits as their request numbers.
+        let changed_bits = ((before ^ key.request.get()) % GROUP) as usize;
+        (bucket ^ changed_bits) & self.index.len().wrapping_sub(1)
     }
 
     /// Finds the request in flight with this key.
     #[inline(always)]
     pub fn find(&mut self, key: &RequestKey) -> Option<&mut Waiting<W>> {
-        let steps = self.position(key)?;
-        self.own_row(steps)
+        let position = self.position(key)?;
+        self.split_run(position)
     }
 
-    /// The number from before the first attempt at the request in flight with this key.
+    /// The retry token of the request in flight with this key.
     pub(crate) fn since(&mut self, key: &RequestKey) -> Option<OrderNo> {
-        let steps = self.position(key)?;
-        self.row(steps).map(|(_, (_, since))| *since)
+        let position = self.position(key)?;
+        self.row(position).map(|(_, row)| row.since)
+    }
+
+    /// Whether a request with this key is in flight.
+    #[inline(always)]
+    pub(crate) fn contains(&mut self, key: &RequestKey) -> bool {
+        self.position(key).is_some()
     }
 
     /// How many requests are older than the one with this key, if that is in flight.
     #[inline(always)]
-    pub(crate) fn position(&mut self, key: &RequestKey) -> Option<usize> {
+    fn position(&mut self, key: &RequestKey) -> Option<usize> {
         let bucket = self.bucket(key);
         self.search(bucket, key)
     }
 
     #[inline(always)]
     fn search(&self, bucket: usize, key: &RequestKey) -> Option<usize> {
-        let (mut ticket, mut newer) = (self.index[bucket], self.len);
+        let mut ticket = self.index[bucket];
+        let mut previous_position = self.len;
         loop {
-            let steps = Some(ticket.wrapping_sub(self.first) as usize).filter(|steps| *steps < newer)?;
-            core::hint::cold_path();
-            if self.row(steps)?.0 == *key {
-                return Some(steps);
+            // A chain leads to ever older requests. Any other ticket belongs to a request that has left.
+            let position = ticket.wrapping_sub(self.oldest_ticket) as usize;
+            if position >= previous_position {
+                return None;
             }
-            (ticket, newer) = (self.slots[self.after_head(steps)].before, steps);
+            core::hint::cold_path();
+            let (found, _) = self.row(position)?;
+            if found == *key {
+                return Some(position);
+            }
+            ticket = self.slots[self.after_head(position)].older_ticket;
+            previous_position = position;
         }
     }
 
     /// The key of the request at a position, and the row of its run.
     #[inline(always)]
-    fn row(&self, steps: usize) -> Option<(RequestKey, &(Waiting<W>, OrderNo))> {
-        let more = self.slots[self.after_head(steps)].more;
-        let row = self.rows[self.after_head(steps + more as usize)].as_ref()?;
-        Some((row.0.key.back(more), row))
+    fn row(&self, position: usize) -> Option<(RequestKey, &Row<W>)> {
+        let followers = self.slots[self.after_head(position)].followers;
+        let row = self.rows[self.after_head(position + followers as usize)].as_ref()?;
+        Some((row.waiting.key.back(followers), row))
     }
 
     /// Gives each request of a run its own row, and returns that of the one at this position.
     #[inline(never)]
-    fn own_row(&mut self, steps: usize) -> Option<&mut Waiting<W>> {
-        let last = steps + self.slots[self.after_head(steps)].more as usize;
-        let (waiting, since) = self.rows[self.after_head(last)]?;
+    fn split_run(&mut self, position: usize) -> Option<&mut Waiting<W>> {
+        let last = position + self.slots[self.after_head(position)].followers as usize;
+        let Row { waiting, since } = self.rows[self.after_head(last)]?;
         for earlier in (0..last).rev() {
-            let at = self.after_head(earlier);
-            let Slot { tx, body, more: more @ 1.., .. } = self.slots[at] else { break };
-            self.rows[at] = Some((Waiting { key: waiting.key.back(more), tx, body, ..waiting }, since));
-            self.slots[at].more = 0;
+            let slot = self.after_head(earlier);
+            let Slot { tx, body, followers, .. } = self.slots[slot];
+            if followers == 0 {
+                // This request ends the run before.
+                break;
+            }
+            let waiting = Waiting { key: waiting.key.back(followers), tx, body, ..waiting };
+            self.rows[slot] = Some(Row { waiting, since });
+            self.slots[slot].followers = 0;
         }
-        self.rows[self.after_head(steps)].as_mut().map(|(waiting, _)| waiting)
+        self.rows[self.after_head(position)].as_mut().map(|row| &mut row.waiting)
     }
 
     /// Appends a newly stamped request. Returns false if the table is full. The key must not be in the table already.
@@ -251,12 +285,14 @@ impl<W: Copy> InFlight<W> {
         if self.is_full() {
             return false;
         }
-        let (bucket, tail) = (self.bucket(&waiting.key), self.after_head(self.len));
-        let before = core::mem::replace(&mut self.index[bucket], self.first.wrapping_add(self.len as u32));
-        self.slots[tail] = Slot { tx: waiting.tx, body: waiting.body, before, more: 0 };
-        self.rows[tail] = Some((waiting, since));
-        if let Some(slot) = self.rows.get(tail + AHEAD) {
-            prefetch(slot);
+        let bucket = self.bucket(&waiting.key);
+        let slot = self.after_head(self.len);
+        let ticket = self.oldest_ticket.wrapping_add(self.len as u32);
+        let older_ticket = core::mem::replace(&mut self.index[bucket], ticket);
+        self.slots[slot] = Slot { tx: waiting.tx, body: waiting.body, older_ticket, followers: 0 };
+        self.rows[slot] = Some(Row { waiting, since });
+        if let Some(row) = self.rows.get(slot + AHEAD) {
+            prefetch(row);
         }
         self.len += 1;
         true
@@ -265,13 +301,14 @@ impl<W: Copy> InFlight<W> {
     /// The request that was appended last.
     #[inline]
     pub(crate) fn newest(&self) -> Option<&Waiting<W>> {
-        self.rows[self.after_head(self.len.checked_sub(1)?)].as_ref().map(|(waiting, _)| waiting)
+        self.rows[self.after_head(self.len.checked_sub(1)?)].as_ref().map(|row| &row.waiting)
     }
 
     /// How many of the `most` requests after `key` can be appended in a row: they fit, and are not in flight.
     #[inline]
     pub(crate) fn room_after(&mut self, mut key: RequestKey, most: usize) -> usize {
-        let (most, mut bucket) = (most.min(self.slots.len() - self.len), self.bucket(&key));
+        let most = most.min(self.slots.len() - self.len);
+        let mut bucket = self.bucket(&key);
         for count in 0..most {
             bucket = self.next_bucket(&mut key, bucket);
             if self.search(bucket, &key).is_some() {
@@ -285,51 +322,58 @@ impl<W: Copy> InFlight<W> {
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "a table holds at most 2^24 requests")]
     pub(crate) fn push_tail(&mut self, mut tail: Tail<'_>, mut digests: Digests<'_>) {
-        let (mut at, mut ticket) = (self.after_head(self.len - 1), self.first.wrapping_add(self.len as u32));
-        let (head, since) = self.rows[at].expect("the head is in flight");
-        let (mut key, mut bucket) = (head.key, self.bucket(&head.key));
-        self.slots[at].more = tail.most() as u32;
+        let mut slot = self.after_head(self.len - 1);
+        let mut ticket = self.oldest_ticket.wrapping_add(self.len as u32);
+        let Row { waiting: head, since } = self.rows[slot].expect("the head is in flight");
+        let mut key = head.key;
+        let mut bucket = self.bucket(&head.key);
+        self.slots[slot].followers = tail.most() as u32;
         self.len += tail.most();
         while let Some(entry) = tail.next() {
-            at = if at.wrapping_add(1) < self.slots.len() { at.wrapping_add(1) } else { 0 };
+            slot = if slot.wrapping_add(1) < self.slots.len() { slot.wrapping_add(1) } else { 0 };
             bucket = self.next_bucket(&mut key, bucket);
-            let before = core::mem::replace(&mut self.index[bucket], ticket);
+            let older_ticket = core::mem::replace(&mut self.index[bucket], ticket);
             let body = digests.take(entry.participants, entry.data);
-            self.slots[at] = Slot { tx: entry.tx, body, before, more: tail.most() as u32 };
+            self.slots[slot] = Slot { tx: entry.tx, body, older_ticket, followers: tail.most() as u32 };
             ticket = ticket.wrapping_add(1);
         }
         assert!(tail.most() == 0 && self.len <= self.slots.len(), "a run must fit into the in-flight table");
-        let Slot { tx, body, .. } = self.slots[at];
-        self.rows[at] = Some((Waiting { key, tx, body, ..head }, since));
+        let Slot { tx, body, .. } = self.slots[slot];
+        self.rows[slot] = Some(Row { waiting: Waiting { key, tx, body, ..head }, since });
     }
 
     /// Prefetches the row of the oldest run, and the slot after that run.
     #[inline]
     pub(crate) fn warm_oldest(&self) {
-        let at = self.after_head(self.slots[self.head].more as usize);
-        prefetch(&self.rows[at]);
-        prefetch_item(&self.slots, at + 1);
+        let slot = self.after_head(self.slots[self.head].followers as usize);
+        prefetch(&self.rows[slot]);
+        prefetch_item(&self.slots, slot + 1);
     }
 
     /// Removes the oldest.
     pub fn pop(&mut self) -> Option<Waiting<W>> {
-        self.len.checked_sub(1)?;
-        let waiting = *self.own_row(0)?;
-        self.pop_run(1).map(|_| waiting)
+        if self.is_empty() {
+            return None;
+        }
+        let waiting = *self.split_run(0)?;
+        self.pop_run(1)?;
+        Some(waiting)
     }
 
     /// Removes the oldest, and more of its run, up to `most` in all. Returns its key, their number and their row.
     #[inline(always)]
     pub(crate) fn pop_run(&mut self, most: u32) -> Option<(RequestKey, u32, &Waiting<W>)> {
-        let more = self.slots[self.head].more;
-        let (at, count) = (self.after_head(more as usize), most.min(more + 1));
+        let followers = self.slots[self.head].followers;
+        let slot = self.after_head(followers as usize);
+        let count = most.min(followers + 1);
         self.len = self.len.checked_sub(count as usize)?;
-        if let Some(row) = self.rows.get(at + AHEAD) {
+        if let Some(row) = self.rows.get(slot + AHEAD) {
             prefetch(row);
         }
         self.head = if self.len == 0 { 0 } else { self.after_head(count as usize) };
-        self.first = self.first.wrapping_add(count);
-        self.rows[at].as_ref().map(|(waiting, _)| (waiting.key.back(more), count, waiting))
+        self.oldest_ticket = self.oldest_ticket.wrapping_add(count);
+        let Row { waiting, .. } = self.rows[slot].as_ref()?;
+        Some((waiting.key.back(followers), count, waiting))
     }
 }
 
@@ -360,7 +404,8 @@ mod tests {
     /// Uses ids that would all collide under a simple hash (exclusive or with the multiplied request number).
     #[test]
     fn chosen_ids_do_not_crowd_one_bucket() {
-        let (mut table, mut filled) = (InFlight::<u64>::new(4_096, 5), vec![0; 8_192]);
+        let mut table = InFlight::<u64>::new(4_096, 5);
+        let mut filled = vec![0; 8_192];
         for n in 1..=2_048_u64 {
             let nonce = n.wrapping_mul(0xA076_1D64_78BD_642F);
             let key = RequestKey { session: SessionId { nonce, ..SessionId::default() }, ..waiting(n).key };
@@ -374,11 +419,14 @@ mod tests {
     fn a_run_acts_like_its_requests_through_retries_and_partial_deliveries() {
         let key = |n| RequestKey { request: RequestNo::new(n), ..RequestKey::default() };
         let tx = |n: u64| TxId::new(u128::from(n).to_le_bytes());
-        let (mut table, mut plain, mut next) = (InFlight::new(23, 5), VecDeque::new(), 1);
+        let mut table = InFlight::new(23, 5);
+        let mut plain = VecDeque::new();
+        let mut next = 1;
         let mut random = fastrand::Rng::with_seed(1);
         for step in 0..3_000 {
             if table.push(Waiting { key: key(next), tx: tx(next), ..waiting(step) }) {
-                let (more, mut bytes) = (table.room_after(key(next), random.usize(0..9)), [[0; 22]; 8]);
+                let more = table.room_after(key(next), random.usize(0..9));
+                let mut bytes = [[0; 22]; 8];
                 for (n, space) in (next + 1..).zip(&mut bytes) {
                     TailEntry { tx: tx(n), participants: Default::default(), data: &[] }.write(space).unwrap();
                 }
@@ -411,7 +459,8 @@ mod tests {
         ) {
             let mut table = InFlight::new(13, 5);
             // The tickets are about to wrap around, and will meet those of the last lap.
-            (table.first, table.index) = (u32::MAX - 20, stale.into());
+            table.oldest_ticket = u32::MAX - 20;
+            table.index = stale.into();
             let mut plain = VecDeque::new();
             for (n, step) in steps.into_iter().enumerate() {
                 let n = n as u64;

@@ -14,7 +14,7 @@ const STEPS: usize = 4;
 #[derive(Debug, Default)]
 pub(crate) struct ParticipantExpiry {
     /// The last order number at each step, oldest first. The first is at least a time to live old.
-    checkpoints: [OrderNo; STEPS + 1],
+    samples: [OrderNo; STEPS + 1],
     step_at: LocalTime,
     /// This server has refused a request for lack of ids since its last entry.
     is_short: bool,
@@ -28,11 +28,12 @@ impl ParticipantExpiry {
     /// Takes the next step if it is due. Returns the number up to which to forget, if there is a need.
     pub(crate) fn poll(&mut self, now: LocalTime, ttl: Span, last: OrderNo) -> Option<OrderNo> {
         if now >= self.step_at {
-            self.checkpoints.rotate_left(1);
-            self.checkpoints[STEPS] = last;
+            self.samples.rotate_left(1);
+            self.samples[STEPS] = last;
             self.step_at = now.plus(Span::new(ttl.get().div_ceil(STEPS as u64)));
         }
-        (self.is_short && self.checkpoints[0].get() > 0).then_some(self.checkpoints[0])
+        let idle_through = self.samples[0];
+        (self.is_short && idle_through.get() > 0).then_some(idle_through)
     }
 
     pub(crate) fn next_poll(&self) -> LocalTime {
@@ -41,7 +42,8 @@ impl ParticipantExpiry {
 
     /// The entry that `poll` asked for is in the log.
     pub(crate) fn note_appended(&mut self) {
-        (self.is_short, self.checkpoints[0]) = (false, OrderNo::default());
+        self.is_short = false;
+        self.samples[0] = OrderNo::default();
     }
 }
 
@@ -51,7 +53,8 @@ mod tests {
 
     #[test]
     fn nothing_is_forgotten_without_need_or_before_its_time() {
-        let (mut expiry, mut random) = (ParticipantExpiry::default(), fastrand::Rng::with_seed(1));
+        let mut expiry = ParticipantExpiry::default();
+        let mut random = fastrand::Rng::with_seed(1);
         // The order number equals the time.
         let due =
             |expiry: &mut ParticipantExpiry, now| expiry.poll(LocalTime::new(now), Span::new(101), OrderNo::new(now));

@@ -19,12 +19,13 @@ use ordain_types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
 use ordain_wire::frame::{EntryView, Purpose, Since};
 
 use super::answer::{Answer, Standing};
+use super::deadline_mode::Prediction;
 use super::in_flight::{AnswerState, RequestKey};
 use crate::interface::io::{Now, Outbox};
 use crate::interface::settings::{InForce, Insurance};
 use crate::ledger::{Outcome, Speculation, Verdict};
+use crate::log::Streams;
 use crate::log::stream::Next;
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 /// Provisional answers stop when the oldest has waited for this multiple of D.
@@ -38,7 +39,7 @@ impl<W: Copy> Replica<W> {
             return InForce::Off;
         }
         let is_measured = self.settings.insurance == Insurance::Measured;
-        match self.deadline_mode.0 {
+        match self.deadline_mode.overlay {
             None => InForce::Quorum,
             Some(_) if !self.delays.trusts_clock(now) => InForce::DeadlineWithoutClock,
             Some(_) if is_measured && self.delays.is_at_ceiling() => InForce::DeadlineWithoutBound,
@@ -48,12 +49,12 @@ impl<W: Copy> Replica<W> {
 
     /// Applies R-PROVISIONAL to as many entries as possible. Returns the next deadline.
     pub(crate) fn poll_provisional(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if self.deadline_mode.0.is_none() || !self.is_member() || self.in_force(now) != InForce::Deadline {
+        if self.deadline_mode.overlay.is_none() || !self.is_member() || self.in_force(now) != InForce::Deadline {
             return LocalTime::NEVER;
         }
-        let Some(mut overlay) = self.deadline_mode.0.take() else { return LocalTime::NEVER };
+        let Some(mut overlay) = self.deadline_mode.overlay.take() else { return LocalTime::NEVER };
         let wake = self.speculate(now, &mut overlay, out);
-        self.deadline_mode.0 = Some(overlay);
+        self.deadline_mode.overlay = Some(overlay);
         wake
     }
 
@@ -63,7 +64,7 @@ impl<W: Copy> Replica<W> {
         // Unread input may hold a smaller entry, so use the time at which all input had been read.
         let unread = now.local.since(now.heard);
         let clock = Timestamp::new(now.clock.get().saturating_sub(unread.get()));
-        while let Some((row, ts)) = self.next_known() {
+        while let Some((row, ts)) = next_to_predict(&self.streams) {
             let server = self.streams[row].id.server;
             if overlay.last().is_some_and(|last| (ts, server) < last.place) {
                 // A smaller entry arrived late, so earlier answers are wrong. Give no more until R-CONFIRM has
@@ -76,19 +77,20 @@ impl<W: Copy> Replica<W> {
             }
             let oldest = overlay.first().map_or(ts, |first| first.place.0);
             let is_stuck = now.clock.since(oldest).get() > deadline.get().saturating_mul(STUCK_AFTER);
-            if is_stuck || !self.is_decided(row, self.streams[row].unforeseen().0) {
+            let (frame, offset) = self.streams[row].unforeseen();
+            if is_stuck || !self.is_decided(row, frame) {
                 return LocalTime::NEVER;
             }
             let Some((entry, next)) = self.streams[row].unforeseen_entry() else { return LocalTime::NEVER };
-            let share = self.streams.id_share(row, self.streams[row].unforeseen().0);
-            let (frame, offset) = self.streams[row].unforeseen();
+            let share = self.streams.id_share(row, frame);
             let bytes = self.streams[row].store.bytes(frame).unwrap_or_default();
             // Data can push records out of retention. The overlay models neither that nor a sender's order.
             let has_data = !EntryView::data_at(bytes, offset).is_empty();
-            if has_data
-                || entry.request.is_in_order()
-                || Since::at(bytes, offset).is_some_and(|since| !overlay.can_tell(&self.ledger, since))
-            {
+            if has_data || entry.request.is_in_order() {
+                return LocalTime::NEVER;
+            }
+            // R-ONCE may refuse this entry, and only its delivery will show that.
+            if Since::at(bytes, offset).is_some_and(|since| !overlay.can_tell(&self.ledger, since)) {
                 return LocalTime::NEVER;
             }
             let Some(outcome) = overlay.foresee(&self.ledger, &entry, share, server) else {
@@ -105,23 +107,6 @@ impl<W: Copy> Replica<W> {
         LocalTime::NEVER
     }
 
-    /// The smallest entry, by (timestamp, server), that is neither delivered nor predicted. As in R-DELIVER, there is
-    /// none while a closed stream lacks a frame.
-    fn next_known(&self) -> Option<(usize, Timestamp)> {
-        let mut best: Option<(Timestamp, ServerId, usize)> = None;
-        for (row, stream) in self.streams.live().iter().enumerate() {
-            match stream.next_unforeseen() {
-                Next::Entry(ts) => {
-                    let candidate = (ts, stream.id.server, row);
-                    best = Some(best.map_or(candidate, |best| best.min(candidate)));
-                }
-                Next::Lacking => return None,
-                Next::Nothing => {}
-            }
-        }
-        best.map(|(ts, _, row)| (row, ts))
-    }
-
     fn answer_provisionally(
         &mut self,
         overlay: &mut Speculation,
@@ -133,72 +118,82 @@ impl<W: Copy> Replica<W> {
         let Some(waiting) = self.in_flight.find(&key) else {
             panic!("own entry of request {} is missing from the in-flight table", key.request);
         };
-        let Some(waiter) = waiting.waiter.filter(|_| waiting.told == AnswerState::Nothing) else { return };
+        let Some(waiter) = waiting.waiter else { return };
+        if waiting.told != AnswerState::Nothing {
+            return;
+        }
         waiting.told = AnswerState::Provisionally;
         let depth = waiting.depth;
         let grant = self.flow.grant(waiting.share);
         overlay.tell_last();
-        let (standing, ledger) = (Standing::Provisional, &self.ledger);
+        let standing = Standing::Provisional;
+        let ledger = &self.ledger;
         out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: Some(overlay) });
         self.counters.answered += 1;
         self.counters.provisional += 1;
     }
 
-    /// R-CONFIRM: compares a delivered entry with the prediction. Returns true if its client got a correct provisional
-    /// answer: this entry and all numbered entries before it came in the predicted order, with the predicted outcomes.
-    /// A control entry has no verdict.
+    /// R-CONFIRM: compares a delivered entry with the oldest prediction, and drops the predictions that it settles or
+    /// outdates. A control entry has no verdict.
     #[inline(always)]
-    pub(crate) fn was_predicted(&mut self, entry: &EntryView<'_>, server: ServerId, verdict: Option<Verdict>) -> bool {
-        let Some(overlay) = self.deadline_mode.0.as_deref_mut() else { return false };
-        let (position, outcome) = ((entry.ts, server), verdict.map(Outcome::from));
+    pub(crate) fn settle_prediction(
+        &mut self,
+        entry: &EntryView<'_>,
+        server: ServerId,
+        verdict: Option<Verdict>,
+    ) -> Prediction {
+        let Some(overlay) = self.deadline_mode.overlay.as_deref_mut() else { return Prediction::Unconfirmed };
+        let position = (entry.ts, server);
+        let outcome = verdict.map(Outcome::from);
         // The overlay may have continued a sequence that is now forgotten.
         let forgets = entry.purpose() == Purpose::Forget;
         let Some(first) = overlay.first().copied() else {
             if forgets {
                 self.discard_speculation();
             }
-            return false;
+            return Prediction::Unconfirmed;
         };
         assert!(
             position <= first.place,
             "{position:?} is delivered, and {:?} before it was not, though decided",
             first.place
         );
-        if (first.place, Some(first.outcome)) == (position, outcome) {
+        if first.place == position && Some(first.outcome) == outcome {
             overlay.settle();
-            return first.told;
+            return if first.told { Prediction::Confirmed } else { Prediction::Unconfirmed };
         }
-        // A smaller entry arrived late. If it uses no number, the provisional answers remain correct.
+        // Either this entry has another outcome, or it is a smaller one that arrived late. If such a one uses no
+        // number, the provisional answers remain correct.
         let is_wrong = first.place == position || matches!(outcome, Some(Outcome::Numbered(_)));
         self.counters.misorders += u64::from(is_wrong);
         if is_wrong || forgets {
             self.discard_speculation();
         }
-        false
-    }
-
-    /// R-CONFIRM: confirms a provisional answer if it was `predicted`. Returns whether a correction must follow.
-    pub(crate) fn needs_correction(
-        &mut self,
-        key: &RequestKey,
-        predicted: bool,
-        waiter: W,
-        out: &mut impl Outbox<W>,
-    ) -> bool {
-        if predicted {
-            self.counters.confirmed += 1;
-            out.confirm(waiter, key);
-            return false;
-        }
-        self.counters.corrected += 1;
-        !self.settings.omits(RemovedRule::WithholdCorrections)
+        Prediction::Unconfirmed
     }
 
     /// Discards all predictions. Clients with provisional answers get the correct ones on delivery.
     pub(crate) fn discard_speculation(&mut self) {
-        if let Some(overlay) = self.deadline_mode.0.as_deref_mut() {
+        if let Some(overlay) = self.deadline_mode.overlay.as_deref_mut() {
             overlay.clear();
             self.streams.reset_speculation();
         }
     }
+}
+
+/// The row and the timestamp of the smallest entry that is neither delivered nor predicted. As in R-DELIVER, there is
+/// none while a closed stream lacks a frame.
+fn next_to_predict(streams: &Streams) -> Option<(usize, Timestamp)> {
+    let mut smallest: Option<(Timestamp, ServerId, usize)> = None;
+    for (row, stream) in streams.live().iter().enumerate() {
+        match stream.next_unforeseen() {
+            Next::Entry(ts) => {
+                let candidate = (ts, stream.id.server, row);
+                smallest = Some(smallest.map_or(candidate, |smallest| smallest.min(candidate)));
+            }
+            Next::Lacking => return None,
+            Next::Nothing => {}
+        }
+    }
+    smallest.map(|(ts, _, row)| (row, ts))
 }

@@ -34,6 +34,7 @@ impl<'a> Submission<'a> {
 
     #[inline(always)]
     pub(super) fn digest(&self) -> u64 {
-        { self.digests }.take(self.request.participants, self.data)
+        let mut digests = self.digests;
+        digests.take(self.request.participants, self.data)
     }
 }

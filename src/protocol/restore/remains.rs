@@ -34,7 +34,7 @@ const LEAST: Limits = Limits {
     participants: 1,
 };
 
-/// Passes a journal's records to a visitor. It is no generic, which would compile the replay into the commands, unoptimised.
+/// Passes a journal's records to a visitor. A generic would compile the replay into the commands, unoptimised.
 type Read<'a> = dyn FnMut(&mut dyn FnMut(Record<'_>) -> bool) + 'a;
 
 /// Where an entry lies in the merge of the streams.
@@ -51,6 +51,17 @@ struct Report {
     streams: BTreeMap<StreamId, Option<FrameNo>>,
     /// The largest timestamp of any entry that it holds or has delivered.
     max_ts: Timestamp,
+}
+
+impl Report {
+    /// Whether this journal shows that a frame lies past its stream's cut, or that the stream is delivered to its end.
+    fn rules_out(&self, stream: StreamId, frame: FrameNo) -> bool {
+        match self.streams.get(&stream) {
+            Some(cut) => cut.is_some_and(|cut| frame > cut),
+            // R-FINISHED: a server forgets a stream of an epoch that it has reached only once it has delivered it all.
+            None => stream.opened <= self.installed.epoch,
+        }
+    }
 }
 
 /// Why two sources cannot be of one order.
@@ -74,6 +85,7 @@ pub struct Remains {
     delivered: Option<Position>,
     reports: Vec<Report>,
     frames: BTreeMap<(StreamId, FrameNo), Vec<u8>>,
+    /// An archive has taken the ledger beyond the journals.
     is_replayed: bool,
 }
 
@@ -99,12 +111,14 @@ impl Remains {
         read: &mut Read<'_>,
         has_memory: &mut dyn FnMut(usize) -> bool,
     ) -> Result<Self, RecoveryError> {
+        // A replica is built for one size of cluster, so that is read first, from the first record alone.
         let mut servers = None;
         read(&mut |head| {
             servers = servers_in(head.body).filter(|servers| server.index() < *servers);
             false
         });
-        let mut replica = offline(server, servers.ok_or(RecoveryError::Invalid("a checkpoint"))?, seed);
+        let servers = servers.ok_or(RecoveryError::Invalid("a checkpoint"))?;
+        let mut replica = offline(server, servers, seed);
         let max_ts = replica.recover(LocalTime::default(), read, has_memory)?.max_ts;
         let installed = *replica.configuration().ok_or(RecoveryError::Invalid("the configuration"))?;
         let report = Report {
@@ -116,10 +130,14 @@ impl Remains {
         };
         let mut frames = BTreeMap::new();
         for stream in replica.streams() {
-            let numbers = (stream.head_frame().get()..=stream.len().get()).map(FrameNo::new);
-            frames.extend(numbers.filter_map(|at| Some(((stream.id, at), stream.store.bytes(at)?.to_vec()))));
+            for number in (stream.head_frame().get()..=stream.len().get()).map(FrameNo::new) {
+                if let Some(bytes) = stream.store.bytes(number) {
+                    frames.insert((stream.id, number), bytes.to_vec());
+                }
+            }
         }
-        let (delivered, reports) = (Some(replica.streams.last_delivered()), [report].into());
+        let delivered = Some(replica.streams.last_delivered());
+        let reports = [report].into();
         let bare = Self::of_ledger(installed.instance, installed.servers(), replica.ledger);
         let remains = Self { delivered, reports, frames, ..bare };
         // All that the only server has written down is decided.
@@ -129,16 +147,21 @@ impl Remains {
     /// Continues with the next transaction from an archive. Returns false if it does not follow. What journals hold
     /// beyond the ledger is then given up.
     pub fn replay(&mut self, next: &TransactionView<'_>) -> bool {
-        if !core::mem::replace(&mut self.is_replayed, true) {
+        if !self.is_replayed {
+            self.is_replayed = true;
             self.ledger.settle_backlogs();
-            (self.delivered, self.reports, self.frames) = Default::default();
+            self.delivered = None;
+            self.reports.clear();
+            self.frames.clear();
         }
         self.ledger.replay(next)
     }
 
     /// Notes that these journals have lost their ends, so they count towards no majority.
     pub fn distrust(&mut self) {
-        self.reports.iter_mut().for_each(|report| report.voter = None);
+        for report in &mut self.reports {
+            report.voter = None;
+        }
     }
 
     /// The instance that this is left of.
@@ -174,10 +197,18 @@ impl Remains {
     pub fn contradicts(&self, other: &Self) -> bool {
         let (ahead, behind) = if other.is_ahead_of(self) { (other, self) } else { (self, other) };
         let last = behind.ledger.last_order();
-        let [one, other] = [ahead, behind].map(|of| of.ledger.record(last).map(|record| (record.ts(), record.tx())));
-        last > ahead.ledger.last_order()
-            || one.zip(other).is_some_and(|(one, other)| one != other)
-            || ahead.ledger.hash_at(last).is_some_and(|hash| hash != behind.ledger.hash())
+        if last > ahead.ledger.last_order() {
+            // In one order, more entries never have fewer numbers.
+            return true;
+        }
+        let last_transaction = |ledger: &Ledger| ledger.record(last).map(|record| (record.ts(), record.tx()));
+        if let Some(in_ahead) = last_transaction(&ahead.ledger)
+            && let Some(in_behind) = last_transaction(&behind.ledger)
+            && in_ahead != in_behind
+        {
+            return true;
+        }
+        ahead.ledger.hash_at(last).is_some_and(|hash| hash != behind.ledger.hash())
     }
 
     /// What both hold together.
@@ -203,16 +234,21 @@ impl Remains {
     /// The members of the latest epoch whose journals are here. One of them must hold that epoch's bases.
     #[must_use]
     pub fn voters(&self) -> ServerSet {
-        let latest = self.latest().find(|report| report.voter.is_some() && self.delivered.is_some());
+        if self.delivered.is_none() {
+            // The ledger is from a backup or an archive, so it is not known where the streams go on.
+            return ServerSet::EMPTY;
+        }
+        let Some(latest) = self.latest().find(|report| report.voter.is_some()) else { return ServerSet::EMPTY };
+        // A journal of an earlier epoch counts too, unless its member has been replaced since.
         let voter = |report: &Report| {
             let server = report.voter?;
-            (report.installed.incarnation(server) == latest?.installed.incarnation(server)).then_some(server)
+            (report.installed.incarnation(server) == latest.installed.incarnation(server)).then_some(server)
         };
         self.reports.iter().filter_map(voter).collect()
     }
 
-    /// Whether every answered transaction is here, given that no journal is an old copy. Some are, if another source has
-    /// delivered an entry that none of the voters holds.
+    /// Whether every answered transaction is here, given that no journal is an old copy. If another source has
+    /// delivered an entry that none of the voters holds, some of their journals are such copies.
     #[must_use]
     pub fn has_majority(&self) -> bool {
         let holds_last = |report: &Report| report.voter.is_some() && report.max_ts >= self.ledger.time();
@@ -222,30 +258,37 @@ impl Remains {
     /// How many transactions the journals hold without a number.
     #[must_use]
     pub fn undecided(&self) -> usize {
-        let entries = self.undelivered().into_values().filter_map(|(frame, at)| Entries::from(frame, at).next());
+        let entries =
+            self.undelivered().into_values().filter_map(|(frame, offset)| Entries::from(frame, offset).next());
         let new = entries.filter(|entry| !entry.participants.is_empty() && self.ledger.by_tx(entry.tx).is_none());
         new.map(|entry| entry.tx.bytes()).collect::<BTreeSet<_>>().len()
     }
 
     /// Whether a frame lies past the end of its stream, or in one that is delivered to its end.
     fn is_over(&self, stream: StreamId, frame: FrameNo) -> bool {
+        // R-CHOOSE: the accepted value with the highest ballot may have been decided, so its cuts hold.
         let accepted = self.latest().filter_map(|report| report.accepted.as_ref()).max_by_key(|(ballot, _)| *ballot);
-        let mut next = accepted.iter().flat_map(|(_, value)| value.rows());
-        next.any(|row| row.stream == stream && !row.open && frame > row.base)
-            || self.reports.iter().any(|report| match report.streams.get(&stream) {
-                Some(end) => end.is_some_and(|end| frame > end),
-                None => stream.opened <= report.installed.epoch,
-            })
+        let cuts_frame =
+            |next: &Configuration| next.rows().iter().any(|row| row.stream == stream && !row.open && frame > row.base);
+        accepted.is_some_and(|(_, next)| cuts_frame(next))
+            || self.reports.iter().any(|report| report.rules_out(stream, frame))
     }
 
     /// The frame and the offset of each entry that follows the ledger.
     fn undelivered(&self) -> BTreeMap<Position, (&[u8], usize)> {
-        let (mut found, last) = (BTreeMap::new(), self.delivered.unwrap_or((self.ledger.time(), ServerId::default())));
-        for ((stream, _), frame) in self.frames.iter().filter(|((stream, at), _)| !self.is_over(*stream, *at)) {
+        let last_delivered = self.delivered.unwrap_or((self.ledger.time(), ServerId::default()));
+        let mut found = BTreeMap::new();
+        for (&(stream, number), frame) in &self.frames {
+            if self.is_over(stream, number) {
+                continue;
+            }
             let mut entries = Entries::of(frame);
-            while let (offset, Some(entry)) = (frame.len() - entries.rest().len(), entries.next()) {
-                if (entry.ts, stream.server) > last {
-                    found.insert((entry.ts, stream.server), (frame.as_slice(), offset));
+            loop {
+                let offset = frame.len() - entries.rest().len();
+                let Some(entry) = entries.next() else { break };
+                let position = (entry.ts, stream.server);
+                if position > last_delivered {
+                    found.insert(position, (frame.as_slice(), offset));
                 }
             }
         }
@@ -255,7 +298,9 @@ impl Remains {
     /// Numbers all that the journals hold. They must be the last ones of a majority.
     #[must_use]
     pub fn deliver_all(mut self) -> Self {
-        let (mut replica, mut last) = (offline(ServerId::default(), 1, 0), self.delivered);
+        // Control entries are delivered by a replica, so one is built around the ledger.
+        let mut replica = offline(ServerId::default(), 1, 0);
+        let mut last = self.delivered;
         core::mem::swap(&mut replica.ledger, &mut self.ledger);
         for (position, (frame, offset)) in self.undelivered() {
             let Some((entry, data)) = Entries::from(frame, offset).next_with_data() else { continue };
@@ -273,9 +318,12 @@ impl Remains {
 
 /// The size of the cluster, by the first record of a checkpoint.
 fn servers_in(head: &[u8]) -> Option<usize> {
-    let (incarnations, rest) = head.split_first()?;
-    let Row::Configuration(body) = rows(rest.get(8 * usize::from(*incarnations)..)?).next()?.ok()? else { return None };
-    Some(body.incs.len())
+    let (incarnation_count, rest) = head.split_first()?;
+    let after_incarnations = rest.get(8 * usize::from(*incarnation_count)..)?;
+    match rows(after_incarnations).next()? {
+        Ok(Row::Configuration(body)) => Some(body.incs.len()),
+        _ => None,
+    }
 }
 
 /// A replica that only replays. No setting decides an outcome (R-LIMITS), and its memory grows as needed.
@@ -336,7 +384,12 @@ impl LedgerLoader {
             }
             match (&mut self.snapshot, &row) {
                 (Some(snapshot), row) => snapshot.row(&mut self.ledger, row).map_err(|_| Self::INVALID)?,
-                (None, Row::Limits(row)) if self.ledger.prepare(row) => self.snapshot = Some(SnapshotLoader::new()),
+                (None, Row::Limits(limits)) => {
+                    if !self.ledger.prepare(limits) {
+                        return Err(Self::INVALID);
+                    }
+                    self.snapshot = Some(SnapshotLoader::new());
+                }
                 (None, _) => return Err(Self::INVALID),
             }
         }
@@ -345,7 +398,9 @@ impl LedgerLoader {
 
     /// The ledger, if the rows add up.
     pub fn finish(mut self) -> Result<Ledger, RecoveryError> {
-        let is_whole = self.snapshot.is_some_and(|mut snapshot| snapshot.finish(&mut self.ledger).is_ok());
-        is_whole.then_some(self.ledger).ok_or(RecoveryError::Invalid("the ledger's total"))
+        const INCOMPLETE: RecoveryError = RecoveryError::Invalid("the ledger's total");
+        let mut snapshot = self.snapshot.ok_or(INCOMPLETE)?;
+        snapshot.finish(&mut self.ledger).map_err(|_| INCOMPLETE)?;
+        Ok(self.ledger)
     }
 }

@@ -14,6 +14,7 @@ use super::remains::Remains;
 use crate::configuration::Configuration;
 use crate::journal::record::Kind;
 use crate::ledger::Ledger;
+use crate::state_transfer::row_writer::RowWriter;
 
 const SLICE_BYTES: usize = 32 << 10;
 
@@ -39,25 +40,36 @@ impl Successor {
     #[must_use]
     pub fn in_place_of(
         branches: &[(Instance, Ancestry)],
-        parent: Remains,
+        mut parent: Remains,
         instance: Instance,
         servers: usize,
         is_lossless: bool,
     ) -> Option<Self> {
-        let parent = if is_lossless { parent.has_majority().then(|| parent.deliver_all())? } else { parent };
-        let (id, mut ledger) = (parent.instance(), parent.into_ledger());
-        ledger.succeed(id, is_lossless);
-        branches.iter().for_each(|(branch, its)| ledger.note_branch(*branch, its));
+        if is_lossless {
+            if !parent.has_majority() {
+                return None;
+            }
+            parent = parent.deliver_all();
+        }
+        let parent_instance = parent.instance();
+        let mut ledger = parent.into_ledger();
+        ledger.succeed(parent_instance, is_lossless);
+        for (branch, ancestry) in branches {
+            ledger.note_branch(*branch, ancestry);
+        }
         ledger.settle_data(servers);
         Self::again(Remains::of_ledger(instance, servers, ledger))
     }
 
     /// The successor whose [rows](Self::rows) were read back.
     #[must_use]
-    pub fn again(own: Remains) -> Option<Self> {
-        let founders: Vec<_> = (1..=own.servers() as u64).map(Incarnation::new).collect();
-        let (first, mut ledger) = (Configuration::genesis(own.instance(), &founders)?, own.into_ledger());
-        Some(Self { first, limits: encode([Row::Limits(ledger.limits_row())]), slices: slices(&mut ledger), ledger })
+    pub fn again(remains: Remains) -> Option<Self> {
+        let founders: Vec<_> = (1..=remains.servers() as u64).map(Incarnation::new).collect();
+        let first = Configuration::genesis(remains.instance(), &founders)?;
+        let mut ledger = remains.into_ledger();
+        let limits = encode([Row::Limits(ledger.limits_row())]);
+        let slices = slices(&mut ledger);
+        Some(Self { first, ledger, limits, slices })
     }
 
     /// Its first configuration. No process has the incarnations that this names.
@@ -85,19 +97,26 @@ impl Successor {
         let head = [Row::Configuration(self.first.body()), Row::Moment(moment), Row::Limits(self.ledger.limits_row())];
         let empty = |stream| Row::Stream(StreamRow { stream, next: FrameNo::new(1), ..StreamRow::default() });
         let rows = encode(head.into_iter().chain(self.first.rows().iter().map(|row| empty(row.stream))));
+        // The founder is named as the journal's only writer, which makes the first process its heir.
+        let writer_count = [1];
         let founder = self.first.incarnation(server).unwrap_or_default().get().to_le_bytes();
-        append(Kind::CheckpointAfterGap, &[&[1][..], &founder, &rows].concat());
-        self.slices.iter().for_each(|rows| append(Kind::Rows, rows));
+        append(Kind::CheckpointAfterGap, &[&writer_count[..], &founder, &rows].concat());
+        for slice in &self.slices {
+            append(Kind::Rows, slice);
+        }
         append(Kind::CheckpointEnd, &[]);
     }
 }
 
 fn slices(ledger: &mut Ledger) -> Vec<Vec<u8>> {
-    let (snapshot, mut all, mut next) = (ledger.begin_snapshot(), Vec::new(), 0);
+    let snapshot = ledger.begin_snapshot();
+    let mut all = Vec::new();
+    let mut next = 0;
     while next < snapshot.end() {
-        let (mut slice, mut len) = (vec![0; SLICE_BYTES], 0);
-        let write = |row: &Row| row.write(&mut slice[len..]).map(|written| len += written).is_some();
-        next = ledger.tell(&snapshot, next, u64::MAX, write).expect("the ledger does not change");
+        let mut slice = vec![0; SLICE_BYTES];
+        let mut writer = RowWriter::new(&mut slice);
+        next = ledger.tell(&snapshot, next, u64::MAX, |row| writer.put(row)).expect("the ledger does not change");
+        let len = writer.len();
         slice.truncate(len);
         all.push(slice);
     }
@@ -105,10 +124,10 @@ fn slices(ledger: &mut Ledger) -> Vec<Vec<u8>> {
 }
 
 fn encode(rows: impl IntoIterator<Item = Row>) -> Vec<u8> {
-    let one = |row: Row| {
+    let encode_row = |row: Row| {
         let mut bytes = vec![0; row.bytes()];
         row.write(&mut bytes).expect("the memory is of its size");
         bytes
     };
-    rows.into_iter().flat_map(one).collect()
+    rows.into_iter().flat_map(encode_row).collect()
 }

@@ -87,7 +87,8 @@ struct Work {
     busy: u64,
     entries: u64,
     /// The time and the number of entries of those turns that answered no client.
-    foreign: (u64, u64),
+    foreign_busy: u64,
+    foreign_entries: u64,
 }
 
 /// The rounds of one server, and its verdicts.
@@ -140,7 +141,8 @@ impl Detector {
         self.work.busy += busy.get();
         self.work.entries += u64::from(count);
         if !has_answered {
-            self.work.foreign = (self.work.foreign.0 + busy.get(), self.work.foreign.1 + u64::from(count));
+            self.work.foreign_busy += busy.get();
+            self.work.foreign_entries += u64::from(count);
         }
     }
 
@@ -154,26 +156,31 @@ impl Detector {
         if passed <= self.policy.interval {
             return;
         }
-        let Work { busy, entries, foreign, .. } =
-            core::mem::replace(&mut self.work, Work { since: now, ..Work::default() });
+        let Work { busy, entries, foreign_busy, foreign_entries, .. } = self.work;
+        self.work = Work { since: now, ..Work::default() };
         self.cost = busy.checked_div(entries).unwrap_or(self.cost);
         self.load.busy = u8::try_from(busy.saturating_mul(100) / passed.get()).unwrap_or(u8::MAX);
-        if let Some(cost) = foreign.0.checked_div(foreign.1) {
+        if let Some(cost) = foreign_busy.checked_div(foreign_entries) {
             self.load.cost_ns = u32::try_from(cost).unwrap_or(u32::MAX);
         }
     }
 
     /// Begins a round, whose PINGs must carry `now`. Returns when to [`judge`](Self::judge) it.
     pub(super) fn begin(&mut self, now: LocalTime, in_touch: ServerSet) -> LocalTime {
-        let mean = self.policy.interval.get() * if self.doubts(in_touch) { 1 } else { CALM_INTERVALS };
-        (self.began, self.is_open) = (now, true);
+        let intervals = if self.doubts(in_touch) { 1 } else { CALM_INTERVALS };
+        let mean = self.policy.interval.get() * intervals;
+        self.began = now;
+        self.is_open = true;
         self.next = now.plus(Span::new(mean / 2 + self.random.u64(0..=mean)));
-        self.peers.iter_mut().for_each(|peer| peer.took = None);
+        for peer in &mut self.peers {
+            peer.took = None;
+        }
         self.next
     }
 
     pub(super) fn on_pong(&mut self, now: LocalTime, server: ServerId, pong: &Pong) {
-        let (peer, took) = (&mut self.peers[server.index()], now.since(LocalTime::new(pong.sent)));
+        let peer = &mut self.peers[server.index()];
+        let took = now.since(LocalTime::new(pong.sent));
         if pong.sent == self.began.get() {
             peer.took.get_or_insert(took);
         }
@@ -185,16 +192,12 @@ impl Detector {
     /// Judges the open round if its outcome is certain. Replies are complete up to `heard`. Returns when to call again,
     /// or a time up to `heard` if the next round may begin.
     pub(super) fn judge(&mut self, heard: LocalTime, observed: Observed) -> LocalTime {
-        let Some(margin) = self.policy.margin.filter(|_| self.is_open && heard >= self.next) else { return self.next };
-        let mut times = self.peers.map(|peer| peer.took.unwrap_or(ROUND_MAX));
-        times.sort_unstable();
-        let reference = times[self.needed - 1];
-        let allowed = self.peers.map(|peer| {
-            let is_busy = self.load.busy.max(peer.load.busy) >= BUSY;
-            let excess = reference.get() + if is_busy { margin.max(BUSY_MARGIN) } else { margin }.get();
-            // A server near the threshold must not come and go.
-            Span::new(reference.get() + if peer.late.is_bad() { excess / 2 } else { excess })
-        });
+        let Some(margin) = self.policy.margin else { return self.next };
+        if !self.is_open || heard < self.next {
+            return self.next;
+        }
+        let reference = self.reference();
+        let allowed = self.peers.each_ref().map(|peer| self.time_allowed(peer, reference, margin));
         let unanswered = observed.in_touch.filter(|server| self.peers[server.index()].took.is_none());
         let awaited = unanswered.into_iter().map(|server| allowed[server.index()]).max();
         let ends = self.began.plus(awaited.unwrap_or_default().min(ROUND_MAX));
@@ -203,17 +206,45 @@ impl Detector {
             return ends.min(heard.plus(self.policy.interval));
         }
         self.is_open = false;
-        let (rounds, cost) = (self.policy.rounds, self.cost);
+        if reference < ROUND_MAX {
+            self.score_round(heard, observed, &allowed);
+        }
+        self.next
+    }
+
+    /// How long a majority has taken to reply in this round; [`ROUND_MAX`] if none has replied yet.
+    fn reference(&self) -> Span {
+        let mut times = self.peers.map(|peer| peer.took.unwrap_or(ROUND_MAX));
+        times.sort_unstable();
+        times[self.needed - 1]
+    }
+
+    /// How long a peer's reply may take before it is late.
+    fn time_allowed(&self, peer: &Measured, reference: Span, margin: Span) -> Span {
+        let is_busy = self.load.busy.max(peer.load.busy) >= BUSY;
+        let margin = if is_busy { margin.max(BUSY_MARGIN) } else { margin };
+        let mut excess = reference.get() + margin.get();
+        if peer.late.is_bad() {
+            // The way back is stricter, so that a server near the threshold does not come and go.
+            excess /= 2;
+        }
+        Span::new(reference.get() + excess)
+    }
+
+    /// Adds the round that has just ended to the scores of the peers that are in touch.
+    fn score_round(&mut self, heard: LocalTime, observed: Observed, allowed: &[Span; SERVERS_MAX]) {
+        let rounds = self.policy.rounds;
+        let cost = self.cost;
         let intervals = heard.since(self.began).get() / self.policy.interval.get().max(1);
         let intervals = u32::try_from(intervals).unwrap_or(u32::MAX);
-        for server in observed.in_touch.filter(|_| reference < ROUND_MAX) {
+        for server in observed.in_touch {
             let peer = &mut self.peers[server.index()];
-            peer.late.add(heard, peer.took.is_none_or(|took| took > allowed[server.index()]), intervals, rounds);
+            let is_late = peer.took.is_none_or(|took| took > allowed[server.index()]);
+            peer.late.add(heard, is_late, intervals, rounds);
             let is_weak = cost > 0 && u64::from(peer.load.cost_ns) > COST_RATIO * cost;
             let is_behind = observed.far_behind.contains(server) || (is_weak && observed.queued.contains(server));
             peer.overwhelmed.add(heard, is_behind, intervals, rounds);
         }
-        self.next
     }
 
     /// Whether there is evidence against any of these servers.
@@ -225,7 +256,7 @@ impl Detector {
     /// Why the order should not wait for this peer, if it should not.
     pub(super) fn verdict(&self, server: ServerId) -> Option<Slow> {
         let peer = &self.peers[server.index()];
-        // Only entries that wait for a server can keep the load within what it carries.
+        // An overwhelmed server keeps up only while entries wait for it. So it keeps its stream if its vote is wanted.
         let is_slow = if peer.overwhelmed.is_bad() { !self.policy.keeps_vote } else { peer.late.is_bad() };
         is_slow.then(|| self.cause(server))
     }

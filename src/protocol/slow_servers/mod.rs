@@ -152,8 +152,10 @@ impl SlowServers {
 
     /// Why a server is set aside, if it is, as far as is known here.
     pub(crate) fn why_set_aside(&self, server: ServerId, view: &View<'_>) -> Option<Slow> {
-        let cause = if server == self.quorum.me() { self.majority_verdict } else { Some(self.detector.cause(server)) };
-        cause.filter(|_| (view.set_aside - view.failure_detector.silent()).contains(server))
+        if !(view.set_aside - view.failure_detector.silent()).contains(server) {
+            return None;
+        }
+        if server == self.quorum.me() { self.majority_verdict } else { Some(self.detector.cause(server)) }
     }
 
     /// What is given up because this peer cannot keep up, if it cannot.
@@ -175,7 +177,7 @@ impl SlowServers {
         let slow = self.quorum.peers().filter(|peer| self.detector.verdict(peer).is_some());
         let quick = view.writers - slow - view.failure_detector.silent() - leaving;
         let can_spare = self.quorum.is_majority(quick) || view.settings.omits(RemovedRule::AsideThoughNeeded);
-        self.detector.verdict(server).filter(|_| can_spare)
+        if can_spare { self.detector.verdict(server) } else { None }
     }
 
     /// Forgets what is known of these servers, because other processes have replaced them.
@@ -202,8 +204,9 @@ impl SlowServers {
     /// Records that a turn spent `busy` on `count` entries, and that `answered` requests are answered so far.
     #[inline]
     pub(crate) fn on_work(&mut self, busy: Span, count: u32, answered: u64) {
-        let before = core::mem::replace(&mut self.answered, answered);
-        self.detector.on_work(busy, count, before != answered);
+        let has_answered = answered != self.answered;
+        self.answered = answered;
+        self.detector.on_work(busy, count, has_answered);
     }
 
     /// The datagram with a peer's newest header says whether that peer is set aside.
@@ -232,14 +235,17 @@ impl SlowServers {
     #[inline]
     pub(crate) fn tally(&mut self, is_possible: bool) {
         self.is_enabled = is_possible && self.detector.policy.margin.is_some();
+        // The verdict that completes a majority stands for all.
         let verdict = self.verdicts.iter().flatten().nth(self.quorum.majority() - 1).copied();
-        self.majority_verdict = verdict.filter(|_| self.is_enabled);
+        self.majority_verdict = if self.is_enabled { verdict } else { None };
     }
 
     /// Those of `set_aside` that were not at the last call. That need not be when an epoch begins: a slow server may
     /// have lost its stream to a suspicion before.
     pub(crate) fn newly_set_aside(&mut self, set_aside: ServerSet) -> ServerSet {
-        set_aside - core::mem::replace(&mut self.logged, set_aside)
+        let new = set_aside - self.logged;
+        self.logged = set_aside;
+        new
     }
 
     /// What the peers' headers show of them. `target` is the queueing delay that flow control aims for.
@@ -273,17 +279,20 @@ impl SlowServers {
         self.detector.update_load(now.local);
         self.due = self.detector.judge(now.heard, observed);
         let doubts = self.detector.doubts(observed.in_touch);
-        let is_held_up =
-            Some(self.longest) > self.detector.policy.margin || !(observed.queued & observed.in_touch).is_empty();
-        self.is_idle = !(self.is_enabled && (doubts || is_held_up || self.is_asked || self.steps_aside()));
+        let are_entries_slow = self.detector.policy.margin.is_none_or(|margin| self.longest > margin);
+        let has_queues = !(observed.queued & observed.in_touch).is_empty();
+        let needs_rounds = doubts || are_entries_slow || has_queues || self.is_asked || self.steps_aside();
+        self.is_idle = !self.is_enabled || !needs_rounds;
         if self.is_idle {
             self.due = now.local.plus(self.detector.policy.interval);
+            return None;
         }
-        if self.is_idle || self.due > now.heard {
+        if self.due > now.heard {
             return None;
         }
         self.due = self.detector.begin(now.local, observed.in_touch);
-        (self.longest, self.is_asked) = Default::default();
+        self.longest = Span::default();
+        self.is_asked = false;
         Some(Ping { sent: now.local.get(), verdict: None, doubts: doubts.into() })
     }
 }

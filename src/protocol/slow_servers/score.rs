@@ -31,13 +31,14 @@ impl Score {
     }
 
     /// Adds a sample that took so many `intervals`. A verdict takes `needed` more bad samples than good ones.
-    pub(super) fn add(&mut self, now: LocalTime, is_bad: bool, intervals: u32, needed: u32) {
+    pub(super) fn add(&mut self, now: LocalTime, is_bad_sample: bool, intervals: u32, needed: u32) {
         // No single sample ends a verdict.
         let weight = if self.is_bad { intervals.min(needed).max(1) } else { 1 };
-        if !is_bad {
+        if !is_bad_sample {
             self.value = self.value.saturating_sub(weight);
             if self.is_bad && self.value == 0 {
-                (self.is_bad, self.cleared) = (false, Some(now));
+                self.is_bad = false;
+                self.cleared = Some(now);
             }
         } else if self.is_bad {
             self.value = (self.value + BAD_WEIGHT * weight).min((2 * needed) << self.doublings);
@@ -46,7 +47,8 @@ impl Score {
         } else {
             let is_relapse = self.cleared.is_some_and(|cleared| now.since(cleared) < RELAPSE);
             self.doublings = if is_relapse { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
-            (self.is_bad, self.value) = (true, (2 * needed) << self.doublings);
+            self.is_bad = true;
+            self.value = (2 * needed) << self.doublings;
         }
     }
 }
@@ -57,7 +59,8 @@ mod tests {
 
     /// How many samples of this pattern change the verdict, if a thousand do.
     fn changes_after(score: &mut Score, second: u64, pattern: &[bool]) -> Option<usize> {
-        let (before, now) = (score.is_bad(), LocalTime::new(Span::secs(second).get()));
+        let before = score.is_bad();
+        let now = LocalTime::new(Span::secs(second).get());
         pattern.iter().cycle().take(1_000).position(|is_bad| {
             score.add(now, *is_bad, 1, 10);
             score.is_bad() != before

@@ -7,14 +7,50 @@ use ordain_wire::backup::{Backup, BackupRows};
 use ordain_wire::snapshot::{LimitsRow, Row};
 use ordain_wire::transfer::STRIDE_MAX;
 
+use super::row_writer::RowWriter;
 use crate::ledger::{Ledger, Snapshot};
 
 /// Others may take the ledger's snapshot once the operator has requested nothing for this long.
 const IDLE_TIMEOUT: Span = Span::secs(2);
 
+/// The backup that is being sent. Its position 0 holds the limits, and the snapshot's positions follow.
+#[derive(Clone, Copy, Debug)]
+struct Transfer {
+    owner: SessionId,
+    limits: LimitsRow,
+    snapshot: Snapshot,
+}
+
+impl Transfer {
+    /// Whether the ledger no longer has this snapshot. Asking it for no rows shows that.
+    fn is_overtaken(&self, ledger: &Ledger) -> bool {
+        ledger.tell(&self.snapshot, 0, 0, |_| false).is_err()
+    }
+
+    /// A request names no backup until its first reply has come.
+    fn is_meant_by(&self, from: SessionId, request: &Backup) -> bool {
+        self.owner == from && (request.id == 0 || request.id == self.snapshot.number())
+    }
+
+    /// Writes the requested rows, and returns the position after them; `None` if the backup is complete or has failed.
+    fn fill(&self, ledger: &Ledger, request: &Backup, writer: &mut RowWriter<'_>) -> Option<u64> {
+        if request.from == 0 {
+            let has_fitted = writer.put(&Row::Limits(self.limits));
+            return has_fitted.then_some(1);
+        }
+        let from = request.from - 1;
+        if from >= self.snapshot.end() {
+            return None;
+        }
+        let positions = STRIDE_MAX.min(request.positions.into());
+        let to = ledger.tell(&self.snapshot, from, positions, |row| writer.put(row)).ok()?;
+        Some(to + 1)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct BackupSender {
-    current: Option<(SessionId, LimitsRow, Snapshot)>,
+    current: Option<Transfer>,
     active_until: LocalTime,
 }
 
@@ -29,40 +65,37 @@ impl BackupSender {
     pub(crate) fn on_request<'b>(
         &mut self,
         now: LocalTime,
-        (from, request): (SessionId, Backup),
+        from: SessionId,
+        request: Backup,
         is_needed: bool,
         ledger: &mut Ledger,
         buffer: &'b mut [u8],
     ) -> Option<BackupRows<'b>> {
-        if self.current.is_some_and(|(.., snapshot)| ledger.tell(&snapshot, 0, 0, |_| false).is_err()) {
+        if self.current.is_some_and(|transfer| transfer.is_overtaken(ledger)) {
             *self = Self::default();
         }
-        if request.id == 0 && self.current.is_none_or(|(owner, ..)| owner != from) {
+        let is_new = request.id == 0 && self.current.is_none_or(|transfer| transfer.owner != from);
+        if is_new {
             if is_needed || self.is_active(now) {
                 return None;
             }
-            self.current = Some((from, ledger.limits_row(), ledger.begin_snapshot()));
+            let limits = ledger.limits_row();
+            let snapshot = ledger.begin_snapshot();
+            self.current = Some(Transfer { owner: from, limits, snapshot });
         }
-        let over = BackupRows { id: request.id, from: 0, to: 0, end: 0, rows: &[] };
-        let own =
-            self.current.filter(|(owner, _, snapshot)| *owner == from && [0, snapshot.number()].contains(&request.id));
-        let Some((_, limits, snapshot)) = own else { return Some(over) };
-        let mut len = 0;
-        let mut put = |row: &Row| row.write(&mut buffer[len..]).map(|written| len += written).is_some();
-        let told = match request.from.checked_sub(1) {
-            None => put(&Row::Limits(limits)).then_some(0),
-            Some(at) if at < snapshot.end() => {
-                ledger.tell(&snapshot, at, STRIDE_MAX.min(request.positions.into()), put).ok()
-            }
-            Some(_) => None,
+        // An end of zero tells the operator that this backup no longer exists.
+        let gone = BackupRows { id: request.id, from: 0, to: 0, end: 0, rows: &[] };
+        let Some(transfer) = self.current.filter(|transfer| transfer.is_meant_by(from, &request)) else {
+            return Some(gone);
         };
-        let Some(told) = told else {
+        let mut writer = RowWriter::new(buffer);
+        let Some(to) = transfer.fill(ledger, &request, &mut writer) else {
             ledger.end_snapshot();
             *self = Self::default();
-            return Some(over);
+            return Some(gone);
         };
         self.active_until = now.plus(IDLE_TIMEOUT);
-        let (id, end) = (snapshot.number(), snapshot.end() + 1);
-        Some(BackupRows { id, from: request.from, to: told + 1, end, rows: &buffer[..len] })
+        let end = transfer.snapshot.end() + 1;
+        Some(BackupRows { id: transfer.snapshot.number(), from: request.from, to, end, rows: writer.into_bytes() })
     }
 }

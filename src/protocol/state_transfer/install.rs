@@ -10,7 +10,7 @@ use ordain_types::ServerId;
 use ordain_wire::snapshot::rows;
 
 use super::lagging::Lagging;
-use super::receiver::Preamble;
+use super::receiver::{Contradiction, Keep, Loaded, Preamble};
 use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox};
 use crate::log::frame_ring::FrameRing;
@@ -26,89 +26,129 @@ impl<W: Copy> Replica<W> {
         }
         let bytes = self.snapshot_receiver.memory_needed(encoded);
         if bytes > 0 && !out.has_memory(bytes) {
-            return self.fail_transfer(now, SnapshotReason::NoMemory { bytes }, out);
+            self.fail_transfer(now, SnapshotReason::NoMemory { bytes }, out);
+            return;
         }
-        let loaded = rows(encoded).try_for_each(|row| {
-            let ends_preamble = self.snapshot_receiver.load(&row.ok()?, &self.settings)?;
-            if ends_preamble && self.is_taking() { self.install_received_preamble(now, true, out) } else { Some(()) }
-        });
-        if loaded.and_then(|()| self.try_install_snapshot(now, out)).is_none() {
+        if let Err(Contradiction) = self.load_rows(now, source, encoded, out) {
             self.report_defect(source, out);
             self.fail_transfer(now, SnapshotReason::Refused, out);
         }
     }
 
-    /// Installs the snapshot if it is whole, or if its ledger is no further than this server's and so is not needed.
-    /// Returns `None` if it contradicts itself, or what is held here.
-    fn try_install_snapshot(&mut self, now: Now, out: &mut impl Outbox<W>) -> Option<()> {
-        let is_further = self.snapshot_receiver.needs_ledger(self.ledger.delivered())?;
-        if is_further && !self.snapshot_receiver.try_complete_ledger()? {
-            return Some(());
+    /// Loads rows, and installs the snapshot once all that is needed of it is here.
+    fn load_rows(
+        &mut self,
+        now: Now,
+        source: ServerId,
+        encoded: &[u8],
+        out: &mut impl Outbox<W>,
+    ) -> Result<(), Contradiction> {
+        for row in rows(encoded) {
+            let row = row.map_err(|_| Contradiction)?;
+            let loaded = self.snapshot_receiver.load(&row, &self.settings)?;
+            if loaded == Loaded::EndOfPreamble && self.is_taking() {
+                // With its streams, a stateless process can store new frames while the ledger is still arriving.
+                let preamble = self.snapshot_receiver.preamble()?;
+                self.install_preamble(now, &preamble, Keep::SnapshotLedger, out)?;
+            }
         }
+        let keep = self.snapshot_receiver.ledger_to_keep(self.ledger.delivered())?;
+        if keep == Keep::SnapshotLedger {
+            if !self.snapshot_receiver.has_all_rows() {
+                return Ok(());
+            }
+            self.snapshot_receiver.complete_ledger()?;
+        }
+        self.install_snapshot(now, source, keep, out)
+    }
+
+    /// Puts the snapshot in force, and ends the transfer.
+    fn install_snapshot(
+        &mut self,
+        now: Now,
+        source: ServerId,
+        keep: Keep,
+        out: &mut impl Outbox<W>,
+    ) -> Result<(), Contradiction> {
         if self.is_taking() {
             self.install_ledger();
-        } else if is_further || self.snapshot_receiver.preamble()?.configuration?.epoch > self.epoch() {
-            self.install_received_preamble(now, is_further, out)?;
-            if is_further {
-                self.install_ledger();
-            }
-            self.state.lagging = Lagging::default();
-            self.counters.catch_ups += 1;
-            self.state.failure_detector.restart(now.local);
-            out.event(Event::CaughtUp { epoch: self.epoch(), order: self.ledger.last_order() });
         } else {
-            let source = self.snapshot_receiver.source()?;
-            self.state.lagging.on_source_failed(now.local, source);
-            self.match_rings_of(source, out);
+            self.catch_up_to_snapshot(now, source, keep, out)?;
         }
         self.finish_transfer(out);
         if self.settings.omits(RemovedRule::ResumePlace) {
             let predecessor = self.configuration().and_then(|installed| installed.incarnation(self.quorum.me()));
             self.incarnation = predecessor.unwrap_or(self.incarnation);
         }
-        Some(())
+        Ok(())
     }
 
-    fn install_received_preamble(&mut self, now: Now, is_further: bool, out: &mut impl Outbox<W>) -> Option<()> {
-        let preamble = self.snapshot_receiver.preamble()?.clone();
-        self.install_preamble(now, &preamble, is_further, out)
+    /// A server that has state takes those parts of the snapshot that are ahead of it.
+    fn catch_up_to_snapshot(
+        &mut self,
+        now: Now,
+        source: ServerId,
+        keep: Keep,
+        out: &mut impl Outbox<W>,
+    ) -> Result<(), Contradiction> {
+        let preamble = self.snapshot_receiver.preamble()?;
+        let source_epoch = preamble.configuration.ok_or(Contradiction)?.epoch;
+        if keep == Keep::OwnLedger && source_epoch <= self.epoch() {
+            // The source is no further than this server, so the next attempt goes to another.
+            self.state.lagging.on_source_failed(now.local, source);
+            self.match_rings_of(source, out);
+            return Ok(());
+        }
+        self.install_preamble(now, &preamble, keep, out)?;
+        if keep == Keep::SnapshotLedger {
+            self.install_ledger();
+        }
+        self.state.lagging = Lagging::default();
+        self.counters.catch_ups += 1;
+        self.state.failure_detector.restart(now.local);
+        out.event(Event::CaughtUp { epoch: self.epoch(), order: self.ledger.last_order() });
+        Ok(())
     }
 
-    /// Takes the snapshot's configuration if that is later, and its delivery positions if it `is_further`. Returns
-    /// `None`, and changes nothing, if they contradict what is held here.
+    /// Takes the snapshot's configuration if that is later, and its delivery positions if its ledger is kept. After an
+    /// error, nothing has changed.
     pub(crate) fn install_preamble(
         &mut self,
         now: Now,
         preamble: &Preamble,
-        is_further: bool,
+        keep: Keep,
         out: &mut impl Outbox<W>,
-    ) -> Option<()> {
-        let (theirs, moment, streams) = (preamble.configuration?, preamble.moment?, &preamble.streams);
-        let mine = self.configuration().map(|installed| installed.epoch);
-        if !self.streams.fits_snapshot(mine, &theirs, streams.as_slice(), is_further) {
-            return None;
+    ) -> Result<(), Contradiction> {
+        let configuration = preamble.configuration.ok_or(Contradiction)?;
+        let moment = preamble.moment.ok_or(Contradiction)?;
+        let streams = &preamble.streams;
+        let is_further = keep == Keep::SnapshotLedger;
+        let own_epoch = self.configuration().map(|installed| installed.epoch);
+        if !self.streams.fits_snapshot(own_epoch, &configuration, streams.as_slice(), is_further) {
+            return Err(Contradiction);
         }
         self.streams.close_frame(now.local);
         self.release_clients();
+        // R-CHECKPOINT: the journal's records do not lead to the new state.
         self.journal.on_gap();
-        self.streams.merge_snapshot(now.local, mine, theirs.epoch, &moment, streams.as_slice(), is_further);
+        self.streams.merge_snapshot(now.local, own_epoch, configuration.epoch, &moment, streams.as_slice(), is_further);
         if !self.settings.omits(RemovedRule::SnapshotWithoutClock) {
             self.hlc.raise(moment.hlc);
         }
-        if Some(theirs.epoch) > mine {
-            let is_installed = self.install(now, theirs, out);
-            assert!(is_installed, "the streams of a snapshot's configuration are held");
+        if own_epoch.is_none_or(|own_epoch| configuration.epoch > own_epoch) {
+            self.install(now, configuration, out).expect("the streams of a snapshot's configuration are held");
         } else if self.settings.omits(RemovedRule::SnapshotWithoutFence) {
             self.state.change = Default::default();
         }
         // The entries that follow the snapshot are old, which says nothing about load.
         self.flow.excuse(now.local);
-        Some(())
+        Ok(())
     }
 
     fn install_ledger(&mut self) {
         self.snapshot_receiver.spare.install(&mut self.ledger);
         self.state.shortage = None;
+        // A snapshot that this server was sending is of the ledger that has just been replaced.
         self.snapshot_sender.abort();
         self.counters.snapshots_taken += 1;
     }

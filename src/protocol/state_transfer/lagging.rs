@@ -6,24 +6,47 @@
 use ordain_types::{Epoch, LocalTime, ROWS_MAX, ServerId, ServerSet, Span};
 
 use crate::interface::events::SnapshotReason;
+use crate::log::Streams;
 
 /// The shortest delay before a request for a snapshot is repeated.
 pub(super) const RETRY_MIN: Span = Span::millis(5);
+
+/// How far a server has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Position {
+    pub(crate) epoch: Epoch,
+    /// How many entries it has delivered.
+    pub(crate) delivered: u64,
+}
 
 /// Why a snapshot was requested, and where the server stood then.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lag {
     pub(crate) why: SnapshotReason,
-    pub(crate) epoch: Epoch,
-    pub(crate) delivered: u64,
+    pub(crate) position: Position,
+}
+
+impl Lag {
+    /// Whether the snapshot is still needed by a server that is now at `position`.
+    pub(crate) fn persists(&self, position: Position, streams: &Streams, lacks_memory: bool) -> bool {
+        match self.why {
+            SnapshotReason::Gone { stream, frame } => {
+                // The frame may have come from another peer meanwhile, or a change may have cut it off.
+                let Some(row) = streams.row_of(stream) else { return false };
+                streams[row].len() < frame && streams[row].fin().is_none_or(|cut| frame <= cut)
+            }
+            SnapshotReason::NoRoom { .. } => self.position == position,
+            SnapshotReason::NoMemory { .. } => lacks_memory,
+            _ => self.position.epoch == position.epoch,
+        }
+    }
 }
 
 /// R-ROOM: a change has needed room that only delivery can free. It lasts until this server moves on, whatever becomes
 /// of the ballot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stall {
-    /// The epoch, and the entries delivered.
-    pub(crate) position: (Epoch, u64),
+    pub(crate) position: Position,
     pub(crate) since: LocalTime,
     /// By row: who sent the frame that did not fit. Each has delivered more, or has a larger ring.
     pub(crate) senders: [ServerSet; ROWS_MAX],
@@ -57,8 +80,15 @@ impl Lagging {
     }
 
     /// Begins a stall at this position, or returns the one that has begun there.
-    pub(crate) fn stall_at(&mut self, now: LocalTime, position: (Epoch, u64)) -> &mut Stall {
-        self.stall.take_if(|stall| stall.position != position);
+    pub(crate) fn stall_at(&mut self, now: LocalTime, position: Position) -> &mut Stall {
+        self.end_stall_unless_at(position);
         self.stall.get_or_insert(Stall { position, since: now, senders: Default::default() })
+    }
+
+    /// A server that has moved on is stalled no more.
+    pub(crate) fn end_stall_unless_at(&mut self, position: Position) {
+        if self.stall.is_some_and(|stall| stall.position != position) {
+            self.stall = None;
+        }
     }
 }

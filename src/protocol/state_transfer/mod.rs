@@ -15,12 +15,14 @@
 //! | `install` | puts the snapshot in force |
 //! | `lagging` | when a server that has state needs a snapshot, and from whom |
 //! | `backup` | sends the ledger alone, to an operator |
+//! | `row_writer` | packs rows into a buffer |
 
 pub(crate) mod backup;
 mod install;
 pub(crate) mod lagging;
 mod ranges;
 pub(crate) mod receiver;
+pub(crate) mod row_writer;
 pub(crate) mod sender;
 mod spare;
 pub(crate) mod throttle;

@@ -26,6 +26,7 @@ const REQUESTS_MAX: usize = 16;
 pub(crate) struct RangeRequests {
     id: u64,
     room: u16,
+    /// The first position of each, and the number of its positions.
     ranges: Few<(u64, u16), REQUESTS_MAX>,
     pub(crate) retransmits: u64,
 }
@@ -33,10 +34,10 @@ pub(crate) struct RangeRequests {
 impl RangeRequests {
     pub(crate) fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         let Self { id, room, .. } = *self;
-        self.ranges
-            .as_slice()
-            .iter()
-            .try_for_each(|&(from, positions)| SnapRange { id, from, positions, room }.put(body))
+        for &(from, positions) in self.ranges.as_slice() {
+            SnapRange { id, from, positions, room }.put(body)?;
+        }
+        Ok(())
     }
 }
 
@@ -95,10 +96,11 @@ impl Ranges {
     pub(super) fn poll(&mut self, now: LocalTime, id: u64) -> (Option<RangeRequests>, LocalTime) {
         let narrow = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
         let mut requests = RangeRequests { id, room: narrow(self.slot_len as u64), ranges: Few::new(), retransmits: 0 };
-        for (range, is_repeated) in core::iter::from_fn(|| self.window.request(now)).take(REQUESTS_MAX) {
+        for _ in 0..REQUESTS_MAX {
+            let Some((range, is_repeated)) = self.window.request(now) else { break };
             requests.retransmits += u64::from(is_repeated);
-            let fits = requests.ranges.push((range.start, narrow(range.end - range.start)));
-            assert!(fits.is_ok(), "no more were taken than fit");
+            let positions = narrow(range.end - range.start);
+            requests.ranges.push((range.start, positions)).expect("no more were taken than fit");
         }
         let due = if self.window.is_ready() { now } else { self.window.due().max(now) };
         ((!requests.ranges.is_empty()).then_some(requests), due)
@@ -107,8 +109,10 @@ impl Ranges {
     /// Buffers a SNAP. Returns false if it is not needed.
     pub(super) fn insert(&mut self, now: LocalTime, snap: &Snap<'_>) -> bool {
         let len = snap.rows.len();
-        let slot = (len <= self.slot_len).then(|| self.window.arrived(now, snap.from..snap.to, len));
-        let Some(slot) = slot.flatten() else { return false };
+        if len > self.slot_len {
+            return false;
+        }
+        let Some(slot) = self.window.arrived(now, snap.from..snap.to, len) else { return false };
         self.bytes[slot * self.slot_len..][..len].copy_from_slice(snap.rows);
         self.lens[slot] = len;
         true
@@ -118,8 +122,10 @@ impl Ranges {
     /// [given back](Self::give_back) before anything else is buffered.
     pub(super) fn pop(&mut self) -> Option<(Buffered, u64)> {
         let slot = self.window.pop()?;
-        let range = slot * self.slot_len..slot * self.slot_len + self.lens[slot];
-        Some((Buffered { bytes: core::mem::take(&mut self.bytes), range }, self.window.next()))
+        let start = slot * self.slot_len;
+        let bytes = core::mem::take(&mut self.bytes);
+        let buffered = Buffered { bytes, range: start..start + self.lens[slot] };
+        Some((buffered, self.window.next()))
     }
 
     pub(super) fn give_back(&mut self, buffered: Buffered) {

@@ -15,7 +15,7 @@ use ordain_wire::transfer::RttEstimator;
 
 use super::lagging::{Lag, RETRY_MIN};
 use super::ranges::{Buffered, RangeRequests, Ranges};
-use super::spare::Spare;
+use super::spare::{Acquired, Spare};
 use crate::configuration::Configuration;
 use crate::interface::events::Event;
 use crate::interface::io::{Now, Outbox, Sender};
@@ -36,9 +36,41 @@ const RETRY_MAX: Span = Span::millis(100);
 /// The retry delay after there was not enough memory, so that other servers can get a snapshot meanwhile.
 const NO_MEMORY_BACKOFF: Span = Span::secs(5);
 /// How often a host that lacks memory is asked for it again.
-pub(crate) const MEMORY_EVERY: Span = Span::millis(100);
+const MEMORY_EVERY: Span = Span::millis(100);
 /// How often the host is asked whether it has built the spare ledger.
 const SPARE_EVERY: Span = Span::millis(1);
+
+/// Memory that the host has refused, and when to ask for it again.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Shortage {
+    pub(crate) bytes: usize,
+    pub(crate) ask_at: LocalTime,
+}
+
+impl Shortage {
+    pub(crate) fn new(now: LocalTime, bytes: usize) -> Self {
+        Self { bytes, ask_at: now.plus(MEMORY_EVERY) }
+    }
+}
+
+/// A snapshot contradicts itself, or what this server holds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Contradiction;
+
+/// R-SNAP: a server goes on with the ledger that has delivered more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keep {
+    OwnLedger,
+    SnapshotLedger,
+}
+
+/// What a row of the snapshot was.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Loaded {
+    /// It was the ledger's first, so the preamble is complete.
+    EndOfPreamble,
+    Other,
+}
 
 /// What a SNAP leaves for the caller to do.
 pub(crate) enum Arrival {
@@ -66,7 +98,7 @@ struct Transfer {
     /// Why a server with state needs it; `None` for a stateless process.
     lag: Option<Lag>,
     /// The bytes of memory that it waits for.
-    lacks: usize,
+    memory_lacking: usize,
     source: ServerId,
     /// The source's process, once that is known.
     incarnation: Option<Incarnation>,
@@ -90,6 +122,42 @@ struct Transfer {
     delivered: Option<u64>,
 }
 
+impl Transfer {
+    fn comes_from(&self, sender: Sender) -> bool {
+        sender.instance == self.instance
+            && sender.server == self.source
+            && self.incarnation.is_none_or(|known| known == sender.incarnation)
+    }
+
+    /// Whether the source has sent the snapshot's first datagram.
+    fn has_begun(&self) -> bool {
+        self.id != 0
+    }
+
+    fn use_credit(&mut self, snap: &Snap<'_>) {
+        self.credit = self.credit.saturating_sub(snap.rows.len() + Snap::FIXED_LEN);
+    }
+
+    /// Moves past the SNAP that was expected next, and sets the time of the next request.
+    fn advance(&mut self, now: LocalTime, from: Sender, snap: &Snap<'_>) {
+        self.incarnation = Some(from.incarnation);
+        self.id = snap.id;
+        self.end = snap.end;
+        self.next = snap.to;
+        self.tries = 0;
+        self.heard_at = Some(now);
+        self.use_credit(snap);
+        self.request_at = if self.uses_ranges {
+            now.plus(CREDIT_TIMEOUT)
+        } else if self.credit <= HALF_CREDIT {
+            // An older source gets more credit before it runs out.
+            now
+        } else {
+            now.plus(RETRY_MIN)
+        };
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct SnapshotReceiver {
     transfer: Option<Transfer>,
@@ -97,8 +165,8 @@ pub(crate) struct SnapshotReceiver {
     loader: Box<SnapshotLoader>,
     pub(crate) spare: Spare,
     backoff_until: LocalTime,
-    /// The bytes that were lacking, and when to ask for them again.
-    shortage: (usize, LocalTime),
+    /// What has caused that back-off.
+    shortage: Shortage,
 }
 
 /// Beginning and ending a transfer.
@@ -147,12 +215,17 @@ impl SnapshotReceiver {
     /// A stateless process asks this member for a snapshot, if it [may](Self::may_begin).
     pub(crate) fn begin_first(&mut self, now: LocalTime, member: Sender) {
         if self.may_begin(now) {
-            let (instance, source, incarnation) = (member.instance, member.server, Some(member.incarnation));
-            self.transfer = Some(Transfer { instance, source, incarnation, ..Transfer::default() });
+            self.transfer = Some(Transfer {
+                instance: member.instance,
+                source: member.server,
+                incarnation: Some(member.incarnation),
+                ..Transfer::default()
+            });
         }
     }
 
     pub(crate) fn begin_catch_up(&mut self, instance: Instance, source: ServerId, lag: Lag) {
+        assert!(self.transfer.is_none(), "a server receives one snapshot at a time");
         self.transfer = Some(Transfer { instance, source, lag: Some(lag), ..Transfer::default() });
     }
 
@@ -169,25 +242,30 @@ impl SnapshotReceiver {
 
     /// Whether the transfer has a ledger to load. Nothing is requested before, since the source's snapshot would grow old.
     pub(crate) fn poll_spare<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> bool {
+        // A stateless process loads into its own ledger.
         let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.lag.is_some()) else { return true };
-        if transfer.lacks > 0 && now < transfer.request_at {
+        if transfer.memory_lacking > 0 && now < transfer.request_at {
             return false;
         }
-        let was_short = core::mem::take(&mut transfer.lacks) > 0;
+        let was_short = transfer.memory_lacking > 0;
+        transfer.memory_lacking = 0;
         match self.spare.acquire(now, out) {
-            Ok(true) => return true,
-            Ok(false) => transfer.request_at = now.plus(SPARE_EVERY),
-            Err(bytes) => (transfer.lacks, transfer.request_at) = (bytes, now.plus(MEMORY_EVERY)),
-        }
-        if transfer.lacks > 0 && !was_short {
-            out.event(Event::LacksMemory { bytes: transfer.lacks });
+            Acquired::Ready => return true,
+            Acquired::BeingBuilt => transfer.request_at = now.plus(SPARE_EVERY),
+            Acquired::NoMemory { bytes } => {
+                transfer.memory_lacking = bytes;
+                transfer.request_at = now.plus(MEMORY_EVERY);
+                if !was_short {
+                    out.event(Event::LacksMemory { bytes });
+                }
+            }
         }
         false
     }
 
     /// The bytes of the spare ledger, while the host has no room for it.
     pub(crate) fn memory_lacking(&self) -> usize {
-        self.transfer.as_ref().map_or(0, |transfer| transfer.lacks)
+        self.transfer.as_ref().map_or(0, |transfer| transfer.memory_lacking)
     }
 
     #[cold]
@@ -198,17 +276,18 @@ impl SnapshotReceiver {
     }
 
     pub(crate) fn on_no_memory(&mut self, now: LocalTime, bytes: usize) {
-        (self.backoff_until, self.shortage) = (now.plus(NO_MEMORY_BACKOFF), (bytes, now.plus(MEMORY_EVERY)));
+        self.backoff_until = now.plus(NO_MEMORY_BACKOFF);
+        self.shortage = Shortage::new(now, bytes);
     }
 
     /// Ends that delay once the host has the memory.
     pub(crate) fn poll_memory(&mut self, now: LocalTime, has_memory: impl FnOnce(usize) -> bool) {
-        let (bytes, ask_at) = &mut self.shortage;
-        if (*ask_at..self.backoff_until).contains(&now) {
-            *ask_at = now.plus(MEMORY_EVERY);
-            if has_memory(*bytes) {
-                self.backoff_until = now;
-            }
+        if now < self.shortage.ask_at || now >= self.backoff_until {
+            return;
+        }
+        self.shortage.ask_at = now.plus(MEMORY_EVERY);
+        if has_memory(self.shortage.bytes) {
+            self.backoff_until = now;
         }
     }
 }
@@ -227,76 +306,98 @@ impl SnapshotReceiver {
         if transfer.heard_at.is_none() {
             *self.ranges.round_trip() = RttEstimator::new(initial_rto.max(RETRY_MIN));
         }
-        let least = if transfer.lag.is_some() && transfer.id == 0 { Span::default() } else { SILENCE };
+        let heard_at = *transfer.heard_at.get_or_insert(now.local);
+        // The order may be waiting for a server with state. Before the first row, another source costs it nothing.
+        let least = if transfer.lag.is_some() && !transfer.has_begun() { Span::default() } else { SILENCE };
         let timeout = least.max(Span::new(self.ranges.round_trip().timeout(0).get() * SILENT_TIMEOUTS));
-        now.heard >= transfer.heard_at.get_or_insert(now.local).plus(timeout)
+        now.heard >= heard_at.plus(timeout)
     }
 
     /// The first request, which echoes the source's `nonce`, or a later one to an older source, if that is due.
     pub(crate) fn poll_credit(&mut self, now: LocalTime, nonce: u64) -> Option<SnapRequest> {
-        let transfer = self.transfer.as_mut().filter(|transfer| !transfer.uses_ranges && now >= transfer.request_at)?;
+        let transfer = self.transfer.as_mut()?;
+        if transfer.uses_ranges || now < transfer.request_at {
+            return None;
+        }
         transfer.request_at = now.plus(self.ranges.round_trip().timeout(transfer.tries).clamp(RETRY_MIN, RETRY_MAX));
         transfer.tries += 1;
-        // Requested bytes that did not arrive in time count as lost.
-        transfer.credit = 2 * HALF_CREDIT + if transfer.credit > HALF_CREDIT { 0 } else { transfer.credit };
-        let from = if transfer.id == 0 { nonce } else { transfer.next };
+        if transfer.credit > HALF_CREDIT {
+            // This request follows a timeout, so the bytes that have not arrived count as lost.
+            transfer.credit = 0;
+        }
+        transfer.credit += CREDIT as usize;
+        // The first request has no position, so that field carries the nonce.
+        let from = if transfer.has_begun() { transfer.next } else { nonce };
         Some(SnapRequest { id: transfer.id, from, credit: CREDIT })
     }
 
     /// The requests for ranges that are due, once the first credit is used or lost.
     pub(crate) fn poll_ranges(&mut self, now: LocalTime) -> Option<RangeRequests> {
-        let is_due =
-            |transfer: &&mut Transfer| transfer.uses_ranges && (transfer.credit == 0 || now >= transfer.request_at);
-        let transfer = self.transfer.as_mut().filter(is_due)?;
+        let transfer = self.transfer.as_mut()?;
+        let awaits_credit = transfer.credit > 0 && now < transfer.request_at;
+        if !transfer.uses_ranges || awaits_credit {
+            return None;
+        }
         let (requests, due) = self.ranges.poll(now, transfer.id);
-        (transfer.credit, transfer.request_at) = (0, due);
+        transfer.credit = 0;
+        transfer.request_at = due;
         requests
     }
 
     /// Repeats the first request at once if the source has sent a new nonce. It may be a new process by now.
     pub(crate) fn on_challenge(&mut self, now: LocalTime, from: ServerId, nonce: u64, mutation: Mutation) {
-        let is_news = |transfer: &&mut Transfer| transfer.id == 0 && transfer.source == from && transfer.nonce != nonce;
-        if let Some(transfer) = self.transfer.as_mut().filter(is_news) {
-            (transfer.request_at, transfer.tries, transfer.nonce, transfer.heard_at) = (now, 0, nonce, None);
-            transfer.incarnation.take_if(|_| !mutation.is(RemovedRule::IgnoreSuccessor));
+        let Some(transfer) = &mut self.transfer else { return };
+        if transfer.has_begun() || transfer.source != from || transfer.nonce == nonce {
+            return;
+        }
+        transfer.nonce = nonce;
+        transfer.request_at = now;
+        transfer.tries = 0;
+        transfer.heard_at = None;
+        if !mutation.is(RemovedRule::IgnoreSuccessor) {
+            transfer.incarnation = None;
         }
     }
 
     /// Handles SNAP. `uses_ranges` says that both ends support selective repeat.
     pub(crate) fn on_snap(&mut self, now: LocalTime, from: Sender, snap: &Snap<'_>, uses_ranges: bool) -> Arrival {
-        let is_source = |transfer: &&mut Transfer| {
-            (from.instance, from.server) == (transfer.instance, transfer.source)
-                && transfer.incarnation.is_none_or(|known| known == from.incarnation)
-        };
-        let Some(transfer) = self.transfer.as_mut().filter(is_source) else { return Arrival::Ignored };
-        if snap.end == 0 {
-            return if snap.id == transfer.id { Arrival::Aborted } else { Arrival::Ignored };
+        let Some(transfer) = &mut self.transfer else { return Arrival::Ignored };
+        if !transfer.comes_from(from) {
+            return Arrival::Ignored;
         }
-        let credit = transfer.credit.saturating_sub(snap.rows.len() + Snap::FIXED_LEN);
-        if transfer.uses_ranges && snap.id == transfer.id {
-            if self.ranges.insert(now, snap) {
+        let is_current = snap.id == transfer.id;
+        if snap.end == 0 {
+            // An end of zero says that the source no longer has that snapshot.
+            return if is_current { Arrival::Aborted } else { Arrival::Ignored };
+        }
+        if is_current && transfer.uses_ranges {
+            let is_new = self.ranges.insert(now, snap);
+            if is_new {
                 transfer.heard_at = Some(now);
             }
-            (transfer.credit, transfer.request_at) = (credit, now.plus(CREDIT_TIMEOUT));
+            transfer.use_credit(snap);
+            transfer.request_at = now.plus(CREDIT_TIMEOUT);
             return Arrival::Buffered;
         }
-        let begins = transfer.id == 0 && snap.from == 0;
-        if !(begins || snap.id == transfer.id) || snap.from != transfer.next {
+
+        // The first datagram, and all those of an older source, count only in order.
+        let is_first = !transfer.has_begun() && snap.from == 0;
+        if !(is_first || is_current) || snap.from != transfer.next {
             return Arrival::Ignored;
         }
-        if begins && transfer.lag.is_some() && !self.spare.begin() {
-            // It answers the request of an earlier transfer.
-            return Arrival::Ignored;
-        }
-        (transfer.incarnation, transfer.id, transfer.end) = (Some(from.incarnation), snap.id, snap.end);
-        (transfer.uses_ranges, transfer.tries, transfer.heard_at) = (uses_ranges, 0, Some(now));
-        (transfer.next, transfer.credit) = (snap.to, credit);
-        let wait = if credit <= HALF_CREDIT { Span::default() } else { RETRY_MIN };
-        transfer.request_at = now.plus(if uses_ranges { CREDIT_TIMEOUT } else { wait });
-        if begins {
+        if is_first {
+            if transfer.lag.is_some() {
+                if !self.spare.is_ready() {
+                    // Nothing is requested without a spare, so this answers the request of an earlier transfer.
+                    return Arrival::Ignored;
+                }
+                self.spare.begin();
+            }
             self.ranges.begin(snap);
             self.loader.clear();
         }
+        transfer.uses_ranges = uses_ranges;
+        transfer.advance(now, from, snap);
         Arrival::InOrder
     }
 
@@ -313,57 +414,73 @@ impl SnapshotReceiver {
     }
 }
 
-/// Loading the rows. `None` means that the snapshot contradicts itself.
+/// Loading the rows.
 impl SnapshotReceiver {
     /// By how many bytes the spare ledger has to grow for the limits that these rows announce.
     pub(super) fn memory_needed(&mut self, encoded: &[u8]) -> usize {
         // The limits come before the records, so later rows need not be read twice.
-        let Some(spare) = self.spare.ledger().filter(|_| self.loader.is_early()) else { return 0 };
+        if !self.loader.is_early() {
+            return 0;
+        }
+        let Some(spare) = self.spare.ledger() else { return 0 };
         rows(encoded).flatten().map(|row| spare.growth_for(&row)).sum()
     }
 
-    /// Loads the next row. Returns true if it ends the preamble.
-    pub(super) fn load(&mut self, row: &Row, settings: &Settings) -> Option<bool> {
-        let (transfer, spare) = (self.transfer.as_mut()?, self.spare.ledger()?);
-        let (in_preamble, preamble) = (transfer.delivered.is_none(), &mut transfer.preamble);
+    /// Loads the next row.
+    pub(super) fn load(&mut self, row: &Row, settings: &Settings) -> Result<Loaded, Contradiction> {
+        let transfer = self.transfer.as_mut().ok_or(Contradiction)?;
+        let spare = self.spare.ledger().ok_or(Contradiction)?;
+        let in_preamble = transfer.delivered.is_none();
+        let preamble = &mut transfer.preamble;
         match row {
             Row::Session(_) | Row::Slots(_) | Row::Ended(_) if settings.omits(RemovedRule::SnapshotWithoutSessions) => {
             }
             Row::Configuration(body) if in_preamble => {
-                let fits = body.instance == transfer.instance && body.incs.len() == settings.servers;
-                preamble.configuration = Some(Configuration::from_body(body).filter(|_| fits)?);
+                if body.instance != transfer.instance || body.incs.len() != settings.servers {
+                    return Err(Contradiction);
+                }
+                preamble.configuration = Some(Configuration::from_body(body).ok_or(Contradiction)?);
             }
             Row::Moment(moment) if in_preamble => preamble.moment = Some(*moment),
-            Row::Stream(stream) if in_preamble => preamble.streams.push(*stream).ok()?,
-            Row::Limits(limits) if in_preamble => spare.prepare(limits).then_some(())?,
+            Row::Stream(stream) if in_preamble => preamble.streams.push(*stream).map_err(|_| Contradiction)?,
+            Row::Limits(limits) if in_preamble => {
+                if !spare.prepare(limits) {
+                    return Err(Contradiction);
+                }
+            }
             Row::Head(head) if in_preamble => {
-                self.loader.row(spare, row).ok()?;
+                self.loader.row(spare, row).map_err(|_| Contradiction)?;
                 transfer.delivered = Some(head.delivered());
-                return Some(true);
+                return Ok(Loaded::EndOfPreamble);
             }
             // The ledger refuses the rows above if they come out of turn.
-            _ => self.loader.row(spare, row).ok()?,
+            _ => self.loader.row(spare, row).map_err(|_| Contradiction)?,
         }
-        Some(false)
+        Ok(Loaded::Other)
     }
 
-    pub(super) fn preamble(&self) -> Option<&Preamble> {
-        self.transfer.as_ref().map(|transfer| &transfer.preamble)
+    pub(super) fn preamble(&self) -> Result<Preamble, Contradiction> {
+        let transfer = self.transfer.as_ref().ok_or(Contradiction)?;
+        Ok(transfer.preamble.clone())
     }
 
-    /// Whether the snapshot's ledger is, or may be, further than one that has `delivered` so many entries.
-    pub(super) fn needs_ledger(&self, delivered: u64) -> Option<bool> {
-        let transfer = self.transfer.as_ref()?;
-        Some(transfer.lag.is_none() || transfer.delivered.is_none_or(|there| there > delivered))
+    /// Chooses between the snapshot's ledger and one that has `delivered` so many entries. Until the snapshot has said
+    /// how far it is, it counts as further.
+    pub(super) fn ledger_to_keep(&self, delivered: u64) -> Result<Keep, Contradiction> {
+        let transfer = self.transfer.as_ref().ok_or(Contradiction)?;
+        let is_stateless = transfer.lag.is_none();
+        let is_further = transfer.delivered.is_none_or(|at_source| at_source > delivered);
+        Ok(if is_stateless || is_further { Keep::SnapshotLedger } else { Keep::OwnLedger })
     }
 
-    /// Completes the spare ledger if all rows are loaded. Returns whether they are.
-    pub(super) fn try_complete_ledger(&mut self) -> Option<bool> {
-        let is_whole = self.transfer.as_ref().is_some_and(|transfer| transfer.next == transfer.end);
-        if is_whole {
-            self.loader.finish(self.spare.ledger()?).ok()?;
-        }
-        Some(is_whole)
+    pub(super) fn has_all_rows(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.next == transfer.end)
+    }
+
+    /// Completes the spare ledger after its last row.
+    pub(super) fn complete_ledger(&mut self) -> Result<(), Contradiction> {
+        let spare = self.spare.ledger().ok_or(Contradiction)?;
+        self.loader.finish(spare).map_err(|_| Contradiction)
     }
 }
 

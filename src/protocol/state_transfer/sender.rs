@@ -22,6 +22,7 @@ use ordain_wire::snapshot::{LimitsRow, Moment, Row};
 use ordain_wire::transfer::STRIDE_MAX;
 use ordain_wire::{BodyWriter, Features, Full, PAYLOAD_MIN, body_max};
 
+use super::row_writer::RowWriter;
 use super::throttle::{has_too_many_frames, has_too_many_records};
 use crate::configuration::Configuration;
 use crate::interface::io::Sender;
@@ -48,6 +49,16 @@ pub(crate) enum NextStep {
     Gone,
     /// The range is not valid.
     Refused,
+}
+
+/// What a transfer asks of flow control.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Brake {
+    /// The order has outrun the transfer.
+    Apply,
+    Release,
+    /// This transfer never slows clients down.
+    Leave,
 }
 
 /// The rows of one SNAP, which wait in the sender's buffer.
@@ -90,7 +101,7 @@ impl Transfer {
     }
 
     fn goes_to(&self, process: Sender) -> bool {
-        (self.to.server, self.to.incarnation) == (process.server, process.incarnation)
+        self.to.server == process.server && self.to.incarnation == process.incarnation
     }
 
     const fn has_credit(&self) -> bool {
@@ -101,8 +112,8 @@ impl Transfer {
         match usize::try_from(position).ok()? {
             0 => Some(Row::Configuration(self.configuration.body())),
             1 => Some(Row::Moment(self.moment)),
-            more => {
-                let stream = self.streams.as_slice().get(more - 2).map(|row| Row::Stream(*row));
+            position => {
+                let stream = self.streams.as_slice().get(position - 2).map(|row| Row::Stream(*row));
                 stream.or(self.limits.map(Row::Limits))
             }
         }
@@ -110,20 +121,29 @@ impl Transfer {
 
     /// Writes as many rows of a range to `buffer` as fit a body of `body_max` bytes.
     fn fill(&self, ledger: &Ledger, range: Range<u64>, body_max: usize, buffer: &mut [u8]) -> Result<Chunk, Overtaken> {
-        let (buffer, mut len) = (&mut buffer[..body_max - HEAD_LEN - Snap::FIXED_LEN], 0);
-        let mut put = |row: &Row| {
-            let written = buffer.get_mut(len..).and_then(|left| row.write(left));
-            len += written.unwrap_or(0);
-            written.is_some()
-        };
-        let (preamble, from) = (self.preamble_len(), range.start.max(self.preamble_len()));
-        let overflows = |position: &u64| self.preamble_row(*position).is_some_and(|row| !put(&row));
-        let to = match (range.start..range.end.min(preamble)).find(overflows) {
-            Some(position) => position,
-            None if range.end <= preamble => range.end,
-            None => preamble + ledger.tell(&self.snapshot, from - preamble, range.end - from, put)?,
-        };
-        Ok(Chunk { from: range.start, to, len, body_max })
+        let mut writer = RowWriter::new(&mut buffer[..body_max - HEAD_LEN - Snap::FIXED_LEN]);
+        let from = range.start;
+        let to = self.write_rows(ledger, range, &mut writer)?;
+        Ok(Chunk { from, to, len: writer.len(), body_max })
+    }
+
+    /// Returns the position after the last row that has fitted.
+    fn write_rows(&self, ledger: &Ledger, range: Range<u64>, writer: &mut RowWriter<'_>) -> Result<u64, Overtaken> {
+        let preamble_len = self.preamble_len();
+        for position in range.start..range.end.min(preamble_len) {
+            // The position of the limits is empty for a receiver that does not support them.
+            let Some(row) = self.preamble_row(position) else { continue };
+            if !writer.put(&row) {
+                return Ok(position);
+            }
+        }
+        if range.end <= preamble_len {
+            return Ok(range.end);
+        }
+        // The ledger counts its positions from the preamble's end.
+        let from = range.start.max(preamble_len);
+        let to = ledger.tell(&self.snapshot, from - preamble_len, range.end - from, |row| writer.put(row))?;
+        Ok(preamble_len + to)
     }
 }
 
@@ -167,41 +187,59 @@ impl SnapshotSender {
         has_priority: bool,
         ledger: &mut Ledger,
     ) -> NextStep {
-        let Some(transfer) = &mut self.transfer else {
-            return if request.id == 0 { NextStep::Begin } else { NextStep::Gone };
-        };
         let credit = usize::try_from(request.credit).unwrap_or(0);
-        if transfer.goes_to(from) && request.id == transfer.snapshot.number() && request.from <= transfer.end() {
-            if request.from == transfer.end() {
-                self.finish(from, ledger);
-            } else if request.from > transfer.furthest {
-                // The receiver made progress, so this credit adds to what is in flight. A repeated request would not
-                // prove it alive.
-                (transfer.furthest, transfer.requested_at) = (request.from, now);
-                transfer.next = transfer.next.max(request.from);
-                transfer.credit = (transfer.credit + credit).min(2 * credit);
-                self.progress_at[from.server.index()] = Some(now);
-                return NextStep::Progress;
-            } else if request.from == transfer.furthest {
-                (transfer.next, transfer.credit) = (request.from, credit);
-            }
-        } else if request.id != 0 {
+        let is_first_request = request.id == 0;
+        if is_first_request {
+            return self.on_first_request(now, from, credit, has_priority);
+        }
+        let Some(transfer) = &mut self.transfer else { return NextStep::Gone };
+        if !transfer.goes_to(from) || request.id != transfer.snapshot.number() || request.from > transfer.end() {
             return NextStep::Gone;
-        } else if transfer.goes_to(from) && transfer.furthest == 0 {
-            // The first request was delayed, or the rows are in flight. A new snapshot would abort the current one.
-            (transfer.next, transfer.credit) = (0, credit);
-        } else if transfer.to.server == from.server || now.since(transfer.requested_at) >= IDLE_TIMEOUT || has_priority
-        {
-            // A recent nonce proves that this is the server's current process, so a transfer to a predecessor may end.
-            return NextStep::Begin;
+        }
+        if request.from == transfer.end() {
+            self.finish(from, ledger);
+            return NextStep::Nothing;
+        }
+        if request.from > transfer.furthest {
+            // The receiver made progress, so this credit adds to what is in flight. A repeated request would not prove
+            // it alive.
+            transfer.furthest = request.from;
+            transfer.requested_at = now;
+            transfer.next = transfer.next.max(request.from);
+            transfer.credit = (transfer.credit + credit).min(2 * credit);
+            self.progress_at[from.server.index()] = Some(now);
+            return NextStep::Progress;
+        }
+        if request.from == transfer.furthest {
+            // The receiver has timed out, so all from this position on is sent again.
+            transfer.next = request.from;
+            transfer.credit = credit;
         }
         NextStep::Nothing
     }
 
+    /// Handles a SNAP_REQ that names no snapshot yet.
+    fn on_first_request(&mut self, now: LocalTime, from: Sender, credit: usize, has_priority: bool) -> NextStep {
+        let Some(transfer) = &mut self.transfer else { return NextStep::Begin };
+        debug_assert!(transfer.snapshot.number() != 0, "snapshots are numbered from 1");
+        if transfer.goes_to(from) && transfer.furthest == 0 {
+            // The first request was delayed, or the rows are in flight. A new snapshot would abort the current one.
+            transfer.next = 0;
+            transfer.credit = credit;
+            return NextStep::Nothing;
+        }
+        // A recent nonce proves that this is the server's current process, so a transfer to a predecessor may end.
+        let is_same_server = transfer.to.server == from.server;
+        let is_idle = now.since(transfer.requested_at) >= IDLE_TIMEOUT;
+        if is_same_server || is_idle || has_priority { NextStep::Begin } else { NextStep::Nothing }
+    }
+
     /// Handles SNAP_RANGE. Counts a range in `dropped` if too many wait.
     pub(crate) fn on_range(&mut self, now: LocalTime, from: Sender, range: &SnapRange, dropped: &mut u64) -> NextStep {
-        let is_meant = |transfer: &&mut Transfer| transfer.goes_to(from) && range.id == transfer.snapshot.number();
-        let Some(transfer) = self.transfer.as_mut().filter(is_meant) else { return NextStep::Gone };
+        let Some(transfer) = &mut self.transfer else { return NextStep::Gone };
+        if !transfer.goes_to(from) || range.id != transfer.snapshot.number() {
+            return NextStep::Gone;
+        }
         if range.from >= transfer.end() || usize::from(range.room) < body_max(PAYLOAD_MIN) {
             return NextStep::Refused;
         }
@@ -241,7 +279,8 @@ impl SnapshotSender {
 
     /// Ends the transfer to a process, if there is one. Another may then request a snapshot.
     pub(crate) fn finish(&mut self, to: Sender, ledger: &mut Ledger) {
-        if self.transfer.take_if(|transfer| transfer.goes_to(to)).is_some() {
+        if self.transfer.as_ref().is_some_and(|transfer| transfer.goes_to(to)) {
+            self.transfer = None;
             ledger.end_snapshot();
         }
     }
@@ -251,13 +290,13 @@ impl SnapshotSender {
         self.transfer = None;
     }
 
-    /// Whether the order has outrun the transfer; `None` if this transfer never brakes.
-    pub(crate) fn needs_brake(&self, ledger: &Ledger, streams: &Streams) -> Option<bool> {
-        let transfer = self.transfer.as_ref().filter(|transfer| transfer.is_retry)?;
-        Some(
-            has_too_many_records(ledger, &transfer.snapshot, ledger.limits().retain_entries as u64, transfer.furthest)
-                || has_too_many_frames(streams, transfer.streams.as_slice(), transfer.furthest, transfer.end()),
-        )
+    /// Whether clients must slow down for the transfer to succeed.
+    pub(crate) fn brake(&self, ledger: &Ledger, streams: &Streams) -> Brake {
+        let Some(transfer) = self.transfer.as_ref().filter(|transfer| transfer.is_retry) else { return Brake::Leave };
+        let retained = ledger.limits().retain_entries as u64;
+        let is_outrun = has_too_many_records(ledger, &transfer.snapshot, retained, transfer.furthest)
+            || has_too_many_frames(streams, transfer.streams.as_slice(), transfer.furthest, transfer.end());
+        if is_outrun { Brake::Apply } else { Brake::Release }
     }
 
     /// When the transfer is abandoned, unless the receiver requests more.
@@ -270,22 +309,26 @@ impl SnapshotSender {
     }
 
     /// Prepares the next datagram, if one is requested. `path_max` is the largest body that reaches the receiver whole.
-    pub(crate) fn next_chunk(&mut self, ledger: &Ledger, path_max: usize) -> Option<Result<Chunk, Overtaken>> {
-        let transfer = self.transfer.as_mut()?;
+    pub(crate) fn next_chunk(&mut self, ledger: &Ledger, path_max: usize) -> Result<Option<Chunk>, Overtaken> {
+        let Some(transfer) = &mut self.transfer else { return Ok(None) };
         if let Some(SnapRange { from, positions, room, .. }) = self.ranges.pop_front() {
             let range = from..from + STRIDE_MAX.min(positions.into());
-            return Some(transfer.fill(ledger, range, path_max.min(room.into()), &mut self.buffer));
+            let chunk = transfer.fill(ledger, range, path_max.min(room.into()), &mut self.buffer)?;
+            return Ok(Some(chunk));
         }
-        transfer.has_credit().then(|| {
-            let range = transfer.next..transfer.next + STRIDE_MAX;
-            let chunk = transfer.fill(ledger, range, self.buffer.len(), &mut self.buffer)?;
-            (transfer.next, transfer.credit) = (chunk.to, transfer.credit.saturating_sub(chunk.len + Snap::FIXED_LEN));
-            Ok(chunk)
-        })
+        if !transfer.has_credit() {
+            return Ok(None);
+        }
+        let range = transfer.next..transfer.next + STRIDE_MAX;
+        let chunk = transfer.fill(ledger, range, self.buffer.len(), &mut self.buffer)?;
+        transfer.next = chunk.to;
+        transfer.credit = transfer.credit.saturating_sub(chunk.len + Snap::FIXED_LEN);
+        Ok(Some(chunk))
     }
 
     /// Writes the chunk that was just prepared as a SNAP.
-    pub(crate) fn put(&self, Chunk { from, to, len, body_max }: Chunk, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+    pub(crate) fn put(&self, chunk: Chunk, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        let Chunk { from, to, len, body_max } = chunk;
         let Some(transfer) = &self.transfer else { return Ok(()) };
         Snap { id: transfer.snapshot.number(), from, to, end: transfer.end(), rows: &self.buffer[..len] }.put(body)?;
         if transfer.to.supports(Features::PAD) {

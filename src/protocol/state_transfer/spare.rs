@@ -15,22 +15,31 @@ use crate::mutations::RemovedRule;
 
 const KEPT_FOR: Span = Span::secs(1);
 
+/// The host's reply to a request for the spare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Acquired {
+    Ready,
+    BeingBuilt,
+    NoMemory { bytes: usize },
+}
+
 #[derive(Debug)]
 pub(crate) struct Spare {
     plan: LedgerPlan,
     /// When a transfer last needed the spare; `None` unless it is held, or being built.
     needed_at: Option<LocalTime>,
     held: Option<Box<Ledger>>,
+    /// A snapshot has been loaded into `held`, at least in part.
     is_dirty: bool,
     /// A placeholder, or the server's own ledger while that `is_lent`. So nothing can read a ledger that is half loaded.
-    aside: Box<Ledger>,
+    parked: Box<Ledger>,
     is_lent: bool,
 }
 
 impl Spare {
     pub(super) fn new(plan: LedgerPlan) -> Self {
-        let aside = Box::new(Ledger::placeholder(plan.limits));
-        Self { plan, needed_at: None, held: None, is_dirty: false, aside, is_lent: false }
+        let parked = Box::new(Ledger::placeholder(plan.limits));
+        Self { plan, needed_at: None, held: None, is_dirty: false, parked, is_lent: false }
     }
 
     pub(crate) fn reserve_data(&mut self, limits: DataLimits) {
@@ -43,70 +52,84 @@ impl Spare {
         self.needed_at.is_none()
     }
 
-    /// Asks the host for the spare. Returns whether it is there, or else the bytes that the host lacks.
-    pub(super) fn acquire<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> Result<bool, usize> {
-        if self.is_released() && !self.plan.mutation.is(RemovedRule::SpareUnasked) && !out.has_memory(self.plan.bytes())
-        {
-            return Err(self.plan.bytes());
-        }
-        self.needed_at = Some(now);
-        Ok(self.receive(out))
-    }
-
-    fn receive<W>(&mut self, out: &mut impl Outbox<W>) -> bool {
-        if self.held.is_none() {
-            (self.held, self.is_dirty) = (out.build_ledger(&self.plan), false);
-        }
+    /// Whether the host has built it.
+    pub(super) fn is_ready(&self) -> bool {
         self.held.is_some()
     }
 
-    /// Gives the spare back once it is unused for long enough, also one that was still being built at the transfer's end.
-    pub(super) fn release<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) {
-        if self.needed_at.is_some_and(|at| now >= at.plus(KEPT_FOR)) && self.receive(out) {
-            self.needed_at = None;
-            self.held.take().into_iter().for_each(|ledger| out.free_ledger(ledger));
+    /// Asks the host for the spare.
+    pub(super) fn acquire<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> Acquired {
+        let must_ask = self.is_released() && !self.plan.mutation.is(RemovedRule::SpareUnasked);
+        if must_ask && !out.has_memory(self.plan.bytes()) {
+            return Acquired::NoMemory { bytes: self.plan.bytes() };
+        }
+        self.needed_at = Some(now);
+        self.poll_host(out);
+        if self.is_ready() { Acquired::Ready } else { Acquired::BeingBuilt }
+    }
+
+    fn poll_host<W>(&mut self, out: &mut impl Outbox<W>) {
+        if self.held.is_none() {
+            self.held = out.build_ledger(&self.plan);
+            self.is_dirty = false;
         }
     }
 
-    /// Empties the spare for a snapshot that begins. Returns false if there is none.
-    pub(super) fn begin(&mut self) -> bool {
-        let Some(held) = &mut self.held else { return false };
-        if core::mem::replace(&mut self.is_dirty, true) {
+    /// Gives the spare back once it is unused for long enough.
+    pub(super) fn release<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) {
+        let Some(needed_at) = self.needed_at else { return };
+        if now < needed_at.plus(KEPT_FOR) {
+            return;
+        }
+        // One that was still being built at the transfer's end must be collected before it can be freed.
+        self.poll_host(out);
+        if let Some(ledger) = self.held.take() {
+            self.needed_at = None;
+            out.free_ledger(ledger);
+        }
+    }
+
+    /// Empties the spare, which must be ready, for a snapshot that begins.
+    pub(super) fn begin(&mut self) {
+        let held = self.held.as_mut().expect("the spare is ready");
+        if self.is_dirty {
             held.clear();
         }
-        true
+        self.is_dirty = true;
     }
 
     /// Takes the empty ledger of a stateless process, unless it has already.
     pub(super) fn borrow(&mut self, own: &mut Ledger) {
-        if !core::mem::replace(&mut self.is_lent, true) {
-            core::mem::swap(own, &mut self.aside);
+        if !self.is_lent {
+            core::mem::swap(own, &mut self.parked);
+            self.is_lent = true;
         }
     }
 
-    /// Returns that ledger, if it was taken.
-    fn give_back(&mut self, own: &mut Ledger) -> bool {
-        if self.is_lent {
-            core::mem::swap(own, &mut self.aside);
-        }
-        core::mem::take(&mut self.is_lent)
+    fn give_back(&mut self, own: &mut Ledger) {
+        assert!(self.is_lent, "the placeholder must not replace a ledger");
+        core::mem::swap(own, &mut self.parked);
+        self.is_lent = false;
     }
 
     /// The ledger that is being loaded.
     pub(super) fn ledger(&mut self) -> Option<&mut Ledger> {
-        if self.is_lent { Some(&mut self.aside) } else { self.held.as_deref_mut() }
+        if self.is_lent { Some(&mut self.parked) } else { self.held.as_deref_mut() }
     }
 
     /// Puts the loaded ledger in service.
     pub(super) fn install(&mut self, own: &mut Ledger) {
-        if !self.give_back(own) {
+        if self.is_lent {
+            self.give_back(own);
+        } else {
             own.swap_with(self.held.as_mut().expect("a snapshot was loaded into it"));
         }
     }
 
     /// Ends a transfer. A ledger that is still lent returns empty.
     pub(super) fn abort(&mut self, own: &mut Ledger) {
-        if self.give_back(own) {
+        if self.is_lent {
+            self.give_back(own);
             own.clear();
         }
     }

@@ -20,11 +20,11 @@ pub(crate) fn has_too_many_records(ledger: &Ledger, snapshot: &Snapshot, retaine
 
 /// An eighth of a store is allowed at the start, and five eighths at the `end`. The rest is for catching up.
 pub(super) fn has_too_many_frames(streams: &Streams, in_snapshot: &[StreamRow], sent: u64, end: u64) -> bool {
-    in_snapshot.iter().any(|then| {
-        let Some(row) = streams.row_of(then.stream) else { return false };
+    in_snapshot.iter().any(|at_snapshot| {
+        let Some(row) = streams.row_of(at_snapshot.stream) else { return false };
         let store = &streams[row].store;
         let capacity = (store.size() / store.mean_len().unwrap_or(0).max(FRAME_BYTES_MIN)) as u64;
         let allowed = capacity / 8 + (capacity / 2).saturating_mul(sent) / end;
-        store.len().get().saturating_sub(then.next.get()) > allowed
+        store.len().get().saturating_sub(at_snapshot.next.get()) > allowed
     })
 }

@@ -138,44 +138,42 @@ impl Transport {
         len <= self.common_body_max
     }
 
-    /// Records that a body is sent. Returns `None` if every path carries it whole; otherwise its recipients, for each
-    /// of which it must pass [`Self::fragment`].
     #[inline]
-    pub(crate) fn on_send(&mut self, to: To, len: usize) -> Option<ServerSet> {
-        let quorum = self.quorum;
-        let recipients = || to.one().map_or(quorum.peers(), ServerSet::of);
-        if len + self.trailer > body_max(BASE_MTU) {
-            self.sent_large |= recipients();
-        }
-        (!self.carries_whole(len)).then(|| recipients() & quorum.all())
+    pub(crate) fn recipients(&self, to: To) -> ServerSet {
+        to.one().map_or(self.quorum.peers(), ServerSet::of)
     }
 
-    /// The fragments of a body, or `None` if it goes to this peer whole.
-    pub(crate) fn fragment<'a>(
-        &mut self,
-        (to, mtu): (ServerId, usize),
-        body: &'a [u8],
-        features: &PeerFeatures,
-    ) -> Option<impl Iterator<Item = Piece<'a>> + use<'a>> {
-        let path_body_max = body_max(mtu);
-        if body.len() <= path_body_max || !self.is_supported_by(to, features) {
-            return None;
+    /// Records that a body is sent. A large one has its paths probed.
+    #[inline]
+    pub(crate) fn on_send(&mut self, to: To, len: usize) {
+        if len + self.trailer > body_max(BASE_MTU) {
+            self.sent_large |= self.recipients(to);
         }
+    }
+
+    /// Whether a body of `len` bytes is too long for this MTU, and the peer can join its fragments.
+    pub(crate) fn needs_fragments(&self, to: ServerId, mtu: usize, len: usize, features: &PeerFeatures) -> bool {
+        len > body_max(mtu) && self.is_supported_by(to, features)
+    }
+
+    /// The fragments of a body for a path with this MTU.
+    pub(crate) fn fragment<'a>(&mut self, mtu: usize, body: &'a [u8]) -> impl Iterator<Item = Piece<'a>> + use<'a> {
+        let path_body_max = body_max(mtu);
         self.fragmented += 1;
-        let (id, whole) = (self.fragmented, u16::try_from(body.len()).unwrap_or(u16::MAX));
+        let id = self.fragmented;
+        let whole = u16::try_from(body.len()).unwrap_or(u16::MAX);
         let parts = body.len().div_ceil(path_body_max - Piece::BEFORE);
         let byte = |number: usize| u8::try_from(number).unwrap_or(u8::MAX);
-        Some((0..parts).map(move |part| {
+        (0..parts).map(move |part| {
             let bytes = body.get(Piece::place(part, parts, body.len())).unwrap_or_default();
             Piece { id, part: byte(part), parts: byte(parts), whole, bytes }
-        }))
+        })
     }
 
     /// The body of a datagram that holds only this message. It is never fragmented.
     pub(crate) fn encode(&mut self, message: &PathMessage<'_>) -> &[u8] {
         let mut body = BodyWriter::new(&mut self.scratch);
-        let fits = message.put(&mut body);
-        assert!(fits.is_ok(), "a probe or fragment must fit a datagram");
+        message.put(&mut body).expect("a probe or fragment must fit a datagram");
         let len = body.len();
         &self.scratch[..len]
     }
@@ -189,8 +187,8 @@ impl Transport {
         self.reassembly.recycle(body);
     }
 
-    /// Call this for every datagram, before `peer` records its sender. A new incarnation may have another route, so its
-    /// path is probed. Returns a ping for the sender, if one is due.
+    /// Call this for every datagram, before `features` records its sender. A new incarnation may have another route, so
+    /// its path is probed. Returns a ping for the sender, if one is due.
     #[inline]
     pub(crate) fn on_datagram(&mut self, now: LocalTime, from: &Sender, features: &PeerFeatures) -> Option<Probe> {
         let is_supported = || self.is_enabled && from.supports(Features::PATHS);

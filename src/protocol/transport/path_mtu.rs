@@ -49,8 +49,8 @@ pub struct Round {
 
 impl Round {
     pub(crate) fn probes(&self) -> impl Iterator<Item = Probe> {
-        (0..).zip(self.sizes.as_slice()).map(|(at, size)| Probe {
-            nonce: self.first.wrapping_add(at),
+        (0..).zip(self.sizes.as_slice()).map(|(index, size)| Probe {
+            nonce: self.first.wrapping_add(index),
             padding: body_max(usize::from(*size)).saturating_sub(Probe::BODY_MIN),
         })
     }
@@ -62,10 +62,20 @@ enum Phase {
     #[default]
     Idle,
     /// Check that the current size still arrives. `misses` counts the lost probes.
-    Check { misses: u32 },
-    /// Search for the largest size that arrives, between the current size and `below`. `is_retry`: this step's
-    /// sizes have been tried once. `is_raise`: it looks for more than the reported size, and has found none yet.
-    Search { below: usize, is_retry: bool, is_raise: bool },
+    Check {
+        misses: u32,
+    },
+    Search(Search),
+}
+
+/// One step of the search for the largest size that arrives, between the current size and `below`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Search {
+    below: usize,
+    /// This step's sizes have been tried once.
+    is_retry: bool,
+    /// It looks for more than the reported size, and has found none yet.
+    is_raise: bool,
 }
 
 /// The probing state of the path to one peer.
@@ -82,8 +92,8 @@ pub struct PathMtu {
     /// The largest size confirmed during the current check or search.
     confirmed: usize,
     /// The first nonce of the current check or search, and the next nonce to use.
-    since: u64,
-    next: u64,
+    first_nonce: u64,
+    next_nonce: u64,
     /// A round is in flight.
     is_in_flight: bool,
     tries: u32,
@@ -107,8 +117,8 @@ impl PathMtu {
             phase: Phase::Idle,
             sizes: Few::new(),
             confirmed: 0,
-            since: nonce,
-            next: nonce,
+            first_nonce: nonce,
+            next_nonce: nonce,
             is_in_flight: false,
             tries: 0,
             timeout: TIMEOUT,
@@ -139,7 +149,9 @@ impl PathMtu {
     /// Schedules a probe because the peer has a new incarnation, whose route may differ.
     pub fn met(&mut self, now: LocalTime) {
         if self.phase == Phase::Idle {
-            (self.backoff_until, self.timeout, self.due) = (now, TIMEOUT, now);
+            self.backoff_until = now;
+            self.timeout = TIMEOUT;
+            self.due = now;
             self.raise_at = if self.is_narrow() { now } else { LocalTime::NEVER };
         }
     }
@@ -171,14 +183,19 @@ impl PathMtu {
             }
         }
         if self.phase == Phase::Idle {
-            let search =
-                Phase::Search { below: self.configured + 1, is_retry: false, is_raise: self.mtu == self.reported };
-            self.begin(if self.raise_at <= now { search } else { Phase::Check { misses: 0 } });
+            if self.raise_at <= now {
+                let is_raise = self.mtu == self.reported;
+                self.begin(Phase::Search(Search { below: self.configured + 1, is_retry: false, is_raise }));
+            } else {
+                self.begin(Phase::Check { misses: 0 });
+            }
         }
         let sizes = self.next_sizes();
-        let first = self.next;
-        self.next = self.next.wrapping_add(sizes.len() as u64);
-        (self.sizes, self.is_in_flight, self.due) = (sizes, true, now.plus(self.timeout));
+        let first = self.next_nonce;
+        self.next_nonce = self.next_nonce.wrapping_add(sizes.len() as u64);
+        self.sizes = sizes;
+        self.is_in_flight = true;
+        self.due = now.plus(self.timeout);
         Some(Round { first, sizes })
     }
 
@@ -189,27 +206,31 @@ impl PathMtu {
 
     /// Handles the reply to a probe of size `bytes`. Returns true if the path's size is now known and has changed.
     pub fn came(&mut self, nonce: u64, bytes: usize, now: LocalTime) -> bool {
-        let (offset, sent) = (nonce.wrapping_sub(self.since), self.next.wrapping_sub(self.since));
+        let offset = nonce.wrapping_sub(self.first_nonce);
+        let sent = self.next_nonce.wrapping_sub(self.first_nonce);
         if self.phase == Phase::Idle || offset >= sent || bytes > self.configured {
             return false;
         }
-        (self.timeout, self.tries) = (TIMEOUT, 0);
+        self.timeout = TIMEOUT;
+        self.tries = 0;
         self.confirmed = self.confirmed.max(bytes);
-        let is_short = nonce.wrapping_add(1) == self.next;
+        // The short probe is the last of its round. Once it is answered, the others have had their time.
+        let is_short = nonce.wrapping_add(1) == self.next_nonce;
         match self.phase {
             Phase::Check { .. } if self.confirmed >= self.mtu => self.stop(),
             Phase::Check { misses } if is_short => self.on_miss(misses + 1, now),
-            Phase::Search { below, is_retry, is_raise } if is_short => {
-                return self.step_search(below, is_retry, is_raise, now);
-            }
+            Phase::Search(search) if is_short => return self.step_search(search, now),
             _ => {}
         }
         false
     }
 
     fn begin(&mut self, phase: Phase) {
-        (self.phase, self.since, self.confirmed) = (phase, self.next, 0);
-        (self.is_in_flight, self.tries) = (false, 0);
+        self.phase = phase;
+        self.first_nonce = self.next_nonce;
+        self.confirmed = 0;
+        self.is_in_flight = false;
+        self.tries = 0;
     }
 
     fn stop(&mut self) {
@@ -224,9 +245,10 @@ impl PathMtu {
             self.due = now.plus(Span::new(PAUSE.get() << (misses - 1)));
             return;
         }
+        // This is a black hole. Only the base size is safe until the search has confirmed more.
         let below = self.mtu + 1;
         self.mtu = BASE_MTU;
-        self.begin(Phase::Search { below, is_retry: false, is_raise: false });
+        self.begin(Phase::Search(Search { below, is_retry: false, is_raise: false }));
         self.due = now;
     }
 
@@ -240,18 +262,24 @@ impl PathMtu {
         match self.phase {
             Phase::Idle => {}
             Phase::Check { .. } => push(self.mtu),
-            Phase::Search { is_retry: true, .. } => {
-                let above = |size: &&u16| usize::from(**size) > self.mtu;
-                self.sizes.as_slice().iter().filter(above).for_each(|size| push(usize::from(*size)));
-            }
-            Phase::Search { below, .. } => {
-                let (steps, span) = (PROBES_MAX - 1, below - 1 - self.mtu);
-                let mut last = self.mtu;
-                for step in (1..=steps).map(|step| self.mtu + span * step / steps) {
-                    if step > last {
-                        push(step);
+            Phase::Search(Search { is_retry: true, .. }) => {
+                for size in self.sizes.as_slice().iter().copied().map(usize::from) {
+                    if size > self.mtu {
+                        push(size);
                     }
-                    last = step;
+                }
+            }
+            Phase::Search(Search { below, .. }) => {
+                // The sizes are evenly spaced. In a narrow span several coincide, and are sent once.
+                let steps = PROBES_MAX - 1;
+                let span = below - 1 - self.mtu;
+                let mut last = self.mtu;
+                for step in 1..=steps {
+                    let size = self.mtu + span * step / steps;
+                    if size > last {
+                        push(size);
+                    }
+                    last = size;
                 }
             }
         }
@@ -260,21 +288,25 @@ impl PathMtu {
     }
 
     /// Narrows the search when a round's short probe is answered. Probes still unanswered count as lost.
-    fn step_search(&mut self, below: usize, is_retry: bool, is_raise: bool, now: LocalTime) -> bool {
-        (self.is_in_flight, self.due) = (false, now);
-        let is_raise = is_raise && self.confirmed <= self.mtu;
+    /// Returns whether the search has ended with a new size.
+    fn step_search(&mut self, search: Search, now: LocalTime) -> bool {
+        self.is_in_flight = false;
+        self.due = now;
+        let is_raise = search.is_raise && self.confirmed <= self.mtu;
         self.mtu = self.mtu.max(self.confirmed);
         let missing = self.sizes.as_slice().iter().map(|size| usize::from(*size)).find(|size| *size > self.mtu);
         let Some(missing) = missing else {
             // The largest of this step arrives.
             return self.end_search(now);
         };
-        if !is_retry {
-            self.phase = Phase::Search { below, is_retry: true, is_raise };
+        if !search.is_retry {
+            // That probe may have been lost by chance.
+            self.phase = Phase::Search(Search { below: search.below, is_retry: true, is_raise });
         } else if is_raise || missing == self.mtu + 1 {
+            // Either the path has not grown, or its size is known to the byte.
             return self.end_search(now);
         } else {
-            self.phase = Phase::Search { below: missing, is_retry: false, is_raise };
+            self.phase = Phase::Search(Search { below: missing, is_retry: false, is_raise });
         }
         false
     }
@@ -282,7 +314,9 @@ impl PathMtu {
     fn end_search(&mut self, now: LocalTime) -> bool {
         self.raise_at = if self.is_narrow() { now.plus(RAISE_INTERVAL) } else { LocalTime::NEVER };
         self.stop();
-        core::mem::replace(&mut self.reported, self.mtu) != self.mtu
+        let has_changed = self.reported != self.mtu;
+        self.reported = self.mtu;
+        has_changed
     }
 }
 
@@ -307,7 +341,8 @@ mod tests {
 
     impl Link {
         fn new(carries: usize, loss: u32) -> Self {
-            let (path, now) = (PathMtu::new(CONFIGURED, u64::MAX - 3), LocalTime::new(1_000_000));
+            let path = PathMtu::new(CONFIGURED, u64::MAX - 3);
+            let now = LocalTime::new(1_000_000);
             Self { path, carries, loss, now, rng: fastrand::Rng::with_seed(5), probes: 0, reported: Vec::new() }
         }
 
@@ -315,7 +350,15 @@ mod tests {
             self.rng.u32(0..1_000) >= self.loss
         }
 
-        /// Advances time. If `busy`, large datagrams are sent throughout.
+        /// Advances time, while large datagrams are sent throughout.
+        fn run_busy(&mut self, span: Span) {
+            self.run(span, true);
+        }
+
+        fn run_idle(&mut self, span: Span) {
+            self.run(span, false);
+        }
+
         fn run(&mut self, span: Span, busy: bool) {
             let end = self.now.plus(span);
             while self.now < end {
@@ -344,9 +387,9 @@ mod tests {
     fn black_hole_is_found_soon_to_the_byte_and_reported_once() {
         for carries in [BASE_MTU, 600, 1_232, 1_372, 1_471] {
             let mut link = Link::new(carries, 0);
-            link.run(Span::millis(100), true);
+            link.run_busy(Span::millis(100));
             assert_eq!((link.path.carries(), &link.reported[..]), (carries, &[carries][..]));
-            link.run(Span::secs(30), true);
+            link.run_busy(Span::secs(30));
             assert_eq!(link.reported, [carries]);
         }
     }
@@ -354,11 +397,11 @@ mod tests {
     #[test]
     fn healthy_path_costs_a_probe_per_check_and_nothing_when_idle() {
         let mut link = Link::new(CONFIGURED, 0);
-        link.run(Span::secs(10), true);
+        link.run_busy(Span::secs(10));
         assert!((100..=400).contains(&link.probes), "{} in 10 s", link.probes);
-        link.run(Span::millis(100), false);
+        link.run_idle(Span::millis(100));
         let before = link.probes;
-        link.run(Span::secs(1_000), false);
+        link.run_idle(Span::secs(1_000));
         assert_eq!((link.probes, link.path.due()), (before, LocalTime::NEVER));
         assert!(link.reported.is_empty(), "{:?}", link.reported);
     }
@@ -366,11 +409,11 @@ mod tests {
     #[test]
     fn raised_mtu_is_found_even_when_idle() {
         let mut link = Link::new(1_300, 0);
-        link.run(Span::millis(200), true);
+        link.run_busy(Span::millis(200));
         link.carries = 1_400;
-        link.run(RAISE_INTERVAL.get().checked_add(Span::millis(100).get()).map(Span::new).unwrap(), false);
+        link.run_idle(RAISE_INTERVAL.get().checked_add(Span::millis(100).get()).map(Span::new).unwrap());
         link.carries = CONFIGURED;
-        link.run(RAISE_INTERVAL.get().checked_add(Span::millis(100).get()).map(Span::new).unwrap(), false);
+        link.run_idle(RAISE_INTERVAL.get().checked_add(Span::millis(100).get()).map(Span::new).unwrap());
         assert_eq!(link.reported, [1_300, 1_400, CONFIGURED]);
     }
 
@@ -378,7 +421,7 @@ mod tests {
     fn loss_alone_is_no_black_hole() {
         for loss in [10, 50, 100] {
             let mut link = Link::new(CONFIGURED, loss);
-            link.run(Span::secs(60), true);
+            link.run_busy(Span::secs(60));
             assert!(link.reported.is_empty(), "{loss} in a thousand lost: {:?}", link.reported);
         }
     }
@@ -386,7 +429,7 @@ mod tests {
     #[test]
     fn black_hole_is_found_under_loss() {
         let mut link = Link::new(1_372, 50);
-        link.run(Span::secs(60), true);
+        link.run_busy(Span::secs(60));
         assert_eq!(link.path.carries(), 1_372);
     }
 
@@ -395,18 +438,18 @@ mod tests {
     #[test]
     fn silent_peer_keeps_its_mtu_and_is_probed_with_backoff() {
         let mut link = Link::new(0, 0);
-        link.run(Span::secs(10), true);
+        link.run_busy(Span::secs(10));
         let first = link.probes;
-        link.run(Span::secs(100), true);
+        link.run_busy(Span::secs(100));
         assert!(link.probes - first <= 2 * 100, "{} in 100 s", link.probes - first);
         assert_eq!(link.path.carries(), CONFIGURED);
-        link.run(Span::secs(10), false);
+        link.run_idle(Span::secs(10));
         let before = link.probes;
-        link.run(Span::secs(100), false);
+        link.run_idle(Span::secs(100));
         assert_eq!(link.probes, before);
         link.carries = 900;
         link.path.met(link.now);
-        link.run(Span::millis(100), false);
+        link.run_idle(Span::millis(100));
         assert_eq!(link.reported, [900]);
     }
 

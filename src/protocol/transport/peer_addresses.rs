@@ -15,13 +15,34 @@ pub const SILENT: Span = Span::secs(1);
 struct Known<A> {
     address: Option<A>,
     /// The source of its last accepted datagram.
-    heard_at: Option<A>,
+    last_source: Option<A>,
     /// When its current process was last heard.
     heard: LocalTime,
     /// When any datagram last came from its address.
     address_heard: LocalTime,
     /// The incarnation and send time of the last datagram accepted from it.
-    latest: (Incarnation, Timestamp),
+    last_incarnation: Incarnation,
+    last_sent: Timestamp,
+}
+
+impl<A: Copy + Eq> Known<A> {
+    fn new(address: Option<A>) -> Self {
+        Self {
+            address,
+            last_source: None,
+            heard: LocalTime::default(),
+            address_heard: LocalTime::default(),
+            last_incarnation: Incarnation::default(),
+            last_sent: Timestamp::default(),
+        }
+    }
+
+    /// Sets the address, and returns it if it has changed.
+    fn move_to(&mut self, address: A) -> Option<A> {
+        let has_moved = self.address != Some(address);
+        self.address = Some(address);
+        has_moved.then_some(address)
+    }
 }
 
 /// The addresses of all peers.
@@ -34,8 +55,7 @@ impl<A: Copy + Eq> Addresses<A> {
     /// Starts from the configured addresses. A server without an address never gets one.
     #[must_use]
     pub fn new(peers: [Option<A>; SERVERS_MAX]) -> Self {
-        let (heard, address_heard, latest) = Default::default();
-        Self { known: peers.map(|address| Known { address, heard_at: None, heard, address_heard, latest }) }
+        Self { known: peers.map(Known::new) }
     }
 
     /// The address of the server with this index.
@@ -53,29 +73,34 @@ impl<A: Copy + Eq> Addresses<A> {
         is_newest: bool,
         now: LocalTime,
     ) -> Option<A> {
-        let at = server.index();
-        let known = self.known.get_mut(at).filter(|known| known.address.is_some())?;
+        let known = self.known.get_mut(server.index()).filter(|known| known.address.is_some())?;
         if known.address == Some(from) {
             known.address_heard = now;
         }
         let is_silent = known.heard == LocalTime::default() || now.since(known.heard) >= SILENT;
         // An older build sets every send time to zero until it knows cluster time.
-        let is_old = known.latest.0 == process
-            && (sent < known.latest.1 || (sent == known.latest.1 && sent != Timestamp::default()));
+        let is_old = known.last_incarnation == process
+            && (sent < known.last_sent || (sent == known.last_sent && sent != Timestamp::default()));
         if is_newest {
             known.heard = now;
         } else if !is_silent || is_old {
             return None;
         }
-        (known.latest, known.heard_at, known.address_heard) = ((process, sent), Some(from), now);
-        (known.address.replace(from) != Some(from)).then_some(from)
+        known.last_incarnation = process;
+        known.last_sent = sent;
+        known.last_source = Some(from);
+        known.address_heard = now;
+        known.move_to(from)
     }
 
     /// Records that a server's name resolved to `address`. Returns the new address if the server is silent and its
     /// address changes.
     pub fn looked_up(&mut self, index: usize, address: A, now: LocalTime) -> Option<A> {
         let known = self.known.get_mut(index).filter(|known| now.since(known.address_heard) >= SILENT)?;
-        let next = known.heard_at.filter(|_| known.address == Some(address)).unwrap_or(address);
-        (known.address.replace(next) != Some(next)).then_some(next)
+        if known.address == Some(address) {
+            // The server is silent where its name points. The name may be stale, so try where it was last heard.
+            return known.move_to(known.last_source.unwrap_or(address));
+        }
+        known.move_to(address)
     }
 }

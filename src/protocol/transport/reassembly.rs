@@ -17,8 +17,10 @@ const _: () = assert!(PARTS_MAX <= u32::BITS as usize);
 struct Slot {
     /// The sender and the id of the datagram.
     key: Option<(Incarnation, u64)>,
-    /// The number of fragments and the total length. `received` has a bit for each fragment received.
-    shape: (u8, u16),
+    /// The number of fragments, and their total length.
+    parts: u8,
+    whole: u16,
+    /// Bit k is set once fragment k has been received.
     received: u32,
     bytes: Box<[u8]>,
 }
@@ -52,27 +54,40 @@ impl Reassembly {
         incarnation: Incarnation,
         fragment: &Piece<'_>,
     ) -> Option<Reassembled> {
-        let (peer, key) = (from.index(), Some((incarnation, fragment.id)));
-        let own = peer * SLOTS..(peer + 1) * SLOTS;
-        let slots = self.slots.get_mut(own)?;
-        let at = slots.iter().position(|slot| slot.key == key).unwrap_or_else(|| {
-            let oldest = self.oldest[peer];
-            self.oldest[peer] = (oldest + 1) % SLOTS;
-            let slot = &mut slots[oldest];
-            (slot.key, slot.shape, slot.received) = (key, (fragment.parts, fragment.whole), 0);
-            oldest
-        });
-        let slot = &mut slots[at];
-        let (part, parts, whole) =
-            (usize::from(fragment.part), usize::from(fragment.parts), usize::from(fragment.whole));
-        if slot.shape != (fragment.parts, fragment.whole) || slot.received & (1 << part) != 0 {
+        let index = self.slot_for(from, incarnation, fragment)?;
+        let slot = &mut self.slots[index];
+        let part = usize::from(fragment.part);
+        let parts = usize::from(fragment.parts);
+        let whole = usize::from(fragment.whole);
+        if slot.parts != fragment.parts || slot.whole != fragment.whole || slot.received & (1 << part) != 0 {
             return None;
         }
         slot.bytes.get_mut(Piece::place(part, parts, whole))?.copy_from_slice(fragment.bytes);
         slot.received |= 1 << part;
+        if slot.received.count_ones() as usize != parts {
+            return None;
+        }
         // The slot keeps its id, so that a duplicate fragment does not start the datagram again.
-        let is_whole = slot.received.count_ones() as usize == parts;
-        is_whole.then(|| Reassembled { slot: peer * SLOTS + at, len: whole, bytes: core::mem::take(&mut slot.bytes) })
+        let bytes = core::mem::take(&mut slot.bytes);
+        Some(Reassembled { slot: index, len: whole, bytes })
+    }
+
+    /// The index of the slot for a fragment's datagram. A new datagram takes over the peer's oldest.
+    fn slot_for(&mut self, from: ServerId, incarnation: Incarnation, fragment: &Piece<'_>) -> Option<usize> {
+        let key = Some((incarnation, fragment.id));
+        let first = from.index() * SLOTS;
+        let slots = self.slots.get_mut(first..first + SLOTS)?;
+        if let Some(found) = slots.iter().position(|slot| slot.key == key) {
+            return Some(first + found);
+        }
+        let oldest = self.oldest[from.index()];
+        self.oldest[from.index()] = (oldest + 1) % SLOTS;
+        let slot = &mut slots[oldest];
+        slot.key = key;
+        slot.parts = fragment.parts;
+        slot.whole = fragment.whole;
+        slot.received = 0;
+        Some(first + oldest)
     }
 
     /// Returns the buffer of a reassembled body to its slot.
@@ -108,8 +123,10 @@ mod tests {
 
     #[test]
     fn datagram_is_returned_once_in_any_order_and_never_mixed() {
-        let (from, incarnation) = (ServerId::from_index(1).unwrap(), Incarnation::new(9));
-        let (one, two) = ([1; 100], [2; 100]);
+        let from = ServerId::from_index(1).unwrap();
+        let incarnation = Incarnation::new(9);
+        let one = [1; 100];
+        let two = [2; 100];
         let mut reassembly = Reassembly::new(3, 100);
         let mut insert = |id, part, body: &[u8]| {
             let whole = reassembly.insert(from, incarnation, &fragment(id, part, body))?;
@@ -129,8 +146,10 @@ mod tests {
 
     #[test]
     fn incomplete_datagrams_are_evicted_and_oversized_ones_dropped() {
-        let (from, incarnation) = (ServerId::default(), Incarnation::new(9));
-        let (body, long) = ([3; 99], [3; 120]);
+        let from = ServerId::default();
+        let incarnation = Incarnation::new(9);
+        let body = [3; 99];
+        let long = [3; 120];
         let mut reassembly = Reassembly::new(3, 100);
         for id in 0..100 {
             assert!(reassembly.insert(from, incarnation, &fragment(id, 0, &body)).is_none());

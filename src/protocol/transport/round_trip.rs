@@ -31,8 +31,11 @@ struct Link {
 
 impl Link {
     fn measured_or_initial(&self, now: LocalTime) -> Span {
-        let initial = self.first_ping.filter(|at| now.since(*at) < INITIAL_RTT_LASTS).map(|_| INITIAL_RTT);
-        self.round_trip.get().or(initial).unwrap_or_default()
+        match self.round_trip.get() {
+            Some(measured) => measured,
+            None if self.first_ping.is_some_and(|at| now.since(at) < INITIAL_RTT_LASTS) => INITIAL_RTT,
+            None => Span::default(),
+        }
     }
 }
 
@@ -70,7 +73,8 @@ impl RoundTrips {
 
     /// The round trip to the nearest majority that is not `silent`. Without such a majority, the longest round trip.
     pub(crate) fn to_majority(&self, silent: ServerSet) -> Span {
-        let (mut trips, mut longest) = ([Span::default(); SERVERS_MAX], Span::default());
+        let mut trips = [Span::default(); SERVERS_MAX];
+        let mut longest = Span::default();
         for peer in self.quorum.peers() {
             let trip = self.to(peer).unwrap_or_default();
             longest = longest.max(trip);
@@ -89,17 +93,22 @@ impl RoundTrips {
     pub(super) fn ping(&mut self, peer: ServerId, now: LocalTime, is_supported: bool) -> Option<Probe> {
         let link = &mut self.links[peer.index()];
         link.next_ping = now.plus(if link.round_trip.is_settled() { INTERVAL } else { INITIAL_INTERVAL });
-        is_supported.then(|| {
-            link.first_ping.get_or_insert(now);
-            Probe { nonce: now.get(), padding: 0 }
-        })
+        if !is_supported {
+            return None;
+        }
+        link.first_ping.get_or_insert(now);
+        Some(Probe { nonce: now.get(), padding: 0 })
     }
 
     /// Takes a sample from the reply to a ping. A reply to an earlier process of this server may name any time.
     pub(super) fn on_reply(&mut self, peer: ServerId, now: LocalTime, nonce: u64) -> Option<RttChange> {
-        let (link, sent) = (&mut self.links[peer.index()], LocalTime::new(nonce));
-        link.first_ping.filter(|first| (*first..=now).contains(&sent))?;
-        let (is_initial, before) = (!link.round_trip.is_settled(), link.round_trip.get());
+        let link = &mut self.links[peer.index()];
+        let sent = LocalTime::new(nonce);
+        if sent < link.first_ping? || sent > now {
+            return None;
+        }
+        let is_initial = !link.round_trip.is_settled();
+        let before = link.round_trip.get();
         link.round_trip.note(now.since(sent));
         Some(RttChange { has_fallen: link.round_trip.get() < before, is_initial })
     }

@@ -36,7 +36,9 @@ impl Progress {
     /// If a majority is stuck, describes it.
     pub(super) fn check(&mut self, table: &mut Table, mut servers: Servers) -> Result<(), String> {
         // Every run may begin so, which makes many states the same.
-        table.bounds.all().into_iter().for_each(|me| _ = step(table, &mut servers, me, Input::Sync));
+        for me in table.bounds.all() {
+            step(table, &mut servers, me, Input::Sync);
+        }
         if !self.checked.insert(servers) {
             return Ok(());
         }
@@ -46,13 +48,20 @@ impl Progress {
         // A bare majority with an heir rightly waits for ever if its journal may be set back (R-ONE-MORE).
         let counts = |role| role == Role::Member || (role == Role::Heir && table.bounds.restart != Restart::SetBack);
         let voters = table.bounds.all().filter(|me| counts(table.server(servers[me.index()]).role));
-        for (at, links) in self.links.iter().enumerate().filter(|(_, links)| voters.contains_all(links.sound)) {
-            let (mut servers, mut passed, mut timeouts) = (servers, Vec::new(), 0);
-            while !links.has_ended(table, &servers) && !self.good.contains(&(at, servers)) {
+        for (links_index, links) in self.links.iter().enumerate().filter(|(_, links)| voters.contains_all(links.sound))
+        {
+            let mut servers = servers;
+            let mut passed = Vec::new();
+            let mut timeouts = 0;
+            while !links.has_ended(table, &servers) && !self.good.contains(&(links_index, servers)) {
                 let before = servers;
                 links.round(table, &mut servers);
-                passed.push((at, servers));
-                let is_over = servers == before && !links.time_out(table, &mut servers, &mut timeouts);
+                passed.push((links_index, servers));
+                let mut is_over = false;
+                if servers == before {
+                    // Nothing else happens, so a timer expires, if any server has one.
+                    is_over = !links.time_out(table, &mut servers, &mut timeouts);
+                }
                 if is_over && links.needs_no_change(table, &servers) {
                     break;
                 } else if is_over || passed.len() > ROUNDS_MAX {
@@ -72,16 +81,21 @@ impl Progress {
 /// Every majority, with each way in which the others may be linked to it. Of three servers, those are all ways. Of five,
 /// the two others are both dead, deaf, mute or whole, or are linked only to the first or last server of the majority.
 fn all_links(bounds: Bounds) -> Vec<Links> {
-    let (all, mut found) = (bounds.all(), Vec::new());
+    let all = bounds.all();
+    let mut found = Vec::new();
     for sound in (0..=all.bits()).map(ServerSet::from_bits).filter(|set| set.len() == bounds.servers / 2 + 1) {
         let ends = [sound.into_iter().min(), sound.into_iter().max()].map(|end| end.into_iter().collect());
-        let (choices, others) = ([ServerSet::EMPTY, ends[0], ends[1], sound], all - sound);
+        let choices = [ServerSet::EMPTY, ends[0], ends[1], sound];
+        let others = all - sound;
         let link = |heard: ServerSet, hearers: ServerSet, behind| {
             let mut hears = [ServerSet::EMPTY; SERVERS_MAX];
-            sound
-                .into_iter()
-                .for_each(|me| hears[me.index()] = (sound | others.filter(|_| hearers.contains(me))).without(me));
-            others.into_iter().for_each(|me| hears[me.index()] = heard);
+            for me in sound {
+                let audible = if hearers.contains(me) { sound | others } else { sound };
+                hears[me.index()] = audible.without(me);
+            }
+            for me in others {
+                hears[me.index()] = heard;
+            }
             Links { sound, hears, behind }
         };
         for hearers in &choices[1..] {
@@ -109,7 +123,8 @@ impl Links {
     /// The majority acknowledges, and the promises of all writers reach it.
     fn needs_no_change(&self, table: &Table, servers: &Servers) -> bool {
         table.bounds.all().into_iter().all(|me| {
-            let (server, is_heard) = (table.server(servers[me.index()]), |by| self.hears(by, me));
+            let server = table.server(servers[me.index()]);
+            let is_heard = |by| self.hears(by, me);
             let acknowledges = server.change.promised() == 0 && server.installed.is_none();
             let promises = server.role == Role::Member && self.sound.into_iter().any(is_heard);
             (promises || self.behind.contains(me)) && (acknowledges || !self.sound.contains(me))
@@ -121,15 +136,19 @@ impl Links {
         for me in bounds.all() - self.behind {
             for peer in self.hears[me.index()] - self.behind {
                 // Frames and configurations come on request.
-                let (source, can_ask) = (table.server(servers[peer.index()]), self.hears(peer, me));
-                let (is_sent, has_frame) = (source.installed.is_none() || can_ask, source.has_frame && can_ask);
+                let source = table.server(servers[peer.index()]);
+                let can_ask = self.hears(peer, me);
+                let is_sent = source.installed.is_none() || can_ask;
+                let has_frame = source.has_frame && can_ask;
                 if has_frame {
                     step(table, servers, me, Input::Frame);
                 }
-                if let Some(sent) = table.sent(servers[peer.index()]).filter(|sent| is_sent && sent.to.contains(me))
-                    && step(table, servers, me, Input::Receive(sent.at))
-                    && can_ask
-                {
+                let Some(sent) = table.sent(servers[peer.index()]) else { continue };
+                if !is_sent || !sent.to.contains(me) {
+                    continue;
+                }
+                let refuses = step(table, servers, me, Input::Receive(sent.at));
+                if refuses && can_ask {
                     step(table, servers, peer, Input::Refused(table.server(servers[me.index()]).change.promised()));
                 }
             }
@@ -137,8 +156,12 @@ impl Links {
             let is_member = table.server(servers[me.index()]).role == Role::Member;
             let is_hasty = is_member && self.both_ways(me).len() < bounds.servers / 2;
             match self.turn(table, servers, me) {
-                Turn::Follow(first) => _ = step(table, servers, me, Input::Follow(first)),
-                Turn::Lead(_, place) if place == 0 || is_hasty => _ = step(table, servers, me, Input::Lead(0)),
+                Turn::Follow(first) => {
+                    step(table, servers, me, Input::Follow(first));
+                }
+                Turn::Lead(_, servers_ahead) if servers_ahead == 0 || is_hasty => {
+                    step(table, servers, me, Input::Lead(0));
+                }
                 Turn::Lead(..) | Turn::Wait => {}
             }
             step(table, servers, me, Input::Sync);
@@ -155,12 +178,15 @@ impl Links {
     }
 
     fn turn(&self, table: &Table, servers: &Servers, me: ServerId) -> Turn {
-        let (bounds, server) = (table.bounds, table.server(servers[me.index()]));
+        let bounds = table.bounds;
+        let server = table.server(servers[me.index()]);
         if !server.votes(bounds) || server.change.decided().is_some() {
             return Turn::Wait;
         }
         let with = |role| bounds.all().filter(|peer| table.server(servers[peer.index()]).role == role);
-        let (voter, members, heard) = (server.voter(bounds), with(Role::Member), self.hears[me.index()]);
+        let voter = server.voter(bounds);
+        let members = with(Role::Member);
+        let heard = self.hears[me.index()];
         let mut suspects = [ServerSet::EMPTY; SERVERS_MAX];
         for accuser in (heard.with(me) & members) - self.behind {
             suspects[accuser.index()] = bounds.all().without(accuser) - (self.hears[accuser.index()] & members);
@@ -185,7 +211,7 @@ impl Links {
 
 /// Returns whether the server replies with REFUSE.
 fn step(table: &mut Table, servers: &mut Servers, me: ServerId, input: Input) -> bool {
-    let refuses;
-    (servers[me.index()], refuses) = table.step(servers[me.index()], input);
+    let (next, refuses) = table.step(servers[me.index()], input);
+    servers[me.index()] = next;
     refuses
 }

@@ -44,17 +44,18 @@ struct State {
 
 /// Returns the number of states, or the first violation and the shortest way to it.
 pub(super) fn check(bounds: Bounds) -> Result<usize, (Violation, Vec<String>)> {
-    let (mut table, mut progress) = (Table::new(bounds), Progress::default());
-    let victims = bounds.all().into_iter().map(|victim| Some(victim).filter(|_| bounds.restart != Restart::Never));
+    let mut table = Table::new(bounds);
+    let mut progress = Progress::default();
+    let victims = bounds.all().into_iter().map(|victim| (bounds.restart != Restart::Never).then_some(victim));
     let mut found: Vec<_> = victims.map(|victim| State::first(&mut table, victim)).collect();
     found.dedup_by_key(|state| state.cluster);
-    let (mut seen, mut at) = (HashMap::<Cluster, Vec<usize>, Quick>::default(), 0);
-    while let Some(state) = found.get(at).cloned() {
-        let verdict = state.is_safe(&table).map_err(|violation| (violation, String::new())).and_then(|()| {
-            let verdict =
-                if bounds.checks_progress { progress.check(&mut table, state.cluster.servers) } else { Ok(()) };
-            verdict.map_err(|stuck| (Violation::Stuck, stuck))
-        });
+    let mut seen = HashMap::<Cluster, Vec<usize>, Quick>::default();
+    let mut index = 0;
+    while let Some(state) = found.get(index).cloned() {
+        let mut verdict = state.is_safe(&table).map_err(|violation| (violation, String::new()));
+        if verdict.is_ok() && bounds.checks_progress {
+            verdict = progress.check(&mut table, state.cluster.servers).map_err(|stuck| (Violation::Stuck, stuck));
+        }
         if let Err((violation, end)) = verdict {
             let back = std::iter::successors(state.step, |(before, ..)| found[*before].step);
             let mut steps: Vec<_> = back.map(|(_, me, input)| format!("{me}: {}", table.describe(input))).collect();
@@ -62,28 +63,33 @@ pub(super) fn check(bounds: Bounds) -> Result<usize, (Violation, Vec<String>)> {
             steps.push(end);
             return Err((violation, steps));
         }
-        for me in bounds.all().filter(|_| bounds.steps.is_none_or(|most| state.depth < most)) {
+        let may_go_deeper = bounds.steps.is_none_or(|most| state.depth < most);
+        let actors = if may_go_deeper { bounds.all() } else { ServerSet::EMPTY };
+        for me in actors {
             for input in state.inputs(&table, me) {
                 let Some(next) = state.after(&mut table, me, input) else { continue };
                 let alike = seen.entry(next.cluster).or_default();
                 if !alike.iter().any(|other| found[*other].covers(&next)) {
                     alike.push(found.len());
-                    found.push(State { depth: state.depth + 1, step: Some((at, me, input)), ..next });
+                    found.push(State { depth: state.depth + 1, step: Some((index, me, input)), ..next });
                 }
             }
         }
-        at += 1;
+        index += 1;
     }
     Ok(found.len())
 }
 
 impl State {
     fn first(table: &mut Table, may_restart: Option<ServerId>) -> Self {
-        let (bounds, mut first) = (table.bounds, Self::default());
+        let bounds = table.bounds;
+        let mut first = Self::default();
         first.cluster.may_restart = may_restart;
         for me in bounds.all() {
             let server = Server::new(bounds, me, may_restart == Some(me) && bounds.restart != Restart::WithoutState);
-            first.acks |= ServerSet::of(me).filter(|_| server.acknowledges(bounds));
+            if server.acknowledges(bounds) {
+                first.acks.insert(me);
+            }
             first.cluster.servers[me.index()] = table.add(server);
         }
         first
@@ -95,10 +101,13 @@ impl State {
 
     fn inputs(&self, table: &Table, me: ServerId) -> Vec<Input> {
         let Cluster { servers, ballots, may_restart, .. } = self.cluster;
-        let (bounds, server) = (table.bounds, table.server(servers[me.index()]));
+        let bounds = table.bounds;
+        let server = table.server(servers[me.index()]);
         let mut inputs = vec![Input::Turn, Input::Frame, Input::Sync];
         inputs.extend(self.network.iter().filter(|(to, _)| *to == me).map(|(_, at)| Input::Receive(*at)));
-        inputs.extend((may_restart == Some(me)).then_some(Input::Restart));
+        if may_restart == Some(me) {
+            inputs.push(Input::Restart);
+        }
         if ballots < bounds.ballots && server.votes(bounds) && server.change.decided().is_none() {
             let peers = bounds.all().without(me).into_iter();
             inputs.push(Input::Lead(0));
@@ -114,16 +123,21 @@ impl State {
     /// `None` if the input changes nothing.
     fn after(&self, table: &mut Table, me: ServerId, input: Input) -> Option<Self> {
         let before = self.cluster.servers[me.index()];
-        let id = Some(table.step(before, input).0).filter(|id| *id != before)?;
+        let (id, _) = table.step(before, input);
+        if id == before {
+            return None;
+        }
         let mut next = self.clone();
         let Self { cluster, network, acks, .. } = &mut next;
         cluster.servers[me.index()] = id;
         cluster.ballots += u8::from(matches!(input, Input::Lead(_) | Input::Follow(_)));
         if input == Input::Restart {
-            (cluster.may_restart, cluster.forgotten) =
-                (None, table.server(before).decided().map(|it| it.body().digest()));
+            cluster.may_restart = None;
+            cluster.forgotten = table.server(before).decided().map(|it| it.body().digest());
         }
-        *acks |= ServerSet::of(me).filter(|_| table.server(id).acknowledges(table.bounds));
+        if table.server(id).acknowledges(table.bounds) {
+            acks.insert(me);
+        }
         // R-FRESH: a new process gets no datagram that is older than itself, but its peers repeat theirs.
         network.retain(|(to, _)| *to != me || input != Input::Restart);
         for sent in cluster.servers[..table.bounds.servers].iter().filter_map(|id| table.sent(*id)) {

@@ -106,8 +106,8 @@ impl Bounds {
     }
 
     pub(super) fn keeps_frame(self, value: &Configuration) -> bool {
-        let is_its = |server: ServerId| server.index() == self.servers - 1;
-        value.rows().iter().any(|row| is_its(row.stream.server) && row.base > FrameNo::default())
+        let is_writer = |server: ServerId| server.index() == self.servers - 1;
+        value.rows().iter().any(|row| is_writer(row.stream.server) && row.base > FrameNo::default())
     }
 }
 
@@ -175,20 +175,20 @@ impl Server {
         if !self.votes(bounds) {
             return self.installed.map(Message::Config);
         }
-        let (ballot, accepted) = (self.change.promised(), self.change.accepted());
+        let ballot = self.change.promised();
+        let accepted = self.change.accepted();
         Some(match self.change.phase(self.voter(bounds), self.is_synced(bounds))? {
             Phase::Prepare => Message::Prepare(ballot),
             Phase::Report => Message::Report(ballot, self.report(bounds)),
-            Phase::Accept => {
-                let value = *self.change.chosen()?;
-                Message::Accept(Proposal { ballot, value, digest: value.body().digest() })
-            }
+            Phase::Accept => Message::Accept(Proposal::new(ballot, *self.change.chosen()?)),
             Phase::Accepted => Message::Accepted(accepted?.ballot, accepted?.digest),
         })
     }
 
     fn receive(&mut self, bounds: Bounds, (from, role, message): &Datagram) -> Result<(), Objection> {
-        let (voter, change, from) = (self.voter(bounds), &mut self.change, *from);
+        let voter = self.voter(bounds);
+        let change = &mut self.change;
+        let from = *from;
         if *role == Role::Heir {
             change.note_heir(from, HEIR);
         }
@@ -205,14 +205,18 @@ impl Server {
 
     /// The steps of `Replica::run_paxos`, and then R-ENTER.
     fn turn(&mut self, bounds: Bounds) {
-        let (voter, own, has_frame) = (self.voter(bounds), self.report(bounds), self.has_frame);
+        let voter = self.voter(bounds);
+        let own = self.report(bounds);
+        let has_frame = self.has_frame;
         let holds = |value: &Configuration| has_frame || !bounds.keeps_frame(value);
         let change = &mut self.change;
         if change.needs_value()
             && let Some(reporters) = change.count_reports(voter, &own).filter(|it| change.suffices(voter, *it))
         {
             let mut wishes = Wishes::default();
-            (reporters & change.heirs()).into_iter().for_each(|heir| wishes.admit[heir.index()] = HEIR);
+            for heir in reporters & change.heirs() {
+                wishes.admit[heir.index()] = HEIR;
+            }
             let new = || choose(&bounds.first(), &change.reports_by_role(), &wishes, self.me.index(), voter.mutation);
             let value = change.highest_reported_value(voter.mutation).or_else(new).unwrap();
             change.choose(self.me, value);
@@ -220,19 +224,25 @@ impl Server {
         change.try_accept(NOW, voter, holds, |_| true);
         if self.change.decided().is_none()
             && let Some((voters, digest)) = self.change.majority_vote(voter, self.is_synced(bounds))
-            && let Some(value) = self.change.value_of(digest).filter(|_| self.change.suffices(voter, voters))
+            && self.change.suffices(voter, voters)
+            && let Some(value) = self.change.value_of(digest)
         {
             self.change.decide(value, self.me);
         }
         if let Some(&value) = self.change.decided().filter(|value| holds(value)) {
-            (self.installed, self.change) = (Some(value), Change::default());
+            self.installed = Some(value);
+            self.change = Change::default();
         }
     }
 
     fn restart(&mut self, bounds: Bounds) {
-        (self.change, self.installed, self.has_frame, self.role) = (Change::default(), None, false, Role::Learner);
+        self.change = Change::default();
+        self.installed = None;
+        self.has_frame = false;
+        self.role = Role::Learner;
         if let Some(disk) = self.disk.take() {
-            (self.has_frame, self.role) = (disk.has_frame, Role::Heir);
+            self.has_frame = disk.has_frame;
+            self.role = Role::Heir;
             self.change.restore(self.me, disk.fence, disk.accepted);
             self.change.note_heir(self.me, HEIR);
             self.end_wait(bounds);
@@ -257,17 +267,20 @@ impl Server {
             // A whole journal needs no skip, so there the heir gets the worst one.
             Input::Lead(refused) => {
                 self.change.note_ballot(refused);
-                self.change
-                    .lead(NOW, voter, Reason::Suspected, || SKIP * u32::from(bounds.restart == Restart::SetBack));
+                let skip = if bounds.restart == Restart::SetBack { SKIP } else { 0 };
+                self.change.lead(NOW, voter, Reason::Suspected, || skip);
             }
             Input::Follow(first) => {
                 self.change.promise(NOW, voter, ballot_above(0, first, voter.quorum), Reason::Suspected)
             }
             Input::Sync if bounds.restart == Restart::SetBack => {}
             Input::Sync => {
-                let (votes, has_frame) = (self.change.votes(), self.has_frame);
+                let votes = self.change.votes();
+                let has_frame = self.has_frame;
                 let accepted = votes.accepted.map(|(ballot, value)| (ballot, *value));
-                self.disk = self.disk.map(|_| Disk { fence: votes.fence, accepted, has_frame });
+                if let Some(disk) = &mut self.disk {
+                    *disk = Disk { fence: votes.fence, accepted, has_frame };
+                }
             }
         }
         if self.votes(bounds) {
@@ -301,8 +314,14 @@ pub(super) struct Table {
 
 impl Table {
     pub(super) fn new(bounds: Bounds) -> Self {
-        let (servers, ids, datagrams, sent, steps) = Default::default();
-        Self { bounds, servers, ids, datagrams, sent, steps }
+        Self {
+            bounds,
+            servers: Vec::new(),
+            ids: HashMap::new(),
+            datagrams: Vec::new(),
+            sent: HashMap::new(),
+            steps: HashMap::default(),
+        }
     }
 
     pub(super) fn server(&self, id: Id) -> &Server {
@@ -328,7 +347,8 @@ impl Table {
     }
 
     fn add_datagram(&mut self, sender: &Server, message: &Message) -> Sent {
-        let (quorum, datagram) = (sender.voter(self.bounds).quorum, (sender.me, sender.role, *message));
+        let quorum = sender.voter(self.bounds).quorum;
+        let datagram = (sender.me, sender.role, *message);
         *self.sent.entry(describe(&datagram)).or_insert_with(|| {
             let to = match message {
                 Message::Report(ballot, _) => ServerSet::of(owner_of(*ballot, quorum)),

@@ -43,10 +43,15 @@ impl<W: Copy> Replica<W> {
         if self.coordinates() {
             self.state.bootstrap.expire_votes(now.local);
             self.try_form_instance(now, out);
-        } else if self.state.bootstrap.expire_own_vote(now.local) {
-            self.draw_incarnation();
+        } else {
+            let is_abandoned = self.state.bootstrap.expire_own_vote(now.local);
+            if is_abandoned {
+                // An incarnation votes only once.
+                self.draw_incarnation();
+            }
         }
         if self.state.configuration.is_some() {
+            // The instance has just formed, so this turn goes on as that of a member.
             return self.begin_turn(now, false, out);
         }
         if now.local >= self.state.bootstrap.hello_due() {
@@ -69,7 +74,8 @@ impl<W: Copy> Replica<W> {
             return;
         }
         if self.state.configuration.is_some() {
-            return self.send_exists(from, out);
+            self.send_exists(from, out);
+            return;
         }
         let is_coordinator = from.instance == Instance::NONE && from.server == coordinator(self.founders());
         if !is_coordinator || !self.instance_loss.may_bootstrap() {
@@ -77,7 +83,10 @@ impl<W: Copy> Replica<W> {
         }
         if hello.inc != from.incarnation {
             self.counters.messages_refused += 1;
-        } else if self.state.bootstrap.on_hello(now.local, hello.inc, self.settings.mutation()) {
+            return;
+        }
+        let votes_for_it = self.state.bootstrap.on_hello(now.local, hello.inc, self.settings.mutation());
+        if votes_for_it {
             let pledge = Pledge { inc: self.incarnation, to: hello.inc, terms: self.settings.terms };
             self.send_message(To::One(from.server), out, |body| pledge.put(body));
         }
@@ -111,7 +120,11 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_first_config(&mut self, now: Now, from: Sender, config: &ConfigBody, out: &mut impl Outbox<W>) {
         let is_named = config.incs.as_slice().get(self.quorum.me().index()) == Some(&self.incarnation);
         let is_first = config.epoch == Epoch::new(0) && config.incs.len() == self.quorum.servers();
-        if self.state.configuration.is_some() || !is_named || !is_first || !self.may_join(config.instance, out) {
+        if self.state.configuration.is_some() || !is_named || !is_first {
+            return;
+        }
+        self.note_running_instance(config.instance, out);
+        if !self.instance_loss.may_join(config.instance) {
             return;
         }
         // The rows must be exactly those that bootstrap produces, because the streams are laid out for them.
@@ -126,11 +139,11 @@ impl<W: Copy> Replica<W> {
     fn install_first(&mut self, now: Now, first: Configuration, out: &mut impl Outbox<W>) {
         assert!(self.state.configuration.is_none(), "a first configuration is installed once");
         assert_eq!(first.incarnation(self.quorum.me()), Some(self.incarnation), "it must name this process");
-        (self.state.bootstrap, self.state.not_named) = (Bootstrap::default(), None);
+        self.state.bootstrap = Bootstrap::default();
+        self.state.not_named = None;
         // A late EXISTS may have begun a state transfer, and nothing is delivered during one.
         self.snapshot_receiver.abort(&mut self.ledger);
         self.state.heartbeat.restart(now.local);
-        let is_installed = self.install(now, first, out);
-        assert!(is_installed, "a first configuration finds all streams unused");
+        self.install(now, first, out).expect("a first configuration finds all streams unused");
     }
 }

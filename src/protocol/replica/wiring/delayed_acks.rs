@@ -2,7 +2,6 @@
 use ordain_types::{LocalTime, Span};
 use ordain_wire::Features;
 
-use crate::configuration::Configuration;
 use crate::interface::io::Now;
 use crate::interface::settings::Redundancy;
 use crate::replica::Replica;
@@ -31,11 +30,14 @@ impl<W: Copy> Replica<W> {
     /// Whether this server may consent. It may not with provisional answers, which need prompt relays, or without
     /// retransmissions, because then only the peers' headers reveal a lost frame.
     pub(crate) fn may_delay_acks(&self) -> bool {
-        let settings = &self.settings;
-        let is_allowed = !settings.has_deadline_mode() && settings.redundancy == Redundancy::Missing;
-        let all_write = || self.state.configuration.as_ref().map(Configuration::writers) == Some(self.quorum.all());
-        let is_stable = || self.is_staying() && !self.is_fenced() && self.suspects() == 0;
-        settings.supports(Features::QUIET) && self.quorum.servers() > 1 && is_allowed && is_stable() && all_write()
+        self.settings.supports(Features::QUIET)
+            && self.quorum.servers() > 1
+            && !self.settings.has_deadline_mode()
+            && self.settings.redundancy == Redundancy::Missing
+            && self.is_staying()
+            && !self.is_fenced()
+            && self.suspects() == 0
+            && self.writers() == self.quorum.all()
     }
 
     /// After how long an entry is late, given the retransmission timeout. At least half of D is left for the peers'
@@ -61,13 +63,16 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn poll_delayed_acks(&mut self, now: Now) {
         self.delayed_acks.note_load(now.local, self.counters.completions);
         let is_allowed = self.delayed_acks.is_willing(now.local) && self.may_delay_acks();
-        // An entry that this very turn can deliver is no reason to turn the delay off.
-        let is_deliverable = || matches!(self.blocked(), Blocked::Head { unpromised: 0, undecided: false, .. });
-        if is_allowed && now.local >= self.late_at() && !(self.delayed_acks.is_on() && is_deliverable()) {
-            self.delayed_acks.note_late_entry(now.local);
+        if is_allowed && now.local >= self.late_at() {
+            // An entry that this very turn can deliver is no reason to turn the delay off.
+            let is_excused = self.delayed_acks.is_on() && self.blocked().is_deliverable();
+            if !is_excused {
+                self.delayed_acks.note_late_entry(now.local);
+            }
         }
         let waited = self.delayed_acks.must_backdate().then(|| self.late_after(self.eta().max(self.bound_parts().eta)));
-        if self.delayed_acks.poll(now.local, self.quorum.peers(), is_allowed, waited) {
+        let have_timeouts_changed = self.delayed_acks.poll(now.local, self.quorum.peers(), is_allowed, waited);
+        if have_timeouts_changed {
             self.state.failure_detector.reset_timer();
             self.state.retransmit.reset_timer();
             self.state.nack.reset();

@@ -11,12 +11,12 @@ use crate::replica::Replica;
 impl<W: Copy> Replica<W> {
     /// Stops admitting requests. Requests in flight are still completed.
     pub fn drain(&mut self) {
-        self.drain.request(self.state.heartbeat.last_sent(), false);
+        self.drain.request(self.state.heartbeat.last_sent());
     }
 
     /// Like [`drain`](Self::drain), as part of a stop of all servers. This server does not stay for the order's sake.
     pub fn drain_with_all(&mut self) {
-        self.drain.request(self.state.heartbeat.last_sent(), true);
+        self.drain.request_cluster_wide(self.state.heartbeat.last_sent());
     }
 
     /// Whether this server was asked to leave.

@@ -19,9 +19,12 @@ impl<W: Copy> Replica<W> {
     #[inline(always)]
     #[must_use]
     pub fn has_quorum(&self, now: Now) -> bool {
-        let can_vote =
-            || self.quorum.is_majority(self.quorum.all() - self.no_vote() - self.state.failure_detector.silent());
-        self.reaches_majority(now) && (self.no_vote().is_empty() || can_vote())
+        if !self.reaches_majority(now) {
+            return false;
+        }
+        let no_vote = self.no_vote();
+        no_vote.is_empty()
+            || self.quorum.is_majority(self.quorum.all() - no_vote - self.state.failure_detector.silent())
     }
 
     /// Like [`has_quorum`](Self::has_quorum), whatever the state of their disks.
@@ -50,14 +53,19 @@ impl<W: Copy> Replica<W> {
     }
 
     pub(crate) fn update_quorum_timeout(&mut self) {
-        let (d, round_trip) = (self.bound(), self.delays.round_trip().max(self.majority_round_trip()));
+        let d = self.bound();
+        let round_trip = self.delays.round_trip().max(self.majority_round_trip());
         self.state.failure_detector.set_quorum_timeout(d, round_trip, self.settings.beat);
     }
 
     /// Suspects the peers whose deadlines have passed. Returns when to call again.
     pub(crate) fn poll_failure_detector(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let Some(d) = self.bound().filter(|_| self.is_member()) else { return LocalTime::NEVER };
-        if self.state.failure_detector.poll(now, d) {
+        let Some(d) = self.bound() else { return LocalTime::NEVER };
+        if !self.is_member() {
+            return LocalTime::NEVER;
+        }
+        let is_check_due = self.state.failure_detector.poll(now, d);
+        if is_check_due {
             let Some(view) = self.failure_detector_view() else { return LocalTime::NEVER };
             // A copy, because the view borrows the whole replica.
             let mut detector = self.state.failure_detector;
@@ -67,7 +75,8 @@ impl<W: Copy> Replica<W> {
             }
             self.state.failure_detector = detector;
         }
-        self.state.failure_detector.poll_at(self.streams.has_undelivered() && !self.delayed_acks.is_on())
+        let entries_wait = self.streams.has_undelivered() && !self.delayed_acks.is_on();
+        self.state.failure_detector.poll_at(entries_wait)
     }
 
     fn failure_detector_view(&self) -> Option<View<'_>> {

@@ -13,9 +13,9 @@ impl<W: Copy> Replica<W> {
             // Until the retransmission timeout is measured, it changes with every datagram. After that, whatever lowers
             // it or D forces a full turn.
             let is_measured = |peer| self.settings.delays.eta.or(self.delays.ack_delay_p99(peer)).is_some();
-            let timeout = |peer| if is_measured(peer) { self.eta_of(peer) } else { Span::default() };
-            let timeout = self.quorum.peers().into_iter().map(timeout).min().unwrap_or_default();
-            let timeout = timeout.min(self.late_after(timeout));
+            let eta_of = |peer| if is_measured(peer) { self.eta_of(peer) } else { Span::default() };
+            let shortest_eta = self.quorum.peers().into_iter().map(eta_of).min().unwrap_or_default();
+            let timeout = shortest_eta.min(self.late_after(shortest_eta));
             self.fast_turn.allow(now.local, self.settings.beat, self.counters.completions, timeout);
         }
     }

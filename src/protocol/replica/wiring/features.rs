@@ -1,12 +1,12 @@
 //! Connects feature negotiation to the replica.
-use ordain_types::{Incarnation, TxId};
+use ordain_types::{Incarnation, ServerSet, TxId};
 use ordain_wire::Features;
 use ordain_wire::command::{Declined, requiring};
 use ordain_wire::frame::IdShare;
 
 use crate::interface::events::Event;
 use crate::interface::io::{Now, Sender};
-use crate::membership::features::{Announcement, Consent};
+use crate::membership::features::{Announcement, Consent, Support};
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::requests::in_flight::RequestKey;
@@ -15,7 +15,8 @@ impl<W: Copy> Replica<W> {
     /// Records the features of the sender of an authentic datagram.
     #[inline]
     pub(crate) fn note_features(&mut self, now: Now, from: Sender) {
-        if self.state.features.on_datagram(now.local, from, self.settings.speaks) {
+        let is_older_build = self.state.features.on_datagram(now.local, from, self.settings.speaks);
+        if is_older_build {
             self.note_older_build(now, from);
         }
     }
@@ -35,14 +36,32 @@ impl<W: Copy> Replica<W> {
     ) -> bool {
         let Some(configuration) = &self.state.configuration else { return false };
         let supports = |member, heard: Announcement| {
-            let remembered = heard.is_missing().then(|| self.state.profiles.features(member)).flatten();
-            supports(
-                member,
-                remembered.map_or(heard, |features| Announcement { incarnation: member, features, ..heard }),
-            )
+            if heard.is_missing()
+                && let Some(features) = self.state.profiles.features(member)
+            {
+                return supports(member, Announcement { incarnation: member, features, ..heard });
+            }
+            supports(member, heard)
         };
         self.settings.supports(feature)
             && self.state.features.members_support(feature, now.local, self.quorum.peers(), configuration, supports)
+    }
+
+    /// Whether the members support `feature`. One that has died must not keep it out of force, so each is judged by
+    /// the last process that was heard from its server.
+    pub(crate) fn support_for(&self, feature: Features, now: Now) -> Support {
+        if self.members_support(feature, now, |_, heard| heard.features.has(feature)) {
+            Support::All
+        } else if self.members_support(feature, now, |_, heard| heard.features.has(feature) || heard.is_missing()) {
+            Support::Unknown
+        } else {
+            Support::NotAll
+        }
+    }
+
+    /// The peers of which this incarnation has heard no process.
+    pub(crate) fn unheard_peers(&self) -> ServerSet {
+        self.quorum.peers().filter(|peer| self.state.features.of(peer).is_missing())
     }
 
     /// R-REQUIRE: puts a feature in force for good, once all members support it. Succeeds when that is delivered here.
@@ -50,16 +69,16 @@ impl<W: Copy> Replica<W> {
         if self.ledger.required().has(feature) {
             return Ok(());
         }
-        let all_do = |if_unheard: bool| {
-            self.members_support(feature, now, |_, it| it.features.has(feature) || (if_unheard && it.is_missing()))
+        let may_append = match self.support_for(feature, now) {
+            Support::All => true,
+            Support::NotAll => return Err(Declined::Unsupported),
+            Support::Unknown => {
+                // Wait only for members that may be running. For one that is down, the wait might never end.
+                let may_be_running = self.writers() | self.state.promotion.recent_members(now.local);
+                (self.unheard_peers() & may_be_running).is_empty()
+            }
         };
-        if !all_do(true) {
-            return Err(Declined::Unsupported);
-        }
-        // If no member that is up knows of one that is down, waiting would never end.
-        let unheard = self.quorum.peers().filter(|peer| self.state.features.of(peer).is_missing());
-        let are_down = (unheard & (self.writers() | self.state.promotion.recent_members(now.local))).is_empty();
-        if all_do(false) || are_down {
+        if may_append {
             let key = RequestKey { session: requiring(feature), ..RequestKey::default() };
             self.append_control_entry(now, key, TxId::default());
         }
@@ -88,9 +107,10 @@ impl<W: Copy> Replica<W> {
         };
         // No client waits for this, so a member that is down and unknown is not taken to be upgraded.
         if !self.has_runs() && is_wanted() && !self.is_catching_up() && self.all_support(Features::RUNS, now) {
-            // A cluster that nobody has used shows no requests.
+            // The entry is not counted, so that a cluster that nobody has used shows no requests.
             let stamped = self.counters.stamped;
-            let _asked_again_in_the_next_turn = self.require(now, Features::RUNS);
+            // This fails until the entry is delivered, and the next turn asks again.
+            _ = self.require(now, Features::RUNS);
             self.counters.stamped = stamped;
         }
     }
@@ -114,7 +134,9 @@ impl<W: Copy> Replica<W> {
         if !from.supports(self.ledger.required()) {
             return Some(Event::PeerLacksFeature { server: from.server });
         }
-        (self.ledger.has_quota() && !from.supports(Features::QUOTA))
-            .then_some(Event::PeerTooOld { server: from.server })
+        if self.ledger.has_quota() && !from.supports(Features::QUOTA) {
+            return Some(Event::PeerTooOld { server: from.server });
+        }
+        None
     }
 }

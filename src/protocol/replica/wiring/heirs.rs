@@ -45,8 +45,12 @@ impl<W: Copy> Replica<W> {
     }
 
     fn doubts(&self, heir: Sender) -> bool {
-        let judges = self.settings.supports(Features::WITNESS) && !self.settings.omits(RemovedRule::NoWitness);
-        judges && self.configuration().zip(self.acks()).is_some_and(|it| self.state.witness.doubts(heir, it))
+        if !self.settings.supports(Features::WITNESS) || self.settings.omits(RemovedRule::NoWitness) {
+            return false;
+        }
+        let Some(configuration) = self.configuration() else { return false };
+        let Some(acks) = self.acks() else { return false };
+        self.state.witness.doubts(heir, configuration, acks)
     }
 
     /// What this process states to `peer` with each JOIN, if it is an heir and that one understands it.
@@ -78,7 +82,7 @@ impl<W: Copy> Replica<W> {
         self.state.heirs.heard(now.heard, self.timeouts().recent())
     }
 
-    /// An heir may have set the timers of a change before it knew a round trip, when it assumed the longest.
+    /// Sets an heir's timers anew once a round trip is known. Until then it has assumed the longest.
     pub(crate) fn rearm_heir(&mut self, now: LocalTime) {
         if self.is_heir() && self.fence() != 0 {
             self.state.change.send_at(now);
@@ -98,9 +102,11 @@ impl<W: Copy> Replica<W> {
     /// What to propose if the members that have reported are no majority: the heirs that have reported take over from
     /// their predecessors, and nobody waits for a server that is not heard.
     pub(crate) fn wishes_with_heirs(&self, now: Now) -> Wishes {
-        let (change, mut wishes) = (&self.state.change, self.wishes(now));
+        let change = &self.state.change;
+        let mut wishes = self.wishes(now);
         let absent = self.quorum.all() - change.reporters() - self.members_heard(now);
-        // A learner that had no disk may have been restarted with it since, and would take the place of its own heir.
+        // No other learner is promoted. One that ran without its disk may have been restarted with it since, and naming
+        // that dead process would cost its server's heir the vote (S163).
         if !self.settings.omits(RemovedRule::PromoteLearnersWithHeirs) {
             wishes.admit = Default::default();
         }
@@ -110,13 +116,14 @@ impl<W: Copy> Replica<W> {
         Wishes { open: wishes.open & !absent.bits(), drain: absent.bits(), ..wishes }
     }
 
-    /// R-ONE-MORE: whether the reports or votes of a majority suffice. A bare majority with heirs waits for another
-    /// server, unless none that is missing can ever vote.
-    pub(crate) fn suffice(&mut self, now: Now, voters: ServerSet, out: &mut impl Outbox<W>) -> bool {
+    /// R-ONE-MORE: returns whether the reports or votes of a majority suffice. A bare majority with heirs begins
+    /// to wait for another server. It trusts the journals after a timeout, or if no missing server can ever vote.
+    pub(crate) fn poll_one_more(&mut self, now: Now, voters: ServerSet, out: &mut impl Outbox<W>) -> bool {
         if self.state.change.suffices(self.voter(), voters) {
             return true;
         }
-        let waited = now.local.since(self.state.change.wait_for_one_more(now.local));
+        let waits_since = self.state.change.wait_for_one_more(now.local);
+        let waited = now.local.since(waits_since);
         let vacant = self.configuration().map_or(ServerSet::EMPTY, |installed| installed.vacant());
         let is_in_vain = (voters | vacant | self.stateless_peers(now)) == self.quorum.all();
         let trusts = self.journal.options().patience.is_some_and(|limit| waited >= limit || is_in_vain);

@@ -30,7 +30,10 @@ impl<W: Copy> Replica<W> {
 
     /// Records a message from a process that the configuration does not name.
     pub(crate) fn note_stateless(&mut self, now: Now, from: Sender, out: &mut impl Outbox<W>) {
-        if let Some(event) = self.instance_loss.on_applicant(now.local, from, self.state.configuration.is_none()) {
+        self.instance_loss.on_applicant(now.local, from);
+        if self.state.configuration.is_none()
+            && let Some(event) = self.instance_loss.on_instance_of(from)
+        {
             out.event(event);
         }
     }
@@ -41,39 +44,36 @@ impl<W: Copy> Replica<W> {
         self.instance_loss.lasting(stateless, self.max_round_trip(now.local))
     }
 
-    /// Whether this process may join the instance that a member has reported.
-    pub(crate) fn may_join(&mut self, instance: Instance, out: &mut impl Outbox<W>) -> bool {
-        let (may_join, event) = self.instance_loss.on_running_instance(instance);
-        event.into_iter().for_each(|event| out.event(event));
-        may_join
+    /// Records the instance that a member has reported.
+    pub(crate) fn note_running_instance(&mut self, instance: Instance, out: &mut impl Outbox<W>) {
+        if let Some(event) = self.instance_loss.on_running_instance(instance) {
+            out.event(event);
+        }
     }
 
     /// Detects when the instance becomes certain, or is lost.
     pub(crate) fn poll_instance_loss(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let voters = self.acks().map_or(ServerSet::EMPTY, Acks::voters);
+        // With a journal, this server too counts only once it has synced the configuration.
         let in_epoch = if self.journal.is_on() { voters } else { voters.with(self.quorum.me()) };
         if self.is_member() && self.quorum.is_majority(in_epoch) {
             self.instance_loss.remember(self.instance());
         }
-        let (installed, peers) = (self.configuration(), &self.state.peers);
+        let installed = self.configuration();
+        let peers = &self.state.peers;
         // A member that offers a snapshot knows more than a process that has nothing.
-        let is_joining = installed.is_none() && self.snapshot_receiver.instance().is_some();
+        if installed.is_none() && self.snapshot_receiver.instance().is_some() {
+            return;
+        }
+        let is_named = self.is_named_or_heir();
         let round_trip = || self.max_round_trip(now.local);
-        if is_joining
-            || !self.instance_loss.detects_loss(
-                now.local,
-                self.quorum,
-                installed,
-                self.is_named_or_heir(),
-                peers,
-                round_trip,
-            )
-        {
+        if !self.instance_loss.detects_loss(now.local, self.quorum, installed, is_named, peers, round_trip) {
             return;
         }
         if self.is_member_or_heir() && self.remembered() == Instance::NONE && self.ledger.delivered() == 0 {
             // No server has ordered anything in this instance.
-            return self.reset(SnapshotReason::Unused, out);
+            self.reset(SnapshotReason::Unused, out);
+            return;
         }
         self.instance_loss.declare_lost();
         out.event(Event::Lost { instance: self.instance() });

@@ -39,6 +39,7 @@ impl<W: Copy> Replica<W> {
         let was_waiting = self.fence() != 0 && !self.are_votes_synced();
         self.journal.on_synced(now, bytes);
         if was_waiting && self.are_votes_synced() {
+            // The vote may leave now, and the ballot gets its full time from here (R-WAIT).
             self.state.change.send_at(now);
             self.set_takeover(now);
         }
@@ -58,7 +59,8 @@ impl<W: Copy> Replica<W> {
     /// R-DISK: a write or a sync has failed.
     pub fn on_journal_failed(&mut self) {
         if self.settings.omits(RemovedRule::VoteAfterDiskFailure) {
-            return self.set_journal(Options { is_on: false, ..self.journal.options() });
+            self.set_journal(Options { is_on: false, ..self.journal.options() });
+            return;
         }
         self.journal.on_failed();
     }
@@ -74,8 +76,8 @@ impl<W: Copy> Replica<W> {
         self.fence() != 0 && self.journal.health() != Health::Failed && !self.are_votes_synced()
     }
 
-    /// Whether JOIN may leave. An epoch that names this process is lost on a successor that does not know its name. A
-    /// server whose disk is out joins anyway, to serve clients.
+    /// R-JOIN: whether JOIN may leave. The journal must hold this incarnation first, or the next process would not know
+    /// that it is its heir. A server whose disk has stalled or failed joins anyway, to serve clients.
     pub(crate) fn may_ask_to_join(&self) -> bool {
         self.journal.health() != Health::Rewriting
     }
@@ -96,14 +98,16 @@ impl<W: Copy> Replica<W> {
     /// Appends what has changed. The frame of the turn must be closed. Returns when to call again.
     #[inline(never)]
     pub(crate) fn poll_journal(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> LocalTime {
-        let Some(configuration) = self.state.configuration.as_ref().filter(|_| !self.snapshot_receiver.is_first())
-        else {
+        let Some(configuration) = &self.state.configuration else { return LocalTime::NEVER };
+        if self.is_taking() {
             return LocalTime::NEVER;
-        };
+        }
+        // A ledger has one snapshot at a time. A checkpoint waits for a transfer, and for a backup unless it is urgent.
         let is_snapshot_in_use = self.snapshot_sender.current().is_some()
             || (self.state.backup.is_active(now) && !self.journal.needs_snapshot());
         if self.journal.wants_turn() {
-            let (peers, state) = (self.quorum.peers(), &self.state);
+            let peers = self.quorum.peers();
+            let state = &self.state;
             let voters = peers - state.failure_detector.silent() - state.left - state.no_vote;
             let is_busy = |peer| state.features.of(peer).flags.has(StateFlags::CHECKPOINT);
             let claims = (!is_snapshot_in_use && self.is_member()).then(|| Claims {
@@ -126,7 +130,8 @@ impl<W: Copy> Replica<W> {
             predecessors: self.state.heirs.predecessors(),
             is_snapshot_in_use,
         };
-        if self.journal.poll(now, source, out) { now } else { LocalTime::NEVER }
+        let has_more = self.journal.poll(now, source, out);
+        if has_more { now } else { LocalTime::NEVER }
     }
 
     /// With the journal off, removes the state that a clean stop has saved: before an heir's first vote, which that
@@ -147,22 +152,35 @@ impl<W: Copy> Replica<W> {
         self.streams.close_frame(now);
         self.snapshot_sender.abort();
         self.set_journal(Options { is_on: true, ..self.journal.options() });
-        while self.poll_journal(now, out) == now {}
+        // A new journal begins with a checkpoint. Each poll appends a part of it, and is due again until it is whole.
+        let mut due = now;
+        while due == now {
+            due = self.poll_journal(now, out);
+        }
         self.journal.checkpoints() > 0
     }
 
     /// R-ACK with the journal on: acknowledges what is synced.
     #[inline(never)]
     pub(crate) fn acknowledge_synced(&mut self) {
-        let (me, epoch, held) = (self.quorum.me(), self.epoch(), self.streams.lens());
+        let me = self.quorum.me();
+        let epoch = self.epoch();
+        let held = self.streams.lens();
         let Some(acks) = self.state.acks.as_mut() else { return };
         acks.take_held(me, held.as_slice());
-        let unsynced = self.settings.omits(RemovedRule::AcknowledgeUnsynced).then_some(held.as_slice());
-        let Some(synced) = unsynced.or(self.journal.synced_lengths(epoch)) else { return };
+        let synced = if self.settings.omits(RemovedRule::AcknowledgeUnsynced) {
+            Some(held.as_slice())
+        } else {
+            self.journal.synced_lengths(epoch)
+        };
+        let Some(synced) = synced else { return };
+        // The first acknowledgement of an epoch is news even without frames: it says that the configuration is synced.
         let is_first = !acks.voters().contains(me) && !synced.is_empty();
-        if acks.take(me, synced) || is_first {
+        let has_grown = acks.take(me, synced);
+        if has_grown || is_first {
             self.state.heartbeat.on_synced();
-            self.delayed_acks.on_synced(is_first, synced == held.as_slice());
+            let is_all_synced = synced == held.as_slice();
+            self.delayed_acks.on_synced(is_first, is_all_synced);
         }
     }
 
@@ -175,9 +193,12 @@ impl<W: Copy> Replica<W> {
 
     /// The state of this server's journal, and what it knows of the others'.
     pub fn journal_status(&self, now: LocalTime) -> Status {
-        let is_durable = |server: ServerId| match server == self.quorum.me() {
-            true => self.journal.health() == Health::Synced,
-            false => self.state.features.of(server).flags.has(StateFlags::DURABLE),
+        let is_durable = |server: ServerId| {
+            if server == self.quorum.me() {
+                self.journal.health() == Health::Synced
+            } else {
+                self.state.features.of(server).flags.has(StateFlags::DURABLE)
+            }
         };
         let voters = self.acks().map_or(ServerSet::EMPTY, Acks::voters);
         let durable = (voters - self.state.failure_detector.silent() - self.state.left).filter(is_durable);

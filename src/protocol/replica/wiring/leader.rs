@@ -6,7 +6,6 @@ use ordain_wire::{Features, StateFlags};
 use crate::epoch_change::leader::{Need, Outlook, Turn};
 use crate::epoch_change::paxos::{ballot_above, owner_of};
 use crate::interface::io::Now;
-use crate::membership::heirs::suffice;
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
@@ -21,10 +20,11 @@ impl<W: Copy> Replica<W> {
             return LocalTime::NEVER;
         }
         // Every turn asks, and nearly always nobody suspects or wants anything.
-        let (request_at, peers) = (self.request_due(now), &self.state.peers[..self.quorum.servers()]);
+        let request_at = self.request_due(now);
+        let peers = &self.state.peers[..self.quorum.servers()];
         let is_calm = self.suspects() == 0 && peers.iter().all(|peer| peer.status.suspects.is_empty());
         if is_calm && self.fence() == 0 && now.local < request_at && !self.is_heir() {
-            self.state.change.takeover.needed_since(now.local, false);
+            self.state.change.takeover.leave_line();
             return request_at;
         }
         if now.local < request_at {
@@ -34,20 +34,28 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// Does what R-LEAD says. `request` is the reason for a change that is asked for, and due.
     #[inline(never)]
     fn take_turn(&mut self, now: Now, request: Option<Reason>) -> LocalTime {
         let outlook = Outlook { is_requested: request.is_some(), ..self.outlook(now) };
-        let (turn, has_promised) = (outlook.turn(), self.state.change.has_promised_here());
-        let since = self.state.change.takeover.needed_since(now.local, matches!(turn, Turn::Lead(..)));
-        let has_timed_out = self.fence() != 0 && self.poll_takeover(now, &outlook);
+        let turn = outlook.turn();
+        let has_promised = self.state.change.has_promised_here();
+        let in_line_since = if matches!(turn, Turn::Lead(..)) {
+            self.state.change.takeover.stand_in_line(now.local)
+        } else {
+            self.state.change.takeover.leave_line();
+            now.local
+        };
+        let has_timed_out = if self.fence() == 0 { false } else { self.poll_takeover(now, &outlook) };
         match turn {
             Turn::Follow(first) => {
                 let ballot = ballot_above(self.fence(), first, self.quorum);
                 self.state.change.promise(now.local, self.voter(), ballot, Reason::Suspected);
             }
+            // Nobody is ahead in line, not even the promised ballot's owner, so there is nothing to wait for.
             Turn::Lead(Need::Unfinished, 0) => self.promise_own_ballot(now, self.state.change.reason()),
             Turn::Lead(Need::Unfinished, _) if has_timed_out => {
-                // Ballots that lack voters have not failed for lack of time.
+                // A ballot that waits for one more voter has not failed for lack of time, so the next gets no more.
                 if self.state.change.waits_for_one_more().is_none() && !self.settings.omits(RemovedRule::OutrunDisks) {
                     self.state.change.takeover.give_up_ballot();
                 }
@@ -56,15 +64,14 @@ impl<W: Copy> Replica<W> {
             Turn::Lead(Need::Unfinished, _) | Turn::Wait => {
                 if !has_promised {
                     return LocalTime::NEVER;
-                } else if now.local >= self.state.change.takeover.due() {
+                }
+                if now.local >= self.state.change.takeover.due() {
+                    // This server may not take over now, so the ballot gets another timeout.
                     self.set_takeover(now.local);
                 }
             }
-            Turn::Lead(need, place) => {
-                // A process that has just started, or installed its epoch, may not have heard all members yet.
-                let listens = need == Need::Heirs && !self.quorum.is_majority(outlook.all_heirs());
-                let listen = if listens { self.timeouts().recent().get() } else { 0 };
-                let due = since.plus(Span::new(listen + 2 * place as u64 * self.reply_timeout().get()));
+            Turn::Lead(need, servers_ahead) => {
+                let due = in_line_since.plus(self.wait_before_leading(need, servers_ahead, &outlook));
                 if now.local < due {
                     return due;
                 }
@@ -76,8 +83,20 @@ impl<W: Copy> Replica<W> {
         self.state.change.takeover.due()
     }
 
+    /// How long this server stands in line before it begins a change.
+    fn wait_before_leading(&self, need: Need, servers_ahead: usize, outlook: &Outlook) -> Span {
+        let mut wait = 2 * servers_ahead as u64 * self.reply_timeout().get();
+        if need == Need::Heirs && !self.quorum.is_majority(outlook.all_heirs()) {
+            // A process that has just started, or installed its epoch, may not have heard all members yet.
+            wait += self.timeouts().recent().get();
+        }
+        Span::new(wait)
+    }
+
     fn outlook(&self, now: Now) -> Outlook {
-        let (me, peers, recent) = (self.quorum.me(), self.quorum.peers(), self.timeouts().recent());
+        let me = self.quorum.me();
+        let peers = self.quorum.peers();
+        let recent = self.timeouts().recent();
         let peer = |server: ServerId| &self.state.peers[server.index()];
         let echoed_at = |server| peer(server).echoed_at.max(self.state.heirs.echoed_at(server));
         let hears_me = |server| self.is_heir() || echoed_at(server).is_some_and(|at| now.heard.since(at) <= recent);
@@ -101,6 +120,7 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// The servers, this one included, whose latest envelope has this flag.
     fn flagged(&self, flag: StateFlags) -> ServerSet {
         let peers = self.quorum.peers().filter(|peer| self.state.features.of(peer).flags.has(flag));
         if self.sender().flags().has(flag) { peers.with(self.quorum.me()) } else { peers }
@@ -120,28 +140,29 @@ impl<W: Copy> Replica<W> {
         let has_heirs = self.quorum.is_majority(outlook.in_touch()) && !outlook.all_heirs().is_empty();
         self.state.change.note_majority(now.local, has_heirs && !self.settings.omits(RemovedRule::PatiencePerLeader));
         let change = &mut self.state.change;
-        let has_timed_out = change.has_promised_here() && change.takeover.poll(now.local);
+        if !change.has_promised_here() {
+            return false;
+        }
+        let has_timed_out = change.takeover.poll(now.local);
         has_timed_out && change.takeover.awaited().is_empty() && self.are_votes_synced()
     }
 
-    /// Finds the servers that are syncing a vote which a higher ballot would have to wait for again.
+    /// Records whose disks the ballot waits for. No server takes over meanwhile.
     fn watch_disks(&mut self, now: Now, outlook: &Outlook) {
-        let (me, owner, heard) = (self.quorum.me(), owner_of(self.fence(), self.quorum), outlook.in_touch());
-        let (syncing, stalled) = (heard & self.flagged(StateFlags::SYNCING), outlook.no_vote);
-        let (ready, working, change) = (heard - syncing - stalled, syncing - stalled, &mut self.state.change);
-        let mut awaited = if !self.quorum.is_majority(ready) {
-            syncing
-        } else if suffice(self.quorum, ready, outlook.all_heirs()) || change.trusts_journals() {
-            syncing & ServerSet::of(me)
-        } else {
-            // A disk that never answers must not keep a bare majority from beginning its wait (R-ONE-MORE).
-            working
-        };
-        let owner_has_had = change.takeover.unblocked_for(now.local, !awaited.is_empty());
-        if working.contains(owner) && owner_has_had.get() < QUICKER * self.journal.recent_wait().get() {
+        let owner = owner_of(self.fence(), self.quorum);
+        let in_touch = outlook.in_touch();
+        let syncing = in_touch & self.flagged(StateFlags::SYNCING);
+        let mut awaited = outlook.needed_disks(syncing, self.state.change.trusts_journals());
+
+        // A ballot could do without the owner's disk, but taking over pays only if this one is much quicker.
+        let takeover = &mut self.state.change.takeover;
+        let waited_for_owner = takeover.unblocked_for(now.local, !awaited.is_empty());
+        let is_owner_syncing = (syncing - outlook.no_vote).contains(owner);
+        if is_owner_syncing && waited_for_owner.get() < QUICKER * self.journal.recent_wait().get() {
             awaited.insert(owner);
         }
-        if change.takeover.observe(heard, awaited) {
+        let must_restart_timer = takeover.observe(in_touch, awaited);
+        if must_restart_timer {
             self.set_takeover(now.local);
             self.state.change.send_by(now.local.plus(self.retry_interval()));
         }
@@ -150,7 +171,8 @@ impl<W: Copy> Replica<W> {
     /// Gives a newly promised ballot its time.
     fn start_takeover(&mut self, now: LocalTime) {
         let fence = self.fence();
-        if core::mem::replace(&mut self.state.change.takeover.ballot, fence) != fence {
+        if self.state.change.takeover.ballot != fence {
+            self.state.change.takeover.ballot = fence;
             self.counters.ballots += u64::from(self.state.change.is_leading());
             self.set_takeover(now);
         }
@@ -159,10 +181,10 @@ impl<W: Copy> Replica<W> {
     /// Sets when this server takes over the change: after two round trips, plus one for each server before it in line.
     /// The timeout doubles on retries and has random jitter, so that two servers do not stay in lockstep.
     pub(crate) fn set_takeover(&mut self, now: LocalTime) {
-        let place = self.outlook(Now { local: now, heard: now, ..Now::default() }).place();
+        let servers_ahead = self.outlook(Now { local: now, heard: now, ..Now::default() }).servers_ahead();
         let timeout = self.reply_timeout().get();
         let jitter = self.rng.u64(0..=timeout);
-        let wait = Span::new((2 + place as u64) * timeout);
+        let wait = Span::new((2 + servers_ahead as u64) * timeout);
         // A ballot takes three syncs, one after the other.
         let extra = jitter + 3 * self.journal.sync_allowance().get();
         self.state.change.takeover.basis = Span::new(timeout);

@@ -18,9 +18,11 @@ impl<W: Copy> Replica<W> {
     /// Whether this member has no stream, and wants one. One that is stopping or slow wants it for its last requests,
     /// or so that another can leave first.
     pub(crate) fn wants_open(&self) -> bool {
-        let takes_requests = || !self.is_draining() && !self.steps_aside();
-        let is_useful = || takes_requests() || !self.in_flight.is_empty() || !self.quorum.is_majority(self.writers());
-        self.streams.own_row().is_none() && self.is_up_to_date() && is_useful()
+        if self.streams.own_row().is_some() || !self.is_up_to_date() {
+            return false;
+        }
+        let takes_requests = !self.is_draining() && !self.steps_aside();
+        takes_requests || !self.in_flight.is_empty() || !self.quorum.is_majority(self.writers())
     }
 
     pub(super) fn roster(&self) -> Roster {

@@ -25,7 +25,8 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn eta_of(&self, server: ServerId) -> Span {
         self.settings.delays.eta.unwrap_or_else(|| {
-            let (peer, round_trip) = (self.state.peers.get(server.index()), self.round_trip(server));
+            let peer = self.state.peers.get(server.index());
+            let round_trip = self.round_trip(server);
             timeout::eta(&self.settings, peer, self.delays.ack_delay_p99(server), round_trip.unwrap_or_default())
         })
     }
@@ -70,7 +71,8 @@ impl<W: Copy> Replica<W> {
                 let heard = self.quorum.peers() - self.state.failure_detector.silent();
                 let round_trip = self.transport.round_trips().max(heard, now.local);
                 let backoff_max = timeout::pull_backoff_max(&self.settings, failure_timeout, round_trip);
-                self.streams[row].repair_mut().0.cap_timeout(now.local.plus(backoff_max));
+                let (repair, _) = self.streams[row].repair_mut();
+                repair.cap_timeout(now.local.plus(backoff_max));
             }
             next = next.min(self.streams[row].pull_due().unwrap_or(LocalTime::NEVER));
         }
@@ -82,27 +84,33 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     fn pull(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
         let has_room = !self.streams[row].is_full() || self.is_changing();
-        let Some((frame, _)) = self.streams[row].missing().filter(|_| has_room) else {
-            return self.streams[row].put_off(now.local, self.settings.beat);
+        let frame = match self.streams[row].missing() {
+            Some((first_missing, _)) if has_room => first_missing,
+            _ => {
+                self.streams[row].put_off(now.local, self.settings.beat);
+                return;
+            }
         };
         let stream = self.streams[row].id;
         let (repair, received) = self.streams[row].repair_mut();
         if let Some((target, burst)) = repair.continue_sweep(&received, now.local) {
-            return self.send_pulls(now, stream, target, &burst, out);
+            self.send_pulls(now, stream, target, &burst, out);
+            return;
         }
         let base_holders = self.base_holders(row, frame);
         let sources = Sources::new(&self.repair_view(), row, frame, self.is_member(), base_holders);
         let target = sources.target();
-        let (eta, round_trip) = (self.eta().max(self.eta_of(target)), self.round_trip(target).unwrap_or_default());
+        let eta = self.eta().max(self.eta_of(target));
+        let round_trip = self.round_trip(target).unwrap_or_default();
         let (repair, received) = self.streams[row].repair_mut();
         let burst = repair.begin_sweep(&received, target, now.local, eta, round_trip);
         self.send_pulls(now, stream, target, &burst, out);
         // A later configuration may end the stream before that frame.
         let is_needed = !self.is_behind() || frame <= self.required_len(row);
-        // An heir has no failure detector, and the order waits for it (S244).
+        // An heir has no failure detector, and the order waits for it. So it counts only on peers that it hears (S244).
         let is_awaited = self.is_heir() && self.fence() != 0 && !self.settings.omits(RemovedRule::PullFromUnheard);
         let among = if is_awaited { self.snapshot_sources(now) } else { self.quorum.all() };
-        if let Some(senders) = sources.exhausted(among).filter(|_| is_needed) {
+        if is_needed && let Some(senders) = sources.exhausted(among) {
             self.catch_up_by_snapshot(now, SnapshotReason::Gone { stream, frame }, senders, out);
         }
     }
@@ -110,10 +118,12 @@ impl<W: Copy> Replica<W> {
     fn send_pulls(&mut self, now: Now, stream: StreamId, target: ServerId, burst: &Burst, out: &mut impl Outbox<W>) {
         let header = self.header(now);
         self.counters.pulls_sent += burst.len() as u64;
-        self.send(To::One(target), out, |body, _| {
-            let mut pulls = burst.as_slice().iter().map(|&(from, to)| Pull { stream, from, to });
-            let fits = header.put(body).and_then(|()| pulls.try_for_each(|pull| pull.put(body)));
-            assert!(fits.is_ok(), "a header and a burst of PULLs must fit a datagram");
+        self.send_message(To::One(target), out, |body| {
+            header.put(body)?;
+            for &(from, to) in burst.as_slice() {
+                Pull { stream, from, to }.put(body)?;
+            }
+            Ok(())
         });
     }
 
@@ -126,33 +136,40 @@ impl<W: Copy> Replica<W> {
         let accepted = self.streams[row].head_accepted().unwrap_or(now.local);
         let synced_by = accepted.plus(self.journal.sync_allowance());
         if unpromised == 0 && now.local < synced_by {
+            // Only acknowledgements are missing, and those are probably waiting for the peers' disks.
             return synced_by;
         }
         let was_quiet = self.delayed_acks.covers(accepted);
-        if !self.state.nack.runs_for((ts, row)) {
-            let (since, eta) = (accepted.max(self.delayed_acks.waits_from()), self.eta());
+        if !self.state.nack.runs_for(ts, row) {
+            let since = accepted.max(self.delayed_acks.waits_from());
+            let eta = self.eta();
             let due = if was_quiet {
                 since.plus(self.late_after(eta))
             } else {
                 since.plus(eta).plus(self.settings.delays.omega)
             };
-            self.state.nack = AskTimer::new((ts, row), due);
+            self.state.nack = AskTimer::new(ts, row, due);
         }
         if now.local >= self.state.nack.due() {
-            let (entry, header) = (BlockedEntry { row, accepted, unpromised, undecided, was_quiet }, self.header(now));
-            for row in self.streams.open_rows() {
-                let Some(to) = self.state.nack.target(&self.repair_view(), &entry, row) else { continue };
-                let ask = Ask { stream: self.streams[row].id };
-                self.counters.asks_sent += 1;
-                self.send(to, out, |body, _| {
-                    let fits = header.put(body).and_then(|()| ask.put(body));
-                    assert!(fits.is_ok(), "a header and an ASK must fit a datagram");
-                });
-            }
-            let eta = self.eta();
-            self.state.nack.on_asks_sent(now.local, &self.settings, eta);
+            self.send_asks(now, &BlockedEntry { row, accepted, unpromised, undecided, was_quiet }, out);
         }
         self.state.nack.due()
+    }
+
+    /// Sends an ASK about each open stream whose writer the entry waits for.
+    fn send_asks(&mut self, now: Now, entry: &BlockedEntry, out: &mut impl Outbox<W>) {
+        let header = self.header(now);
+        for row in self.streams.open_rows() {
+            let Some(to) = self.state.nack.target(&self.repair_view(), entry, row) else { continue };
+            let ask = Ask { stream: self.streams[row].id };
+            self.counters.asks_sent += 1;
+            self.send_message(to, out, |body| {
+                header.put(body)?;
+                ask.put(body)
+            });
+        }
+        let eta = self.eta();
+        self.state.nack.on_asks_sent(now.local, &self.settings, eta);
     }
 
     /// Retransmits and relays the frames that are due. Returns when to call again.
@@ -196,11 +213,12 @@ impl<W: Copy> Replica<W> {
     /// Answers a PULL with the frames that are held, and with GONE if the first is truncated.
     pub(crate) fn on_pull(&mut self, now: Now, from: ServerId, pull: &Pull, out: &mut impl Outbox<W>) {
         let gone = Gone { stream: pull.stream, s: pull.from };
+        // The reply has a header, whose promise must cover what this turn has stamped so far.
         self.streams.close_frame(now.local);
         let Some(row) = self.streams.row_of(pull.stream) else {
             // R-FINISHED: a stream of a past epoch that is no longer held is finished.
             if self.is_member_or_heir() && pull.stream.opened <= self.epoch() {
-                self.send(To::One(from), out, |body, _| assert!(gone.put(body).is_ok(), "a GONE must fit a datagram"));
+                self.send_message(To::One(from), out, |body| gone.put(body));
             }
             return;
         };
@@ -210,9 +228,9 @@ impl<W: Copy> Replica<W> {
                 return;
             }
             let header = self.header(now);
-            self.send(To::One(from), out, |body, _| {
-                let fits = header.put(body).and_then(|()| gone.put(body));
-                assert!(fits.is_ok(), "a header and a GONE must fit a datagram");
+            self.send_message(To::One(from), out, |body| {
+                header.put(body)?;
+                gone.put(body)
             });
         }
         let last = pull.to.min(self.streams[row].len());
@@ -225,14 +243,15 @@ impl<W: Copy> Replica<W> {
         self.streams.close_frame(now.local);
         let Some(held) = self.streams.open().iter().find(|held| held.id == stream) else { return };
         if self.streams.writes(stream) {
-            return self.state.heartbeat.schedule_header(from);
+            self.state.heartbeat.schedule_header(from);
+            return;
         }
         // A promise for one prefix of the stream also holds for any longer prefix.
         let own = Own { stream, last: held.len(), promise: held.promise() };
         let header = self.header(now);
-        self.send(To::One(from), out, |body, _| {
-            let fits = header.put(body).and_then(|()| own.put(body));
-            assert!(fits.is_ok(), "a header and an OWN must fit a datagram");
+        self.send_message(To::One(from), out, |body| {
+            header.put(body)?;
+            own.put(body)
         });
     }
 
@@ -248,7 +267,8 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) -> u64 {
         let header = self.header(now);
-        let (first, path_max) = (first.max(self.streams[row].store.first()), self.transport.body_max_to(to));
+        let first = first.max(self.streams[row].store.first());
+        let path_max = self.transport.body_max_to(to);
         let mut next = first;
         while next <= last && out.room(To::One(to)) > 0 {
             let start = next;
@@ -256,8 +276,7 @@ impl<W: Copy> Replica<W> {
             let len = self.streams[row].store.bytes(next).map_or(0, <[u8]>::len);
             let body_max = self.settings.body_max.max(header.len() + len + 2 * HEAD_LEN);
             self.send_within(body_max, To::One(to), out, |body, replica| {
-                let fits = header.put(body);
-                assert!(fits.is_ok(), "a header must fit a datagram");
+                header.put(body).expect("a header must fit a datagram");
                 while next <= last {
                     let Some(bytes) = replica.streams[row].store.bytes(next) else { break };
                     // A single frame may exceed the path MTU, if it was built before that was known.
@@ -276,16 +295,20 @@ impl<W: Copy> Replica<W> {
         next.get() - first.get()
     }
 
-    /// Heavy loss hides a black hole from the probes. A report may still pass, and the change then needs frames that
-    /// only its sender holds (S242).
+    /// Sends a frame again, in datagrams that every path carries. Heavy loss can hide a black hole from the probes. A
+    /// report may still pass, and the change then needs frames that only its sender holds (S242).
     #[cold]
     fn repeat_within_base_mtu(&mut self, now: Now, to: ServerId, row: usize, frame: FrameNo, out: &mut impl Outbox<W>) {
-        let (header, mut scratch) = (self.header(now), core::mem::take(&mut self.scratch));
-        let (mut body, bytes) = (BodyWriter::new(&mut scratch), self.streams[row].store.bytes(frame));
-        let fits = header.put(&mut body).and_then(|()| put_frame(&mut body, bytes.unwrap_or_default()));
-        assert!(fits.is_ok(), "frame {frame} has just fitted a datagram");
+        let header = self.header(now);
+        let mut scratch = core::mem::take(&mut self.scratch);
+        let mut body = BodyWriter::new(&mut scratch);
+        let bytes = self.streams[row].store.bytes(frame);
+        header.put(&mut body).expect("a header must fit a datagram");
+        put_frame(&mut body, bytes.unwrap_or_default()).expect("the frame has just fitted a datagram");
         let len = body.len();
-        if !self.send_fragments((to, BASE_MTU), &scratch[..len], out) {
+        if self.transport.needs_fragments(to, BASE_MTU, len, &self.state.features) {
+            self.send_fragments(to, BASE_MTU, &scratch[..len], out);
+        } else {
             self.send_body(To::One(to), &scratch[..len], out);
         }
         self.scratch = scratch;

@@ -8,6 +8,7 @@ use ordain_wire::{Features, StateFlags};
 
 use crate::interface::io::{Now, Sender};
 use crate::ledger::{Command, DataLimits, InArchive};
+use crate::membership::features::Support;
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::requests::barriers::Barriers;
@@ -19,8 +20,8 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn since_field(&self, now: Now, since: OrderNo) -> Option<Since> {
         let applies = self.ledger.checks_retries() || self.all_support_idempotency(now);
         // R-LATE relies on the rule, and the format of archives keeps out all builds for which it would be suspended.
-        ((applies && !self.idempotency.is_suspended(now.local)) || self.ledger.has_archive_format())
-            .then(|| Since::of(since))
+        let is_in_force = (applies && !self.idempotency.is_suspended(now.local)) || self.ledger.has_archive_format();
+        is_in_force.then(|| Since::of(since))
     }
 
     /// A member that has just died must not keep the rule from beginning. So its successor's features count for it, and
@@ -57,7 +58,8 @@ impl<W: Copy> Replica<W> {
         if from.supports(Features::ONCE) || !self.is_member() {
             return false;
         }
-        if self.idempotency.on_older_build(now.local, &self.ledger) {
+        let is_still_in_force = self.idempotency.on_older_build(now.local, &self.ledger);
+        if is_still_in_force {
             // Any entry without a number ends the rule, but an idle cluster has none. Ending a session that does not
             // exist has no other effect.
             self.append_session_end(now, Principal::default(), SessionId::default());
@@ -104,12 +106,16 @@ impl<W: Copy> Replica<W> {
 
     #[inline]
     pub(crate) fn poll_participant_expiry(&mut self, now: Now) -> LocalTime {
-        let Some(ttl) = self.settings.participant_ttl.filter(|_| self.is_member() && self.has_quorum(now)) else {
+        let Some(ttl) = self.settings.participant_ttl else { return LocalTime::NEVER };
+        if !self.is_member() || !self.has_quorum(now) {
             return LocalTime::NEVER;
-        };
-        if let Some(through) = self.state.participant_expiry.poll(now.local, ttl, self.ledger.last_order()) {
+        }
+        let idle_through = self.state.participant_expiry.poll(now.local, ttl, self.ledger.last_order());
+        if let Some(through) = idle_through
+            && self.all_support(Features::QUOTA, now)
+        {
             let key = RequestKey { session: forgetting(through), ..RequestKey::default() };
-            if self.all_support(Features::QUOTA, now) && self.append_control_entry(now, key, TxId::default()) {
+            if self.append_control_entry(now, key, TxId::default()) {
                 self.state.participant_expiry.note_appended();
             }
         }
@@ -129,24 +135,24 @@ impl<W: Copy> Replica<W> {
 
     /// Whether every member can follow entries with data, and commands. Just after a start, a member may be unheard yet.
     pub fn supports_data(&self, now: Now) -> Result<(), Declined> {
-        // A member that has died must not keep data from coming into force, so its successor's features count for it.
-        let all_do = |if_unheard: bool| {
-            self.members_support(Features::DATA, now, |_, heard| {
-                heard.features.has(Features::DATA) || (if_unheard && heard.is_missing())
-            })
-        };
-        if self.ledger.data_limits().is_some() || all_do(false) || self.settings.omits(RemovedRule::DataWithoutSupport)
-        {
+        if self.ledger.data_limits().is_some() || self.settings.omits(RemovedRule::DataWithoutSupport) {
             return Ok(());
         }
-        if !all_do(true) {
-            return Err(Declined::Unsupported);
+        match self.support_for(Features::DATA, now) {
+            Support::All => Ok(()),
+            Support::NotAll => Err(Declined::Unsupported),
+            Support::Unknown if self.expects_profiles(now) => Err(Declined::NotNow),
+            // Older builds keep no profiles. If no running member knows the one that is down, waiting would never end.
+            Support::Unknown => Ok(()),
         }
-        // Older builds keep no profiles. If no member that is up knows of one that is down, waiting would never end.
-        let unheard = self.quorum.peers().filter(|peer| self.state.features.of(peer).is_missing());
-        let is_early = !(unheard & self.state.promotion.recent_members(now.local)).is_empty();
-        let awaited = unheard | self.data_offers().map(|it| it.missing()).unwrap_or_default();
-        if is_early || !(awaited & self.writers()).is_empty() { Err(Declined::NotNow) } else { Ok(()) }
+    }
+
+    /// Whether a member that may be running has yet to tell what it supports, and what it knows of the others.
+    fn expects_profiles(&self, now: Now) -> bool {
+        let unheard = self.unheard_peers();
+        let may_be_starting = unheard & self.state.promotion.recent_members(now.local);
+        let awaited = unheard | self.data_offers().map(|offers| offers.missing()).unwrap_or_default();
+        !may_be_starting.is_empty() || !(awaited & self.writers()).is_empty()
     }
 
     /// Appends the first limits of data, unless some are in force. Returns whether data and commands may follow.
@@ -185,6 +191,7 @@ impl<W: Copy> Replica<W> {
         }
         let is_add = matches!(change, Change::Add { .. } | Change::AddCursor { .. });
         if is_add && self.are_data_limits_changing(now) {
+            // Here and below, a change waits by being dropped: its client asks again until the ledger shows it.
             return Ok(());
         }
         let Some(command) = self.ledger.command_for(id, (change, archived), self.data_limits_or_offer())? else {
@@ -198,34 +205,40 @@ impl<W: Copy> Replica<W> {
             return Err(Declined::NotNow);
         }
         let ack = self.ledger.weigh_ack(command);
-        if ack.is_some_and(|ack| self.commands.ack_waits(now.local, ack))
-            || (is_add && self.commands.expects_offers(now.local))
-        {
+        let ack_waits =
+            ack.is_some_and(|(cursor, is_large)| !is_large && self.commands.small_ack_waits(now.local, cursor));
+        let add_waits = is_add && self.commands.expects_offers(now.local);
+        if ack_waits || add_waits {
             return Ok(());
         }
         if !self.append_command(now, command) {
             return Err(Declined::NotNow);
         }
-        ack.into_iter().for_each(|ack| self.commands.note_ack(now.local, ack));
+        if let Some((cursor, _)) = ack {
+            self.commands.note_ack(now.local, cursor);
+        }
         Ok(())
     }
 
     /// Whether a quota would be judged by limits that are about to be replaced.
     fn are_data_limits_changing(&self, now: Now) -> bool {
-        let (Some(in_force), Some(offers)) = (self.ledger.data_limits(), self.data_offers()) else { return false };
+        let Some(in_force) = self.ledger.data_limits() else { return false };
+        let Some(offers) = self.data_offers() else { return false };
         let is_new = |limits: DataLimits| limits.backlog != in_force.backlog && !offers.outdated(limits).is_empty();
         self.commands.expects_offers(now.local) || offers.agreed().is_none_or(is_new)
     }
 
-    /// Returns whether it, or one of its kind, is in flight now.
+    /// Appends a command, unless one of its kind is in flight. Returns whether either is in flight now.
     pub(crate) fn append_command(&mut self, now: Now, command: Command) -> bool {
         let (principal, session, tx) = command.fields();
         let key = RequestKey { principal, session, request: RequestNo::default() };
-        self.in_flight.find(&key).is_some()
-            || self.append_control_data(now, key, tx, command.data().as_slice().as_flattened())
+        if self.in_flight.find(&key).is_some() {
+            return true;
+        }
+        self.append_control_data(now, key, tx, command.data().as_slice().as_flattened())
     }
 
-    /// Whether an entry of this server is about to tell a request's session a place.
+    /// R-LATE: whether an entry is in flight that records this request's archived place in its session.
     #[cold]
     pub(crate) fn is_being_placed(&mut self, key: RequestKey) -> bool {
         let (principal, session, _) =
@@ -244,16 +257,17 @@ impl<W: Copy> Replica<W> {
 
     /// Appends the next barrier, unless one is in flight. Returns whether it did. All members must support data.
     pub fn append_barrier(&mut self, now: Now) -> bool {
-        let barriers = &self.commands.barriers;
-        let (last, next) = (barriers.last_key(), barriers.next_key(self.incarnation));
-        let is_appended = last.is_none_or(|key| self.in_flight.find(&key).is_none())
-            && self.append_control_entry(now, next, TxId::default());
-        if is_appended {
-            self.commands.barriers.on_append(next);
-            if self.settings.omits(RemovedRule::ReadWithoutBarrier) {
-                self.commands.barriers.on_session_end(next.session);
-            }
+        if self.commands.barriers.last_key().is_some_and(|last| self.in_flight.find(&last).is_some()) {
+            return false;
         }
-        is_appended
+        let key = self.commands.barriers.next_key(self.incarnation);
+        if !self.append_control_entry(now, key, TxId::default()) {
+            return false;
+        }
+        self.commands.barriers.on_append(key);
+        if self.settings.omits(RemovedRule::ReadWithoutBarrier) {
+            self.commands.barriers.on_session_end(key.session);
+        }
+        true
     }
 }

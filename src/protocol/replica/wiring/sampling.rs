@@ -16,12 +16,14 @@ impl<W: Copy> Replica<W> {
     /// suspected.
     #[must_use]
     pub fn bound(&self) -> Option<Span> {
-        let d = match self.settings.insurance {
+        if self.quorum.servers() <= 1 {
+            return None;
+        }
+        match self.settings.insurance {
             Insurance::Off => None,
             Insurance::Fixed(d) => Some(d),
             Insurance::Measured => Some(self.delays.terms().d),
-        };
-        d.filter(|_| self.quorum.servers() > 1)
+        }
     }
 
     /// The latest computed D and its terms, whether or not it is used as the timeout.
@@ -55,7 +57,8 @@ impl<W: Copy> Replica<W> {
     }
 
     fn check_clock(&mut self, now: Now) {
-        if self.delays.check_clock(now) {
+        let has_stepped = self.delays.check_clock(now);
+        if has_stepped {
             self.counters.clock_steps += 1;
             self.update_timeout(now);
         }
@@ -64,7 +67,9 @@ impl<W: Copy> Replica<W> {
     /// Samples the delay of the datagram with a member's newest header.
     pub(crate) fn sample_delay(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) {
         self.check_clock(now);
-        if self.delays.on_header(now, from, stamps, header) {
+        let has_hint = self.delays.on_header(now, from, stamps, header);
+        if has_hint {
+            // Only a full turn recomputes D.
             self.fast_turn.invalidate();
         }
     }
@@ -72,25 +77,31 @@ impl<W: Copy> Replica<W> {
     /// Samples how long a peer took to acknowledge this server's frames. Skips a peer that was suspected or has no
     /// stream: it was absent, not slow, and a flapping server would otherwise lengthen the timeouts of all (S35).
     pub(crate) fn sample_acks(&mut self, now: Now, from: ServerId, held: &[FrameNo]) {
-        let (Some(own), Some(acks)) = (self.streams.own_row(), &self.state.acks) else { return };
+        let Some(own) = self.streams.own_row() else { return };
+        let Some(acks) = &self.state.acks else { return };
         if self.writers().contains(from) {
             let length = |acks: &[FrameNo]| acks.get(own).copied().unwrap_or_default();
             // Frames stamped before the configuration was installed could not be acknowledged in it until then.
             let since = self.state.failure_detector.since().max(self.state.peers[from.index()].returned_at);
-            self.delays.on_ack(now.local, from, &self.streams[own], (length(acks.held_by(from)), length(held)), since);
+            self.delays.on_ack(now.local, from, &self.streams[own], length(acks.held_by(from)), length(held), since);
         }
     }
 
     pub(crate) fn on_sketch(&mut self, now: Now, from: Sender, sketch: &Sketch) {
-        if self.is_named(from) && self.delays.on_sketch(now.local, from.server, sketch).is_err() {
+        if !self.is_named(from) {
+            return;
+        }
+        if self.delays.on_sketch(now.local, from.server, sketch).is_err() {
             self.counters.messages_refused += 1;
         }
     }
 
     /// Recomputes D, and the timers that depend on it.
     pub(crate) fn update_timeout(&mut self, now: Now) {
-        let (eta, round_trip) = (self.eta(), self.ordering_round_trip(now.local));
-        if self.delays.update(now.local, &self.settings, self.writers(), eta, round_trip) {
+        let eta = self.eta();
+        let round_trip = self.ordering_round_trip(now.local);
+        let is_shorter = self.delays.update(now.local, &self.settings, self.writers(), eta, round_trip);
+        if is_shorter {
             self.state.failure_detector.reset_timer();
             self.fast_turn.invalidate();
         }
@@ -120,15 +131,18 @@ impl<W: Copy> Replica<W> {
     /// Broadcasts the sketches of this server's links, as many per datagram as fit.
     fn send_sketches(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let mut header = self.header(now);
-        let fit = self.settings.body_max.saturating_sub(header.len() + HEAD_LEN) / (Sketch::LEN + HEAD_LEN);
+        let per_datagram = self.settings.body_max.saturating_sub(header.len() + HEAD_LEN) / (Sketch::LEN + HEAD_LEN);
         let count = self.delays.sketches().count();
-        for first in (0..count).step_by(fit.max(1)) {
+        for first in (0..count).step_by(per_datagram.max(1)) {
             // Each datagram needs its own `sent`, because receivers ignore one that is not newer than the last.
-            header = if first == 0 { header } else { self.header(now) };
+            if first > 0 {
+                header = self.header(now);
+            }
             self.send(To::Others, out, |body, replica| {
-                let mut sketches = replica.delays.sketches().skip(first).take(fit);
-                let fits = header.put(body).and_then(|()| sketches.try_for_each(|sketch| sketch.put(body)));
-                assert!(fits.is_ok(), "a header and {fit} sketches must fit a datagram");
+                header.put(body).expect("a header must fit a datagram");
+                for sketch in replica.delays.sketches().skip(first).take(per_datagram) {
+                    sketch.put(body).expect("the sketches were counted to fit a datagram");
+                }
             });
         }
         if count > 0 {
@@ -174,7 +188,8 @@ impl<W: Copy> Replica<W> {
             self.flow.delivered(now.local, took, count);
             self.slow_servers.on_delivered(took);
         }
-        let (count, misses) = (u64::from(count), self.delays.deadline_misses());
+        let count = u64::from(count);
+        let misses = self.delays.deadline_misses();
         self.counters.completions += count;
         self.counters.over_d += count * u64::from(took > timing.deadline);
         self.counters.judged += count * u64::from(misses.is_in_force());

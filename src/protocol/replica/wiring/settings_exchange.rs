@@ -6,13 +6,20 @@ use ordain_wire::{Features, PAYLOAD_MIN, body_max};
 use crate::interface::events::{Apart, Event};
 use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::interface::settings::Differs;
-use crate::ledger::{Command, DataLimits, Entry, Limits};
-use crate::membership::features::Announcement;
+use crate::ledger::{Command, DataLimits, Entry};
+use crate::membership::features::{Announcement, Support};
 use crate::membership::profiles::profile;
 use crate::membership::settings_exchange::{Agreed, DataOffers, View, mismatch_reason};
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::requests::in_flight::RequestKey;
+
+/// Whether an OFFER or a PROFILE asks for the receiver's own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Exchange {
+    Request,
+    Reply,
+}
 
 impl<W: Copy> Replica<W> {
     /// Asks for missing offers, and appends limits that all members offer. Returns when to call again.
@@ -30,32 +37,65 @@ impl<W: Copy> Replica<W> {
         if !self.is_member() {
             return;
         }
-        let (mut missing, mut agreed) = (ServerSet::EMPTY, Agreed { data: self.new_data_limits(), tables: None });
+        let mut agreed = Agreed { data: self.new_data_limits(), tables: None };
+        let mut ask_for_offer = ServerSet::EMPTY;
         if self.settings.differ.iter().any(|differs| *differs != Differs::Never) {
-            let (exchange, view) = (&self.state.settings_exchange, self.settings_view());
-            missing = exchange.missing_offers(&view, &self.state.features);
-            agreed.tables = exchange.agreed_limits(&view).filter(|_| self.all_support(Features::SETTINGS, now));
+            let view = self.settings_view();
+            ask_for_offer = self.state.settings_exchange.missing_offers(&view, &self.state.features);
+            if self.all_support(Features::SETTINGS, now) {
+                agreed.tables = self.state.settings_exchange.agreed_limits(&view);
+            }
         }
-        let may_know = |peer| lacks_profiles && self.state.features.of(peer).features.has(Features::PROFILES);
-        let (informed, epoch) = (self.quorum.peers().filter(may_know), self.epoch());
-        if !(missing | informed).is_empty() && self.state.settings_exchange.ask(now.local, epoch) {
-            missing.into_iter().for_each(|server| self.send_offer(server, true, out));
-            informed.into_iter().for_each(|server| self.send_profiles(server, true, out));
-        }
+        // Any peer that keeps profiles may know that of a member which is down.
+        let keeps_profiles = |peer| self.state.features.of(peer).features.has(Features::PROFILES);
+        let ask_for_profiles =
+            if lacks_profiles { self.quorum.peers().filter(keeps_profiles) } else { ServerSet::EMPTY };
+        self.ask_peers(now, ask_for_offer, ask_for_profiles, out);
+
         if let Some(agreed) = self.state.settings_exchange.limits_to_append(now.local, self.quorum.me(), agreed) {
-            let has_succeeded = self.streams.own_row().is_some()
-                && agreed.data.is_none_or(|limits| self.append_data_limits(now, limits))
-                && agreed.tables.is_none_or(|limits| self.append_limits(now, limits));
-            self.state.settings_exchange.on_append(now.local, agreed, has_succeeded);
+            if self.append_limits(now, agreed) {
+                self.state.settings_exchange.on_appended(now.local, agreed);
+            } else {
+                self.state.settings_exchange.on_append_failed(now.local);
+            }
         }
     }
 
-    fn append_limits(&mut self, now: Now, limits: Limits) -> bool {
-        let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
+    /// Asks for offers and profiles, unless that was done recently.
+    fn ask_peers(&mut self, now: Now, for_offer: ServerSet, for_profiles: ServerSet, out: &mut impl Outbox<W>) {
+        if (for_offer | for_profiles).is_empty() {
+            return;
+        }
+        let is_due = self.state.settings_exchange.ask(now.local, self.epoch());
+        if !is_due {
+            return;
+        }
+        for peer in for_offer {
+            self.send_offer(peer, Exchange::Request, out);
+        }
+        for peer in for_profiles {
+            self.send_profiles(peer, Exchange::Request, out);
+        }
+    }
+
+    /// Appends the entries that put these limits in force. Returns whether all have found room.
+    fn append_limits(&mut self, now: Now, agreed: Agreed) -> bool {
+        if self.streams.own_row().is_none() {
+            return false;
+        }
+        if let Some(data_limits) = agreed.data {
+            let is_in_flight = self.append_data_limits(now, data_limits);
+            if !is_in_flight {
+                return false;
+            }
+        }
+        let Some(table_limits) = agreed.tables else { return true };
+        let Entry { principal, session, request, tx, .. } = table_limits.entry(Timestamp::default());
         self.append_control_entry(now, RequestKey { principal, session, request }, tx)
     }
 
-    fn send_offer(&mut self, to: ServerId, wants_reply: bool, out: &mut impl Outbox<W>) {
+    fn send_offer(&mut self, to: ServerId, exchange: Exchange, out: &mut impl Outbox<W>) {
+        let wants_reply = exchange == Exchange::Request;
         let offer = Offer { inc: self.incarnation, wanted: wants_reply.into(), terms: self.settings.terms };
         self.send_message(To::One(to), out, |body| offer.put(body));
     }
@@ -64,7 +104,7 @@ impl<W: Copy> Replica<W> {
         if offer.inc == from.incarnation && self.is_member() {
             self.state.settings_exchange.on_offer(from, &offer.terms);
             if offer.wanted != 0 {
-                self.send_offer(from.server, false, out);
+                self.send_offer(from.server, Exchange::Reply, out);
             }
         }
     }
@@ -84,20 +124,18 @@ impl<W: Copy> Replica<W> {
             return true;
         }
         let others = self.quorum.peers().without(from.server);
-        let support = self.state.features.peers_support(
-            Features::SETTINGS,
-            now.local,
-            others,
-            self.state.promotion.recent_members(now.local),
-        );
-        let found = self.state.settings_exchange.mismatch(from, terms, support == Some(true), &self.settings_view());
+        let recent = self.state.promotion.recent_members(now.local);
+        let support = self.state.features.peers_support(Features::SETTINGS, now.local, others, recent);
+        let found = self.state.settings_exchange.mismatch(from, terms, support, &self.settings_view());
         let Some((mismatch, why)) = found else {
             // An older build cannot learn of changed limits, so it must wait until the ledger holds no trace of a
             // change.
-            let has_changed = self.is_member() && !from.supports(Features::SETTINGS) && !self.ledger.is_plain();
-            return has_changed || self.suspend_idempotency_for(now, from);
+            if self.is_member() && !from.supports(Features::SETTINGS) && !self.ledger.is_plain() {
+                return true;
+            }
+            return self.suspend_idempotency_for(now, from);
         };
-        if why == Apart::Older && support.is_none() {
+        if why == Apart::Older && support == Support::Unknown {
             // The peers' features are not known yet. The sender will ask again.
             return true;
         }
@@ -111,7 +149,7 @@ impl<W: Copy> Replica<W> {
         View {
             settings: &self.settings,
             peers: self.quorum.peers(),
-            member_of: self.state.configuration.as_ref().filter(|_| self.is_member()),
+            member_of: if self.is_member() { self.configuration() } else { None },
             has_instance: self.state.configuration.is_some() || self.remembered() != Instance::NONE,
             in_force: self.ledger.limits(),
         }
@@ -123,16 +161,26 @@ impl<W: Copy> Replica<W> {
     /// The limits of data that the members offer; `None` without a configuration.
     #[must_use]
     pub fn data_offers(&self) -> Option<DataOffers<'_>> {
-        let (configuration, me) = (self.configuration()?, self.quorum.me());
+        let configuration = self.configuration()?;
+        let me = self.quorum.me();
         let is_alone = !self.settings.supports(Features::PROFILES) || self.settings.omits(RemovedRule::OfferAlone);
         let members = if is_alone { ServerSet::of(me) } else { self.quorum.all() - configuration.vacant() };
-        let (own, profiles, ledger) = (self.commands.offer, &self.state.profiles, &self.ledger);
-        Some(DataOffers { me, own, configuration, profiles, ledger, members })
+        Some(DataOffers {
+            me,
+            own: self.commands.offer,
+            configuration,
+            profiles: &self.state.profiles,
+            ledger: &self.ledger,
+            members,
+        })
     }
 
     /// The agreed limits, if data is in force and the ledger does not have them yet.
     fn new_data_limits(&mut self) -> Option<DataLimits> {
-        self.ledger.data_limits().filter(|_| !self.is_catching_up())?;
+        if self.ledger.data_limits().is_none() || self.is_catching_up() {
+            return None;
+        }
+        // The agreed limits depend on how much data is retained, so what has expired must not count.
         self.ledger.expire_data();
         let offers = self.data_offers()?;
         offers.agreed().filter(|limits| !offers.outdated(*limits).is_empty())
@@ -141,8 +189,14 @@ impl<W: Copy> Replica<W> {
     /// Returns whether all entries that these limits need are in flight.
     pub(crate) fn append_data_limits(&mut self, now: Now, limits: DataLimits) -> bool {
         let Some(offers) = self.data_offers() else { return false };
-        let (outdated, vacant) = (offers.outdated(limits), offers.configuration.vacant());
-        outdated.into_iter().all(|server| self.append_command(now, Command::Offer { server, limits, vacant }))
+        let outdated = offers.outdated(limits);
+        let vacant = offers.configuration.vacant();
+        for server in outdated {
+            if !self.append_command(now, Command::Offer { server, limits, vacant }) {
+                return false;
+            }
+        }
+        true
     }
 
     fn own_profile(&self) -> Profile {
@@ -151,19 +205,22 @@ impl<W: Copy> Replica<W> {
 
     /// Records what the members' own datagrams have shown. Returns whether there is more to learn.
     fn note_profiles(&mut self) -> bool {
-        let has_profiles = self.settings.supports(Features::PROFILES);
-        let Some(configuration) = self.state.configuration.as_ref().filter(|_| has_profiles) else { return false };
-        let lacks = |server| self.state.profiles.lacks(configuration, server);
-        let lacking = (self.quorum.all() - configuration.vacant()).filter(lacks);
-        for server in lacking {
+        if !self.settings.supports(Features::PROFILES) {
+            return false;
+        }
+        let Some(configuration) = &self.state.configuration else { return false };
+        let is_incomplete = |server| self.state.profiles.is_incomplete(configuration, server);
+        let incomplete = (self.quorum.all() - configuration.vacant()).filter(is_incomplete);
+        for server in incomplete {
             let Announcement { incarnation: heard, features, .. } = self.state.features.of(server);
             let known = if server == self.quorum.me() { self.own_profile() } else { profile(heard, features, None) };
             self.state.profiles.learn(configuration, known);
         }
-        !lacking.is_empty()
+        !incomplete.is_empty()
     }
 
-    fn send_profiles(&mut self, to: ServerId, wants_reply: bool, out: &mut impl Outbox<W>) {
+    fn send_profiles(&mut self, to: ServerId, exchange: Exchange, out: &mut impl Outbox<W>) {
+        let wants_reply = exchange == Exchange::Request;
         let own = Profile { wanted: wants_reply.into(), ..self.own_profile() };
         self.send_within(body_max(PAYLOAD_MIN), To::One(to), out, |body, replica| {
             let fits = replica.state.profiles.put(body).and_then(|()| own.put(body));
@@ -174,7 +231,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_profile(&mut self, from: Sender, profile: &Profile, out: &mut impl Outbox<W>) {
         self.learn_profile(*profile);
         if profile.wanted != 0 {
-            self.send_profiles(from.server, false, out);
+            self.send_profiles(from.server, Exchange::Reply, out);
         }
     }
 

@@ -71,7 +71,8 @@ impl<W: Copy> Replica<W> {
 
     pub(crate) fn on_ping(&mut self, now: Now, from: Sender, stamps: Stamps, ping: &Ping, out: &mut impl Outbox<W>) {
         if self.is_named(from) {
-            let (unread, verdict) = (now.clock.since(stamps.received), self.verdict_on(from.server));
+            let unread = now.clock.since(stamps.received);
+            let verdict = self.verdict_on(from.server);
             let pong = self.slow_servers.on_ping(from.server, ping, unread, verdict);
             self.send_message(To::One(from.server), out, |body| pong.put(body));
             self.tally_verdicts(now);

@@ -1,5 +1,5 @@
 //! Connects the snapshot receiver (`state_transfer::receiver`, `state_transfer::lagging`) to the replica.
-use ordain_types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet, Span};
+use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span};
 use ordain_wire::Features;
 use ordain_wire::peer::Snap;
 
@@ -7,7 +7,7 @@ use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::state_transfer::lagging::Lag;
+use crate::state_transfer::lagging::{Lag, Position};
 use crate::state_transfer::receiver::Arrival;
 
 /// Maximum number of buffered datagrams applied at a time, so that a turn stays short when a gap has been filled.
@@ -29,7 +29,7 @@ impl<W: Copy> Replica<W> {
     /// The bytes of memory that delivery waits for.
     #[must_use]
     pub fn memory_lacking(&self) -> usize {
-        self.state.shortage.map_or(self.snapshot_receiver.memory_lacking(), |(bytes, _)| bytes)
+        self.state.shortage.map_or(self.snapshot_receiver.memory_lacking(), |shortage| shortage.bytes)
     }
 
     /// Whether this server holds a second ledger, or its host is building one (R-SPARE).
@@ -38,7 +38,8 @@ impl<W: Copy> Replica<W> {
         !self.snapshot_receiver.spare.is_released()
     }
 
-    /// Begins to fetch a snapshot from the nearest of `sources`. If that fails, the cause shows again.
+    /// Begins to fetch a snapshot from the nearest of `sources`. Nothing is retried here: while the cause lasts, it
+    /// leads to another call.
     #[cold]
     pub(crate) fn catch_up_by_snapshot(
         &mut self,
@@ -48,22 +49,25 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) {
         if self.is_taking() {
-            return self.fail_transfer(now, why, out);
+            // The first snapshot is outdated before it is whole.
+            self.fail_transfer(now, why, out);
+            return;
         }
         if self.settings.omits(RemovedRule::ForgetWhenBehind) {
-            return self.reset(why, out);
+            self.reset(why, out);
+            return;
         }
         self.snapshot_receiver.poll_memory(now.local, |bytes| out.has_memory(bytes));
-        if self.snapshot_receiver.may_begin(now.local)
-            && let untried = self.state.lagging.untried(now.local, sources & self.snapshot_sources(now))
-            && let Some(source) =
-                untried.into_iter().min_by_key(|source| self.round_trip(*source).map_or(u64::MAX, Span::get))
-        {
-            let lag = Lag { why, epoch: self.epoch(), delivered: self.ledger.delivered() };
-            self.snapshot_receiver.begin_catch_up(self.instance(), source, lag);
-            self.fast_turn.invalidate();
-            out.event(Event::CatchesUp { why, source });
+        if !self.snapshot_receiver.may_begin(now.local) {
+            return;
         }
+        let untried = self.state.lagging.untried(now.local, sources & self.snapshot_sources(now));
+        let distance = |source: &ServerId| self.round_trip(*source).map_or(u64::MAX, Span::get);
+        let Some(source) = untried.into_iter().min_by_key(distance) else { return };
+        let lag = Lag { why, position: self.position() };
+        self.snapshot_receiver.begin_catch_up(self.instance(), source, lag);
+        self.fast_turn.invalidate();
+        out.event(Event::CatchesUp { why, source });
     }
 
     /// The servers of which a member was heard recently. The failure detector cannot tell: it does not know the
@@ -79,27 +83,30 @@ impl<W: Copy> Replica<W> {
         self.members_heard(now) | self.heirs_heard(now)
     }
 
-    /// How far this server has come: its epoch, and the entries delivered.
-    pub(crate) fn position(&self) -> (Epoch, u64) {
-        (self.epoch(), self.ledger.delivered())
+    pub(crate) fn position(&self) -> Position {
+        Position { epoch: self.epoch(), delivered: self.ledger.delivered() }
     }
 
     /// A frame has found no room. That stalls a change which needs it next.
     #[cold]
     pub(crate) fn on_no_room(&mut self, now: Now, from: ServerId, row: usize, frame: FrameNo) {
         if frame == self.streams[row].len().next() && frame <= self.required_len(row) {
-            self.state.lagging.stall_at(now.local, self.position()).senders[row].insert(from);
+            let stall = self.state.lagging.stall_at(now.local, self.position());
+            stall.senders[row].insert(from);
         }
     }
 
     /// Fetches a snapshot whenever a stall has lasted for another timeout. Returns when to call again.
     pub(crate) fn poll_stalled_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let (position, timeout) = (self.position(), self.reply_timeout());
+        let position = self.position();
+        let timeout = self.reply_timeout();
         if self.state.change.wanted().any(|next| !self.streams.has_room_for(next)) {
             self.state.lagging.stall_at(now.local, position);
         }
-        let forgets = self.settings.omits(RemovedRule::StallPerBallot) && self.state.change.wanted().next().is_none();
-        self.state.lagging.stall.take_if(|stall| stall.position != position || forgets);
+        self.state.lagging.end_stall_unless_at(position);
+        if self.settings.omits(RemovedRule::StallPerBallot) && self.state.change.wanted().next().is_none() {
+            self.state.lagging.stall = None;
+        }
         let Some(stall) = &mut self.state.lagging.stall else { return LocalTime::NEVER };
         if now.local < stall.since.plus(timeout) {
             return stall.since.plus(timeout);
@@ -109,40 +116,40 @@ impl<W: Copy> Replica<W> {
         now.local
     }
 
-    fn still_lags(&self, lag: &Lag) -> bool {
-        match lag.why {
-            SnapshotReason::Gone { stream, frame } => self.streams.row_of(stream).is_some_and(|row| {
-                self.streams[row].len() < frame && self.streams[row].fin().is_none_or(|fin| frame <= fin)
-            }),
-            SnapshotReason::NoRoom { .. } => (lag.epoch, lag.delivered) == self.position(),
-            SnapshotReason::NoMemory { .. } => self.state.shortage.is_some(),
-            _ => lag.epoch == self.epoch(),
-        }
-    }
-
     /// Applies buffered rows and requests more, unless the snapshot is no longer needed or its source has fallen
     /// silent. Returns when to call again.
     pub(crate) fn poll_snapshot_receiver(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Some(source) = self.snapshot_receiver.source() else { return LocalTime::NEVER };
-        if self.snapshot_receiver.lag().is_some_and(|lag| !self.still_lags(lag)) {
+        let lacks_memory = self.state.shortage.is_some();
+        if self.snapshot_receiver.lag().is_some_and(|lag| !lag.persists(self.position(), &self.streams, lacks_memory)) {
             self.finish_transfer(out);
         } else if self.is_catching_up() && !self.snapshot_sources(now).contains(source) {
             self.fail_transfer(now, SnapshotReason::Unanswered, out);
         }
-        if !self.snapshot_receiver.poll_spare(now.local, out) {
+        let has_ledger_to_load = self.snapshot_receiver.poll_spare(now.local, out);
+        if !has_ledger_to_load {
             return self.snapshot_receiver.due();
         }
         self.apply_buffered_rows(now, out);
-        if self.snapshot_receiver.poll_timeout(now, self.eta_of(source)) {
+        let has_timed_out = self.snapshot_receiver.poll_timeout(now, self.eta_of(source));
+        if has_timed_out {
             self.fail_transfer(now, SnapshotReason::Unanswered, out);
-        } else if let Some(request) = self.snapshot_receiver.poll_credit(now.local, self.state.nonces.echo_for(source))
-        {
+        } else {
+            self.request_rows(now, source, out);
+        }
+        // If the transfer has just ended, the next turn has work at once.
+        if self.snapshot_receiver.source().is_some() { self.snapshot_receiver.due() } else { now.local }
+    }
+
+    /// Sends the SNAP_REQ or the SNAP_RANGE messages that are due.
+    fn request_rows(&mut self, now: Now, source: ServerId, out: &mut impl Outbox<W>) {
+        let nonce = self.state.nonces.echo_for(source);
+        if let Some(request) = self.snapshot_receiver.poll_credit(now.local, nonce) {
             self.send_message(To::One(source), out, |body| request.put(body));
         } else if let Some(requests) = self.snapshot_receiver.poll_ranges(now.local) {
             self.counters.snapshot_retransmits += requests.retransmits;
             self.send_message(To::One(source), out, |body| requests.put(body));
         }
-        if self.snapshot_receiver.source().is_some() { self.snapshot_receiver.due() } else { now.local }
     }
 
     pub(crate) fn on_snap(&mut self, now: Now, from: Sender, snap: &Snap<'_>, out: &mut impl Outbox<W>) {
@@ -173,7 +180,8 @@ impl<W: Copy> Replica<W> {
 
     /// A stateless process starts over. Any other keeps what it has, and will try another source.
     pub(crate) fn fail_transfer(&mut self, now: Now, why: SnapshotReason, out: &mut impl Outbox<W>) {
-        let (Some(source), is_first) = (self.snapshot_receiver.source(), self.is_taking()) else { return };
+        let Some(source) = self.snapshot_receiver.source() else { return };
+        let is_first = self.is_taking();
         self.finish_transfer(out);
         if is_first {
             self.reset(why, out);

@@ -5,7 +5,7 @@ use ordain_wire::peer::{Snap, SnapRange, SnapRequest};
 
 use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::replica::Replica;
-use crate::state_transfer::sender::{NextStep, Source};
+use crate::state_transfer::sender::{Brake, NextStep, Source};
 
 /// Maximum number of snapshot datagrams per turn.
 const DATAGRAMS_MAX: usize = 8;
@@ -15,10 +15,11 @@ impl<W: Copy> Replica<W> {
         if !self.is_member_or_heir() || self.lacks_feature(from).is_some() || self.lacks_idempotency(now, from) {
             return;
         }
+        // A member goes before a learner, since the order may be waiting for its vote.
         let has_priority =
             self.is_named(from) && self.snapshot_sender.current().is_some_and(|(to, _)| !self.is_named(to));
         match self.snapshot_sender.on_request(now.local, from, request, has_priority, &mut self.ledger) {
-            // The receiver repeats its request, or turns to another server.
+            // An urgent checkpoint goes first. The receiver repeats its request, or turns to another server.
             NextStep::Begin if self.journal.needs_snapshot() => {}
             // The first request has no position, so that field carries the nonce.
             NextStep::Begin if self.state.nonces.is_valid(now.local, from.server, request.from) => {
@@ -52,19 +53,17 @@ impl<W: Copy> Replica<W> {
             return Err(Refusal::NotMember);
         }
         let is_needed = self.snapshot_sender.current().is_some() || self.journal.is_checkpointing();
-        self.state
-            .backup
-            .on_request(now, (from, request), is_needed, &mut self.ledger, buffer)
-            .ok_or(Refusal::Overloaded)
+        let rows = self.state.backup.on_request(now, from, request, is_needed, &mut self.ledger, buffer);
+        rows.ok_or(Refusal::Overloaded)
     }
 
     fn reply_to_receiver(&mut self, now: Now, to: ServerId, id: u64, outcome: NextStep, out: &mut impl Outbox<W>) {
         match outcome {
             NextStep::Progress if self.slows_down_for(to) => {
-                match self.snapshot_sender.needs_brake(&self.ledger, &self.streams) {
-                    Some(true) => self.flow.brake(now.local),
-                    Some(false) => self.flow.release_brake(),
-                    None => {}
+                match self.snapshot_sender.brake(&self.ledger, &self.streams) {
+                    Brake::Apply => self.flow.brake(now.local),
+                    Brake::Release => self.flow.release_brake(),
+                    Brake::Leave => {}
                 }
             }
             NextStep::Nothing | NextStep::Progress => {}
@@ -85,15 +84,14 @@ impl<W: Copy> Replica<W> {
         for _ in 0..DATAGRAMS_MAX.min(out.room(To::One(to.server))) {
             let path_max = self.transport.body_max_to(to.server);
             match self.snapshot_sender.next_chunk(&self.ledger, path_max) {
-                Some(Ok(chunk)) => self.send(To::One(to.server), out, |body, replica| {
-                    let fits = replica.snapshot_sender.put(chunk, body);
-                    assert!(fits.is_ok(), "the rows were cut to what fits a datagram");
+                Ok(Some(chunk)) => self.send(To::One(to.server), out, |body, replica| {
+                    replica.snapshot_sender.put(chunk, body).expect("the rows were cut to what fits a datagram");
                 }),
-                Some(Err(_overtaken)) => {
+                Err(_overtaken) => {
                     self.snapshot_sender.finish(to, &mut self.ledger);
                     self.reply_to_receiver(now, to.server, id, NextStep::Gone, out);
                 }
-                None => break,
+                Ok(None) => break,
             }
         }
         if self.snapshot_sender.has_more_to_send() { now.local } else { self.snapshot_sender.expires_at() }

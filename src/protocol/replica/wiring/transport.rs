@@ -1,10 +1,9 @@
 //! Connects the [transport](crate::transport) to the replica: sends its datagrams, and acts on its
 //! measurements.
-use ordain_types::{LocalTime, ServerId, ServerSet, Span};
+use ordain_types::{LocalTime, ServerId, Span};
 use ordain_wire::OVERHEAD;
 use ordain_wire::path::{PathMessage, Piece, Probed};
 
-use crate::configuration::Configuration;
 use crate::interface::events::Event;
 use crate::interface::io::{Now, Outbox, Sender, Stamps, To};
 use crate::replica::Replica;
@@ -43,8 +42,7 @@ impl<W: Copy> Replica<W> {
 
     /// The least time that ordering an entry takes: the longest round trip to a server with an open stream.
     pub(crate) fn ordering_round_trip(&self, now: LocalTime) -> Span {
-        let writers = self.state.configuration.as_ref().map_or(ServerSet::EMPTY, Configuration::writers);
-        self.transport.round_trips().max(writers, now)
+        self.transport.round_trips().max(self.writers(), now)
     }
 
     /// The least time that a phase of an epoch change takes.
@@ -54,22 +52,27 @@ impl<W: Copy> Replica<W> {
 
     /// Sends a body: whole where the path carries it, else in fragments.
     pub(crate) fn send_body(&mut self, to: To, body: &[u8], out: &mut impl Outbox<W>) {
-        let Some(recipients) = self.transport.on_send(to, body.len()) else {
-            return out.datagram(to, self.sender(), body);
-        };
-        for peer in recipients {
-            if !self.send_fragments((peer, self.transport.mtu(peer)), body, out) {
+        self.transport.on_send(to, body.len());
+        if self.transport.carries_whole(body.len()) {
+            out.datagram(to, self.sender(), body);
+            return;
+        }
+        for peer in self.transport.recipients(to) & self.quorum.all() {
+            let mtu = self.transport.mtu(peer);
+            if self.transport.needs_fragments(peer, mtu, body.len(), &self.state.features) {
+                self.send_fragments(peer, mtu, body, out);
+            } else {
                 out.datagram(To::One(peer), self.sender(), body);
             }
         }
     }
 
-    /// Sends a body in fragments for a path with this MTU. Returns false if it would go whole.
-    pub(crate) fn send_fragments(&mut self, path: (ServerId, usize), body: &[u8], out: &mut impl Outbox<W>) -> bool {
-        let Some(fragments) = self.transport.fragment(path, body, &self.state.features) else { return false };
+    /// Sends a body in fragments for a path with this MTU.
+    pub(crate) fn send_fragments(&mut self, to: ServerId, mtu: usize, body: &[u8], out: &mut impl Outbox<W>) {
         self.counters.datagrams_cut += 1;
-        fragments.for_each(|fragment| self.send_path_message(path.0, &PathMessage::Piece(fragment), out));
-        true
+        for fragment in self.transport.fragment(mtu, body) {
+            self.send_path_message(to, &PathMessage::Piece(fragment), out);
+        }
     }
 
     #[inline(never)]
@@ -102,10 +105,13 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) -> bool {
         let Some(whole) = self.transport.on_fragment(&from, piece) else { return false };
-        // Nested fragments violate the protocol, and would allow unbounded recursion.
-        let is_nested = PathMessage::is_all_of(whole.body());
-        let is_alive = !is_nested && self.datagram(now, from, stamps, whole.body(), out);
-        self.counters.messages_refused += u64::from(is_nested);
+        let is_alive = if PathMessage::is_all_of(whole.body()) {
+            // Nested fragments violate the protocol, and would allow unbounded recursion.
+            self.counters.messages_refused += 1;
+            false
+        } else {
+            self.datagram(now, from, stamps, whole.body(), out)
+        };
         self.transport.recycle(whole);
         is_alive
     }

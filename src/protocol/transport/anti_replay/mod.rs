@@ -153,54 +153,57 @@ impl Peer {
     }
 
     /// Whether an answer repeats a recent challenge.
-    fn is_timely(&self, answer: u64, came: LocalTime) -> bool {
+    fn is_timely(&self, answer: u64, received_at: LocalTime) -> bool {
         let asked = LocalTime::new(answer);
-        asked > self.evicted_at && came.since(asked) < PROOF_TTL
+        asked > self.evicted_at && received_at.since(asked) < PROOF_TTL
     }
 
     /// Adds an incarnation, and evicts the one that was silent longest.
     fn add(&mut self, now: LocalTime, from: Sender) {
         self.is_upgraded = from.supports(Features::FRESH);
-        let oldest = (0..INCARNATIONS_MAX)
-            .min_by_key(|at| self.incarnations[*at].inc.map(|_| self.incarnations[*at].heard))
-            .unwrap_or(0);
-        for (at, known) in self.incarnations.iter_mut().enumerate() {
+        // A free slot has no time, which sorts before any.
+        let last_heard = |known: &KnownIncarnation| known.inc.is_some().then_some(known.heard);
+        let oldest = (0..INCARNATIONS_MAX).min_by_key(|slot| last_heard(&self.incarnations[*slot])).unwrap_or(0);
+        for (slot, known) in self.incarnations.iter_mut().enumerate() {
             // Replays could make a dead older build look alive for ever, so evict it. If it is alive, it answers again.
             let is_succeeded = self.is_upgraded && !known.has_packet_numbers;
-            if (at == oldest || is_succeeded) && known.inc.take().is_some() {
+            if (slot == oldest || is_succeeded) && known.inc.is_some() {
+                known.inc = None;
                 self.evicted_at = now;
             }
         }
         let known = &mut self.incarnations[oldest];
-        (known.inc, known.has_packet_numbers, known.heard, known.proofs) =
-            (Some(from.incarnation), self.is_upgraded, now, 0);
+        known.inc = Some(from.incarnation);
+        known.has_packet_numbers = self.is_upgraded;
+        known.heard = now;
+        known.proofs = 0;
     }
 
     #[inline]
-    fn accept<A>(&mut self, got: &Arrival<'_, A>) -> Seen {
-        let Some(known) = self.known(got.from.incarnation).filter(|known| known.is_proven(got.came)) else {
+    fn accept<A>(&mut self, arrival: &Arrival<'_, A>) -> Seen {
+        let Some(known) = self.known(arrival.from.incarnation).filter(|known| known.is_proven(arrival.came)) else {
             return Seen::Unknown;
         };
-        let seen = known.window.insert(got.postmark.mark);
+        let seen = known.window.insert(arrival.postmark.mark);
         if seen == Seen::Never {
-            known.heard = known.heard.max(got.came);
+            known.heard = known.heard.max(arrival.came);
         }
         seen
     }
 
-    /// Starts accepting the datagrams that follow a timely answer. Returns false if a later datagram was already
+    /// Starts accepting the datagrams that follow a timely answer. That is stale if a later datagram was already
     /// accepted.
-    fn prove<A>(&mut self, now: LocalTime, got: &Arrival<'_, A>) -> bool {
-        match self.known(got.from.incarnation) {
-            Some(known) if got.postmark.mark <= known.window.newest() => return false,
+    fn prove<A>(&mut self, now: LocalTime, arrival: &Arrival<'_, A>) -> Verdict {
+        match self.known(arrival.from.incarnation) {
+            Some(known) if arrival.postmark.mark <= known.window.newest() => return Verdict::Stale,
             Some(_) => {}
-            None => self.add(now, got.from),
+            None => self.add(now, arrival.from),
         }
-        if let Some(known) = self.known(got.from.incarnation) {
-            known.window.begin_at(got.postmark.mark);
-            known.heard = got.came;
+        if let Some(known) = self.known(arrival.from.incarnation) {
+            known.window.begin_at(arrival.postmark.mark);
+            known.heard = arrival.came;
         }
-        true
+        Verdict::Met
     }
 
     fn check(&self, inc: Incarnation, challenge: u64, answer: u64) -> Check {
@@ -218,10 +221,30 @@ impl Peer {
     }
 }
 
+/// A process at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Endpoint<A> {
+    incarnation: Incarnation,
+    address: A,
+}
+
+impl<A: Copy> Endpoint<A> {
+    fn source_of(arrival: &Arrival<'_, A>) -> Self {
+        Self { incarnation: arrival.from.incarnation, address: arrival.source }
+    }
+}
+
+/// The last challenge that a refused datagram has caused.
+#[derive(Clone, Copy, Debug)]
+struct Asked<A> {
+    to: Endpoint<A>,
+    sent: LocalTime,
+}
+
 /// The validation of an address: a challenge that went there alone.
 #[derive(Clone, Copy, Debug)]
 struct Validation<A> {
-    to: (Incarnation, A),
+    to: Endpoint<A>,
     challenge: u64,
     sent: LocalTime,
     is_answered: bool,
@@ -237,8 +260,8 @@ const fn challenge(now: LocalTime) -> u64 {
 pub struct AntiReplay<A> {
     marker: Marker,
     peers: Box<[Peer; SERVERS_MAX]>,
-    /// By server: whom the last challenge went to, where, and when.
-    asked: [Option<(Incarnation, A, LocalTime)>; SERVERS_MAX],
+    /// By server.
+    asked: [Option<Asked<A>>; SERVERS_MAX],
     validations: [Option<Validation<A>>; SERVERS_MAX],
     renew_at: LocalTime,
 }
@@ -253,8 +276,13 @@ impl<A: Copy + Eq> AntiReplay<A> {
     /// Creates a check that knows no peer yet. Allocates all its memory here.
     #[must_use]
     pub fn new() -> Self {
-        let (marker, peers, renew_at) = Default::default();
-        Self { marker, peers, asked: [None; SERVERS_MAX], validations: [None; SERVERS_MAX], renew_at }
+        Self {
+            marker: Marker::default(),
+            peers: Box::default(),
+            asked: [None; SERVERS_MAX],
+            validations: [None; SERVERS_MAX],
+            renew_at: LocalTime::default(),
+        }
     }
 
     /// Every datagram that this process sends to a peer takes its packet number from here.
@@ -264,8 +292,8 @@ impl<A: Copy + Eq> AntiReplay<A> {
 
     /// Checks a datagram. Send the reply to its source address, because the sender may have moved.
     #[inline]
-    pub fn judge(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
-        self.judge_at(now, me.server, || me, got)
+    pub fn judge(&mut self, now: LocalTime, me: Sender, arrival: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
+        self.judge_at(now, me.server, || me, arrival)
     }
 
     /// The same at `server`. Few datagrams need the other fields of `me`, which take time to gather.
@@ -276,26 +304,27 @@ impl<A: Copy + Eq> AntiReplay<A> {
         now: LocalTime,
         server: ServerId,
         me: impl FnOnce() -> Sender,
-        got: &Arrival<'_, A>,
+        arrival: &Arrival<'_, A>,
     ) -> (Verdict, Option<Reply>) {
-        if !got.from.supports(Features::FRESH) {
-            return self.judge_older_build(now, me(), got);
+        if !arrival.from.supports(Features::FRESH) {
+            return self.judge_older_build(now, me(), arrival);
         }
-        if got.from.server == server || got.postmark.to.is_some_and(|to| to != server) {
+        if arrival.from.server == server || arrival.postmark.to.is_some_and(|to| to != server) {
+            // It is this server's own datagram, or one for another server, and has been sent here again.
             return (Verdict::Stale, None);
         }
-        if let Some(check) = Check::of(got.body) {
-            return self.judge_check(now, me(), got, &check);
+        if let Some(check) = Check::of(arrival.body) {
+            return self.judge_check(now, me(), arrival, &check);
         }
-        // An attacker who replays an older build receives such challenges, and could resend them to exhaust the clock's
-        // reply limit.
-        if matches!(clock_message(got.body), Some(ClockMessage::Request(ask)) if ask.sent.get() >= CHALLENGE_BIT) {
+        // Only older builds are challenged by DELAY_REQ. An attacker who replays an older build receives such
+        // challenges, and could resend them to exhaust the clock's reply limit.
+        if matches!(clock_message(arrival.body), Some(ClockMessage::Request(ask)) if ask.sent.get() >= CHALLENGE_BIT) {
             return (Verdict::Stale, None);
         }
-        match self.peers[got.from.server.index()].accept(got) {
+        match self.peers[arrival.from.server.index()].accept(arrival) {
             Seen::Never => (Verdict::Fresh, None),
             Seen::Before => (Verdict::Stale, None),
-            Seen::Unknown => (Verdict::Stale, self.challenge_sender(now, me(), got)),
+            Seen::Unknown => (Verdict::Stale, self.challenge_sender(now, me(), arrival)),
         }
     }
 
@@ -303,78 +332,87 @@ impl<A: Copy + Eq> AntiReplay<A> {
         &mut self,
         now: LocalTime,
         me: Sender,
-        got: &Arrival<'_, A>,
+        arrival: &Arrival<'_, A>,
         check: &Check,
     ) -> (Verdict, Option<Reply>) {
         if check.inc != me.incarnation {
             return (Verdict::Stale, None);
         }
-        let peer = &mut self.peers[got.from.server.index()];
+        let peer = &mut self.peers[arrival.from.server.index()];
         let heard = Mark { era: check.heard_era, sent: check.heard_sent };
         if heard > self.marker.last() || check.heard_proofs > peer.proofs {
+            // R-RESTORED: the peer has received more from this incarnation than it remembers sending.
             return (Verdict::Restored, None);
         }
-        let is_answer = peer.is_timely(check.answer, got.came);
-        let verdict = match peer.accept(got) {
+        let is_answer = peer.is_timely(check.answer, arrival.came);
+        let verdict = match peer.accept(arrival) {
             Seen::Before => return (Verdict::Stale, None),
+            // The peer had accepted nothing from this process yet.
             Seen::Never if heard == Mark::default() => Verdict::Met,
             Seen::Never => Verdict::Checked,
-            Seen::Unknown if is_answer && peer.prove(now, got) => Verdict::Met,
+            Seen::Unknown if is_answer => peer.prove(now, arrival),
             Seen::Unknown => Verdict::Stale,
         };
-        if let Some(known) = peer.known(got.from.incarnation).filter(|_| verdict != Verdict::Stale) {
+        if verdict != Verdict::Stale
+            && let Some(known) = peer.known(arrival.from.incarnation)
+        {
             known.proofs = known.proofs.max(check.proofs);
             peer.proofs += u64::from(is_answer);
-            if let Some(validation) = &mut self.validations[got.from.server.index()] {
-                validation.is_answered |=
-                    validation.challenge == check.answer && validation.to.0 == got.from.incarnation;
+            if let Some(validation) = &mut self.validations[arrival.from.server.index()]
+                && validation.challenge == check.answer
+                && validation.to.incarnation == arrival.from.incarnation
+            {
+                validation.is_answered = true;
             }
+        }
+        if check.question == 0 {
+            return (verdict, None);
         }
         // An answer that did not count causes no challenge: two servers would challenge each other for ever.
-        let back = if verdict == Verdict::Stale && check.answer == 0 { challenge(now) } else { 0 };
-        let reply = peer.check(got.from.incarnation, back, check.question);
-        (verdict, (check.question != 0).then(|| Reply::new(got.from.server, me, |body| reply.put(body))))
+        let own_challenge = if verdict == Verdict::Stale && check.answer == 0 { challenge(now) } else { 0 };
+        let reply = peer.check(arrival.from.incarnation, own_challenge, check.question);
+        (verdict, Some(Reply::new(arrival.from.server, me, |body| reply.put(body))))
     }
 
-    fn judge_older_build(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
-        let peer = &mut self.peers[got.from.server.index()];
-        if let Some(ClockMessage::Sync(sync)) = clock_message(got.body)
+    fn judge_older_build(&mut self, now: LocalTime, me: Sender, arrival: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
+        let peer = &mut self.peers[arrival.from.server.index()];
+        if let Some(ClockMessage::Sync(sync)) = clock_message(arrival.body)
             && let Some(answer) = sync.asked.get().checked_sub(CHALLENGE_BIT)
         {
-            let is_answer = sync.asker == me.incarnation && peer.is_timely(answer, got.came);
-            if !is_answer || peer.known(got.from.incarnation).is_some() {
+            let is_answer = sync.asker == me.incarnation && peer.is_timely(answer, arrival.came);
+            if !is_answer || peer.known(arrival.from.incarnation).is_some() {
                 return (Verdict::Stale, None);
             }
-            peer.add(now, got.from);
+            peer.add(now, arrival.from);
             return (Verdict::Met, None);
         }
-        if let Some(known) = peer.known(got.from.incarnation) {
-            known.heard = got.came;
+        if let Some(known) = peer.known(arrival.from.incarnation) {
+            known.heard = arrival.came;
             return (Verdict::Fresh, None);
         }
-        if got.from.instance != Instance::NONE {
-            return (Verdict::Stale, self.challenge_sender(now, me, got));
+        if arrival.from.instance != Instance::NONE {
+            return (Verdict::Stale, self.challenge_sender(now, me, arrival));
         }
         // Before there is an instance, an operator may still put an older build in place of one that has stopped.
         let is_settled =
-            me.instance != Instance::NONE || peer.incarnations.iter().any(|known| known.is_proven(got.came));
-        (if peer.is_upgraded && is_settled { Verdict::Stale } else { Verdict::Fresh }, None)
+            me.instance != Instance::NONE || peer.incarnations.iter().any(|known| known.is_proven(arrival.came));
+        let verdict = if peer.is_upgraded && is_settled { Verdict::Stale } else { Verdict::Fresh };
+        (verdict, None)
     }
 
     /// The challenge for the sender of a refused datagram.
     #[cold]
-    fn challenge_sender(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> Option<Reply> {
-        let Sender { server, incarnation, instance, .. } = got.from;
+    fn challenge_sender(&mut self, now: LocalTime, me: Sender, arrival: &Arrival<'_, A>) -> Option<Reply> {
+        let Sender { server, incarnation, instance, .. } = arrival.from;
         let asked = &mut self.asked[server.index()];
-        let is_asked = asked.is_some_and(|(inc, at, when)| {
-            (inc, at) == (incarnation, got.source) && now.since(when) < CHALLENGE_INTERVAL
-        });
+        let to = Endpoint::source_of(arrival);
+        let is_asked = asked.is_some_and(|asked| asked.to == to && now.since(asked.sent) < CHALLENGE_INTERVAL);
         // The clock sends from a socket that reads nothing.
-        if is_asked || clock_message(got.body).is_some() {
+        if is_asked || clock_message(arrival.body).is_some() {
             return None;
         }
-        *asked = Some((incarnation, got.source, now));
-        if got.from.supports(Features::FRESH) {
+        *asked = Some(Asked { to, sent: now });
+        if arrival.from.supports(Features::FRESH) {
             let check = self.peers[server.index()].check(incarnation, challenge(now), 0);
             return Some(Reply::new(server, me, |body| check.put(body)));
         }
@@ -385,11 +423,12 @@ impl<A: Copy + Eq> AntiReplay<A> {
 
     /// Whether the sender of an accepted datagram has shown that it receives at its source; if not, the challenge to
     /// send there. An older build cannot show it, and is trusted.
-    pub fn receives_at(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (bool, Option<Reply>) {
-        if !got.from.supports(Features::FRESH) {
+    pub fn receives_at(&mut self, now: LocalTime, me: Sender, arrival: &Arrival<'_, A>) -> (bool, Option<Reply>) {
+        if !arrival.from.supports(Features::FRESH) {
             return (true, None);
         }
-        let (index, to) = (got.from.server.index(), (got.from.incarnation, got.source));
+        let index = arrival.from.server.index();
+        let to = Endpoint::source_of(arrival);
         let challenge = match self.validations[index].filter(|validation| validation.to == to) {
             Some(validation) if validation.is_answered || now.since(validation.sent) < CHALLENGE_INTERVAL => {
                 return (validation.is_answered, None);
@@ -398,8 +437,8 @@ impl<A: Copy + Eq> AntiReplay<A> {
             None => challenge(now) | 1,
         };
         self.validations[index] = Some(Validation { to, challenge, sent: now, is_answered: false });
-        let check = self.peers[index].check(to.0, challenge, 0);
-        (false, Some(Reply::new(got.from.server, me, |body| check.put(body))))
+        let check = self.peers[index].check(to.incarnation, challenge, 0);
+        (false, Some(Reply::new(arrival.from.server, me, |body| check.put(body))))
     }
 
     /// Challenges the live peers again when that is due, each at its known address. Call it ten times a second or more.
@@ -412,7 +451,9 @@ impl<A: Copy + Eq> AntiReplay<A> {
         for (server, peer) in (0..SERVERS_MAX).filter_map(ServerId::from_index).zip(self.peers.iter()) {
             let live = peer.incarnations.iter().filter(|known| peer.is_upgraded && known.is_proven(now));
             for inc in live.filter_map(|known| known.inc) {
-                send(&mut self.marker, &Reply::new(server, me, |body| peer.check(inc, challenge(now), 0).put(body)));
+                let check = peer.check(inc, challenge(now), 0);
+                let reply = Reply::new(server, me, |body| check.put(body));
+                send(&mut self.marker, &reply);
             }
         }
     }

@@ -17,7 +17,8 @@ type Datagram = (Sender, Postmark, Vec<u8>);
 
 impl Process {
     fn new(index: usize, inc: u64) -> Self {
-        let (server, incarnation) = (ServerId::from_index(index).unwrap(), Incarnation::new(inc));
+        let server = ServerId::from_index(index).unwrap();
+        let incarnation = Incarnation::new(inc);
         let me = Sender { server, incarnation, instance: Instance::new(1), speaks: Features::ALL };
         Self { me, anti_replay: AntiReplay::new(), now: LocalTime::new(1 << 40) }
     }
@@ -64,7 +65,8 @@ impl Process {
 }
 
 fn pair() -> (Process, Process) {
-    let (mut a, mut b) = (Process::new(0, 1), Process::new(1, 2));
+    let mut a = Process::new(0, 1);
+    let mut b = Process::new(1, 2);
     assert_eq!(a.exchange(&mut b), [Stale, Stale, Met, Met]);
     (a, b)
 }
@@ -81,7 +83,9 @@ fn live(a: &mut Process, b: &mut Process, tenths: u32) {
 #[test]
 fn datagram_counts_once_and_only_at_its_addressee() {
     let (mut a, mut b) = pair();
-    let (first, second, misaddressed) = (a.broadcast(), a.broadcast(), a.write(ServerId::from_index(2), &[]));
+    let first = a.broadcast();
+    let second = a.broadcast();
+    let misaddressed = a.write(ServerId::from_index(2), &[]);
     assert_eq!(
         [&second, &first, &first, &second, &misaddressed].map(|it| b.read(it).0),
         [Fresh, Fresh, Stale, Stale, Stale]
@@ -104,7 +108,8 @@ fn withheld_datagram_expires_whether_its_sender_lives_or_not() {
 
 #[test]
 fn recorded_answer_proves_nothing_later_or_to_another_incarnation_or_after_eviction() {
-    let (mut a, mut b) = (Process::new(0, 1), Process::new(1, 2));
+    let mut a = Process::new(0, 1);
+    let mut b = Process::new(1, 2);
     let challenge = b.read(&a.broadcast()).1.unwrap();
     let recording = [a.read(&challenge).1.unwrap(), a.broadcast()];
     let replay = |to: &mut Process| recording.each_ref().map(|datagram| to.read(datagram).0);
@@ -113,7 +118,9 @@ fn recorded_answer_proves_nothing_later_or_to_another_incarnation_or_after_evict
     assert_eq!(replay(&mut late), [Stale, Stale]);
     assert_eq!(replay(&mut Process::new(1, 3)), [Stale, Stale]);
     assert_eq!(replay(&mut b), [Met, Fresh]);
-    (10..).take(INCARNATIONS_MAX).for_each(|inc| drop(Process::new(0, inc).exchange(&mut b)));
+    for inc in (10..).take(INCARNATIONS_MAX) {
+        Process::new(0, inc).exchange(&mut b);
+    }
     assert_eq!(replay(&mut b), [Stale, Stale]);
 }
 
@@ -169,15 +176,24 @@ fn older_answers(older: &mut Process, to: &mut Process) -> Datagram {
     let (verdict, challenge) = to.read(&older.broadcast());
     assert_eq!(verdict, Stale);
     let Some(ClockMessage::Request(request)) = clock_message(&challenge.unwrap().2) else { panic!("no DELAY_REQ") };
-    let (received, sent, cluster, rate_ppb, eps_ns, reference, is_member) = Default::default();
-    let (asker, asked) = (to.me.incarnation, request.sent);
-    let sync = Sync { asker, asked, received, sent, cluster, rate_ppb, eps_ns, reference, is_member };
+    let sync = Sync {
+        asker: to.me.incarnation,
+        asked: request.sent,
+        received: Default::default(),
+        sent: Default::default(),
+        cluster: Default::default(),
+        rate_ppb: Default::default(),
+        eps_ns: Default::default(),
+        reference: Default::default(),
+        is_member: Default::default(),
+    };
     older.write(None, Reply::new(to.me.server, older.me, |body| sync.put(body)).body())
 }
 
 #[test]
 fn no_replay_undoes_an_upgrade_but_a_living_older_build_can() {
-    let (mut older, mut b) = (Process::new(0, 1), Process::new(1, 2));
+    let mut older = Process::new(0, 1);
+    let mut b = Process::new(1, 2);
     older.me.speaks = Features::NOTHING;
     let blank = (Sender { instance: Instance::NONE, ..older.me }, Postmark::default(), Vec::new());
     let recording = [blank, older_answers(&mut older, &mut b), older.broadcast()];

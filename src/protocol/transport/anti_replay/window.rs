@@ -30,8 +30,10 @@ impl Marker {
     #[inline]
     pub fn mark(&mut self, clock: Timestamp, is_trusted: bool) -> Mark {
         let Mark { era, sent } = self.last;
-        let has_stepped = sent.since(clock) >= if is_trusted { LEAD_TRUSTED } else { LEAD };
+        let lead_max = if is_trusted { LEAD_TRUSTED } else { LEAD };
+        let has_stepped = sent.since(clock) >= lead_max;
         self.last = if has_stepped && era < ERA_MAX {
+            // The clock has stepped back. A new era lets the numbers follow it and still rise.
             Mark { era: era + 1, sent: clock }
         } else {
             Mark { era, sent: clock.max(sent.plus(Span::new(1))) }
@@ -84,7 +86,8 @@ impl Window {
     #[inline]
     pub(super) fn insert(&mut self, mark: Mark) -> Seen {
         let newest = self.newest();
-        let (earlier, later) = (mark.min(newest).sent, mark.max(newest).sent);
+        let earlier = mark.min(newest).sent;
+        let later = mark.max(newest).sent;
         // A process that does not know the time counts from zero, and leaps when it learns it.
         if earlier.get() > LEAD.get() && later.since(earlier) >= PROOF_TTL {
             return Seen::Unknown;
@@ -95,8 +98,9 @@ impl Window {
         } else {
             match self.accepted.binary_search(&mark) {
                 Ok(_) => return Seen::Before,
+                // It is older than all that are remembered, so it may have been accepted and forgotten.
                 Err(0) => return Seen::Unknown,
-                Err(at) => self.accepted.insert(at, mark),
+                Err(index) => self.accepted.insert(index, mark),
             }
         }
         if self.accepted.len() > OVERTAKEN_MAX {
@@ -112,9 +116,12 @@ mod tests {
 
     #[test]
     fn packet_numbers_rise_whatever_the_clock_does_and_stay_near_it() {
-        let (mut marker, mut random) = (Marker::default(), fastrand::Rng::with_seed(1));
+        let mut marker = Marker::default();
+        let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..10_000 {
-            let (before, bits, is_trusted) = (marker.last(), random.u32(0..40), random.bool());
+            let before = marker.last();
+            let bits = random.u32(0..40);
+            let is_trusted = random.bool();
             let clock = Timestamp::new(random.u64(0..1 << bits));
             let mark = marker.mark(clock, is_trusted);
             assert!(mark > before && mark.sent >= clock);
@@ -127,11 +134,14 @@ mod tests {
 
     #[test]
     fn window_accepts_each_number_once_in_any_order_and_does_not_grow() {
-        let (mut window, mut random) = (Window::default(), fastrand::Rng::with_seed(2));
+        let mut window = Window::default();
+        let mut random = fastrand::Rng::with_seed(2);
         let capacity = window.accepted.capacity();
         window.begin_at(Mark::default());
         let mut marks: Vec<_> = (1..2_000).map(|sent| Mark { era: 0, sent: Timestamp::new(sent) }).collect();
-        marks.chunks_mut(OVERTAKEN_MAX).for_each(|chunk| random.shuffle(chunk));
+        for chunk in marks.chunks_mut(OVERTAKEN_MAX) {
+            random.shuffle(chunk);
+        }
         for (at, mark) in marks.iter().enumerate() {
             assert_eq!(window.insert(*mark), Seen::Never);
             assert_ne!(window.insert(marks[random.usize(0..=at)]), Seen::Never);
