@@ -37,7 +37,8 @@ pub(super) const fn tx_words(tx: TxId) -> [u64; 2] {
     [low(whole), low(whole >> 64)]
 }
 
-/// A 56-bit digest of a request's body: its transaction, its participants in order, and its data. The same at all servers.
+/// A 56-bit digest of a request's body: its transaction, its participants in order, and its data. The same at all
+/// servers.
 #[inline]
 pub(super) fn body(tx: TxId, participants: Participants<'_>, data: &[u8]) -> u64 {
     let [one, two] = tx_words(tx);
@@ -57,9 +58,11 @@ fn bytes(digest: u64, bytes: &[u8]) -> u64 {
         let [one, two] = tx_words(TxId::new(*block));
         mix(digest ^ one ^ ODD_A, two ^ ODD_B) ^ digest.rotate_left(23) ^ one.rotate_left(41) ^ two
     };
-    let ((blocks, rest), mut last) = (bytes.as_chunks(), [0; 16]);
+    let (blocks, rest) = bytes.as_chunks();
+    let mut last = [0; 16];
     last[..rest.len()].copy_from_slice(rest);
-    fold(step(blocks.iter().fold(digest, step), &last), bytes.len() as u64)
+    let digest = blocks.iter().fold(digest, step);
+    fold(step(digest, &last), bytes.len() as u64)
 }
 
 /// Folds participants, in their order, into a running digest.
@@ -81,7 +84,8 @@ pub(super) fn absorb_data(digest: u64, data: &[u8]) -> u64 {
     let Some(last) = data.last_chunk() else { return absorb_short(digest, data) };
     let (blocks, rest) = data.as_chunks();
     let (groups, blocks) = blocks.as_chunks::<4>();
-    let digest = blocks.iter().fold(groups.iter().fold(digest, |digest, group| group.iter().fold(digest, step)), step);
+    let digest = groups.iter().fold(digest, |digest, group| group.iter().fold(digest, step));
+    let digest = blocks.iter().fold(digest, step);
     // The last block overlaps the one before, which saves a copy.
     let digest = if rest.is_empty() { digest } else { step(digest, last) };
     fold(digest, data.len() as u64)
@@ -114,9 +118,10 @@ impl Format {
         Self { share: id_share(frame), has_runs: has_runs(frame) }
     }
 
+    /// How the run that begins with `head` enters the prefix hash.
     #[inline(always)]
-    pub(super) const fn rules(self, head: &EntryView<'_>) -> (IdShare, Prefix) {
-        (self.share, if self.has_runs { Prefix::of_run(head) } else { Prefix::Plain })
+    pub(super) const fn prefix(self, head: &EntryView<'_>) -> Prefix {
+        if self.has_runs { Prefix::of_run(head) } else { Prefix::Plain }
     }
 }
 
@@ -140,14 +145,22 @@ impl Prefix {
 
     #[inline(always)]
     pub(super) fn head(self, before: u64, order: OrderNo, entry: &EntryView<'_>) -> u64 {
-        let (EntryView { ts, principal, session, request, .. }, [one, two]) = (*entry, tx_words(entry.tx));
+        let EntryView { ts, principal, session, request, .. } = *entry;
+        let [one, two] = tx_words(entry.tx);
         match self {
             Self::Plain => {
-                let digest = fold(fold(fold(before, order.get()), ts.get()), principal.get());
-                fold(fold(fold(fold(fold(digest, session.created.get()), session.nonce), request.get()), one), two)
+                let digest = fold(before, order.get());
+                let digest = fold(digest, ts.get());
+                let digest = fold(digest, principal.get());
+                let digest = fold(digest, session.created.get());
+                let digest = fold(digest, session.nonce);
+                let digest = fold(digest, request.get());
+                fold(fold(digest, one), two)
             }
             Self::OfRun(sender) => {
-                absorb(absorb(fold(before, order.get() ^ sender), [ts.get(), request.get()]), [one, two])
+                let digest = fold(before, order.get() ^ sender);
+                let digest = absorb(digest, [ts.get(), request.get()]);
+                absorb(digest, [one, two])
             }
         }
     }

@@ -34,11 +34,11 @@ impl Ledger {
         self.ancestry = self.ancestry.then(Cut::new(parent, self.last_order(), is_lossless));
     }
 
-    /// Records where the order of a related instance, which is given up for this one, parts from this one's. So do the
-    /// instances that only it continues. Ancestors are never pushed out for them.
-    pub(crate) fn note_branch(&mut self, branch: Instance, its: &Ancestry) {
-        let Some(shared) = self.ancestry.shared_with(its) else { return };
-        for cut in its.then(Cut::new(branch, shared, false)).cuts().iter().rev() {
+    /// Records the last number that this order shares with `branch`, a related instance that is given up for this one,
+    /// and with each instance that only `branch` continues. Ancestors are never pushed out for them.
+    pub(crate) fn note_branch(&mut self, branch: Instance, branch_ancestry: &Ancestry) {
+        let Some(shared) = self.ancestry.shared_with(branch_ancestry) else { return };
+        for cut in branch_ancestry.then(Cut::new(branch, shared, false)).cuts().iter().rev() {
             if !self.ancestry.has(cut.parent) && self.ancestry.cuts().len() < CUTS_MAX {
                 self.ancestry = self.ancestry.with_branch(cut.parent, cut.order.min(shared));
             }
@@ -50,13 +50,18 @@ impl Ledger {
     /// before this instance began. One from later shows a descendant, whose readers must not come back.
     #[must_use]
     pub fn cut_for_reader(&self, instance: Instance, participant: Option<NodeId>, seen: Seen) -> Option<Cut> {
-        let (Seen { seq, landmark }, began) = (seen, self.ancestry.parent()?.order);
-        self.ancestry.cut_of(instance).or_else(|| {
-            let lookup = participant.map_or(Lookup::Order(landmark.order), |id| Lookup::Participant(id, seq));
-            let own = || self.landmark(landmark.order).or_else(|| Some(self.first_from(lookup)?.1));
-            let is_shared = landmark != Landmark::NONE && landmark.order <= began && own() == Some(landmark);
-            is_shared.then(|| Cut::new(instance, landmark.order, false))
-        })
+        let began_after = self.ancestry.parent()?.order;
+        if let Some(cut) = self.ancestry.cut_of(instance) {
+            return Some(cut);
+        }
+        let Seen { seq, landmark } = seen;
+        if landmark == Landmark::NONE || landmark.order > began_after {
+            return None;
+        }
+        // A backlog may still have a transaction whose id is forgotten.
+        let lookup = participant.map_or(Lookup::Order(landmark.order), |id| Lookup::Participant(id, seq));
+        let held = self.landmark(landmark.order).or_else(|| self.first_from(lookup).map(|first| first.landmark))?;
+        (held == landmark).then(|| Cut::new(instance, landmark.order, false))
     }
 
     /// The reply to a client that has named this landmark.
@@ -72,41 +77,68 @@ impl Ledger {
             return Fit::Held;
         }
         let is_lost = match self.landmark(landmark.order) {
-            Some(own) => own != landmark,
+            Some(held) => held != landmark,
+            // The id is forgotten. No number that was given here has a timestamp after the ledger's time.
             None if landmark.order <= self.last_order() => landmark.is_after(self.time),
+            // The ledger's time has passed the landmark without reaching its number, so it never will.
             None if landmark.is_before(self.time) => true,
             None => return Fit::Ahead,
         };
         if is_lost { Fit::Lost } else { Fit::Held }
     }
 
-    /// How a reader of a participant's sequence, or of the whole order, fits. `cut`: it has read that ancestor.
+    /// How a reader of a participant's sequence, or of the whole order, fits. `cut` is that of the ancestor that it has
+    /// read.
     #[must_use]
-    pub fn fit_of_reader(&self, participant: Option<NodeId>, Seen { seq, landmark }: Seen, cut: Option<Cut>) -> Fit {
+    pub fn fit_of_reader(&self, participant: Option<NodeId>, seen: Seen, cut: Option<Cut>) -> Fit {
         if self.data.backlogs.mutation.is(RemovedRule::IgnoreLandmarks) {
             return Fit::Held;
         }
-        let is_within = |cut: Cut| match participant {
-            _ if landmark != Landmark::NONE => landmark.order <= cut.order,
-            Some(id) => seq.get() == 0 || self.is_within(id, seq, cut),
-            None => seq.get() <= cut.order.get(),
-        };
-        if !cut.is_none_or(is_within) {
+        if cut.is_some_and(|cut| !self.is_reader_within(participant, seen, cut)) {
             return Fit::BeyondCut;
         }
-        let is_forgotten = landmark != Landmark::NONE && landmark.order < self.ids_from();
-        if is_forgotten
-            && participant.is_none()
-            && let Some((_, own)) = self.first_from(Lookup::Order(landmark.order))
-            && own.order == landmark.order
-        {
-            return if own == landmark { Fit::Held } else { Fit::Lost };
+        let is_forgotten = seen.landmark != Landmark::NONE && seen.landmark.order < self.ids_from();
+        if !is_forgotten {
+            return self.fit(seen.landmark);
         }
-        let Some(id) = participant.filter(|_| is_forgotten) else { return self.fit(landmark) };
-        match (self.participant(id).unwrap_or_default(), self.first_from(Lookup::Participant(id, seq))) {
-            ((last, _), _) if last < seq => Fit::Ahead,
-            ((last, order), _) if last == seq && order != landmark.order => Fit::Lost,
-            (_, Some((found, own))) if found == seq && own != landmark => Fit::Lost,
+        match participant {
+            Some(id) => self.fit_in_sequence(id, seen),
+            None => self.fit_in_order(seen.landmark),
+        }
+    }
+
+    /// Whether all that a reader has seen lies at or before a cut.
+    fn is_reader_within(&self, participant: Option<NodeId>, seen: Seen, cut: Cut) -> bool {
+        if seen.landmark != Landmark::NONE {
+            return seen.landmark.order <= cut.order;
+        }
+        match participant {
+            Some(id) => seen.seq.get() == 0 || self.is_within(id, seen.seq, cut),
+            None => seen.seq.get() <= cut.order.get(),
+        }
+    }
+
+    /// How a landmark whose id is forgotten fits the backlog of the whole order.
+    fn fit_in_order(&self, landmark: Landmark) -> Fit {
+        match self.first_from(Lookup::Order(landmark.order)) {
+            Some(first) if first.landmark == landmark => Fit::Held,
+            Some(first) if first.landmark.order == landmark.order => Fit::Lost,
+            _ => self.fit(landmark),
+        }
+    }
+
+    /// How a landmark whose id is forgotten fits the end of a participant's sequence, and its backlog.
+    fn fit_in_sequence(&self, id: NodeId, seen: Seen) -> Fit {
+        let (last_seq, last_order) = self.participant(id).unwrap_or_default();
+        if last_seq < seen.seq {
+            return Fit::Ahead;
+        }
+        if last_seq == seen.seq && last_order != seen.landmark.order {
+            return Fit::Lost;
+        }
+        match self.first_from(Lookup::Participant(id, seen.seq)) {
+            Some(first) if first.seq == seen.seq && first.landmark != seen.landmark => Fit::Lost,
+            // Nothing that is still kept contradicts the reader.
             _ => Fit::Held,
         }
     }
@@ -116,7 +148,8 @@ impl Ledger {
         self.records.find(tx).is_some_and(|order| order <= last)
     }
 
-    /// Whether ids are forgotten that a transaction may have had, if its place is after `since` and at or before `last`.
+    /// Whether ids are forgotten that a transaction may have had, if its place is after `since` and at or before
+    /// `last`.
     pub(crate) fn has_forgotten_between(&self, since: OrderNo, last: OrderNo) -> bool {
         since < last && since.next() < self.ids_from()
     }
@@ -125,31 +158,43 @@ impl Ledger {
     fn is_within(&self, id: NodeId, seq: ParticipantSeq, cut: Cut) -> bool {
         let (last, order) = self.participant(id).unwrap_or_default();
         if last <= seq || order <= cut.order {
+            // The end of the sequence decides.
             return seq <= last && order <= cut.order;
         }
-        match self.first_from(Lookup::Participant(id, seq)) {
-            Some((found, at)) if found == seq || at.order <= cut.order => at.order <= cut.order,
-            Some((found, at)) if found == seq.next() => {
-                let part = self.record(at.order).and_then(|record| record.parts().find(|part| part.id == id));
-                part.map_or(cut.is_lossless, |part| part.before.order() <= cut.order)
-            }
-            _ => cut.is_lossless,
+        let Some(first) = self.first_from(Lookup::Participant(id, seq)) else { return cut.is_lossless };
+        if first.landmark.order <= cut.order {
+            return true;
         }
+        if first.seq == seq {
+            return false;
+        }
+        // The transaction is gone, but the record of the next one links to its order number.
+        if first.seq == seq.next()
+            && let Some(record) = self.record(first.landmark.order)
+            && let Some(part) = record.part(id)
+        {
+            return part.before.order() <= cut.order;
+        }
+        cut.is_lossless
     }
 
     fn landmark(&self, order: OrderNo) -> Option<Landmark> {
-        let (ts, tx) = self.records.held_id(order).filter(|_| order >= self.ids_from())?;
+        // The ring holds more rows than are remembered, and how many differs between servers.
+        if order < self.ids_from() {
+            return None;
+        }
+        let (ts, tx) = self.records.held_id(order)?;
         Some(Landmark::of(order, ts, tx))
     }
 
     /// The first transaction of a lookup that is retained or in a backlog.
-    fn first_from(&self, lookup: Lookup) -> Option<(ParticipantSeq, Landmark)> {
+    fn first_from(&self, lookup: Lookup) -> Option<Seen> {
         let mut found = None;
         let page = self.read(lookup, 1, |bytes| {
             found = TransactionView::split(bytes).ok().flatten().map(|(it, _)| Landmark::of(it.order, it.ts, it.tx));
             true
         });
-        Some((ParticipantSeq::new(page.from), found?))
+        Some(Seen { seq: ParticipantSeq::new(page.from), landmark: found? })
     }
 }
 
@@ -168,9 +213,13 @@ mod tests {
 
     /// Orders a transaction for a participant at this millisecond.
     fn order(ledger: &mut Ledger, ms: u64, participant: u8) -> Seen {
-        let (ts, tx) = (Timestamp::new(ms * 1_000_000), TxId::new(u128::from(ms).to_le_bytes()));
-        let (ids, session) = ([[participant, 0, 0, 0]], SessionId { created: Timestamp::new(1), nonce: 1 });
-        let (principal, request, participants) = (Principal::new(1), RequestNo::new(ms), Participants::held(&ids));
+        let ts = Timestamp::new(ms * 1_000_000);
+        let tx = TxId::new(u128::from(ms).to_le_bytes());
+        let ids = [[participant, 0, 0, 0]];
+        let session = SessionId { created: Timestamp::new(1), nonce: 1 };
+        let principal = Principal::new(1);
+        let request = RequestNo::new(ms);
+        let participants = Participants::held(&ids);
         ledger.deliver_entry(&Entry { ts, principal, session, request, tx, participants });
         let (seq, order) = ledger.participant(NodeId::new(participant.into())).unwrap();
         Seen { seq, landmark: Landmark::of(order, ts, tx) }
@@ -215,8 +264,11 @@ mod tests {
         let shared = [&mut early, &mut late].map(|ledger| order(ledger, 1, 1))[0];
         assert_eq!(late.cut_for_reader(sibling, Some(ME), shared), None, "a parent serves no reader of its successor");
         order(&mut late, 2, 1);
-        [&mut early, &mut late].into_iter().for_each(|ledger| ledger.succeed(parent, false));
-        let (apart, own) = (order(&mut early, 10, 1), order(&mut late, 20, 1));
+        for ledger in [&mut early, &mut late] {
+            ledger.succeed(parent, false);
+        }
+        let apart = order(&mut early, 10, 1);
+        let own = order(&mut late, 20, 1);
         let cuts = |ledger: &Ledger, of| {
             [shared, apart, own].map(|seen| Some(ledger.cut_for_reader(of, Some(ME), seen)?.order.get()))
         };
@@ -246,8 +298,12 @@ mod tests {
 
     #[test]
     fn a_snapshot_has_the_latest_cuts_and_a_loss_counts_for_all_earlier_ancestors() {
-        let (mut ledger, mut copy, mut loader) = (small(), small(), SnapshotLoader::new());
-        (0..=CUTS_MAX as u64).for_each(|parent| ledger.succeed(Instance::new(parent), parent != 5));
+        let mut ledger = small();
+        let mut copy = small();
+        let mut loader = SnapshotLoader::new();
+        for parent in 0..=CUTS_MAX as u64 {
+            ledger.succeed(Instance::new(parent), parent != 5);
+        }
         let snapshot = ledger.begin_snapshot();
         ledger.tell(&snapshot, 0, u64::MAX, |row| loader.row(&mut copy, row).is_ok()).unwrap();
         assert_eq!((loader.finish(&mut copy), copy.ancestry()), (Ok(()), ledger.ancestry()));

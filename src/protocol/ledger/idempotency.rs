@@ -73,7 +73,10 @@ impl Ledger {
     #[must_use]
     pub fn oldest(&self) -> [Option<Timestamp>; 2] {
         [self.retained_from(), self.ids_from()].map(|first| {
-            let (ts, _) = self.records.held_id(first).filter(|_| first.get() > 1)?;
+            if first.get() <= 1 {
+                return None;
+            }
+            let (ts, _) = self.records.held_id(first)?;
             Some(ts)
         })
     }
@@ -99,7 +102,8 @@ mod tests {
         participants: 64,
     };
     const IDS: [[u8; 4]; 64] = {
-        let (mut ids, mut id) = ([[0; 4]; 64], 0_u8);
+        let mut ids = [[0; 4]; 64];
+        let mut id = 0_u8;
         while id < 64 {
             ids[id as usize][0] = id;
             id += 1;
@@ -167,17 +171,24 @@ mod tests {
     #[ignore = "long"]
     #[test]
     fn no_id_is_numbered_twice_and_a_snapshot_and_speculation_decide_as_the_ledger_does() {
-        let (mut refused, mut repeated, mut with_ids, mut predicted) = (0, 0, 0, 0);
+        let mut refused = 0;
+        let mut repeated = 0;
+        let mut with_ids = 0;
+        let mut predicted = 0;
         for seed in 0..200 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut ledger, mut twin) = (Ledger::seeded(SMALL, seed), Ledger::seeded(SMALL, seed + 1));
+            let mut ledger = Ledger::seeded(SMALL, seed);
+            let mut twin = Ledger::seeded(SMALL, seed + 1);
             // Width, first number learnt, and place of each transaction.
             let mut txs: Vec<(usize, u64, Option<OrderNo>)> = Vec::new();
             for _ in 0..600 {
                 if random.u32(..40) == 0 {
-                    let (retain_entries, retain_parts) = (random.usize(8..80), random.usize(64..200));
+                    let retain_entries = random.usize(8..80);
+                    let retain_parts = random.usize(64..200);
                     let limits = Some(Limits { retain_entries, retain_parts, ..SMALL });
-                    [&mut ledger, &mut twin].into_iter().for_each(|of| of.put_in_force(of.time(), limits));
+                    for of in [&mut ledger, &mut twin] {
+                        of.put_in_force(of.time(), limits);
+                    }
                 }
                 let snapshot = (random.u32(..10) == 0).then(|| (twin.limits_row(), twin.begin_snapshot()));
                 if txs.is_empty() || random.bool() {
@@ -185,8 +196,8 @@ mod tests {
                 }
                 let tx = txs.len() - 1 - random.usize(..txs.len().min(100)) * usize::from(random.bool());
                 let (width, since, place) = &mut txs[tx];
-                let (mut speculation, next) =
-                    (Speculation::new(4, seed), entry(ledger.delivered() + 1, tx as u64, *width));
+                let mut speculation = Speculation::new(4, seed);
+                let next = entry(ledger.delivered() + 1, tx as u64, *width);
                 let can_tell = speculation.can_tell(&ledger, Since::of(OrderNo::new(*since)));
                 let early = speculation.foresee(&ledger, &next, IdShare::ALL, ServerId::default()).filter(|_| can_tell);
                 let is_remembered = *since + 1 >= ledger.ids_from().get();
@@ -202,7 +213,8 @@ mod tests {
                 repeated += u64::from(matches!(outcome, Outcome::Repeated(_)));
                 predicted += u64::from(early.is_some());
                 let Some((limits, snapshot)) = snapshot else { continue };
-                let (mut receiver, mut loader) = (Ledger::seeded(SMALL, random.u64(..)), SnapshotLoader::new());
+                let mut receiver = Ledger::seeded(SMALL, random.u64(..));
+                let mut loader = SnapshotLoader::new();
                 assert!(receiver.prepare(&limits));
                 if twin.tell(&snapshot, 0, u64::MAX, |row| loader.row(&mut receiver, row).is_ok()).is_ok() {
                     assert_eq!(loader.finish(&mut receiver), Ok(()), "seed {seed}");

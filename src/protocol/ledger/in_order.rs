@@ -13,7 +13,7 @@ use super::state::Ledger;
 use crate::mutations::RemovedRule;
 
 impl Ledger {
-    /// Older builds take these numbers like any others, and so does this one while they may take part.
+    /// Whether R-TURN applies to a request. It does not while older builds may take part, since those ignore it.
     #[inline(always)]
     fn keeps_order_of(&self, request: RequestNo) -> bool {
         request.is_in_order() && self.required.has(Features::IN_ORDER)
@@ -34,11 +34,12 @@ impl Ledger {
 
     /// R-LATE: a request has a place that only the archives still know.
     pub(super) fn note_place(&mut self, principal: Principal, session: SessionId, request: RequestNo, order: OrderNo) {
-        if (1..=self.last_order().get()).contains(&order.get())
-            && let Ok(row) = self.sessions.enter(principal, session, self.time, self.counters.delivered)
-            && self.is_open(row, request)
-            && !self.is_out_of_turn(row, request)
-        {
+        if !(1..=self.last_order().get()).contains(&order.get()) {
+            return;
+        }
+        let Ok(row) = self.sessions.enter(principal, session, self.time, self.counters.delivered) else { return };
+        // An outcome that another copy of the request has got meanwhile must stand.
+        if self.is_open(row, request) && !self.is_out_of_turn(row, request) {
             self.sessions.remember(row, request, RequestOutcome::Answered(order));
         }
     }
@@ -55,9 +56,12 @@ impl Ledger {
         (principal, session, request): (Principal, SessionId, RequestNo),
         order: OrderNo,
     ) -> Option<bool> {
-        let row = self.sessions.find(principal, session)?.ok().filter(|row| !self.is_open(*row, request))?;
+        let row = self.sessions.find(principal, session)?.ok()?;
+        if self.is_open(row, request) {
+            return None;
+        }
         Some(match self.sessions.recall(row, request) {
-            RequestOutcome::Answered(own) => own == order,
+            RequestOutcome::Answered(remembered) => remembered == order,
             // Its followers are out of turn for good, so their client must hear of the failure.
             RequestOutcome::Refused(..) => !request.is_in_order(),
             RequestOutcome::Open | RequestOutcome::TooOld => true,
@@ -74,13 +78,21 @@ impl Ledger {
         &self,
         row: u32,
         request: RequestNo,
-        (tx, participants, data): (TxId, Participants<'_>, &[u8]),
+        tx: TxId,
+        participants: Participants<'_>,
+        data: &[u8],
     ) -> Option<RequestOutcome> {
-        self.keeps_order_of(request).then_some(())?;
+        if !self.keeps_order_of(request) {
+            return None;
+        }
         if request.chain() != self.sessions.highest(row).chain() {
+            // A later chain has begun, which fences off this one.
             return Some(RequestOutcome::TooOld);
         }
-        (self.sessions.recall(row, request) == RequestOutcome::TooOld).then_some(())?;
+        if self.sessions.recall(row, request) != RequestOutcome::TooOld {
+            return None;
+        }
+        // The request has left the window. But all below the highest of a chain have a place, which the id finds.
         let order = self.by_tx(tx)?;
         self.record(order)?.matches(tx, participants, data).then_some(RequestOutcome::Answered(order))
     }
@@ -100,7 +112,8 @@ mod tests {
     const OUT_OF_TURN: Verdict = Verdict::Refused(Why::Cause(Cause::OutOfTurn));
 
     fn ledger(features: Features) -> Ledger {
-        let (sessions, session_ttl) = (4, Span::secs(10));
+        let sessions = 4;
+        let session_ttl = Span::secs(10);
         let mut ledger = Ledger::new(Limits {
             retain_entries: 128,
             retain_parts: 128,
@@ -114,9 +127,12 @@ mod tests {
     }
 
     fn deliver(ledger: &mut Ledger, index: u64, tx: u8, participant: u8) -> Verdict {
-        let (principal, session) = Default::default();
-        let (ts, request) = (Timestamp::new(1), RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + index));
-        let (tx, ids) = (TxId::new([tx; 16]), [participant, 0, 0, 0]);
+        let principal = Default::default();
+        let session = Default::default();
+        let ts = Timestamp::new(1);
+        let request = RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + index);
+        let tx = TxId::new([tx; 16]);
+        let ids = [participant, 0, 0, 0];
         let entry = Entry { ts, principal, session, request, tx, participants: Participants::new(&ids) };
         ledger.judge(&entry, IdShare::ALL, &[])
     }
@@ -150,7 +166,9 @@ mod tests {
     #[test]
     fn a_retry_below_the_window_gets_its_place_while_that_is_retained() {
         let ledger = &mut ledger(Features::IN_ORDER);
-        (0..200).for_each(|at| assert_eq!(deliver(ledger, at.into(), at, 7), numbered(u64::from(at) + 1)));
+        for at in 0..200 {
+            assert_eq!(deliver(ledger, at.into(), at, 7), numbered(u64::from(at) + 1));
+        }
         assert_eq!(deliver(ledger, 100, 100, 7), Verdict::Repeated(OrderNo::new(101)));
         for (at, participant) in [(100, 8), (5, 7)] {
             assert_eq!(deliver(ledger, at.into(), at, participant), Verdict::Refused(Refusal::WindowExceeded.into()));

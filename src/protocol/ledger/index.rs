@@ -38,19 +38,19 @@ impl Index {
         self.len = 0;
     }
 
-    /// Finds the row with this hash whose key matches according to `is`.
+    /// Finds the row with this hash whose key matches according to `has_key`.
     #[inline]
-    pub(super) fn find(&self, hash: u32, is: impl Fn(u32) -> bool) -> Option<u32> {
-        let mut at = self.home(hash);
+    pub(super) fn find(&self, hash: u32, has_key: impl Fn(u32) -> bool) -> Option<u32> {
+        let mut probe = self.home(hash);
         loop {
-            let slot = self.slots[at];
+            let slot = self.slots[probe];
             if slot == 0 {
                 return None;
             }
-            if hash_of(slot) == hash && is(row(slot)) {
+            if hash_of(slot) == hash && has_key(row(slot)) {
                 return Some(row(slot));
             }
-            at = (at + 1) & self.mask;
+            probe = (probe + 1) & self.mask;
         }
     }
 
@@ -65,11 +65,11 @@ impl Index {
     #[inline]
     pub(super) fn insert(&mut self, hash: u32, row: u32) {
         assert!(self.len * 2 < self.slots.len(), "index over its {} rows", self.slots.len() / 2);
-        let mut at = self.home(hash);
-        while self.slots[at] != 0 {
-            at = (at + 1) & self.mask;
+        let mut probe = self.home(hash);
+        while self.slots[probe] != 0 {
+            probe = (probe + 1) & self.mask;
         }
-        self.slots[at] = slot(hash, row);
+        self.slots[probe] = slot(hash, row);
         self.len += 1;
     }
 
@@ -85,18 +85,18 @@ impl Index {
             assert!(self.slots[hole] != 0, "row {row} is not in its index");
             hole = (hole + 1) & self.mask;
         }
-        let mut at = hole;
+        let mut probe = hole;
         loop {
-            at = (at + 1) & self.mask;
-            let slot = self.slots[at];
+            probe = (probe + 1) & self.mask;
+            let slot = self.slots[probe];
             if slot == 0 {
                 break;
             }
             // It may move back to the hole if the hole lies between its home and where it stands.
-            let from_home = at.wrapping_sub(self.home(hash_of(slot))) & self.mask;
-            if from_home >= at.wrapping_sub(hole) & self.mask {
+            let from_home = probe.wrapping_sub(self.home(hash_of(slot))) & self.mask;
+            if from_home >= probe.wrapping_sub(hole) & self.mask {
                 self.slots[hole] = slot;
-                hole = at;
+                hole = probe;
             }
         }
         self.slots[hole] = 0;

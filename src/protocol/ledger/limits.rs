@@ -132,20 +132,25 @@ impl Limits {
     pub fn entry(&self, ts: Timestamp) -> Entry<'static> {
         let [entries, parts, sessions, per_key, ttl, participants] = self.words();
         // All but the time to live are checked to fit 32 bits.
-        let two = |low: u64, high: u64| low | (high << 32);
-        let session = SessionId { created: Timestamp::new(two(entries, parts)), nonce: two(sessions, per_key) };
+        let pack = |low: u64, high: u64| low | (high << 32);
+        let session = SessionId { created: Timestamp::new(pack(entries, parts)), nonce: pack(sessions, per_key) };
         let tx = TxId::new((u128::from(ttl) | (u128::from(participants) << 64)).to_le_bytes());
-        let (principal, request, participants) = (Principal::default(), RequestNo::new(0), Participants::default());
+        let principal = Principal::default();
+        let request = RequestNo::new(0);
+        let participants = Participants::default();
         Entry { ts, principal, session, request, tx, participants }
     }
 
     /// Decodes the limits of an entry; `None` if they are invalid.
     #[must_use]
     pub fn of_entry(entry: &Entry<'_>) -> Option<Self> {
-        let (low, high) = (|word: u64| word & u64::from(u32::MAX), |word: u64| word >> 32);
-        let (records, sessions) = (entry.session.created.get(), entry.session.nonce);
+        let low = |word: u64| word & u64::from(u32::MAX);
+        let high = |word: u64| word >> 32;
+        let records = entry.session.created.get();
+        let sessions = entry.session.nonce;
         let tx = u128::from_le_bytes(entry.tx.bytes());
-        let (ttl, participants) = (u64::try_from(tx & u128::from(u64::MAX)).ok()?, u64::try_from(tx >> 64).ok()?);
+        let ttl = u64::try_from(tx & u128::from(u64::MAX)).ok()?;
+        let participants = u64::try_from(tx >> 64).ok()?;
         Self::from_words([low(records), high(records), low(sessions), high(sessions), ttl, participants])
     }
 

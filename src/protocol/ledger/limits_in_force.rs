@@ -28,11 +28,14 @@ use super::sessions::Sessions;
 use super::snapshot::SnapshotLoader;
 use super::state::Ledger;
 
+const fn with_smallest_tables(limits: Limits) -> Limits {
+    Limits { retain_entries: 1, retain_parts: 64, sessions: 1, sessions_per_key: 1, participants: 1, ..limits }
+}
+
 impl Ledger {
     /// A ledger that reads like an empty one with these limits, but lacks the tables to deliver.
     pub(crate) fn placeholder(limits: Limits) -> Self {
-        let least = Limits { retain_entries: 1, retain_parts: 64, sessions: 1, sessions_per_key: 1, ..limits };
-        let mut ledger = Self::new(Limits { participants: 1, ..least });
+        let mut ledger = Self::new(with_smallest_tables(limits));
         ledger.limits = limits;
         ledger
     }
@@ -54,9 +57,7 @@ impl Ledger {
     /// # Panics
     /// As [`Ledger::deliver`].
     pub fn put_in_force(&mut self, ts: Timestamp, limits: Option<Limits>) {
-        assert!(ts >= self.time, "delivered {ts} after {}", self.time);
-        self.time = ts;
-        self.counters.delivered += 1;
+        self.begin_control_entry(ts);
         let Some(limits) = limits.filter(|limits| *limits != self.limits) else { return };
         if self.capacity.or_larger(&limits) != self.capacity {
             self.move_into(limits.or_larger(&self.capacity), None);
@@ -66,15 +67,16 @@ impl Ledger {
 
     /// The most bytes that are allocated when this entry is delivered next.
     pub(crate) fn growth_for_entry(&self, entry: &EntryView<'_>, data: &[u8]) -> usize {
-        let copy = |capacity: Limits| {
+        // Growing copies the whole ledger, with its data.
+        let bytes_of_copy = |capacity: Limits| {
             let data = self.data_capacity().into_iter().chain(self.data_limits());
             capacity.bytes() + data.reduce(|one, other| one.with(other, usize::max)).map_or(0, |data| data.bytes())
         };
         let bytes = match (entry.purpose(), Command::of(entry, data)) {
-            (Purpose::Order, _) => self.room_for_data(data.len()).map(|_| copy(self.capacity)),
+            (Purpose::Order, _) => self.room_for_data(data.len()).map(|_| bytes_of_copy(self.capacity)),
             (Purpose::Limits, _) => {
                 let capacity = Limits::of_entry(entry).map(|limits| limits.or_larger(&self.capacity));
-                capacity.filter(|capacity| *capacity != self.capacity).map(copy)
+                capacity.filter(|capacity| *capacity != self.capacity).map(bytes_of_copy)
             }
             (Purpose::Command, Some(command)) => self.room_for_add(command),
             _ => None,
@@ -91,14 +93,14 @@ impl Ledger {
 
     /// Delivers a command that adds to them.
     pub(crate) fn require(&mut self, ts: Timestamp, features: Features) {
-        assert!(ts >= self.time, "delivered {ts} after {}", self.time);
-        (self.time, self.required) = (ts, self.required.with(features));
-        self.counters.delivered += 1;
-        if features.has(Features::AFTER_8CEFF1D) && !self.data.is_extended {
+        self.begin_control_entry(ts);
+        self.required = self.required.with(features);
+        if features.has(Features::AFTER_8CEFF1D) && !self.data.has_archive_format {
             self.data.extend(ts, self.counters.delivered);
         }
     }
 
+    /// Gives all tables these limits, for which they have the capacity.
     pub(super) fn apply(&mut self, limits: Limits) {
         self.counters.records_dropped += self.records.limit(limits.retain_entries, limits.retain_parts);
         self.participants.limit(limits.participants);
@@ -138,7 +140,8 @@ impl Ledger {
 
     /// Prepares an empty ledger for the snapshot that `row` announces. Returns false if the row is invalid.
     pub fn prepare(&mut self, row: &LimitsRow) -> bool {
-        let (Some(limits), Some(capacity)) = (Limits::from_words(row.limits), self.room_for(row)) else { return false };
+        let Some(limits) = Limits::from_words(row.limits) else { return false };
+        let Some(capacity) = self.room_for(row) else { return false };
         if self.delivered() > 0 || capacity.or_larger(&limits) != capacity {
             return false;
         }
@@ -152,7 +155,7 @@ impl Ledger {
 
     /// Replaces the tables with empty ones of another size. Frees the old ones first, so that both never exist at once.
     fn make_tables(&mut self, capacity: Limits) {
-        let least = Limits { retain_entries: 1, retain_parts: 64, sessions: 1, sessions_per_key: 1, ..capacity };
+        let least = with_smallest_tables(capacity);
         let data = self.data_capacity();
         self.sessions = Sessions::new(&least, self.hasher);
         self.participants = ParticipantTable::new(1, self.hasher);
@@ -161,21 +164,30 @@ impl Ledger {
         self.participants = ParticipantTable::growing(capacity.participants, self.hasher);
         self.records = Records::new(capacity.retain_entries, capacity.retain_parts, Spare::Eighth, self.hasher);
         self.capacity = capacity;
-        data.into_iter().for_each(|data| self.reserve_data(data));
+        if let Some(data) = data {
+            self.reserve_data(data);
+        }
     }
 
     /// Copies the ledger into larger tables. This aborts any snapshot that is being sent.
     pub(super) fn move_into(&mut self, capacity: Limits, data: Option<DataLimits>) {
         let mut larger = Self::with_hasher(capacity, self.hasher).with_mutation(self.data.backlogs.mutation);
         larger.configured = self.configured;
-        data.into_iter().chain(self.data_capacity()).for_each(|data| larger.reserve_data(data));
-        let (row, snapshot, mut loader) = (self.limits_row(), self.begin_snapshot(), SnapshotLoader::new());
+        for data in data.into_iter().chain(self.data_capacity()) {
+            larger.reserve_data(data);
+        }
+        let row = self.limits_row();
+        let snapshot = self.begin_snapshot();
+        let mut loader = SnapshotLoader::new();
         let prepared = larger.prepare(&row);
         let mut load = |row: &Row| loader.row(&mut larger, row).is_ok();
         let sent = self.tell(&snapshot, 0, u64::MAX, &mut load);
         let whole = loader.finish(&mut larger);
         assert!(prepared && sent == Ok(snapshot.end()) && whole.is_ok(), "a ledger loads its own snapshot: {whole:?}");
-        (larger.hashes_from, larger.snapshots, larger.since) = (self.hashes_from, self.snapshots + 1, self.since);
+        // No snapshot carries the following.
+        larger.hashes_from = self.hashes_from;
+        larger.snapshots = self.snapshots + 1;
+        larger.since = self.since;
         core::mem::swap(&mut larger.hashes, &mut self.hashes);
         #[cfg(feature = "mutations")]
         {
@@ -203,9 +215,12 @@ mod tests {
 
     fn deliver(ledger: &mut Ledger, at: u64, session: u64, request: u64, participant: u32) -> Outcome {
         let session = SessionId { created: Timestamp::new(session * 1_000_000_000), nonce: session };
-        let (principal, request, tx) = (Principal::new(1), RequestNo::new(request), TxId::new(at.to_be_bytes_twice()));
+        let principal = Principal::new(1);
+        let request = RequestNo::new(request);
+        let tx = TxId::new(at.to_be_bytes_twice());
         let ids = [participant.to_le_bytes()];
-        let (ts, participants) = (Timestamp::new(at), Participants::held(&ids));
+        let ts = Timestamp::new(at);
+        let participants = Participants::held(&ids);
         ledger.deliver_entry(&Entry { ts, principal, session, request, tx, participants })
     }
 
@@ -243,14 +258,19 @@ mod tests {
                         session_ttl: Span::secs(random.u64(1..20)),
                         participants: random.usize(1..40),
                     };
-                    ledgers.iter_mut().for_each(|ledger| ledger.put_in_force(Timestamp::new(ts), Some(limits)));
+                    for ledger in ledgers.iter_mut() {
+                        ledger.put_in_force(Timestamp::new(ts), Some(limits));
+                    }
                     continue;
                 }
                 let session = (at / 10).saturating_sub(random.u64(0..12)).max(1);
-                let (request, participant) = (random.u64(1..80), random.u32(0..50));
+                let request = random.u64(1..80);
+                let participant = random.u32(0..50);
                 if random.u32(0..20) == 0 {
                     let id = SessionId { created: Timestamp::new(sec(session)), nonce: session };
-                    ledgers.iter_mut().for_each(|ledger| ledger.end_session(Timestamp::new(ts), Principal::new(1), id));
+                    for ledger in ledgers.iter_mut() {
+                        ledger.end_session(Timestamp::new(ts), Principal::new(1), id);
+                    }
                     continue;
                 }
                 let [one, other] = ledgers.each_mut().map(|ledger| deliver(ledger, ts, session, request, participant));
@@ -285,20 +305,24 @@ mod tests {
     #[test]
     fn a_receiver_grows_its_small_tables_and_then_decides_alike() {
         let wide = Limits { retain_entries: 64, retain_parts: 256, sessions: 32, participants: 40, ..SMALL };
-        let (mut sender, mut receiver, mut loader) = (Ledger::new(wide), Ledger::new(SMALL), SnapshotLoader::new());
+        let mut sender = Ledger::new(wide);
+        let mut receiver = Ledger::new(SMALL);
+        let mut loader = SnapshotLoader::new();
         for at in 1..30 {
             let outcome = deliver(&mut sender, sec(5) + at, at % 4 + 1, at, u32::try_from(at).unwrap());
             assert_eq!(outcome, Outcome::Numbered(OrderNo::new(at)));
         }
         // Lower the limits, so that some tables hold more than they allow.
         sender.put_in_force(Timestamp::new(sec(6)), Some(Limits { sessions: 2, sessions_per_key: 1, ..SMALL }));
-        let (row, snapshot) = (sender.limits_row(), sender.begin_snapshot());
+        let row = sender.limits_row();
+        let snapshot = sender.begin_snapshot();
         assert!(receiver.prepare(&row));
         let sent = sender.tell(&snapshot, 0, u64::MAX, |row| loader.row(&mut receiver, row).is_ok());
         assert_eq!((sent, loader.finish(&mut receiver)), (Ok(snapshot.end()), Ok(())));
         assert_eq!((receiver.limits(), receiver.room().participants), (sender.limits(), 29));
         for at in 0..200 {
-            let (session, participant) = (at / 10 + 1, u32::try_from(at % 40).unwrap());
+            let session = at / 10 + 1;
+            let participant = u32::try_from(at % 40).unwrap();
             let outcomes =
                 [&mut sender, &mut receiver].map(|of| deliver(of, sec(7 + at / 4) + at, session, at, participant));
             assert_eq!(outcomes[0], outcomes[1], "{at}");

@@ -57,7 +57,7 @@ impl Line {
 
     /// The next part of a row's participant, as yet without an anchor's jump.
     #[inline(always)]
-    fn advance(&mut self, row: usize, id: NodeId, (order, index): (OrderNo, u8)) -> PartRow {
+    fn advance(&mut self, row: usize, id: NodeId, order: OrderNo, index: u8) -> PartRow {
         let before = core::mem::replace(&mut self.lasts[row], Link::new(order, index));
         assert!(before.order() < order, "participant {} twice in {}", id.get(), order.get());
         // A sequence is no longer than the order, whose end `Link` checks.
@@ -171,12 +171,15 @@ impl ParticipantTable {
     #[cold]
     pub(super) fn spread(&mut self) -> bool {
         let is_crowded = self.len > FEW && !self.is_spread();
-        let Some(mut other) = self.other.take_if(|_| is_crowded) else { return false };
-        for at in 0..self.rows() {
-            if let Some((id, end)) = self.row(at) {
+        if !is_crowded {
+            return false;
+        }
+        let Some(mut other) = self.other.take() else { return false };
+        for index in 0..self.rows() {
+            if let Some((id, end)) = self.row(index) {
                 let fits = other.set(id, end);
                 assert!(fits, "participant {id} had a row");
-                other.set_owner(id, self.owners[at]);
+                other.set_owner(id, self.owners[index]);
             }
         }
         other.limit = self.limit;
@@ -201,6 +204,7 @@ impl ParticipantTable {
     pub(super) fn warm(&self, participants: Participants<'_>) {
         let line = |id| &self.lines[self.hasher.node(id) as usize & self.mask];
         let warm = |id: &[u8; 4]| prefetch(&line(NodeId::new(u32::from_le_bytes(*id))).seqs[0]);
+        // Two participants are the usual case, for which the compiler unrolls the loop.
         match participants.bytes().as_chunks().0 {
             [one, two] => [one, two].into_iter().for_each(warm),
             ids => ids.iter().for_each(warm),
@@ -227,11 +231,11 @@ impl ParticipantTable {
     /// Gives the participant at `index` of the list its next sequence number, for the record `order`.
     #[inline(always)]
     pub(super) fn advance(&mut self, found: &Found, index: u8, id: NodeId, order: OrderNo) -> PartRow {
-        let row = match found.noted.get(usize::from(index)) {
+        let address = match found.noted.get(usize::from(index)) {
             None | Some(&NEW) => self.find_or_add(id),
-            Some(row) => *row,
+            Some(address) => *address,
         };
-        let mut part = self.lines[row as usize >> 2].advance(row as usize & 3, id, (order, index));
+        let mut part = self.lines[line_of(address)].advance(row_of(address), id, order, index);
         self.set_jump(&mut part, order);
         part
     }
@@ -244,13 +248,14 @@ impl ParticipantTable {
         order: OrderNo,
         parts: &mut [PartRow; N],
     ) -> Option<()> {
-        let mut places = [(0, 0); N];
-        for at in 0..N {
-            places[at] = self.locate(ids[at])?;
+        let mut locations = [(0, 0); N];
+        for i in 0..N {
+            locations[i] = self.locate(ids[i])?;
         }
         let lines = &mut *self.lines;
-        for (at, index) in (0..N).zip(0..u8::MAX) {
-            parts[at] = lines[places[at].0].advance(places[at].1, ids[at], (order, index));
+        for (i, index) in (0..N).zip(0..u8::MAX) {
+            let (line, row) = locations[i];
+            parts[i] = lines[line].advance(row, ids[i], order, index);
         }
         for part in parts {
             self.set_jump(part, order);
@@ -260,6 +265,7 @@ impl ParticipantTable {
 
     #[inline(always)]
     fn set_jump(&mut self, part: &mut PartRow, order: OrderNo) {
+        // This cheap test passes every anchor, and few other numbers.
         if part.seq.get() % STRIDES[0] < LEVELS as u64 {
             part.jump = self.anchor(part.id, part.seq, order);
         }
@@ -268,17 +274,21 @@ impl ParticipantTable {
     /// If `seq` is an anchor, notes it and returns the one before it. Otherwise returns zero.
     #[cold]
     fn anchor(&mut self, id: NodeId, seq: ParticipantSeq, order: OrderNo) -> u32 {
-        let at = side_index(self.find(id));
-        level_of(seq).map_or(0, |level| core::mem::replace(&mut self.anchors[at][level], Link::new(order, 0).low()))
+        let Some(level) = level_of(seq) else { return 0 };
+        let index = side_index(self.find(id));
+        core::mem::replace(&mut self.anchors[index][level], Link::new(order, 0).low())
     }
 
     /// The participant's latest sequence number, latest record and anchors.
     #[inline]
     pub(super) fn sequence_end(&self, id: NodeId) -> Option<SequenceEnd> {
-        let row = self.find(id);
-        let line = self.lines.get(row as usize >> 2).filter(|_| row != NEW)?;
-        let at = row as usize & 3;
-        Some(SequenceEnd { seq: line.seqs[at], last: line.lasts[at], anchors: self.anchors[side_index(row)] })
+        let address = self.find(id);
+        if address == NEW {
+            return None;
+        }
+        let line = self.lines.get(line_of(address))?;
+        let row = row_of(address);
+        Some(SequenceEnd { seq: line.seqs[row], last: line.lasts[row], anchors: self.anchors[side_index(address)] })
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -296,40 +306,45 @@ impl ParticipantTable {
     }
 
     /// The participant in a row of the table, if any.
-    pub(super) fn row(&self, at: usize) -> Option<(NodeId, SequenceEnd)> {
-        let (line, row) = (self.lines.get(at / ROWS)?, at % ROWS);
-        let end = SequenceEnd { seq: line.seqs[row], last: line.lasts[row], anchors: self.anchors[at] };
+    pub(super) fn row(&self, index: usize) -> Option<(NodeId, SequenceEnd)> {
+        let line = self.lines.get(index / ROWS)?;
+        let row = index % ROWS;
+        let end = SequenceEnd { seq: line.seqs[row], last: line.lasts[row], anchors: self.anchors[index] };
         (end.seq.get() != 0).then_some((line.ids[row], end))
     }
 
     /// Restores a participant from a snapshot. Returns false if it already exists or the table is full.
     pub(super) fn restore(&mut self, id: NodeId, end: SequenceEnd) -> bool {
-        let is_added = end.seq.get() != 0 && self.find(id) == NEW && self.set(id, end);
+        if end.seq.get() == 0 || self.find(id) != NEW {
+            return false;
+        }
+        let is_added = self.set(id, end);
         self.spread();
         is_added
     }
 
     /// Inserts or overwrites a participant's state. Returns false if the table is full.
     pub(super) fn set(&mut self, id: NodeId, end: SequenceEnd) -> bool {
-        let row = match self.find(id) {
+        let address = match self.find(id) {
             NEW if self.len == self.capacity => return false,
             NEW => self.add(id),
-            row => row,
+            address => address,
         };
-        let (line, at) = (&mut self.lines[row as usize >> 2], row as usize & 3);
-        (line.seqs[at], line.lasts[at]) = (end.seq, end.last);
-        self.anchors[side_index(row)] = end.anchors;
+        let line = &mut self.lines[line_of(address)];
+        line.seqs[row_of(address)] = end.seq;
+        line.lasts[row_of(address)] = end.last;
+        self.anchors[side_index(address)] = end.anchors;
         true
     }
 
-    pub(super) fn owner(&self, at: usize) -> u16 {
-        self.owners[at]
+    pub(super) fn owner(&self, index: usize) -> u16 {
+        self.owners[index]
     }
 
     /// Sets the owner of a participant that has a row.
     pub(super) fn set_owner(&mut self, id: NodeId, owner: u16) {
-        let at = side_index(self.find(id));
-        self.owners[at] = owner;
+        let index = side_index(self.find(id));
+        self.owners[index] = owner;
     }
 
     /// Sets the owner of the participants that have just got their first number.
@@ -355,10 +370,10 @@ impl ParticipantTable {
         for step in 1..=self.lines.len() {
             let line = (last + step) & self.mask;
             let rows: [_; ROWS] = core::array::from_fn(|row| {
-                let at = line * ROWS + row;
-                let (id, end) = self.row(at)?;
-                self.anchors[at] = [0; LEVELS];
-                Some((id, end, core::mem::take(&mut self.owners[at])))
+                let index = line * ROWS + row;
+                let (id, end) = self.row(index)?;
+                self.anchors[index] = [0; LEVELS];
+                Some((id, end, core::mem::take(&mut self.owners[index])))
             });
             self.lines[line] = Line::EMPTY;
             for (id, end, owner) in rows.into_iter().flatten() {
@@ -390,19 +405,19 @@ impl ParticipantTable {
     /// The participant's line, and its row there.
     #[inline(always)]
     fn locate(&self, id: NodeId) -> Option<(usize, usize)> {
-        let mut at = self.hasher.node(id) as usize & self.mask;
+        let mut probe = self.hasher.node(id) as usize & self.mask;
         loop {
-            let line = &self.lines[at];
+            let line = &self.lines[probe];
             // Without a branch: the row is as good as random, and a wrong guess costs more than the whole search.
             let row = usize::from(line.ids[0] != id) << usize::from(line.ids[1] != id);
             if line.ids[row] == id && line.seqs[row].get() != 0 {
-                return Some((at, row));
+                return Some((probe, row));
             }
             core::hint::cold_path();
             if line.seqs[ROWS - 1].get() == 0 {
                 return None;
             }
-            at = (at + 1) & self.mask;
+            probe = (probe + 1) & self.mask;
         }
     }
 
@@ -419,14 +434,14 @@ impl ParticipantTable {
     fn add(&mut self, id: NodeId) -> u32 {
         assert!(self.len < self.capacity, "participant {id} over the {} there may be", self.capacity);
         self.len += 1;
-        let mut at = self.hasher.node(id) as usize & self.mask;
+        let mut probe = self.hasher.node(id) as usize & self.mask;
         loop {
-            let line = &mut self.lines[at];
+            let line = &mut self.lines[probe];
             if let Some(row) = line.seqs.iter().position(|seq| seq.get() == 0) {
                 line.ids[row] = id;
-                return address(at, row);
+                return address(probe, row);
             }
-            at = (at + 1) & self.mask;
+            probe = (probe + 1) & self.mask;
         }
     }
 }
@@ -436,9 +451,17 @@ const fn address(line: usize, row: usize) -> u32 {
     (line << 2 | row) as u32
 }
 
+const fn line_of(address: u32) -> usize {
+    address as usize >> 2
+}
+
+const fn row_of(address: u32) -> usize {
+    address as usize & 3
+}
+
 /// The index into `anchors` and `owners` for the row at this address.
 const fn side_index(address: u32) -> usize {
-    (address as usize >> 2) * ROWS + (address as usize & 3)
+    line_of(address) * ROWS + row_of(address)
 }
 
 #[cfg(test)]

@@ -62,6 +62,16 @@ struct Spot {
     part: Part,
 }
 
+/// What a walk backwards along a participant's sequence has found.
+struct Walk {
+    /// The lowest sequence number.
+    oldest: Option<ParticipantSeq>,
+    /// How many links it has filled in.
+    found: usize,
+    /// How many records it has examined.
+    looked: usize,
+}
+
 /// A transaction that a scan has found.
 enum Found<'a> {
     Retained(Record<'a>),
@@ -76,6 +86,7 @@ pub fn put_record(page: &mut RecordsWriter<'_>, record: &impl RecordSource, firs
     // ledger.
     let first = if first < total { first } else { 0 };
     if page.count() > 0 && !page.has_room(total - first) {
+        // Only a record that has a page to itself is split.
         return Some(0);
     }
     page.push(record, first).map_or(Some(first), |next| (next < total).then_some(next))
@@ -89,30 +100,31 @@ impl Ledger {
     /// records, and `next` is the next number to be assigned, which may be below `from`.
     #[must_use]
     pub fn page(&self, lookup: Lookup, part: u8, limit: u16, mut page: RecordsWriter<'_>) -> Filled {
-        let mut cut = None;
-        let (at, looked) = self.scan(lookup, usize::from(limit).min(page.records_max()), |found, is_asked| {
+        let mut resume_part = None;
+        let (range, looked) = self.scan(lookup, usize::from(limit).min(page.records_max()), |found, is_asked| {
             let first = if is_asked { part } else { 0 };
-            cut = match found {
+            resume_part = match found {
                 Found::Retained(record) => put_record(&mut page, &record, first),
                 Found::Kept(bytes) => {
                     let view = TransactionView::split(bytes).ok().flatten();
                     view.map_or(Some(0), |(transaction, _)| put_record(&mut page, &transaction, first))
                 }
             };
-            cut.is_none()
+            resume_part.is_none()
         });
-        Filled { count: page.count(), len: page.finish(&at), page: at, part: cut.unwrap_or(0), looked }
+        Filled { count: page.count(), len: page.finish(&range), page: range, part: resume_part.unwrap_or(0), looked }
     }
 
-    /// Passes up to `most` consecutive transactions (at least 1) to `each`, [encoded](ordain_wire::transaction) with their
-    /// data. `each` returns whether it took one whole; if not, the read ends, and `next` is that one's number.
+    /// Passes up to `most` consecutive transactions (at least 1) to `each`, [encoded](ordain_wire::transaction) with
+    /// their data. `each` returns whether it took one whole; if not, the read ends, and `next` is that one's number.
     pub fn read(&self, lookup: Lookup, most: usize, mut each: impl FnMut(&[u8]) -> bool) -> Page {
         let mut buf = [0; TRANSACTION_MAX];
         let take = |found: Found<'_>, _| match found {
             Found::Retained(record) => each(record.encode(&mut buf)),
             Found::Kept(bytes) => each(bytes),
         };
-        self.scan(lookup, most, take).0
+        let (page, _) = self.scan(lookup, most, take);
+        page
     }
 
     /// Passes each transaction to `take`, and whether it is the very one that was asked for, until that returns false.
@@ -121,27 +133,38 @@ impl Ledger {
         let most = most.clamp(1, PAGE_RECORDS_MAX);
         match lookup {
             Lookup::Tx(tx) => {
-                let record = self.by_tx(tx).and_then(|order| self.record(order));
-                (Page { more: record.is_some_and(|record| !take(Found::Retained(record), true)), ..Page::default() }, 1)
+                let Some(record) = self.by_tx(tx).and_then(|order| self.record(order)) else {
+                    return (Page::default(), 1);
+                };
+                let is_whole = take(Found::Retained(record), true);
+                (Page { more: !is_whole, ..Page::default() }, 1)
             }
             Lookup::Participant(id, asked) => self.scan_sequence(id, asked.get().max(1), most, take),
-            Lookup::Order(asked) => {
-                let (asked, end) = (asked.get().max(1), self.last_order().get() + 1);
-                let from = asked.max(self.retained_from().get());
-                if let Some(backlog) = self.data.backlogs.get(None)
-                    && let kept_from = backlog.row.gone.seq.saturating_add(1).max(asked)
-                    && kept_from < from
-                {
-                    let next = self.scan_backlog(backlog, asked, kept_from, most, take);
-                    return (Page { more: next < end, gone_below: kept_from > asked, from: kept_from, next }, 1);
-                }
-                let records = (from.min(end)..end).take(most).map_while(|order| self.record(OrderNo::new(order)));
-                let taken = records.take_while(|record| take(Found::Retained(*record), record.order().get() == asked));
-                let count = taken.count();
-                let next = from.min(end) + count as u64;
-                (Page { more: next < end, gone_below: from > asked, from, next }, count + 1)
+            Lookup::Order(asked) => self.scan_order(asked.get().max(1), most, take),
+        }
+    }
+
+    fn scan_order(&self, asked: u64, most: usize, mut take: impl FnMut(Found<'_>, bool) -> bool) -> (Page, usize) {
+        let end = self.last_order().get() + 1;
+        let from = asked.max(self.retained_from().get());
+        if let Some(backlog) = self.data.backlogs.get(None) {
+            let kept_from = backlog.row.gone.seq.saturating_add(1).max(asked);
+            // The backlog is read only where it reaches further back than the records.
+            if kept_from < from {
+                let next = self.scan_backlog(backlog, asked, kept_from, most, take);
+                return (Page { more: next < end, gone_below: kept_from > asked, from: kept_from, next }, 1);
             }
         }
+        let mut count = 0;
+        for order in (from..end).take(most) {
+            let Some(record) = self.record(OrderNo::new(order)) else { break };
+            if !take(Found::Retained(record), order == asked) {
+                break;
+            }
+            count += 1;
+        }
+        let next = from.min(end) + count as u64;
+        (Page { more: next < end, gone_below: from > asked, from, next }, count + 1)
     }
 
     fn scan_sequence(
@@ -151,22 +174,29 @@ impl Ledger {
         most: usize,
         mut take: impl FnMut(Found<'_>, bool) -> bool,
     ) -> (Page, usize) {
-        let end = self.participants.sequence_end(id).map_or(0, |end| end.seq.get()) + 1;
+        let end = self.last_of(Some(id)) + 1;
         if asked >= end {
             return (Page { more: false, gone_below: false, from: asked, next: end }, 0);
         }
         let backlog = self.data.backlogs.get(id);
         let kept_from = backlog.map_or(end, |backlog| backlog.row.gone.seq.saturating_add(1).clamp(asked, end));
-        if let Some(backlog) = backlog.filter(|_| kept_from == asked) {
+        // A backlog can be read forwards, so it is preferred to a walk along the records.
+        if let Some(backlog) = backlog
+            && kept_from == asked
+        {
             let next = self.scan_backlog(backlog, asked, asked, most, take);
             return (Page { more: next < end, gone_below: false, from: asked, next }, 0);
         }
         let mut links = [Link::NONE; PAGE_RECORDS_MAX];
-        let (first, found, looked) = self.links(id, ParticipantSeq::new(asked), &mut links[..most]);
+        let Walk { oldest, found, looked } = self.links(id, ParticipantSeq::new(asked), &mut links[..most]);
         // If the whole sequence is past retention, continue after its last number.
-        let from = first.map_or(end, ParticipantSeq::get).min(kept_from);
+        let from = oldest.map_or(end, ParticipantSeq::get).min(kept_from);
         let mut next = from;
-        if let Some(backlog) = backlog.filter(|_| from == kept_from && from < end) {
+        if let Some(backlog) = backlog
+            && from == kept_from
+            && from < end
+        {
+            // The number that was asked for is gone, and the backlog has the oldest that is left.
             next = self.scan_backlog(backlog, asked, from, most, take);
         } else {
             for record in links[..found].iter().rev().map_while(|link| self.record(link.order())) {
@@ -188,11 +218,14 @@ impl Ledger {
         most: usize,
         mut take: impl FnMut(Found<'_>, bool) -> bool,
     ) -> u64 {
-        let (mut mark, mut buf, mut next) = (self.data.backlogs.after(backlog, from - 1), [0; TRANSACTION_MAX], from);
-        while next < from + most as u64
-            && let Some(bytes) = self.data.backlogs.read(backlog, &mut mark, &mut buf)
-            && take(Found::Kept(bytes), next == asked)
-        {
+        let mut mark = self.data.backlogs.after(backlog, from - 1);
+        let mut buf = [0; TRANSACTION_MAX];
+        let mut next = from;
+        while next < from + most as u64 {
+            let Some(bytes) = self.data.backlogs.read(backlog, &mut mark, &mut buf) else { break };
+            if !take(Found::Kept(bytes), next == asked) {
+                break;
+            }
             next += 1;
         }
         next
@@ -202,58 +235,60 @@ impl Ledger {
     /// whether it may have.
     #[must_use]
     pub fn is_past_retention(&self, lookup: Lookup) -> bool {
-        let (of, number) = match lookup {
+        let (participant, number) = match lookup {
             Lookup::Tx(tx) => return self.retained_from().get() > 1 && self.by_tx(tx).is_none(),
             Lookup::Participant(id, seq) => (Some(id), seq.get().max(1)),
             Lookup::Order(order) => (None, order.get().max(1)),
         };
-        self.data.backlogs.get(of).is_none_or(|backlog| number <= backlog.row.gone.seq)
-            && number <= self.last_of(of)
-            && self.order_at(of, number).is_none_or(|order| order < self.retained_from())
+        self.data.backlogs.get(participant).is_none_or(|backlog| number <= backlog.row.gone.seq)
+            && number <= self.last_of(participant)
+            && self.order_at(participant, number).is_none_or(|order| order < self.retained_from())
     }
 
     /// The last number of a participant's sequence, or of the whole order.
     #[must_use]
-    pub fn last_of(&self, of: Option<NodeId>) -> u64 {
-        of.map_or(self.last_order().get(), |id| self.participants.sequence_end(id).map_or(0, |end| end.seq.get()))
+    pub fn last_of(&self, participant: Option<NodeId>) -> u64 {
+        match participant {
+            Some(id) => self.participants.sequence_end(id).map_or(0, |end| end.seq.get()),
+            None => self.last_order().get(),
+        }
     }
 
     /// The order number at a number of that sequence. Past retention, it may be unknown.
-    pub(super) fn order_at(&self, of: Option<NodeId>, seq: u64) -> Option<OrderNo> {
-        let (Some(id), seq) = (of, ParticipantSeq::new(seq)) else { return Some(OrderNo::new(seq)) };
-        self.seek(id, seq, seq).0.filter(|spot| spot.part.seq == seq).map(|spot| spot.order)
+    pub(super) fn order_at(&self, participant: Option<NodeId>, seq: u64) -> Option<OrderNo> {
+        let Some(id) = participant else { return Some(OrderNo::new(seq)) };
+        let seq = ParticipantSeq::new(seq);
+        let (spot, _) = self.seek(id, seq, seq);
+        spot.filter(|spot| spot.part.seq == seq).map(|spot| spot.order)
     }
 
     /// Fills `links`, newest first, with the participant's records starting at `from` or at the oldest retained one.
-    /// Returns the lowest sequence number found, the number of links, and the number of records examined.
-    fn links(&self, id: NodeId, from: ParticipantSeq, links: &mut [Link]) -> (Option<ParticipantSeq>, usize, usize) {
-        let (least, found, looked) = self.links_down_to(id, from, links);
-        let Some(oldest) = least.filter(|least| *least > from && found < links.len()) else {
-            return (least, found, looked);
-        };
-        // Retention cut the range short, so fill the page from the oldest retained number.
-        let (least, found, again) = self.links_down_to(id, oldest, links);
-        (least, found, looked + again)
+    fn links(&self, id: NodeId, from: ParticipantSeq, links: &mut [Link]) -> Walk {
+        let first = self.links_down_to(id, from, links);
+        match first.oldest {
+            Some(oldest) if oldest > from && first.found < links.len() => {
+                // Retention cut the range short, so fill the page from the oldest retained number.
+                let second = self.links_down_to(id, oldest, links);
+                Walk { looked: first.looked + second.looked, ..second }
+            }
+            _ => first,
+        }
     }
 
     /// Like `links`, but does not make up for records that are past retention.
-    fn links_down_to(
-        &self,
-        id: NodeId,
-        from: ParticipantSeq,
-        links: &mut [Link],
-    ) -> (Option<ParticipantSeq>, usize, usize) {
+    fn links_down_to(&self, id: NodeId, from: ParticipantSeq, links: &mut [Link]) -> Walk {
         let until = ParticipantSeq::new(from.get().saturating_add(links.len() as u64 - 1));
-        let (mut next, mut looked) = self.seek(id, from, until);
-        let (mut least, mut found) = (None, 0);
-        while let Some(spot) = next.filter(|spot| spot.part.seq >= from)
-            && let Some(link) = links.get_mut(found)
-        {
+        let (mut next, looked) = self.seek(id, from, until);
+        let mut walk = Walk { oldest: None, found: 0, looked };
+        for link in links {
+            let Some(spot) = next.filter(|spot| spot.part.seq >= from) else { break };
             *link = Link::new(spot.order, 0);
-            (least, found, looked) = (Some(spot.part.seq), found + 1, looked + 1);
+            walk.oldest = Some(spot.part.seq);
+            walk.found += 1;
+            walk.looked += 1;
             next = self.before(spot);
         }
-        (least, found, looked)
+        walk
     }
 
     /// Finds the participant's part with number `wanted`, clamped between its oldest retained part and its latest;
@@ -262,14 +297,16 @@ impl Ledger {
         let Some(end) = self.participants.sequence_end(id).filter(|end| end.seq >= from) else { return (None, 0) };
         let Some(part) = self.records.linked(end.last) else { return (None, 1) };
         let mut spot = Spot { order: end.last.order(), part };
-        let (mut anchored, mut looked) = (false, 1);
+        let mut anchored = false;
+        let mut looked = 1;
         // Take the widest strides that do not overshoot, then narrower ones, then single steps.
         for level in (0..LEVELS).rev() {
             if !anchored {
                 let seq = anchor_below(end.seq, level);
                 looked += 1;
                 let Some(anchor) = self.anchor(id, end.anchors[level], seq, wanted) else { continue };
-                (spot, anchored) = (anchor, true);
+                spot = anchor;
+                anchored = true;
             }
             while let Some(anchor) =
                 self.anchor(id, spot.part.jump, spot.part.seq.get().saturating_sub(stride(level)), wanted)

@@ -57,7 +57,7 @@ impl Quota {
 
     /// How many of the `free` ids this principal may take.
     pub(super) fn available(&self, principal: Principal, share: IdShare, free: usize) -> usize {
-        share.room(self.find(principal).map_or(0, |at| self.rows[at].ids as usize), free)
+        share.room(self.find(principal).map_or(0, |index| self.rows[index].ids as usize), free)
     }
 
     /// The largest count.
@@ -75,10 +75,10 @@ impl Quota {
             return false;
         }
         match self.find(principal) {
-            Ok(at) => self.rows[at].ids += u32::from(new),
-            Err(at) => {
+            Ok(index) => self.rows[index].ids += u32::from(new),
+            Err(index) => {
                 let owner = u16::try_from(self.rows.len() + 1).expect("ROWS fits 16 bits");
-                self.rows.insert(at, QuotaRow { principal, ids: new.into(), owner });
+                self.rows.insert(index, QuotaRow { principal, ids: new.into(), owner });
             }
         }
         true
@@ -86,14 +86,15 @@ impl Quota {
 
     /// The short number of the row that counts for a principal; 0 if there is none.
     pub(super) fn owner(&self, principal: Principal) -> u16 {
-        self.find(principal).map_or(0, |at| self.rows[at].owner)
+        self.find(principal).map_or(0, |index| self.rows[index].owner)
     }
 
     /// Forgets the participants that are idle, judged by id and last record, and takes them off their owners' counts.
-    pub(super) fn forget(&mut self, nodes: &mut ParticipantTable, is_idle: impl Fn(NodeId, OrderNo) -> bool) {
+    pub(super) fn forget(&mut self, participants: &mut ParticipantTable, is_idle: impl Fn(NodeId, OrderNo) -> bool) {
+        // Owners are numbered from 1 without a gap, so in this order an owner's row is found by its number.
         self.rows.sort_unstable_by_key(|row| row.owner);
-        nodes.forget(is_idle, |owner| {
-            if let Some(row) = usize::from(owner).checked_sub(1).and_then(|at| self.rows.get_mut(at)) {
+        participants.forget(is_idle, |owner| {
+            if let Some(row) = usize::from(owner).checked_sub(1).and_then(|index| self.rows.get_mut(index)) {
                 row.ids -= 1;
             }
         });
@@ -103,6 +104,7 @@ impl Quota {
     /// The row that counts for a principal, or the index at which to insert it.
     fn find(&self, principal: Principal) -> Result<usize, usize> {
         match self.rows.binary_search_by_key(&principal, |row| row.principal) {
+            // The table is full, so this principal counts with `OTHERS`.
             Err(_) if self.rows.len() == ROWS => Ok(0),
             found => found,
         }
@@ -114,8 +116,8 @@ impl Quota {
         self.kept.len()
     }
 
-    pub(super) fn kept(&self, at: usize) -> Option<QuotaRow> {
-        self.kept.get(at).copied()
+    pub(super) fn kept(&self, index: usize) -> Option<QuotaRow> {
+        self.kept.get(index).copied()
     }
 
     /// Restores the next row of a snapshot. Returns false if it is out of order or the table is full.
@@ -207,14 +209,17 @@ mod tests {
             // Owner, sequence number and last order number of each id.
             let mut model = alloc::collections::BTreeMap::<u32, (u64, u64, u64)>::new();
             for _ in 0..400 {
-                let (by, id, last) = (random.u64(1..5), random.u32(0..60), ledger.last_order().get());
+                let by = random.u64(1..5);
+                let id = random.u32(0..60);
+                let last = ledger.last_order().get();
                 match random.u32(0..100) {
                     0 => ledger.put_in_force(
                         ledger.time(),
                         Some(Limits { sessions: ledger.limits().sessions + 1, ..*ledger.limits() }),
                     ),
                     1..5 => {
-                        let (through, snapshot) = (last.saturating_sub(random.u64(0..60)), ledger.begin_snapshot());
+                        let through = last.saturating_sub(random.u64(0..60));
+                        let snapshot = ledger.begin_snapshot();
                         let rows = |ledger: &Ledger| {
                             (0..48).map(|at| ledger.participants.row(at).map(|row| row.0)).collect::<Vec<_>>()
                         };
@@ -229,7 +234,9 @@ mod tests {
                     }
                     5 => {
                         order(&mut ledger, by, 100, &[]);
-                        model.values_mut().for_each(|(owner, ..)| *owner = 0);
+                        for (owner, ..) in model.values_mut() {
+                            *owner = 0;
+                        }
                     }
                     _ => {
                         let own = model.values().filter(|(owner, ..)| *owner == by).count();
@@ -237,7 +244,8 @@ mod tests {
                         assert_eq!(order(&mut ledger, by, 50, &[id]) != FULL, fits, "seed {seed}");
                         if fits {
                             let (_, seq, used) = model.entry(id).or_insert((by, 0, 0));
-                            (*seq, *used) = (*seq + 1, last + 1);
+                            *seq += 1;
+                            *used = last + 1;
                             assert_eq!(ledger.participant(NodeId::new(id)).unwrap().0.get(), *seq, "seed {seed}");
                         }
                     }
@@ -262,7 +270,8 @@ mod tests {
     /// The snapshot is read only after the ledger has gone on, and speculation runs several entries ahead.
     #[test]
     fn a_snapshot_and_speculation_decide_as_the_ledger_does() {
-        let (mut refused, mut predicted) = (0, 0);
+        let mut refused = 0;
+        let mut predicted = 0;
         for seed in 0..200 {
             let mut random = fastrand::Rng::with_seed(seed);
             let draw = |_| {
@@ -272,7 +281,8 @@ mod tests {
             let asked: Vec<_> = (0..100).map(draw).collect();
             let asked: Vec<_> =
                 asked.iter().zip(1..).map(|((by, ids, share), at)| (entry(at, *by, ids), *share)).collect();
-            let (mut sender, mut speculation) = (Ledger::new(limits(80)), Speculation::new(8, seed));
+            let mut sender = Ledger::new(limits(80));
+            let mut speculation = Speculation::new(8, seed);
             let mut play = |ledger: &mut Ledger, asked: &[(Entry<'_>, IdShare)]| {
                 let mut outcomes = Vec::new();
                 for batch in asked.chunks(8) {
@@ -291,7 +301,8 @@ mod tests {
             play(&mut sender, before);
             let snapshot = sender.begin_snapshot();
             let outcomes = play(&mut sender, after);
-            let (mut receiver, mut loader) = (Ledger::seeded(limits(80), seed), SnapshotLoader::new());
+            let mut receiver = Ledger::seeded(limits(80), seed);
+            let mut loader = SnapshotLoader::new();
             let end = sender.tell(&snapshot, 0, u64::MAX, |row| loader.row(&mut receiver, row).is_ok());
             assert_eq!((end, loader.finish(&mut receiver)), (Ok(snapshot.end()), Ok(())));
             assert_eq!(play(&mut receiver, after), outcomes, "seed {seed}");

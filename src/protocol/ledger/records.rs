@@ -19,9 +19,12 @@ use ordain_types::prefetch::prefetch_item;
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Participants, Principal, Timestamp, TxId};
 use ordain_wire::transaction::{self, TRANSACTION_MAX};
 
+pub(super) use self::link::{Link, PartRow};
 use super::data::ring::{self, DataRef, DataRing};
 use super::hash::TableHasher;
 use super::tx_index::{self, Retained, Scalar, Search, TxIndex};
+
+mod link;
 
 /// How many rows ahead the rings are prefetched. The processor's own prefetch stops at each page.
 const AHEAD: usize = 32;
@@ -49,54 +52,6 @@ impl Spare {
     }
 }
 
-/// A reference to a part: its index within the record in the top 8 bits, and the order number in the low 56 bits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Link(u64);
-
-impl Link {
-    /// No part.
-    pub(super) const NONE: Self = Self(0);
-    pub(super) const ORDER_BITS: u32 = 56;
-
-    /// # Panics
-    /// At the 2^56th order number, some two thousand years from now at a million a second.
-    #[inline]
-    pub(super) fn new(order: OrderNo, index: u8) -> Self {
-        assert!(order.get() >> Self::ORDER_BITS == 0, "order number {} is past the last one", order.get());
-        Self((u64::from(index) << Self::ORDER_BITS) | order.get())
-    }
-    /// Encodes the link for the wire.
-    pub(super) const fn word(self) -> u64 {
-        self.0
-    }
-    /// Decodes a link from the wire.
-    pub(super) const fn from_word(word: u64) -> Self {
-        Self(word)
-    }
-    #[inline]
-    pub(super) const fn order(self) -> OrderNo {
-        OrderNo::new(self.0 & ((1 << Self::ORDER_BITS) - 1))
-    }
-    const fn index(self) -> usize {
-        (self.0 >> Self::ORDER_BITS) as usize
-    }
-    /// The low half of the order number.
-    #[expect(clippy::cast_possible_truncation, reason = "the low half is what is asked for")]
-    pub(super) const fn low(self) -> u32 {
-        self.0 as u32
-    }
-}
-
-/// One participant's place in a record.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PartRow {
-    pub(super) seq: ParticipantSeq,
-    pub(super) before: Link,
-    pub(super) id: NodeId,
-    /// For an anchor, the low half of the previous anchor's order number (`participants`); otherwise zero.
-    pub(super) jump: u32,
-}
-
 #[derive(Clone, Copy, Debug)]
 struct Row {
     ts: Timestamp,
@@ -107,6 +62,19 @@ struct Row {
 }
 
 const _: () = assert!(size_of::<Row>() == 32 && size_of::<PartRow>() == 24);
+
+/// A number of consecutive records, and of their parts.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Extent {
+    pub(super) records: usize,
+    pub(super) parts: usize,
+}
+
+impl Extent {
+    pub(super) const fn plus(self, other: Self) -> Self {
+        Self { records: self.records + other.records, parts: self.parts + other.parts }
+    }
+}
 
 /// A transaction with its hash in the index, so that search and insertion compute it once.
 #[derive(Clone, Copy)]
@@ -135,7 +103,8 @@ pub(super) struct Records {
     ids_len: usize,
     keeps_ids: bool,
     /// The first record whose parts begin in the previous lap of their ring, and in the present one.
-    laps: [OrderNo; 2],
+    previous_lap: OrderNo,
+    present_lap: OrderNo,
     /// Where the next record's parts begin.
     parts_next: usize,
 }
@@ -158,7 +127,8 @@ impl Records {
             parts_max: parts,
             ids_len: 0,
             keeps_ids: false,
-            laps: [OrderNo::new(1); 2],
+            previous_lap: OrderNo::new(1),
+            present_lap: OrderNo::new(1),
             parts_next: 0,
         }
     }
@@ -202,13 +172,14 @@ impl Records {
 
     /// Reserves rows for `count` ids before the first record of a snapshot. Returns false if they do not fit.
     pub(super) fn expect_ids(&mut self, count: u64) -> bool {
-        let fits = |count: &usize| *count <= self.len_max && self.ids_len == 0 && !self.keeps_ids;
-        let (Some(ids), Some(before)) = (usize::try_from(count).ok().filter(fits), self.last.get().checked_sub(count))
-        else {
+        let Ok(ids) = usize::try_from(count) else { return false };
+        let Some(before) = self.last.get().checked_sub(count) else { return false };
+        if ids > self.len_max || self.ids_len > 0 || self.keeps_ids {
             return false;
-        };
+        }
         self.by_tx.clear(OrderNo::new(before));
-        (self.ids_len, self.keeps_ids) = (ids, true);
+        self.ids_len = ids;
+        self.keeps_ids = true;
         true
     }
 
@@ -217,7 +188,8 @@ impl Records {
         if index >= self.ids_len - self.len {
             return false;
         }
-        let (row, order) = (self.row(self.ids_len - 1 - index), OrderNo::new(self.first_id().get() + index as u64));
+        let row = self.row(self.ids_len - 1 - index);
+        let order = OrderNo::new(self.first_id().get() + index as u64);
         self.rows[row] = Row { ts, tx, first_part: 0, parts: 0, data: DataRef::NONE };
         self.by_tx.restore(self.hasher.tx(tx), order, self.retained());
         true
@@ -235,8 +207,8 @@ impl Records {
 
     #[inline(always)]
     pub(super) fn find_hashed(&self, search: impl Search, HashedTx { tx, hash }: HashedTx) -> Option<OrderNo> {
-        let is = move |order| self.held_id(order).is_some_and(|(_, held)| held == tx);
-        self.by_tx.find(search, hash, self.retained(), is)
+        let has_tx = move |order| self.held_id(order).is_some_and(|(_, held)| held == tx);
+        self.by_tx.find(search, hash, self.retained(), has_tx)
     }
 
     /// Prefetches a transaction's line of the index.
@@ -245,7 +217,7 @@ impl Records {
         self.by_tx.warm(self.hasher.tx(tx));
     }
 
-    /// The same when `order` is appended.
+    /// Plans that prefetch for the moment when `order` is appended.
     #[inline]
     pub(super) const fn warm_at(&mut self, order: u64, tx: TxId) {
         self.by_tx.warm_at(order, self.hasher.tx(tx));
@@ -256,7 +228,7 @@ impl Records {
     pub(super) fn warm_histories(&self, order: OrderNo) {
         let parts = self.record(order).and_then(|it| self.parts.get(it.row.first_part as usize..self.parts_next));
         for part in parts.unwrap_or_default() {
-            let back = Link(self.last.get()).low().wrapping_sub(part.before.low());
+            let back = Link::from_word(self.last.get()).low().wrapping_sub(part.before.low());
             prefetch_item(&self.rows, self.newest.wrapping_sub(back as usize));
         }
     }
@@ -271,8 +243,9 @@ impl Records {
     /// The record of a number while it is in the rings, retained or not. For snapshots: answers never depend on it.
     pub(super) fn held(&self, order: OrderNo) -> Option<Record<'_>> {
         let row = self.held_row(order)?;
-        let [previous, present] = self.laps;
-        let is_whole = order >= present || (order >= previous && row.first_part as usize >= self.parts_next);
+        // Parts of the previous lap are intact only where the present lap has not reached them yet.
+        let is_ahead_of_writer = order >= self.previous_lap && row.first_part as usize >= self.parts_next;
+        let is_whole = order >= self.present_lap || is_ahead_of_writer;
         (is_whole && self.data.holds(order, row.data)).then_some(Record { records: self, row, order })
     }
 
@@ -313,7 +286,9 @@ impl Records {
     /// Like [`Records::append`], but with `wanted` ready-made parts, such as those of a snapshot.
     pub(super) fn put(&mut self, ts: Timestamp, tx: TxId, wanted: usize, parts: impl Iterator<Item = PartRow>) -> u64 {
         let first = self.parts_next;
-        parts.for_each(|part| self.put_part(part));
+        for part in parts {
+            self.put_part(part);
+        }
         self.put_row(ts, self.hashed(tx), first, wanted)
     }
 
@@ -323,6 +298,7 @@ impl Records {
     fn make_room(&mut self, wanted: usize) -> (u64, Retained) {
         let mut dropped = 0;
         if self.len == self.len_max {
+            // In the steady state, the new record just replaces the oldest.
             let oldest = &self.rows[self.row(self.len.wrapping_sub(1))];
             let parts_len = self.parts_len.wrapping_sub(oldest.parts.into()).wrapping_add(wanted);
             if parts_len <= self.parts_max {
@@ -334,7 +310,8 @@ impl Records {
             dropped = self.evict_for_parts(wanted);
         }
         let retained = self.retained();
-        (self.len, self.parts_len) = (self.len.wrapping_add(1), self.parts_len.wrapping_add(wanted));
+        self.len = self.len.wrapping_add(1);
+        self.parts_len = self.parts_len.wrapping_add(wanted);
         self.ids_len = self.ids_len.wrapping_add(1).min(self.len_max);
         (dropped, retained)
     }
@@ -362,6 +339,7 @@ impl Records {
         &mut self,
         fill: impl FnOnce(&mut [PartRow; N]) -> Option<T>,
     ) -> Option<T> {
+        // One more row must follow them, so that only `put_part` ever wraps.
         let (parts, [_, ..]) = self.parts[self.parts_next..].split_first_chunk_mut()? else { return None };
         let filled = fill(parts)?;
         self.parts_next = self.parts_next.wrapping_add(N);
@@ -370,13 +348,16 @@ impl Records {
 
     #[inline(always)]
     pub(super) fn put_part(&mut self, part: PartRow) {
-        let (at, len) = (self.parts_next, self.parts.len());
-        self.parts[at] = part;
-        self.parts_next = at + 1;
-        if at + 1 == len {
+        let index = self.parts_next;
+        let len = self.parts.len();
+        self.parts[index] = part;
+        self.parts_next = index + 1;
+        if index + 1 == len {
             core::hint::cold_path();
             // The record that is being written began in the lap that ends here.
-            (self.parts_next, self.laps) = (0, [self.laps[1], self.last.next().next()]);
+            self.previous_lap = self.present_lap;
+            self.present_lap = self.last.next().next();
+            self.parts_next = 0;
         }
     }
 
@@ -391,13 +372,18 @@ impl Records {
         wanted: usize,
     ) -> u64 {
         let (dropped, retained) = self.make_room(wanted);
+        debug_assert!(
+            self.len <= self.len_max && self.parts_len <= self.parts_max,
+            "more is retained than the limits allow"
+        );
         let parts = u8::try_from(wanted).expect("checked: at most 64 participants");
         let mut next = self.newest.wrapping_add(1);
         if next >= self.rows.len() {
             core::hint::cold_path();
             next = 0;
         }
-        (self.newest, self.last) = (next, OrderNo::new(retained.last + 1));
+        self.newest = next;
+        self.last = OrderNo::new(retained.last + 1);
         self.rows[next] = Row { ts, tx, first_part: first as u32, parts, data: DataRef::NONE };
         prefetch_item(&self.rows, next.wrapping_add(AHEAD));
         prefetch_item(&self.parts, first.wrapping_add(AHEAD));
@@ -411,9 +397,12 @@ impl Records {
         self.data.clear();
         self.last = last;
         self.newest = self.rows.len() - 1;
-        (self.len, self.parts_len, self.parts_next) = (0, 0, 0);
+        self.len = 0;
+        self.parts_len = 0;
+        self.parts_next = 0;
         self.keep_ids(false);
-        self.laps = [last.next(); 2];
+        self.previous_lap = last.next();
+        self.present_lap = last.next();
     }
 
     /// Parts of all records retained.
@@ -427,7 +416,7 @@ impl Records {
     }
 
     /// How many records there are from `order` on, which is retained, and how many parts they have.
-    pub(super) fn since(&self, order: OrderNo) -> Option<(usize, usize)> {
+    pub(super) fn since(&self, order: OrderNo) -> Option<Extent> {
         let row = self.record(order)?.row;
         let records = usize::try_from(self.last.get() - order.get()).expect("retained, so within the ring") + 1;
         let parts = match (self.parts_next + self.parts.len() - row.first_part as usize) % self.parts.len() {
@@ -435,38 +424,49 @@ impl Records {
             0 => self.parts.len(),
             parts => parts,
         };
-        Some((records, parts))
+        Some(Extent { records, parts })
     }
 
     /// The parts of all records from `order` on, if that is retained.
     #[inline]
     pub(super) fn parts_from(&self, order: OrderNo) -> Option<impl Iterator<Item = &PartRow>> {
-        let ((_, count), (newer, older)) = (self.since(order)?, self.parts.split_at(self.parts_next));
+        let count = self.since(order)?.parts;
+        let (newer, older) = self.parts.split_at(self.parts_next);
         let wrapped = count.saturating_sub(newer.len());
         Some(older[older.len() - wrapped..].iter().chain(&newer[newer.len() - (count - wrapped)..]))
     }
 
-    /// Whether a record that is `records` records and `parts` parts from the end is retained.
-    pub(super) const fn keeps(&self, (records, parts): (usize, usize)) -> bool {
-        records <= self.len_max && parts <= self.parts_max
+    /// All that is retained.
+    pub(super) const fn extent(&self) -> Extent {
+        Extent { records: self.len, parts: self.parts_len }
+    }
+
+    /// Whether the limits retain so much.
+    pub(super) const fn keeps(&self, extent: Extent) -> bool {
+        extent.records <= self.len_max && extent.parts <= self.parts_max
     }
 
     /// Sets the retention limits. Returns how many records that drops.
     pub(super) fn limit(&mut self, len_max: usize, parts_max: usize) -> u64 {
         assert!(len_max <= self.rows.len() && parts_max <= self.parts.len(), "a retained record would be overwritten");
-        (self.len_max, self.parts_max) = (len_max, parts_max);
+        self.len_max = len_max;
+        self.parts_max = parts_max;
         let parts_since = |len: usize| {
             let first = OrderNo::new(self.last.get() - len as u64 + 1);
-            if len == 0 { 0 } else { self.since(first).map_or(0, |(_, parts)| parts) }
+            if len == 0 { 0 } else { self.since(first).map_or(0, |extent| extent.parts) }
         };
         // Binary search for the largest number of records whose parts fit.
-        let (mut fits, mut beyond) = (0, self.len.min(len_max) + 1);
+        let mut fits = 0;
+        let mut beyond = self.len.min(len_max) + 1;
         while beyond - fits > 1 {
             let middle = fits + (beyond - fits) / 2;
             if parts_since(middle) <= parts_max { fits = middle } else { beyond = middle }
         }
-        let (dropped, parts) = (self.len - fits, parts_since(fits));
-        (self.len, self.parts_len, self.ids_len) = (fits, parts, self.ids_len.min(len_max));
+        let dropped = self.len - fits;
+        let parts = parts_since(fits);
+        self.len = fits;
+        self.parts_len = parts;
+        self.ids_len = self.ids_len.min(len_max);
         self.keep_ids(self.keeps_ids);
         dropped as u64
     }
@@ -512,9 +512,9 @@ impl Records {
 
     #[inline]
     fn part(&self, row: &Row, index: usize) -> Part {
-        let at = row.first_part as usize + index;
-        let row = self.parts[if at < self.parts.len() { at } else { at - self.parts.len() }];
-        let PartRow { seq, before, id, jump } = row;
+        let unwrapped = row.first_part as usize + index;
+        let slot = if unwrapped < self.parts.len() { unwrapped } else { unwrapped - self.parts.len() };
+        let PartRow { seq, before, id, jump } = self.parts[slot];
         Part { id, jump, seq, before }
     }
 }
@@ -556,7 +556,9 @@ impl Records {
     fn evict_for_data(&mut self, cells: usize) -> u64 {
         let first = self.first();
         let dropped = self.data.make_room(first, cells).get() - first.get();
-        (0..dropped).for_each(|_| self.drop_oldest());
+        for _ in 0..dropped {
+            self.drop_oldest();
+        }
         self.keep_ids(self.keeps_ids);
         dropped
     }
@@ -771,7 +773,8 @@ mod tests {
                     records.clear(records.last());
                     model.clear();
                 }
-                let (wanted, seq) = (random.usize(1..=widest), ParticipantSeq::new(number));
+                let wanted = random.usize(1..=widest);
+                let seq = ParticipantSeq::new(number);
                 let part = PartRow { seq, before: Link::NONE, id: NodeId::new(0), jump: 0 };
                 let tx = TxId::new(u128::from(number).to_le_bytes());
                 records.put(Timestamp::new(number), tx, wanted, core::iter::repeat_n(part, wanted));

@@ -39,7 +39,7 @@ impl Tombstones {
         sessions * SPARE * size_of::<SessionId>() + index::bytes(sessions * SPARE)
     }
 
-    fn at(&self, position: u64) -> usize {
+    fn slot(&self, position: u64) -> usize {
         usize::try_from(position % self.ids.len() as u64).unwrap_or(0)
     }
 
@@ -47,15 +47,15 @@ impl Tombstones {
         self.index.len() > 0 && self.index.find(hasher.session(id), |row| self.ids[row as usize] == id).is_some()
     }
 
-    /// Forgets the oldest as long as `is_over` says that they can not be created any more.
-    pub(super) fn forget(&mut self, hasher: TableHasher, is_over: impl Fn(SessionId) -> bool) {
+    /// Forgets the oldest as long as `is_too_old` says that they can not be created any more.
+    pub(super) fn forget(&mut self, hasher: TableHasher, is_too_old: impl Fn(SessionId) -> bool) {
         while self.first < self.next {
-            let at = self.at(self.first);
-            let id = self.ids[at];
-            if !is_over(id) {
+            let slot = self.slot(self.first);
+            let id = self.ids[slot];
+            if !is_too_old(id) {
                 return;
             }
-            self.index.remove(hasher.session(id), row(at));
+            self.index.remove(hasher.session(id), row(slot));
             self.first += 1;
         }
     }
@@ -65,9 +65,9 @@ impl Tombstones {
         if self.len() >= (SPARE * sessions).min(self.ids.len()) {
             return false;
         }
-        let at = self.at(self.next);
-        self.ids[at] = id;
-        self.index.insert(hasher.session(id), row(at));
+        let slot = self.slot(self.next);
+        self.ids[slot] = id;
+        self.index.insert(hasher.session(id), row(slot));
         self.next += 1;
         true
     }
@@ -82,23 +82,24 @@ impl Tombstones {
     }
 
     /// The positions held now.
-    pub(super) const fn held(&self) -> (u64, u64) {
-        (self.first, self.next)
+    pub(super) const fn held(&self) -> core::ops::Range<u64> {
+        self.first..self.next
     }
 
     /// The session at a position, if it is held still.
     pub(super) fn get(&self, position: u64) -> Option<SessionId> {
-        (self.first..self.next).contains(&position).then(|| self.ids[self.at(position)])
+        (self.first..self.next).contains(&position).then(|| self.ids[self.slot(position)])
     }
 
     pub(super) fn clear(&mut self) {
         self.index.clear();
-        (self.first, self.next) = (0, 0);
+        self.first = 0;
+        self.next = 0;
     }
 }
 
-fn row(at: usize) -> u32 {
-    u32::try_from(at).expect("limits are checked to fit 32 bits")
+fn row(slot: usize) -> u32 {
+    u32::try_from(slot).expect("limits are checked to fit 32 bits")
 }
 
 #[cfg(test)]
@@ -109,11 +110,12 @@ mod tests {
 
     #[test]
     fn the_oldest_are_forgotten_first_and_a_full_ring_accepts_none() {
-        let (hasher, mut tombstones) = (TableHasher::new(3), Tombstones::new(2));
+        let hasher = TableHasher::new(3);
+        let mut tombstones = Tombstones::new(2);
         let id = |nonce| SessionId { created: Timestamp::new(nonce), nonce };
         assert!((0..8).all(|nonce| tombstones.push(hasher, id(nonce), 2)) && !tombstones.push(hasher, id(8), 2));
         tombstones.forget(hasher, |of| of.nonce < 3 || of.nonce == 5);
-        assert_eq!((tombstones.held(), tombstones.get(2), tombstones.get(3)), ((3, 8), None, Some(id(3))));
+        assert_eq!((tombstones.held(), tombstones.get(2), tombstones.get(3)), (3..8, None, Some(id(3))));
         assert!((8..11).all(|nonce| tombstones.push(hasher, id(nonce), 2)) && !tombstones.push(hasher, id(11), 2));
         for nonce in 0..12 {
             assert_eq!(tombstones.has(hasher, id(nonce)), (3..11).contains(&nonce), "{nonce}");

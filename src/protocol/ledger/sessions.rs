@@ -42,9 +42,11 @@ const ORDER_BACKLOGGED: u8 = 63;
 
 fn why_of(slot: u64) -> Option<Why> {
     let code = u8::try_from((slot & !REFUSED) >> BODY_BITS).ok()?;
-    let backlogged = code.checked_sub(BACKLOGGED).map(Cause::Backlogged);
-    let backlogged = backlogged.or((code == ORDER_BACKLOGGED).then_some(Cause::OrderBacklogged));
-    backlogged.map(Why::Cause).or_else(|| Refusal::from_code(code).map(Why::Plain))
+    match code {
+        BACKLOGGED.. => Some(Cause::Backlogged(code - BACKLOGGED).into()),
+        ORDER_BACKLOGGED => Some(Cause::OrderBacklogged.into()),
+        _ => Refusal::from_code(code).map(Why::Plain),
+    }
 }
 
 fn code_of(why: Why) -> u8 {
@@ -76,6 +78,7 @@ struct Row {
     principal: Principal,
     /// The position of the last delivery that used it. Breaks ties in `last_used`.
     touched: u64,
+    /// The row of its principal in `keys`.
     key: u32,
     used: bool,
 }
@@ -83,6 +86,7 @@ struct Row {
 /// A session's complete state.
 type Kept = (Row, [u64; WINDOW]);
 
+/// The sessions of one principal.
 #[derive(Clone, Copy, Debug)]
 struct KeyRow {
     principal: Principal,
@@ -180,7 +184,9 @@ impl Sessions {
         // not undo that.
         let too_old = now.get().checked_sub(self.ttl.get()).map_or(0, |created| created + 1);
         self.oldest = self.oldest.max(Timestamp::new(too_old));
-        (self.len_max, self.per_key, self.ttl) = (limits.sessions, limits.sessions_per_key, limits.session_ttl);
+        self.len_max = limits.sessions;
+        self.per_key = limits.sessions_per_key;
+        self.ttl = limits.session_ttl;
     }
 
     /// The earliest creation time that a new session may have.
@@ -193,33 +199,36 @@ impl Sessions {
         self.oldest = oldest;
     }
 
-    /// Finds or creates the session for delivery `pos` at time `now`, and marks it as most recently used.
+    /// Finds or creates the session for delivery `position` at time `now`, and marks it as most recently used.
     #[inline(always)]
     pub(super) fn enter(
         &mut self,
         principal: Principal,
         id: SessionId,
         now: Timestamp,
-        pos: u64,
+        position: u64,
     ) -> Result<u32, Refusal> {
         // Requests of one session mostly follow each other. The one used last of all is also its principal's last.
+        // During a snapshot, the row may have to be copied first.
         let newest = self.by_use.newest();
         if self.keeping == 0
             && let Some(row) = self.rows.get_mut(newest as usize)
             && row.id == id
             && row.principal == principal
         {
-            (row.last_used, row.touched) = (now, pos);
+            row.last_used = now;
+            row.touched = position;
             return Ok(newest);
         }
-        self.find_or_create(principal, id, now, pos)
+        self.find_or_create(principal, id, now, position)
     }
 
     /// Notes a later use of the session that was entered last.
     #[inline(always)]
-    pub(super) fn touch(&mut self, row: u32, now: Timestamp, pos: u64) {
+    pub(super) fn touch(&mut self, row: u32, now: Timestamp, position: u64) {
         let row = &mut self.rows[row as usize];
-        (row.last_used, row.touched) = (now, pos);
+        row.last_used = now;
+        row.touched = position;
     }
 
     #[inline(never)]
@@ -228,19 +237,20 @@ impl Sessions {
         principal: Principal,
         id: SessionId,
         now: Timestamp,
-        pos: u64,
+        position: u64,
     ) -> Result<u32, Refusal> {
         match self.find(principal, id) {
             Some(Err(refusal)) => Err(refusal),
             Some(Ok(row)) => {
-                let at = row as usize;
+                let index = row as usize;
                 self.keep(row);
-                (self.rows[at].last_used, self.rows[at].touched) = (now, pos);
+                self.rows[index].last_used = now;
+                self.rows[index].touched = position;
                 self.by_use.touch(&mut self.links, row);
-                self.keys[self.rows[at].key as usize].by_use.touch(&mut self.key_links, row);
+                self.keys[self.rows[index].key as usize].by_use.touch(&mut self.key_links, row);
                 Ok(row)
             }
-            None => self.create(principal, id, now, pos),
+            None => self.create(principal, id, now, position),
         }
     }
 
@@ -264,13 +274,10 @@ impl Sessions {
 
     /// A row as it was when the snapshot began, if there was a session in it: the session and both halves of its
     /// window.
-    pub(super) fn row(&self, at: usize) -> Option<(SessionRow, Slots)> {
-        let is_kept = self.versions[at] == self.keeping && self.keeping != 0;
-        let (row, window) = if is_kept { self.kept[at] } else { (self.rows[at], self.windows[at]) };
-        let (first, second) = window.split_at(HALF);
-        let mut halves = [[0; HALF]; 2];
-        halves[0].copy_from_slice(first);
-        halves[1].copy_from_slice(second);
+    pub(super) fn row(&self, index: usize) -> Option<(SessionRow, Slots)> {
+        let is_kept = self.versions[index] == self.keeping && self.keeping != 0;
+        let (row, window) = if is_kept { self.kept[index] } else { (self.rows[index], self.windows[index]) };
+        let (halves, _) = window.as_chunks::<HALF>();
         let Row { id, last_used, highest, principal, touched, used, .. } = row;
         let saved = SessionRow { id, principal, last_used, touched, highest, slots: halves[0] };
         used.then_some((saved, halves[1]))
@@ -279,7 +286,7 @@ impl Sessions {
     /// Restores a session from a snapshot. Returns `None` if it already exists or the table is full.
     pub(super) fn restore(&mut self, saved: &SessionRow) -> Option<u32> {
         let SessionRow { id, principal, last_used, touched, highest, slots } = *saved;
-        if self.index.find(self.hasher.session(id), |row| self.rows[row as usize].id == id).is_some() {
+        if self.find(principal, id).is_some() {
             return None;
         }
         if !slots.iter().all(is_valid_slot) {
@@ -287,10 +294,10 @@ impl Sessions {
         }
         let row = self.free.pop()?;
         let key = self.find_key(principal).unwrap_or_else(|| self.add_key(principal));
-        let at = row as usize;
-        self.rows[at] = Row { id, last_used, highest, principal, touched, key, used: true };
-        self.windows[at] = [0; WINDOW];
-        self.windows[at][..HALF].copy_from_slice(&slots);
+        let index = row as usize;
+        self.rows[index] = Row { id, last_used, highest, principal, touched, key, used: true };
+        self.windows[index] = [0; WINDOW];
+        self.windows[index][..HALF].copy_from_slice(&slots);
         self.index.insert(self.hasher.session(id), row);
         Some(row)
     }
@@ -306,18 +313,19 @@ impl Sessions {
     pub(super) fn settle(&mut self, evicted: u64) -> bool {
         self.evicted = evicted;
         self.sorted.clear();
-        self.sorted.extend((0_u32..).zip(&self.rows).filter(|(_, row)| row.used).map(|(at, _)| at));
+        self.sorted.extend((0_u32..).zip(&self.rows).filter(|(_, row)| row.used).map(|(index, _)| index));
         let rows = &self.rows;
         self.sorted.sort_unstable_by_key(|row| rows[*row as usize].touched);
-        let by_use = |pair: &[u32]| {
-            let (one, two) = (&rows[pair[0] as usize], &rows[pair[1] as usize]);
-            one.touched < two.touched && one.last_used <= two.last_used
+        let is_in_order = |pair: &[u32]| {
+            let earlier = &rows[pair[0] as usize];
+            let later = &rows[pair[1] as usize];
+            earlier.touched < later.touched && earlier.last_used <= later.last_used
         };
-        if !self.sorted.windows(2).all(by_use) {
+        if !self.sorted.windows(2).all(is_in_order) {
             return false;
         }
-        for at in 0..self.sorted.len() {
-            self.list(self.sorted[at]);
+        for index in 0..self.sorted.len() {
+            self.list(self.sorted[index]);
         }
         true
     }
@@ -335,7 +343,9 @@ impl Sessions {
         self.by_use = List::EMPTY;
         self.keys.fill(KeyRow { principal: Principal::new(0), sessions: 0, by_use: List::EMPTY });
         self.tombstones.clear();
-        (self.evicted, self.keeping, self.oldest) = (0, 0, Timestamp::new(0));
+        self.evicted = 0;
+        self.keeping = 0;
+        self.oldest = Timestamp::new(0);
     }
 
     /// Prefetches the session's probable row, and the request's slot in it.
@@ -372,14 +382,17 @@ impl Sessions {
     pub(super) fn end(&mut self, principal: Principal, id: SessionId, now: Timestamp) {
         let Some(Ok(row)) = self.find(principal, id) else { return };
         self.expire_tombstones(now);
-        if self.tombstones.push(self.hasher, id, self.len_max) {
+        // Without a tombstone the session has to stay, or a late duplicate would get a second number.
+        let has_tombstone = self.tombstones.push(self.hasher, id, self.len_max);
+        if has_tombstone {
             self.remove(row);
         }
     }
 
     /// Drops the tombstones of sessions that are too old to be created. This changes no outcome.
     pub(super) fn expire_tombstones(&mut self, now: Timestamp) {
-        let (ttl, oldest) = (self.ttl, self.oldest);
+        let ttl = self.ttl;
+        let oldest = self.oldest;
         let is_too_old = |id: SessionId| now.since(id.created) >= ttl || id.created < oldest;
         self.tombstones.forget(self.hasher, |id| id.created <= now && is_too_old(id));
     }
@@ -396,9 +409,9 @@ impl Sessions {
 
     /// Whether this session could be created at `now` without an eviction, after `others` more sessions.
     pub(super) fn has_room(&self, principal: Principal, id: SessionId, now: Timestamp, others: usize) -> bool {
-        let own = self.find_key(principal).map_or(0, |key| self.keys[key as usize].sessions as usize);
+        let of_principal = self.find_key(principal).map_or(0, |key| self.keys[key as usize].sessions as usize);
         let is_timely = !self.too_old(id.created, now) && id.created.since(now) <= CREATED_AHEAD_MAX;
-        is_timely && !self.has_ended(id) && own + others < self.per_key && self.len() + others < self.len_max
+        is_timely && !self.has_ended(id) && of_principal + others < self.per_key && self.len() + others < self.len_max
     }
 
     /// Whether a request number is above all that the session has seen.
@@ -440,14 +453,15 @@ impl Sessions {
             RequestOutcome::Refused(why, body) => REFUSED | (u64::from(code_of(why)) << BODY_BITS) | body,
             RequestOutcome::Open | RequestOutcome::TooOld => return,
         };
-        let at = row as usize;
-        let highest = self.rows[at].highest;
-        let window = &mut self.windows[at];
+        let index = row as usize;
+        let highest = self.rows[index].highest;
+        debug_assert!(highest.get().saturating_sub(request.get()) < WINDOW_U64, "the slot belongs to a later request");
+        let window = &mut self.windows[index];
         if request > highest {
             if request.get() != highest.get() + 1 {
                 clear_skipped(window, highest, request);
             }
-            self.rows[at].highest = request;
+            self.rows[index].highest = request;
         }
         window[slot_of(request)] = slot;
     }
@@ -455,7 +469,9 @@ impl Sessions {
     /// Remembers that new requests have got the numbers after `order`, one each.
     #[inline(always)]
     pub(super) fn remember_run(&mut self, row: u32, requests: core::ops::Range<RequestNo>, order: OrderNo) {
-        let (highest, window) = (&mut self.rows[row as usize].highest, &mut self.windows[row as usize]);
+        let highest = &mut self.rows[row as usize].highest;
+        let window = &mut self.windows[row as usize];
+        debug_assert!(requests.start > *highest, "a run begins with a new request");
         if requests.start.get() - 1 != highest.get() {
             clear_skipped(window, *highest, requests.start);
         }
@@ -468,7 +484,7 @@ impl Sessions {
     }
 
     #[cold]
-    fn create(&mut self, principal: Principal, id: SessionId, now: Timestamp, pos: u64) -> Result<u32, Refusal> {
+    fn create(&mut self, principal: Principal, id: SessionId, now: Timestamp, position: u64) -> Result<u32, Refusal> {
         if self.too_old(id.created, now) || id.created.since(now) > CREATED_AHEAD_MAX || self.has_ended(id) {
             return Err(Refusal::SessionUnknown);
         }
@@ -482,11 +498,11 @@ impl Sessions {
         // Look the principal up again: the evicted session may have been its only one.
         let key = self.find_key(principal).unwrap_or_else(|| self.add_key(principal));
         let row = self.free.pop().expect("below the limit, so a row is free");
-        let at = row as usize;
+        let index = row as usize;
         self.keep(row);
-        let used = true;
-        self.rows[at] = Row { id, last_used: now, highest: RequestNo::new(0), principal, touched: pos, key, used };
-        self.windows[at] = [0; WINDOW];
+        self.rows[index] =
+            Row { id, last_used: now, highest: RequestNo::new(0), principal, touched: position, key, used: true };
+        self.windows[index] = [0; WINDOW];
         self.index.insert(self.hasher.session(id), row);
         self.list(row);
         Ok(row)
@@ -500,17 +516,24 @@ impl Sessions {
     /// How many sessions are in use: in all, and of the principal that has the most. Visits only those.
     pub(super) fn in_use(&self, now: Timestamp) -> (usize, usize) {
         let used = |list: List, links| list.newest_first(links).take_while(move |row| self.is_in_use(*row, now));
-        used(self.by_use, &self.links).fold((0, 0), |(all, len_max), row| {
-            let own = self.keys[self.rows[row as usize].key as usize].by_use;
-            (all + 1, if own.newest() == row { len_max.max(used(own, &self.key_links).count()) } else { len_max })
-        })
+        let mut total = 0;
+        let mut largest = 0;
+        for row in used(self.by_use, &self.links) {
+            total += 1;
+            // Each principal's sessions are counted once, at its newest.
+            let of_principal = self.keys[self.rows[row as usize].key as usize].by_use;
+            if of_principal.newest() == row {
+                largest = largest.max(used(of_principal, &self.key_links).count());
+            }
+        }
+        (total, largest)
     }
 
     /// The session that must be evicted before this principal can create another, if any.
     fn eviction_victim(&self, principal: Principal) -> Option<u32> {
-        let own = self.find_key(principal).map(|key| &self.keys[key as usize]);
-        match own.filter(|own| own.sessions as usize >= self.per_key) {
-            Some(own) => Some(own.by_use.oldest()),
+        let owner = self.find_key(principal).map(|key| &self.keys[key as usize]);
+        match owner.filter(|owner| owner.sessions as usize >= self.per_key) {
+            Some(owner) => Some(owner.by_use.oldest()),
             None => (self.len() >= self.len_max).then(|| self.by_use.oldest()),
         }
     }
@@ -518,18 +541,18 @@ impl Sessions {
     /// Adds a session to the global list and to its principal's list, as the most recently used.
     fn list(&mut self, row: u32) {
         self.by_use.push(&mut self.links, row);
-        let own = &mut self.keys[self.rows[row as usize].key as usize];
-        own.by_use.push(&mut self.key_links, row);
-        own.sessions += 1;
+        let owner = &mut self.keys[self.rows[row as usize].key as usize];
+        owner.by_use.push(&mut self.key_links, row);
+        owner.sessions += 1;
     }
 
     /// Copies a row before it changes, if a snapshot may need the original.
     #[inline]
     fn keep(&mut self, row: u32) {
-        let at = row as usize;
-        if self.keeping != 0 && self.versions[at] != self.keeping {
-            self.versions[at] = self.keeping;
-            self.kept[at] = (self.rows[at], self.windows[at]);
+        let index = row as usize;
+        if self.keeping != 0 && self.versions[index] != self.keeping {
+            self.versions[index] = self.keeping;
+            self.kept[index] = (self.rows[index], self.windows[index]);
         }
     }
 
@@ -544,11 +567,11 @@ impl Sessions {
         let Row { id, key, .. } = self.rows[row as usize];
         self.index.remove(self.hasher.session(id), row);
         self.by_use.unlink(&mut self.links, row);
-        let own = &mut self.keys[key as usize];
-        own.by_use.unlink(&mut self.key_links, row);
-        own.sessions -= 1;
-        if own.sessions == 0 {
-            self.keys_index.remove(self.hasher.word(own.principal.get()), key);
+        let owner = &mut self.keys[key as usize];
+        owner.by_use.unlink(&mut self.key_links, row);
+        owner.sessions -= 1;
+        if owner.sessions == 0 {
+            self.keys_index.remove(self.hasher.word(owner.principal.get()), key);
             self.keys_free.push(key);
         }
         self.free.push(row);
@@ -570,7 +593,9 @@ impl Sessions {
 /// Empties the slots of the numbers between `highest` and `request`.
 #[cold]
 fn clear_skipped(window: &mut [u64; WINDOW], highest: RequestNo, request: RequestNo) {
-    (highest.get() + 1..request.get()).take(WINDOW).for_each(|skipped| window[slot_of(RequestNo::new(skipped))] = 0);
+    for skipped in (highest.get() + 1..request.get()).take(WINDOW) {
+        window[slot_of(RequestNo::new(skipped))] = 0;
+    }
 }
 
 /// Whether a slot holds a valid value.

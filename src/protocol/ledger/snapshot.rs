@@ -30,6 +30,7 @@ use ordain_wire::snapshot::{COUNTED, DataRow, Head, NodeRow, PIECE_BYTES, PIECE_
 use ordain_wire::{Features, Few};
 use thiserror::Error;
 
+use super::data::backlog::narrow;
 use super::data::rows::{self, DATA_ROWS, DataLoader};
 use super::participants::{LEVELS, SequenceEnd, anchor_below, level_of};
 use super::records::{Link, PartRow, Record};
@@ -80,8 +81,8 @@ impl Snapshot {
 
     /// About how many records lie before a position.
     #[must_use]
-    pub fn records_before(&self, at: u64) -> u64 {
-        at.min(self.records_end) / self.stride
+    pub fn records_before(&self, position: u64) -> u64 {
+        position.min(self.records_end) / self.stride
     }
 
     /// How many entries were delivered before it.
@@ -129,16 +130,18 @@ impl Ledger {
         };
         let ids = self.checks_retries().then(|| head.first.get() - self.ids_from().get());
         let (data, backlogs) = self.keep_data().unzip();
-        let stride =
-            data.map_or(0, |_| DATA_ROWS) + RECORD_ROWS + ids.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
+        let data_rows = if data.is_some() { DATA_ROWS } else { 0 };
+        let ids_per_record = ids.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
+        let stride = data_rows + RECORD_ROWS + ids_per_record;
         let required = Some(self.required).filter(|features| *features != Features::NOTHING);
         let heads = 1 + u64::from(required.is_some()) + u64::from(data.is_some()) + u64::from(ids.is_some());
         let records_end = heads + wide(self.records.len()) * stride;
         let participants_end = records_end + wide(self.participants.rows());
         let sessions_end = participants_end + wide(self.sessions.rows()) * SESSION_ROWS;
-        let (tombstones, next) = self.sessions.tombstones().held();
-        let tombstones_end = sessions_end + (next - tombstones);
-        let quota_end = tombstones_end + wide(self.quota.keep());
+        let tombstones = self.sessions.tombstones().held();
+        let tombstones_end = sessions_end + (tombstones.end - tombstones.start);
+        let quota_rows = self.quota.keep();
+        let quota_end = tombstones_end + wide(quota_rows);
         Snapshot {
             number: self.snapshots,
             head,
@@ -151,7 +154,7 @@ impl Ledger {
             end: quota_end + backlogs.unwrap_or(0) + u64::from(self.ancestry.parent().is_some()),
             data,
             required,
-            tombstones,
+            tombstones: tombstones.start,
             ids,
             stride,
         }
@@ -196,67 +199,68 @@ impl Ledger {
             return Err(Overtaken);
         }
         let end = snapshot.end.min(from.saturating_add(most));
-        let (mut at, mut steps) = (from, 0);
-        while at < end && steps < steps_max {
-            if (snapshot.records_start..snapshot.records_end).contains(&at) {
+        let mut position = from;
+        let mut steps = 0;
+        while position < end && steps < steps_max {
+            if (snapshot.records_start..snapshot.records_end).contains(&position) {
                 let last = end.min(snapshot.records_end);
-                at = self.tell_records(snapshot, at..last, &mut put)?;
-                if at < last {
+                position = self.tell_records(snapshot, position..last, &mut put)?;
+                if position < last {
+                    // `put` has refused a row.
                     break;
                 }
                 continue;
             }
-            if let Some(row) = self.row(snapshot, at, &mut steps)?
+            if let Some(row) = self.row(snapshot, position, &mut steps)?
                 && !put(&row)
             {
                 break;
             }
-            at += 1;
+            position += 1;
         }
-        Ok(at)
+        Ok(position)
     }
 
     /// The row at a position outside the records, if there is one.
-    fn row(&self, snapshot: &Snapshot, at: u64, steps: &mut u64) -> Result<Option<Row>, Overtaken> {
-        let narrow = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
-        if at < snapshot.records_start {
+    fn row(&self, snapshot: &Snapshot, position: u64, steps: &mut u64) -> Result<Option<Row>, Overtaken> {
+        if position < snapshot.records_start {
             let Snapshot { head, required, data, ids, .. } = *snapshot;
             let heads = [Some(Row::Head(head)), required.map(Row::Required), data.map(Row::Data), ids.map(Row::Ids)];
-            return Ok(heads.into_iter().flatten().nth(narrow(at)));
+            return Ok(heads.into_iter().flatten().nth(narrow(position)));
         }
-        if at < snapshot.participants_end {
-            let Some((id, end)) = self.participants.row(narrow(at - snapshot.records_end)) else { return Ok(None) };
-            return Ok(self.as_it_was((id, end), snapshot.head.last, steps)?.map(|end| {
-                let SequenceEnd { seq, last, anchors } = end;
-                let row = NodeRow { id, anchors, seq, last: last.word() };
-                // A later entry may have cleared the owners. The receiver also delivers that entry before it needs an
-                // owner.
-                match self.participants.owner(narrow(at - snapshot.records_end)) {
-                    0 => Row::Node(row),
-                    owner => Row::OwnedNode(row, owner),
-                }
-            }));
-        }
-        if at + 1 == snapshot.end && self.ancestry.parent().is_some() {
-            return Ok(Some(Row::Ancestry(self.ancestry)));
-        }
-        if at >= snapshot.quota_end {
-            return Ok(self.data.kept_row(at - snapshot.quota_end));
-        }
-        if at >= snapshot.tombstones_end {
-            return Ok(self.quota.kept(narrow(at - snapshot.tombstones_end)).map(Row::Quota));
-        }
-        if at >= snapshot.sessions_end {
-            let position = snapshot.tombstones + (at - snapshot.sessions_end);
-            return Ok(self.sessions.tombstones().get(position).map(Row::Ended));
-        }
-        let offset = at - snapshot.participants_end;
-        let session = self.sessions.row(narrow(offset / SESSION_ROWS));
-        Ok(session.map(
-            |(row, slots)| {
-                if offset.is_multiple_of(SESSION_ROWS) { Row::Session(row) } else { Row::Slots(slots) }
-            },
-        ))
+        let row = if position < snapshot.participants_end {
+            self.participant_row(narrow(position - snapshot.records_end), snapshot.head.last, steps)?
+        } else if position < snapshot.sessions_end {
+            self.session_row(position - snapshot.participants_end)
+        } else if position < snapshot.tombstones_end {
+            let tombstone = snapshot.tombstones + (position - snapshot.sessions_end);
+            self.sessions.tombstones().get(tombstone).map(Row::Ended)
+        } else if position < snapshot.quota_end {
+            self.quota.kept(narrow(position - snapshot.tombstones_end)).map(Row::Quota)
+        } else if position + 1 == snapshot.end && self.ancestry.parent().is_some() {
+            Some(Row::Ancestry(self.ancestry))
+        } else {
+            self.data.kept_row(position - snapshot.quota_end)
+        };
+        Ok(row)
+    }
+
+    /// The participant at this index of the table, as it was when `last` was the last order number.
+    fn participant_row(&self, index: usize, last: OrderNo, steps: &mut u64) -> Result<Option<Row>, Overtaken> {
+        let Some((id, now)) = self.participants.row(index) else { return Ok(None) };
+        let Some(end) = self.as_it_was(id, now, last, steps)? else { return Ok(None) };
+        let row = NodeRow { id, anchors: end.anchors, seq: end.seq, last: end.last.word() };
+        // A later entry may have cleared the owners. The receiver also delivers that entry before it needs an owner.
+        Ok(Some(match self.participants.owner(index) {
+            0 => Row::Node(row),
+            owner => Row::OwnedNode(row, owner),
+        }))
+    }
+
+    /// The row at this offset among those of the sessions.
+    fn session_row(&self, offset: u64) -> Option<Row> {
+        let (session, second_half) = self.sessions.row(narrow(offset / SESSION_ROWS))?;
+        Some(if offset.is_multiple_of(SESSION_ROWS) { Row::Session(session) } else { Row::Slots(second_half) })
     }
 
     /// [`Ledger::tell`] for positions among the records and ids. Most of those are empty, so it goes record by record.
@@ -267,31 +271,39 @@ impl Ledger {
         put: &mut impl FnMut(&Row) -> bool,
     ) -> Result<u64, Overtaken> {
         let Snapshot { head, ids, data, stride, records_start, .. } = *snapshot;
-        let (ids, data_rows) = (ids.unwrap_or(0), data.map_or(0, |_| DATA_ROWS));
-        let ids_each = stride - data_rows - RECORD_ROWS;
-        for index in (within.start - records_start) / stride..(within.end - records_start).div_ceil(stride) {
+        let ids = ids.unwrap_or(0);
+        let data_rows = data.map_or(0, |_| DATA_ROWS);
+        let ids_per_record = stride - data_rows - RECORD_ROWS;
+        let first_record = (within.start - records_start) / stride;
+        let records_end = (within.end - records_start).div_ceil(stride);
+        for index in first_record..records_end {
+            // A record's positions hold its data, then its parts, then its share of the ids.
             let data_at = records_start + index * stride;
-            let (parts_at, ids_at) = (data_at + data_rows, data_at + data_rows + RECORD_ROWS);
-            let wanted = |at: u64, rows: u64| at.max(within.start)..within.end.min(at + rows);
+            let parts_at = data_at + data_rows;
+            let ids_at = data_at + data_rows + RECORD_ROWS;
+            let wanted = |position: u64, rows: u64| position.max(within.start)..within.end.min(position + rows);
+            // If only ids are wanted, the record may be gone without overtaking the snapshot.
             if within.start < ids_at {
                 let record = self.records.held(OrderNo::new(head.first.get() + index)).ok_or(Overtaken)?;
-                for at in wanted(data_at, record.data().len().div_ceil(PIECE_BYTES) as u64) {
-                    if rows::record_data(&record, at - data_at).as_ref().is_some_and(|row| !put(row)) {
-                        return Ok(at);
+                for position in wanted(data_at, record.data().len().div_ceil(PIECE_BYTES) as u64) {
+                    if let Some(row) = &rows::record_data(&record, position - data_at)
+                        && !put(row)
+                    {
+                        return Ok(position);
                     }
                 }
-                for at in wanted(parts_at, u64::from(record.total()).div_ceil(PIECE_PARTS as u64)) {
-                    if !put_piece(&record, at - parts_at, put) {
-                        return Ok(at);
+                for position in wanted(parts_at, u64::from(record.total()).div_ceil(PIECE_PARTS as u64)) {
+                    if !put_piece(&record, position - parts_at, put) {
+                        return Ok(position);
                     }
                 }
             }
-            let left = ids.saturating_sub(index * ids_each);
-            for at in wanted(ids_at, ids_each.min(left)) {
-                let order = OrderNo::new(head.first.get() - left + (at - ids_at));
+            let left = ids.saturating_sub(index * ids_per_record);
+            for position in wanted(ids_at, ids_per_record.min(left)) {
+                let order = OrderNo::new(head.first.get() - left + (position - ids_at));
                 let (ts, tx) = self.records.held_id(order).ok_or(Overtaken)?;
                 if !put(&Row::Id(ts, tx)) {
-                    return Ok(at);
+                    return Ok(position);
                 }
             }
         }
@@ -301,29 +313,37 @@ impl Ledger {
     /// A participant's state when `last` was the last order number; `None` if it did not exist yet.
     fn as_it_was(
         &self,
-        (id, now): (NodeId, SequenceEnd),
+        id: NodeId,
+        now: SequenceEnd,
         last: OrderNo,
         steps: &mut u64,
     ) -> Result<Option<SequenceEnd>, Overtaken> {
         let SequenceEnd { mut seq, last: mut newest, mut anchors } = now;
+        // Undo whole strides first, as long as their anchors came after the snapshot.
         for level in (0..LEVELS).rev() {
-            while newest.order() > last
-                && let anchor = ParticipantSeq::new(anchor_below(seq, level))
-                && let Some((_, part)) = self.records.sought(anchors[level], id, anchor).filter(|(at, _)| *at > last)
-            {
+            while newest.order() > last {
+                let anchor = ParticipantSeq::new(anchor_below(seq, level));
+                let Some((order, part)) = self.records.sought(anchors[level], id, anchor) else { break };
+                if order <= last {
+                    break;
+                }
                 // A higher anchor directly follows a lower one.
                 anchors[..level].fill(part.before.low());
-                (anchors[level], seq, newest) = (part.jump, ParticipantSeq::new(anchor.get() - 1), part.before);
+                anchors[level] = part.jump;
+                seq = ParticipantSeq::new(anchor.get() - 1);
+                newest = part.before;
                 *steps += 1;
             }
         }
+        // Undo the rest part by part.
         while newest.order() > last {
             *steps += 1;
             let part = self.records.linked(newest).ok_or(Overtaken)?;
             if let Some(level) = level_of(part.seq) {
                 anchors[level] = part.jump;
             }
-            (seq, newest) = (ParticipantSeq::new(part.seq.get() - 1), part.before);
+            seq = ParticipantSeq::new(part.seq.get() - 1);
+            newest = part.before;
         }
         Ok((seq.get() != 0).then_some(SequenceEnd { seq, last: newest, anchors }))
     }
@@ -333,7 +353,8 @@ impl Ledger {
         self.sessions.clear();
         self.participants.clear();
         self.data.clear();
-        (self.ancestry, self.required) = Default::default();
+        self.ancestry = Default::default();
+        self.required = Features::NOTHING;
         self.quota.follow(IdShare::ALL);
         self.number_after(OrderNo::new(0));
         self.time = Default::default();
@@ -344,7 +365,8 @@ impl Ledger {
     /// Forgets all records, and goes on after `last`.
     pub(crate) fn number_after(&mut self, last: OrderNo) {
         self.records.clear(last);
-        (self.hash, self.hashes_from) = (INITIAL_HASH, last);
+        self.hash = INITIAL_HASH;
+        self.hashes_from = last;
         self.hashes[hash_slot(last)] = self.hash;
     }
 }
@@ -352,7 +374,8 @@ impl Ledger {
 /// Passes on one row of a record's parts. It is filled in place, since most of it is unused and costly to move.
 #[inline(always)]
 fn put_piece(record: &Record<'_>, piece: u64, put: &mut impl FnMut(&Row) -> bool) -> bool {
-    let (from, total) = (u8::try_from(piece * PIECE_PARTS as u64).expect("below 64"), record.total());
+    let from = u8::try_from(piece * PIECE_PARTS as u64).expect("below 64");
+    let total = record.total();
     let mut row = Row::Record(RecordRow { ts: record.ts(), tx: record.tx(), total, from, parts: Few::new() });
     if let Row::Record(RecordRow { parts, .. }) = &mut row {
         for part in (from..total).take(PIECE_PARTS).map(|index| record.part_at(index)) {
@@ -378,8 +401,8 @@ fn counted(counters: &Counters, evicted: u64) -> [u64; COUNTED] {
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotLoader {
     head: Option<Head>,
-    /// The stage of the last row. Rows come in the order head, records, participants, sessions.
-    stage: u8,
+    /// The stage of the last row.
+    stage: Stage,
     /// The row of the session whose other half is due.
     session: Option<u32>,
     /// The record whose other parts are due: its first row, and the parts that have come.
@@ -387,7 +410,8 @@ pub struct SnapshotLoader {
     parts: usize,
     held: Box<[PartFields]>,
     /// How many ids without a record were announced, and how many have come.
-    ids: (u64, usize),
+    ids_announced: u64,
+    ids_loaded: usize,
     data: DataLoader,
 }
 
@@ -400,13 +424,19 @@ impl SnapshotLoader {
 
     /// Starts over. The ledger must be empty ([`Ledger::clear`]).
     pub fn clear(&mut self) {
-        (self.head, self.stage, self.session, self.record, self.parts) = (None, 0, None, None, 0);
-        (self.ids, self.data) = Default::default();
+        self.head = None;
+        self.stage = Stage::Head;
+        self.session = None;
+        self.record = None;
+        self.parts = 0;
+        self.ids_announced = 0;
+        self.ids_loaded = 0;
+        self.data = DataLoader::default();
     }
 
     /// Whether a row that makes the ledger grow may still come.
     pub(crate) const fn is_early(&self) -> bool {
-        self.stage == 0
+        matches!(self.stage, Stage::Head)
     }
 
     /// Applies the next row.
@@ -414,39 +444,44 @@ impl SnapshotLoader {
     /// # Errors
     /// If the row is out of order or does not fit. The ledger is then invalid and must be cleared.
     pub fn row(&mut self, ledger: &mut Ledger, row: &Row) -> Result<(), SnapshotError> {
-        let (Some(head), stage) = (self.head, stage_of(row)) else {
-            return self.begin(ledger, row);
-        };
-        if stage < self.stage || stage == 0 || self.session.is_some() != matches!(row, Row::Slots(_)) {
+        let Some(head) = self.head else { return self.begin(ledger, row) };
+        let stage = stage_of(row);
+        if stage < self.stage || stage == Stage::Head {
             return Err(SnapshotError::OutOfTurn);
         }
-        // The row that follows it may still make the ledger grow.
-        self.stage = if matches!(row, Row::Required(_)) { self.stage } else { stage };
+        // The second half of a window comes directly after its session, and nowhere else.
+        if self.session.is_some() != matches!(row, Row::Slots(_)) {
+            return Err(SnapshotError::OutOfTurn);
+        }
+        // The row after the required features may still make the ledger grow, so `is_early` must go on holding.
+        if !matches!(row, Row::Required(_)) {
+            self.stage = stage;
+        }
+        self.load(ledger, &head, row)
+    }
+
+    /// Applies a row that has come in its turn.
+    fn load(&mut self, ledger: &mut Ledger, head: &Head, row: &Row) -> Result<(), SnapshotError> {
         match row {
             Row::Head(_) | Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => {
                 Err(SnapshotError::OutOfTurn)
             }
-            Row::Node(row) => {
-                let (seq, last, anchors) = (row.seq, Link::from_word(row.last), row.anchors);
-                let fits = seq.get() <= head.last.get()
-                    && ledger.records.may_link(last)
-                    && ledger.participants.restore(row.id, SequenceEnd { seq, last, anchors });
-                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("participant"))
-            }
+            Row::Node(row) => load_participant(ledger, head, row),
             Row::OwnedNode(row, owner) => {
-                self.row(ledger, &Row::Node(*row))?;
+                load_participant(ledger, head, row)?;
                 ledger.participants.set_owner(row.id, *owner);
                 Ok(())
             }
             Row::Session(row) => {
                 self.session = ledger.sessions.restore(row);
-                self.session.map(drop).ok_or(SnapshotError::DoesNotFit("session"))
+                ensure_fit(self.session.is_some(), "session")
             }
             Row::Slots(slots) => {
-                let fits = self.session.take().is_some_and(|row| ledger.sessions.restore_slots(row, slots));
-                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("session"))
+                let session = self.session.take().ok_or(SnapshotError::DoesNotFit("session"))?;
+                let fits = ledger.sessions.restore_slots(session, slots);
+                ensure_fit(fits, "session")
             }
-            Row::Record(row) => self.record(ledger, &head, row),
+            Row::Record(row) => self.record(ledger, head, row),
             Row::Data(row) => self.data.begin(ledger, row).ok_or(SnapshotError::OutOfTurn),
             Row::RecordData(row) => self.data.record_data(row).ok_or(SnapshotError::DoesNotFit("piece of data")),
             Row::Backlog(row) => self.data.backlog(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
@@ -458,48 +493,53 @@ impl SnapshotLoader {
             Row::Ancestry(ancestry) => {
                 ledger.ancestry = *ancestry;
                 let fits = ancestry.cuts().iter().all(|cut| cut.order <= head.last);
-                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("cut"))
+                ensure_fit(fits, "cut")
             }
             Row::Required(features) => {
-                (ledger.required, ledger.data.is_extended) = (*features, features.has(Features::AFTER_8CEFF1D));
-                Features::ALL.has(*features).then_some(()).ok_or(SnapshotError::DoesNotFit("feature"))
+                ledger.required = *features;
+                ledger.data.has_archive_format = features.has(Features::AFTER_8CEFF1D);
+                ensure_fit(Features::ALL.has(*features), "feature")
             }
             Row::Ids(count) => {
-                self.ids.0 = *count;
+                self.ids_announced = *count;
                 // Ids outlive their records only while there are newer records.
-                let fits = (*count == 0 || head.first <= head.last) && ledger.records.expect_ids(*count);
-                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
+                ensure_fit(*count == 0 || head.first <= head.last, "count of ids")?;
+                let fits = ledger.records.expect_ids(*count);
+                ensure_fit(fits, "count of ids")
             }
             Row::Id(ts, tx) => {
-                let fits = ledger.records.restore_id(self.ids.1, *ts, *tx);
-                self.ids.1 += 1;
-                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("transaction id"))
+                let fits = ledger.records.restore_id(self.ids_loaded, *ts, *tx);
+                self.ids_loaded += 1;
+                ensure_fit(fits, "transaction id")
             }
             Row::Ended(id) => {
                 let fits = ledger.sessions.restore_tombstone(*id);
-                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("ended session"))
+                ensure_fit(fits, "ended session")
             }
             Row::Quota(row) => {
-                let fits = row.ids as usize <= ledger.participants.len() && ledger.quota.restore(*row);
-                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
+                ensure_fit(row.ids as usize <= ledger.participants.len(), "count of ids")?;
+                let fits = ledger.quota.restore(*row);
+                ensure_fit(fits, "count of ids")
             }
         }
     }
 
     fn begin(&mut self, ledger: &mut Ledger, row: &Row) -> Result<(), SnapshotError> {
         let Row::Head(head) = row else { return Err(SnapshotError::OutOfTurn) };
-        let fits = |before: &u64| *before <= head.last.get() && head.last.get() < 1 << Link::ORDER_BITS;
-        let before = head.first.get().checked_sub(1).filter(fits);
-        let empty = ledger.delivered() == 0 && ledger.participants.len() == 0 && ledger.sessions.len() == 0;
-        let Some(before) = before.filter(|_| empty) else { return Err(SnapshotError::DoesNotFit("head")) };
-        ledger.records.clear(OrderNo::new(before));
+        let is_empty = ledger.delivered() == 0 && ledger.participants.len() == 0 && ledger.sessions.len() == 0;
+        let last = head.last.get();
+        // Without records, the first number is one past the last.
+        let is_valid = last < 1 << Link::ORDER_BITS && (1..=last + 1).contains(&head.first.get());
+        ensure_fit(is_empty && is_valid, "head")?;
+        ledger.records.clear(OrderNo::new(head.first.get() - 1));
         self.head = Some(*head);
         Ok(())
     }
 
+    /// Collects the parts of a record, which may take several rows, and appends it with the last.
     fn record(&mut self, ledger: &mut Ledger, head: &Head, row: &RecordRow) -> Result<(), SnapshotError> {
         const NO_FIT: SnapshotError = SnapshotError::DoesNotFit("record");
-        let goes_on = self.record.is_none_or(|of| (of.ts, of.tx, of.total) == (row.ts, row.tx, row.total));
+        let goes_on = self.record.is_none_or(|begun| (begun.ts, begun.tx, begun.total) == (row.ts, row.tx, row.total));
         if !goes_on || usize::from(row.from) != self.parts || ledger.records.last() == head.last {
             return Err(NO_FIT);
         }
@@ -524,8 +564,11 @@ impl SnapshotLoader {
             let PartFields { id, jump, seq, before } = *part;
             PartRow { seq, before: Link::from_word(before), id, jump }
         });
-        let dropped = ledger.records.put(row.ts, row.tx, parts.len(), rows) + self.data.attach(ledger);
-        (self.record, self.parts) = (None, 0);
+        let mut dropped = ledger.records.put(row.ts, row.tx, parts.len(), rows);
+        dropped += self.data.attach(ledger);
+        self.record = None;
+        self.parts = 0;
+        // The sender retained all of them under the same limits, so none may push out another.
         if dropped == 0 { Ok(()) } else { Err(NO_FIT) }
     }
 
@@ -538,8 +581,8 @@ impl SnapshotLoader {
         let wide = |rows: usize| rows as u64;
         let same = |what, one: u64, other: u64| if one == other { Ok(()) } else { Err(SnapshotError::NotWhole(what)) };
         same("records", ledger.records.last().get(), head.last.get())?;
-        same("transaction ids", wide(self.ids.1), self.ids.0)?;
-        same("transaction ids", ledger.ids_from().get().saturating_add(self.ids.0), head.first.get())?;
+        same("transaction ids", wide(self.ids_loaded), self.ids_announced)?;
+        same("transaction ids", ledger.ids_from().get().saturating_add(self.ids_announced), head.first.get())?;
         self.data.finish(ledger).map_err(SnapshotError::NotWhole)?;
         same("parts", wide(ledger.records.parts_len()), head.parts)?;
         same("participants", wide(ledger.participants.len()), head.nodes)?;
@@ -560,19 +603,46 @@ impl SnapshotLoader {
     }
 }
 
+fn load_participant(ledger: &mut Ledger, head: &Head, row: &NodeRow) -> Result<(), SnapshotError> {
+    let end = SequenceEnd { seq: row.seq, last: Link::from_word(row.last), anchors: row.anchors };
+    ensure_fit(end.seq.get() <= head.last.get() && ledger.records.may_link(end.last), "participant")?;
+    let fits = ledger.participants.restore(row.id, end);
+    ensure_fit(fits, "participant")
+}
+
+const fn ensure_fit(fits: bool, what: &'static str) -> Result<(), SnapshotError> {
+    if fits { Ok(()) } else { Err(SnapshotError::DoesNotFit(what)) }
+}
+
+/// The sections of a snapshot, in the order in which they come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    #[default]
+    Head,
+    InForce,
+    Records,
+    Participants,
+    Sessions,
+    Tombstones,
+    Quota,
+    Backlogs,
+    Cursors,
+    Ancestry,
+}
+
 /// The stage of the snapshot that a row belongs to.
-const fn stage_of(row: &Row) -> u8 {
+const fn stage_of(row: &Row) -> Stage {
     match row {
-        Row::Head(_) | Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => 0,
-        Row::Required(_) | Row::Data(_) => 1,
-        Row::Record(_) | Row::RecordData(_) | Row::Ids(_) | Row::Id(..) => 2,
-        Row::Node(_) | Row::OwnedNode(..) => 3,
-        Row::Session(_) | Row::Slots(_) => 4,
-        Row::Ended(_) => 5,
-        Row::Quota(_) => 6,
-        Row::Backlog(_) | Row::Cells(_) => 7,
-        Row::Cursors(..) | Row::Service(_) | Row::Cursor(_) | Row::LongCursor(_) => 8,
-        Row::Ancestry(_) => 9,
+        Row::Head(_) | Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => Stage::Head,
+        Row::Required(_) | Row::Data(_) => Stage::InForce,
+        Row::Record(_) | Row::RecordData(_) | Row::Ids(_) | Row::Id(..) => Stage::Records,
+        Row::Node(_) | Row::OwnedNode(..) => Stage::Participants,
+        Row::Session(_) | Row::Slots(_) => Stage::Sessions,
+        Row::Ended(_) => Stage::Tombstones,
+        Row::Quota(_) => Stage::Quota,
+        Row::Backlog(_) | Row::Cells(_) => Stage::Backlogs,
+        Row::Cursors(..) | Row::Service(_) | Row::Cursor(_) | Row::LongCursor(_) => Stage::Cursors,
+        Row::Ancestry(_) => Stage::Ancestry,
     }
 }
 
@@ -615,7 +685,9 @@ mod tests {
             }
             let were = [1, 2, 3, 4, 5].map(|id| ledger.participants.sequence_end(NodeId::new(id)));
             let snapshot = ledger.begin_snapshot();
-            (0..400).for_each(|more| deliver(&mut ledger, next + more));
+            for more in 0..400 {
+                deliver(&mut ledger, next + more);
+            }
             next += 400;
             let mut sent = 0;
             let nodes = snapshot.participants_end - snapshot.records_end;
@@ -635,7 +707,8 @@ mod tests {
     #[test]
     fn a_long_walk_back_takes_few_steps_and_is_spread_over_slices() {
         let limits = Limits { retain_entries: 60_000, retain_parts: 120_000, participants: 10, ..Limits::laptop() };
-        let (mut ledger, mut earlier) = (Ledger::new(limits), Vec::new());
+        let mut ledger = Ledger::new(limits);
+        let mut earlier = Vec::new();
         let fields = |end: SequenceEnd| (end.seq, end.last, end.anchors);
         for at in 0..55_000 {
             if at % 997 == 0 || (at + 2) % 16_384 < 6 {
@@ -645,12 +718,16 @@ mod tests {
             deliver(&mut ledger, at);
         }
         for (id, last, was) in earlier {
-            let (now, mut steps) = (ledger.participants.sequence_end(id).unwrap(), 0);
-            assert_eq!(ledger.as_it_was((id, now), last, &mut steps).unwrap().map(fields), was);
+            let now = ledger.participants.sequence_end(id).unwrap();
+            let mut steps = 0;
+            assert_eq!(ledger.as_it_was(id, now, last, &mut steps).unwrap().map(fields), was);
             assert!(steps <= 4 + 2 * 128, "{steps} steps back to {last}");
         }
-        let (snapshot, mut rows) = (ledger.begin_snapshot(), 0);
-        (55_000..55_010).for_each(|at| deliver(&mut ledger, at));
+        let snapshot = ledger.begin_snapshot();
+        let mut rows = 0;
+        for at in 55_000..55_010 {
+            deliver(&mut ledger, at);
+        }
         let reached = ledger.tell_within(&snapshot, snapshot.records_end, (u64::MAX, 1), |_| {
             rows += 1;
             true
@@ -662,7 +739,9 @@ mod tests {
     #[test]
     fn participants_keep_their_numbers_and_owners_when_they_move_to_the_full_table() {
         let limits = Limits { retain_entries: 100, participants: 3 * FEW, ..Limits::laptop() };
-        let (mut ledger, mut at, few) = (Ledger::new(limits), 0, u32::try_from(FEW).unwrap());
+        let mut ledger = Ledger::new(limits);
+        let mut at = 0;
+        let few = u32::try_from(FEW).unwrap();
         let mut name = |ledger: &mut Ledger, ids: Range<u32>| {
             let ids: Vec<_> = ids.map(u32::to_le_bytes).collect();
             at += 1;
@@ -683,9 +762,14 @@ mod tests {
                 |(id, (end, owner)): (u32, (SequenceEnd, u16))| (id, (end.seq, end.last, end.anchors, owner));
             (0..ledger.participants.rows()).filter_map(row).map(comparable).collect()
         };
-        (0..200).for_each(|_| name(&mut ledger, 0..1));
-        (1..few).for_each(|id| name(&mut ledger, id..id + 1));
-        let (before, snapshot) = (rows(&ledger), ledger.begin_snapshot());
+        for _ in 0..200 {
+            name(&mut ledger, 0..1);
+        }
+        for id in 1..few {
+            name(&mut ledger, id..id + 1);
+        }
+        let before = rows(&ledger);
+        let snapshot = ledger.begin_snapshot();
         assert!(!ledger.participants.is_spread() && before[&0].2 != [0; 2] && before[&0].3 != 0);
 
         name(&mut ledger, few..few + 64);
@@ -694,9 +778,12 @@ mod tests {
         let mut after = rows(&ledger);
         assert_eq!((after.split_off(&few).len(), after), (64, before));
 
-        (1..40).for_each(|step| name(&mut ledger, few + 64 * step..few + 64 * (step + 1)));
-        let (snapshot, mut receiver, mut loader) =
-            (ledger.begin_snapshot(), Ledger::new(limits), SnapshotLoader::new());
+        for step in 1..40 {
+            name(&mut ledger, few + 64 * step..few + 64 * (step + 1));
+        }
+        let snapshot = ledger.begin_snapshot();
+        let mut receiver = Ledger::new(limits);
+        let mut loader = SnapshotLoader::new();
         let sent = ledger.tell(&snapshot, 0, u64::MAX, |row| loader.row(&mut receiver, row).is_ok());
         assert_eq!((sent, loader.finish(&mut receiver)), (Ok(snapshot.end()), Ok(())));
         assert_eq!(
@@ -710,7 +797,9 @@ mod tests {
     #[test]
     fn a_full_ledger_is_transferred_while_ordering_continues() {
         let limits = Limits { retain_entries: 8_000, participants: 10, sessions: 10_000, ..Limits::laptop() };
-        let (mut ledger, mut receiver, mut loader) = (Ledger::new(limits), Ledger::new(limits), SnapshotLoader::new());
+        let mut ledger = Ledger::new(limits);
+        let mut receiver = Ledger::new(limits);
+        let mut loader = SnapshotLoader::new();
         let mut next = 0;
         while next < 20_000 {
             deliver(&mut ledger, next);
@@ -725,7 +814,9 @@ mod tests {
         }
         loader.finish(&mut receiver).unwrap();
         assert!(next > 25_000, "more than half of all records went meanwhile");
-        (20_000..next).for_each(|at| deliver(&mut receiver, at));
+        for at in 20_000..next {
+            deliver(&mut receiver, at);
+        }
         assert_eq!((receiver.hash(), receiver.records.first()), (ledger.hash(), ledger.records.first()));
     }
 
@@ -733,19 +824,25 @@ mod tests {
     fn snapshot_is_overtaken_by_another_and_by_retention() {
         let limits = Limits { retain_entries: 64, participants: 10, ..Limits::laptop() };
         let mut ledger = Ledger::new(limits);
-        (0..64).for_each(|at| deliver(&mut ledger, at));
+        for at in 0..64 {
+            deliver(&mut ledger, at);
+        }
         let first = ledger.begin_snapshot();
         let second = ledger.begin_snapshot();
         assert_eq!(ledger.tell(&first, 0, 9, |_| true), Err(Overtaken));
         assert_eq!(ledger.tell(&second, 0, 9, |_| true), Ok(9));
         assert_eq!(ledger.tell(&second, 1, 1, |_| true), Ok(2));
-        (64..72).for_each(|at| deliver(&mut ledger, at));
+        for at in 64..72 {
+            deliver(&mut ledger, at);
+        }
         assert_eq!(ledger.tell(&second, 1, 1, |_| true), Ok(2), "held for an eighth more");
         deliver(&mut ledger, 72);
         assert_eq!(ledger.tell(&second, 1, 1, |_| true), Err(Overtaken), "the oldest is gone");
         let Snapshot { records_end, participants_end, end, .. } = second;
         assert_eq!(ledger.tell(&second, records_end, end, |_| true), Ok(end));
-        (73..200).for_each(|at| deliver(&mut ledger, at));
+        for at in 73..200 {
+            deliver(&mut ledger, at);
+        }
         assert_eq!(
             ledger.tell(&second, records_end, end, |_| true),
             Err(Overtaken),

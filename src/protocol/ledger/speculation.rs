@@ -19,7 +19,7 @@ use ordain_wire::frame::{EntryView as Entry, IdShare, Since};
 
 use super::hash::{self, TableHasher};
 use super::participants::{self, ParticipantTable};
-use super::records::{self, History, Part, Record, Records, Spare};
+use super::records::{self, Extent, History, Part, Record, Records, Spare};
 use super::sessions::RequestOutcome;
 use super::state::Ledger;
 use super::state::verdict::Outcome;
@@ -42,6 +42,14 @@ pub struct Prediction {
     /// Whether it creates its session, and how many of its participants are new.
     opens: bool,
     newcomers: u8,
+}
+
+/// What the ledger and the earlier predictions say of an entry.
+struct Recalled {
+    /// The existing or predicted record that will answer it, if any.
+    answered: Option<OrderNo>,
+    /// Whether it creates its session.
+    opens: bool,
 }
 
 /// The outcome cannot be predicted.
@@ -114,7 +122,7 @@ impl Speculation {
         }
         let expected = OrderNo::new(ledger.last_order().get() + self.records.len() as u64);
         assert_eq!(self.records.last(), expected, "predicted numbers must follow the ledger's");
-        let (answered, opens) = self.recall(ledger, entry).ok()?;
+        let Recalled { answered, opens } = self.recall(ledger, entry).ok()?;
         let (outcome, newcomers) = match answered {
             Some(order) => (Outcome::Repeated(order), 0),
             None => self.number(ledger, entry, share)?,
@@ -139,13 +147,15 @@ impl Speculation {
     /// Whether every record after the number that the next entry names will be retained when that entry is delivered.
     /// If not, R-ONCE might refuse it.
     pub(crate) fn can_tell(&self, ledger: &Ledger, since: Since) -> bool {
-        let ahead = if self.entries.is_empty() { (0, 0) } else { (self.records.len(), self.records.parts_len()) };
-        let behind = since.behind(OrderNo::new(ledger.last_order().get() + ahead.0 as u64));
-        let delivered = match behind.saturating_sub(ahead.0 as u64) {
-            0 => Some((0, 0)),
-            more => ledger.records.since(OrderNo::new((ledger.last_order().get() + 1).saturating_sub(more))),
+        // After `clear`, old records stay here until the next prediction.
+        let predicted = if self.entries.is_empty() { Extent::default() } else { self.records.extent() };
+        let last = ledger.last_order().get();
+        let behind = since.behind(OrderNo::new(last + predicted.records as u64));
+        let delivered = match behind.saturating_sub(predicted.records as u64) {
+            0 => Some(Extent::default()),
+            count => ledger.records.since(OrderNo::new((last + 1).saturating_sub(count))),
         };
-        delivered.is_some_and(|(records, parts)| ledger.records.keeps((records + ahead.0, parts + ahead.1)))
+        delivered.is_some_and(|delivered| ledger.records.keeps(delivered.plus(predicted)))
     }
 
     /// Marks the last predicted entry as answered.
@@ -169,7 +179,8 @@ impl Speculation {
     pub fn clear(&mut self) {
         self.entries.clear();
         self.participants.clear();
-        (self.opened, self.newcomers) = (0, 0);
+        self.opened = 0;
+        self.newcomers = 0;
     }
 
     /// The record predicted for a number.
@@ -186,15 +197,17 @@ impl Speculation {
 
     fn begin(&mut self, last: OrderNo) {
         self.records.clear(last);
+        // Stale rows do no harm, so the table is cleared only once it is more than half full.
         if self.participants.available() < self.participants.len() {
             self.participants.clear();
         }
     }
 
-    /// The existing or predicted record that will answer an entry, if any, and whether the entry creates its session.
-    fn recall(&self, ledger: &Ledger, entry: &Entry<'_>) -> Result<(Option<OrderNo>, bool), Unsure> {
+    /// Predicts steps 2 to 4 of delivery: the session, its window, and the transaction id.
+    fn recall(&self, ledger: &Ledger, entry: &Entry<'_>) -> Result<Recalled, Unsure> {
         let Entry { principal, session, request, .. } = *entry;
-        let (mut duplicate, mut highest) = (None, None);
+        let mut duplicate = None;
+        let mut highest = None;
         for other in self.entries.iter().filter(|other| other.session == session) {
             if other.principal != principal {
                 return Err(Unsure);
@@ -204,6 +217,7 @@ impl Speculation {
                 duplicate = Some(other.outcome);
             }
         }
+        // A predicted request may have moved the window past this one.
         if highest.is_some_and(|highest| highest.get().saturating_sub(request.get()) >= WINDOW as u64) {
             return Err(Unsure);
         }
@@ -217,22 +231,22 @@ impl Speculation {
             (Some(Outcome::Numbered(order) | Outcome::Repeated(order)), _)
             | (None, RequestOutcome::Answered(order)) => Some(order),
             (None, RequestOutcome::Open) => None,
+            // A refusal holds only for the same body.
             (None, RequestOutcome::Refused(_, body)) if body != hash::body(entry.tx, entry.participants, &[]) => None,
             _ => return Err(Unsure),
         };
-        let found = of_request.or_else(|| self.records.find(entry.tx)).or_else(|| ledger.records.find(entry.tx));
-        match found {
-            Some(order) if self.will_answer(ledger, order, entry) => Ok((found, opens)),
-            Some(_) => Err(Unsure),
-            None => Ok((None, opens)),
+        let answered = of_request.or_else(|| self.records.find(entry.tx)).or_else(|| ledger.records.find(entry.tx));
+        if answered.is_some_and(|order| !self.will_answer(ledger, order, entry)) {
+            return Err(Unsure);
         }
+        Ok(Recalled { answered, opens })
     }
 
     /// Whether a record is for this very body, and will be retained when the entry is delivered.
     fn will_answer(&self, ledger: &Ledger, order: OrderNo, entry: &Entry<'_>) -> bool {
         let since = self.records.since(order).or_else(|| {
-            let (records, parts) = ledger.records.since(order)?;
-            Some((records + self.records.len(), parts + self.records.parts_len()))
+            let delivered = ledger.records.since(order)?;
+            Some(delivered.plus(self.records.extent()))
         });
         let record = self.record(order).or_else(|| ledger.record(order));
         since.is_some_and(|since| ledger.records.keeps(since))
@@ -246,6 +260,7 @@ impl Speculation {
         let mut newcomers = 0;
         for id in participants {
             if ledger.data.backlogs.get(id).is_some() || ledger.data.backlogs.has_order() {
+                // A backlog may be full by then.
                 return None;
             }
             // If a predicted record advanced this participant, its row here is ahead of the ledger.
@@ -253,10 +268,13 @@ impl Speculation {
             if self.participants.sequence_end(id).is_some_and(is_ahead) {
                 continue;
             }
-            match ledger.participants.sequence_end(id) {
-                Some(end) if self.participants.set(id, end) => {}
-                Some(_) => return None,
-                None => newcomers += 1,
+            let Some(end) = ledger.participants.sequence_end(id) else {
+                newcomers += 1;
+                continue;
+            };
+            let fits = self.participants.set(id, end);
+            if !fits {
+                return None;
             }
         }
         // All predicted ids count as this principal's: another principal's id never costs it more than its own.
@@ -265,10 +283,12 @@ impl Speculation {
         if self.newcomers + usize::from(newcomers) > available || !self.records.has_room(participants.len()) {
             return None;
         }
-        let found = Some(self.participants.find_all(participants))
-            .filter(|found| usize::from(found.new) <= self.participants.available())?;
-        let (order, nodes) = (self.records.last().next(), &mut self.participants);
-        let next_part = |index, id| nodes.advance(&found, index, id, order);
+        let found = self.participants.find_all(participants);
+        if usize::from(found.new) > self.participants.available() {
+            return None;
+        }
+        let order = self.records.last().next();
+        let next_part = |index, id| self.participants.advance(&found, index, id, order);
         self.records.append(entry.ts, self.records.hashed(entry.tx), participants, next_part);
         Some((Outcome::Numbered(order), newcomers))
     }
@@ -306,10 +326,13 @@ mod tests {
             session_ttl: Span::secs(60),
             participants: 11,
         };
-        let (mut predicted, mut repeated, mut deepest) = (0, 0, 0);
+        let mut predicted = 0;
+        let mut repeated = 0;
+        let mut deepest = 0;
         for seed in 0..300 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut ledger, mut speculation) = (Ledger::new(limits), Speculation::new(16, seed));
+            let mut ledger = Ledger::new(limits);
+            let mut speculation = Speculation::new(16, seed);
             let mut bodies = Vec::new();
             let entries: Vec<_> = (0..400)
                 .map(|at| {
@@ -375,7 +398,8 @@ mod tests {
     /// Clients choose their request numbers, so the largest ones must not crash a server.
     #[test]
     fn the_largest_request_numbers_are_predicted_like_any_other() {
-        let (mut ledger, mut speculation) = (Ledger::new(Limits::laptop()), Speculation::new(8, 1));
+        let mut ledger = Ledger::new(Limits::laptop());
+        let mut speculation = Speculation::new(8, 1);
         let entries = [entry(1, 1), entry(2, u64::MAX - 1), entry(3, u64::MAX), entry(4, u64::MAX - 63)];
         let predicted =
             entries.map(|entry| speculation.foresee(&ledger, &entry, IdShare::ALL, ServerId::default()).unwrap());
@@ -390,8 +414,11 @@ mod tests {
     /// A history continues from the predicted records into the ledger, and cleared predictions leave no trace.
     #[test]
     fn histories_lead_from_predicted_records_into_the_ledger() {
-        let (mut ledger, mut speculation) = (Ledger::new(Limits::laptop()), Speculation::new(4, 1));
-        (1..=3).for_each(|at| assert_eq!(ledger.deliver_entry(&entry(at, at)), Outcome::Numbered(OrderNo::new(at))));
+        let mut ledger = Ledger::new(Limits::laptop());
+        let mut speculation = Speculation::new(4, 1);
+        for at in 1..=3 {
+            assert_eq!(ledger.deliver_entry(&entry(at, at)), Outcome::Numbered(OrderNo::new(at)));
+        }
         for at in [5, 6] {
             speculation.foresee(&ledger, &entry(at, at), IdShare::ALL, ServerId::default()).unwrap();
         }

@@ -139,15 +139,20 @@ impl Ledger {
         }
     }
 
+    /// Counts an entry that is no transaction, and advances the ledger's time to it.
+    pub(super) fn begin_control_entry(&mut self, ts: Timestamp) {
+        assert!(ts >= self.time, "delivered {ts} after {}", self.time);
+        self.time = ts;
+        self.counters.delivered += 1;
+    }
+
     /// Delivers an entry that ends a session. Its slot is freed at once, and later duplicates of its requests are
     /// refused (`session_unknown`).
     ///
     /// # Panics
     /// If the entry's timestamp is below the previous one. The order can then no longer be trusted.
     pub fn end_session(&mut self, ts: Timestamp, principal: Principal, session: SessionId) {
-        assert!(ts >= self.time, "delivered {ts} after {}", self.time);
-        self.time = ts;
-        self.counters.delivered += 1;
+        self.begin_control_entry(ts);
         self.sessions.end(principal, session, ts);
         if !self.data.backlogs.is_empty() {
             self.data.tick(ts);
@@ -160,15 +165,16 @@ impl Ledger {
     /// # Panics
     /// If the entry's timestamp is below the previous one. The order can then no longer be trusted.
     pub fn forget_idle(&mut self, ts: Timestamp, through: OrderNo) -> u64 {
-        assert!(ts >= self.time, "delivered {ts} after {}", self.time);
-        self.time = ts;
-        self.counters.delivered += 1;
-        let (before, through) = (self.participants.len(), through.min(OrderNo::new(self.retained_from().get() - 1)));
+        self.begin_control_entry(ts);
+        let before = self.participants.len();
+        let through = through.min(OrderNo::new(self.retained_from().get() - 1));
         let backlogs = &self.data.backlogs;
         self.quota.forget(&mut self.participants, |id, last| last <= through && backlogs.get(id).is_none());
         let forgotten = before - self.participants.len();
-        // Rows have moved, so a snapshot that is being sent is overtaken.
-        self.snapshots += u64::from(forgotten > 0);
+        if forgotten > 0 {
+            // Rows have moved, so a snapshot that is being sent is overtaken.
+            self.snapshots += 1;
+        }
         forgotten as u64
     }
 
@@ -183,7 +189,9 @@ impl Ledger {
             self.participants.warm(entry.participants);
         }
         if self.sessions.len() > CACHED_SESSIONS {
-            entries.for_each(|entry| self.sessions.warm(entry.session, entry.request));
+            for entry in entries {
+                self.sessions.warm(entry.session, entry.request);
+            }
         }
     }
 
@@ -213,7 +221,10 @@ impl Ledger {
             }
             None => return None,
         };
-        self.recall(row, request, tx, participants, data)
+        if self.sessions.is_new(row, request) {
+            return None;
+        }
+        self.recall_earlier(row, request, tx, participants, data)
     }
 
     /// Whether this session exists and belongs to this principal.
@@ -328,7 +339,8 @@ impl Ledger {
     /// The most participant ids that one principal has introduced, and how many it may have with this share.
     #[must_use]
     pub fn largest_quota(&self, share: IdShare) -> (usize, usize) {
-        let (held, free) = (self.quota.largest(), self.limits().participants.saturating_sub(self.participants.len()));
+        let held = self.quota.largest();
+        let free = self.limits().participants.saturating_sub(self.participants.len());
         (held, held + share.room(held, free))
     }
 
@@ -413,7 +425,7 @@ impl Ledger {
             if self.is_out_of_turn(row, entry.request) {
                 return Verdict::Refused(Cause::OutOfTurn.into());
             }
-            self.number_run(search, row, (*entry, data), tail, format)
+            self.number_run(search, row, *entry, data, tail, format)
         } else {
             self.evaluate_earlier(row, entry, format, data)
         }
@@ -429,16 +441,18 @@ impl Ledger {
             }
             Some(Err(why)) => Verdict::Refused(why),
             None => {
-                let verdict = self.number(Scalar, entry, format.rules(entry), data);
+                let verdict = self.number(Scalar, entry, format.share, format.prefix(entry), data);
                 self.remember(row, entry, data, verdict)
             }
         }
     }
 
+    /// Lets the session in `row` remember a verdict, so that a retry gets the same. Returns the verdict.
     #[inline(always)]
     fn remember(&mut self, row: u32, entry: &Entry<'_>, data: &[u8], verdict: Verdict) -> Verdict {
         let remembered = match verdict {
             Verdict::Numbered(order) | Verdict::Repeated(order) => RequestOutcome::Answered(order),
+            // The backlog is about to get room, so a retry must be evaluated afresh.
             Verdict::Refused(Why::Plain(Refusal::Overloaded)) => return verdict,
             Verdict::Refused(why) => RequestOutcome::Refused(why, hash::body(entry.tx, entry.participants, data)),
         };
@@ -447,22 +461,6 @@ impl Ledger {
     }
 
     /// The outcome that the session remembers for a request; `None` if it must be evaluated afresh. Changes nothing.
-    #[inline(always)]
-    fn recall(
-        &self,
-        row: u32,
-        request: RequestNo,
-        tx: TxId,
-        participants: Participants<'_>,
-        data: &[u8],
-    ) -> Option<Result<OrderNo, Why>> {
-        if self.sessions.is_new(row, request) {
-            None
-        } else {
-            self.recall_earlier(row, request, tx, participants, data)
-        }
-    }
-
     #[inline(never)]
     fn recall_earlier(
         &self,
@@ -472,8 +470,8 @@ impl Ledger {
         participants: Participants<'_>,
         data: &[u8],
     ) -> Option<Result<OrderNo, Why>> {
-        match self.recall_in_chain(row, request, (tx, participants, data)).unwrap_or(self.sessions.recall(row, request))
-        {
+        let in_chain = self.recall_in_chain(row, request, tx, participants, data);
+        match in_chain.unwrap_or(self.sessions.recall(row, request)) {
             RequestOutcome::Open => None,
             RequestOutcome::TooOld => Some(Err(Refusal::WindowExceeded.into())),
             RequestOutcome::Answered(_) if self.forgets_duplicates() => None,
@@ -482,6 +480,7 @@ impl Ledger {
                 Some(record) if record.matches(tx, participants, data) => Ok(order),
                 Some(_) => Err(Refusal::RequestDiffers.into()),
             }),
+            // A refusal holds only for the same body.
             RequestOutcome::Refused(why, body) => (hash::body(tx, participants, data) == body).then_some(Err(why)),
         }
     }
@@ -492,23 +491,18 @@ impl Ledger {
         &mut self,
         search: impl Search,
         entry: &Entry<'_>,
-        (share, prefix): (IdShare, Prefix),
+        share: IdShare,
+        prefix: Prefix,
         data: &[u8],
     ) -> Verdict {
         let tx = self.records.hashed(entry.tx);
         let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(search, tx) };
         if let Some(order) = known {
             core::hint::cold_path();
-            let Some(record) = self.records.record(order) else {
-                return Verdict::Refused(Refusal::WindowExceeded.into());
-            };
-            if !record.matches(entry.tx, entry.participants, data) {
-                return Verdict::Refused(Refusal::TxDiffers.into());
-            }
-            self.counters.txs_repeated += 1;
-            return Verdict::Repeated(order);
+            return self.repeat(order, entry, data);
         }
         if self.may_have_forgotten() {
+            // An earlier attempt may have a place whose id is forgotten, and this would be its second (R-ONCE).
             return Verdict::Refused(Refusal::WindowExceeded.into());
         }
         if !self.data.backlogs.is_empty()
@@ -516,23 +510,26 @@ impl Ledger {
         {
             return Verdict::Refused(why);
         }
-        let (order, first_part) = (self.records.last().next(), self.records.parts_next());
+        let order = self.records.last().next();
+        let first_part = self.records.parts_next();
         let head = prefix.head(self.hash, order, entry);
         // Where the compiler knows the length, it unrolls the loops over participants.
-        let known = match entry.participants.len() {
+        let unrolled = match entry.participants.len() {
             2 => self.put_known_parts::<2>(entry.participants, order, prefix, head),
             1 => self.put_known_parts::<1>(entry.participants, order, prefix, head),
             3 => self.put_known_parts::<3>(entry.participants, order, prefix, head),
             _ => None,
         };
-        let digest = match known {
-            None => self.put_parts(entry.participants, (entry.principal, share), prefix, head),
-            known => known,
+        let digest = match unrolled {
+            None => self.put_parts(entry.participants, entry.principal, share, prefix, head),
+            Some(digest) => Some(digest),
         };
         let Some(mut digest) = digest else {
             return Verdict::Refused(Refusal::ParticipantsFull.into());
         };
+        // The sequences have advanced, so nothing may refuse the entry from here on.
         let dropped = self.records.put_row(entry.ts, tx, first_part, entry.participants.len());
+        debug_assert_eq!(self.records.last(), order, "order numbers are dense");
         self.counters.records_dropped = self.counters.records_dropped.wrapping_add(dropped);
         if !data.is_empty() {
             digest = prefix.data(digest, data);
@@ -547,16 +544,32 @@ impl Ledger {
         Verdict::Numbered(order)
     }
 
+    /// Step 4 for an entry whose transaction id has the number `order` already.
+    #[inline(always)]
+    fn repeat(&mut self, order: OrderNo, entry: &Entry<'_>, data: &[u8]) -> Verdict {
+        let Some(record) = self.records.record(order) else {
+            // Only the id is remembered, and an answer needs the record.
+            return Verdict::Refused(Refusal::WindowExceeded.into());
+        };
+        if !record.matches(entry.tx, entry.participants, data) {
+            return Verdict::Refused(Refusal::TxDiffers.into());
+        }
+        self.counters.txs_repeated += 1;
+        Verdict::Repeated(order)
+    }
+
     /// Gives the next record its parts, and adds them to `digest`. Returns `None` if new participants lack room.
     #[inline(never)]
     fn put_parts(
         &mut self,
         participants: Participants<'_>,
-        (principal, share): (Principal, IdShare),
+        principal: Principal,
+        share: IdShare,
         prefix: Prefix,
         mut digest: u64,
     ) -> Option<u64> {
-        let (found, order) = (self.participants.find_all(participants), self.records.last().next());
+        let found = self.participants.find_all(participants);
+        let order = self.records.last().next();
         if found.new > 0 && !self.claim_ids(principal, share, found.new) {
             return None;
         }
@@ -567,8 +580,11 @@ impl Ledger {
         }
         if found.new > 0 {
             self.participants.own_new(participants, self.quota.owner(principal));
-            // If rows have moved, a snapshot that is being sent is overtaken.
-            self.snapshots += u64::from(self.participants.spread());
+            let have_rows_moved = self.participants.spread();
+            if have_rows_moved {
+                // A snapshot that is being sent is overtaken.
+                self.snapshots += 1;
+            }
         }
         Some(digest)
     }
@@ -600,8 +616,11 @@ impl Ledger {
     /// Counts `new` participant ids for a principal, unless they exceed the table or its share.
     #[cold]
     fn claim_ids(&mut self, principal: Principal, share: IdShare, new: u8) -> bool {
-        usize::from(new) <= self.participants.available()
-            && self.quota.take(principal, share, new, self.participants.available())
+        let free = self.participants.available();
+        if usize::from(new) > free {
+            return false;
+        }
+        self.quota.take(principal, share, new, free)
     }
 }
 
@@ -630,7 +649,8 @@ mod tests {
     #[cfg(target_arch = "x86_64")]
     fn scalar_and_vector_code_give_the_same_order() {
         let limits = Limits { retain_entries: 200, retain_parts: 500, ..Limits::laptop() };
-        let (mut best, mut scalar) = (Ledger::new(limits), Ledger { avx2: None, ..Ledger::new(limits) });
+        let mut best = Ledger::new(limits);
+        let mut scalar = Ledger { avx2: None, ..Ledger::new(limits) };
         let mut random = fastrand::Rng::with_seed(3);
         for number in 1..=50_000 {
             let tx = random.u32(..600);

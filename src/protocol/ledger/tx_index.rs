@@ -117,7 +117,7 @@ impl Retained {
 pub(super) struct TxIndex {
     lines: Vec<Line>,
     /// How many numbers pass between two sweeps: a power of two.
-    apart: u64,
+    sweep_interval: u64,
     /// By order number: the line to prefetch when that number is inserted.
     planned: [u32; PLANNED],
 }
@@ -127,7 +127,7 @@ impl TxIndex {
         let lines = lines(records);
         Self {
             lines: vec![Line { slots: [Slot::default(); SLOTS], overflowed: 0 }; lines],
-            apart: SWEPT_WITHIN / lines.next_power_of_two() as u64,
+            sweep_interval: SWEPT_WITHIN / lines.next_power_of_two() as u64,
             planned: [0; PLANNED],
         }
     }
@@ -138,37 +138,38 @@ impl TxIndex {
         self.lines.fill(Line { slots: [slot; SLOTS], overflowed: 0 });
     }
 
-    /// Finds the retained number with this hash that matches according to `is`.
+    /// Finds the retained number with this hash that matches according to `has_tx`.
     #[inline(always)]
     pub(super) fn find(
         &self,
         search: impl Search,
         hash: u32,
         retained: Retained,
-        is: impl Fn(OrderNo) -> bool,
+        has_tx: impl Fn(OrderNo) -> bool,
     ) -> Option<OrderNo> {
         let line = &self.lines[self.home(hash)];
         // Nearly every transaction is new, and its own line says so.
         if line.overflowed <= retained.last.wrapping_sub(retained.len) && !search.has(line, hash) {
             return None;
         }
-        self.search(hash, retained, is)
+        self.search(hash, retained, has_tx)
     }
 
     #[inline(never)]
-    fn search(&self, hash: u32, retained: Retained, is: impl Fn(OrderNo) -> bool) -> Option<OrderNo> {
-        let mut at = self.home(hash);
+    fn search(&self, hash: u32, retained: Retained, has_tx: impl Fn(OrderNo) -> bool) -> Option<OrderNo> {
+        let mut index = self.home(hash);
         // In a small table every line may have overflowed, so stop after one full cycle.
         for _ in 0..self.lines.len() {
-            let line = &self.lines[at];
+            let line = &self.lines[index];
             let backs = line.slots.iter().filter(|slot| slot.hash == hash).filter_map(|slot| retained.back(*slot));
-            if let Some(order) = backs.map(|back| OrderNo::new(retained.last - back)).find(|order| is(*order)) {
+            if let Some(order) = backs.map(|back| OrderNo::new(retained.last - back)).find(|order| has_tx(*order)) {
                 return Some(order);
             }
             if line.overflowed + retained.len <= retained.last {
+                // Nothing that is still retained has overflowed from this line.
                 return None;
             }
-            at = self.after(at);
+            index = self.after(index);
         }
         None
     }
@@ -179,7 +180,8 @@ impl TxIndex {
         prefetch(&self.lines[self.home(hash)].overflowed);
     }
 
-    /// The same when `order` is inserted. Each line misses the TLB too, and a burst of those stalls the processor.
+    /// Plans that prefetch for when `order` is inserted. Each line misses the TLB too, and a burst of those stalls the
+    /// processor.
     #[inline]
     pub(super) const fn warm_at(&mut self, order: u64, hash: u32) {
         self.planned[low(order) as usize % PLANNED] = low(self.home(hash) as u64);
@@ -191,9 +193,9 @@ impl TxIndex {
         let order = retained.last + 1;
         let planned = core::mem::take(&mut self.planned[low(order) as usize % PLANNED]) as usize;
         prefetch(&self.lines[planned].overflowed);
-        // In case it has overflowed.
+        // The next line is read too if that one has overflowed.
         prefetch_item(&self.lines, planned.wrapping_add(1));
-        if order & self.apart.wrapping_sub(1) == 0 {
+        if order & self.sweep_interval.wrapping_sub(1) == 0 {
             self.sweep(order, retained);
         }
         let home = self.home(hash);
@@ -204,12 +206,14 @@ impl TxIndex {
 
     /// Inserts a retained number that may be older than others, as a snapshot brings them.
     pub(super) fn restore(&mut self, hash: u32, order: OrderNo, retained: Retained) {
-        let (mut at, back) = (self.home(hash), retained.last - order.get());
-        while retained.back(self.lines[at].slots[SLOTS - 1]).is_some() {
-            self.lines[at].overflowed = self.lines[at].overflowed.max(order.get());
-            at = self.after(at);
+        let mut index = self.home(hash);
+        let back = retained.last - order.get();
+        while retained.back(self.lines[index].slots[SLOTS - 1]).is_some() {
+            self.lines[index].overflowed = self.lines[index].overflowed.max(order.get());
+            index = self.after(index);
         }
-        let slots = &mut self.lines[at].slots;
+        let slots = &mut self.lines[index].slots;
+        // A line keeps its slots newest first.
         let newer = slots.iter().take_while(|slot| retained.back(**slot).is_some_and(|other| other < back)).count();
         slots.copy_within(newer..SLOTS - 1, newer + 1);
         slots[newer] = Slot { hash, order: low(order.get()) };
@@ -217,13 +221,14 @@ impl TxIndex {
 
     #[cold]
     fn overflow(&mut self, hash: u32, retained: Retained) {
-        let (order, mut at) = (retained.last + 1, self.home(hash));
+        let order = retained.last + 1;
+        let mut index = self.home(hash);
         for _ in 0..self.lines.len() {
-            if self.lines[at].put(hash, retained) {
+            if self.lines[index].put(hash, retained) {
                 return;
             }
-            self.lines[at].overflowed = order;
-            at = self.after(at);
+            self.lines[index].overflowed = order;
+            index = self.after(index);
         }
         panic!("no free slot for transaction {order} among {} lines", self.lines.len());
     }
@@ -232,8 +237,8 @@ impl TxIndex {
     #[cold]
     fn sweep(&mut self, order: u64, retained: Retained) {
         let lines = self.lines.len() as u64;
-        let at = usize::try_from(order / self.apart % lines).expect("below the number of lines");
-        for slot in &mut self.lines[at].slots {
+        let index = usize::try_from(order / self.sweep_interval % lines).expect("below the number of lines");
+        for slot in &mut self.lines[index].slots {
             if retained.back(*slot).is_none() {
                 *slot = retained.stale();
             }
@@ -245,8 +250,8 @@ impl TxIndex {
         ((hash as u64).wrapping_mul(self.lines.len() as u64) >> 32) as usize
     }
 
-    const fn after(&self, at: usize) -> usize {
-        if at + 1 == self.lines.len() { 0 } else { at + 1 }
+    const fn after(&self, index: usize) -> usize {
+        if index + 1 == self.lines.len() { 0 } else { index + 1 }
     }
 }
 
@@ -297,7 +302,8 @@ mod tests {
     fn inserts_succeed_where_the_low_halves_wrap() {
         fastrand::seed(1);
         for before in 0..24 {
-            let (mut txs, first) = (TxIndex::new(16), (3 << 32) - before);
+            let mut txs = TxIndex::new(16);
+            let first = (3 << 32) - before;
             txs.clear(OrderNo::new(first - 1));
             for order in first..first + 40 {
                 let len = (order - first).min(15);
@@ -311,9 +317,10 @@ mod tests {
     #[test]
     fn slots_unused_for_2_to_the_32_records_are_free_again() {
         fastrand::seed(1);
-        let (mut txs, first) = (TxIndex::new(16), 1_000_000);
+        let mut txs = TxIndex::new(16);
+        let first = 1_000_000;
         txs.clear(OrderNo::new(first - 1));
-        let apart = usize::try_from(txs.apart).unwrap();
+        let apart = usize::try_from(txs.sweep_interval).unwrap();
         for last in (first..first + (1 << 32) - 8).step_by(apart / 2) {
             // Visit every number that triggers a sweep, and some others.
             let last = last | (apart as u64 / 2 - 1);

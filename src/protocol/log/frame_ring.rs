@@ -98,13 +98,16 @@ impl FrameRing {
 
     /// The mean length of the frames that are held.
     pub(crate) fn mean_len(&self) -> Option<usize> {
-        Some(self.used_from(self.first)? / usize::try_from(self.last.get() - self.first.get() + 1).ok()?)
+        let used = self.used_from(self.first)?;
+        let count = usize::try_from(self.last.get() - self.first.get() + 1).ok()?;
+        Some(used / count)
     }
 
-    /// The bytes that the frames from `s` on take; `None` if `s` is not held.
+    /// The bytes that the frames from `number` on take; `None` if `number` is not held.
     #[inline]
-    pub(super) fn used_from(&self, s: FrameNo) -> Option<usize> {
-        let (oldest, newest) = (self.held(s)?.start, self.held(self.last)?.range().end);
+    pub(super) fn used_from(&self, number: FrameNo) -> Option<usize> {
+        let oldest = self.held(number)?.start;
+        let newest = self.held(self.last)?.range().end;
         Some(if newest > oldest { newest - oldest } else { self.bytes.len() - oldest + newest })
     }
 
@@ -121,26 +124,26 @@ impl FrameRing {
         self.first
     }
 
-    /// The place of a frame that is held.
+    /// The index in `frames` of a frame that is held.
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "the index has a place for each frame that is held")]
-    fn slot(&self, s: FrameNo) -> usize {
-        let (slot, wraps) = self.last_slot.overflowing_sub(self.last.get().wrapping_sub(s.get()) as usize);
+    fn slot(&self, number: FrameNo) -> usize {
+        let (slot, wraps) = self.last_slot.overflowing_sub(self.last.get().wrapping_sub(number.get()) as usize);
         if wraps { slot.wrapping_add(self.frames.len()) } else { slot }
     }
 
-    /// The metadata of frame `s`, if it is held.
+    /// The metadata of frame `number`, if it is held.
     #[must_use]
     #[inline]
-    pub fn held(&self, s: FrameNo) -> Option<&FrameMeta> {
-        if s < self.first || s > self.last { None } else { self.frames.get(self.slot(s)) }
+    pub fn held(&self, number: FrameNo) -> Option<&FrameMeta> {
+        if number < self.first || number > self.last { None } else { self.frames.get(self.slot(number)) }
     }
 
-    /// The bytes of frame `s`, if it is held.
+    /// The bytes of frame `number`, if it is held.
     #[must_use]
     #[inline]
-    pub fn bytes(&self, s: FrameNo) -> Option<&[u8]> {
-        self.bytes_at(self.held(s)?.range())
+    pub fn bytes(&self, number: FrameNo) -> Option<&[u8]> {
+        self.bytes_at(self.held(number)?.range())
     }
 
     /// The bytes of a frame that is still held, by its [`FrameMeta::range`].
@@ -176,12 +179,14 @@ impl FrameRing {
         let newest = self.held(self.last)?;
         let tail = newest.start + usize::from(newest.len);
         if newest.start >= head {
+            // The frames do not wrap, so there is free space behind them and before them.
             if tail + len <= self.bytes.len() {
                 return Some(tail);
             }
             // Strictly below the head, so that a full ring never looks empty.
             return (len < head).then_some(0);
         }
+        // The frames wrap, so the only free space lies between the newest and the oldest.
         (tail + len < head).then_some(tail)
     }
 
@@ -198,7 +203,9 @@ impl FrameRing {
     /// If that frame is being built here.
     pub fn push(&mut self, frame: &[u8], last_ts: Timestamp, arrival: FrameArrival) -> bool {
         assert!(self.draft.is_empty(), "frame {} is being built", self.last.next());
-        self.append(frame.len(), last_ts, arrival, |bytes, at| bytes[at..][..frame.len()].copy_from_slice(frame))
+        self.append(frame.len(), last_ts, arrival, |bytes, offset| {
+            bytes[offset..][..frame.len()].copy_from_slice(frame)
+        })
     }
 
     /// Reserves `len` bytes in which to build the next frame. Returns false if there is no room.
@@ -215,16 +222,17 @@ impl FrameRing {
         &mut self.bytes[self.draft.clone()]
     }
 
-    /// Appends the first `len` reserved bytes as a frame. They move only if [`Self::push`] would now put them elsewhere,
-    /// as into the ring's last bytes: so a frame takes the same room at its writer as at any other server.
+    /// Appends the first `len` reserved bytes as a frame. They move only if [`Self::push`] would now put them
+    /// elsewhere, as into the ring's last bytes: so a frame takes the same room at its writer as at any other server.
     pub(super) fn commit(&mut self, len: usize, last_ts: Timestamp, arrival: FrameArrival) {
         let draft = core::mem::take(&mut self.draft);
-        let settle = |bytes: &mut [u8], at| {
-            if at != draft.start {
-                bytes.copy_within(draft.start..draft.start + len, at);
+        let move_into_place = |bytes: &mut [u8], offset| {
+            if offset != draft.start {
+                bytes.copy_within(draft.start..draft.start + len, offset);
             }
         };
-        let is_stored = len <= draft.len() && self.append(len, last_ts, arrival, settle);
+        assert!(len <= draft.len(), "a frame of {len} bytes outgrew its reservation");
+        let is_stored = self.append(len, last_ts, arrival, move_into_place);
         assert!(is_stored, "room for the frame was reserved before stamping");
     }
 
@@ -237,8 +245,9 @@ impl FrameRing {
         arrival: FrameArrival,
         write: impl FnOnce(&mut [u8], usize),
     ) -> bool {
+        let Some(start) = self.next_offset(len) else { return false };
         // A frame from a datagram always fits a `u16`.
-        let (Some(start), Ok(len)) = (self.next_offset(len), u16::try_from(len)) else { return false };
+        let Ok(len) = u16::try_from(len) else { return false };
         write(&mut self.bytes, start);
         prefetch_bytes(&self.bytes, start + usize::from(len), len.into());
         self.last = self.last.next();
@@ -265,32 +274,38 @@ impl FrameRing {
     #[cold]
     fn compact_for(&mut self, len: usize) -> bool {
         let numbers = (self.first.get()..=self.last.get()).map(FrameNo::new);
-        let ranges = numbers.clone().filter_map(|s| self.held(s)).map(FrameMeta::range);
-        let (used, end) = ranges.fold((0, 0), |(used, end), range| (used + range.len(), range.end.max(end)));
-        if used + len > self.size() || self.last.next().get() - self.first.get() >= self.frames_max() {
+        let mut used = 0;
+        let mut end = 0;
+        for held in numbers.clone().filter_map(|number| self.held(number)) {
+            used += held.range().len();
+            end = end.max(held.range().end);
+        }
+        let count = self.last.next().get() - self.first.get();
+        if used + len > self.size() || count >= self.frames_max() {
             return false;
         }
+        // Rotating only up to the end of the highest frame also closes the gap where the ring wrapped.
         let head = self.held(self.first).map_or(0, |oldest| oldest.start);
         self.bytes[..end].rotate_left(head);
-        for s in numbers {
-            let held = &mut self.frames[self.slot(s)];
+        for number in numbers {
+            let held = &mut self.frames[self.slot(number)];
             held.start = (held.start + end - head) % end;
         }
         true
     }
 
-    /// The next frame held will be `s`: those before it count as held and dropped.
-    pub fn skip_to(&mut self, s: FrameNo) {
-        self.first = s;
-        self.last = FrameNo::new(s.get() - 1);
+    /// The next frame held will be `number`: those before it count as held and dropped.
+    pub fn skip_to(&mut self, number: FrameNo) {
+        self.first = number;
+        self.last = FrameNo::new(number.get() - 1);
     }
 
-    /// Drops all frames after `s`, for good: the next one held will be `s + 1` again.
-    pub fn truncate(&mut self, s: FrameNo) {
-        if s < self.last {
-            self.last_slot = if s < self.first { 0 } else { self.slot(s) };
-            self.last = s;
-            self.first = self.first.min(s.next());
+    /// Drops all frames after `number`, for good: the next one held will be `s + 1` again.
+    pub fn truncate(&mut self, number: FrameNo) {
+        if number < self.last {
+            self.last_slot = if number < self.first { 0 } else { self.slot(number) };
+            self.last = number;
+            self.first = self.first.min(number.next());
         }
     }
 
@@ -304,7 +319,8 @@ impl FrameRing {
     /// The first frame held, from `from` on, whose last entry is stamped above `ts`.
     #[must_use]
     pub fn first_above(&self, from: FrameNo, ts: Timestamp) -> Option<&FrameMeta> {
-        let (mut low, mut high) = (from.max(self.first), self.last.next());
+        let mut low = from.max(self.first);
+        let mut high = self.last.next();
         while low < high {
             let middle = FrameNo::new(low.get() + (high.get() - low.get()) / 2);
             if self.held(middle)?.last_ts > ts {
@@ -320,7 +336,8 @@ impl FrameRing {
     #[must_use]
     #[inline]
     pub fn is_nearly_full(&self) -> bool {
-        let (Some(first), Some(last)) = (self.held(self.first), self.held(self.last)) else { return false };
+        let Some(first) = self.held(self.first) else { return false };
+        let Some(last) = self.held(self.last) else { return false };
         let end = last.start + usize::from(last.len);
         let used = if last.start >= first.start { end - first.start } else { self.bytes.len() - first.start + end };
         used / 3 > self.bytes.len() / 4 || (self.last.get() - self.first.get()) / 3 > self.frames.len() as u64 / 4
@@ -335,21 +352,24 @@ impl FrameRing {
     pub(crate) fn enlarge(&mut self) {
         let mut larger = Self::new(2 * self.size());
         larger.skip_to(self.first);
-        while let (Some(held), Some(frame)) = (self.held(larger.last.next()), self.bytes(larger.last.next())) {
+        while let Some(held) = self.held(larger.last.next())
+            && let Some(frame) = self.bytes_at(held.range())
+        {
             let has_room = larger.push(frame, held.last_ts, held.came());
             assert!(has_room, "the frames fit a larger ring");
         }
         if !self.draft.is_empty() {
-            assert!(larger.reserve(self.draft.len()), "the frame that is being built fits a larger ring");
+            let has_room = larger.reserve(self.draft.len());
+            assert!(has_room, "the frame that is being built fits a larger ring");
             larger.draft().copy_from_slice(self.draft());
         }
         *self = larger;
     }
 
-    /// Drops all frames up to and including `s`.
+    /// Drops all frames up to and including `number`.
     #[inline]
-    pub fn drop_through(&mut self, s: FrameNo) {
-        self.first = self.first.max(s.min(self.last).next());
+    pub fn drop_through(&mut self, number: FrameNo) {
+        self.first = self.first.max(number.min(self.last).next());
     }
 }
 
@@ -404,10 +424,13 @@ mod tests {
 
     #[test]
     fn a_frame_built_in_place_lies_where_a_pushed_one_would_whatever_happens_meanwhile() {
-        let (mut rng, mut moved) = (fastrand::Rng::with_seed(1), 0);
-        let (ts, arrival) = Default::default();
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut moved = 0;
+        let ts = Default::default();
+        let arrival = Default::default();
         for _ in 0..50 {
-            let (mut rings, mut frames) = ([FrameRing::new(1_000), FrameRing::new(1_000)], Vec::new());
+            let mut rings = [FrameRing::new(1_000), FrameRing::new(1_000)];
+            let mut frames = Vec::new();
             for step in 0..200 {
                 let frame: Vec<u8> = (0..rng.usize(24..=150)).map(|_| rng.u8(..)).collect();
                 let fits = rings[0].reserve(150);
@@ -415,7 +438,8 @@ mod tests {
                 if fits {
                     rings[0].draft()[..frame.len()].copy_from_slice(&frame);
                 }
-                let (event, s) = (rng.u8(..10), FrameNo::new(rng.u64(rings[0].first.get() - 1..=rings[0].last.get())));
+                let event = rng.u8(..10);
+                let s = FrameNo::new(rng.u64(rings[0].first.get() - 1..=rings[0].last.get()));
                 for ring in &mut rings {
                     match event {
                         _ if step == 100 => ring.enlarge(),
@@ -444,8 +468,11 @@ mod tests {
     /// R-ROOM: whether frames fit depends only on their sizes, and not on what the ring has held before.
     #[test]
     fn frames_that_fit_one_ring_fit_every_ring_of_its_size() {
-        let (mut rng, mut ring) = (fastrand::Rng::with_seed(1), FrameRing::new(2_000));
-        let (mut frames, mut delivered, mut refused) = (Vec::<Vec<u8>>::new(), 0, 0);
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut ring = FrameRing::new(2_000);
+        let mut frames = Vec::<Vec<u8>>::new();
+        let mut delivered = 0;
+        let mut refused = 0;
         for _ in 0..20_000 {
             let longest = if frames.len() % 400 < 200 { 700 } else { 60 };
             let frame = vec![rng.u8(..); rng.usize(24..longest)];
@@ -458,7 +485,8 @@ mod tests {
                 assert_eq!(ring.bytes(FrameNo::new(at as u64 + 1)), Some(&frame[..]));
             }
             if !fits {
-                (delivered, refused) = (rng.usize(delivered..=frames.len()), refused + 1);
+                delivered = rng.usize(delivered..=frames.len());
+                refused += 1;
             }
         }
         assert!(refused > 1_000, "{refused}");

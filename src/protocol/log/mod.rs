@@ -57,12 +57,14 @@ pub(crate) struct Streams {
     me: ServerId,
     /// The first installed epoch whose configuration names this incarnation.
     named_by: Option<Epoch>,
+    /// The row of this server's open stream.
     own: Option<usize>,
     /// The frame of this turn, and the row in whose ring it is built. It is closed before rows change.
     building: FrameWriter,
     building_in: usize,
     /// The bytes of own undelivered frames beyond which no transaction is stamped.
     undelivered_max: usize,
+    /// Entries past a cut wait for room in the open stream.
     backlog: bool,
     /// No client waits here for own entries up to this timestamp.
     released: Timestamp,
@@ -75,10 +77,11 @@ pub(crate) struct Streams {
 impl Streams {
     /// Allocates all streams. This server's frames are at most `frame_max` bytes long.
     pub(super) fn new(settings: &Settings, frame_max: usize) -> Self {
-        let (count, mutation) = (Self::streams_max(settings), settings.mutation());
-        let stream = |_| {
-            Stream::new(StreamId::default(), Timestamp::default(), settings.frames / count, settings.body_max, mutation)
-        };
+        let count = Self::streams_max(settings);
+        let mutation = settings.mutation();
+        let ring_bytes = settings.frames / count;
+        let stream =
+            |_| Stream::new(StreamId::default(), Timestamp::default(), ring_bytes, settings.body_max, mutation);
         Self {
             all: (0..count).map(stream).collect(),
             open_rows: 0,
@@ -89,7 +92,7 @@ impl Streams {
             own: None,
             building: FrameWriter::new(frame_max),
             building_in: 0,
-            undelivered_max: settings.frames / count / if mutation.is(RemovedRule::NoReserve) { 1 } else { 2 },
+            undelivered_max: if mutation.is(RemovedRule::NoReserve) { ring_bytes } else { ring_bytes / 2 },
             backlog: false,
             released: Timestamp::default(),
             max_ts: Timestamp::default(),
@@ -113,9 +116,14 @@ impl Streams {
     /// Forgets everything and keeps the memory.
     pub(super) fn clear(&mut self) {
         self.all.iter_mut().for_each(Stream::reset);
-        (self.open_rows, self.rows, self.live) = (0, 0, 0);
-        (self.named_by, self.own, self.backlog) = (None, None, false);
-        (self.max_ts, self.last_delivered) = Default::default();
+        self.open_rows = 0;
+        self.rows = 0;
+        self.live = 0;
+        self.named_by = None;
+        self.own = None;
+        self.backlog = false;
+        self.max_ts = Default::default();
+        self.last_delivered = Default::default();
         self.building.start(StreamId::default(), FrameNo::new(1));
     }
 
@@ -313,15 +321,17 @@ impl Streams {
     /// The row that new entries are appended to: this server's open stream. Without one, they are parked past the end
     /// of its last closed stream, where they are not sent, and move into the next stream that opens.
     fn written(&self) -> Option<usize> {
-        self.own.or_else(|| {
-            // Exclude the streams of earlier incarnations: entries parked there would never be stamped again.
-            let mine = |row: &usize| self.writes(self.all[*row].id);
-            let latest = (0..self.live).filter(mine).max_by_key(|row| self.all[*row].id.opened)?;
-            // Entries parked in an older stream must be stamped first.
-            let older = |row: usize| row != latest && self.all[row].pending_entry().is_some();
-            let is_first = !(0..self.live).filter(mine).any(older);
-            is_first.then_some(latest)
-        })
+        self.own.or_else(|| self.parking_row())
+    }
+
+    /// The last closed stream of this incarnation, if new entries may be parked there.
+    fn parking_row(&self) -> Option<usize> {
+        // Exclude the streams of earlier incarnations: entries parked there would never be stamped again.
+        let mut own_rows = (0..self.live).filter(|row| self.writes(self.all[*row].id));
+        let latest = own_rows.clone().max_by_key(|row| self.all[*row].id.opened)?;
+        // Entries parked in an older stream must be stamped first.
+        let older_has_parked = own_rows.any(|row| row != latest && self.all[row].pending_entry().is_some());
+        if older_has_parked { None } else { Some(latest) }
     }
 
     /// Reserves room for a frame that begins with this entry: its full length, so that it can always be closed.
@@ -332,7 +342,11 @@ impl Streams {
         let len = self.building.capacity().max(FRAME_HEAD_LEN + entry.len() + Since::LEN + data_len(data.len()));
         let leaves_reserve =
             own.store.used_from(own.head_frame()).is_none_or(|used| used + len <= self.undelivered_max);
-        (leaves_reserve || entry.participants.is_empty()) && own.store.reserve(len)
+        let is_control = entry.participants.is_empty();
+        if !leaves_reserve && !is_control {
+            return false;
+        }
+        own.store.reserve(len)
     }
 
     /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false
@@ -346,15 +360,17 @@ impl Streams {
         data: &[u8],
         (share, has_runs): (IdShare, bool),
     ) -> bool {
-        if !self.building.is_empty()
-            && self.building.push(self.all[self.building_in].store.draft(), entry, since, data).is_ok()
-        {
-            return true;
+        if !self.building.is_empty() {
+            let pushed = self.building.push(self.all[self.building_in].store.draft(), entry, since, data);
+            if pushed.is_ok() {
+                return true;
+            }
         }
         self.close_frame(now);
-        let Some(row) = self.written().filter(|row| self.reserve_frame(*row, entry, data)) else {
+        let Some(row) = self.written() else { return false };
+        if !self.reserve_frame(row, entry, data) {
             return false;
-        };
+        }
         self.building_in = row;
         self.building.start(self.all[row].id, self.all[row].store.len().next());
         self.building.set_id_share(share);
@@ -437,7 +453,7 @@ impl Streams {
     /// Whether `value` cuts off nothing that is delivered here.
     pub(super) fn fits_cuts(&self, value: &Configuration) -> bool {
         let mut closed = value.rows().iter().filter(|row| !row.open);
-        closed.all(|row| self.row_of(row.stream).is_none_or(|at| self.all[at].may_end_at(row.base)))
+        closed.all(|row| self.row_of(row.stream).is_none_or(|slot| self.all[slot].may_end_at(row.base)))
     }
 
     /// Whether there is memory for the streams that `configuration` opens.
@@ -456,18 +472,19 @@ impl Streams {
     /// Closes and opens streams as `configuration` says. The caller has checked [`Self::has_room_for`].
     pub(super) fn install(&mut self, configuration: &Configuration, is_named: bool) {
         for row in configuration.rows().iter().filter(|row| !row.open) {
-            if let Some(at) = self.slot_of(row.stream).filter(|at| self.all[*at].fin().is_none()) {
-                let (cut, is_own) = (self.cut(at, row), self.writes(row.stream));
-                self.all[at].close(cut, is_own);
+            if let Some(slot) = self.slot_of(row.stream).filter(|slot| self.all[*slot].fin().is_none()) {
+                let cut = self.cut(slot, row);
+                let is_own = self.writes(row.stream);
+                self.all[slot].close(cut, is_own);
             }
         }
         self.arrange(configuration);
-        self.own = configuration.open_row(self.me).filter(|_| is_named);
+        self.own = if is_named { configuration.open_row(self.me) } else { None };
     }
 
     /// Where a closed stream ends.
-    fn cut(&self, at: usize, row: &Row) -> FrameNo {
-        if self.mutation.is(RemovedRule::KeepPastCut) { self.all[at].len() } else { row.base }
+    fn cut(&self, slot: usize, row: &Row) -> FrameNo {
+        if self.mutation.is(RemovedRule::KeepPastCut) { self.all[slot].len() } else { row.base }
     }
 
     fn slot_of(&self, id: StreamId) -> Option<usize> {
@@ -477,32 +494,35 @@ impl Streams {
     /// Sorts the streams into row order, starts the newly opened ones, and puts those left from earlier epochs after
     /// them.
     fn arrange(&mut self, configuration: &Configuration) {
-        for (row, of) in configuration.rows().iter().enumerate() {
-            let held = self.slot_of(of.stream);
-            let at = held.or_else(|| {
-                // Prefer unused memory, then the oldest finished stream, because a peer may still pull from a recent
-                // one.
-                let free = |at: &usize| is_free(&self.all[*at], configuration);
-                let age = |at: &usize| (self.all[*at].is_used(), self.all[*at].id.opened);
-                (row..self.all.len()).filter(free).min_by_key(age)
-            });
-            let at = at.expect("room for all streams was counted");
-            if held.is_none() {
-                self.all[at].begin(of.stream, of.ts0);
-            }
-            self.all.swap(row, at);
+        for (row, listed) in configuration.rows().iter().enumerate() {
+            let slot = match self.slot_of(listed.stream) {
+                Some(slot) => slot,
+                None => {
+                    let slot = self.free_slot(row, configuration).expect("room for all streams was counted");
+                    self.all[slot].begin(listed.stream, listed.ts0);
+                    slot
+                }
+            };
+            self.all.swap(row, slot);
         }
         self.open_rows = configuration.open_rows();
         self.rows = configuration.rows().len();
         self.compact();
     }
 
+    /// The slot, from `first` on, whose memory a new stream should get. Unused memory is preferred, and then the oldest
+    /// finished stream, because a peer may still pull from a recent one.
+    fn free_slot(&self, first: usize, configuration: &Configuration) -> Option<usize> {
+        let free = (first..self.all.len()).filter(|slot| is_free(&self.all[*slot], configuration));
+        free.min_by_key(|slot| (self.all[*slot].is_used(), self.all[*slot].id.opened))
+    }
+
     /// Moves the streams that are in use, and not listed, behind the listed ones.
     fn compact(&mut self) {
         let mut live = self.rows;
-        for at in self.rows..self.all.len() {
-            if self.all[at].is_used() {
-                self.all.swap(live, at);
+        for slot in self.rows..self.all.len() {
+            if self.all[slot].is_used() {
+                self.all.swap(live, slot);
                 live += 1;
             }
         }
@@ -510,13 +530,16 @@ impl Streams {
     }
 }
 
-/// Taking and installing a snapshot (R-SNAP). `mine` is this server's epoch, if it has one.
+/// Taking and installing a snapshot (R-SNAP). `own_epoch` is this server's epoch, if it has one.
 impl Streams {
     /// How far each stream is delivered: all rows, because they are addressed by index, and other streams only if they
     /// have undelivered entries.
     pub(super) fn positions(&self) -> StreamRows {
         let mut rows = Few::new();
-        for (_, stream) in self.live().iter().enumerate().filter(|(row, it)| *row < self.rows || !it.is_delivered()) {
+        for (row, stream) in self.live().iter().enumerate() {
+            if row >= self.rows && stream.is_delivered() {
+                continue;
+            }
             let fits = rows.push(stream.snapshot_row());
             assert!(fits.is_ok(), "more streams than there is memory for");
         }
@@ -526,24 +549,29 @@ impl Streams {
     /// Whether the streams of a snapshot match its configuration, and those that are held here.
     pub(super) fn fits_snapshot(
         &self,
-        mine: Option<Epoch>,
+        own_epoch: Option<Epoch>,
         theirs: &Configuration,
         positions: &[StreamRow],
         is_further: bool,
     ) -> bool {
         let is_listed = |(row, position): (&Row, &StreamRow)| {
-            let is_known = self.row_of(row.stream).is_some() || Some(row.stream.opened) > mine;
+            // A later configuration is installed next, so each of its streams must be held here or be new.
+            let is_known = self.row_of(row.stream).is_some() || Some(row.stream.opened) > own_epoch;
             row.stream == position.stream
                 && row.open == position.fin.is_none()
-                && (is_known || Some(theirs.epoch) <= mine)
+                && (is_known || Some(theirs.epoch) <= own_epoch)
         };
         let moves_forward = |position: &StreamRow| {
             let Some(held) = self.row_of(position.stream).map(|row| self.all[row].snapshot_row()) else { return true };
             !is_further || (held.next, held.offset) <= (position.next, position.offset)
         };
-        (theirs.rows().len()..=self.all.len()).contains(&positions.len())
-            && theirs.rows().iter().zip(positions).all(is_listed)
-            && positions.iter().skip(theirs.rows().len()).all(|position| position.fin.is_some())
+        if !(theirs.rows().len()..=self.all.len()).contains(&positions.len()) {
+            return false;
+        }
+        // Streams that the configuration does not list are carried from earlier epochs, so they are closed.
+        let (listed, carried) = positions.split_at(theirs.rows().len());
+        theirs.rows().iter().zip(listed).all(is_listed)
+            && carried.iter().all(|position| position.fin.is_some())
             && positions.iter().all(|position| is_possible(position) && moves_forward(position))
     }
 
@@ -552,14 +580,15 @@ impl Streams {
     pub(super) fn merge_snapshot(
         &mut self,
         now: LocalTime,
-        mine: Option<Epoch>,
+        own_epoch: Option<Epoch>,
         theirs: Epoch,
         moment: &Moment,
         positions: &[StreamRow],
         is_further: bool,
     ) {
-        for at in 0..self.live {
-            let (is_own, held) = (self.writes(self.all[at].id), &mut self.all[at]);
+        for slot in 0..self.live {
+            let is_own = self.writes(self.all[slot].id);
+            let held = &mut self.all[slot];
             let Some(position) = positions.iter().find(|position| position.stream == held.id) else {
                 // R-FINISHED: the source has delivered it to its end. So has this server, with the further ledger.
                 if held.id.opened <= theirs {
@@ -567,24 +596,33 @@ impl Streams {
                 }
                 continue;
             };
-            if let Some(fin) = position.fin.filter(|_| held.fin().is_none()) {
+            if let Some(fin) = position.fin
+                && held.fin().is_none()
+            {
                 held.end_at(fin, is_own);
             }
             if is_further {
                 held.skip_to(position, now);
             }
         }
-        for position in positions.iter().filter(|position| Some(position.stream.opened) > mine) {
-            let from_its_start = StreamRow { next: FrameNo::new(1), offset: 0, done_ts: position.ts0, ..*position };
-            let position = if self.mutation.is(RemovedRule::SnapshotWithoutDone) { &from_its_start } else { position };
-            let begun = self.all.iter_mut().find(|free| !free.is_used()).and_then(|free| free.begin_at(position));
-            assert!(begun.is_some(), "only the streams of the snapshot are held, and they fit");
+        for position in positions.iter().filter(|position| Some(position.stream.opened) > own_epoch) {
+            self.begin_from_snapshot(position);
         }
         self.compact();
         if !self.mutation.is(RemovedRule::SnapshotWithoutClock) {
             self.max_ts = self.max_ts.max(moment.max_ts);
         }
         self.last_delivered = self.last_delivered.max(moment.merged);
+    }
+
+    /// Starts a stream that was opened after this server's epoch, where a snapshot has it.
+    fn begin_from_snapshot(&mut self, position: &StreamRow) {
+        let from_its_start = StreamRow { next: FrameNo::new(1), offset: 0, done_ts: position.ts0, ..*position };
+        let position = if self.mutation.is(RemovedRule::SnapshotWithoutDone) { &from_its_start } else { position };
+        let free = self.all.iter_mut().find(|stream| !stream.is_used());
+        let stream = free.expect("only the streams of the snapshot are held, and they fit");
+        let begun = stream.begin_at(position);
+        assert!(begun.is_some(), "`fits_snapshot` has checked the position");
     }
 }
 

@@ -15,7 +15,7 @@ const SLOTS_MAX: usize = 8_192;
 #[derive(Debug)]
 pub(crate) struct ReorderBuffer {
     bytes: Box<[u8]>,
-    /// A power of two of them.
+    /// The number and length of the frame in each slot. The count of slots is a power of two.
     lens: Box<[Option<(FrameNo, usize)>]>,
     frame_max: usize,
 }
@@ -27,7 +27,8 @@ impl ReorderBuffer {
     }
 
     fn slots(ring_bytes: usize, frame_max: usize) -> usize {
-        1 << (ring_bytes / SHARE / frame_max.max(1)).clamp(REORDER_MAX, SLOTS_MAX).ilog2()
+        let affordable = ring_bytes / SHARE / frame_max.max(1);
+        1 << affordable.clamp(REORDER_MAX, SLOTS_MAX).ilog2()
     }
 
     pub(super) fn memory(ring_bytes: usize, frame_max: usize) -> usize {
@@ -43,18 +44,19 @@ impl ReorderBuffer {
         self.frame_max
     }
 
-    fn slot(&self, s: FrameNo) -> usize {
-        usize::try_from(s.get() & (self.reach() - 1)).unwrap_or(0)
+    fn slot(&self, number: FrameNo) -> usize {
+        usize::try_from(number.get() & (self.reach() - 1)).unwrap_or(0)
     }
 
-    pub(super) fn put(&mut self, s: FrameNo, frame: &[u8]) -> bool {
-        let slot = self.slot(s);
+    /// Stores a frame, over whatever its slot held. Returns false if it is too long.
+    pub(super) fn put(&mut self, number: FrameNo, frame: &[u8]) -> bool {
+        let slot = self.slot(number);
         if frame.len() > self.frame_max {
             return false;
         }
         let start = slot * self.frame_max;
         self.bytes[start..start + frame.len()].copy_from_slice(frame);
-        self.lens[slot] = Some((s, frame.len()));
+        self.lens[slot] = Some((number, frame.len()));
         true
     }
 
@@ -62,10 +64,10 @@ impl ReorderBuffer {
         self.lens.fill(None);
     }
 
-    pub(crate) fn get(&self, s: FrameNo) -> Option<&[u8]> {
-        let slot = self.slot(s);
+    pub(crate) fn get(&self, number: FrameNo) -> Option<&[u8]> {
+        let slot = self.slot(number);
         let (held, len) = self.lens[slot]?;
         let start = slot * self.frame_max;
-        (held == s).then(|| &self.bytes[start..start + len])
+        (held == number).then(|| &self.bytes[start..start + len])
     }
 }

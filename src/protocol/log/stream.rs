@@ -55,6 +55,9 @@ pub(super) fn is_possible(position: &StreamRow) -> bool {
     end <= LEN_MAX && (1..=end + 1).contains(&position.next.get())
 }
 
+/// Where an entry begins: its frame, and its offset there.
+type Position = (FrameNo, usize);
+
 /// A promise that takes effect once the stream is held up to frame `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct DeferredPromise {
@@ -74,7 +77,7 @@ pub struct Stream {
     /// Where it ends, once a configuration has closed it.
     fin: Option<FrameNo>,
     /// For a closed own stream: the position of the next entry past the cut, which must be stamped again.
-    pending: (FrameNo, usize),
+    pending: Position,
     /// Whether this holds a stream, as opposed to being a free slot.
     used: bool,
     pub(crate) repair: SelectiveRepeat,
@@ -90,7 +93,7 @@ pub struct Stream {
     offset: usize,
     head: Option<Timestamp>,
     /// Entries up to here were executed speculatively, if that is past the head.
-    speculated: (FrameNo, usize),
+    speculated: Position,
     early: ReorderBuffer,
     mutation: Mutation,
 }
@@ -135,13 +138,16 @@ impl Stream {
         assert!(self.is_over(), "stream {} is not over", self.id);
         self.store.clear();
         self.early.clear();
-        (self.id, self.journaled) = (id, FrameNo::default());
+        self.id = id;
+        self.journaled = FrameNo::default();
         self.fin = None;
         self.pending = (FrameNo::default(), FRAME_HEAD_LEN);
         self.used = true;
         self.repair = SelectiveRepeat::default();
-        (self.ts0, self.done_ts) = (ts0, ts0);
-        (self.promise, self.last_ts) = (ts0, ts0);
+        self.ts0 = ts0;
+        self.done_ts = ts0;
+        self.promise = ts0;
+        self.last_ts = ts0;
         self.deferred_promise = None;
         self.next = FrameNo::new(1);
         self.offset = 0;
@@ -157,7 +163,9 @@ impl Stream {
         }
         self.begin(position.stream, position.ts0);
         // It may be this server's own, opened and closed in epochs that it skips.
-        position.fin.inspect(|fin| self.end_at(*fin, true));
+        if let Some(fin) = position.fin {
+            self.end_at(fin, true);
+        }
         self.skip_to(position, LocalTime::default());
         Some(())
     }
@@ -168,7 +176,8 @@ impl Stream {
         if self.store.len().next() < position.next || self.mutation.is(RemovedRule::SnapshotDropsFrames) {
             self.store.skip_to(position.next);
         }
-        (self.next, self.offset) = (position.next, usize::try_from(position.offset).unwrap_or(usize::MAX));
+        self.next = position.next;
+        self.offset = usize::try_from(position.offset).unwrap_or(usize::MAX);
         self.done_ts = position.done_ts;
         self.find_head();
         self.grow(self.last_ts.max(position.done_ts));
@@ -185,6 +194,7 @@ impl Stream {
 
     /// Discards all contents and marks the memory as unused.
     pub fn reset(&mut self) {
+        // `begin` accepts an unused stream whatever it holds, and marks it as used.
         self.used = false;
         self.fin = None;
         self.begin(StreamId::default(), Timestamp::default());
@@ -219,7 +229,8 @@ impl Stream {
         assert!(self.speculated <= (cut.next(), FRAME_HEAD_LEN), "answered past the cut {cut}");
         self.fin = Some(cut);
         if is_own {
-            self.pending.0 = cut.next();
+            let (frame, _) = &mut self.pending;
+            *frame = cut.next();
         } else {
             self.store.truncate(cut);
         }
@@ -245,7 +256,7 @@ impl Stream {
     /// Whether no entry remains to be delivered or stamped again, so that the memory can be reused.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        !self.used || (self.fin.is_some_and(|fin| self.next > fin) && self.pending_entry().is_none())
+        !self.used || (self.is_delivered() && self.pending_entry().is_none())
     }
 
     /// Whether the stream is closed and its next frame, which may hold the smallest entry of all, is missing.
@@ -257,13 +268,16 @@ impl Stream {
 
     /// The next entry past the end of this server's own closed stream, and where the one after it is.
     #[must_use]
-    pub fn pending_entry(&self) -> Option<(EntryView<'_>, (FrameNo, usize))> {
-        if self.pending.0 == FrameNo::default() { None } else { self.entry_at(self.pending) }
+    pub fn pending_entry(&self) -> Option<(EntryView<'_>, Position)> {
+        // Frame 0 marks a stream that is open, or another server's.
+        let (frame, _) = self.pending;
+        if frame == FrameNo::default() { None } else { self.entry_at(self.pending) }
     }
 
     /// The data of the entry that [`Stream::pending_entry`] returns.
     pub(crate) fn pending_data(&self) -> &[u8] {
-        self.store.bytes(self.pending.0).map_or(&[], |frame| EntryView::data_at(frame, self.pending.1))
+        let (frame, offset) = self.pending;
+        self.store.bytes(frame).map_or(&[], |bytes| EntryView::data_at(bytes, offset))
     }
 
     /// R-ROOM: the frames before this one give way to a new one.
@@ -277,7 +291,7 @@ impl Stream {
     }
 
     /// Steps past an entry that was stamped again.
-    pub fn pending_advance(&mut self, to: (FrameNo, usize)) {
+    pub fn pending_advance(&mut self, to: Position) {
         self.pending = to;
     }
 
@@ -353,18 +367,18 @@ impl Stream {
 
     /// The position of the first entry that is neither delivered nor predicted.
     #[must_use]
-    pub fn unforeseen(&self) -> (FrameNo, usize) {
+    pub fn unforeseen(&self) -> Position {
         self.speculated.max((self.next, self.offset.max(FRAME_HEAD_LEN)))
     }
 
     /// What the stream holds at the `unforeseen` position.
     #[must_use]
     pub fn next_unforeseen(&self) -> Next {
-        let (s, offset) = self.unforeseen();
-        if self.fin.is_some_and(|fin| s > fin) {
+        let (number, offset) = self.unforeseen();
+        if self.fin.is_some_and(|fin| number > fin) {
             return Next::Nothing;
         }
-        match self.store.bytes(s).and_then(|bytes| EntryView::ts_at(bytes, offset)) {
+        match self.store.bytes(number).and_then(|bytes| EntryView::ts_at(bytes, offset)) {
             Some(ts) => Next::Entry(ts),
             None if self.fin.is_some() => Next::Lacking,
             None => Next::Nothing,
@@ -373,12 +387,12 @@ impl Stream {
 
     /// The entry at the `unforeseen` position, and the position after it.
     #[must_use]
-    pub fn unforeseen_entry(&self) -> Option<(EntryView<'_>, (FrameNo, usize))> {
+    pub fn unforeseen_entry(&self) -> Option<(EntryView<'_>, Position)> {
         self.entry_at(self.unforeseen())
     }
 
     /// Marks the entries before `to` as predicted.
-    pub fn foresee(&mut self, to: (FrameNo, usize)) {
+    pub fn foresee(&mut self, to: Position) {
         self.speculated = to;
     }
 
@@ -388,17 +402,21 @@ impl Stream {
     }
 
     /// The entry at a position, and the position after it.
-    fn entry_at(&self, (s, offset): (FrameNo, usize)) -> Option<(EntryView<'_>, (FrameNo, usize))> {
-        let bytes = self.store.bytes(s)?;
+    fn entry_at(&self, position: Position) -> Option<(EntryView<'_>, Position)> {
+        let (number, offset) = position;
+        let bytes = self.store.bytes(number)?;
         let (entry, next) = EntryView::at(bytes, offset)?;
-        Some((entry, if next >= bytes.len() { (s.next(), FRAME_HEAD_LEN) } else { (s, next) }))
+        let after = if next >= bytes.len() { (number.next(), FRAME_HEAD_LEN) } else { (number, next) };
+        Some((entry, after))
     }
 
     /// Steps past delivered entries of the head frame; `offset` is where the next begins.
     pub fn advance(&mut self, offset: usize) {
-        let (end, last_ts) = self.store.held(self.next).map_or((0, self.done_ts), |it| (it.range().len(), it.last_ts));
-        if offset >= end {
-            self.done_ts = last_ts;
+        let held = self.store.held(self.next);
+        if offset >= held.map_or(0, |held| held.range().len()) {
+            if let Some(held) = held {
+                self.done_ts = held.last_ts;
+            }
             self.next = self.next.next();
             self.offset = 0;
         } else {
@@ -407,12 +425,14 @@ impl Stream {
         self.find_head();
     }
 
+    /// Updates `head` after the delivery position has moved, or frames have come or gone.
     fn find_head(&mut self) {
         if self.mutation.is(RemovedRule::AcceptGaps) {
             self.next = self.next.max(self.store.first());
         }
-        let ended = self.fin.is_some_and(|fin| self.next > fin);
-        let Some(bytes) = self.store.bytes(self.next).filter(|_| !ended) else {
+        // The ring of an own stream may hold frames past the cut, which are never delivered from there.
+        let frame = if self.is_delivered() { None } else { self.store.bytes(self.next) };
+        let Some(bytes) = frame else {
             self.head = None;
             return;
         };
@@ -426,17 +446,21 @@ impl Stream {
     /// The caller must check that the stream accepts frames at all. `Early` and `NoRoom` never affect acknowledgements
     /// (S15).
     pub fn accept(&mut self, frame: &FrameView<'_>, arrival: FrameArrival, omega: Span) -> Acceptance {
-        let s = frame.number();
-        if s <= self.len() {
+        let number = frame.number();
+        if number <= self.len() {
             return Acceptance::Duplicate;
         }
-        if s > self.len().next() {
+        if number > self.len().next() {
             if self.mutation.is(RemovedRule::AcceptGaps) {
-                self.store.skip_to(s);
+                self.store.skip_to(number);
                 return self.append(frame, arrival);
             }
-            let near = s.get() - self.len().get() <= self.early.reach();
-            return if near && self.early.put(s, frame.bytes()) { Acceptance::Early } else { Acceptance::NoRoom };
+            // A frame from further ahead would take the slot of one that is needed sooner.
+            if number.get() - self.len().get() > self.early.reach() {
+                return Acceptance::NoRoom;
+            }
+            let is_buffered = self.early.put(number, frame.bytes());
+            return if is_buffered { Acceptance::Early } else { Acceptance::NoRoom };
         }
         let accepted = self.append(frame, arrival);
         if accepted == Acceptance::Accepted {
@@ -447,17 +471,25 @@ impl Stream {
     }
 
     fn append(&mut self, frame: &FrameView<'_>, arrival: FrameArrival) -> Acceptance {
-        if frame.first_ts() <= self.last_ts || frame.first_ts() <= self.promise_bound() {
+        if !self.rises(frame) {
             return Acceptance::NotRising;
         }
-        let push = |store: &mut FrameRing| store.push(frame.bytes(), frame.last_ts(), arrival);
-        let is_stored = push(&mut self.store)
-            || (self.store.make_room(frame.bytes().len(), self.first_needed()) && push(&mut self.store));
+        let mut is_stored = self.store.push(frame.bytes(), frame.last_ts(), arrival);
+        // R-ROOM: delivered frames give way to this one.
+        if !is_stored && self.store.make_room(frame.bytes().len(), self.first_needed()) {
+            is_stored = self.store.push(frame.bytes(), frame.last_ts(), arrival);
+        }
         if !is_stored {
             return Acceptance::NoRoom;
         }
         self.grow(frame.last_ts());
         Acceptance::Accepted
+    }
+
+    /// Whether a frame's timestamps are above all that the stream holds or has promised.
+    #[inline(always)]
+    fn rises(&self, frame: &FrameView<'_>) -> bool {
+        frame.first_ts() > self.last_ts && frame.first_ts() > self.promise_bound()
     }
 
     /// I8: no frame after the promised prefix has a timestamp at or below the promise. Mutations that break this
@@ -475,15 +507,18 @@ impl Stream {
     /// Appends the buffered frames that now follow without a gap.
     fn drain_reorder_buffer(&mut self, arrival: FrameArrival) {
         loop {
-            let s = self.len().next();
-            let Some(bytes) = self.early.get(s) else { return };
+            let number = self.len().next();
+            let Some(bytes) = self.early.get(number) else { return };
             // It was validated on arrival, and nothing else writes to the buffer.
             let Ok(frame) = FrameView::again(bytes) else { return };
-            if frame.first_ts() <= self.last_ts || frame.first_ts() <= self.promise_bound() {
+            if !self.rises(&frame) {
                 return;
             }
             let last_ts = frame.last_ts();
-            if !(self.store.make_room(bytes.len(), self.first_needed()) && self.store.push(bytes, last_ts, arrival)) {
+            if !self.store.make_room(bytes.len(), self.first_needed()) {
+                return;
+            }
+            if !self.store.push(bytes, last_ts, arrival) {
                 return;
             }
             self.grow(last_ts);
@@ -494,6 +529,7 @@ impl Stream {
     /// a server with no room for the next frame would wait for that frame's promise, although it could deliver what it
     /// holds and make room.
     fn grow(&mut self, last_ts: Timestamp) {
+        debug_assert!(last_ts >= self.last_ts, "timestamps rise along stream {}", self.id);
         self.last_ts = last_ts;
         if !self.mutation.is(RemovedRule::FramesPromiseNothing) {
             self.promise = self.promise.max(last_ts);
@@ -521,9 +557,10 @@ impl Stream {
             self.promise = self.promise.max(promise);
             return;
         }
-        let possible = last.get() <= self.furthest();
-        if possible && self.deferred_promise.is_none_or(|held| DeferredPromise { last, promise } > held) {
-            self.deferred_promise = Some(DeferredPromise { last, promise });
+        let deferred = DeferredPromise { last, promise };
+        let is_plausible = last.get() <= self.furthest();
+        if is_plausible && self.deferred_promise.is_none_or(|held| deferred > held) {
+            self.deferred_promise = Some(deferred);
         }
         self.note_known(last, now, omega);
     }
@@ -557,11 +594,13 @@ impl Stream {
 
     /// Like [`Stream::append_own`], for the frame that `writer` has built in the ring.
     pub(super) fn finish_own(&mut self, writer: &mut FrameWriter, now: LocalTime) {
-        let (next, above) = (self.store.len().next(), self.last_ts.max(self.promise_bound()));
+        let next = self.store.len().next();
+        let above = self.last_ts.max(self.promise_bound());
         let frame = writer.finish(self.store.draft());
         assert_eq!((frame.stream(), frame.number()), (self.id, next), "own frame out of turn");
         assert!(frame.first_ts() > above, "own frame {next} of stream {} does not rise", self.id);
-        let (len, last_ts) = (frame.bytes().len(), frame.last_ts());
+        let len = frame.bytes().len();
+        let last_ts = frame.last_ts();
         self.store.commit(len, last_ts, FrameArrival::own(now));
         self.grow(last_ts);
     }
@@ -583,11 +622,16 @@ impl Stream {
     pub fn discard(&mut self, everywhere: FrameNo, living: impl FnOnce() -> FrameNo, enough: impl FnOnce() -> FrameNo) {
         let delivered = FrameNo::new(self.next.get() - 1);
         let first = self.store.first().get();
-        let oldest = |share: u64| FrameNo::new(first + delivered.get().saturating_sub(first) / share);
-        let held = if self.store.is_nearly_full() { everywhere.max(living().min(oldest(8))) } else { everywhere };
-        self.store.drop_through(held.min(delivered));
+        let droppable = delivered.get().saturating_sub(first);
+        let mut through = everywhere;
+        if self.store.is_nearly_full() {
+            let oldest_eighth = FrameNo::new(first + droppable / 8);
+            through = through.max(living().min(oldest_eighth));
+        }
+        self.store.drop_through(through.min(delivered));
         if !self.store.has_room(self.early.frame_max().max(LONG_FRAME_MAX)) {
-            self.store.drop_through(oldest(4).min(delivered).min(enough()));
+            let oldest_quarter = FrameNo::new(first + droppable / 4);
+            self.store.drop_through(oldest_quarter.min(delivered).min(enough()));
         }
     }
 }
@@ -613,7 +657,8 @@ impl Stream {
     #[must_use]
     pub fn missing(&self) -> Option<(FrameNo, FrameNo)> {
         let furthest = self.repair.known().min(FrameNo::new(self.len().get() + PULL_MAX));
-        let (from, mut to) = (self.len().next(), self.len().next());
+        let from = self.len().next();
+        let mut to = from;
         while to < furthest && self.early.get(to.next()).is_none() {
             to = to.next();
         }
@@ -637,19 +682,21 @@ impl Stream {
         self.repair.restart(self.len(), now.plus(wait));
     }
 
-    /// Records that `server` has truncated frame `s`. If `s` is the next missing frame, returns [`Self::gone_from`].
-    pub fn gone_at(&mut self, s: FrameNo, server: ServerId, now: LocalTime) -> u8 {
-        if self.is_complete() || s != self.len().next() {
+    /// Records that `server` has truncated frame `number`. If `number` is the next missing frame, returns
+    /// [`Self::gone_from`].
+    pub fn gone_at(&mut self, number: FrameNo, server: ServerId, now: LocalTime) -> u8 {
+        if self.is_complete() || number != self.len().next() {
             return 0;
         }
-        self.repair.on_gone(s, server, now);
-        self.gone_from(s)
+        self.repair.on_gone(number, server, now);
+        self.gone_from(number)
     }
 
-    /// The servers that replied GONE for frame `s`, as a bit mask of server indices, if `s` is the next missing frame.
+    /// The servers that replied GONE for frame `number`, as a bit mask of server indices, if `number` is the next
+    /// missing frame.
     #[must_use]
-    pub fn gone_from(&self, s: FrameNo) -> u8 {
-        self.repair.gone_from(s).bits()
+    pub fn gone_from(&self, number: FrameNo) -> u8 {
+        self.repair.gone_from(number).bits()
     }
 }
 
@@ -729,7 +776,8 @@ mod tests {
     fn after_a_gone_the_next_holder_is_asked_at_once() {
         let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Mutation::NONE);
         let at = |us| LocalTime::new(0).plus(Span::micros(us));
-        let (one, server) = (FrameNo::new(1), |index| ServerId::from_index(index).unwrap());
+        let one = FrameNo::new(1);
+        let server = |index| ServerId::from_index(index).unwrap();
         stream.note_known(one, at(0), OMEGA);
         stream.repair.on_pull_sent(one, at(100), OMEGA);
         let silent = stream.pull_due().unwrap();

@@ -15,7 +15,7 @@ use ordain_wire::Features;
 use ordain_wire::snapshot::{CELL, CursorRow, Mark};
 use ordain_wire::transaction::transaction_len;
 
-use super::backlog::{Backlog, cells_of};
+use super::backlog::{Backlog, cells_of, narrow};
 use super::commands::Archived;
 use super::limits::DataLimits;
 use super::state::DataState;
@@ -50,41 +50,87 @@ impl DataState {
         backlog.has_rule && self.slowest_in_archive(backlog).is_some()
     }
 
-    /// The format comes into force at this entry. A quota that is not the default was asked for, so it stays a cap.
+    /// Puts the archive's format in force at this entry. A quota that is not the default was asked for, so it stays a
+    /// cap.
     pub(crate) fn extend(&mut self, ts: Timestamp, position: u64) {
-        self.is_extended = true;
+        self.has_archive_format = true;
         let Some(limits) = self.limits else { return };
         self.service.last = ts;
-        for at in 0..self.backlogs.all().len() {
-            let row = self.backlogs.row_mut(at);
+        for index in 0..self.backlogs.all().len() {
+            let row = self.backlogs.row_mut(index);
             row.changed_at = position;
-            self.backlogs.cap_mut(at).is_set = row.quota != (limits.default_quota() / CELL) as u64;
+            self.backlogs.cap_mut(index).is_set = row.quota != (limits.default_quota() / CELL) as u64;
         }
     }
 
     /// The quota of a participant that is added without one, in cells. With archives it is only a buffer, so it
     /// shrinks to leave room for many more.
     pub(super) fn default_quota(&self, limits: DataLimits) -> u64 {
-        let free = limits.backlog.saturating_sub(super::backlog::narrow(self.backlogs.quotas()) * CELL);
-        let share = DataLimits { backlog: free / (16 + self.backlogs.all().len()) * 16, ..limits };
-        (if self.service.is_archiving { share } else { limits }.default_quota() / CELL) as u64
+        if !self.service.is_archiving {
+            return (limits.default_quota() / CELL) as u64;
+        }
+        // A default quota is a sixteenth of the limit. Here it is a smaller share of what is still free.
+        let free = limits.backlog.saturating_sub(narrow(self.backlogs.quotas()) * CELL);
+        let share = free / (16 + self.backlogs.all().len());
+        let reduced = DataLimits { backlog: share * 16, ..limits };
+        (reduced.default_quota() / CELL) as u64
     }
 
-    pub(super) fn on_archived(&mut self, it: Archived) {
-        let Ok(at) = self.backlogs.index(it.of) else { return };
-        let backlog @ Backlog { row, .. } = self.backlogs.all()[at];
-        let is_current = (row.changed_at, row.acked.seq) == (it.changed_at, it.start);
-        if is_current && self.is_archived(&backlog) && row.acked.precedes(it.through) && it.through.precedes(row.end) {
-            self.leave_to_archive(at, it.through, it.oldest);
+    /// Delivers a command that frees the beginning of a backlog, unless it is outdated.
+    pub(super) fn on_archived(&mut self, command: Archived) {
+        let Ok(index) = self.backlogs.index(command.participant) else { return };
+        let backlog = self.backlogs.all()[index];
+        let row = backlog.row;
+        // If the backlog has changed since the command was made, the archives may not have protected all of it.
+        let is_current = row.changed_at == command.changed_at && row.acked.seq == command.start;
+        if !is_current || !self.is_archived(&backlog) {
+            return;
+        }
+        if row.acked.precedes(command.through) && command.through.precedes(row.end) {
+            self.leave_to_archive(index, command.through, command.oldest);
         }
     }
 
-    /// `oldest` is the timestamp of the backlog's first transaction, or earlier.
-    pub(super) fn leave_to_archive(&mut self, at: usize, through: Mark, oldest: Timestamp) {
-        let row = self.backlogs.all()[at].row;
-        let passed = self.cursors.of_mut(row.participant()).iter_mut();
-        passed.filter(|it| (row.acked.seq..through.seq).contains(&it.acked.seq)).for_each(|it| it.oldest = oldest);
-        self.backlogs.follow(at, through);
+    /// Frees a backlog up to `through`, and leaves its cursors where they are. `oldest` is the timestamp of the
+    /// backlog's first transaction, or earlier.
+    pub(super) fn leave_to_archive(&mut self, index: usize, through: Mark, oldest: Timestamp) {
+        let row = self.backlogs.all()[index].row;
+        let freed = row.acked.seq..through.seq;
+        for cursor in self.cursors.of_mut(row.participant()) {
+            // A cursor that is in the archive already keeps its earlier timestamp.
+            if freed.contains(&cursor.acked.seq) {
+                cursor.oldest = oldest;
+            }
+        }
+        self.backlogs.free_before(index, through);
+    }
+
+    /// The timestamp from which the archives must keep everything for this backlog, if it depends on them.
+    fn needed_from(&self, backlog: &Backlog) -> Option<Timestamp> {
+        if let Some(cursor) = self.slowest_in_archive(backlog) {
+            return Some(cursor.oldest);
+        }
+        // No command frees a capped backlog, or less than a quarter of a quota.
+        if backlog.cap.is_set || backlog.used() < backlog.row.quota / 4 {
+            return None;
+        }
+        if backlog.has_gap() {
+            // A later entry may leave the missing transactions to the archives. Their timestamps are unknown, so keep
+            // all.
+            return Some(Timestamp::default());
+        }
+        let (_, oldest) = self.backlogs.head_after(backlog, backlog.row.acked).unwrap_or_default();
+        Some(oldest)
+    }
+
+    /// Describes a backlog if the archives should relieve it, which is from three eighths of its quota on.
+    fn filling(&self, backlog: &Backlog) -> Option<Filling> {
+        let row = &backlog.row;
+        if !self.is_archived(backlog) || backlog.used() < row.quota / 8 * 3 || backlog.has_gap() {
+            return None;
+        }
+        let (first, _) = self.backlogs.head_after(backlog, row.acked)?;
+        Some(Filling { of: row.participant(), first, seq: row.acked.seq + 1, changed_at: row.changed_at })
     }
 }
 
@@ -98,7 +144,7 @@ impl Ledger {
     /// Whether the format that archives need is in force.
     #[must_use]
     pub const fn has_archive_format(&self) -> bool {
-        self.data.is_extended
+        self.data.has_archive_format
     }
 
     /// The quota of a participant that is added without one under these limits, in bytes.
@@ -111,22 +157,16 @@ impl Ledger {
     #[must_use]
     pub fn keep_from(&self) -> Option<Timestamp> {
         let data = &self.data;
-        let needed = data.backlogs.all().iter().filter(|_| data.is_extended).filter_map(|backlog| {
-            if let Some(cursor) = data.slowest_in_archive(backlog) {
-                return Some(cursor.oldest);
-            }
-            (!backlog.cap.is_set && backlog.used() >= backlog.row.quota / 4).then_some(())?;
-            // A snapshot may have left out its first transactions, because a later entry leaves them to the archives.
-            let oldest = data.backlogs.head_after(backlog, backlog.row.acked).map(|(_, ts)| ts);
-            Some(oldest.filter(|_| backlog.row.gone == backlog.row.acked).unwrap_or_default())
-        });
-        needed.min().filter(|_| !data.backlogs.mutation.is(RemovedRule::DeleteNeeded))
+        if !data.has_archive_format || data.backlogs.mutation.is(RemovedRule::DeleteNeeded) {
+            return None;
+        }
+        data.backlogs.all().iter().filter_map(|backlog| data.needed_from(backlog)).min()
     }
 
     /// Whether a cursor needs this number of a participant's sequence, or of the whole order.
     #[must_use]
-    pub fn is_needed(&self, of: Option<NodeId>, number: u64) -> bool {
-        self.data.cursors.slowest(of).is_some_and(|it| it.acked.seq < number)
+    pub fn is_needed(&self, participant: Option<NodeId>, number: u64) -> bool {
+        self.data.cursors.slowest(participant).is_some_and(|it| it.acked.seq < number)
     }
 
     /// The oldest timestamp that a cursor needs of the archives alone.
@@ -141,57 +181,66 @@ impl Ledger {
         self.data.backlogs.all().iter().any(|backlog| self.data.is_pinned(backlog))
     }
 
-    /// The backlog at this place among all, if it fills up and the archives may relieve it. `None` past the last.
+    /// The backlog at this index, if it fills up and the archives may relieve it. The outer `None` is past the last.
     #[must_use]
-    pub fn filling(&self, at: usize) -> Option<Option<Filling>> {
-        let backlog @ Backlog { row, .. } = self.data.backlogs.all().get(at)?;
-        let is_due = self.data.is_archived(backlog) && backlog.used() >= row.quota / 8 * 3 && row.gone == row.acked;
-        let head = is_due.then(|| self.data.backlogs.head_after(backlog, row.acked)).flatten();
-        Some(head.map(|(first, _)| Filling {
-            of: row.participant(),
-            first,
-            seq: row.acked.seq + 1,
-            changed_at: row.changed_at,
-        }))
+    pub fn filling(&self, index: usize) -> Option<Option<Filling>> {
+        let backlog = self.data.backlogs.all().get(index)?;
+        Some(self.data.filling(backlog))
     }
 
     /// Whether archives that have all up to this order number may free a backlog.
     #[must_use]
-    pub fn frees(&self, of: Option<NodeId>, last: OrderNo) -> bool {
-        self.archived(of, last).is_some()
+    pub fn frees(&self, participant: Option<NodeId>, last: OrderNo) -> bool {
+        self.archived(participant, last).is_some()
     }
 
     /// The command that frees a backlog up to this order number, if that is at least a quarter of its quota.
-    pub(crate) fn archived(&self, of: Option<NodeId>, last: OrderNo) -> Option<Archived> {
-        let (backlogs, backlog) = (&self.data.backlogs, self.data.backlogs.get(of)?);
-        let row = Some(backlog.row).filter(|row| row.gone == row.acked)?;
-        let (mut low, mut high) = (row.acked.seq, row.end.seq);
+    pub(crate) fn archived(&self, participant: Option<NodeId>, last: OrderNo) -> Option<Archived> {
+        let backlogs = &self.data.backlogs;
+        let backlog = backlogs.get(participant)?;
+        if backlog.has_gap() {
+            return None;
+        }
+        let row = backlog.row;
+        // A binary search finds the last sequence number whose order number is at most `last`.
+        let mut low = row.acked.seq;
+        let mut high = row.end.seq;
         while low < high {
             let middle = low + (high - low) / 2;
             let (next, _) = backlogs.head_after(backlog, backlogs.after(backlog, middle))?;
             if next <= last { low = middle + 1 } else { high = middle }
         }
-        let (through, (_, oldest)) = (backlogs.after(backlog, low), backlogs.head_after(backlog, row.acked)?);
-        let it = Archived { of, changed_at: row.changed_at, start: row.acked.seq, through, oldest };
-        (through.cell - row.acked.cell >= row.quota / 4).then_some(it)
+        let through = backlogs.after(backlog, low);
+        let (_, oldest) = backlogs.head_after(backlog, row.acked)?;
+        if through.cell - row.acked.cell < row.quota / 4 {
+            return None;
+        }
+        Some(Archived { participant, changed_at: row.changed_at, start: row.acked.seq, through, oldest })
     }
 
     /// For a restore: leaves the older half of each backlog to the archive, if it has no room for a transaction.
     pub(crate) fn relieve(&mut self, participants: Participants<'_>, data_len: usize) {
         let cells = cells_of(transaction_len(participants.len(), data_len));
-        for of in participants.iter().map(Some).chain([None]) {
-            while let Ok(at) = self.data.backlogs.index(of)
-                && let backlog @ Backlog { row, .. } = self.data.backlogs.all()[at]
-                && backlog.used() + cells > row.quota
-            {
-                if !self.data.is_extended {
-                    self.require(self.time, Features::AFTER_8CEFF1D);
-                }
-                let backlogs = &self.data.backlogs;
-                let through = backlogs.after(&backlog, row.acked.seq + (row.end.seq - row.acked.seq).div_ceil(2));
-                let (_, oldest) = backlogs.head_after(&backlog, row.acked).unwrap_or_default();
-                self.data.leave_to_archive(at, through, oldest);
+        // `None` stands for the backlog of the whole order.
+        for participant in participants.iter().map(Some).chain([None]) {
+            let Ok(index) = self.data.backlogs.index(participant) else { continue };
+            while !self.data.backlogs.all()[index].has_room(cells) {
+                self.archive_older_half(index);
             }
         }
+    }
+
+    fn archive_older_half(&mut self, index: usize) {
+        // Only this format lets a cursor lie before its backlog.
+        if !self.data.has_archive_format {
+            self.require(self.time, Features::AFTER_8CEFF1D);
+        }
+        let backlogs = &self.data.backlogs;
+        let backlog = &backlogs.all()[index];
+        let start = backlog.row.acked;
+        let half = (backlog.row.end.seq - start.seq).div_ceil(2);
+        let through = backlogs.after(backlog, start.seq + half);
+        let (_, oldest) = backlogs.head_after(backlog, start).unwrap_or_default();
+        self.data.leave_to_archive(index, through, oldest);
     }
 }

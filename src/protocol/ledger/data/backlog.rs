@@ -21,24 +21,24 @@ use crate::mutations::Mutation;
 
 const TAG_LEN: usize = 4;
 /// The bytes of a transaction in one cell.
-const HOLDS: usize = CELL - TAG_LEN;
+const CELL_PAYLOAD: usize = CELL - TAG_LEN;
 /// How many cells ahead of a write are prefetched.
 const AHEAD: usize = 16;
 
 pub(super) type Cell = [u8; CELL];
 
-pub(super) fn narrow(count: u64) -> usize {
+pub(crate) fn narrow(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
 /// The cells of a transaction of `len` bytes.
 #[must_use]
 pub const fn cells_of(len: usize) -> u64 {
-    len.div_ceil(HOLDS) as u64
+    len.div_ceil(CELL_PAYLOAD) as u64
 }
 
 pub(super) const fn bytes(limit: usize) -> usize {
-    limit + REGISTERED_MAX * (size_of::<Backlog>() + size_of::<(BacklogRow, u64)>())
+    limit + REGISTERED_MAX * (size_of::<Backlog>() + size_of::<KeptBacklog>())
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a backlog has fewer than 2^32 transactions")]
@@ -64,6 +64,17 @@ impl Backlog {
         self.row.end.cell - self.row.acked.cell
     }
 
+    /// Whether its quota allows so many more cells.
+    pub(super) const fn has_room(&self, cells: u64) -> bool {
+        self.used() + cells <= self.row.quota
+    }
+
+    /// Whether a snapshot has left out its first cells. They count as used until the entry that frees them is
+    /// delivered.
+    pub(super) fn has_gap(&self) -> bool {
+        self.row.gone != self.row.acked
+    }
+
     /// Whether a cursor needs transactions that have left the backlog. The cell of its mark then means nothing.
     pub(super) const fn is_in_archive(&self, cursor: &CursorRow) -> bool {
         cursor.acked.seq < self.row.acked.seq
@@ -74,6 +85,7 @@ impl Backlog {
         self.row.end.cell - cursor.acked.max(self.row.acked).cell
     }
 
+    /// The index in the arena of the cell with this number.
     fn slot(&self, cell: u64) -> usize {
         self.start + narrow((cell - self.base) % self.row.quota)
     }
@@ -86,10 +98,19 @@ impl Backlog {
 
     /// The slots in use, in the order of their addresses.
     fn used_slots(&self) -> [Range<usize>; 2] {
-        let (first, limit) = (self.slot(self.row.acked.cell), self.start + narrow(self.row.quota));
+        let first = self.slot(self.row.acked.cell);
+        let limit = self.start + narrow(self.row.quota);
         let end = first + narrow(self.used());
         [self.start..self.start + end.saturating_sub(limit), first..end.min(limit)]
     }
+}
+
+/// A backlog in a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeptBacklog {
+    pub(super) row: BacklogRow,
+    /// The position after its last row of cells, counted from the first backlog's row.
+    pub(super) end: u64,
 }
 
 /// All backlogs.
@@ -98,8 +119,8 @@ pub(crate) struct Backlogs {
     /// By id.
     all: Vec<Backlog>,
     arena: Vec<Cell>,
-    /// The backlogs as they were when the current snapshot began, each with its end position there.
-    pub(super) kept: Vec<(BacklogRow, u64)>,
+    /// The backlogs as they were when the current snapshot began.
+    pub(super) kept: Vec<KeptBacklog>,
     pub(crate) mutation: Mutation,
 }
 
@@ -135,10 +156,10 @@ impl Backlogs {
         self.all.last().map_or(0, |last| last.start as u64 + last.row.quota)
     }
 
-    /// Where a participant's backlog is among all, or would be.
-    pub(super) fn index(&self, of: Option<NodeId>) -> Result<usize, usize> {
+    /// The index of a participant's backlog, or the index at which to insert it. That of the whole order comes last.
+    pub(super) fn index(&self, participant: Option<NodeId>) -> Result<usize, usize> {
         let participants = self.all.len() - usize::from(self.has_order());
-        match of {
+        match participant {
             Some(id) => self.all[..participants].binary_search_by_key(&id, |backlog| backlog.row.id),
             None if self.has_order() => Ok(participants),
             None => Err(participants),
@@ -150,63 +171,73 @@ impl Backlogs {
         self.all.last().is_some_and(|last| last.row.is_order)
     }
 
-    pub(crate) fn get(&self, of: impl Into<Option<NodeId>>) -> Option<&Backlog> {
-        self.all.get(self.index(of.into()).ok()?)
+    pub(crate) fn get(&self, participant: impl Into<Option<NodeId>>) -> Option<&Backlog> {
+        self.all.get(self.index(participant.into()).ok()?)
     }
 
-    pub(super) fn row_mut(&mut self, at: usize) -> &mut BacklogRow {
-        &mut self.all[at].row
+    pub(super) fn row_mut(&mut self, index: usize) -> &mut BacklogRow {
+        &mut self.all[index].row
     }
 
-    pub(super) fn cap_mut(&mut self, at: usize) -> &mut Cap {
-        &mut self.all[at].cap
+    pub(super) fn cap_mut(&mut self, index: usize) -> &mut Cap {
+        &mut self.all[index].cap
     }
 
-    pub(super) fn set_has_rule(&mut self, at: usize, has_rule: bool) {
-        self.all[at].has_rule = has_rule;
+    pub(super) fn set_has_rule(&mut self, index: usize, has_rule: bool) {
+        self.all[index].has_rule = has_rule;
     }
 
     /// Frees all before a mark.
-    pub(super) fn follow(&mut self, at: usize, start: Mark) {
-        let Backlog { row, cap, .. } = &mut self.all[at];
+    pub(super) fn free_before(&mut self, index: usize, start: Mark) {
+        let Backlog { row, cap, .. } = &mut self.all[index];
         if start > row.acked {
-            (row.acked, row.gone, cap.full_since) = (start, row.gone.max(start), None);
+            row.acked = start;
+            row.gone = row.gone.max(start);
+            cap.full_since = None;
         }
     }
 
     /// The order number and the timestamp of the first transaction after a mark that can be read.
     pub(super) fn head_after(&self, backlog: &Backlog, mark: Mark) -> Option<(OrderNo, Timestamp)> {
-        let cell = Some(mark.cell.max(backlog.row.gone.cell)).filter(|cell| *cell < backlog.row.end.cell)?;
-        let word = |at: usize| u64::from_le_bytes(self.cell(backlog, cell)[TAG_LEN..].as_chunks().0[at]);
-        Some((OrderNo::new(word(0)), Timestamp::new(word(1))))
+        let cell = mark.cell.max(backlog.row.gone.cell);
+        if cell >= backlog.row.end.cell {
+            return None;
+        }
+        // An encoded transaction begins with these two words.
+        let (words, _) = self.cell(backlog, cell)[TAG_LEN..].as_chunks();
+        let order = OrderNo::new(u64::from_le_bytes(words[0]));
+        let ts = Timestamp::new(u64::from_le_bytes(words[1]));
+        Some((order, ts))
     }
 
     /// Appends the next transaction of a sequence, for which there is room.
-    pub(super) fn append(&mut self, at: usize, seq: u64, transaction: &[u8]) {
-        let BacklogRow { id, end, quota, .. } = self.all[at].row;
+    pub(super) fn append(&mut self, index: usize, seq: u64, transaction: &[u8]) {
+        let BacklogRow { id, end, quota, .. } = self.all[index].row;
         let next = Mark::from_parts(end.seq + 1, end.cell + cells_of(transaction.len()));
-        self.all[at].row.end = next;
-        assert!(next.seq == seq && self.all[at].used() <= quota, "backlog of participant {id}");
-        self.write(at, end.cell, next.seq, transaction);
+        self.all[index].row.end = next;
+        assert!(next.seq == seq && self.all[index].used() <= quota, "backlog of participant {id}");
+        self.write(index, end.cell, next.seq, transaction);
     }
 
-    /// Puts the transaction before the oldest into a backlog, if that then has at most `most` cells.
-    pub(super) fn prepend(&mut self, at: usize, transaction: &[u8], most: u64) -> bool {
-        let (backlog, cells) = (&mut self.all[at], cells_of(transaction.len()));
-        let (oldest, fits) = (backlog.row.acked, backlog.used() + cells <= most);
-        if fits {
-            let before = Mark::from_parts(oldest.seq - 1, oldest.cell - cells);
-            // Cells that a snapshot has left out stay a gap, until the entry that frees them.
-            let gone = if backlog.row.gone == oldest { before } else { backlog.row.gone };
-            (backlog.row.acked, backlog.row.gone) = (before, gone);
-            self.write(at, before.cell, oldest.seq, transaction);
+    /// Puts a transaction before the oldest of a backlog, which has room for it.
+    pub(super) fn prepend(&mut self, index: usize, transaction: &[u8]) {
+        let backlog = &mut self.all[index];
+        let cells = cells_of(transaction.len());
+        assert!(backlog.has_room(cells), "backlog of participant {} would overwrite its end", backlog.row.id);
+        let old_start = backlog.row.acked;
+        let new_start = Mark::from_parts(old_start.seq - 1, old_start.cell - cells);
+        // Cells that a snapshot has left out stay a gap, until the entry that frees them.
+        if !backlog.has_gap() {
+            backlog.row.gone = new_start;
         }
-        fits
+        backlog.row.acked = new_start;
+        self.write(index, new_start.cell, old_start.seq, transaction);
     }
 
-    fn write(&mut self, at: usize, cell: u64, seq: u64, transaction: &[u8]) {
-        let (mut slots, (whole, rest)) = (self.all[at].slots(cell), transaction.as_chunks::<HOLDS>());
-        let mut put = |piece: &[u8; HOLDS]| {
+    fn write(&mut self, index: usize, cell: u64, seq: u64, transaction: &[u8]) {
+        let mut slots = self.all[index].slots(cell);
+        let (whole, rest) = transaction.as_chunks::<CELL_PAYLOAD>();
+        let mut put = |piece: &[u8; CELL_PAYLOAD]| {
             let Some(slot) = slots.next() else { return };
             // The ring is too large for the cache.
             prefetch_item(&self.arena, slot + AHEAD);
@@ -216,7 +247,7 @@ impl Backlogs {
         };
         whole.iter().for_each(&mut put);
         if !rest.is_empty() {
-            let mut last = [0; HOLDS];
+            let mut last = [0; CELL_PAYLOAD];
             last[..rest.len()].copy_from_slice(rest);
             put(&last);
         }
@@ -225,18 +256,18 @@ impl Backlogs {
     /// Where the transactions after `seq` begin. `seq` must lie from `gone` to the end.
     pub(crate) fn after(&self, backlog: &Backlog, seq: u64) -> Mark {
         let BacklogRow { gone, end, .. } = backlog.row;
-        let (mut low, mut high) = (gone.cell, end.cell);
+        let mut low = gone.cell;
+        let mut high = end.cell;
         // If all transactions have one length, two probes find the place.
-        let guess = low + (high - low).checked_div(end.seq - gone.seq).unwrap_or(0) * (seq - gone.seq);
+        let mean_cells = (high - low).checked_div(end.seq - gone.seq).unwrap_or(0);
+        let guess = low + mean_cells * (seq - gone.seq);
         let mut guesses = [guess, guess.wrapping_sub(1)].into_iter();
         while low < high {
             let middle = guesses.find(|guess| (low..high).contains(guess)).unwrap_or(low + (high - low) / 2);
             let found = u32::from_le_bytes(self.arena[backlog.slot(middle)].as_chunks().0[0]);
-            if u64::from(found.wrapping_sub(tag(gone.seq))) <= seq - gone.seq {
-                low = middle + 1
-            } else {
-                high = middle
-            }
+            // Tags wrap, so compare distances from the backlog's start.
+            let distance = u64::from(found.wrapping_sub(tag(gone.seq)));
+            if distance <= seq - gone.seq { low = middle + 1 } else { high = middle }
         }
         Mark::from_parts(seq, low)
     }
@@ -252,9 +283,12 @@ impl Backlogs {
             return None;
         }
         let mut cells = backlog.slots(mark.cell).map(|slot| &self.arena[slot][TAG_LEN..]).peekable();
-        let bytes = buf.get_mut(..len_of(cells.peek()?.first_chunk()?))?;
-        let (whole, rest) = bytes.as_chunks_mut::<HOLDS>();
-        whole.iter_mut().zip(&mut cells).for_each(|(piece, cell)| piece.copy_from_slice(cell));
+        let len = len_of(cells.peek()?.first_chunk()?);
+        let bytes = buf.get_mut(..len)?;
+        let (whole, rest) = bytes.as_chunks_mut::<CELL_PAYLOAD>();
+        for (piece, cell) in whole.iter_mut().zip(&mut cells) {
+            piece.copy_from_slice(cell);
+        }
         if !rest.is_empty() {
             rest.copy_from_slice(&cells.next()?[..rest.len()]);
         }
@@ -266,43 +300,50 @@ impl Backlogs {
         &self.arena[backlog.slot(cell)]
     }
 
-    pub(super) fn cell_mut(&mut self, at: usize, cell: u64) -> &mut Cell {
-        &mut self.arena[self.all[at].slot(cell)]
+    pub(super) fn cell_mut(&mut self, index: usize, cell: u64) -> &mut Cell {
+        &mut self.arena[self.all[index].slot(cell)]
     }
 
     /// Adds a backlog at the place that [`Backlogs::index`] gave. The arena must have room for its quota.
-    pub(super) fn insert(&mut self, at: usize, row: BacklogRow) {
-        let start = at.checked_sub(1).map_or(0, |before| self.all[before].start + narrow(self.all[before].row.quota));
-        self.move_from(at, start + narrow(row.quota));
-        self.all.insert(at, Backlog { row, start, base: 0, has_rule: false, cap: Cap::default() });
+    pub(super) fn insert(&mut self, index: usize, row: BacklogRow) {
+        let previous = self.all[..index].last();
+        let start = previous.map_or(0, |previous| previous.start + narrow(previous.row.quota));
+        self.move_from(index, start + narrow(row.quota));
+        self.all.insert(index, Backlog { row, start, base: 0, has_rule: false, cap: Cap::default() });
     }
 
-    pub(super) fn remove(&mut self, at: usize) {
-        let start = self.all.remove(at).start;
-        self.move_from(at, start);
+    pub(super) fn remove(&mut self, index: usize) {
+        let start = self.all.remove(index).start;
+        self.move_from(index, start);
     }
 
     /// Gives a backlog another quota, which holds its used cells and fits the arena.
-    pub(super) fn resize(&mut self, at: usize, quota: u64) {
-        let old = self.all[at];
+    pub(super) fn resize(&mut self, index: usize, quota: u64) {
+        let old = self.all[index];
+        assert!(old.used() <= quota, "a quota of {quota} cells for {} in use", old.used());
+        // With its oldest cell in the first slot, the ring does not wrap, so its end can move.
         let oldest = old.slot(old.row.acked.cell) - old.start;
         self.arena[old.start..][..narrow(old.row.quota)].rotate_left(oldest);
-        (self.all[at].base, self.all[at].row.quota) = (old.row.acked.cell % quota, quota);
-        self.all[at].cap.full_since = None;
-        self.move_from(at + 1, old.start + narrow(quota));
+        self.all[index].base = old.row.acked.cell % quota;
+        self.all[index].row.quota = quota;
+        self.all[index].cap.full_since = None;
+        self.move_from(index + 1, old.start + narrow(quota));
     }
 
-    /// Moves the backlogs from `at` on, so that the first begins at `start`.
-    fn move_from(&mut self, at: usize, start: usize) {
+    /// Moves the backlogs from `index` on, so that the first begins at `start`.
+    fn move_from(&mut self, index: usize, start: usize) {
         let Self { all, arena, .. } = self;
-        let Some(from) = all.get(at).map(|first| first.start) else { return };
-        let used = all[at..].iter().flat_map(Backlog::used_slots);
+        let Some(from) = all.get(index).map(|first| first.start) else { return };
+        let used = all[index..].iter().flat_map(Backlog::used_slots);
         let copy = |slots: Range<usize>| arena.copy_within(slots.clone(), slots.start + start - from);
+        // Old and new slots may overlap, so begin on the side that they move towards.
         if start < from {
             used.for_each(copy)
         } else {
             used.rev().for_each(copy)
         }
-        all[at..].iter_mut().for_each(|backlog| backlog.start = backlog.start + start - from);
+        for backlog in all[index..].iter_mut() {
+            backlog.start = backlog.start + start - from;
+        }
     }
 }

@@ -19,13 +19,25 @@ use super::limits::DataLimits;
 use crate::ledger::hash;
 use crate::ledger::state::Ledger;
 
+// The kinds of command, as the upper half of an entry's session nonce carries them.
+const OFFER: u64 = 1;
+const ADD: u64 = 2;
+const REMOVE: u64 = 3;
+const ACK: u64 = 4;
+const NAMED: u64 = 5;
+const ARCHIVES: u64 = 7;
+const ARCHIVED: u64 = 8;
+const PLACED: u64 = 9;
+
 /// A client's change, and where its server has found the number in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CursorChange {
     pub(super) id: CursorId,
     pub(super) change: Change,
-    /// For an ack, that of the cursor. For an add, that of the backlog, or 0 if the start was not in it.
+    /// For an ack, when the cursor was added. For an add that starts in the backlog, when the backlog was added; for
+    /// one that starts in the archives, the timestamp of its first transaction. Otherwise 0.
     pub(super) added_at: u64,
+    /// The cell at which the transactions after the number begin, unless it has [`Self::FLAG`].
     pub(super) cell: u64,
 }
 
@@ -33,7 +45,12 @@ impl CursorChange {
     /// No cell has this bit. With it, the change is about a number before the backlog.
     pub(super) const FLAG: u64 = 1 << 63;
 
-    /// What stands in place of the cell then: a timestamp for an ack, and an order number for an add.
+    /// A change that names no cell.
+    pub(super) const fn new(id: CursorId, change: Change) -> Self {
+        Self { id, change, added_at: 0, cell: 0 }
+    }
+
+    /// What stands in place of a cell that has the flag: a timestamp for an ack, and an order number for an add.
     pub(super) fn flagged_cell(self) -> Option<u64> {
         self.cell.checked_sub(Self::FLAG)
     }
@@ -51,7 +68,7 @@ pub struct InArchive {
 /// The beginning of a backlog, which a majority has archived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Archived {
-    pub(super) of: Option<NodeId>,
+    pub(super) participant: Option<NodeId>,
     /// The backlog's last change and its start, when this was decided.
     pub(super) changed_at: u64,
     pub(super) start: u64,
@@ -108,14 +125,15 @@ pub enum Command {
 
 /// The command that older builds know, if the cursor has no name.
 impl From<CursorChange> for Command {
-    fn from(it: CursorChange) -> Self {
-        match (it.id.participant().filter(|_| !it.id.is_named()), it.change) {
+    fn from(command: CursorChange) -> Self {
+        let unnamed = if command.id.is_named() { None } else { command.id.participant() };
+        match (unnamed, command.change) {
             (Some(id), Change::Add { quota, seen }) => Self::Add { id, quota, seen },
             (Some(id), Change::Remove { seen }) => Self::Remove { id, seen },
             (Some(id), Change::Ack { seq }) => {
-                Self::Ack { id, added_at: it.added_at, through: Mark::from_parts(seq.get(), it.cell) }
+                Self::Ack { id, added_at: command.added_at, through: Mark::from_parts(seq.get(), command.cell) }
             }
-            _ => Self::Named(it),
+            _ => Self::Named(command),
         }
     }
 }
@@ -123,86 +141,100 @@ impl From<CursorChange> for Command {
 impl Command {
     /// What it changes for a client.
     pub(super) fn change(self) -> Option<CursorChange> {
-        let (id, change, added_at, cell) = match self {
-            Self::Offer { .. } | Self::Archives(_) | Self::Archived(_) | Self::Placed(..) => return None,
-            Self::Named(change) => return Some(change),
-            Self::Add { id, quota, seen } => (id, Change::Add { quota, seen }, 0, 0),
-            Self::Remove { id, seen } => (id, Change::Remove { seen }, 0, 0),
+        match self {
+            Self::Offer { .. } | Self::Archives(_) | Self::Archived(_) | Self::Placed(..) => None,
+            Self::Named(change) => Some(change),
+            Self::Add { id, quota, seen } => Some(CursorChange::new(id.into(), Change::Add { quota, seen })),
+            Self::Remove { id, seen } => Some(CursorChange::new(id.into(), Change::Remove { seen })),
             Self::Ack { id, added_at, through } => {
-                (id, Change::Ack { seq: ParticipantSeq::new(through.seq) }, added_at, through.cell)
+                let change = Change::Ack { seq: ParticipantSeq::new(through.seq) };
+                Some(CursorChange { id: id.into(), change, added_at, cell: through.cell })
             }
-        };
-        Some(CursorChange { id: id.into(), change, added_at, cell })
+        }
     }
 
     /// The data of its entry.
     pub(crate) fn data(self) -> Option<[u8; Backlog::LONG_LEN]> {
         let words = match self {
-            Self::Named(it) => return Some(Backlog::long(0, it.id, Action::Change(it.change)).long_payload()),
-            Self::Archived(it) => [it.changed_at, it.start, it.through.seq, it.through.cell, it.oldest.get()],
+            Self::Named(named) => return Some(Backlog::long(0, named.id, Action::Change(named.change)).long_payload()),
+            Self::Archived(Archived { changed_at, start, through, oldest, .. }) => {
+                [changed_at, start, through.seq, through.cell, oldest.get()]
+            }
             Self::Placed(principal, session, request, order) => {
                 [principal.get(), session.created.get(), session.nonce, request.get(), order.get()]
             }
             _ => return None,
         };
         let mut data = [0; Backlog::LONG_LEN];
-        data.as_chunks_mut().0.iter_mut().zip(words).for_each(|(bytes, word)| *bytes = word.to_le_bytes());
+        for (bytes, word) in data.as_chunks_mut().0.iter_mut().zip(words) {
+            *bytes = word.to_le_bytes();
+        }
         Some(data)
     }
 
     /// The fields of its entry.
     pub(crate) fn fields(self) -> (Principal, SessionId, TxId) {
-        let (kind, subject, first, [low, high]): (u64, u32, _, _) = match self {
-            Self::Offer { server, limits, vacant } => (1, server.byte().into(), vacant.bits().into(), limits.words()),
-            Self::Add { id, quota, seen } => (2, id.get(), seen, [quota, 0]),
-            Self::Remove { id, seen } => (3, id.get(), seen, [0, 0]),
-            Self::Ack { id, added_at, through } => (4, id.get(), added_at, [through.seq, through.cell]),
-            Self::Named(it) => {
+        match self {
+            Self::Offer { server, limits, vacant } => {
+                pack(OFFER, server.byte().into(), vacant.bits().into(), limits.words())
+            }
+            Self::Add { id, quota, seen } => pack(ADD, id.get(), seen, [quota, 0]),
+            Self::Remove { id, seen } => pack(REMOVE, id.get(), seen, [0, 0]),
+            Self::Ack { id, added_at, through } => pack(ACK, id.get(), added_at, [through.seq, through.cell]),
+            Self::Named(named) => {
                 // This word tells the commands in flight apart. The acks of one cursor count as one.
-                let is_ack = matches!(it.change, Change::Ack { .. });
-                let first = self.data().filter(|_| !is_ack).map_or(it.added_at, |data| hash::data(0, &data));
-                (5, 0, first, [it.added_at, it.cell])
+                let is_ack = matches!(named.change, Change::Ack { .. });
+                let first = if is_ack { named.added_at } else { self.data_digest() };
+                pack(NAMED, 0, first, [named.added_at, named.cell])
             }
-            Self::Archives(health) => (7, 0, health as u64, [0, 0]),
-            Self::Archived(it) => (8, it.of.unwrap_or_default().get(), it.of.is_none().into(), [0, 0]),
+            Self::Archives(health) => pack(ARCHIVES, 0, health as u64, [0, 0]),
+            Self::Archived(Archived { participant, .. }) => {
+                let is_order = participant.is_none();
+                pack(ARCHIVED, participant.unwrap_or_default().get(), is_order.into(), [0, 0])
+            }
             Self::Placed(principal, session, request, _) => {
-                // All for one request count as one.
-                let data = Self::Placed(principal, session, request, OrderNo::default()).data();
-                (9, 0, data.map_or(0, |data| hash::data(0, &data)), [0, 0])
+                // The digest leaves out the place, so that all commands for one request count as one in flight.
+                let without_place = Self::Placed(principal, session, request, OrderNo::default());
+                pack(PLACED, 0, without_place.data_digest(), [0, 0])
             }
-        };
-        let session = SessionId { created: COMMAND_SESSION, nonce: kind << 32 | u64::from(subject) };
-        (Principal::new(first), session, TxId::new((u128::from(high) << 64 | u128::from(low)).to_le_bytes()))
+        }
+    }
+
+    fn data_digest(self) -> u64 {
+        self.data().map_or(0, |data| hash::data(0, &data))
     }
 
     /// The command of an entry; `None` if it is invalid.
     pub(crate) fn of(entry: &Entry<'_>, data: &[u8]) -> Option<Self> {
         let subject = u32::try_from(entry.session.nonce & u64::from(u32::MAX)).ok()?;
-        let (id, first) = (NodeId::new(subject), entry.principal.get());
+        let id = NodeId::new(subject);
+        let first = entry.principal.get();
         let [low, high] = hash::tx_words(entry.tx);
         let words = data.as_chunks().0.first_chunk::<5>().map(|words| words.map(u64::from_le_bytes));
         Some(match entry.session.nonce >> 32 {
-            1 => Self::Offer {
+            OFFER => Self::Offer {
                 server: ServerId::from_index(usize::try_from(subject).ok()?)?,
                 limits: DataLimits::from_words([low, high]),
                 vacant: ServerSet::from_bits(u8::try_from(first).ok()?),
             },
-            2 => Self::Add { id, quota: low, seen: first },
-            3 => Self::Remove { id, seen: first },
-            4 => Self::Ack { id, added_at: first, through: Mark::from_parts(low, high) },
-            5 => {
+            ADD => Self::Add { id, quota: low, seen: first },
+            REMOVE => Self::Remove { id, seen: first },
+            ACK => Self::Ack { id, added_at: first, through: Mark::from_parts(low, high) },
+            NAMED => {
                 let Ok(Backlog { cursor: Some(id), action: Action::Change(change), .. }) = Backlog::read(data) else {
                     return None;
                 };
                 Self::Named(CursorChange { id, change, added_at: low, cell: high })
             }
-            7 => Self::Archives(*Health::ALL.get(usize::try_from(first).ok()?)?),
-            8 => {
-                let ([changed_at, start, seq, cell, oldest], of) = (words?, (first == 0).then_some(id));
-                let (through, oldest) = (Mark::from_parts(seq, cell), Timestamp::new(oldest));
-                Self::Archived(Archived { of, changed_at, start, through, oldest })
+            ARCHIVES => Self::Archives(*Health::ALL.get(usize::try_from(first).ok()?)?),
+            ARCHIVED => {
+                let [changed_at, start, seq, cell, oldest] = words?;
+                let participant = (first == 0).then_some(id);
+                let through = Mark::from_parts(seq, cell);
+                let oldest = Timestamp::new(oldest);
+                Self::Archived(Archived { participant, changed_at, start, through, oldest })
             }
-            9 => {
+            PLACED => {
                 let [principal, created, nonce, request, order] = words?;
                 let session = SessionId { created: Timestamp::new(created), nonce };
                 Self::Placed(Principal::new(principal), session, RequestNo::new(request), OrderNo::new(order))
@@ -210,6 +242,14 @@ impl Command {
             _ => return None,
         })
     }
+}
+
+/// Packs a command into the fields of an entry: its kind and subject into the session, its first word into the
+/// principal, and two more words into the transaction id.
+fn pack(kind: u64, subject: u32, first: u64, [low, high]: [u64; 2]) -> (Principal, SessionId, TxId) {
+    let session = SessionId { created: COMMAND_SESSION, nonce: kind << 32 | u64::from(subject) };
+    let tx = TxId::new((u128::from(high) << 64 | u128::from(low)).to_le_bytes());
+    (Principal::new(first), session, tx)
 }
 
 impl Ledger {
@@ -226,9 +266,12 @@ impl Ledger {
     pub fn deliver_command(&mut self, ts: Timestamp, command: Option<Command>) {
         assert!(ts >= self.time, "delivered {ts} after {}", self.time);
         if let Some(Command::Offer { server, limits, vacant }) = command {
-            vacant.into_iter().for_each(|server| self.data.offers[server.index()] = None);
+            for server in vacant {
+                self.data.offers[server.index()] = None;
+            }
             self.data.offers[server.index()] = Some(limits);
         }
+        // The first command of any kind puts data in force (R-DATA).
         if self.data.limits.is_none() || matches!(command, Some(Command::Offer { .. })) {
             self.apply_offers();
         }
@@ -236,19 +279,25 @@ impl Ledger {
         self.counters.delivered += 1;
         self.data.cursors.are_named |= matches!(command, Some(Command::Named(_)));
         let now = self.data.tick(ts);
+        let Some(command) = command else { return };
+        if let Some(change) = command.change() {
+            self.change_cursor(change);
+        } else if self.data.has_archive_format {
+            self.deliver_archive_command(command, now);
+        }
+    }
+
+    /// Delivers what the archives contribute, at service time `now`.
+    fn deliver_archive_command(&mut self, command: Command, now: Timestamp) {
         match command {
-            Some(command) if let Some(change) = command.change() => self.change_cursor(change),
-            _ if !self.data.is_extended => {}
-            Some(Command::Archives(health)) => {
+            Command::Archives(health) => {
                 self.data.service.is_archiving = health != Health::Off;
                 if health == Health::Full {
                     self.data.drop_from_archive(now, self.counters.delivered);
                 }
             }
-            Some(Command::Archived(it)) => self.data.on_archived(it),
-            Some(Command::Placed(principal, session, request, order)) => {
-                self.note_place(principal, session, request, order)
-            }
+            Command::Archived(archived) => self.data.on_archived(archived),
+            Command::Placed(principal, session, request, order) => self.note_place(principal, session, request, order),
             _ => {}
         }
     }

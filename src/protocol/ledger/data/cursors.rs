@@ -14,8 +14,8 @@ use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::snapshot::{Cap, CursorRow};
 
 /// What cursors are sorted by first: the whole order comes last.
-fn rank(of: Option<NodeId>) -> u64 {
-    of.map_or(u64::MAX, |id| id.get().into())
+fn rank(participant: Option<NodeId>) -> u64 {
+    participant.map_or(u64::MAX, |id| id.get().into())
 }
 
 /// The cursors of all backlogs.
@@ -27,12 +27,15 @@ pub(super) struct Cursors {
     tree: Vec<u16>,
     /// A bit for each cursor that has moved since the last transaction of its sequence.
     moved: Vec<u64>,
+    /// Whether named cursors are in force.
     pub(super) are_named: bool,
+    /// How many cursors their rules have dropped.
     pub(super) dropped: u64,
     /// The latest of those, for the log. No snapshot has them.
     pub(super) last_dropped: VecDeque<CursorId>,
     /// `all` and `dropped` as they were when the current snapshot began.
-    pub(super) kept: (Vec<(CursorRow, Cap)>, u64),
+    pub(super) kept: Vec<(CursorRow, Cap)>,
+    pub(super) kept_dropped: u64,
 }
 
 impl Cursors {
@@ -44,14 +47,15 @@ impl Cursors {
         self.tree.reserve_exact(2 * CURSORS_MAX - self.tree.len());
         self.moved.reserve_exact(CURSORS_MAX / 64 - self.moved.len());
         self.last_dropped.reserve_exact(CURSORS_MAX - self.last_dropped.len());
-        self.kept.0.reserve_exact(CURSORS_MAX - self.kept.0.len());
+        self.kept.reserve_exact(CURSORS_MAX - self.kept.len());
     }
 
     pub(super) fn clear(&mut self) {
         self.all.clear();
         self.last_dropped.clear();
         self.reindex();
-        (self.are_named, self.dropped) = Default::default();
+        self.are_named = false;
+        self.dropped = 0;
     }
 
     /// Where a cursor is among all, or would be.
@@ -63,78 +67,88 @@ impl Cursors {
         self.all.get(self.index(id).ok()?)
     }
 
-    pub(super) fn range(&self, of: Option<NodeId>) -> Range<usize> {
-        let start = self.all.partition_point(|cursor| rank(cursor.id.participant()) < rank(of));
-        start..start + self.all[start..].partition_point(|cursor| cursor.id.participant() == of)
+    pub(super) fn range(&self, participant: Option<NodeId>) -> Range<usize> {
+        let start = self.all.partition_point(|cursor| rank(cursor.id.participant()) < rank(participant));
+        start..start + self.all[start..].partition_point(|cursor| cursor.id.participant() == participant)
     }
 
     /// The cursors of one backlog.
-    pub(super) fn of(&self, of: Option<NodeId>) -> &[CursorRow] {
-        &self.all[self.range(of)]
+    pub(super) fn of(&self, participant: Option<NodeId>) -> &[CursorRow] {
+        &self.all[self.range(participant)]
     }
 
-    pub(super) fn of_mut(&mut self, of: Option<NodeId>) -> &mut [CursorRow] {
-        let range = self.range(of);
+    pub(super) fn of_mut(&mut self, participant: Option<NodeId>) -> &mut [CursorRow] {
+        let range = self.range(participant);
         &mut self.all[range]
     }
 
-    /// The slowest of those.
-    pub(super) fn slowest(&self, of: Option<NodeId>) -> Option<&CursorRow> {
-        let (range, leaves) = (self.range(of), self.all.len());
-        let (mut low, mut high) = (range.start + leaves, range.end + leaves);
+    /// The slowest cursor of one backlog.
+    pub(super) fn slowest(&self, participant: Option<NodeId>) -> Option<&CursorRow> {
+        let range = self.range(participant);
+        let leaves = self.all.len();
+        let mut low = range.start + leaves;
+        let mut high = range.end + leaves;
         let mut slowest = *self.tree.get(low..high)?.first()?;
+        // Climb the tree. On each level, take both ends of the range; their parents' range covers what lies between.
         while low < high {
             slowest = self.slower(slowest, self.slower(self.tree[low], self.tree[high - 1]));
-            (low, high) = (low.div_ceil(2), high / 2);
+            low = low.div_ceil(2);
+            high /= 2;
         }
         self.all.get(usize::from(slowest))
     }
 
     fn slower(&self, one: u16, other: u16) -> u16 {
-        core::cmp::min_by_key(one, other, |at| (self.all[usize::from(*at)].acked.seq, *at))
+        core::cmp::min_by_key(one, other, |index| (self.all[usize::from(*index)].acked.seq, *index))
     }
 
-    fn play(&mut self, node: usize) {
+    fn update_node(&mut self, node: usize) {
         self.tree[node] = self.slower(self.tree[2 * node], self.tree[2 * node + 1]);
     }
 
+    /// Rebuilds both indices after cursors were added or removed. Every cursor then counts as moved.
     pub(super) fn reindex(&mut self) {
         let leaves = self.all.len();
         self.tree.clear();
         self.tree.resize(leaves, 0);
         self.tree.extend((0..u16::MAX).take(leaves));
-        (1..leaves).rev().for_each(|node| self.play(node));
+        for node in (1..leaves).rev() {
+            self.update_node(node);
+        }
         self.moved.clear();
         self.moved.resize(leaves.div_ceil(64), u64::MAX);
     }
 
-    pub(super) fn on_move(&mut self, at: usize) {
-        self.moved[at / 64] |= 1 << (at % 64);
-        let mut node = (self.all.len() + at) / 2;
+    /// Updates both indices after an ack.
+    pub(super) fn on_move(&mut self, index: usize) {
+        self.moved[index / 64] |= 1 << (index % 64);
+        let mut node = (self.all.len() + index) / 2;
         while node > 0 {
-            self.play(node);
+            self.update_node(node);
             node /= 2;
         }
     }
 
     /// Visits the cursors of a backlog that may have moved since the last call.
-    pub(super) fn take_moved(&mut self, of: Option<NodeId>, mut visit: impl FnMut(&mut CursorRow)) {
-        let Range { start: mut at, end } = self.range(of);
-        while at < end {
-            match self.moved[at / 64] >> (at % 64) {
-                0 => at = (at + 1).next_multiple_of(64),
-                bits if bits & 1 == 0 => at += bits.trailing_zeros() as usize,
-                _ => {
-                    self.moved[at / 64] &= !(1 << (at % 64));
-                    visit(&mut self.all[at]);
-                }
+    pub(super) fn take_moved(&mut self, participant: Option<NodeId>, mut visit: impl FnMut(&mut CursorRow)) {
+        let Range { start: mut index, end } = self.range(participant);
+        while index < end {
+            let bits = self.moved[index / 64] >> (index % 64);
+            if bits == 0 {
+                index = (index + 1).next_multiple_of(64);
+            } else if bits & 1 == 0 {
+                index += bits.trailing_zeros() as usize;
+            } else {
+                // With its bit cleared, the next round skips this cursor.
+                self.moved[index / 64] &= !(1 << (index % 64));
+                visit(&mut self.all[index]);
             }
         }
     }
 
     /// Removes some cursors of a backlog, and counts them as dropped.
-    pub(super) fn drop_where(&mut self, of: Option<NodeId>, mut goes: impl FnMut(&CursorRow) -> bool) {
-        for cursor in self.all.extract_if(self.range(of), |it| goes(it)) {
+    pub(super) fn drop_where(&mut self, participant: Option<NodeId>, mut is_dropped: impl FnMut(&CursorRow) -> bool) {
+        for cursor in self.all.extract_if(self.range(participant), |it| is_dropped(it)) {
             if self.last_dropped.len() == CURSORS_MAX {
                 self.last_dropped.pop_front();
             }

@@ -9,7 +9,7 @@ use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::CursorRow;
 use ordain_wire::transaction::transaction_len;
 
-use super::backlog::{cells_of, narrow};
+use super::backlog::{Backlog, cells_of, narrow};
 use super::state::DataState;
 use crate::ledger::state::Ledger;
 use crate::ledger::state::verdict::Why;
@@ -26,8 +26,20 @@ const GRACE: Span = Span::secs(2);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Room {
     Now,
+    /// The archives, or a replica's sign of life, may still make room. The sender is told to retry.
     Soon,
+    /// The transaction is refused.
     None,
+}
+
+impl Room {
+    fn or_refuse(self, cause: Cause) -> Result<(), Why> {
+        match self {
+            Self::Now => Ok(()),
+            Self::Soon => Err(Refusal::Overloaded.into()),
+            Self::None => Err(cause.into()),
+        }
+    }
 }
 
 impl DataState {
@@ -36,10 +48,11 @@ impl DataState {
         Timestamp::new(ts.get().saturating_sub(self.service.paused))
     }
 
-    /// The same, for an entry that shows that the cluster serves.
+    /// Notes an entry that shows that the cluster serves, and returns its service time.
     pub(crate) fn tick(&mut self, ts: Timestamp) -> Timestamp {
-        if self.is_extended {
-            let gap = ts.since(core::mem::replace(&mut self.service.last, ts));
+        if self.has_archive_format {
+            let gap = ts.since(self.service.last);
+            self.service.last = ts;
             if gap > OUTAGE && !self.backlogs.mutation.is(RemovedRule::CountOutages) {
                 self.service.paused = self.service.paused.saturating_add(gap.get());
             }
@@ -47,51 +60,97 @@ impl DataState {
         self.service_time(ts)
     }
 
-    #[cold]
-    fn make_room(&mut self, at: usize, cells: u64, now: Timestamp, position: u64) -> Room {
-        let is_early = self.is_extended && now.since(*self.backlogs.cap_mut(at).full_since.get_or_insert(now)) < GRACE;
-        let backlog = self.backlogs.all()[at];
-        if is_early && self.is_archived(&backlog) {
-            return Room::Soon;
-        }
-        match self.drop_cursors(at, (now, position), |it| backlog.held_by(it) + cells > backlog.row.quota) {
-            Room::Soon if !is_early => Room::None,
-            room => room,
+    /// Finds room for so many cells in a participant's backlog, if it has one, for the entry at `position`.
+    #[inline]
+    fn find_room(&mut self, participant: Option<NodeId>, cells: u64, now: Timestamp, position: u64) -> Room {
+        match self.backlogs.index(participant) {
+            Ok(index) if !self.backlogs.all()[index].has_room(cells) => self.make_room(index, cells, now, position),
+            _ => Room::Now,
         }
     }
 
-    /// Drops the cursors that are in the way, if the rules of all of them allow it. The slowest must be one of them.
-    fn drop_cursors(
-        &mut self,
-        at: usize,
-        (now, position): (Timestamp, u64),
-        is_in_the_way: impl Fn(&CursorRow) -> bool,
-    ) -> Room {
-        let (backlog, mutation) = (self.backlogs.all()[at], self.backlogs.mutation);
-        let (of, row) = (backlog.row.participant(), backlog.row);
-        let is_early = |it: &CursorRow| now.since(it.since) < it.drop_after && !mutation.is(RemovedRule::DropEarly);
-        let stays = |it: &CursorRow| is_in_the_way(it) && (it.drop_after.get() == 0 || is_early(it));
-        let own = self.cursors.of(of);
-        if self.cursors.slowest(of).is_some_and(stays) || own.iter().any(stays) {
+    #[cold]
+    fn make_room(&mut self, index: usize, cells: u64, now: Timestamp, position: u64) -> Room {
+        let mut is_in_grace = false;
+        if self.has_archive_format {
+            let full_since = self.backlogs.cap_mut(index).full_since.get_or_insert(now);
+            is_in_grace = now.since(*full_since) < GRACE;
+        }
+        let backlog = self.backlogs.all()[index];
+        if is_in_grace && self.is_archived(&backlog) {
+            // The archives can free it without the loss of a cursor.
+            return Room::Soon;
+        }
+        let is_in_the_way = |cursor: &CursorRow| backlog.held_by(cursor) + cells > backlog.row.quota;
+        match self.judge_drop(&backlog, now, is_in_the_way) {
+            Room::Now => {
+                self.drop_cursors(index, position, is_in_the_way);
+                Room::Now
+            }
+            Room::Soon if is_in_grace => Room::Soon,
+            Room::Soon | Room::None => Room::None,
+        }
+    }
+
+    /// Decides when all cursors that are in the way may be dropped. The slowest must be one of them.
+    fn judge_drop(&self, backlog: &Backlog, now: Timestamp, is_in_the_way: impl Fn(&CursorRow) -> bool) -> Room {
+        let row = &backlog.row;
+        let cursors = self.cursors.of(row.participant());
+        let stays = |cursor: &CursorRow| is_in_the_way(cursor) && !self.has_timed_out(cursor, now);
+        // The slowest alone often decides, which saves a pass over all.
+        if self.cursors.slowest(row.participant()).is_some_and(stays) || cursors.iter().any(stays) {
             return Room::None;
         }
-        // Unless one replica keeps up, dropping another helps nobody, and the participant could lose transactions.
-        let others = || own.iter().filter(|it| !is_in_the_way(it) && backlog.held_by(it) <= row.quota / 2);
-        let is_alive = |it: &CursorRow| !self.is_extended || it.acked == row.end || now.since(it.moved_at) < ALIVE;
-        if !row.is_order && !others().any(is_alive) {
-            return if others().next().is_some() { Room::Soon } else { Room::None };
+        if row.is_order {
+            return Room::Now;
         }
-        self.cursors.drop_where(of, is_in_the_way);
-        self.on_removal(at, position);
-        Room::Now
+        // Unless one replica keeps up, dropping another helps nobody, and the participant could lose transactions.
+        let keeps_up = |cursor: &CursorRow| !is_in_the_way(cursor) && backlog.held_by(cursor) <= row.quota / 2;
+        let is_alive = |cursor: &CursorRow| {
+            !self.has_archive_format || cursor.acked == row.end || now.since(cursor.moved_at) < ALIVE
+        };
+        if cursors.iter().any(|cursor| keeps_up(cursor) && is_alive(cursor)) {
+            Room::Now
+        } else if cursors.iter().any(keeps_up) {
+            Room::Soon
+        } else {
+            Room::None
+        }
+    }
+
+    /// Whether a cursor has a rule, and has been behind without moving for as long as that says.
+    fn has_timed_out(&self, cursor: &CursorRow, now: Timestamp) -> bool {
+        let has_rule = cursor.drop_after.get() > 0;
+        has_rule && (now.since(cursor.since) >= cursor.drop_after || self.backlogs.mutation.is(RemovedRule::DropEarly))
+    }
+
+    fn drop_cursors(&mut self, index: usize, position: u64, is_in_the_way: impl Fn(&CursorRow) -> bool) {
+        let participant = self.backlogs.all()[index].row.participant();
+        self.cursors.drop_where(participant, is_in_the_way);
+        self.on_removal(index, position);
+    }
+
+    /// Whether more service time could change which cursors of this backlog may be dropped.
+    fn waits_for_time(&self, backlog: &Backlog, now: Timestamp) -> bool {
+        let may_drop = (backlog.has_rule && backlog.used() > 0) || self.is_pinned(backlog);
+        if !may_drop {
+            return false;
+        }
+        self.cursors.of(backlog.row.participant()).iter().any(|cursor| {
+            let counts_as_alive = now.since(cursor.moved_at) < ALIVE;
+            let timeout_runs = cursor.acked != backlog.row.end && now.since(cursor.since) < cursor.drop_after;
+            counts_as_alive || timeout_runs
+        })
     }
 
     /// The archives are full: drops the cursors that need them, as far as their rules allow.
     pub(super) fn drop_from_archive(&mut self, now: Timestamp, position: u64) {
-        for at in (0..self.backlogs.all().len()).rev() {
-            let backlog = self.backlogs.all()[at];
-            if self.is_pinned(&backlog) {
-                self.drop_cursors(at, (now, position), |it| backlog.is_in_archive(it));
+        // Go backwards, because a backlog is removed with its last cursor.
+        for index in (0..self.backlogs.all().len()).rev() {
+            let backlog = self.backlogs.all()[index];
+            let is_in_the_way = |cursor: &CursorRow| backlog.is_in_archive(cursor);
+            if self.is_pinned(&backlog) && self.judge_drop(&backlog, now, is_in_the_way) == Room::Now {
+                self.drop_cursors(index, position, is_in_the_way);
             }
         }
     }
@@ -101,36 +160,29 @@ impl Ledger {
     /// Finds room in the backlogs for a transaction with `data_len` bytes of data, or says why the first has none.
     #[inline(never)]
     pub(crate) fn first_full(&mut self, participants: Participants<'_>, data_len: usize) -> Option<Why> {
-        let (cells, data) = (cells_of(transaction_len(participants.len(), data_len)), &mut self.data);
-        let now = data.tick(self.time);
-        let mut refusal = |of: Option<NodeId>, cause: Cause| {
-            let at = data.backlogs.index(of).ok()?;
-            let backlog = &data.backlogs.all()[at];
-            (backlog.used() + cells > backlog.row.quota).then_some(())?;
-            match data.make_room(at, cells, now, self.counters.delivered) {
-                Room::Now => None,
-                Room::Soon => Some(Refusal::Overloaded.into()),
-                Room::None => Some(cause.into()),
-            }
-        };
-        let first = participants.iter().zip(0..u8::MAX).find_map(|(id, at)| refusal(Some(id), Cause::Backlogged(at)));
-        let why = first.or_else(|| refusal(None, Cause::OrderBacklogged));
-        why.filter(|_| !data.backlogs.mutation.is(RemovedRule::IgnoreQuota))
+        let why = self.find_room_in_all(participants, data_len).err();
+        if self.data.backlogs.mutation.is(RemovedRule::IgnoreQuota) { None } else { why }
+    }
+
+    #[inline]
+    fn find_room_in_all(&mut self, participants: Participants<'_>, data_len: usize) -> Result<(), Why> {
+        let cells = cells_of(transaction_len(participants.len(), data_len));
+        let now = self.data.tick(self.time);
+        let position = self.counters.delivered;
+        for (id, index) in participants.iter().zip(0..u8::MAX) {
+            self.data.find_room(Some(id), cells, now, position).or_refuse(Cause::Backlogged(index))?;
+        }
+        self.data.find_room(None, cells, now, position).or_refuse(Cause::OrderBacklogged)
     }
 
     /// Whether service time has stood still for `idle` up to `clock`, although a rule waits for it.
     pub(crate) fn needs_tick(&self, clock: Timestamp, idle: Span) -> bool {
         let data = &self.data;
+        if !data.has_archive_format || clock.since(data.service.last) < idle {
+            return false;
+        }
         let now = data.service_time(data.service.last);
-        let mut waiting = data.backlogs.all().iter().filter(|it| it.has_rule && it.used() > 0 || data.is_pinned(it));
-        data.is_extended
-            && clock.since(data.service.last) >= idle
-            && waiting.any(|backlog| {
-                data.cursors.of(backlog.row.participant()).iter().any(|it| {
-                    now.since(it.moved_at) < ALIVE
-                        || (it.acked != backlog.row.end && now.since(it.since) < it.drop_after)
-                })
-            })
+        data.backlogs.all().iter().any(|backlog| data.waits_for_time(backlog, now))
     }
 
     /// How many cursors their rules have dropped, and the last, unless a snapshot came after it.
@@ -139,10 +191,13 @@ impl Ledger {
         (self.data.cursors.dropped, self.data.cursors.last_dropped.back().copied())
     }
 
-    /// Those after the first `known`, each with its count, as far as this ledger has dropped them itself.
+    /// The cursors that were dropped after the first `known`, numbered from 1. Those from before a snapshot are left
+    /// out.
     pub fn dropped_after(&self, known: u64) -> impl Iterator<Item = (u64, CursorId)> {
-        let (count, names) = (self.data.cursors.dropped, &self.data.cursors.last_dropped);
+        let count = self.data.cursors.dropped;
+        let names = &self.data.cursors.last_dropped;
         let new = narrow(count.saturating_sub(known)).min(names.len());
-        (count - new as u64..).map(|before| before + 1).zip(names.range(names.len() - new..).copied())
+        let numbers = (count - new as u64..).map(|before| before + 1);
+        numbers.zip(names.range(names.len() - new..).copied())
     }
 }

@@ -13,6 +13,7 @@ impl Ledger {
     /// allocated when an entry needs it.
     pub fn reserve_data(&mut self, limits: DataLimits) {
         if !self.records.reserve_data(limits.retain_data) {
+            // A ring that holds data cannot grow in place.
             self.move_into(self.capacity, Some(limits));
         }
         self.data.backlogs.reserve(limits.backlog);
@@ -47,11 +48,15 @@ impl Ledger {
     /// The oldest record that would stay if these limits came into force.
     #[must_use]
     pub fn retained_under(&self, limits: &Limits, data: DataLimits) -> OrderNo {
-        let (mut first, mut parts, mut bytes) = (self.last_order().next(), 0, 0);
+        let mut first = self.last_order().next();
+        let mut parts = 0;
+        let mut bytes = 0;
         for entries in 1.. {
             let Some(record) = self.record(OrderNo::new(first.get() - 1)) else { break };
             parts += usize::from(record.total());
-            bytes += record.sender().map_or(0, |_| cells_of(record.data().len()) * CELL);
+            if record.sender().is_some() {
+                bytes += cells_of(record.data().len()) * CELL;
+            }
             if entries > limits.retain_entries || parts > limits.retain_parts || bytes > data.retain_data {
                 break;
             }

@@ -12,63 +12,80 @@ use crate::ledger::state::Ledger;
 use crate::mutations::RemovedRule;
 
 impl DataState {
-    /// Lets a backlog begin at its slowest cursor. Returns false if it has none.
-    pub(super) fn follow_cursors(&mut self, at: usize) -> bool {
-        let of = self.backlogs.all()[at].row.participant();
+    /// Whether the backlog at this index has a cursor.
+    pub(super) fn has_cursor(&self, index: usize) -> bool {
+        !self.cursors.of(self.backlogs.all()[index].row.participant()).is_empty()
+    }
+
+    /// Frees what lies before a backlog's slowest cursor.
+    pub(super) fn follow_cursors(&mut self, index: usize) {
+        let participant = self.backlogs.all()[index].row.participant();
         let start = if self.backlogs.mutation.is(RemovedRule::KeepForFastest) {
-            self.cursors.of(of).iter().map(|it| it.acked).max()
+            self.cursors.of(participant).iter().map(|it| it.acked).max()
         } else {
-            self.cursors.slowest(of).map(|it| it.acked)
+            self.cursors.slowest(participant).map(|it| it.acked)
         };
-        start.map(|start| self.backlogs.follow(at, start)).is_some()
+        if let Some(start) = start {
+            self.backlogs.free_before(index, start);
+        }
     }
 
     /// The same after a backlog has got other cursors or rules, which are indexed already.
-    pub(super) fn follow_new_cursors(&mut self, at: usize) -> bool {
-        let own = self.cursors.of(self.backlogs.all()[at].row.participant());
-        self.backlogs.set_has_rule(at, own.iter().any(|it| it.drop_after.get() > 0));
-        self.follow_cursors(at)
+    pub(super) fn follow_new_cursors(&mut self, index: usize) {
+        let cursors = self.cursors.of(self.backlogs.all()[index].row.participant());
+        self.backlogs.set_has_rule(index, cursors.iter().any(|it| it.drop_after.get() > 0));
+        self.follow_cursors(index);
     }
 
-    /// Frees what only the cursors needed that the entry at `position` has removed.
-    pub(super) fn on_removal(&mut self, at: usize, position: u64) {
+    /// The entry at `position` has removed cursors of a backlog. Frees what only they needed.
+    pub(super) fn on_removal(&mut self, index: usize, position: u64) {
         self.cursors.reindex();
-        self.backlogs.row_mut(at).changed_at = position;
-        if !self.follow_new_cursors(at) {
-            self.backlogs.remove(at);
+        self.backlogs.row_mut(index).changed_at = position;
+        if self.has_cursor(index) {
+            self.follow_new_cursors(index);
+        } else {
+            self.backlogs.remove(index);
             self.removed_at = position;
         }
     }
 
     /// Removes a backlog with all its cursors.
-    pub(crate) fn remove_all(&mut self, of: Option<NodeId>, position: u64) {
-        if let Ok(at) = self.backlogs.index(of) {
-            self.cursors.all.retain(|it| it.id.participant() != of);
-            self.on_removal(at, position);
+    pub(crate) fn remove_all(&mut self, participant: Option<NodeId>, position: u64) {
+        if let Ok(index) = self.backlogs.index(participant) {
+            self.cursors.all.retain(|it| it.id.participant() != participant);
+            self.on_removal(index, position);
         }
     }
 
-    fn append(&mut self, of: Option<NodeId>, seq: u64, transaction: &[u8], ts: Timestamp) {
-        let Ok(at) = self.backlogs.index(of) else { return };
-        let (backlog, now) = (&self.backlogs.all()[at], self.service_time(ts));
+    fn append(&mut self, participant: Option<NodeId>, seq: u64, transaction: &[u8], ts: Timestamp) {
+        let Ok(index) = self.backlogs.index(participant) else { return };
+        let backlog = &self.backlogs.all()[index];
+        let now = self.service_time(ts);
         if backlog.has_rule {
             // The time without transactions does not count against a cursor.
-            self.cursors.take_moved(of, |it| it.since = if it.acked == backlog.row.end { now } else { it.since });
+            self.cursors.take_moved(participant, |cursor| {
+                if cursor.acked == backlog.row.end {
+                    cursor.since = now;
+                }
+            });
         }
-        self.backlogs.append(at, seq, transaction);
+        self.backlogs.append(index, seq, transaction);
     }
 
     fn state(&self, cursor: &CursorRow) -> BacklogState {
         let backlog = self.backlogs.get(cursor.id.participant()).expect("a cursor has a backlog");
         let BacklogRow { id, quota, end, .. } = backlog.row;
-        let [acked, last] = [cursor.acked.seq, end.seq].map(ParticipantSeq::new);
-        let [bytes, quota] = [backlog.held_by(cursor), quota].map(|cells| cells * CELL as u64);
+        let acked = ParticipantSeq::new(cursor.acked.seq);
+        let last = ParticipantSeq::new(end.seq);
+        let bytes = backlog.held_by(cursor) * CELL as u64;
+        let quota = quota * CELL as u64;
         let oldest = if backlog.is_in_archive(cursor) {
             Some(cursor.oldest).filter(|ts| ts.get() > 0)
         } else {
             self.backlogs.head_after(backlog, cursor.acked).map(|(_, ts)| ts)
         };
-        let (drop_after, is_archived) = (Some(cursor.drop_after).filter(|it| it.get() > 0), self.is_archived(backlog));
+        let drop_after = Some(cursor.drop_after).filter(|it| it.get() > 0);
+        let is_archived = self.is_archived(backlog);
         let state = BacklogState::from_parts(id, acked, last, bytes, quota, oldest);
         updated!(state, cursor = cursor.id, drop_after, is_archived)
     }
@@ -78,10 +95,13 @@ impl Ledger {
     /// Copies a new record into the backlogs of its participants, and of the whole order.
     #[inline(never)]
     pub(crate) fn copy_to_backlogs(&mut self, order: OrderNo) {
-        let (record, data) = (self.records.record(order).expect("it is the newest"), &mut self.data);
+        let record = self.records.record(order).expect("it is the newest");
+        let data = &mut self.data;
         if data.backlogs.has_order() || record.parts().any(|part| data.backlogs.get(part.id).is_some()) {
             let transaction = record.encode(&mut self.encoded);
-            record.parts().for_each(|part| data.append(Some(part.id), part.seq.get(), transaction, self.time));
+            for part in record.parts() {
+                data.append(Some(part.id), part.seq.get(), transaction, self.time);
+            }
             data.append(None, order.get(), transaction, self.time);
         }
     }
@@ -94,8 +114,8 @@ impl Ledger {
 
     /// The same for the slowest cursor of a participant, or of the whole order.
     #[must_use]
-    pub fn slowest(&self, of: Option<NodeId>) -> Option<BacklogState> {
-        self.data.cursors.slowest(of).map(|cursor| self.data.state(cursor))
+    pub fn slowest(&self, participant: Option<NodeId>) -> Option<BacklogState> {
+        self.data.cursors.slowest(participant).map(|cursor| self.data.state(cursor))
     }
 
     /// All cursors, by id.
@@ -104,11 +124,11 @@ impl Ledger {
         self.backlogs_from(CursorId::default())
     }
 
-    /// Those from this one on.
+    /// The cursors from `first` on, by id.
     #[must_use]
     pub fn backlogs_from(&self, first: CursorId) -> impl ExactSizeIterator<Item = BacklogState> + '_ {
-        let (Ok(at) | Err(at)) = self.data.cursors.index(first);
-        self.data.cursors.all[at..].iter().map(|cursor| self.data.state(cursor))
+        let (Ok(index) | Err(index)) = self.data.cursors.index(first);
+        self.data.cursors.all[index..].iter().map(|cursor| self.data.state(cursor))
     }
 
     /// How many participants have a cursor.
@@ -120,6 +140,6 @@ impl Ledger {
     /// Whether named cursors are in force.
     #[must_use]
     pub const fn has_named_cursors(&self) -> bool {
-        self.data.cursors.are_named || self.data.is_extended
+        self.data.cursors.are_named || self.data.has_archive_format
     }
 }

@@ -37,15 +37,16 @@ impl DataLimits {
     #[must_use]
     pub const fn new(retain_data: usize, backlog: usize) -> Self {
         const fn within(bytes: usize, range: RangeInclusive<usize>) -> usize {
-            let (least, most) = (*range.start(), *range.end());
-            (if bytes < least {
+            let least = *range.start();
+            let most = *range.end();
+            let clamped = if bytes < least {
                 least
             } else if bytes > most {
                 most
             } else {
                 bytes
-            }) / CELL
-                * CELL
+            };
+            clamped / CELL * CELL
         }
         Self { retain_data: within(retain_data, Self::RETAIN_DATA), backlog: within(backlog, Self::BACKLOG) }
     }
@@ -59,7 +60,8 @@ impl DataLimits {
     /// Bytes that a server in a cluster of this size allocates for them. A spare ledger receives snapshots.
     #[must_use]
     pub const fn memory(&self, servers: usize) -> usize {
-        self.bytes() * if servers > 1 { 2 } else { 1 }
+        let ledgers = if servers > 1 { 2 } else { 1 };
+        self.bytes() * ledgers
     }
 
     /// The quota of a participant that is registered without one.

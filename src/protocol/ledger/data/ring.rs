@@ -14,7 +14,8 @@ use ordain_types::{DATA_MAX, OrderNo, Principal};
 use ordain_wire::snapshot::CELL;
 
 const HEAD_LEN: usize = 18;
-/// Three places move through the ring, which no cache holds. Each prefetches so many items ahead, if they are alike.
+/// No cache holds the ring. So writing, expiring and overwriting each prefetch this many items ahead, assuming equal
+/// sizes.
 const AHEAD: usize = 4;
 const SLACK: usize = cells_of(DATA_MAX);
 
@@ -51,7 +52,7 @@ impl DataRef {
     }
 }
 
-/// The ring. The three counts are of the newest cells.
+/// The ring. `retained` and `held` count cells backwards from `next`.
 #[derive(Debug, Default)]
 pub(crate) struct DataRing {
     bytes: Vec<u8>,
@@ -60,7 +61,9 @@ pub(crate) struct DataRing {
     cells: usize,
     /// Where the next item begins.
     next: usize,
+    /// The most cells that may be retained.
     limit: usize,
+    /// The cells of the items that have not expired.
     retained: usize,
     /// The cells of the items that are not overwritten.
     held: usize,
@@ -72,9 +75,12 @@ impl DataRing {
     /// Allocates for a limit in bytes. Returns false if that needs a larger ring, and this one holds items.
     pub(crate) fn reserve(&mut self, limit: usize) -> bool {
         if limit > self.capacity && self.held == 0 {
+            // Free the old ring first, so that both never exist at once.
             self.bytes = Vec::new();
             self.bytes = vec![0; bytes(limit)];
-            (self.capacity, self.cells, self.next) = (limit, cells_for(limit), 0);
+            self.capacity = limit;
+            self.cells = cells_for(limit);
+            self.next = 0;
         }
         limit <= self.capacity
     }
@@ -92,7 +98,10 @@ impl DataRing {
     }
 
     pub(crate) fn clear(&mut self) {
-        (self.next, self.retained, self.held, self.overwritten) = Default::default();
+        self.next = 0;
+        self.retained = 0;
+        self.held = 0;
+        self.overwritten = OrderNo::default();
     }
 
     /// Forgets the items of records before `first`.
@@ -107,18 +116,19 @@ impl DataRing {
     }
 
     #[inline(always)]
-    fn expire(&mut self, mut first: OrderNo, most: usize) -> OrderNo {
+    fn expire(&mut self, mut first: OrderNo, cells_max: usize) -> OrderNo {
         while self.retained > 0 {
             let (order, cells) = self.oldest_of(self.retained);
             if order >= first {
-                if self.retained <= most {
+                if self.retained <= cells_max {
                     break;
                 }
+                // The record is still retained, but its data must make room, so it is dropped.
                 first = order.next();
             }
             self.retained -= cells;
             // The items behind it are newer, so the next need not be read.
-            if order.get().wrapping_add(1) == first.get() && self.retained <= most {
+            if order.get().wrapping_add(1) == first.get() && self.retained <= cells_max {
                 break;
             }
         }
@@ -129,22 +139,25 @@ impl DataRing {
     #[inline(always)]
     pub(crate) fn push(&mut self, order: OrderNo, sender: Principal, data: &[u8]) -> DataRef {
         let len = u16::try_from(data.len()).expect("at most DATA_MAX");
-        let (at, cells) = (self.next, cells_of(data.len()));
+        let start = self.next;
+        let cells = cells_of(data.len());
         self.retained = self.retained.wrapping_add(cells);
         assert!(self.retained <= self.limit.min(self.cells), "retained data would be overwritten");
         while self.held.wrapping_add(cells) > self.cells {
             let (order, freed) = self.oldest_of(self.held);
-            (self.held, self.overwritten) = (self.held - freed, order);
+            self.held -= freed;
+            self.overwritten = order;
         }
-        let end = at.wrapping_add(cells);
-        (self.next, self.held) = (end.checked_sub(self.cells).unwrap_or(end), self.held.wrapping_add(cells));
-        let (head, rest) = self.bytes[at.wrapping_mul(CELL)..][..HEAD_LEN + data.len()].split_at_mut(HEAD_LEN);
+        let end = start.wrapping_add(cells);
+        self.next = end.checked_sub(self.cells).unwrap_or(end);
+        self.held = self.held.wrapping_add(cells);
+        let (head, rest) = self.bytes[start.wrapping_mul(CELL)..][..HEAD_LEN + data.len()].split_at_mut(HEAD_LEN);
         head[..8].copy_from_slice(&order.get().to_le_bytes());
         head[8..16].copy_from_slice(&sender.get().to_le_bytes());
         head[16..].copy_from_slice(&len.to_le_bytes());
         rest.copy_from_slice(data);
-        prefetch_bytes(&self.bytes, at.wrapping_add(AHEAD * cells).wrapping_mul(CELL), cells * CELL);
-        DataRef::of(at)
+        prefetch_bytes(&self.bytes, start.wrapping_add(AHEAD * cells).wrapping_mul(CELL), cells * CELL);
+        DataRef::of(start)
     }
 
     /// Whether the data of a record, retained or not, can still be read.
@@ -155,24 +168,26 @@ impl DataRing {
     /// The sender and the data of a record that the ring [holds](DataRing::holds).
     #[inline]
     pub(crate) fn get(&self, data: DataRef) -> Option<(Principal, &[u8])> {
-        let (_, sender, data) = self.item(data.cell()?);
-        Some((sender, data))
+        Some(self.item(data.cell()?))
     }
 
     /// The record and the cells of the item that begins `count` cells before the next.
     #[inline(always)]
     fn oldest_of(&self, count: usize) -> (OrderNo, usize) {
         let (cell, wraps) = self.next.overflowing_sub(count);
-        let head = &self.bytes.as_chunks::<CELL>().0[if wraps { cell.wrapping_add(self.cells) } else { cell }];
+        let cell = if wraps { cell.wrapping_add(self.cells) } else { cell };
+        let head = &self.bytes.as_chunks::<CELL>().0[cell];
         let cells = cells_of(u16::from_le_bytes([head[16], head[17]]).into());
         prefetch_item(head, AHEAD * cells * CELL);
         (OrderNo::new(u64::from_le_bytes(head.as_chunks().0[0])), cells)
     }
 
-    fn item(&self, cell: usize) -> (OrderNo, Principal, &[u8]) {
+    /// The sender and the data of the item that begins at this cell.
+    fn item(&self, cell: usize) -> (Principal, &[u8]) {
         let (head, rest) = self.bytes[cell * CELL..].split_first_chunk::<HEAD_LEN>().expect("a cell holds a head");
-        let (words, [low, high]) = (head.as_chunks::<8>().0, [head[16], head[17]]);
-        let data = &rest[..usize::from(u16::from_le_bytes([low, high]))];
-        (OrderNo::new(u64::from_le_bytes(words[0])), Principal::new(u64::from_le_bytes(words[1])), data)
+        let (words, _) = head.as_chunks::<8>();
+        let sender = Principal::new(u64::from_le_bytes(words[1]));
+        let len = u16::from_le_bytes([head[16], head[17]]);
+        (sender, &rest[..usize::from(len)])
     }
 }

@@ -12,7 +12,7 @@ use ordain_wire::snapshot::{
     BacklogRow, CELL, Cap, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row, ServiceRow,
 };
 
-use super::backlog::{Backlogs, narrow};
+use super::backlog::{Backlog, Backlogs, KeptBacklog, narrow};
 use super::changes::FIRST_CELL;
 use super::limits::{DataLimits, smallest};
 use super::state::DataState;
@@ -31,7 +31,8 @@ const ALL_GONE: Mark = Mark::from_parts(u64::MAX, u64::MAX);
 /// The row with this piece of a record's data, if it has that much.
 #[inline]
 pub(crate) fn record_data(record: &Record<'_>, piece: u64) -> Option<Row> {
-    let (data, sender) = (record.data(), record.sender()?);
+    let data = record.data();
+    let sender = record.sender()?;
     let bytes = Piece::of(data.chunks(PIECE_BYTES).nth(narrow(piece))?);
     Some(Row::RecordData(RecordDataRow::from_parts(sender, bytes)))
 }
@@ -39,31 +40,47 @@ pub(crate) fn record_data(record: &Record<'_>, piece: u64) -> Option<Row> {
 impl Backlogs {
     /// Copies the rows for a snapshot. Returns how many positions they take with their cells.
     fn keep(&mut self) -> u64 {
-        let (mut kept, mut end) = (core::mem::take(&mut self.kept), 0);
+        let mut kept = core::mem::take(&mut self.kept);
+        let mut end = 0;
         kept.clear();
-        kept.extend(self.all().iter().map(|backlog| {
+        for backlog in self.all() {
             end += 1 + backlog.used().div_ceil(ROW_CELLS);
-            (backlog.row, end)
-        }));
+            kept.push(KeptBacklog { row: backlog.row, end });
+        }
         self.kept = kept;
         end
     }
 
     /// The row at one of these positions.
-    fn kept_row(&self, at: u64) -> Option<Row> {
-        let (row, end) = *self.kept.get(self.kept.partition_point(|(_, end)| *end <= at))?;
-        let rows = (row.end.cell - row.acked.cell).div_ceil(ROW_CELLS);
-        let Some(index) = (at + rows).checked_sub(end) else { return Some(Row::Backlog(row)) };
-        let from = row.acked.cell + index * ROW_CELLS;
-        let live = self.get(row.participant()).filter(|live| live.row.added_at == row.added_at);
-        // A new cursor may have made the backlog begin earlier.
-        let (gone, mut bytes) = (live.map_or(ALL_GONE, |live| live.row.gone.max(row.acked)), Piece::default());
-        let gone = if live.is_some() && self.mutation.is(RemovedRule::SnapshotOfFreedCells) { row.gone } else { gone };
-        if let Some(live) = live {
-            (from.max(gone.cell)..row.end.cell.min(from + ROW_CELLS))
-                .for_each(|cell| bytes.push(self.cell(live, cell)));
+    fn kept_row(&self, position: u64) -> Option<Row> {
+        let index = self.kept.partition_point(|kept| kept.end <= position);
+        let KeptBacklog { row, end } = *self.kept.get(index)?;
+        // A backlog's own row comes just before those of its cells.
+        let cells_start = end - (row.end.cell - row.acked.cell).div_ceil(ROW_CELLS);
+        if position < cells_start {
+            return Some(Row::Backlog(row));
         }
-        Some(Row::Cells(CellsRow::from_parts(gone, bytes)))
+        let first_cell = row.acked.cell + (position - cells_start) * ROW_CELLS;
+        Some(Row::Cells(self.cells_row(&row, first_cell)))
+    }
+
+    /// One row of a kept backlog's cells, without those that were freed since the snapshot began.
+    fn cells_row(&self, kept: &BacklogRow, first_cell: u64) -> CellsRow {
+        let mut bytes = Piece::default();
+        let Some(live) = self.get(kept.participant()).filter(|live| live.row.added_at == kept.added_at) else {
+            return CellsRow::from_parts(ALL_GONE, bytes);
+        };
+        let gone = if self.mutation.is(RemovedRule::SnapshotOfFreedCells) {
+            kept.gone
+        } else {
+            // A new cursor may have made the backlog begin earlier.
+            live.row.gone.max(kept.acked)
+        };
+        let end = kept.end.cell.min(first_cell + ROW_CELLS);
+        for cell in first_cell.max(gone.cell)..end {
+            bytes.push(self.cell(live, cell));
+        }
+        CellsRow::from_parts(gone, bytes)
     }
 }
 
@@ -71,29 +88,42 @@ impl DataState {
     /// Copies the backlogs' rows and the cursors for a snapshot. Returns how many positions they take.
     fn keep(&mut self) -> u64 {
         let Self { cursors, backlogs, .. } = self;
-        let with_cap = |it: &CursorRow| (*it, backlogs.get(it.id.participant()).map(|it| it.cap).unwrap_or_default());
-        cursors.kept.0.clear();
-        cursors.kept.0.extend(cursors.all.iter().map(with_cap));
-        (cursors.kept.1, self.kept_service) = (cursors.dropped, self.is_extended.then_some(self.service));
-        let heads = 1 + u64::from(self.is_extended);
-        backlogs.keep() + if cursors.are_named || self.is_extended { heads + cursors.all.len() as u64 } else { 0 }
+        cursors.kept.clear();
+        for cursor in &cursors.all {
+            let cap = backlogs.get(cursor.id.participant()).map(|backlog| backlog.cap).unwrap_or_default();
+            cursors.kept.push((*cursor, cap));
+        }
+        cursors.kept_dropped = cursors.dropped;
+        self.kept_service = self.has_archive_format.then_some(self.service);
+        let backlog_rows = backlogs.keep();
+        if !cursors.are_named && !self.has_archive_format {
+            // Each backlog implies its one cursor, as older builds expect.
+            return backlog_rows;
+        }
+        let heads = 1 + u64::from(self.has_archive_format);
+        backlog_rows + heads + cursors.all.len() as u64
     }
 
-    /// The row at one of these positions.
-    pub(crate) fn kept_row(&self, at: u64) -> Option<Row> {
-        let (cursors, dropped) = &self.cursors.kept;
-        match at.checked_sub(self.backlogs.kept.last().map_or(0, |(_, end)| *end)) {
-            None => self.backlogs.kept_row(at),
-            Some(0) => Some(Row::Cursors(cursors.len() as u64, *dropped)),
-            Some(at) if self.kept_service.is_none() => cursors.get(narrow(at - 1)).map(|(it, _)| Row::Cursor(*it)),
-            Some(1) => self.kept_service.map(Row::Service),
-            Some(at) => cursors.get(narrow(at - 2)).copied().map(Row::LongCursor),
+    /// The row at one of these positions. After the backlogs come the count of cursors, the service time if the
+    /// archive's format is in force, and the cursors.
+    pub(crate) fn kept_row(&self, position: u64) -> Option<Row> {
+        let backlogs_end = self.backlogs.kept.last().map_or(0, |last| last.end);
+        if position < backlogs_end {
+            return self.backlogs.kept_row(position);
+        }
+        let cursors = &self.cursors.kept;
+        match (position - backlogs_end, self.kept_service) {
+            (0, _) => Some(Row::Cursors(cursors.len() as u64, self.cursors.kept_dropped)),
+            (offset, None) => cursors.get(narrow(offset - 1)).map(|(cursor, _)| Row::Cursor(*cursor)),
+            (1, Some(service)) => Some(Row::Service(service)),
+            (offset, Some(_)) => cursors.get(narrow(offset - 2)).copied().map(Row::LongCursor),
         }
     }
 }
 
 impl Ledger {
-    /// The row for a snapshot that begins now, and the positions that its backlogs take; `None` unless data is in force.
+    /// The row for a snapshot that begins now, and the positions that its backlogs take; `None` unless data is in
+    /// force.
     pub(crate) fn keep_data(&mut self) -> Option<(DataRow, u64)> {
         self.data.limits?;
         self.records.expire_data();
@@ -105,7 +135,8 @@ impl Ledger {
             backlogs.all().len() as u64,
             backlogs.quotas(),
         );
-        Some((row, self.data.keep()))
+        let positions = self.data.keep();
+        Some((row, positions))
     }
 
     /// Prepares the ledger for a successor with so many servers. It will never deliver the acks that freed cells during
@@ -118,18 +149,22 @@ impl Ledger {
     /// Frees the cells that a snapshot has left out.
     pub(crate) fn settle_backlogs(&mut self) {
         let data = &mut self.data;
-        for at in 0..data.backlogs.all().len() {
-            let backlog = data.backlogs.all()[at];
+        for index in 0..data.backlogs.all().len() {
+            let backlog = data.backlogs.all()[index];
             let start = backlog.row.gone.min(backlog.row.end);
             if data.is_archived(&backlog) {
                 // They may have been archived, and not acknowledged.
-                data.leave_to_archive(at, start, Timestamp::default());
+                data.leave_to_archive(index, start, Timestamp::default());
             } else {
-                let own = data.cursors.of_mut(backlog.row.participant()).iter_mut();
-                own.filter(|it| !backlog.is_in_archive(it)).for_each(|it| it.acked = it.acked.max(start));
+                for cursor in data.cursors.of_mut(backlog.row.participant()) {
+                    if !backlog.is_in_archive(cursor) {
+                        cursor.acked = cursor.acked.max(start);
+                    }
+                }
             }
-            let row = data.backlogs.row_mut(at);
-            (row.acked, row.gone) = (start, start);
+            let row = data.backlogs.row_mut(index);
+            row.acked = start;
+            row.gone = start;
         }
         data.cursors.reindex();
     }
@@ -139,7 +174,8 @@ impl Ledger {
         match row {
             Row::Limits(limits) => self.room_for(limits).map_or(0, |room| room.bytes() - self.capacity.bytes()),
             Row::Data(row) => {
-                let (needed, held) = (needed(row), self.data_capacity());
+                let needed = needed(row);
+                let held = self.data_capacity();
                 held.map_or(needed.bytes(), |held| held.with(needed, usize::max).bytes() - held.bytes())
             }
             _ => 0,
@@ -162,7 +198,17 @@ fn may_be_gone(row: &BacklogRow, gone: Mark) -> bool {
     row.acked.precedes(gone) && (gone.seq < row.end.seq) == (gone.cell < row.end.cell)
 }
 
-/// Loads these rows.
+/// Whether a cursor that is not in the archive lies within its backlog, and in the same order by number as by cell with
+/// the backlog's marks and its other cursors.
+fn is_consistent(cursor: &CursorRow, backlog: &Backlog, others: &[CursorRow]) -> bool {
+    let BacklogRow { acked, gone, end, .. } = backlog.row;
+    let others = others.iter().filter(|other| !backlog.is_in_archive(other));
+    let mut marks = others.map(|other| other.acked).chain([acked, gone, end]);
+    cursor.acked <= end && marks.all(|mark| mark.seq.cmp(&cursor.acked.seq) == mark.cell.cmp(&cursor.acked.cell))
+}
+
+/// Loads these rows. They come from a peer or a file, so each method checks its row, and returns `None` if it is
+/// invalid.
 #[derive(Clone, Debug)]
 pub(crate) struct DataLoader {
     row: Option<DataRow>,
@@ -184,17 +230,24 @@ impl Default for DataLoader {
 
 impl DataLoader {
     pub(crate) fn begin(&mut self, ledger: &mut Ledger, row: &DataRow) -> Option<()> {
-        self.row.replace(*row).is_none().then_some(())?;
-        (ledger.data.offers, ledger.data.removed_at) = (offers(row), row.removed_at);
+        if self.row.is_some() {
+            return None;
+        }
+        self.row = Some(*row);
+        ledger.data.offers = offers(row);
+        ledger.data.removed_at = row.removed_at;
         ledger.reserve_data(needed(row));
         ledger.apply_offers();
         Some(())
     }
 
     pub(crate) fn record_data(&mut self, row: &RecordDataRow) -> Option<()> {
-        let (bytes, _) = (row.bytes.as_slice(), self.row?);
+        // Without the row of the offers, there is no ring for data.
+        self.row?;
+        let bytes = row.bytes.as_slice();
         self.data.get_mut(self.len..self.len + bytes.len())?.copy_from_slice(bytes);
-        (self.sender, self.len) = (row.sender, self.len + bytes.len());
+        self.sender = row.sender;
+        self.len += bytes.len();
         Some(())
     }
 
@@ -209,7 +262,8 @@ impl DataLoader {
     pub(crate) fn backlog(&mut self, ledger: &mut Ledger, row: &BacklogRow) -> Option<()> {
         let last = ledger.last_of(row.participant());
         let backlogs = &mut ledger.data.backlogs;
-        let (count, room) = (backlogs.all().len(), (backlogs.capacity() / CELL) as u64 - backlogs.quotas());
+        let count = backlogs.all().len();
+        let room = (backlogs.capacity() / CELL) as u64 - backlogs.quotas();
         let is_next =
             self.is_filled(backlogs) && backlogs.index(row.participant()) == Err(count) && count < REGISTERED_MAX;
         let is_valid = may_be_gone(row, row.gone)
@@ -217,9 +271,16 @@ impl DataLoader {
             && row.end.seq == last
             && (FIRST_CELL..CELL_END).contains(&row.end.cell)
             && row.id == row.participant().unwrap_or_default();
-        (is_next && is_valid && ((row.end.cell - row.acked.cell).max(1)..=room).contains(&row.quota)).then_some(())?;
+        if !is_next || !is_valid {
+            return None;
+        }
+        let used = row.end.cell - row.acked.cell;
+        if row.quota < used.max(1) || row.quota > room {
+            return None;
+        }
         backlogs.insert(count, *row);
         self.cell = row.acked.cell;
+        // A snapshot without named cursors has no rows for cursors, so each backlog comes with the unnamed one.
         let id = CursorId::unnamed(row.participant());
         ledger.data.cursors.all.push(CursorRow {
             id,
@@ -233,48 +294,75 @@ impl DataLoader {
     /// The cursors that follow replace those that the backlogs came with.
     pub(crate) fn cursors(&mut self, ledger: &mut Ledger, count: u64, dropped: u64) -> Option<()> {
         let cursors = &mut ledger.data.cursors;
-        (self.row.is_some() && !cursors.are_named && narrow(count) <= CURSORS_MAX).then_some(())?;
+        if self.row.is_none() || cursors.are_named || narrow(count) > CURSORS_MAX {
+            return None;
+        }
         cursors.all.clear();
-        (self.cursors, cursors.are_named, cursors.dropped) = (count, true, dropped);
+        self.cursors = count;
+        cursors.are_named = true;
+        cursors.dropped = dropped;
         Some(())
     }
 
     pub(crate) fn service(&self, ledger: &mut Ledger, row: &ServiceRow) -> Option<()> {
-        (self.row.is_some() && ledger.data.is_extended).then(|| ledger.data.service = *row)
+        if self.row.is_none() || !ledger.data.has_archive_format {
+            return None;
+        }
+        ledger.data.service = *row;
+        Some(())
     }
 
     pub(crate) fn cursor(&mut self, ledger: &mut Ledger, row: &CursorRow, cap: Option<Cap>) -> Option<()> {
-        self.cursors = self.cursors.checked_sub(1).filter(|_| cap.is_some() == ledger.data.is_extended)?;
-        let (DataState { cursors, backlogs, .. }, of) = (&mut ledger.data, row.id.participant());
-        let at = backlogs.index(of).ok()?;
-        *backlogs.cap_mut(at) = cap.unwrap_or_default();
-        let backlog = &backlogs.all()[at];
-        let BacklogRow { acked, gone, end, .. } = backlog.row;
-        let others = cursors.of(of).iter().filter(|it| !backlog.is_in_archive(it));
-        let mut marks = others.map(|it| it.acked).chain([acked, gone, end]);
+        // Cursors come with their backlog's cap exactly if the archive's format is in force.
+        if self.cursors == 0 || cap.is_some() != ledger.data.has_archive_format {
+            return None;
+        }
+        self.cursors -= 1;
+        let DataState { cursors, backlogs, .. } = &mut ledger.data;
+        let participant = row.id.participant();
+        let index = backlogs.index(participant).ok()?;
+        *backlogs.cap_mut(index) = cap.unwrap_or_default();
+        let backlog = &backlogs.all()[index];
         let fits = if backlog.is_in_archive(row) {
-            cap.is_some() && row.acked.cell <= acked.cell
+            cap.is_some() && row.acked.cell <= backlog.row.acked.cell
         } else {
-            row.acked <= end && marks.all(|mark| mark.seq.cmp(&row.acked.seq) == mark.cell.cmp(&row.acked.cell))
+            is_consistent(row, backlog, cursors.of(participant))
         };
-        (fits && cursors.all.last().is_none_or(|last| last.id < row.id)).then(|| cursors.all.push(*row))
+        let is_next = cursors.all.last().is_none_or(|last| last.id < row.id);
+        if !fits || !is_next {
+            return None;
+        }
+        cursors.all.push(*row);
+        Some(())
     }
 
     pub(crate) fn cells(&mut self, ledger: &mut Ledger, row: &CellsRow) -> Option<()> {
         let backlogs = &mut ledger.data.backlogs;
-        let at = backlogs.all().len().checked_sub(1).filter(|_| !self.is_filled(backlogs))?;
-        let backlog = backlogs.row_mut(at);
+        if self.is_filled(backlogs) {
+            return None;
+        }
+        let index = backlogs.all().len().checked_sub(1)?;
+        let backlog = backlogs.row_mut(index);
+        // Rows are made at different times, and again after a loss, so either mark may be the later one.
         let is_ordered = backlog.gone.precedes(row.gone) || row.gone.precedes(backlog.gone);
-        (is_ordered && may_be_gone(backlog, row.gone)).then_some(())?;
+        if !is_ordered || !may_be_gone(backlog, row.gone) {
+            return None;
+        }
         backlog.gone = backlog.gone.max(row.gone);
         let end = backlog.end.cell.min(self.cell.saturating_add(ROW_CELLS));
-        let (sent, (cells, rest)) = (self.cell.max(row.gone.cell).min(end)..end, row.bytes.as_slice().as_chunks());
-        (rest.is_empty() && cells.len() as u64 == sent.end - sent.start).then_some(())?;
-        sent.zip(cells).for_each(|(number, cell)| *backlogs.cell_mut(at, number) = *cell);
+        let first_sent = self.cell.max(row.gone.cell).min(end);
+        let (cells, rest) = row.bytes.as_slice().as_chunks();
+        if !rest.is_empty() || cells.len() as u64 != end - first_sent {
+            return None;
+        }
+        for (number, cell) in (first_sent..end).zip(cells) {
+            *backlogs.cell_mut(index, number) = *cell;
+        }
         self.cell = end;
         Some(())
     }
 
+    /// Whether all cells of the backlogs so far have come.
     fn is_filled(&self, backlogs: &Backlogs) -> bool {
         backlogs.all().last().is_none_or(|last| last.row.end.cell == self.cell)
     }
@@ -283,18 +371,23 @@ impl DataLoader {
     pub(crate) fn finish(&self, ledger: &mut Ledger) -> Result<(), &'static str> {
         let data = &mut ledger.data;
         data.cursors.reindex();
-        let begin_at_cursors = (0..data.backlogs.all().len()).all(|at| {
-            let acked = data.backlogs.all()[at].row.acked;
-            data.follow_new_cursors(at) && data.backlogs.all()[at].row.acked == acked
-        });
-        if self.cursors > 0 || !begin_at_cursors {
+        for index in 0..data.backlogs.all().len() {
+            let start = data.backlogs.all()[index].row.acked;
+            data.follow_new_cursors(index);
+            // The sender's backlog held nothing before its slowest cursor, so that cannot have freed anything.
+            if !data.has_cursor(index) || data.backlogs.all()[index].row.acked != start {
+                return Err("cursors");
+            }
+        }
+        if self.cursors > 0 {
             return Err("cursors");
         }
-        let (row, backlogs) = (self.row.unwrap_or_default(), &ledger.data.backlogs);
+        let row = self.row.unwrap_or_default();
+        let backlogs = &ledger.data.backlogs;
         if ledger.data_retained() as u64 != row.retained || self.len > 0 {
             return Err("bytes of data");
         }
-        let is_whole = (backlogs.all().len() as u64, backlogs.quotas()) == (row.backlogs, row.quotas);
+        let is_whole = backlogs.all().len() as u64 == row.backlogs && backlogs.quotas() == row.quotas;
         if is_whole && self.is_filled(backlogs) { Ok(()) } else { Err("backlogs") }
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct DataState {
     pub(crate) backlogs: Backlogs,
     pub(super) cursors: Cursors,
     /// The format of `archived` is in force.
-    pub(crate) is_extended: bool,
+    pub(crate) has_archive_format: bool,
     pub(super) service: ServiceRow,
     /// `service` when the current snapshot began, if that has the format.
     pub(super) kept_service: Option<ServiceRow>,
@@ -25,7 +25,11 @@ pub(crate) struct DataState {
 
 impl DataState {
     pub(crate) fn clear(&mut self) {
-        (self.limits, self.offers, self.removed_at, self.is_extended, self.service) = Default::default();
+        self.limits = None;
+        self.offers = [None; SERVERS_MAX];
+        self.removed_at = 0;
+        self.has_archive_format = false;
+        self.service = ServiceRow::default();
         self.backlogs.clear();
         self.cursors.clear();
     }

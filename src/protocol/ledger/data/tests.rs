@@ -58,8 +58,11 @@ enum Step {
 
 fn deliver(ledger: &mut Ledger, step: &Step) -> Option<(Outcome, Option<Cause>)> {
     let ts = Timestamp::new(ledger.delivered() + 1);
-    let (principal, session) = (Principal::new(7), SessionId { created: Timestamp::new(1), nonce: 1 });
-    let (request, tx, participants) = Default::default();
+    let principal = Principal::new(7);
+    let session = SessionId { created: Timestamp::new(1), nonce: 1 };
+    let request = Default::default();
+    let tx = Default::default();
+    let participants = Default::default();
     let entry = Entry { ts, principal, session, request, tx, participants };
     match step {
         Step::Command(command) => {
@@ -72,7 +75,8 @@ fn deliver(ledger: &mut Ledger, step: &Step) -> Option<(Outcome, Option<Cause>)>
         }
         Step::Send(send) => {
             let ids: Vec<_> = send.ids.iter().map(|id| id.to_le_bytes()).collect();
-            let (request, tx) = (RequestNo::new(send.request), TxId::new(u128::from(send.tx).to_le_bytes()));
+            let request = RequestNo::new(send.request);
+            let tx = TxId::new(u128::from(send.tx).to_le_bytes());
             let entry = Entry { request, tx, participants: Participants::held(&ids), ..entry };
             let verdict = ledger.judge(&entry, IdShare::ALL, &send.data);
             Some((verdict.into(), if let Verdict::Refused(Why::Cause(cause)) = verdict { Some(cause) } else { None }))
@@ -137,7 +141,8 @@ impl Model {
     }
 
     fn send(&mut self, send: &Send) -> (Outcome, Option<Cause>) {
-        let (order, refused) = (|at: usize| OrderNo::new(at as u64 + 1), |refusal| (Outcome::Refused(refusal), None));
+        let order = |at: usize| OrderNo::new(at as u64 + 1);
+        let refused = |refusal| (Outcome::Refused(refusal), None);
         let is_same = |other: &Send| (other.tx, &other.ids, &other.data) == (send.tx, &send.ids, &send.data);
         match self.said.get(&send.request) {
             Some(Ok(at)) if *at < self.dropped => return refused(Refusal::WindowExceeded),
@@ -162,7 +167,9 @@ impl Model {
         match said {
             Ok(at) if at < self.records.len() => (Outcome::Repeated(order(at)), None),
             Ok(at) => {
-                send.ids.iter().for_each(|id| self.lines[*id as usize].push(at));
+                for id in send.ids.iter() {
+                    self.lines[*id as usize].push(at);
+                }
                 self.records.push(send.clone());
                 (Outcome::Numbered(order(at)), None)
             }
@@ -195,7 +202,8 @@ impl Model {
     }
 
     fn add(&mut self, id: u32, quota: usize, seen: u64) {
-        let (old, position) = (self.registered.get(&id).copied(), self.position);
+        let old = self.registered.get(&id).copied();
+        let position = self.position;
         let before = old.map_or(0, |old| old.quota);
         let total = self.registered.values().map(|kept| kept.quota).sum::<usize>() - before + quota;
         let fits = quota < before || total <= self.limit(|limits| limits.backlog);
@@ -221,9 +229,11 @@ impl Model {
         let line = &self.lines[id as usize];
         let retained = line.partition_point(|at| *at < self.dropped);
         let first = self.registered.get(&id).map_or(retained, |kept| kept.acked.min(retained)).max(from);
-        let (lookup, mut next) = (Lookup::Participant(NodeId::new(id), ParticipantSeq::new(from as u64 + 1)), first);
+        let lookup = Lookup::Participant(NodeId::new(id), ParticipantSeq::new(from as u64 + 1));
+        let mut next = first;
         let page = ledger.read(lookup, 20, |bytes| {
-            let (read, send) = (TransactionView::split(bytes).unwrap().unwrap().0, &self.records[line[next]]);
+            let read = TransactionView::split(bytes).unwrap().unwrap().0;
+            let send = &self.records[line[next]];
             assert_eq!((read.order.get(), read.data), (line[next] as u64 + 1, &send.data[..]));
             assert_eq!(read.sender, (!send.data.is_empty()).then_some(Principal::new(7)));
             assert!(read.parts().map(|(id, _)| id.get()).eq(send.ids.iter().copied()));
@@ -241,11 +251,14 @@ impl Model {
 
 /// The next step. Commands are made as servers make them, and steps are often late copies, some of them altered.
 fn draw(random: &mut Rng, ledger: &Ledger, earlier: &[Step]) -> Option<Step> {
-    let (id, seen, request) = (NodeId::new(random.u32(..IDS)), ledger.delivered(), ledger.delivered() / 2 + 1);
+    let id = NodeId::new(random.u32(..IDS));
+    let seen = ledger.delivered();
+    let request = ledger.delivered() / 2 + 1;
     let change = match random.u8(..100) {
         0 => {
             let limits = DataLimits::new(random.usize(4..40) * KIB, random.usize(16..120) * KIB);
-            let (server, vacant) = (ServerId::from_index(random.usize(..3))?, ServerSet::from_bits(random.u8(..3)));
+            let server = ServerId::from_index(random.usize(..3))?;
+            let vacant = ServerSet::from_bits(random.u8(..3));
             return Some(Step::Command(Command::Offer { server, limits, vacant }));
         }
         1..5 => Change::Add { quota: random.u64(15..30) * 1_024, seen },
@@ -302,10 +315,16 @@ impl Transfer {
 #[ignore = "long"]
 #[test]
 fn ledger_keeps_what_the_model_keeps_also_through_snapshots() {
-    let (mut seen, mut installed, mut left_out) = (BTreeMap::<&str, u32>::new(), 0, 0);
+    let mut seen = BTreeMap::<&str, u32>::new();
+    let mut installed = 0;
+    let mut left_out = 0;
     for seed in 0..150 {
-        let (mut random, mut model, mut ledger) = (Rng::with_seed(seed), Model::default(), Ledger::new(limits()));
-        let (mut steps, mut outcomes, mut transfer) = (Vec::new(), Vec::new(), None::<Transfer>);
+        let mut random = Rng::with_seed(seed);
+        let mut model = Model::default();
+        let mut ledger = Ledger::new(limits());
+        let mut steps = Vec::new();
+        let mut outcomes = Vec::new();
+        let mut transfer = None::<Transfer>;
         while steps.len() < 1_000 {
             let Some(step) = draw(&mut random, &ledger, &steps) else { continue };
             let outcome = deliver(&mut ledger, &step);
@@ -318,7 +337,8 @@ fn ledger_keeps_what_the_model_keeps_also_through_snapshots() {
             let id = random.u32(..IDS);
             model.check(&ledger, id, random.usize(..=model.lines[id as usize].len()));
             let sending = transfer.get_or_insert_with(|| {
-                let (loader, receiver) = (SnapshotLoader::new(), Ledger::seeded(limits(), random.u64(..)));
+                let loader = SnapshotLoader::new();
+                let receiver = Ledger::seeded(limits(), random.u64(..));
                 let snapshot = ledger.begin_snapshot();
                 Transfer { snapshot, at: 0, loader, ledger: receiver, begun: steps.len(), left_out: false }
             });
@@ -332,8 +352,12 @@ fn ledger_keeps_what_the_model_keeps_also_through_snapshots() {
                     assert_eq!(deliver(&mut whole.ledger, step), *outcome, "seed {seed}");
                 }
                 assert_eq!((whole.ledger.hash(), whole.ledger.counters()), (ledger.hash(), ledger.counters()));
-                (ledger, installed, left_out) = (whole.ledger, installed + 1, left_out + u32::from(whole.left_out));
-                (0..IDS).for_each(|id| model.check(&ledger, id, 0));
+                ledger = whole.ledger;
+                installed += 1;
+                left_out += u32::from(whole.left_out);
+                for id in 0..IDS {
+                    model.check(&ledger, id, 0);
+                }
             }
         }
     }
@@ -353,7 +377,9 @@ fn send(ledger: &mut Ledger, id: u32, data: &[u8]) {
 fn registered_participant_is_not_forgotten() {
     let mut ledger = Ledger::new(limits());
     deliver(&mut ledger, &Step::Command(Command::Add { id: NodeId::new(1), quota: 0, seen: 0 }));
-    (1..3).chain([3; 100]).for_each(|id| send(&mut ledger, id, b"x"));
+    for id in (1..3).chain([3; 100]) {
+        send(&mut ledger, id, b"x");
+    }
     assert_eq!(ledger.forget_idle(ledger.time(), ledger.last_order()), 1);
     send(&mut ledger, 1, b"y");
     assert_eq!(ledger.backlog(NodeId::new(1)).map(|state| state.last.get()), Some(2));
@@ -375,13 +401,22 @@ fn prefix_hash_covers_every_byte_of_the_data() {
 fn snapshot_that_lacks_a_row_of_data_or_of_a_backlog_is_refused() {
     let mut ledger = Ledger::new(limits());
     deliver(&mut ledger, &Step::Command(Command::Add { id: NodeId::new(1), quota: 0, seen: 0 }));
-    [1, 2, 1].into_iter().for_each(|id| send(&mut ledger, id, &[5; 900]));
-    let (snapshot, mut all) = (ledger.begin_snapshot(), Vec::new());
-    ledger.tell(&snapshot, 0, u64::MAX, |row| (all.push(*row), true).1).unwrap();
+    for id in [1, 2, 1] {
+        send(&mut ledger, id, &[5; 900]);
+    }
+    let snapshot = ledger.begin_snapshot();
+    let mut all = Vec::new();
+    ledger
+        .tell(&snapshot, 0, u64::MAX, |row| {
+            all.push(*row);
+            true
+        })
+        .unwrap();
     let is_new = |row: &Row| matches!(row, Row::Data(_) | Row::RecordData(_) | Row::Backlog(_) | Row::Cells(_));
     assert_eq!(all.iter().filter(|row| is_new(row)).count(), 17);
     for lacking in (0..all.len()).filter(|at| is_new(&all[*at])) {
-        let (mut receiver, mut loader) = (Ledger::new(limits()), SnapshotLoader::new());
+        let mut receiver = Ledger::new(limits());
+        let mut loader = SnapshotLoader::new();
         let mut rest = all[..lacking].iter().chain(&all[lacking + 1..]);
         let loaded = rest.try_for_each(|row| loader.row(&mut receiver, row));
         assert!(loaded.and_then(|()| loader.finish(&mut receiver)).is_err(), "{:?}", all[lacking]);
@@ -400,7 +435,8 @@ fn change(ledger: &mut Ledger, id: CursorId, change: Change) -> Result<u64, Decl
 }
 
 fn add(after: Option<u64>, drop_after: u64) -> Change {
-    let (after, drop_after) = (after.map(ParticipantSeq::new), Some(Span::new(drop_after)));
+    let after = after.map(ParticipantSeq::new);
+    let drop_after = Some(Span::new(drop_after));
     Change::AddCursor { quota: 0, seen: u64::MAX, after, drop_after }
 }
 
@@ -408,7 +444,9 @@ fn add(after: Option<u64>, drop_after: u64) -> Change {
 fn a_cursor_starts_exactly_where_it_asks_or_not_at_all() {
     for of in [Some(1), None] {
         let mut ledger = Ledger::new(limits());
-        (0..100).for_each(|_| send(&mut ledger, 1, b""));
+        for _ in 0..100 {
+            send(&mut ledger, 1, b"");
+        }
         let mut start = |name, after| change(&mut ledger, cursor(of, name), add(after, 0));
         assert_eq!(
             [39, 101, 90].map(|seq| start("a", Some(seq))),
@@ -416,14 +454,17 @@ fn a_cursor_starts_exactly_where_it_asks_or_not_at_all() {
         );
         assert_eq!([start("a", Some(50)), start("b", Some(95)), start("c", None)], [Ok(90), Ok(95), Ok(90)]);
         assert_eq!([39, 40].map(|seq| start("d", Some(seq))), [Err(Declined::Gone), Ok(40)]);
-        (0..100).for_each(|_| send(&mut ledger, 1, b""));
+        for _ in 0..100 {
+            send(&mut ledger, 1, b"");
+        }
         assert!(kept(&ledger, cursor(of, "d")).into_iter().eq(41..=200));
     }
 }
 
 #[test]
 fn no_cursor_is_dropped_for_idle_time_or_while_all_replicas_are_behind() {
-    let (mut ledger, [a, b]) = (Ledger::new(limits()), ["a", "b"].map(|name| cursor(Some(1), name)));
+    let mut ledger = Ledger::new(limits());
+    let [a, b] = ["a", "b"].map(|name| cursor(Some(1), name));
     assert_eq!([a, b].map(|id| change(&mut ledger, id, add(None, 50))), [Ok(0); 2]);
     // Each entry takes a nanosecond.
     let offer = |ledger: &mut Ledger, id, count| {
@@ -452,7 +493,8 @@ fn cursors_have_a_limit() {
 
 /// The order numbers of what is kept for a cursor, which must have no gap.
 fn kept(ledger: &Ledger, id: CursorId) -> Vec<u64> {
-    let (state, mut orders) = (ledger.backlog(id).unwrap(), Vec::new());
+    let state = ledger.backlog(id).unwrap();
+    let mut orders = Vec::new();
     let lookup = id.participant().map_or(Lookup::Order(OrderNo::new(0)), |id| Lookup::Participant(id, state.acked));
     for seq in state.acked.get() + 1..=state.last.get() {
         let page = ledger.read(lookup.at(seq), 1, |bytes| {
@@ -467,7 +509,8 @@ fn kept(ledger: &Ledger, id: CursorId) -> Vec<u64> {
 
 fn draw_for_cursor(random: &mut Rng, ledger: &Ledger) -> Option<Step> {
     let id = cursor(random.bool().then_some(2), random.choice(["a", "b", "c"])?);
-    let (seq, seen) = (ledger.last_of(id.participant()).saturating_sub(random.u64(..15)), ledger.delivered());
+    let seq = ledger.last_of(id.participant()).saturating_sub(random.u64(..15));
+    let seen = ledger.delivered();
     let change = match random.u8(..8) {
         0 | 1 => add(Some(seq), random.u64(..30)),
         2 => Change::Add { quota: random.u64(16..20) << 10, seen },
@@ -479,11 +522,16 @@ fn draw_for_cursor(random: &mut Rng, ledger: &Ledger) -> Option<Step> {
 
 #[test]
 fn cursors_come_whole_through_snapshots_during_which_they_move_reach_back_and_are_dropped() {
-    let (mut dropped, mut left_out) = (0, 0);
+    let mut dropped = 0;
+    let mut left_out = 0;
     for seed in 0..20 {
-        let (mut random, mut ledger, mut steps) = (Rng::with_seed(seed), Ledger::new(limits()), Vec::new());
+        let mut random = Rng::with_seed(seed);
+        let mut ledger = Ledger::new(limits());
+        let mut steps = Vec::new();
         'snapshots: while steps.len() < 2_000 {
-            let (snapshot, loader, begun) = (ledger.begin_snapshot(), SnapshotLoader::new(), steps.len());
+            let snapshot = ledger.begin_snapshot();
+            let loader = SnapshotLoader::new();
+            let begun = steps.len();
             let mut it = Transfer { snapshot, at: 0, loader, ledger: Ledger::new(limits()), begun, left_out: false };
             while it.at < snapshot.end() {
                 let step = if random.u8(..4) == 0 {
@@ -491,19 +539,25 @@ fn cursors_come_whole_through_snapshots_during_which_they_move_reach_back_and_ar
                 } else {
                     draw(&mut random, &ledger, &steps)
                 };
-                steps.extend(step.inspect(|step| _ = deliver(&mut ledger, step)));
+                if let Some(step) = step {
+                    deliver(&mut ledger, &step);
+                    steps.push(step);
+                }
                 if !it.send(&ledger, if it.ledger.quotas() > 0 { 1 } else { 30 }) {
                     continue 'snapshots;
                 }
             }
             assert_eq!(it.loader.finish(&mut it.ledger), Ok(()), "seed {seed}");
-            steps[begun..].iter().for_each(|step| _ = deliver(&mut it.ledger, step));
+            for step in &steps[begun..] {
+                deliver(&mut it.ledger, step);
+            }
             let all = |of: &Ledger| {
                 let cursors: Vec<_> = of.backlogs().map(|state| (state, kept(of, state.cursor))).collect();
                 (of.hash(), of.dropped_cursors().0, cursors)
             };
             assert_eq!(all(&it.ledger), all(&ledger), "seed {seed}");
-            (ledger, left_out) = (it.ledger, left_out + u32::from(it.left_out));
+            ledger = it.ledger;
+            left_out += u32::from(it.left_out);
         }
         dropped += ledger.dropped_cursors().0;
     }
@@ -532,9 +586,12 @@ impl Timed {
 
     /// Offers a transaction for participant 1 so much later. Returns its refusal.
     fn offer(&mut self, later: Span) -> Option<Refusal> {
-        let (number, ts) = (self.0.delivered(), Timestamp::new(self.0.time().get() + later.get()));
-        let (session, ids) = (SessionId { created: Timestamp::new(1), nonce: 1 }, [1_u32.to_le_bytes()]);
-        let (request, tx) = (RequestNo::new(number), TxId::new(u128::from(number).to_le_bytes()));
+        let number = self.0.delivered();
+        let ts = Timestamp::new(self.0.time().get() + later.get());
+        let session = SessionId { created: Timestamp::new(1), nonce: 1 };
+        let ids = [1_u32.to_le_bytes()];
+        let request = RequestNo::new(number);
+        let tx = TxId::new(u128::from(number).to_le_bytes());
         let entry =
             Entry { ts, principal: Principal::new(7), session, request, tx, participants: Participants::held(&ids) };
         if let Outcome::Refused(why) = self.0.deliver_data(&entry, IdShare::ALL, &[0; DATA_MAX]) {
@@ -564,7 +621,8 @@ fn s260_an_outage_does_not_count_against_a_cursor() {
 
 #[test]
 fn archives_relieve_a_backlog_only_while_a_majority_has_one_and_full_ones_drop_cursors_by_their_rules() {
-    let (mut ledger, audit) = (Timed::new(Health::Working), cursor(None, "audit"));
+    let mut ledger = Timed::new(Health::Working);
+    let audit = cursor(None, "audit");
     ledger.change(audit, add(None, Span::secs(5).get()));
     assert_eq!(ledger.fill(), Some(Refusal::Overloaded));
     let archived = Command::Archived(ledger.0.archived(None, ledger.0.last_order()).unwrap());

@@ -9,50 +9,80 @@ use ordain_wire::frame::{EntryView as Entry, IdShare};
 use ordain_wire::transaction::TransactionView;
 
 use super::{Ledger, hash_slot};
-use crate::ledger::hash::Format;
+use crate::ledger::hash::Prefix;
 use crate::ledger::limits::Limits;
 
 impl Ledger {
     /// Appends the next transaction of the order. Returns false, and changes nothing, if it does not follow.
-    pub(crate) fn replay(&mut self, it: &TransactionView<'_>) -> bool {
+    pub(crate) fn replay(&mut self, archived: &TransactionView<'_>) -> bool {
         let mut ids = [[0; 4]; PARTICIPANTS_MAX];
-        ids.iter_mut().zip(it.parts()).for_each(|(bytes, (id, _))| *bytes = id.get().to_le_bytes());
-        let participants = Participants::new(ids[..it.parts().len()].as_flattened());
-        let follows = it.parts().all(|(id, seq)| seq.get() == 1 || seq.get() == self.last_of(Some(id)) + 1);
-        if !follows || it.order != self.last_order().next() || it.ts < self.time || participants.check().is_err() {
+        for (bytes, (id, _)) in ids.iter_mut().zip(archived.parts()) {
+            *bytes = id.get().to_le_bytes();
+        }
+        let participants = Participants::new(ids[..archived.parts().len()].as_flattened());
+        if !self.is_next(archived) || participants.check().is_err() {
             return false;
         }
-        it.parts().filter(|(_, seq)| seq.get() == 1).for_each(|(id, _)| self.forget(id));
+        for (id, seq) in archived.parts() {
+            if seq.get() == 1 {
+                self.forget(id);
+            }
+        }
+        self.grow_for_replay(archived, participants);
+        self.append_replayed(archived, participants);
+        assert_eq!(self.last_order(), archived.order, "a replayed transaction keeps its number");
+        true
+    }
+
+    /// Whether a transaction continues the order, and continues or restarts each of its sequences.
+    fn is_next(&self, archived: &TransactionView<'_>) -> bool {
+        let follows = archived.parts().all(|(id, seq)| seq.get() == 1 || seq.get() == self.last_of(Some(id)) + 1);
+        follows && archived.order == self.last_order().next() && archived.ts >= self.time
+    }
+
+    /// Makes the tables large enough for a transaction's participants and data.
+    fn grow_for_replay(&mut self, archived: &TransactionView<'_>, participants: Participants<'_>) {
         let new = participants.iter().filter(|id| self.participant(*id).is_none()).count();
         if new > self.participants.available() {
             // The limit was raised after the backup, or ids were forgotten.
             let participants = 2 * (self.participants.len() + new);
-            self.put_in_force(it.ts, Some(Limits { participants, ..self.limits }));
+            self.put_in_force(archived.ts, Some(Limits { participants, ..self.limits }));
         }
-        if !it.data.is_empty() && self.may_grow_for_data() {
-            self.grow_for_data(it.data.len());
+        if !archived.data.is_empty() && self.may_grow_for_data() {
+            self.grow_for_data(archived.data.len());
         }
-        let (principal, session, request) = (it.sender.unwrap_or_default(), Default::default(), Default::default());
-        let entry = Entry { ts: it.ts, principal, session, request, tx: it.tx, participants };
-        self.note_delivery(&entry);
-        self.relieve(participants, it.data.len());
+    }
 
-        let (share, prefix) = Format { share: IdShare::ALL, has_runs: false }.rules(&entry);
-        let (first_part, head) = (self.records.parts_next(), prefix.head(self.hash, it.order, &entry));
-        let digest = self.put_parts(participants, (principal, share), prefix, head).expect("the table has room");
-        let tx = self.records.hashed(it.tx);
-        self.counters.records_dropped += self.records.put_row(it.ts, tx, first_part, participants.len());
-        if !it.data.is_empty() {
-            self.counters.records_dropped += self.records.attach(principal, it.data);
+    /// Step 6 of delivery, for a transaction without a session.
+    fn append_replayed(&mut self, archived: &TransactionView<'_>, participants: Participants<'_>) {
+        let principal = archived.sender.unwrap_or_default();
+        let entry = Entry {
+            ts: archived.ts,
+            principal,
+            session: Default::default(),
+            request: Default::default(),
+            tx: archived.tx,
+            participants,
+        };
+        self.note_delivery(&entry);
+        self.relieve(participants, archived.data.len());
+
+        let prefix = Prefix::Plain;
+        let first_part = self.records.parts_next();
+        let head = prefix.head(self.hash, archived.order, &entry);
+        let digest = self.put_parts(participants, principal, IdShare::ALL, prefix, head).expect("the table has room");
+        let tx = self.records.hashed(archived.tx);
+        self.counters.records_dropped += self.records.put_row(archived.ts, tx, first_part, participants.len());
+        if !archived.data.is_empty() {
+            self.counters.records_dropped += self.records.attach(principal, archived.data);
         }
         if !self.data.backlogs.is_empty() {
-            self.data.tick(it.ts);
-            self.copy_to_backlogs(it.order);
+            self.data.tick(archived.ts);
+            self.copy_to_backlogs(archived.order);
         }
-        self.hash = prefix.data(digest, it.data);
-        self.hashes[hash_slot(it.order)] = self.hash;
+        self.hash = prefix.data(digest, archived.data);
+        self.hashes[hash_slot(archived.order)] = self.hash;
         self.counters.numbered += 1;
-        true
     }
 
     /// A sequence begins again, so its participant had been removed and had expired.

@@ -33,10 +33,12 @@ impl Ledger {
         assert!(data.len() <= DATA_MAX, "{} bytes of data", data.len());
         if !data.is_empty() && self.may_grow_for_data() {
             self.grow_for_data(data.len());
+            // The next entry may need the ring to grow too, so the run is split here.
             tail = None;
         }
         self.note_delivery(head);
-        if self.quota.is_in_force() == (format.share == IdShare::ALL) {
+        let frame_has_quota = format.share != IdShare::ALL;
+        if self.quota.is_in_force() != frame_has_quota {
             self.switch_quota(format.share);
         }
         let verdict = self.evaluate_best(head, data, tail, format);
@@ -59,7 +61,8 @@ impl Ledger {
 
     #[inline(always)]
     pub(super) const fn note_delivery(&mut self, entry: &Entry<'_>) {
-        (self.time, self.counters.delivered) = (entry.ts, self.counters.delivered.wrapping_add(1));
+        self.time = entry.ts;
+        self.counters.delivered = self.counters.delivered.wrapping_add(1);
     }
 
     /// Evaluates a run with the best code for this processor.
@@ -115,24 +118,28 @@ impl Ledger {
         &mut self,
         search: impl Search,
         row: u32,
-        (mut entry, mut data): (Entry<'a>, &'a [u8]),
+        mut entry: Entry<'a>,
+        mut data: &'a [u8],
         tail: Option<&mut Tail<'a>>,
         format: Format,
     ) -> Verdict {
-        let rules = format.rules(&entry);
+        let prefix = format.prefix(&entry);
         let Some(tail) = tail else {
-            let verdict = self.number(search, &entry, rules, data);
+            let verdict = self.number(search, &entry, format.share, prefix, data);
             return self.remember(row, &entry, data, verdict);
         };
-        let (head, before) = (entry.request, self.records.last());
+        let first_request = entry.request;
+        let last_before_run = self.records.last();
         let verdict = loop {
-            let verdict = self.number(search, &entry, rules, data);
+            let verdict = self.number(search, &entry, format.share, prefix, data);
             let Verdict::Numbered(_) = verdict else { break verdict };
             let Some(next) = tail.next() else { break verdict };
-            (entry, data) = (next.behind(&entry, 1), next.data);
+            entry = next.behind(&entry, 1);
+            data = next.data;
             self.note_delivery(&entry);
         };
-        self.sessions.remember_run(row, head..entry.request, before);
+        // All requests before the last one got consecutive numbers, so the session learns of them at once.
+        self.sessions.remember_run(row, first_request..entry.request, last_before_run);
         self.sessions.touch(row, self.time, self.counters.delivered);
         self.remember(row, &entry, data, verdict)
     }
@@ -142,6 +149,7 @@ impl Ledger {
     pub(crate) fn limit_to_retention(&self, head: &Entry<'_>, tail: &mut Tail<'_>) {
         let with_data = self.data_limits().map_or(usize::MAX, |it| it.retain_data / (cells_of(DATA_MAX) * CELL));
         tail.limit(self.limits.retain_entries.min(with_data).saturating_sub(1));
+        // Each participant takes four bytes of the tail, so this bounds their number.
         tail.limit_bytes(4 * self.limits.retain_parts.saturating_sub(head.participants.len()));
     }
 
@@ -160,7 +168,9 @@ impl Ledger {
     /// As [`Ledger::warm`], for the frame that is delivered next.
     #[inline(never)]
     pub(crate) fn warm_frame(&mut self, frame: &[u8]) {
-        let (mut entries, last, mut count) = (Entries::of(frame), self.records.last().get(), 0_u64);
+        let mut entries = Entries::of(frame);
+        let last = self.records.last().get();
+        let mut count = 0_u64;
         while let Some(head) = entries.next() {
             self.warm(core::iter::once(head));
             count = count.wrapping_add(1);
@@ -170,6 +180,7 @@ impl Ledger {
             let mut tail = entries.tail();
             for entry in &mut tail {
                 count = count.wrapping_add(1);
+                // The first few are needed at once. Each later one is prefetched `AHEAD` entries before its turn.
                 if count <= AHEAD {
                     self.records.warm(entry.tx);
                 } else {
@@ -192,7 +203,8 @@ mod tests {
 
     /// Delivers runs with repeated ids and numbers, and too many participants, in pieces of at most `1 + most`.
     fn deliver(most: usize) -> (Ledger, Vec<Verdict>) {
-        let (sessions, session_ttl) = (4, Span::secs(10));
+        let sessions = 4;
+        let session_ttl = Span::secs(10);
         let limits = Limits {
             retain_entries: 30,
             retain_parts: 64,
@@ -201,23 +213,31 @@ mod tests {
             session_ttl,
             participants: 22,
         };
-        let (mut ledger, mut verdicts, mut random) = (Ledger::new(limits), Vec::new(), fastrand::Rng::with_seed(1));
+        let mut ledger = Ledger::new(limits);
+        let mut verdicts = Vec::new();
+        let mut random = fastrand::Rng::with_seed(1);
         for run in 1..100 {
-            let (mut bytes, mut len) = ([0; 4_000], 0);
+            let mut bytes = [0; 4_000];
+            let mut len = 0;
             for _ in 0..20 {
                 let ids: Vec<_> =
                     (random.u32(0..20)..).take(random.u8(1..6).into()).flat_map(u32::to_le_bytes).collect();
                 let data: Vec<_> = (0..if run % 3 == 0 { random.u8(1..100) } else { 0 }).collect();
-                let (tx, participants) = (TxId::new([random.u8(..); 16]), Participants::new(&ids));
+                let tx = TxId::new([random.u8(..); 16]);
+                let participants = Participants::new(&ids);
                 len += TailEntry { tx, participants, data: &data }.write(&mut bytes[len..]).unwrap();
             }
-            let (ts, request) = (Timestamp::new(100 * run), RequestNo::new(10 * run + random.u64(0..5)));
-            let (session, (tx, participants)) =
-                (SessionId { created: Timestamp::new(1), nonce: run % 2 }, Default::default());
+            let ts = Timestamp::new(100 * run);
+            let request = RequestNo::new(10 * run + random.u64(0..5));
+            let session = SessionId { created: Timestamp::new(1), nonce: run % 2 };
+            let tx = Default::default();
+            let participants = Default::default();
             let first = Entry { ts, principal: Principal::new(3), session, request, tx, participants };
-            let (mut rest, mut done) = (Tail::new(&bytes[..len], 20), 0);
+            let mut rest = Tail::new(&bytes[..len], 20);
+            let mut done = 0;
             while let Some(head) = rest.next() {
-                let (mut tail, before) = (Tail::new(rest.rest(), most), ledger.last_order().get());
+                let mut tail = Tail::new(rest.rest(), most);
+                let before = ledger.last_order().get();
                 let format = Format { share: IdShare::ALL, has_runs: true };
                 let last =
                     ledger.deliver_run(&head.behind(&first, done), head.data, (most > 0).then_some(&mut tail), format);
@@ -226,7 +246,8 @@ mod tests {
                 assert!(ledger.sequences_from(from).unwrap().eq(parts.map(|part| (part.id, part.seq))));
                 let more = most - tail.most();
                 verdicts.extend((before + 1..).take(more).map(OrderNo::new).map(Verdict::Numbered).chain([last]));
-                (rest, done) = (Tail::new(tail.rest(), 20), done + 1 + u8::try_from(more).unwrap());
+                rest = Tail::new(tail.rest(), 20);
+                done = done + 1 + u8::try_from(more).unwrap();
             }
         }
         (ledger, verdicts)
@@ -235,7 +256,8 @@ mod tests {
     #[test]
     fn a_ledger_does_not_depend_on_where_runs_are_split() {
         let [singles, pieces, whole] = [0, 2, 63].map(deliver).map(|(mut ledger, verdicts)| {
-            let (snapshot, mut rows) = (ledger.begin_snapshot(), Vec::new());
+            let snapshot = ledger.begin_snapshot();
+            let mut rows = Vec::new();
             let keep = |row: &_| {
                 rows.push(*row);
                 true
