@@ -13,13 +13,20 @@ use crate::channel::Channel;
 /// How long a server's extensions are assumed after its last datagram.
 const EXTRAS_TTL: Span = Span::millis(50);
 
+/// The extensions that a server has announced, and until when they are assumed.
+#[derive(Clone, Copy, Debug, Default)]
+struct Offer {
+    extras: Extras,
+    until: LocalTime,
+}
+
 /// The principal's keys, and each server's extensions with their expiry.
 #[derive(Debug)]
 pub(super) struct Authenticator {
     pub(super) channel: Channel,
     key: PrincipalKey,
     aes: Option<Box<dyn AesMac>>,
-    offers: [(Extras, LocalTime); SERVERS_MAX],
+    offers: [Offer; SERVERS_MAX],
 }
 
 impl Authenticator {
@@ -43,28 +50,28 @@ impl Authenticator {
 
     /// Records the extensions that an authenticated datagram announces.
     pub(super) fn on_datagram(&mut self, now: LocalTime, server: ServerId, datagram: &[u8]) {
-        self.offers[server.index()] = (Extras::of(datagram), now.plus(EXTRAS_TTL));
+        self.offers[server.index()] = Offer { extras: Extras::of(datagram), until: now.plus(EXTRAS_TTL) };
     }
 
     /// The extensions that a server is known to support.
     pub(super) fn offered(&self, now: LocalTime, server: ServerId) -> Extras {
-        let (extras, until) = self.offers[server.index()];
+        let Offer { extras, until } = self.offers[server.index()];
         if now < until { extras } else { Extras::default() }
     }
 
     /// The extensions in the server's latest datagram, however old.
     pub(super) const fn last_offered(&self, server: ServerId) -> Extras {
-        self.offers[server.index()].0
+        self.offers[server.index()].extras
     }
 
     /// Whether the server's latest datagram, however old, said that it reads data.
     pub(super) const fn has_read_data(&self, server: ServerId) -> bool {
-        self.offers[server.index()].0.reads_data()
+        self.offers[server.index()].extras.reads_data()
     }
 
     /// How to authenticate a body of this length for a server that supports `offered`.
     pub(super) fn seal(&self, offered: Extras, body_len: usize) -> Seal<'_> {
-        let aes = self.aes.as_deref().filter(|_| offered.wants_aes(body_len));
+        let aes = if offered.wants_aes(body_len) { self.aes.as_deref() } else { None };
         Seal { key: &self.key, aes, offer: self.offer() }
     }
 
@@ -72,7 +79,7 @@ impl Authenticator {
         Extras::offer(self.aes.is_some()).with_aegis().with(Encryption::On)
     }
 
-    /// What an encrypted datagram says in place of that.
+    /// The head of an encrypted datagram, which carries the client's offer of extensions.
     pub(super) const fn head(&self, reply_max: u16, serial: u8) -> ClientHead {
         ClientHead { reply_max, proves: true, offer: self.offer(), serial }
     }

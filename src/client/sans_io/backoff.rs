@@ -15,11 +15,14 @@ pub(super) const WAITS: usize = LEVELS as usize + 1;
 /// Queues of refused requests: each waits twice as long as the one before, the first for a millisecond.
 pub(super) const REFUSED_LEVELS: usize = 10;
 
+/// Doubles `first` once for each level, up to [`BACKOFF_MAX`]. The result is never shorter than `first`.
 pub(super) const fn backoff(first: Span, level: u8) -> Span {
-    let wide = first.get().saturating_mul(1 << level);
-    match (wide < BACKOFF_MAX.get(), first.get() < BACKOFF_MAX.get()) {
-        (true, _) => Span::new(wide),
-        (false, true) => BACKOFF_MAX,
-        (false, false) => first,
+    let doubled = first.get().saturating_mul(1 << level);
+    if doubled < BACKOFF_MAX.get() {
+        Span::new(doubled)
+    } else if first.get() < BACKOFF_MAX.get() {
+        BACKOFF_MAX
+    } else {
+        first
     }
 }

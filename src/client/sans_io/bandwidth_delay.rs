@@ -23,12 +23,19 @@ pub(super) struct BandwidthDelay {
 }
 
 impl BandwidthDelay {
+    /// Starts to time an OPEN, unless an earlier one may still be answered.
     pub(super) fn opens(&mut self, now: LocalTime, nonce: u64) {
-        self.timed = self.timed.filter(|(_, sent)| now.since(*sent) < RoundTrip::MAX).or(Some((nonce, now)));
+        let is_timing = self.timed.is_some_and(|(_, sent)| now.since(sent) < RoundTrip::MAX);
+        if !is_timing {
+            self.timed = Some((nonce, now));
+        }
     }
 
     pub(super) fn opened(&mut self, now: LocalTime, nonce: u64) {
-        if let Some((_, sent)) = self.timed.take_if(|(timed, _)| *timed == nonce) {
+        if let Some((timed_nonce, sent)) = self.timed
+            && timed_nonce == nonce
+        {
+            self.timed = None;
             self.round_trip = Some(now.since(sent).min(self.round_trip.unwrap_or(RoundTrip::MAX)));
         }
     }
@@ -44,11 +51,17 @@ impl BandwidthDelay {
 
     /// Updates the estimate once a round trip. `usual` is the server's response time.
     pub(super) fn update(&mut self, now: LocalTime, usual: Option<Span>) {
-        let Some(trip) = self.round_trip.filter(|trip| *trip > NEAR && now.since(self.since) >= *trip) else { return };
+        let Some(trip) = self.round_trip else { return };
+        if trip <= NEAR || now.since(self.since) < trip {
+            return;
+        }
         let trip = trip.min(usual.unwrap_or(trip));
-        let requests = u64::from(self.answers) * trip.get() / now.since(self.since).get() * 5 / 4;
-        self.requests = u32::try_from(requests).ok().filter(|_| trip > NEAR).unwrap_or(0);
-        (self.round_trip, self.answers, self.since) = (Some(trip), 0, now);
+        let answers_per_trip = u64::from(self.answers) * trip.get() / now.since(self.since).get();
+        let requests = answers_per_trip * 5 / 4;
+        self.requests = if trip > NEAR { u32::try_from(requests).unwrap_or(0) } else { 0 };
+        self.round_trip = Some(trip);
+        self.answers = 0;
+        self.since = now;
     }
 
     /// How many requests may be in flight beyond the credit.
@@ -63,12 +76,17 @@ mod tests {
 
     /// The estimate after 100 answers a millisecond, if an OPEN was sent twice and answered after `open_ms`.
     fn requests(open_ms: u64, response_ms: u64) -> u32 {
-        let (mut bdp, at) = (BandwidthDelay::default(), |millis: u64| LocalTime::new((5_000 + millis) * 1_000_000));
-        [0, open_ms - 1].into_iter().for_each(|millis| bdp.opens(at(millis), 7));
+        let mut bdp = BandwidthDelay::default();
+        let at = |millis: u64| LocalTime::new((5_000 + millis) * 1_000_000);
+        for millis in [0, open_ms - 1] {
+            bdp.opens(at(millis), 7);
+        }
         bdp.opened(at(open_ms), 7);
         for millis in open_ms..1_000 {
             bdp.update(at(millis), Some(Span::millis(response_ms)));
-            (0..100).for_each(|_| bdp.answered(1));
+            for _ in 0..100 {
+                bdp.answered(1);
+            }
         }
         bdp.requests()
     }

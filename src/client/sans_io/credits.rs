@@ -144,7 +144,7 @@ impl Credits {
 
     /// The same as [`Self::opens_at`] with nothing in flight.
     pub(super) fn opens_when_idle(&self) -> LocalTime {
-        self.credit.map_or(LocalTime::default(), |_| self.closed_until)
+        if self.has_credit() { self.closed_until } else { LocalTime::default() }
     }
 
     /// When one more request may be sent, unless a datagram changes that; [`LocalTime::NEVER`] means after an answer.
@@ -155,7 +155,7 @@ impl Credits {
         let Some(credit) = self.credit else { return LocalTime::default() };
         match self.in_flight {
             0 => self.closed_until,
-            some if some < credit.min(self.limit) => LocalTime::default(),
+            in_flight if in_flight < credit.min(self.limit) => LocalTime::default(),
             _ => LocalTime::NEVER,
         }
     }
@@ -204,7 +204,8 @@ mod tests {
 
     #[test]
     fn datagram_without_credit_keeps_the_previous_credit_until_it_expires() {
-        let (mut credits, silent) = (credit(3), Notice { ends_sessions: true, ..Notice::default() });
+        let mut credits = credit(3);
+        let silent = Notice { ends_sessions: true, ..Notice::default() };
         credits.on_credit(START.plus(Span::millis(99)), silent);
         assert_eq!(fill(&mut credits, START), 3);
         credits.on_credit(START.plus(CREDIT_TTL), silent);
@@ -213,11 +214,14 @@ mod tests {
 
     #[test]
     fn expired_credit_rises_to_the_floor_only_when_idle() {
-        let (mut credits, later) = (credit(3), START.plus(CREDIT_TTL));
+        let mut credits = credit(3);
+        let later = START.plus(CREDIT_TTL);
         assert_eq!(fill(&mut credits, START), 3);
         credits.refresh(later);
         assert_eq!((fill(&mut credits, later), credits.opens_at()), (0, LocalTime::NEVER), "answers are outstanding");
-        (0..3).for_each(|_| credits.leave(0));
+        for _ in 0..3 {
+            credits.leave(0);
+        }
         credits.refresh(later);
         assert_eq!(fill(&mut credits, later), 64);
     }
@@ -234,7 +238,9 @@ mod tests {
         credits.leave(0);
         credits.answered(1);
         assert_eq!(fill(&mut credits, START), 2);
-        (0..11).for_each(|_| credits.leave(0));
+        for _ in 0..11 {
+            credits.leave(0);
+        }
         assert_eq!((fill(&mut credits, START), credits.opens_at()), (0, START.plus(Span::millis(5))));
         assert_eq!(fill(&mut credits, START.plus(Span::millis(5))), 11);
     }

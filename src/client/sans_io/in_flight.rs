@@ -34,24 +34,32 @@ impl List {
     }
 }
 
+/// A slot's neighbours in a list, or [`NONE`].
+#[derive(Clone, Copy, Debug)]
+struct Link {
+    before: u32,
+    after: u32,
+}
+
 /// The previous and next index of every slot, for one kind of list.
 #[derive(Debug)]
-pub(super) struct Links(Box<[(u32, u32)]>);
+pub(super) struct Links(Box<[Link]>);
 
 impl Links {
     fn new(capacity: usize) -> Self {
-        Self((0..capacity).map(|_| (NONE, NONE)).collect())
+        Self(vec![Link { before: NONE, after: NONE }; capacity].into())
     }
 
     #[inline]
-    fn of(&mut self, slot: u32) -> &mut (u32, u32) {
+    fn of(&mut self, slot: u32) -> &mut Link {
         &mut self.0[index(slot)]
     }
 
     /// The slot behind this one in its list.
     #[inline(always)]
     pub(super) fn after(&self, slot: u32) -> Option<u32> {
-        Some(self.0[index(slot)].1).filter(|after| *after != NONE)
+        let after = self.0[index(slot)].after;
+        (after != NONE).then_some(after)
     }
 
     #[inline]
@@ -62,10 +70,14 @@ impl Links {
     /// Appends slots that are linked to each other.
     #[inline(always)]
     pub(super) fn push_run(&mut self, list: &mut List, first: u32, last: u32) {
-        let (links, tail) = (&mut *self.0, std::mem::replace(&mut list.tail, last));
-        (links[index(first)].0, links[index(last)].1) = (tail, NONE);
+        let links = &mut *self.0;
+        let tail = list.tail;
+        list.tail = last;
+        links[index(first)].before = tail;
+        links[index(last)].after = NONE;
+        // The tail of an empty list is `NONE`, which is out of bounds.
         match links.get_mut(index(tail)) {
-            Some(tail) => tail.1 = first,
+            Some(tail) => tail.after = first,
             None => list.head = first,
         }
     }
@@ -78,16 +90,17 @@ impl Links {
     /// Removes the slots from `first` to `last`, which stay linked to each other.
     #[inline(always)]
     pub(super) fn remove_run(&mut self, list: &mut List, first: u32, last: u32) {
-        let (before, after) = (self.of(first).0, self.of(last).1);
+        let before = self.of(first).before;
+        let after = self.of(last).after;
         if before == NONE {
             list.head = after;
         } else {
-            self.of(before).1 = after;
+            self.of(before).after = after;
         }
         if after == NONE {
             list.tail = before;
         } else {
-            self.of(after).0 = before;
+            self.of(after).before = before;
         }
     }
 }
@@ -171,16 +184,19 @@ pub(super) struct InFlight {
     pub(super) once: ServerSet,
     /// Servers asked more than once: which attempt a refusal answers is not known.
     pub(super) again: ServerSet,
+    /// Servers that have refused an attempt.
     pub(super) refused: ServerSet,
     /// An attempt that these sets do not show may have a place, so only the ledger's refusal proves that it has none.
     pub(super) is_unsure: bool,
     pub(super) last_refusal: Option<Verdict>,
     /// How often it was moved to another session.
     pub(super) moves: u8,
+    /// The reassembler's slot for its answer, while that comes in parts.
     pub(super) assembly: Option<u8>,
     /// Its provisional answer, if it got one.
     pub(super) early: Option<Provisional>,
     pub(super) queue: Queue,
+    /// How many requests the slot has held before. It tells an old handle from this request's.
     pub(super) generation: u32,
 }
 
@@ -198,17 +214,22 @@ impl InFlight {
     /// Forgets the servers that were asked, because the request gets another number.
     pub(super) fn renumber(&mut self) {
         self.is_unsure = !self.is_nowhere();
-        (self.once, self.again, self.refused) = Default::default();
+        self.once = ServerSet::EMPTY;
+        self.again = ServerSet::EMPTY;
+        self.refused = ServerSet::EMPTY;
     }
 
     /// Forgets the attempts at a server that has read none of them.
     pub(super) fn forget_attempts_at(&mut self, server: ServerId) {
         if self.attempts == 1 && self.once.contains(server) && self.once.len() == 1 {
-            (self.attempts, self.here) = (0, 0);
+            self.attempts = 0;
+            self.here = 0;
         }
         self.once.remove(server);
         self.again.remove(server);
-        self.data_sent = if self.asked == server { 0 } else { self.data_sent };
+        if self.asked == server {
+            self.data_sent = 0;
+        }
     }
 
     /// Records that the request was written for this server, with so many bytes of its data. Returns whether that
@@ -216,6 +237,7 @@ impl InFlight {
     #[inline(always)]
     pub(super) fn note_written(&mut self, server: ServerId, bytes: usize) -> bool {
         if self.data_sent == 0 {
+            // The first piece counts as an attempt, because the server may have the rest from an earlier one.
             if self.once.contains(server) {
                 self.again.insert(server);
             }
@@ -246,10 +268,12 @@ impl InFlight {
 
     /// The send time of the attempt that this server is answering, or of an earlier one; `None` if unknown.
     pub(super) fn asked_at(&self, server: ServerId) -> Option<LocalTime> {
-        match () {
-            () if server == self.asked && !self.again.contains(server) => Some(self.resent),
-            () if server == self.first => Some(self.sent),
-            () => None,
+        if server == self.asked && !self.again.contains(server) {
+            Some(self.resent)
+        } else if server == self.first {
+            Some(self.sent)
+        } else {
+            None
         }
     }
 }
@@ -300,9 +324,10 @@ impl Pool {
     pub(super) fn take(&mut self, flight: &InFlight, participants: &[NodeId]) -> Option<u32> {
         let slot = self.free.pop()?;
         self.warm(self.free_ahead().unwrap_or(NONE));
+        debug_assert_eq!(self.get(slot).queue, Queue::Nowhere, "a free slot holds no request");
         let generation = self.flights[index(slot)].generation;
         self.flights[index(slot)] = InFlight { generation, ..*flight };
-        let ids = self.participants[index(slot) * self.stride..].as_chunks_mut::<4>().0;
+        let (ids, _) = self.participants[index(slot) * self.stride..].as_chunks_mut::<4>();
         for (bytes, id) in ids.iter_mut().zip(participants) {
             *bytes = id.get().to_le_bytes();
         }
@@ -314,8 +339,8 @@ impl Pool {
         if self.data.is_empty() {
             self.data = vec![0; 2 * self.flights.len() * DATA_MAX.next_power_of_two()].into_boxed_slice();
         }
-        let at = self.data_at(slot, data.len());
-        self.data[at..][..data.len()].copy_from_slice(data);
+        let start = self.data_at(slot, data.len());
+        self.data[start..][..data.len()].copy_from_slice(data);
         if let Some(ahead) = self.free_ahead() {
             prefetch_bytes(&self.data, self.data_at(ahead, data.len()), data.len());
         }
@@ -325,7 +350,8 @@ impl Pool {
     pub(super) fn set_token(&mut self, slot: u32, token: RetryToken) {
         self.tokens[index(slot)] = token;
         let flight = self.get_mut(slot);
-        (flight.has_token, flight.since) = (true, flight.since.or(Some(token.order())));
+        flight.has_token = true;
+        flight.since = flight.since.or(Some(token.order()));
     }
 
     #[inline(always)]
@@ -362,8 +388,9 @@ impl Pool {
     /// The request behind this one, if it is next both in its queue and by age.
     #[inline(always)]
     pub(super) fn next_in_run(&self, slot: u32) -> Option<(u32, &InFlight)> {
-        let next = self.queues.0[index(slot)].1;
-        Some((next, self.flights.get(index(next)).filter(|_| self.ages.0[index(slot)].1 == next)?))
+        let next = self.queues.0[index(slot)].after;
+        let flight = self.flights.get(index(next))?;
+        (self.ages.0[index(slot)].after == next).then_some((next, flight))
     }
 
     /// Prefetches a slot, unless it is [`NONE`].
@@ -382,7 +409,8 @@ impl Pool {
     #[inline]
     pub(super) fn release(&mut self, slot: u32) {
         let flight = &mut self.flights[index(slot)];
-        (flight.generation, flight.queue) = (flight.generation.wrapping_add(1), Queue::Nowhere);
+        flight.generation = flight.generation.wrapping_add(1);
+        flight.queue = Queue::Nowhere;
         self.free.push(slot);
     }
 
@@ -398,8 +426,8 @@ impl Pool {
 
     #[inline]
     pub(super) fn participants(&self, slot: u32) -> &[u8] {
-        let at = index(slot) * self.stride;
-        &self.participants[at..at + 4 * usize::from(self.get(slot).participants)]
+        let start = index(slot) * self.stride;
+        &self.participants[start..start + 4 * usize::from(self.get(slot).participants)]
     }
 }
 
@@ -410,7 +438,9 @@ mod tests {
     #[test]
     fn lists_agree_with_a_plain_model_under_random_operations() {
         let mut random = fastrand::Rng::with_seed(11);
-        let (mut links, mut list, mut model) = (Links::new(32), List::EMPTY, Vec::new());
+        let mut links = Links::new(32);
+        let mut list = List::EMPTY;
+        let mut model = Vec::new();
         for _ in 0..10_000 {
             let slot = random.u32(0..32);
             if let Some(at) = model.iter().position(|held| *held == slot) {

@@ -56,7 +56,8 @@ impl LatestOrder {
     pub(super) fn on_order(&mut self, now: LocalTime, sent: LocalTime, order: OrderNo) {
         // The answer to a retry may carry an old number.
         if order >= self.last {
-            (self.last, self.asked) = (order, sent);
+            self.last = order;
+            self.asked = sent;
             if now.since(sent) < self.prompt {
                 self.mark_fresh(now);
             }
@@ -67,7 +68,8 @@ impl LatestOrder {
     #[inline(always)]
     pub(super) fn on_answer(&mut self, answered: Landmark) {
         if answered.order > self.landmark.order {
-            (self.landmark, self.is_doubted) = (answered, false);
+            self.landmark = answered;
+            self.is_doubted = false;
         }
     }
 
@@ -77,12 +79,14 @@ impl LatestOrder {
         if self.landmark != Landmark::NONE && is_long_before(self.landmark) {
             self.unchecked = Some(self.landmark);
         }
+        // Numbers rise with timestamps, so a much later answer with no higher number is of another history.
         self.unchecked.filter(|known| order <= known.order && is_long_before(*known))
     }
 
     /// A server that has come as far as `newest` has the landmark.
     pub(super) fn confirm(&mut self, newest: Landmark) {
-        if std::mem::take(&mut self.is_doubted) {
+        if self.is_doubted {
+            self.is_doubted = false;
             // It has not confirmed a higher number that came without a landmark, and reports its own next.
             self.last = self.landmark.order;
         }
@@ -104,12 +108,16 @@ impl LatestOrder {
     }
 
     fn mark_fresh(&mut self, now: LocalTime) {
-        (self.fresh_until, self.probe) = (now.plus(FRESH), None);
+        self.fresh_until = now.plus(FRESH);
+        self.probe = None;
     }
 
     /// Forgets the numbers of an instance that is over.
     pub(super) fn forget(&mut self) {
-        (self.last, self.landmark, self.unchecked, self.fresh_until) = Default::default();
+        self.last = OrderNo::default();
+        self.landmark = Landmark::NONE;
+        self.unchecked = None;
+        self.fresh_until = LocalTime::default();
     }
 
     /// Whether an OPEN with this nonce asks only for a number.
@@ -132,7 +140,9 @@ impl LatestOrder {
     }
 
     pub(super) fn refused(&mut self, server: ServerId) {
-        self.probe.iter_mut().for_each(|probe| probe.refused.insert(server));
+        if let Some(probe) = &mut self.probe {
+            probe.refused.insert(server);
+        }
     }
 
     /// Whether requests wait for a number. If all servers refuse the probe, the requests are sent and get their own

@@ -27,6 +27,8 @@ use super::server_health::ServerHealth;
 
 /// Sizes tried below the configured one: the size that every IPv6 path carries, and the size that every message fits.
 const STEPS: [usize; 2] = [1_232, PAYLOAD_MIN];
+/// More steps down than there are.
+pub(super) const TO_SMALLEST: u32 = u32::MAX;
 /// Attempts without an answer after which the next smaller size is used.
 const MISSES: u32 = 16;
 /// The same when a smaller size had been used before.
@@ -64,7 +66,10 @@ impl SizeLimit {
     pub(crate) fn below(&self, full: usize, steps: u8) -> usize {
         let full = self.ceiling.map_or(full, |(ceiling, _)| full.min(ceiling));
         let down = if Fix::ShortenDatagrams.is_undone() { 0 } else { self.level + usize::from(steps) };
-        down.checked_sub(1).map_or(full, |at| full.min(STEPS[at.min(STEPS.len() - 1)]))
+        if down == 0 {
+            return full;
+        }
+        full.min(STEPS[down.min(STEPS.len()) - 1])
     }
 
     /// Records that a datagram of `bytes` got through; `full` is the configured size.
@@ -81,11 +86,12 @@ impl SizeLimit {
     pub(crate) fn missed(&mut self, bytes: usize, now: LocalTime) {
         self.expire(now);
         if STEPS.get(self.level).is_none_or(|next| bytes <= *next) {
+            // The next step down would not have made this datagram shorter.
             return;
         }
         self.misses += 1;
-        let most = if self.backoff == Span::default() { MISSES } else { MISSES_AGAIN };
-        if self.misses < most {
+        let misses_max = if self.backoff == Span::default() { MISSES } else { MISSES_AGAIN };
+        if self.misses < misses_max {
             return;
         }
         self.step_down(1, now);
@@ -95,15 +101,19 @@ impl SizeLimit {
         if self.level == 0 {
             self.backoff = Span::new(self.backoff.get() * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }
-        (self.level, self.misses) = (self.level.saturating_add(steps as usize).min(STEPS.len()), 0);
+        self.level = self.level.saturating_add(steps as usize).min(STEPS.len());
+        self.misses = 0;
         self.probe_at = now.plus(self.backoff);
     }
 
     /// Gives the largest size another chance when it is time.
     pub(crate) fn expire(&mut self, now: LocalTime) {
-        self.ceiling.take_if(|(_, until)| now >= *until);
+        if self.ceiling.is_some_and(|(_, until)| now >= until) {
+            self.ceiling = None;
+        }
         if self.level > 0 && now >= self.probe_at {
-            (self.level, self.misses) = (0, 0);
+            self.level = 0;
+            self.misses = 0;
         }
     }
 }
@@ -126,18 +136,29 @@ impl PathMtu {
         // A follower's second attempt waited for the answers before it.
         let is_new_round = flight.sent >= self.round_ended || (flight.was_held && flight.attempts > 2);
         if flight.attempts <= 1 {
-            self.rounds = if flight.data_len >= self.round_len { 0 } else { self.rounds };
+            // Data of this length gets through at the first attempt, so the earlier losses had another cause.
+            if flight.data_len >= self.round_len {
+                self.rounds = 0;
+            }
         } else if flight.was_cut && is_new_round && flight.resent >= self.round_ended {
-            (self.rounds, self.round_ended, self.round_len) = ((self.rounds + 1) % ROUNDS, now, flight.data_len);
+            self.rounds = (self.rounds + 1) % ROUNDS;
+            self.round_ended = now;
+            self.round_len = flight.data_len;
             if self.rounds == 0 {
-                self.outbound.step_down(if flight.is_urgent { u32::MAX } else { flight.attempts - 1 }, now);
+                let steps = if flight.is_urgent { TO_SMALLEST } else { flight.attempts - 1 };
+                self.outbound.step_down(steps, now);
             }
         }
     }
 
-    /// Whether an unanswered attempt that was sent at `sent` is lost, rather than late.
+    /// Whether an unanswered attempt that was sent at `sent` is lost, rather than late. Starts [`LOSS_TIMEOUT`] in
+    /// doubt.
     pub(super) fn is_lost(&mut self, health: &ServerHealth, sent: LocalTime, now: LocalTime) -> bool {
-        health.has_answered_past(sent) || now.since(*self.unanswered_since.get_or_insert(now)) >= LOSS_TIMEOUT
+        if health.has_answered_past(sent) {
+            return true;
+        }
+        let since = *self.unanswered_since.get_or_insert(now);
+        now.since(since) >= LOSS_TIMEOUT
     }
 }
 
@@ -149,7 +170,8 @@ mod tests {
 
     #[test]
     fn an_attempt_is_lost_only_if_it_was_overtaken_or_nothing_gets_through() {
-        let (mut mtu, at) = (PathMtu::default(), |ms| LocalTime::default().plus(Span::millis(ms)));
+        let mut mtu = PathMtu::default();
+        let at = |ms| LocalTime::default().plus(Span::millis(ms));
         let mut health = ServerHealth::default();
         for sent in 1..1_000 {
             assert!(!mtu.is_lost(&health, at(sent), at(sent + 100)), "the server is slow, and answers in order");
@@ -163,7 +185,8 @@ mod tests {
 
     #[test]
     fn retry_is_smaller_at_once_and_all_datagrams_are_after_repeated_misses() {
-        let (mut limit, now) = (SizeLimit::default(), LocalTime::new(9));
+        let mut limit = SizeLimit::default();
+        let now = LocalTime::new(9);
         assert_eq!((limit.limit(FULL, false), limit.limit(FULL, true)), (FULL, 1_232));
         for _ in 0..MISSES {
             limit.on_delivered(1_372, FULL);
@@ -175,9 +198,13 @@ mod tests {
             limit.missed(FULL, now);
         }
         assert_eq!(limit.limit(FULL, false), 1_232, "it carries that");
-        (0..MISSES_AGAIN).for_each(|_| limit.missed(FULL, now));
+        for _ in 0..MISSES_AGAIN {
+            limit.missed(FULL, now);
+        }
         assert_eq!((limit.limit(FULL, false), limit.limit(FULL, true)), (PAYLOAD_MIN, PAYLOAD_MIN));
-        (0..9 * MISSES).for_each(|_| limit.missed(FULL, now));
+        for _ in 0..9 * MISSES {
+            limit.missed(FULL, now);
+        }
         assert_eq!(
             (limit.limit(FULL, false), limit.limit(600, false), limit.limit(590, false)),
             (PAYLOAD_MIN, PAYLOAD_MIN, 590)
@@ -186,7 +213,8 @@ mod tests {
 
     #[test]
     fn large_datagram_that_arrives_confirms_the_size() {
-        let (mut limit, now) = (SizeLimit::default(), LocalTime::new(9));
+        let mut limit = SizeLimit::default();
+        let now = LocalTime::new(9);
         for _ in 0..10 * MISSES {
             limit.missed(FULL, now);
             limit.on_delivered(1_450, FULL);
@@ -196,10 +224,15 @@ mod tests {
 
     #[test]
     fn largest_size_is_retried_with_exponential_backoff() {
-        let (mut limit, mut now) = (SizeLimit::default(), LocalTime::new(9));
-        (0..MISSES - MISSES_AGAIN).for_each(|_| limit.missed(FULL, now));
+        let mut limit = SizeLimit::default();
+        let mut now = LocalTime::new(9);
+        for _ in 0..MISSES - MISSES_AGAIN {
+            limit.missed(FULL, now);
+        }
         for backoff in [4, 8, 16, 32, 60, 60] {
-            (0..MISSES_AGAIN).for_each(|_| limit.missed(FULL, now));
+            for _ in 0..MISSES_AGAIN {
+                limit.missed(FULL, now);
+            }
             limit.expire(now.plus(Span::millis(backoff * 1_000 - 1)));
             assert_eq!(limit.limit(FULL, false), 1_232, "after {backoff} s");
             now = now.plus(Span::secs(backoff));
@@ -207,7 +240,9 @@ mod tests {
             assert_eq!(limit.limit(FULL, false), FULL);
         }
         limit.on_delivered(FULL, FULL);
-        (0..MISSES).for_each(|_| limit.missed(FULL, now));
+        for _ in 0..MISSES {
+            limit.missed(FULL, now);
+        }
         limit.expire(now.plus(Span::secs(4)));
         assert_eq!(limit.limit(FULL, false), FULL, "it had carried that in between");
     }

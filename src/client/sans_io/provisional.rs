@@ -60,16 +60,19 @@ impl Store {
 
     pub(super) fn keep(&mut self, view: &AnswerView<'_>) -> Option<Kept> {
         let payload = view.payload();
-        let len = u16::try_from(payload.len()).ok().filter(|_| payload.len() <= BLOCK_LEN)?;
+        if payload.len() > BLOCK_LEN {
+            return None;
+        }
+        let len = u16::try_from(payload.len()).ok()?;
         let block = self.free.pop()?;
-        let at = usize::from(block) * BLOCK_LEN;
-        self.bytes[at..at + payload.len()].copy_from_slice(payload);
+        let start = usize::from(block) * BLOCK_LEN;
+        self.bytes[start..start + payload.len()].copy_from_slice(payload);
         Some(Kept { block, len })
     }
 
     pub(super) fn view(&self, kept: Kept) -> AnswerView<'_> {
-        let at = usize::from(kept.block) * BLOCK_LEN;
-        let payload = &self.bytes[at..at + usize::from(kept.len)];
+        let start = usize::from(kept.block) * BLOCK_LEN;
+        let payload = &self.bytes[start..start + usize::from(kept.len)];
         AnswerView::parse(AnswerKind::Answer, payload).expect("it was read before it was kept")
     }
 
@@ -80,11 +83,14 @@ impl Store {
 
 /// A hash of the whole answer, for comparing two answers.
 pub(super) fn digest(view: &AnswerView<'_>) -> u64 {
-    let (mut hasher, head) = (DefaultHasher::new(), view.head());
+    let mut hasher = DefaultHasher::new();
+    let head = view.head();
     (head.instance, head.order, head.ts, view.total()).hash(&mut hasher);
     for part in view.parts() {
         (part.id, part.seq, part.history.len()).hash(&mut hasher);
-        part.history.iter().for_each(|step| step.hash(&mut hasher));
+        for step in part.history.iter() {
+            step.hash(&mut hasher);
+        }
     }
     hasher.finish()
 }

@@ -29,10 +29,10 @@ struct Slot {
 
 impl Slot {
     fn store(&mut self, view: &AnswerView<'_>) {
-        for (at, part) in (usize::from(view.first())..).zip(view.parts()) {
+        for (index, part) in (usize::from(view.first())..).zip(view.parts()) {
             let depth = u8::try_from(part.history.len()).unwrap_or(0);
-            self.parts[at] = PartHead { id: part.id, seq: part.seq, depth };
-            for (step, earlier) in self.steps[at * HISTORY_MAX..].iter_mut().zip(part.history.iter()) {
+            self.parts[index] = PartHead { id: part.id, seq: part.seq, depth };
+            for (step, earlier) in self.steps[index * HISTORY_MAX..].iter_mut().zip(part.history.iter()) {
                 *step = earlier;
             }
         }
@@ -70,42 +70,47 @@ impl Reassembler {
         from: ServerId,
         view: &AnswerView<'_>,
     ) -> Result<(), AnswersDiffer> {
-        if let Some(at) = *held {
-            let slot = &mut self.slots[usize::from(at)];
-            let (was, is) = (slot.assembly.head(), view.head());
-            if is.provisional && !was.provisional {
+        if let Some(index) = *held {
+            let slot = &mut self.slots[usize::from(index)];
+            let stored = slot.assembly.head();
+            let received = view.head();
+            if received.provisional && !stored.provisional {
+                // A provisional part never replaces a certain one.
                 return Ok(());
             }
-            if was.provisional && (is != was || slot.from != from) {
-                (slot.assembly, slot.from) = (Assembly::new(view), from);
+            if stored.provisional && (received != stored || slot.from != from) {
+                // Provisional answers may differ even with the same head, so start again and do not mix them.
+                slot.assembly = Assembly::new(view);
+                slot.from = from;
             } else {
                 slot.assembly.take(view)?;
             }
             slot.store(view);
-        } else if let Some(at) = self.begin(from, view) {
-            self.slots[usize::from(at)].store(view);
-            *held = Some(at);
+        } else if let Some(index) = self.begin(from, view) {
+            self.slots[usize::from(index)].store(view);
+            *held = Some(index);
         }
         Ok(())
     }
 
     fn begin(&mut self, from: ServerId, view: &AnswerView<'_>) -> Option<u8> {
         let assembly = Assembly::new(view);
-        if let Some(at) = self.free.pop() {
-            let slot = &mut self.slots[usize::from(at)];
-            (slot.assembly, slot.from) = (assembly, from);
-            return Some(at);
+        if let Some(index) = self.free.pop() {
+            let slot = &mut self.slots[usize::from(index)];
+            slot.assembly = assembly;
+            slot.from = from;
+            return Some(index);
         }
-        let at = u8::try_from(self.slots.len()).ok().filter(|at| *at < SLOTS)?;
+        let index = u8::try_from(self.slots.len()).ok().filter(|index| *index < SLOTS)?;
         let parts = (0..PARTICIPANTS_MAX).map(|_| PartHead::default()).collect();
         let steps = (0..STEPS).map(|_| <(OrderNo, TxId)>::default()).collect();
         self.slots.push(Slot { assembly, from, parts, steps });
-        Some(at)
+        Some(index)
     }
 
-    /// The answer in `at`, if all its parts have come.
-    pub(super) fn whole(&mut self, at: u8) -> Option<AnswerView<'_>> {
-        let slot = &self.slots[usize::from(at)];
+    /// The answer in `index`, if all its parts have come.
+    pub(super) fn whole(&mut self, index: u8) -> Option<AnswerView<'_>> {
+        let slot = &self.slots[usize::from(index)];
         if !slot.assembly.is_whole() {
             return None;
         }
@@ -118,7 +123,7 @@ impl Reassembler {
     }
 
     /// Frees the slot when its request has finished.
-    pub(super) fn release(&mut self, at: u8) {
-        self.free.push(at);
+    pub(super) fn release(&mut self, index: u8) {
+        self.free.push(index);
     }
 }

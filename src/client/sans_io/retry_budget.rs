@@ -48,7 +48,8 @@ impl RetryBudget {
     /// Records an answer or a refusal of the request in this slot.
     pub(super) fn on_reply(&mut self, slot: u32) {
         if self.is_free_for(slot) {
-            (self.free_at, self.free_for) = Default::default();
+            self.free_at = LocalTime::default();
+            self.free_for = None;
         }
     }
 
@@ -60,7 +61,8 @@ impl RetryBudget {
         if let Some(left) = self.tokens.checked_sub(price) {
             self.tokens = left;
         } else if self.free_at <= now {
-            (self.free_at, self.free_for) = (now.plus(FREE_EVERY), Some(slot));
+            self.free_at = now.plus(FREE_EVERY);
+            self.free_for = Some(slot);
         } else {
             return Err(self.free_at);
         }
@@ -83,10 +85,14 @@ mod tests {
         let mut budget = RetryBudget::default();
         assert_eq!(retries(&mut budget, ELSEWHERE), 16 + 1, "the initial budget, and a free one");
         for (price, start_open) in [(ELSEWHERE, 10), (HERE, 40)] {
-            (0..100).for_each(|_| budget.answered(1));
+            for _ in 0..100 {
+                budget.answered(1);
+            }
             assert_eq!(retries(&mut budget, price), start_open);
         }
-        (0..1_000_000).for_each(|_| budget.answered(1));
+        for _ in 0..1_000_000 {
+            budget.answered(1);
+        }
         assert_eq!(retries(&mut budget, ELSEWHERE), 100);
     }
 

@@ -26,23 +26,31 @@ impl SenderOrder {
     #[inline(always)]
     pub(super) const fn on_answers(&mut self, server: ServerId, count: u32) {
         if self.is_on {
-            (self.server, self.window) = (Some(server), self.window.saturating_add(GROWTH * count as u64));
+            self.server = Some(server);
+            self.window = self.window.saturating_add(GROWTH * count as u64);
         }
     }
 
     /// What a refusal means to this client.
     pub(super) fn understand(&self, refused: Refused) -> Refused {
-        let is_older = (refused.reason, refused.detail) == (Refusal::Malformed, Fault::BadFlags.code())
+        if !self.is_on {
+            return refused;
+        }
+        let temporary = |reason, detail| Refused { reason, detail, is_final: false, ..refused };
+        if refused.reason == Refusal::SessionUnknown && !refused.is_final {
+            // The session is yet to become valid, so wait. In another, no new chain could fence off what was sent in
+            // this one.
+            return temporary(Refusal::Overloaded, 0);
+        }
+        let is_unsupported = (refused.reason == Refusal::Malformed && refused.detail == Fault::BadFlags.code())
             || Cause::of(refused.reason, refused.detail) == Some(Cause::InOrderUnsupported);
-        let (reason, detail) = match refused.reason {
-            _ if !self.is_on => return refused,
-            // The session is yet to become valid. In another, no new chain could fence off what was sent in this one.
-            Refusal::SessionUnknown if !refused.is_final => (Refusal::Overloaded, 0),
-            _ if !is_older => return refused,
-            // Since the first answer, older builds are kept out.
-            _ if self.server.is_some() => (Refusal::NotMember, 0),
-            _ => (Cause::InOrderUnsupported.refusal(), Cause::InOrderUnsupported.detail()),
-        };
-        Refused { reason, detail, is_final: false, ..refused }
+        if !is_unsupported {
+            refused
+        } else if self.server.is_some() {
+            // Since the first answer, older builds are kept out of the cluster.
+            temporary(Refusal::NotMember, 0)
+        } else {
+            temporary(Cause::InOrderUnsupported.refusal(), Cause::InOrderUnsupported.detail())
+        }
     }
 }

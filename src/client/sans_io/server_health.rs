@@ -44,7 +44,8 @@ pub(super) struct ServerHealth {
     /// Its usual round trip; zero: none was measured.
     mean: Span,
     /// The longest response time since `window`, and in the window before.
-    longest: [Span; 2],
+    longest: Span,
+    longest_before: Span,
     window: LocalTime,
     /// It did not answer in time, or is about to stop.
     pub(super) avoid: bool,
@@ -65,7 +66,10 @@ pub(super) struct ServerHealth {
 
 impl ServerHealth {
     pub(super) fn on_datagram(&mut self, now: LocalTime) {
-        (self.heard, self.avoid, self.silent_since, self.retries) = (now, false, None, 0);
+        self.heard = now;
+        self.avoid = false;
+        self.silent_since = None;
+        self.retries = 0;
     }
 
     /// Records an answer to a first attempt that was sent at `sent`.
@@ -80,7 +84,8 @@ impl ServerHealth {
 
     /// Records that the server is back after a quiet period, during which `timeout` applied.
     pub(super) fn recover(&mut self, now: LocalTime, timeout: Span) {
-        (self.recovered, self.steady) = (now, now.plus(Span::new(timeout.get() / 2)));
+        self.recovered = now;
+        self.steady = now.plus(Span::new(timeout.get() / 2));
     }
 
     pub(super) fn mark_silent(&mut self, now: LocalTime) {
@@ -108,6 +113,7 @@ impl ServerHealth {
 
     #[inline]
     pub(super) fn measure(&mut self, now: LocalTime, took: Span) {
+        // A mean of zero says that nothing was measured, so it is kept above that.
         let took = took.max(Span::new(1));
         let mean = if self.mean == Span::default() { took.get() } else { self.mean.get() };
         self.mean = Span::new((mean - mean / 8 + took.get() / 8).max(1));
@@ -117,10 +123,11 @@ impl ServerHealth {
     /// Records a lower bound on the response time, for an answer that has not arrived yet.
     pub(super) fn at_least(&mut self, now: LocalTime, took: Span) {
         if now.since(self.window) >= WINDOW {
-            self.longest = [Span::default(), self.longest[0]];
+            self.longest_before = self.longest;
+            self.longest = Span::default();
             self.window = now;
         }
-        self.longest[0] = self.longest[0].max(took);
+        self.longest = self.longest.max(took);
     }
 
     /// Its usual round trip, if it was measured.
@@ -133,7 +140,7 @@ impl ServerHealth {
         if self.mean == Span::default() {
             return config.retry_after;
         }
-        let longest = self.longest[0].max(self.longest[1]);
+        let longest = self.longest.max(self.longest_before);
         let wanted = Span::new(longest.get().saturating_mul(2));
         let timeout =
             if wanted <= config.notice_max { wanted } else { config.notice_max.max(self.usual_within()).min(wanted) };
@@ -151,9 +158,12 @@ impl ServerHealth {
     pub(super) fn count_retry(&mut self, now: LocalTime) -> Result<(), LocalTime> {
         let end = self.since.plus(RETRIES_SPAN);
         if self.retries < RETRIES_MAX {
-            self.since = if self.retries == 0 { now } else { self.since };
+            if self.retries == 0 {
+                self.since = now;
+            }
         } else if end <= now {
-            (self.retries, self.since) = (0, now);
+            self.retries = 0;
+            self.since = now;
         } else {
             return Err(end);
         }
@@ -201,7 +211,8 @@ mod tests {
 
     #[test]
     fn timeout_grows_when_another_server_answers_first() {
-        let (mut health, now) = (ServerHealth::default(), LocalTime::new(9));
+        let mut health = ServerHealth::default();
+        let now = LocalTime::new(9);
         health.measure(now, Span::micros(300));
         assert_eq!(health.timeout(&config()), Span::millis(5));
         health.at_least(now, Span::millis(6));
@@ -210,7 +221,8 @@ mod tests {
 
     #[test]
     fn retries_to_a_silent_server_are_bounded_and_a_datagram_from_it_resets_the_bound() {
-        let (mut health, start) = (ServerHealth::default(), LocalTime::new(1_000));
+        let mut health = ServerHealth::default();
+        let start = LocalTime::new(1_000);
         let burst =
             |health: &mut ServerHealth, now| (0..2 * RETRIES_MAX).filter(|_| health.count_retry(now).is_ok()).count();
         let most = usize::try_from(RETRIES_MAX).unwrap();

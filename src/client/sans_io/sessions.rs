@@ -11,6 +11,9 @@ use ordain_types::{LocalTime, OrderNo, RequestNo, ServerId, SessionId, WINDOW};
 
 use super::in_flight::{AHEAD, NONE, index, slot};
 
+/// The one session of a client that keeps its order.
+pub(super) const ONLY_SESSION: u32 = 0;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     /// Not needed yet.
@@ -35,9 +38,11 @@ pub(super) struct Session {
     pub(super) home: ServerId,
     /// The server it is to be opened at.
     pub(super) opens_at: ServerId,
+    /// The next request number.
     next: u64,
     window: u64,
     in_flight: u64,
+    /// It is in `ready`, or is `current`.
     is_ready: bool,
 }
 
@@ -94,20 +99,24 @@ impl Sessions {
     /// Gives the only session the numbers that keep a sender's order, and a window for so many requests.
     pub(super) fn widen_for_order(&mut self, requests: usize) {
         let window = (2 * requests).next_power_of_two();
-        (self.slots, self.orders) = (vec![NONE; window].into(), vec![0; window].into());
-        (self.mask, self.first) = (to_u64(window) - 1, RequestNo::FIRST_IN_ORDER);
+        self.slots = vec![NONE; window].into();
+        self.orders = vec![0; window].into();
+        self.mask = to_u64(window) - 1;
+        self.first = RequestNo::FIRST_IN_ORDER;
     }
 
     /// The next number of that session, or with `is_broken` the first of its next chain. Such a number has no
     /// predecessor to wait for at the servers, so it waits here until nothing is in flight.
     #[inline]
     pub(super) fn next_in_order(&mut self, is_broken: bool) -> Option<RequestNo> {
-        let it = self.get_mut(0);
-        if is_broken || RequestNo::new(it.next).predecessor().is_none() {
-            (it.in_flight == 0).then_some(())?;
-            it.next = it.next.next_multiple_of(RequestNo::CHAIN_LEN);
+        let row = self.get_mut(ONLY_SESSION);
+        if is_broken || RequestNo::new(row.next).predecessor().is_none() {
+            if row.in_flight > 0 {
+                return None;
+            }
+            row.next = row.next.next_multiple_of(RequestNo::CHAIN_LEN);
         }
-        self.is_window_open(0).then(|| RequestNo::new(self.get(0).next))
+        self.is_window_open(ONLY_SESSION).then(|| RequestNo::new(self.get(ONLY_SESSION).next))
     }
 
     /// A request's number as users and traces see it: from 1.
@@ -128,7 +137,10 @@ impl Sessions {
     }
     /// Takes a spare session and marks it to be opened.
     pub(super) fn begin(&mut self) -> Option<u32> {
-        let session = Some(self.begun).filter(|session| self.all().contains(session))?;
+        let session = self.begun;
+        if !self.all().contains(&session) {
+            return None;
+        }
         self.begun += 1;
         self.get_mut(session).state = State::Wanted;
         Some(session)
@@ -155,17 +167,18 @@ impl Sessions {
         self.found.map(|(_, session)| session)
     }
 
+    /// A request's index in `slots` and `orders`.
     #[inline(always)]
-    fn at(&self, session: u32, request: u64) -> usize {
+    fn position(&self, session: u32, request: u64) -> usize {
         (index(session) * WINDOW) | usize::try_from(request & self.mask).expect("within a window")
     }
 
     /// Whether the session's next number may be used.
     #[inline(always)]
     fn is_window_open(&self, session: u32) -> bool {
-        let it = self.get(session);
-        let below = it.next.saturating_sub(it.window);
-        it.state == State::Open && it.in_flight < it.window && self.slots[self.at(session, below)] == NONE
+        let row = self.get(session);
+        let below = row.next.saturating_sub(row.window);
+        row.state == State::Open && row.in_flight < row.window && self.slots[self.position(session, below)] == NONE
     }
 
     /// A session with an open window, and its next request number. The same one again until [`Sessions::rotate`], so
@@ -184,7 +197,8 @@ impl Sessions {
         loop {
             let session = self.current.take().or_else(|| self.ready.pop_front())?;
             if self.is_window_open(session) {
-                return Some(*self.current.insert(session));
+                self.current = Some(session);
+                return Some(session);
             }
             self.get_mut(session).is_ready = false;
         }
@@ -193,11 +207,13 @@ impl Sessions {
     /// Notes that the request of [`Sessions::next`] is in flight in this slot.
     #[inline]
     pub(super) fn start_request(&mut self, session: u32, request: RequestNo, flight: u32) {
-        let at = self.at(session, request.get());
-        (self.slots[at], self.orders[at]) = (flight, 0);
-        let it = self.get_mut(session);
-        it.next += 1;
-        it.in_flight += 1;
+        let position = self.position(session, request.get());
+        debug_assert_eq!(self.slots[position], NONE, "the request one window below is still in flight");
+        self.slots[position] = flight;
+        self.orders[position] = 0;
+        let row = self.get_mut(session);
+        row.next += 1;
+        row.in_flight += 1;
     }
 
     /// Ends the turn, so that the next turn starts with another session. Returns this turn's session.
@@ -214,14 +230,15 @@ impl Sessions {
         self.finish_run(session, 1);
     }
 
-    /// The part of that for each request of a run.
+    /// Frees the number of one request of a run. [`Sessions::finish_run`] must follow.
     #[inline(always)]
     pub(super) fn free_number(&mut self, session: u32, request: RequestNo, order: OrderNo) {
-        let at = self.at(session, request.get());
-        (self.slots[at], self.orders[at]) = (NONE, order.get());
+        let position = self.position(session, request.get());
+        self.slots[position] = NONE;
+        self.orders[position] = order.get();
     }
 
-    /// The part for the whole run.
+    /// Records that so many requests have finished, whose numbers are freed.
     #[inline(always)]
     pub(super) fn finish_run(&mut self, session: u32, count: u32) {
         self.get_mut(session).in_flight -= u64::from(count);
@@ -242,13 +259,13 @@ impl Sessions {
         if !self.is_recent(session, request) {
             return None;
         }
-        Some(self.slots[self.at(session, request.get())]).filter(|flight| *flight != NONE)
+        Some(self.slots[self.position(session, request.get())]).filter(|flight| *flight != NONE)
     }
 
     /// The slot that will probably be answered [`AHEAD`] requests after this one, or [`NONE`].
     #[inline(always)]
     pub(super) fn slot_ahead(&self, session: u32, request: RequestNo) -> u32 {
-        self.slots[self.at(session, request.get().wrapping_add(AHEAD.into()))]
+        self.slots[self.position(session, request.get().wrapping_add(AHEAD.into()))]
     }
 
     /// Whether the number is the newest of its slot.
@@ -264,8 +281,8 @@ impl Sessions {
         if !self.is_recent(session, request) {
             return None;
         }
-        let at = self.at(session, request.get());
-        let earlier = &mut self.orders[at];
+        let position = self.position(session, request.get());
+        let earlier = &mut self.orders[position];
         if *earlier == 0 {
             *earlier = order.get();
         }
@@ -276,11 +293,15 @@ impl Sessions {
         self.by_id.insert(id, session);
         self.found = None;
         self.open += 1;
-        let (all, first, most) = (self.at(session, 0)..=self.at(session, self.mask), self.first, self.mask + 1);
+        let all = self.position(session, 0)..=self.position(session, self.mask);
+        let first = self.first;
+        let window_max = self.mask + 1;
         self.orders[all].fill(0);
-        let it = self.get_mut(session);
-        (it.id, it.state, it.next) = (id, State::Open, first.get());
-        it.window = if first.is_in_order() { most } else { u64::from(window).clamp(1, most) };
+        let row = self.get_mut(session);
+        row.id = id;
+        row.state = State::Open;
+        row.next = first.get();
+        row.window = if first.is_in_order() { window_max } else { u64::from(window).clamp(1, window_max) };
         self.mark_ready(session);
     }
 
@@ -301,12 +322,12 @@ impl Sessions {
     /// Whether a lost session has no request left, and forgets its id if so.
     #[inline(always)]
     pub(super) fn renewable(&mut self, session: u32) -> bool {
-        let it = self.get_mut(session);
-        if it.state != State::Lost || it.in_flight > 0 {
+        let row = self.get_mut(session);
+        if row.state != State::Lost || row.in_flight > 0 {
             return false;
         }
-        it.state = State::Wanted;
-        let id = it.id;
+        row.state = State::Wanted;
+        let id = row.id;
         self.by_id.remove(&id);
         self.found = None;
         true

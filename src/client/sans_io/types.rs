@@ -289,11 +289,17 @@ impl Completion<'_> {
         line.parts.clear();
         line.history.clear();
         line.asked.clear();
-        (line.order, line.ts) = Default::default();
+        line.order = Default::default();
+        line.ts = Default::default();
         line.outcome = self.end.outcome();
-        let End::Ordered(view) = self.end else { return line.asked.extend(self.participants.iter()) };
+        let End::Ordered(view) = self.end else {
+            line.asked.extend(self.participants.iter());
+            return;
+        };
         let head = view.head();
-        (line.order, line.ts, line.instance) = (head.order, head.ts, head.instance);
+        line.order = head.order;
+        line.ts = head.ts;
+        line.instance = head.instance;
         for part in view.parts() {
             let depth = u8::try_from(part.history.len()).expect("at most HISTORY_MAX");
             line.parts.push(Part { id: part.id, seq: part.seq, depth });

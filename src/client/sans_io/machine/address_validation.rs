@@ -20,8 +20,10 @@ impl Machine {
     /// Writes the PROOF that this server waits for, if there is one. Returns the datagram's length.
     pub(super) fn fill_proof(&mut self, server: ServerId, buf: &mut [u8]) -> Option<usize> {
         let mut body = BodyWriter::new(buf.get_mut(ENVELOPE_LEN..PAYLOAD_MIN)?);
-        self.challenges[server.index()].take()?.proof().put(&mut body).ok()?;
-        let (len, envelope) = (body.len(), self.envelope(SessionId::default()));
+        let challenge = self.challenges[server.index()].take()?;
+        challenge.proof().put(&mut body).ok()?;
+        let len = body.len();
+        let envelope = self.envelope(SessionId::default());
         self.counters.sent += 1;
         let head = ClientHead { proves: true, ..ClientHead::default() };
         Some(self.auth.channel.seal((server, Extras::default()), buf, &envelope, head, len))

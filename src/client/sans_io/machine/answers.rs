@@ -25,14 +25,19 @@ impl Machine {
     #[inline(always)]
     pub(super) fn on_answer<'a>(
         &mut self,
-        (now, server): (LocalTime, ServerId),
+        now: LocalTime,
+        server: ServerId,
         session: SessionId,
         view: AnswerView<'a>,
         rest: &mut ToClientMessages<'a>,
         sink: &mut impl FnMut(Event<'_>),
     ) {
         let head = view.head();
-        let Some(known) = self.sessions.find_again(session).filter(|_| head.instance == self.instance) else {
+        if head.instance != self.instance {
+            self.counters.late += 1;
+            return;
+        }
+        let Some(known) = self.sessions.find_again(session) else {
             self.counters.late += 1;
             return;
         };
@@ -40,7 +45,10 @@ impl Machine {
             self.counters.late += 1;
             if !head.provisional {
                 let earlier = self.sessions.on_late_answer(known, head.request, head.order);
-                self.counters.duplicates += u64::from(earlier.is_some_and(|earlier| earlier != head.order));
+                // Two certain places for one request show that the cluster is broken.
+                if earlier.is_some_and(|earlier| earlier != head.order) {
+                    self.counters.duplicates += 1;
+                }
             }
             return;
         };
@@ -52,6 +60,7 @@ impl Machine {
         }
     }
 
+    /// Ends the request in slot `first` with its answer, and those behind it whose answers come next in `rest`.
     #[inline(never)]
     fn on_run<'a>(
         &mut self,
@@ -62,31 +71,35 @@ impl Machine {
         sink: &mut impl FnMut(Event<'_>),
     ) {
         let InFlight { session, sent, asked: server, answer_bytes, .. } = *self.pool.get(first);
-        let (mut last, mut count) = (first, 1);
+        let mut last = first;
+        let mut count = 1;
         loop {
             let head = view.head();
             self.sessions.free_number(session, head.request, head.order);
             let Some((slot, flight)) = self.pool.next_in_run(last) else { break };
-            let is_alike = (flight.session, flight.sent, flight.answer_bytes) == (session, sent, answer_bytes);
-            let Some(next) = rest.next_answer_if(|next| {
-                let is_its = (next.head().request, next.head().instance) == (flight.request, self.instance);
-                // The last of a run is its newest.
-                is_alike && is_its && next.head().order > head.order && is_usual(flight, next)
-            }) else {
-                break;
+            // The bookkeeping below is done once, so all of a run must share these.
+            let is_alike = flight.session == session && flight.sent == sent && flight.answer_bytes == answer_bytes;
+            let continues_run = |next: &AnswerView<'a>| {
+                let is_for_flight = next.head().request == flight.request && next.head().instance == self.instance;
+                // Numbers must rise, because only the last answer is recorded as the latest.
+                is_alike && is_for_flight && next.head().order > head.order && is_usual(flight, next)
             };
+            let Some(next) = rest.next_answer_if(continues_run) else { break };
             self.pool.warm(self.sessions.slot_ahead(session, head.request));
             sink(Event::Done(self.completion(last, End::Ordered(view))));
             self.pool.release(last);
-            (last, view, count) = (slot, next, count + 1);
+            last = slot;
+            view = next;
+            count += 1;
         }
-        let (head, at) = (view.head(), server.index());
+        let head = view.head();
+        let server_index = server.index();
         self.latest.on_order(now, sent, head.order);
         self.latest.on_answer(Landmark::of(head.order, head.ts, self.pool.get(last).tx));
-        self.health[at].measure(now, now.since(sent));
+        self.health[server_index].measure(now, now.since(sent));
         self.count_answers(now, server, last, count);
-        self.credits[at].leave_run(count, count as usize * usize::from(answer_bytes));
-        self.pool.queues.remove_run(&mut self.wait[at][0], first, last);
+        self.credits[server_index].leave_run(count, count as usize * usize::from(answer_bytes));
+        self.pool.queues.remove_run(&mut self.wait[server_index][0], first, last);
         self.pool.ages.remove_run(&mut self.age, first, last);
         sink(Event::Done(self.completion(last, End::Ordered(view))));
         self.pool.release(last);
@@ -102,6 +115,7 @@ impl Machine {
         self.credits[server.index()].answered(count);
     }
 
+    /// Handles an answer that cannot begin a run, such as one to a retry, a provisional one, or a part.
     #[inline(never)]
     fn on_unusual(
         &mut self,
@@ -118,6 +132,7 @@ impl Machine {
         }
         if !head.provisional {
             if has_token && !self.takes_answer(slot, head.order, head.ts) {
+                // The request stays in flight, and the servers will refuse its retry.
                 return;
             }
             if has_token && self.refuses_answer(slot, head.order, head.ts) {
@@ -127,6 +142,7 @@ impl Machine {
             self.latest.on_answer(Landmark::of(head.order, head.ts, tx));
         }
         self.budget.on_reply(slot);
+        // Only the first answer to a request counts towards response time, credit and retry budget.
         let was_provisional = early.is_some();
         if !was_provisional {
             if !was_held {
@@ -134,6 +150,7 @@ impl Machine {
             }
             self.count_answers(now, server, slot, 1);
         }
+        // A second provisional answer is not reported, so its parts need not be joined.
         if view.is_whole() || (head.provisional && was_provisional) {
             return self.on_whole_answer(now, server, slot, view, sink);
         }
@@ -150,18 +167,19 @@ impl Machine {
         view: &AnswerView<'_>,
         sink: &mut impl FnMut(Event<'_>),
     ) {
+        // The whole answer borrows the reassembler while the rest of the machine changes.
         let mut answers = std::mem::take(&mut self.answers);
         let mut held = self.pool.get(slot).assembly;
         if answers.add(&mut held, server, view).is_err() {
             self.counters.duplicates += 1;
         }
         self.pool.get_mut(slot).assembly = held;
-        if let Some(at) = held
-            && let Some(whole) = answers.whole(at)
+        if let Some(assembly) = held
+            && let Some(whole) = answers.whole(assembly)
         {
             self.pool.get_mut(slot).assembly = None;
             self.on_whole_answer(now, server, slot, &whole, sink);
-            answers.release(at);
+            answers.release(assembly);
         }
         self.answers = answers;
     }

@@ -7,45 +7,74 @@ use super::Machine;
 use crate::sans_io::connection::ServerConnection;
 use crate::sans_io::in_flight::Queue;
 
+/// Why a server has named a new connection id.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IdChange {
+    /// It has got the very first datagram, and reads no request without an id.
+    NothingRead,
+    /// This is its first id, but a process of an older release may have read the earlier datagrams.
+    First,
+    /// This client's address has changed, so a late datagram from the old one may still be read.
+    ClientMoved,
+    ServerRestarted,
+}
+
+impl IdChange {
+    const fn between(old: &ServerConnection, announced: &Connection) -> Self {
+        if old.id == 0 {
+            if announced.answers == 1 { Self::NothingRead } else { Self::First }
+        } else if announced.process == old.process {
+            Self::ClientMoved
+        } else {
+            Self::ServerRestarted
+        }
+    }
+}
+
 impl Machine {
     /// Takes the id that a server names, and at once repeats the requests that it has dropped for lack of that.
     #[cold]
-    pub(super) fn on_connection(&mut self, now: LocalTime, server: ServerId, told: Connection) {
+    pub(super) fn on_connection(&mut self, now: LocalTime, server: ServerId, announced: Connection) {
         let old = self.connections[server.index()];
-        if told.answers <= old.sent_before || told.answers > old.sent {
+        if announced.answers <= old.sent_before || announced.answers > old.sent {
+            // It answers no packet that was sent under the current id.
             self.counters.late += 1;
             return;
         }
         self.on_handshake(now, server.index());
         // An earlier client at this address may have used higher numbers.
-        let sent = old.sent.max(told.highest);
-        let sent_before = if told.id == old.id { old.sent_before } else { sent };
-        self.connections[server.index()] = ServerConnection { id: told.id, process: told.process, sent, sent_before };
-        if told.id == old.id {
+        let sent = old.sent.max(announced.highest);
+        let sent_before = if announced.id == old.id { old.sent_before } else { sent };
+        self.connections[server.index()] =
+            ServerConnection { id: announced.id, process: announced.process, sent, sent_before };
+        if announced.id == old.id {
             return;
         }
-        // This server has got the very first datagram, and reads no request without an id.
-        let has_read_none = old.id == 0 && told.answers == 1;
-        // This client's address has changed, so a late datagram from the old one may still be read.
-        let has_two = old.id != 0 && told.process == old.process;
-        let has_restarted = old.id != 0 && !has_two;
+        let change = IdChange::between(&old, &announced);
         let mut next = self.age.first();
         while let Some(slot) = next {
             next = self.pool.ages.after(slot);
-            let flight = self.pool.get_mut(slot);
-            if has_read_none {
-                flight.forget_attempts_at(server);
-            }
-            flight.is_unsure |= has_two && flight.may_be_admitted_at().contains(server);
-            if flight.asked == server && matches!(flight.queue, Queue::Wait(_)) {
-                // A server that restarts again and again would keep the request for ever.
-                if has_restarted && flight.here > 1 {
-                    self.health[server.index()].avoid(now);
-                    self.resend(slot, self.first_healthy(server));
-                } else {
-                    self.resend(slot, server);
-                }
-            }
+            self.on_new_id(now, server, slot, change);
+        }
+    }
+
+    /// Updates what is known of a request's attempts at a server with a new id, and repeats the one that waits there.
+    fn on_new_id(&mut self, now: LocalTime, server: ServerId, slot: u32, change: IdChange) {
+        let flight = self.pool.get_mut(slot);
+        match change {
+            IdChange::NothingRead => flight.forget_attempts_at(server),
+            IdChange::ClientMoved => flight.is_unsure |= flight.may_be_admitted_at().contains(server),
+            IdChange::First | IdChange::ServerRestarted => {}
+        }
+        if flight.asked != server || !matches!(flight.queue, Queue::Wait(_)) {
+            return;
+        }
+        if change == IdChange::ServerRestarted && flight.here > 1 {
+            // A server that restarts again and again would keep the request for ever.
+            self.health[server.index()].avoid(now);
+            self.resend(slot, self.first_healthy(server));
+        } else {
+            self.resend(slot, server);
         }
     }
 }

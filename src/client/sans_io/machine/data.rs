@@ -50,12 +50,15 @@ impl Machine {
     /// Writes a request with the data that this attempt has yet to send, or with a piece of that if `may_cut`. Returns
     /// how many bytes of data it wrote.
     pub(super) fn put_send(&self, slot: u32, may_cut: bool, body: &mut BodyWriter<'_>) -> Result<usize, Full> {
-        let (data, offset) = (self.pool.data(slot), usize::from(self.pool.get(slot).data_sent));
+        let data = self.pool.data(slot);
+        let offset = usize::from(self.pool.get(slot).data_sent);
         let mut rest = SendView::new(self.request(slot), data);
-        (rest.offset, rest.bytes) = (offset, &data[offset..]);
+        rest.offset = offset;
+        rest.bytes = &data[offset..];
         let room = if may_cut { body.room() } else { rest.payload_len() };
         let piece = rest.pieces(room).next().unwrap_or(rest);
-        piece.put(body).map(|()| piece.bytes.len())
+        piece.put(body)?;
+        Ok(piece.bytes.len())
     }
 
     /// Names a request in the envelope of its datagram. The nonce tells it from the requests of other clients, and from
@@ -64,6 +67,13 @@ impl Machine {
         let flight = self.pool.get(slot);
         let handle = u64::from(slot) << 32 | u64::from(flight.generation);
         SessionId { created: Timestamp::new(handle), nonce: self.sessions.get(flight.session).id.nonce }
+    }
+
+    /// The slot of the request with this label, if it is still in flight.
+    fn labelled(&self, label: SessionId) -> Option<u32> {
+        let slot = u32::try_from(label.created.get() >> 32).ok()?;
+        let is_in_flight = self.pool.has(slot) && self.pool.get(slot).queue != Queue::Nowhere;
+        (is_in_flight && self.label(slot) == label).then_some(slot)
     }
 
     /// Handles the refusal of a datagram that had this label, as a refusal of its request. The server may be the only
@@ -76,16 +86,16 @@ impl Machine {
         label: SessionId,
         sink: &mut impl FnMut(Event<'_>),
     ) {
-        let slot = u32::try_from(label.created.get() >> 32).ok().filter(|slot| self.pool.has(*slot));
-        let Some(slot) = slot.filter(|slot| self.pool.get(*slot).queue != Queue::Nowhere && self.label(*slot) == label)
-        else {
+        let Some(slot) = self.labelled(label) else {
             self.counters.late += 1;
             return;
         };
 
-        let (flight, cause) = (self.pool.get(slot), Cause::DataUnsupported);
+        let flight = self.pool.get(slot);
+        let cause = Cause::DataUnsupported;
 
-        let (reason, detail) = (cause.refusal(), cause.detail());
+        let reason = cause.refusal();
+        let detail = cause.detail();
         let refused = Refused { request: flight.request, retry_after_us: 0, reason, is_final: false, detail };
         self.on_refused(now, server, self.sessions.get(flight.session).id, &refused, sink);
     }

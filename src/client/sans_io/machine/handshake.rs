@@ -32,16 +32,21 @@ impl Machine {
     }
 
     fn open_needed(&mut self) {
+        // Open the next session when the windows are half full, so that it is ready in time.
         let needed = 1 + self.pool.in_use() / (WINDOW / 2);
-        while self.sessions.begun() < needed && self.open_another() {}
+        self.open_up_to(needed);
+        // One slow request can block a window that is nearly empty, so a request may wait all the same.
         if self.sessionless.first().is_some() && self.sessions.begun() == self.sessions.open() {
-            self.open_another();
+            self.open_up_to(self.sessions.begun() + 1);
         }
     }
 
-    /// Starts to open one more session, if the limit allows it.
-    pub(super) fn open_another(&mut self) -> bool {
-        self.sessions.begin().map(|session| self.start_open(session)).is_some()
+    /// Starts to open sessions until there are so many, or the limit is reached.
+    pub(super) fn open_up_to(&mut self, count: usize) {
+        while self.sessions.begun() < count {
+            let Some(session) = self.sessions.begin() else { return };
+            self.start_open(session);
+        }
     }
 
     pub(super) fn start_open(&mut self, session: u32) {
@@ -65,69 +70,74 @@ impl Machine {
     }
 
     pub(super) fn open_timeout(&self) -> Span {
-        let most = backoff(self.config.retry_after, 1);
-        backoff(self.config.notice_min, 1 + self.open_attempts).min(most)
+        let longest = backoff(self.config.retry_after, 1);
+        backoff(self.config.notice_min, 1 + self.open_attempts).min(longest)
     }
 
-    /// The session with the oldest unanswered OPEN, and its send time. Removes older, answered ones from the queue.
-    fn oldest_opening(&mut self) -> Option<(u32, LocalTime)> {
-        loop {
-            let (session, asked) = *self.opening.front()?;
-            if self.sessions.get(session).state == State::Opening(asked) {
-                return Some((session, asked));
-            }
+    /// Removes answered OPENs from the front of the queue, so that the first is the next to time out.
+    fn prune_opening(&mut self) {
+        while let Some(&(session, sent)) = self.opening.front()
+            && self.sessions.get(session).state != State::Opening(sent)
+        {
             self.opening.pop_front();
         }
     }
 
     /// Retries each OPEN that timed out at the next server.
     pub(super) fn reopen(&mut self, now: LocalTime) {
-        let (backoff, mut late) = (self.open_timeout(), false);
-        while let Some((session, sent)) = self.oldest_opening()
-            && sent.plus(backoff) <= now
+        let timeout = self.open_timeout();
+        let mut has_retried = false;
+        self.prune_opening();
+        while let Some(&(session, sent)) = self.opening.front()
+            && sent.plus(timeout) <= now
         {
             self.opening.pop_front();
-            let it = self.sessions.get_mut(session);
-            it.opens_at = next(it.opens_at, self.config.servers);
-            it.state = State::Opening(LocalTime::NEVER);
+            let row = self.sessions.get_mut(session);
+            row.opens_at = next(row.opens_at, self.config.servers);
+            row.state = State::Opening(LocalTime::NEVER);
             self.queue_open(session);
-            late = true;
+            self.prune_opening();
+            has_retried = true;
         }
-        self.open_attempts = self.open_attempts.saturating_add(u8::from(late)).min(LEVELS);
+        if has_retried {
+            self.open_attempts = (self.open_attempts + 1).min(LEVELS);
+        }
     }
 
     /// Writes the OPENs that are due at a server, behind the landmark that asks for its HISTORY.
     pub(super) fn put_handshake(&mut self, now: LocalTime, server: ServerId, body: &mut BodyWriter<'_>) {
-        let fits = self.latest.unchecked.unwrap_or(self.latest.landmark).put_for(body, SessionId::default());
+        let landmark = self.latest.unchecked.unwrap_or(self.latest.landmark);
+        let fits = landmark.put_for(body, SessionId::default());
         debug_assert!(fits.is_ok(), "the body is empty");
-        let empty = body.len();
+        let landmark_len = body.len();
         self.put_probe(server, body);
         self.put_opens(now, server.index(), body);
-        if body.len() == empty {
+        if body.len() == landmark_len {
+            // No OPEN was due after all, and the landmark alone asks for nothing.
             body.truncate(0);
         }
     }
 
-    fn put_opens(&mut self, now: LocalTime, at: usize, body: &mut BodyWriter<'_>) {
-        while let Some(session) = self.opens[at].front().copied() {
-            let it = self.sessions.get_mut(session);
+    fn put_opens(&mut self, now: LocalTime, server_index: usize, body: &mut BodyWriter<'_>) {
+        while let Some(session) = self.opens[server_index].front().copied() {
+            let row = self.sessions.get_mut(session);
             // It may have been opened since.
-            if matches!(it.state, State::Wanted | State::Opening(_)) {
-                if (Open { nonce: it.nonce, name: &self.config.name }).put(body).is_err() {
+            if matches!(row.state, State::Wanted | State::Opening(_)) {
+                if (Open { nonce: row.nonce, name: &self.config.name }).put(body).is_err() {
                     return;
                 }
-                self.credits[at].bdp.opens(now, it.nonce);
+                self.credits[server_index].bdp.opens(now, row.nonce);
                 // If the OPEN goes to several servers, the first send starts the timeout.
-                if matches!(it.state, State::Wanted | State::Opening(LocalTime::NEVER)) {
-                    it.state = State::Opening(now);
+                if matches!(row.state, State::Wanted | State::Opening(LocalTime::NEVER)) {
+                    row.state = State::Opening(now);
                     self.opening.push_back((session, now));
                 }
             }
-            self.opens[at].pop_front();
+            self.opens[server_index].pop_front();
         }
     }
 
-    /// `last`: the latest order number, if the server reports it.
+    /// Handles an OPENED. `last` is the latest order number, if the server reports it.
     pub(super) fn on_opened(&mut self, now: LocalTime, opened: &OpenedSession, last: Option<OrderNo>) {
         if LatestOrder::is_probe(opened.nonce) {
             return self.latest.on_reply(now, opened.nonce, last);
@@ -143,17 +153,18 @@ impl Machine {
         self.config.payload_max = self.config.payload_max.min(usize::from(opened.payload_max)).max(PAYLOAD_MIN);
         self.cluster_size = opened.servers;
         self.sessions.opened(session, opened.session, opened.window);
-        (self.open_attempts, self.latest.has_opened) = (0, true);
-        self.oldest_opening();
+        self.open_attempts = 0;
+        self.latest.has_opened = true;
+        self.prune_opening();
     }
 
     /// A server that supports END, if there is a used session with no request in flight. A session that is not ended
     /// expires by itself (`ledger.session_ttl`).
     #[must_use]
     pub fn ends_at(&self) -> Option<ServerId> {
-        let takes = |server: &ServerId| self.credits[server.index()].ends_sessions;
+        let supports_end = |server: &ServerId| self.credits[server.index()].ends_sessions;
         // A server ignores END until it has delivered a request of that session, so pick the one that answered last.
-        let server = self.round_robin(ServerId::default()).filter(takes).min_by_key(|server| {
+        let server = self.round_robin(ServerId::default()).filter(supports_end).min_by_key(|server| {
             let health = &self.health[server.index()];
             (health.avoid, Reverse(health.answered))
         })?;
@@ -167,17 +178,18 @@ impl Machine {
         if buf.len() < PAYLOAD_MIN {
             return 0;
         }
-        let (server, mut in_force) = (self.ends_at().unwrap_or_default(), SessionId::default());
+        let server = self.ends_at().unwrap_or_default();
+        let mut in_force = SessionId::default();
         let envelope = self.envelope(in_force);
         let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN - NONCE_LEN)]);
         for session in self.sessions.all() {
             if !self.sessions.may_end(session) {
                 continue;
             }
-            let whole = body.len();
+            let len_before = body.len();
             let id = self.sessions.get(session).id;
             if put_session(&mut body, &mut in_force, id).and_then(|()| put_end(&mut body)).is_err() {
-                body.truncate(whole);
+                body.truncate(len_before);
                 break;
             }
             self.sessions.end(session);

@@ -38,7 +38,11 @@ impl Machine {
         self.ancestry = history.ancestry();
         let History { asked, newest, fit } = history.head;
         let is_current = asked == self.latest.landmark;
-        let is_earlier = self.latest.unchecked.take_if(|earlier| *earlier == asked && fit != Fit::Ahead).is_some();
+        let is_earlier = self.latest.unchecked == Some(asked) && fit != Fit::Ahead;
+        if is_earlier {
+            // The question is settled. A server that has not come so far (`Ahead`) leaves it open.
+            self.latest.unchecked = None;
+        }
         if (is_current || is_earlier) && fit == Fit::Lost {
             self.on_rollback(asked);
         }
@@ -69,7 +73,9 @@ impl Machine {
     }
 
     fn note_loss(&mut self) {
-        self.before_loss = self.before_loss.or(Some(self.token_since(self.latest.last)));
+        if self.before_loss.is_none() {
+            self.before_loss = Some(self.token_since(self.latest.last));
+        }
         self.latest.forget();
     }
 
@@ -77,9 +83,16 @@ impl Machine {
     fn pin_tokens(&mut self) {
         for slot in self.pool.slots() {
             let flight = self.pool.get_mut(slot);
-            let Some(since) = flight.since.filter(|_| flight.queue != Queue::Nowhere) else { continue };
-            flight.assembly.take().into_iter().for_each(|at| self.answers.release(at));
-            flight.early.iter_mut().for_each(|early| early.renumber());
+            if flight.queue == Queue::Nowhere {
+                continue;
+            }
+            let Some(since) = flight.since else { continue };
+            if let Some(assembly) = flight.assembly.take() {
+                self.answers.release(assembly);
+            }
+            if let Some(early) = &mut flight.early {
+                early.renumber();
+            }
             if !flight.has_token {
                 self.pool.set_token(slot, self.token_since(since));
             }
@@ -89,16 +102,24 @@ impl Machine {
     /// The landmark for a request's next attempt.
     #[inline(never)]
     pub(super) fn landmark_for(&mut self, slot: u32) -> Landmark {
-        // The earlier cut counts, as in `takes_answer`. Otherwise the servers would repeat an answer that is not taken.
-        let last = |token| self.cut_for(token).map_or(u64::MAX, |cut| cut.order.get());
-        let is_stricter = |lost: &RetryToken| {
-            self.pool.token(slot).is_none_or(|own| self.cut_for(own).is_none() || last(*lost) < last(own))
-        };
-        if let Some(token) = self.before_loss.filter(is_stricter) {
-            self.pool.set_token(slot, token);
+        if let Some(before_loss) = self.before_loss
+            && self.overrides_token(before_loss, slot)
+        {
+            self.pool.set_token(slot, before_loss);
         }
         let Some(token) = self.pool.token(slot) else { return self.latest.landmark };
         self.cut_for(token).map_or(token.landmark, |cut| Landmark::only_through(cut.order))
+    }
+
+    /// Whether the client's token from before a loss replaces a request's own. The earlier cut counts, as in
+    /// `takes_answer`. Otherwise the servers would repeat an answer that is not taken.
+    fn overrides_token(&self, before_loss: RetryToken, slot: u32) -> bool {
+        let Some(request_cut) = self.cut_of_request(slot) else { return true };
+        self.cut_for(before_loss).is_some_and(|cut| cut.order < request_cut.order)
+    }
+
+    fn cut_of_request(&self, slot: u32) -> Option<Cut> {
+        self.cut_for(self.pool.token(slot)?)
     }
 
     /// The cut at which a transaction with this token may have been lost.
@@ -106,16 +127,17 @@ impl Machine {
         self.ancestry.first_loss(token.instance(), token.order())
     }
 
-    /// Whether to take the answer to a request that has named its token's landmark in place of the client's. If not, its
-    /// number may be one that the program knows for another transaction, and its retry is refused.
+    /// Whether to take the answer to a request that has named its token's landmark in place of the client's. If not,
+    /// its number may be one that the program knows for another transaction, and its retry is refused.
     #[inline(never)]
     pub(super) fn takes_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
         if let Some(lost) = self.latest.on_unchecked_answer(order, ts) {
             self.on_rollback(lost);
         }
-        // A rollback of a successor leaves what is before its cut.
-        let own = self.pool.token(slot).and_then(|own| self.cut_for(own));
-        self.before_loss.is_none_or(|token| self.cut_for(token).or(own).is_some_and(|cut| order <= cut.order))
+        let Some(before_loss) = self.before_loss else { return true };
+        // After a loss, only a place from before a cut is safe. Even a rollback of the successor leaves those.
+        let cut = self.cut_for(before_loss).or(self.cut_of_request(slot));
+        cut.is_some_and(|cut| order <= cut.order)
     }
 
     /// Whether an answer from before a cut is newer than a later place that the program knows. The ancestor was then
@@ -124,7 +146,8 @@ impl Machine {
     pub(super) fn refuses_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
         let contradicts = |known: &RetryToken| order <= known.landmark.order && known.landmark.is_before(ts);
         let Some(known) = self.before_loss.filter(contradicts) else { return false };
-        let (refusal, detail) = (Refusal::WindowExceeded, Refused::ROLLED_BACK);
+        let refusal = Refusal::WindowExceeded;
+        let detail = Refused::ROLLED_BACK;
         self.pool.set_token(slot, known);
         self.pool.get_mut(slot).last_refusal = Some(Verdict { refusal, retry_after: Span::default(), detail });
         true
@@ -133,7 +156,11 @@ impl Machine {
     /// The loss for which a request with this token was refused, if any.
     #[inline(never)]
     pub(super) fn loss_of(&self, slot: u32, token: RetryToken) -> Option<Loss> {
-        match self.pool.get(slot).last_refusal.filter(|verdict| verdict.refusal == Refusal::WindowExceeded)?.detail {
+        let verdict = self.pool.get(slot).last_refusal?;
+        if verdict.refusal != Refusal::WindowExceeded {
+            return None;
+        }
+        match verdict.detail {
             Refused::BEYOND_CUT => self.cut_for(token).map(Loss::BeyondCut),
             Refused::ROLLED_BACK => Some(Loss::RolledBack(token.landmark.order)),
             _ => None,
@@ -150,10 +177,12 @@ mod tests {
 
     #[test]
     fn an_answer_before_a_cut_shows_a_rollback_that_came_before_the_restore() {
-        let (parent, known) = (Instance::new(7), Landmark { order: OrderNo::new(30), stamp: 1 << 30 });
+        let parent = Instance::new(7);
+        let known = Landmark { order: OrderNo::new(30), stamp: 1 << 30 };
         for (ts, loss) in [(1 << 29, None), (1 << 31, Some(Loss::RolledBack(known.order)))] {
             let mut client = Machine::new(Config::new(3, "user".into(), PrincipalKey::from_bytes([1; 32]), 1)).unwrap();
-            (client.instance, client.latest.has_opened) = (parent, true);
+            client.instance = parent;
+            client.latest.has_opened = true;
             client.latest.confirm(known);
             client.on_successor(&Ancestry::default().then(Cut::new(parent, OrderNo::new(15), false)));
             client.pool.set_token(0, RetryToken::new(parent, OrderNo::new(12)));
@@ -164,12 +193,15 @@ mod tests {
 
     #[test]
     fn a_landmark_from_a_late_opened_is_not_carried_past_a_cut() {
-        let (instance, newest) = (Instance::new(7), Landmark { order: OrderNo::new(2), stamp: 9 });
+        let instance = Instance::new(7);
+        let newest = Landmark { order: OrderNo::new(2), stamp: 9 };
         for is_doubted in [false, true] {
             for (cut, kept) in [(0, Landmark::NONE), (1, Landmark::NONE), (2, newest)] {
                 let mut client =
                     Machine::new(Config::new(3, "user".into(), PrincipalKey::from_bytes([1; 32]), 1)).unwrap();
-                (client.instance, client.latest.has_opened, client.latest.is_doubted) = (instance, true, is_doubted);
+                client.instance = instance;
+                client.latest.has_opened = true;
+                client.latest.is_doubted = is_doubted;
                 client.latest.confirm(newest);
                 client.on_successor(&Ancestry::default().then(Cut::new(instance, OrderNo::new(cut), false)));
                 assert_eq!((client.latest.landmark, client.before_loss.is_some()), (kept, cut < 2), "cut at {cut}");
@@ -179,7 +211,8 @@ mod tests {
 
     #[test]
     fn after_a_rollback_of_a_successor_only_answers_from_before_its_cut_are_taken() {
-        let (parent, successor) = (Instance::new(7), Instance::new(8));
+        let parent = Instance::new(7);
+        let successor = Instance::new(8);
         for (of, order, is_taken) in [(parent, 5, true), (parent, 6, false), (successor, 5, false)] {
             let mut client = Machine::new(Config::new(3, "user".into(), PrincipalKey::from_bytes([1; 32]), 1)).unwrap();
             client.instance = successor;
@@ -194,7 +227,8 @@ mod tests {
     #[test]
     fn a_retry_asks_for_no_place_that_the_client_would_not_take() {
         let mut machine = Machine::new(Config::new(3, "user".into(), PrincipalKey::from_bytes([1; 32]), 1)).unwrap();
-        let ([parent, branch], [early, late]) = ([1, 2].map(Instance::new), [10, 40].map(OrderNo::new));
+        let [parent, branch] = [1, 2].map(Instance::new);
+        let [early, late] = [10, 40].map(OrderNo::new);
         machine.ancestry = Ancestry::default().then(Cut::new(parent, late, false)).with_branch(branch, early);
         machine.before_loss = Some(RetryToken::new(branch, OrderNo::new(19)));
         machine.pool.set_token(0, RetryToken::new(parent, OrderNo::new(5)));

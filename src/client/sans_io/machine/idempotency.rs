@@ -23,8 +23,11 @@ impl Machine {
     /// A token for a transaction that has not been attempted yet. `None` while the client asks the servers for one:
     /// call again after the next datagram.
     pub fn retry_token(&mut self, now: LocalTime) -> Option<RetryToken> {
-        let is_known = self.ensure_recent(now) && self.sessions.open() > 0;
-        is_known.then(|| self.before_loss.unwrap_or(self.token_since(self.latest.last)))
+        let is_recent = self.ensure_recent(now);
+        if !is_recent || self.sessions.open() == 0 {
+            return None;
+        }
+        Some(self.before_loss.unwrap_or(self.token_since(self.latest.last)))
     }
 
     /// Like [`Machine::submit`], with a token from before the transaction's first attempt, which may be this one.
@@ -33,16 +36,18 @@ impl Machine {
     /// As [`Machine::submit`]. [`SubmitError::InstanceChanged`] if the token is neither of this instance nor
     /// of one that it continues.
     pub fn submit_with(&mut self, now: LocalTime, ask: &Ask<'_>, token: RetryToken) -> Result<Handle, SubmitError> {
+        // Until a session is open, the client may not know its instance or that one's ancestors.
         if !self.continues(token.instance()) && self.sessions.open() > 0 {
             return Err(SubmitError::InstanceChanged(self.instance));
         }
-        let has_question = self.latest.unchecked.is_some() && now >= self.latest.fresh_until;
-        if self.latest.is_enabled && (has_question || self.may_have_missed_encryption(now)) {
+        let must_check_landmark = self.latest.unchecked.is_some() && now >= self.latest.fresh_until;
+        if self.latest.is_enabled && (must_check_landmark || self.may_have_missed_encryption(now)) {
             self.start_probe(now);
         }
         self.latest.is_enabled = true;
         let handle = self.submit_since(now, ask, Some(token.order()))?;
-        if (token.instance(), token.landmark) != (self.instance, self.latest.landmark) {
+        if token.instance() != self.instance || token.landmark != self.latest.landmark {
+            // The token may be of another history, so each attempt names its landmark.
             self.pool.set_token(handle.slot, token);
         }
         Ok(handle)
@@ -79,22 +84,25 @@ impl Machine {
         if before.is_some_and(|probe| now < probe.retry_at) {
             return;
         }
-        let (nonce, began, attempts, refused) = match before {
-            Some(Probe { nonce, began, attempts, refused, .. }) => (nonce, began, attempts + 1, refused),
-            None => (random.u64(..) | NO_SESSION, now, 1, ServerSet::default()),
+        let unsent = ServerSet::all(config.servers);
+        // A repetition keeps its nonce, so that a slow reply still counts.
+        let mut probe = match before {
+            Some(probe) => Probe { attempts: (probe.attempts + 1).min(LEVELS), unsent, ..probe },
+            None => {
+                let nonce = random.u64(..) | NO_SESSION;
+                Probe { nonce, began: now, retry_at: now, attempts: 1, unsent, refused: ServerSet::default() }
+            }
         };
-        let (attempts, unsent) = (attempts.min(LEVELS), ServerSet::all(config.servers));
-        let retry_at = now.plus(backoff(config.notice_min, attempts));
-        latest.nonce = Some(nonce);
-        latest.probe =
-            (now < latest.wanted_until).then_some(Probe { nonce, began, retry_at, attempts, unsent, refused });
+        probe.retry_at = now.plus(backoff(config.notice_min, probe.attempts));
+        latest.nonce = Some(probe.nonce);
+        latest.probe = (now < latest.wanted_until).then_some(probe);
     }
 
     /// Writes the probe, if this server is still to be asked.
     pub(super) fn put_probe(&mut self, server: ServerId, body: &mut BodyWriter<'_>) {
-        if let Some(probe) = self.latest.probe.as_mut().filter(|probe| probe.unsent.contains(server))
-            && (Open { nonce: probe.nonce, name: &self.config.name }).put(body).is_ok()
-        {
+        let Some(probe) = self.latest.probe.as_mut().filter(|probe| probe.unsent.contains(server)) else { return };
+        let open = Open { nonce: probe.nonce, name: &self.config.name };
+        if open.put(body).is_ok() {
             probe.unsent.remove(server);
         }
     }

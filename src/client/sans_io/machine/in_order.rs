@@ -12,19 +12,18 @@ use ordain_os::simulated::Fix;
 use ordain_types::{Cause, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span, WINDOW};
 use ordain_wire::auth::NameError;
 
-use super::Machine;
+use super::{Machine, Route};
 use crate::sans_io::backoff::{LEVELS, backoff};
 use crate::sans_io::in_flight::{InFlight, Pool, Queue};
 use crate::sans_io::sender_order::SenderOrder;
+use crate::sans_io::sessions::ONLY_SESSION;
 use crate::sans_io::types::{Config, End, Event, SubmitError, Verdict};
 
 /// How long the head first waits if a server has yet to deliver its predecessor.
 const LAG: Span = Span::micros(500);
-/// A session that has used half of its numbers is replaced at its next failure. Without failures the rest last for ever.
+/// A session that has used half of its numbers is replaced at its next failure. Without failures the rest last for
+/// ever.
 const WORN: RequestNo = RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + (1 << 55));
-
-/// A server with credit, or when to look again; and a session and number.
-type Route = (Result<ServerId, LocalTime>, Option<(u32, RequestNo)>);
 
 impl Machine {
     /// Like [`Machine::new`], for a client whose requests are ordered as they are submitted. It has as many in flight,
@@ -73,14 +72,20 @@ impl Machine {
 
     /// When there is credit for a new request, unless a datagram changes that.
     pub(super) fn opens_for_new(&self) -> LocalTime {
-        let head = self.head().filter(|_| self.order.is_on);
-        head.map_or_else(|| self.opens_at(), |head| self.credits[head.asked.index()].opens_at())
+        if self.order.is_on
+            && let Some(head) = self.head()
+        {
+            return self.credits[head.asked.index()].opens_at();
+        }
+        self.opens_at()
     }
 
+    /// The server for the next request, which is the head's if there is one; or the time at which it will have credit.
     #[inline]
     fn next_server(&mut self, now: LocalTime) -> Result<ServerId, LocalTime> {
         let Some(head) = self.head() else {
-            return self.pick(self.first_healthy(self.order.server.unwrap_or(self.sessions.get(0).home)), now);
+            let preferred = self.order.server.unwrap_or(self.sessions.get(ONLY_SESSION).home);
+            return self.pick(self.first_healthy(preferred), now);
         };
         let opens = self.credits[head.asked.index()].opens_at();
         if opens <= now { Ok(head.asked) } else { Err(opens) }
@@ -88,15 +93,19 @@ impl Machine {
 
     /// The number under which the next request may be sent now: its own, if it has one.
     #[inline]
-    fn next_number(&mut self, own: Option<RequestNo>) -> Option<RequestNo> {
-        let request = own.or_else(|| {
-            let next = self.sessions.next_in_order(self.order.is_broken)?;
-            self.order.is_broken = false;
-            Some(next)
-        })?;
-        let lets =
-            |head: &InFlight| head.queue.is_at_server() && request.get() - head.request.get() < self.order.window;
-        self.head().is_none_or(lets).then_some(request)
+    fn next_number(&mut self, assigned: Option<RequestNo>) -> Option<RequestNo> {
+        let request = match assigned {
+            Some(request) => request,
+            None => {
+                let request = self.sessions.next_in_order(self.order.is_broken)?;
+                self.order.is_broken = false;
+                request
+            }
+        };
+        let Some(head) = self.head() else { return Some(request) };
+        // While the head backs off, a follower would only be refused as out of turn.
+        let may_follow = head.queue.is_at_server() && request.get() - head.request.get() < self.order.window;
+        may_follow.then_some(request)
     }
 
     #[inline(never)]
@@ -104,27 +113,39 @@ impl Machine {
         if self.order.is_stopped {
             return Err(SubmitError::NoSession);
         }
+        // A new request must not overtake those that are held.
         let number = if self.order.first_held.is_none() { self.next_number(None) } else { None };
-        Ok((self.next_server(now), number.map(|request| (0, request))))
+        match self.next_server(now) {
+            Ok(server) => Ok(Route { server, number: number.map(|request| (ONLY_SESSION, request)) }),
+            Err(opens) => Err(self.apply_backpressure(now, opens)),
+        }
     }
 
     /// Lets held requests go, as far as the window and the credit allow.
     pub(super) fn send_held(&mut self, now: LocalTime) {
         self.order.due = None;
         while let Some(slot) = self.order.first_held {
-            let own = Some(self.pool.get(slot).request).filter(|request| request.get() != 0);
-            let Some(request) = self.next_number(own) else { return };
-            let server = self.next_server(now);
-            self.order.due = server.err();
-            let Ok(server) = server else { return };
-            if own.is_none() {
-                self.sessions.start_request(0, request, slot);
+            let assigned = Some(self.pool.get(slot).request).filter(|request| request.get() != 0);
+            let Some(request) = self.next_number(assigned) else { return };
+            let server = match self.next_server(now) {
+                Ok(server) => server,
+                Err(opens) => {
+                    self.order.due = Some(opens);
+                    return;
+                }
+            };
+            if assigned.is_none() {
+                self.sessions.start_request(ONLY_SESSION, request, slot);
             }
             self.dequeue(slot);
             let flight = self.pool.get_mut(slot);
+            flight.was_held = flight.attempts > 0;
             // It has not timed out, so it backs off no further.
-            (flight.was_held, flight.attempts) = (flight.attempts > 0, flight.attempts.min(1));
-            (flight.request, flight.asked, flight.here, flight.data_sent) = (request, server, 0, 0);
+            flight.attempts = flight.attempts.min(1);
+            flight.request = request;
+            flight.asked = server;
+            flight.here = 0;
+            flight.data_sent = 0;
             if flight.attempts == 0 {
                 flight.first = server;
             }
@@ -144,18 +165,22 @@ impl Machine {
         while let Some(slot) = next.filter(|slot| self.pool.get(*slot).queue != Queue::Held) {
             self.dequeue(slot);
             self.enqueue(slot, Queue::Held);
-            (next, self.order.first_held) = (self.pool.ages.after(slot), Some(first));
+            next = self.pool.ages.after(slot);
+            self.order.first_held = Some(first);
         }
         self.order.window = 1;
     }
 
     /// Holds the followers, because the head is about to be sent again.
     pub(super) fn hold_behind(&mut self, head: u32) {
-        if let Some(follower) = self.pool.ages.after(head).filter(|_| self.order.is_on) {
+        if self.order.is_on
+            && let Some(follower) = self.pool.ages.after(head)
+        {
             self.hold_from(follower);
         }
     }
 
+    /// Notes that a request is no longer held.
     #[cold]
     pub(super) fn unhold(&mut self, slot: u32) {
         if self.order.first_held == Some(slot) {
@@ -171,14 +196,18 @@ impl Machine {
     /// A server lacks a request's predecessor.
     pub(super) fn on_out_of_turn(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         self.pool.get_mut(slot).refused.insert(server);
-        let (attempts, head) = (self.pool.get(slot).attempts, self.age.first().unwrap_or(slot));
+        let attempts = self.pool.get(slot).attempts;
+        let head = self.age.first().unwrap_or(slot);
         if !self.waits_for(slot, server) || !self.waits_for(head, server) {
             return;
         }
         if slot == head {
-            self.back_off(slot, now, backoff(LAG, u8::try_from(attempts).unwrap_or(LEVELS).min(LEVELS)));
+            // The predecessor has its place, but this server has yet to deliver it.
+            let level = u8::try_from(attempts).unwrap_or(LEVELS).min(LEVELS);
+            self.back_off(slot, now, backoff(LAG, level));
         } else if attempts == 1 {
-            // Only then is the news fresh. After a retransmission, a new request or a timeout tells of the next loss.
+            // An earlier request was lost, so go back to the head. The refusal of a later attempt may be about a loss
+            // that is repaired already; a new request or a timeout then tells of the next.
             self.suspect_size(head, now);
             self.pool.get_mut(head).was_held = true;
             self.resend(head, server);
@@ -203,7 +232,7 @@ impl Machine {
             let flight = self.pool.get_mut(slot);
             let request = std::mem::take(&mut flight.request);
             flight.renumber();
-            self.release(0, request, OrderNo::default());
+            self.release(ONLY_SESSION, request, OrderNo::default());
             self.counters.moved += 1;
             next = self.pool.ages.after(slot);
         }
@@ -212,9 +241,10 @@ impl Machine {
     /// Ends a request that has failed, and all behind it. Those may have a place only as long as all before them may.
     #[cold]
     pub(super) fn fail_from(&mut self, mut slot: u32, mut end: End<'_>, sink: &mut impl FnMut(Event<'_>)) {
-        (self.order.is_stopped, self.order.is_broken) = (!Fix::StopAtFailure.is_undone(), true);
+        self.order.is_stopped = !Fix::StopAtFailure.is_undone();
+        self.order.is_broken = true;
         if self.pool.get(slot).request >= WORN {
-            self.sessions.lost(0);
+            self.sessions.lost(ONLY_SESSION);
         }
         loop {
             let next = self.pool.ages.after(slot);
@@ -222,7 +252,9 @@ impl Machine {
             let Some(next) = next else { return };
             let is_nowhere = matches!(end, End::Unanswered) && self.pool.get(next).is_nowhere();
             if is_nowhere || matches!(end, End::Refused(_)) {
-                let (refusal, detail) = (Cause::OutOfTurn.refusal(), Cause::OutOfTurn.detail());
+                // This follower cannot get a place, and so none behind it can.
+                let refusal = Cause::OutOfTurn.refusal();
+                let detail = Cause::OutOfTurn.detail();
                 end = End::Refused(Verdict { refusal, retry_after: Span::default(), detail });
             }
             slot = next;

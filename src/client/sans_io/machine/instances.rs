@@ -9,13 +9,20 @@
 //! The client never goes back to an ancestor of its instance (`history`).
 
 use ordain_types::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
-use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::ClientEnvelope;
+use ordain_wire::client::{Refused, ToClient, parse_to_client};
 use ordain_wire::history::Ancestry;
-use ordain_wire::{ClientEnvelope, DropReason};
 
 use super::{Machine, RETIRED_MAX};
 use crate::instance_quorum::InstanceVotes;
 use crate::sans_io::types::{End, Event, Verdict};
+
+/// What becomes of the messages in a datagram that names another instance.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Messages {
+    Read,
+    Drop,
+}
 
 impl Machine {
     /// The instance that each server named last.
@@ -40,42 +47,52 @@ impl Machine {
         self.open_refused.or(is_unsure.then_some(no_quorum))
     }
 
-    /// Handles the envelope of a datagram that names another instance. Returns whether its messages are to be read.
+    /// Handles the envelope of a datagram that names another instance.
     #[cold]
     pub(super) fn on_other_instance(
         &mut self,
-        (now, server): (LocalTime, ServerId),
-        (envelope, body): (&ClientEnvelope, &[u8]),
+        now: LocalTime,
+        server: ServerId,
+        envelope: &ClientEnvelope,
+        body: &[u8],
         sink: &mut impl FnMut(Event<'_>),
-    ) -> bool {
+    ) -> Messages {
         let messages = || parse_to_client(body, envelope.session).into_iter().flatten();
+        let has_refusal = |is_meant: fn(&Refused) -> bool| {
+            messages().any(|(_, message)| matches!(message, ToClient::Refused(refused) if is_meant(&refused)))
+        };
         // A report that an instance is lost does not announce a new instance.
-        if messages().any(|(_, message)| matches!(message, ToClient::Refused(refused) if refused.tells_loss())) {
-            return true;
+        if has_refusal(|refused| refused.tells_loss()) {
+            return Messages::Read;
         }
-        let is_first = self.instance == Instance::NONE;
+        // The client never goes back to an instance that is over.
+        if self.retired.contains(&envelope.instance) || self.ancestry.has(envelope.instance) {
+            return Messages::Drop;
+        }
+        let has_instance = self.instance != Instance::NONE;
+        // A datagram that is about none of the client's sessions or OPENs may be a replay.
+        let is_ours = messages().any(|(session, message)| self.concerns(session, &message));
         // A server that is no member yet does not say whether it continues the client's instance.
-        let is_starting =
-            messages().any(|(_, it)| matches!(it, ToClient::Refused(it) if it.reason == Refusal::NotMember));
-        let is_ours = (is_first || !is_starting) && messages().any(|(session, it)| self.concerns(session, &it));
-        let is_over = self.retired.contains(&envelope.instance) || self.ancestry.has(envelope.instance);
-        if !is_over && (is_ours || is_first) {
-            self.votes.record(server, envelope.instance);
-            if is_ours && self.votes.majority() == Some(envelope.instance) {
-                let ancestry = messages().find_map(|(_, message)| match message {
-                    ToClient::History(history) => Some(history.ancestry()),
-                    _ => None,
-                });
-                self.change_instance(now, envelope.instance, &ancestry.unwrap_or_default(), sink);
-                return true;
-            }
-            if is_first {
-                return true;
-            }
-            self.avoid_server(now, server);
+        let is_starting = has_refusal(|refused| refused.reason == Refusal::NotMember);
+        if has_instance && (!is_ours || is_starting) {
+            return Messages::Drop;
         }
-        self.drop(DropReason::Instance);
-        false
+
+        self.votes.record(server, envelope.instance);
+        if is_ours && self.votes.majority() == Some(envelope.instance) {
+            let ancestry = messages().find_map(|(_, message)| match message {
+                ToClient::History(history) => Some(history.ancestry()),
+                _ => None,
+            });
+            self.change_instance(now, envelope.instance, &ancestry.unwrap_or_default(), sink);
+            return Messages::Read;
+        }
+        if !has_instance {
+            return Messages::Read;
+        }
+        // It is in the minority, so its requests fail over as if it were silent.
+        self.avoid_server(now, server);
+        Messages::Drop
     }
 
     /// Handles a `wrong_instance` refusal, which does not name the server's own instance.
@@ -99,6 +116,7 @@ impl Machine {
         self.sessions.find(session).is_some()
     }
 
+    /// Adopts the instance that a majority of the servers names.
     fn change_instance(&mut self, now: LocalTime, to: Instance, ancestry: &Ancestry, sink: &mut impl FnMut(Event<'_>)) {
         if ancestry.has(self.instance) {
             self.on_successor(ancestry);
@@ -107,8 +125,11 @@ impl Machine {
         let from = std::mem::replace(&mut self.instance, to);
         self.votes.forget(from);
         let votes = self.votes;
+        // Servers that were avoided for naming this instance are the right ones now, and the others are not.
         votes.heard().for_each(|(server, _)| self.health[server.index()].on_datagram(now));
-        votes.other_instances(to).for_each(|(server, _)| self.avoid_server(now, server));
+        for (server, _) in votes.other_instances(to) {
+            self.avoid_server(now, server);
+        }
         if from == Instance::NONE {
             return;
         }
@@ -117,17 +138,17 @@ impl Machine {
         }
         self.retired.push_back(from);
         if ancestry.has(from) {
+            // A successor has the sessions and the numbers, so the requests stay in flight.
             return;
         }
+        // The numbering restarts, so nothing of the old instance counts any more.
         self.latest.forget();
         self.accept_loss();
         while let Some(slot) = self.age.first() {
             self.finish(slot, End::InstanceChanged(to), OrderNo::default(), sink);
         }
         for session in self.sessions.all() {
-            if self.sessions.lost(session) {
-                self.start_open(session);
-            }
+            self.replace_session(session);
         }
         sink(Event::InstanceChanged { from, to });
     }

@@ -25,13 +25,14 @@ use ordain_types::{
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::bulk::Extras;
-use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::client::{OpenedSession, ToClient, parse_to_client};
 use ordain_wire::connection::Connection;
 use ordain_wire::encryption::Encryption;
-use ordain_wire::history::Ancestry;
+use ordain_wire::history::{Ancestry, HistoryView};
 use ordain_wire::since::of_session;
 use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, Participants};
 
+use self::instances::Messages;
 use super::auth::Authenticator;
 use super::backoff::{REFUSED_LEVELS, WAITS};
 use super::connection::ServerConnection;
@@ -59,6 +60,23 @@ const RETIRED_MAX: usize = 8;
 /// Maximum number of times that a request moves to a new session because the servers do not know its old one.
 const MOVES_MAX: u8 = 3;
 
+/// Where a new request goes.
+struct Route {
+    server: ServerId,
+    /// Its session and its number there, unless it has to wait for those.
+    number: Option<(u32, RequestNo)>,
+}
+
+/// A datagram that has passed authentication.
+#[derive(Clone, Copy)]
+struct Authenticated<'a> {
+    /// As it was received.
+    datagram: &'a [u8],
+    envelope: ClientEnvelope,
+    /// Its messages, decrypted.
+    body: &'a [u8],
+}
+
 /// The client. See the module for how to drive it.
 #[derive(Debug)]
 pub struct Machine {
@@ -76,6 +94,7 @@ pub struct Machine {
     before_loss: Option<RetryToken>,
     sessions: Sessions,
     pool: Pool,
+    /// Requests that are still to be sent, by server.
     out: [List; SERVERS_MAX],
     /// Sessions whose OPEN is still to be sent, by server.
     opens: [VecDeque<u32>; SERVERS_MAX],
@@ -95,6 +114,7 @@ pub struct Machine {
     refused: [List; REFUSED_LEVELS],
     /// Waiting for a session, oldest first.
     sessionless: List,
+    /// All requests in flight, oldest first.
     age: List,
     health: [ServerHealth; SERVERS_MAX],
     credits: [Credits; SERVERS_MAX],
@@ -181,7 +201,7 @@ impl Machine {
             config,
         };
         let at_once = machine.config.sessions_at_once.max(1);
-        (0..at_once).take_while(|_| machine.open_another()).for_each(drop);
+        machine.open_up_to(at_once);
         Ok(machine)
     }
 
@@ -196,7 +216,8 @@ impl Machine {
 
     #[inline]
     fn submit_since(&mut self, now: LocalTime, ask: &Ask<'_>, since: Option<OrderNo>) -> Result<Handle, SubmitError> {
-        let (got, most) = (ask.participants.len(), self.config.participants_max);
+        let got = ask.participants.len();
+        let most = self.config.participants_max;
         if got == 0 || got > most {
             return Err(SubmitError::Participants { got, most });
         }
@@ -210,8 +231,8 @@ impl Machine {
         if self.sessions.open() == 0 {
             return Err(SubmitError::NoSession);
         }
-        let (first, next) = self.route(now)?;
-        let (session, request) = next.unwrap_or_default();
+        let Route { server: first, number } = self.route(now)?;
+        let (session, request) = number.unwrap_or_default();
         let flight = InFlight {
             session,
             request,
@@ -230,7 +251,7 @@ impl Machine {
         };
         let slot = self.pool.take(&flight, ask.participants).expect("the pool is not full");
         self.pool.ages.push_back(&mut self.age, slot);
-        if next.is_some() {
+        if number.is_some() {
             self.sessions.start_request(session, request, slot);
             self.pool.queues.push_back(&mut self.out[first.index()], slot);
             self.credits[first.index()].enter(flight.answer_bytes);
@@ -254,16 +275,19 @@ impl Machine {
     /// The same, and passes on the replies to [`Machine::fill_relays`].
     pub(crate) fn receive_all(
         &mut self,
-        from: (LocalTime, ServerId),
+        (now, server): (LocalTime, ServerId),
         datagram: &[u8],
         sink: &mut impl FnMut(Event<'_>),
         relays: &mut impl FnMut(&ToClient<'_>),
     ) {
         self.counters.received += 1;
+        // A decrypted body borrows this buffer while the rest of the machine changes.
         let mut plain = std::mem::take(&mut self.plain);
         match self.auth.open(datagram, self.principal, &mut plain) {
-            Ok(Opened::Body(envelope, body)) => self.on_body(from, datagram, (envelope, body), sink, relays),
-            Ok(Opened::OtherVersion(_, version)) => sink(Event::OtherVersion(from.1, version)),
+            Ok(Opened::Body(envelope, body)) => {
+                self.on_body(now, server, Authenticated { datagram, envelope, body }, sink, relays)
+            }
+            Ok(Opened::OtherVersion(_, version)) => sink(Event::OtherVersion(server, version)),
             Err(reason) => self.drop(reason),
         }
         self.plain = plain;
@@ -271,12 +295,13 @@ impl Machine {
 
     fn on_body(
         &mut self,
-        (now, server): (LocalTime, ServerId),
-        datagram: &[u8],
-        (envelope, body): (ClientEnvelope, &[u8]),
+        now: LocalTime,
+        server: ServerId,
+        received: Authenticated<'_>,
         sink: &mut impl FnMut(Event<'_>),
         relays: &mut impl FnMut(&ToClient<'_>),
     ) {
+        let Authenticated { datagram, envelope, body } = received;
         self.auth.channel.note(server, Encryption::of(datagram));
         if let Some(challenge) = Challenge::of(body) {
             return self.on_challenge(now, server, challenge);
@@ -285,42 +310,35 @@ impl Machine {
             return self.on_connection(now, server, connection);
         }
         let Ok(mut messages) = parse_to_client(body, envelope.session) else { return self.drop(DropReason::Malformed) };
-        let other = envelope.instance != Instance::NONE && envelope.instance != self.instance;
-        if other && !self.on_other_instance((now, server), (&envelope, body), sink) {
-            return;
+        if envelope.instance != Instance::NONE && envelope.instance != self.instance {
+            let verdict = self.on_other_instance(now, server, &envelope, body, sink);
+            if verdict == Messages::Drop {
+                return self.drop(DropReason::Instance);
+            }
         }
-        let is_own = envelope.instance == self.instance;
-        if is_own && self.instance != Instance::NONE {
+        // That may have changed the client's instance.
+        if envelope.instance == self.instance && self.instance != Instance::NONE {
             self.votes.record(server, self.instance);
         }
-        let at = server.index();
         self.on_envelope(now, server, datagram);
+        // A HISTORY counts only together with the OPENED that follows it.
         let mut history = None;
         while let Some((session, message)) = messages.next() {
             match message {
                 ToClient::History(view) => history = Some(view),
                 ToClient::Opened(opened) => {
-                    if let Some(history) =
-                        history.take().filter(|_| is_own && self.concerns(session, &ToClient::Opened(opened)))
-                    {
-                        self.on_history(&history);
-                    }
-                    self.credits[at].bdp.opened(now, opened.nonce);
-                    if is_own || envelope.instance == Instance::NONE {
-                        self.on_opened(now, &opened, of_session(session).filter(|_| is_own));
-                    }
+                    self.credits[server.index()].bdp.opened(now, opened.nonce);
+                    self.on_open_reply(now, envelope.instance, session, opened, history.take());
                 }
                 ToClient::Answer(view) | ToClient::Corrected(view) => {
-                    self.on_answer((now, server), session, view, &mut messages, sink)
+                    self.on_answer(now, server, session, view, &mut messages, sink)
                 }
                 ToClient::Relay(_) | ToClient::Refused(_) if session == self.relay_session() => relays(&message),
                 ToClient::Refused(refused) if is_unreadable(&refused) && session != SessionId::default() => {
                     self.on_unreadable(now, server, session, sink);
                 }
                 ToClient::Refused(refused) if refused.request.get() == 0 => {
-                    self.credits[at].bdp.refused();
-                    self.avoid_unless_member(now, server, &refused);
-                    self.on_session_refused(server, envelope.instance, &refused);
+                    self.on_session_refused(now, server, envelope.instance, &refused);
                 }
                 ToClient::Refused(refused) => self.on_refused(now, server, session, &refused, sink),
                 ToClient::Confirmed(confirmed) => self.on_confirmed(server, session, confirmed.request, sink),
@@ -337,17 +355,40 @@ impl Machine {
         }
     }
 
+    /// Handles an OPENED from a server of `instance`, with the HISTORY that came before it.
+    fn on_open_reply(
+        &mut self,
+        now: LocalTime,
+        instance: Instance,
+        session: SessionId,
+        opened: OpenedSession,
+        history: Option<HistoryView<'_>>,
+    ) {
+        if instance == self.instance {
+            // The nonce shows that the HISTORY is no replay.
+            if let Some(history) = history
+                && self.concerns(session, &ToClient::Opened(opened))
+            {
+                self.on_history(&history);
+            }
+            self.on_opened(now, &opened, of_session(session));
+        } else if instance == Instance::NONE {
+            // An order number means nothing without its instance.
+            self.on_opened(now, &opened, None);
+        }
+    }
+
     /// Takes what a server says of itself in every datagram.
     #[inline]
     fn on_envelope(&mut self, now: LocalTime, server: ServerId, datagram: &[u8]) {
-        let at = server.index();
-        self.on_heard(now, at);
-        self.credits[at].bdp.update(now, self.health[at].round_trip());
-        self.credits[at].on_credit(now, Notice::of(datagram));
-        self.latest.expect_within(self.health[at].usual_within());
+        let server_index = server.index();
+        self.on_heard(now, server_index);
+        self.credits[server_index].bdp.update(now, self.health[server_index].round_trip());
+        self.credits[server_index].on_credit(now, Notice::of(datagram));
+        self.latest.expect_within(self.health[server_index].usual_within());
         self.auth.on_datagram(now, server, datagram);
         self.latest.is_enabled |= Extras::of(datagram).reads_since();
-        self.mtu[at].inbound.on_delivered(datagram.len(), self.config.payload_max);
+        self.mtu[server_index].inbound.on_delivered(datagram.len(), self.config.payload_max);
     }
 
     /// Handles the retries and timeouts that are due.
@@ -358,11 +399,8 @@ impl Machine {
         self.detect_silent(now);
         if self.retries_blocked_until <= now {
             self.retries_blocked_until = LocalTime::default();
-            for at in 0..self.config.servers {
-                while self.wait[at][..self.waits_used[at]].last().is_some_and(|list| list.first().is_none()) {
-                    self.waits_used[at] -= 1;
-                }
-                (0..self.waits_used[at]).for_each(|level| self.retry_due(at, level, now));
+            for server_index in 0..self.config.servers {
+                self.retry_all_due(server_index, now);
             }
         }
         self.retry_refused(now);
@@ -374,6 +412,19 @@ impl Machine {
         }
         if self.backpressure.is_some_and(|until| until <= now || self.opens_for_new() <= now) {
             self.backpressure = None;
+        }
+    }
+
+    /// Retries the due requests that wait for one server, level by level.
+    #[inline]
+    fn retry_all_due(&mut self, server_index: usize, now: LocalTime) {
+        let lists = &self.wait[server_index];
+        let used = &mut self.waits_used[server_index];
+        while lists[..*used].last().is_some_and(|list| list.first().is_none()) {
+            *used -= 1;
+        }
+        for level in 0..*used {
+            self.retry_due(server_index, level, now);
         }
     }
 
@@ -406,12 +457,13 @@ impl Machine {
     /// When [`Machine::tick`] next has work; [`LocalTime::NEVER`] if only a datagram or a request can cause any.
     #[must_use]
     pub fn deadline(&self) -> LocalTime {
-        let waits = (0..self.config.servers)
-            .flat_map(|at| (0..self.waits_used[at]).filter_map(move |level| self.next_due(at, level)));
+        let waits = (0..self.config.servers).flat_map(|server_index| {
+            (0..self.waits_used[server_index]).filter_map(move |level| self.next_due(server_index, level))
+        });
         let waits = waits.map(|(_, due)| due.max(self.retries_blocked_until));
         let age = self.age.first().map(|slot| self.times_out(slot));
         let opening = self.opening.front().map(|(_, sent)| sent.plus(self.open_timeout()));
-        let silent = (0..self.config.servers).map(|at| self.silent_at(at));
+        let silent = (0..self.config.servers).map(|server_index| self.silent_at(server_index));
         let others = silent.chain(self.refused_due()).chain(self.backpressure).chain(self.latest.due());
         waits.chain(age).chain(opening).chain(others).chain(self.order.due).min().unwrap_or(LocalTime::NEVER)
     }
@@ -495,21 +547,21 @@ impl Machine {
         self.out[server.index()].first().is_some_and(|slot| self.pool.get(slot).attempts > 0)
     }
 
-    /// Records a sign of life from the server with index `at`.
-    fn on_heard(&mut self, now: LocalTime, at: usize) {
-        if self.is_quiet(at, now) {
-            let timeout = self.health[at].timeout(&self.config);
-            self.health[at].recover(now, timeout);
+    /// Records a sign of life from the server with index `server_index`.
+    fn on_heard(&mut self, now: LocalTime, server_index: usize) {
+        if self.is_quiet(server_index, now) {
+            let timeout = self.health[server_index].timeout(&self.config);
+            self.health[server_index].recover(now, timeout);
         }
-        self.health[at].on_datagram(now);
+        self.health[server_index].on_datagram(now);
         self.retries_blocked_until = LocalTime::default();
     }
 
     /// A CHALLENGE or a connection shows that a process runs, not that it serves: it may keep restarting.
-    fn on_handshake(&mut self, now: LocalTime, at: usize) {
-        let avoid = self.health[at].avoid;
-        self.on_heard(now, at);
-        self.health[at].avoid = avoid;
+    fn on_handshake(&mut self, now: LocalTime, server_index: usize) {
+        let avoid = self.health[server_index].avoid;
+        self.on_heard(now, server_index);
+        self.health[server_index].avoid = avoid;
     }
 
     const fn drop(&mut self, reason: DropReason) {
@@ -529,16 +581,18 @@ impl Machine {
                 self.health[server.index()].shunned_until = now.plus(self.config.timeout);
             }
         }
-        let nowhere = flight.attempts > 0 && flight.is_nowhere();
-        let end = flight.last_refusal.filter(|_| nowhere).map_or(End::Unanswered, End::Refused);
+        let end = match flight.last_refusal {
+            Some(verdict) if flight.attempts > 0 && flight.is_nowhere() => End::Refused(verdict),
+            _ => End::Unanswered,
+        };
         self.finish(slot, end, OrderNo::default(), sink);
     }
 
-    /// The list of a queue at the server with index `at`, and the links that all queues share.
-    fn list(&mut self, queue: Queue, at: usize) -> Option<(&mut Links, &mut List)> {
+    /// The list of a queue at the server with index `server_index`, and the links that all queues share.
+    fn list(&mut self, queue: Queue, server_index: usize) -> Option<(&mut Links, &mut List)> {
         let list = match queue {
-            Queue::Out => &mut self.out[at],
-            Queue::Wait(level) => &mut self.wait[at][usize::from(level)],
+            Queue::Out => &mut self.out[server_index],
+            Queue::Wait(level) => &mut self.wait[server_index][usize::from(level)],
             Queue::Refused(level) => &mut self.refused[usize::from(level)],
             Queue::Sessionless => &mut self.sessionless,
             Queue::Held | Queue::Nowhere => return None,
@@ -551,14 +605,15 @@ impl Machine {
     fn enqueue(&mut self, slot: u32, queue: Queue) {
         let flight = self.pool.get_mut(slot);
         flight.queue = queue;
-        let (at, answer_bytes) = (flight.asked.index(), flight.answer_bytes);
-        let Some((links, list)) = self.list(queue, at) else { return };
+        let server_index = flight.asked.index();
+        let answer_bytes = flight.answer_bytes;
+        let Some((links, list)) = self.list(queue, server_index) else { return };
         links.push_back(list, slot);
         if let Queue::Wait(level) = queue {
-            self.waits_used[at] = self.waits_used[at].max(usize::from(level) + 1);
+            self.waits_used[server_index] = self.waits_used[server_index].max(usize::from(level) + 1);
         }
         if queue.is_at_server() {
-            self.credits[at].enter(answer_bytes);
+            self.credits[server_index].enter(answer_bytes);
         }
     }
 
@@ -566,11 +621,13 @@ impl Machine {
     #[inline(always)]
     fn dequeue(&mut self, slot: u32) {
         let flight = self.pool.get_mut(slot);
-        let (queue, at, answer_bytes) = (std::mem::take(&mut flight.queue), flight.asked.index(), flight.answer_bytes);
-        let Some((links, list)) = self.list(queue, at) else { return self.unhold(slot) };
+        let queue = std::mem::take(&mut flight.queue);
+        let server_index = flight.asked.index();
+        let answer_bytes = flight.answer_bytes;
+        let Some((links, list)) = self.list(queue, server_index) else { return self.unhold(slot) };
         links.remove(list, slot);
         if queue.is_at_server() {
-            self.credits[at].leave(answer_bytes);
+            self.credits[server_index].leave(answer_bytes);
         }
     }
 
@@ -594,14 +651,16 @@ impl Machine {
         sink(Event::Done(done));
         self.counters.corrected += u64::from(corrected);
         let flight = self.pool.get(slot);
-        let (session, request) = (flight.session, flight.request);
-        if let Some(at) = flight.assembly {
-            self.answers.release(at);
+        let session = flight.session;
+        let request = flight.request;
+        if let Some(assembly) = flight.assembly {
+            self.answers.release(assembly);
         }
         if let Some(kept) = flight.early.and_then(|early| early.kept) {
             self.store.release(kept);
         }
         self.pool.release(slot);
+        // A request that waits for a session, or for its turn, may have no number to free.
         if queue != Queue::Sessionless && request.get() != 0 {
             self.release(session, request, order);
         }
@@ -620,8 +679,16 @@ impl Machine {
             };
             Early { told: early.reported, proof }
         });
-        let is_same = !matches!(end, End::InstanceChanged(_));
         let given = self.pool.token(slot);
+        let token = match end {
+            // In the new order, the next attempt is the first.
+            End::InstanceChanged(_) => None,
+            _ => given.or(flight.since.map(|since| self.token_since(since))),
+        };
+        let loss = match (end, given) {
+            (End::Unanswered, Some(given)) => self.loss_of(slot, given),
+            _ => None,
+        };
         Completion {
             handle: Handle { slot, generation: flight.generation },
             user: flight.user,
@@ -638,8 +705,8 @@ impl Machine {
             attempts: flight.attempts,
             said: flight.last_refusal.map(|verdict| verdict.refusal),
             early,
-            token: given.or(flight.since.map(|since| self.token_since(since))).filter(|_| is_same),
-            loss: given.filter(|_| matches!(end, End::Unanswered)).and_then(|token| self.loss_of(slot, token)),
+            token,
+            loss,
             end,
         }
     }

@@ -5,14 +5,15 @@ use ordain_wire::PAYLOAD_MIN;
 
 use super::Machine;
 use crate::sans_io::in_flight::InFlight;
-use crate::sans_io::path_mtu::{BACKOFF_MAX, PathMtu};
+use crate::sans_io::path_mtu::{BACKOFF_MAX, PathMtu, TO_SMALLEST};
 
 impl Machine {
     /// Records the longest datagram that the kernel sends to a server without fragments.
     pub(crate) fn path_carries(&mut self, server: ServerId, bytes: usize, now: LocalTime) {
         let ceiling = (bytes < self.config.payload_max).then(|| (bytes.max(PAYLOAD_MIN), now.plus(BACKOFF_MAX)));
         let PathMtu { outbound, inbound, .. } = &mut self.mtu[server.index()];
-        (outbound.ceiling, inbound.ceiling) = (ceiling, ceiling);
+        outbound.ceiling = ceiling;
+        inbound.ceiling = ceiling;
     }
 
     /// Whether to send the next datagram to this server without coalescing. A path that loses long datagrams also loses
@@ -33,7 +34,9 @@ impl Machine {
     pub(super) fn on_data_arrived(&mut self, now: LocalTime, slot: u32) {
         let flight = self.pool.get(slot);
         if flight.data_len > 0 {
-            flight.once.into_iter().for_each(|server| self.mtu[server.index()].on_data_arrived(flight, now));
+            for server in flight.once {
+                self.mtu[server.index()].on_data_arrived(flight, now);
+            }
         }
     }
 
@@ -62,24 +65,30 @@ impl Machine {
     /// Records a retry because a live server did not answer: the datagram may have been too long in either direction.
     pub(super) fn suspect_size(&mut self, slot: u32, now: LocalTime) {
         let flight = self.pool.get(slot);
-        let at = flight.asked.index();
-        if flight.was_held && flight.attempts > 1 && self.mtu[at].is_lost(&self.health[at], flight.resent, now) {
-            self.mtu[at].outbound.step_down(u32::MAX, now);
-            self.mtu[at].inbound.step_down(u32::MAX, now);
+        let health = &self.health[flight.asked.index()];
+        let mtu = &mut self.mtu[flight.asked.index()];
+        // A sender that keeps its order wastes all that it sends behind a loss, so a second one is evidence enough.
+        if flight.was_held && flight.attempts > 1 && mtu.is_lost(health, flight.resent, now) {
+            mtu.outbound.step_down(TO_SMALLEST, now);
+            mtu.inbound.step_down(TO_SMALLEST, now);
         }
-        if !self.health[at].avoid && self.mtu[at].is_lost(&self.health[at], flight.resent, now) {
-            // Followers are held, not retried. But those in the head's datagram are lost too, and only they show its size.
-            let slots =
-                std::iter::successors(Some(slot), |slot| self.pool.ages.after(*slot).filter(|_| self.order.is_on));
-            let mut before = 0;
-            for lost in slots.map(|slot| self.pool.get(slot)) {
-                if lost.resent != flight.resent || std::mem::replace(&mut before, lost.datagram_len) > lost.datagram_len
-                {
-                    break;
-                }
-                self.mtu[at].outbound.missed(lost.datagram_len.into(), now);
-                self.mtu[at].inbound.missed(usize::MAX, now);
+        if health.avoid || !mtu.is_lost(health, flight.resent, now) {
+            return;
+        }
+        // Followers are held, not retried. But those in the head's datagram are lost too, and only they show its size.
+        let mut next = Some(slot);
+        let mut previous_len = 0;
+        while let Some(slot) = next {
+            let lost = self.pool.get(slot);
+            let is_same_datagram = lost.resent == flight.resent && lost.datagram_len >= previous_len;
+            if !is_same_datagram {
+                break;
             }
+            mtu.outbound.missed(lost.datagram_len.into(), now);
+            // The answer may have been lost instead, and its length is unknown.
+            mtu.inbound.missed(usize::MAX, now);
+            previous_len = lost.datagram_len;
+            next = if self.order.is_on { self.pool.ages.after(slot) } else { None };
         }
     }
 }

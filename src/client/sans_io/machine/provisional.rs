@@ -30,24 +30,30 @@ impl Machine {
         sink: &mut impl FnMut(Event<'_>),
     ) {
         let digest = if view.is_whole() { digest(view) } else { 0 };
-        let mut early = self.pool.get(slot).early.unwrap_or_else(|| {
-            let kept = self.store.keep(view);
-            Provisional { reported: now, digest, kept, same: ServerSet::default(), others: ServerSet::default() }
-        });
+        let earlier = self.pool.get(slot).early;
+        let mut early = match earlier {
+            Some(early) => early,
+            None => {
+                let kept = self.store.keep(view);
+                Provisional { reported: now, digest, kept, same: ServerSet::default(), others: ServerSet::default() }
+            }
+        };
         let is_same = view.is_whole() && early.digest == digest;
         if is_same {
             early.same.insert(server)
         } else {
             early.others.insert(server)
         }
-        if self.pool.get_mut(slot).early.replace(early).is_none() {
+        self.pool.get_mut(slot).early = Some(early);
+        if earlier.is_none() {
             self.counters.provisional += 1;
             sink(Event::Provisional(self.completion(slot, End::Ordered(*view))));
         }
         // From now on, wait for this server to confirm or correct it.
         self.dequeue(slot);
         let flight = self.pool.get_mut(slot);
-        (flight.asked, flight.expires) = (server, now.plus(self.config.confirm_wait));
+        flight.asked = server;
+        flight.expires = now.plus(self.config.confirm_wait);
         self.enqueue(slot, Queue::Wait(CONFIRMING));
     }
 
@@ -65,12 +71,18 @@ impl Machine {
         };
         let flight = self.pool.get_mut(slot);
         let asked_once = !flight.again.contains(server);
-        let meant =
-            |early: &&mut Provisional| asked_once && early.same.contains(server) && !early.others.contains(server);
-        let Some(kept) = flight.early.as_mut().filter(meant).and_then(|early| early.kept.take()) else {
+        let kept = match &mut flight.early {
+            // Only then can CONFIRMED mean no other answer than the one that was reported.
+            Some(early) if asked_once && early.same.contains(server) && !early.others.contains(server) => {
+                early.kept.take()
+            }
+            _ => None,
+        };
+        let Some(kept) = kept else {
             // The place is now certain at this server, so asking again returns a certain answer.
             return self.resend(slot, server);
         };
+        // The answer borrows the store while the rest of the machine changes.
         let mut store = std::mem::take(&mut self.store);
         let view = store.view(kept).confirmed();
         self.finish(slot, End::Ordered(view), view.head().order, sink);

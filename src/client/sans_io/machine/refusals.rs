@@ -12,7 +12,7 @@ use ordain_wire::client::Refused;
 use super::{MOVES_MAX, Machine, next};
 use crate::sans_io::backoff::CONFIRMING;
 use crate::sans_io::credits::Credits;
-use crate::sans_io::in_flight::Queue;
+use crate::sans_io::in_flight::{InFlight, Queue};
 use crate::sans_io::sessions::State;
 use crate::sans_io::types::{End, Event, Verdict};
 
@@ -25,20 +25,67 @@ fn verdict(refused: &Refused) -> Verdict {
     Verdict { refusal: refused.reason, retry_after, detail: refused.detail }
 }
 
+/// What becomes of a refused request that neither fails over nor moves to another session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    /// It has no place, and cannot get one.
+    Refused,
+    /// It may have a place, and waiting would not tell.
+    Undecided,
+    /// It stays in flight.
+    Retried,
+}
+
+/// Whether a refusal applies to every attempt: the content is invalid or contradicts the ledger, or the table was full
+/// at the first attempt, which the ledger remembers and repeats for all others.
+const fn covers_all_attempts(refused: &Refused) -> bool {
+    refused.is_final
+        && matches!(
+            refused.reason,
+            Refusal::Malformed | Refusal::RequestDiffers | Refusal::TxDiffers | Refusal::ParticipantsFull
+        )
+}
+
+const fn is_temporary(refused: &Refused) -> bool {
+    !refused.is_final && matches!(refused.reason, Refusal::Overloaded | Refusal::NoQuorum | Refusal::NotMember)
+}
+
+fn has_session_expired(refused: &Refused) -> bool {
+    refused.is_final && refused.reason == Refusal::SessionUnknown
+}
+
+/// Whether, after this refusal, no attempt under the request's present number is left to wait for.
+fn are_attempts_over(flight: &InFlight, refused: &Refused, now: LocalTime) -> bool {
+    // An expired session stays expired, and it would hardly have expired so soon after an attempt was ordered. If
+    // the clocks mislead, the retry token gets the request its original place in the next session.
+    let had_expired_before =
+        has_session_expired(refused) && flight.early.is_none() && now.since(flight.sent) < SESSION_TTL_MIN;
+    had_expired_before || flight.may_be_admitted_at().is_empty()
+}
+
 impl Machine {
     /// Handles the refusal of a session; `instance` is the one in the envelope.
-    pub(super) fn on_session_refused(&mut self, server: ServerId, instance: Instance, refused: &Refused) {
+    pub(super) fn on_session_refused(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        instance: Instance,
+        refused: &Refused,
+    ) {
+        self.credits[server.index()].bdp.refused();
+        self.avoid_unless_member(now, server, refused);
         self.open_refused = Some(verdict(refused));
         self.latest.refused(server);
         self.refusals[server.index()] = Some((refused.reason, refused.tells_loss().then_some(instance)));
     }
 
-    pub(super) fn avoid_unless_member(&mut self, now: LocalTime, server: ServerId, refused: &Refused) {
+    fn avoid_unless_member(&mut self, now: LocalTime, server: ServerId, refused: &Refused) {
         if refused.reason == Refusal::NotMember {
             self.health[server.index()].avoid(now);
         }
     }
 
+    /// Handles the refusal of a request: records what it proves about the attempts, and then acts on it.
     pub(super) fn on_refused(
         &mut self,
         now: LocalTime,
@@ -49,11 +96,15 @@ impl Machine {
     ) {
         let mut refused = self.order.understand(*refused);
         let cause = Cause::of(refused.reason, refused.detail);
-        // `forbidden` names the packet that it answers, in place of a time to wait.
-        let packet = (cause == Some(Cause::Forbidden)).then(|| std::mem::take(&mut refused.retry_after_us));
+        let mut packet = None;
+        if cause == Some(Cause::Forbidden) {
+            // `forbidden` names the packet that it answers, in place of a time to wait.
+            packet = Some(refused.retry_after_us);
+            refused.retry_after_us = 0;
+        }
         let refused = &refused;
         let verdict = verdict(refused);
-        // Even if the request has failed over: a server that stalls refuses late.
+        // This comes before the look-up, because a server that stalls refuses requests that have long ended.
         self.avoid_unless_member(now, server, refused);
         let flight = self.sessions.find(session).and_then(|known| self.sessions.flight(known, refused.request));
         let Some(slot) = flight else {
@@ -74,6 +125,7 @@ impl Machine {
         // window. So the servers can no longer tell whether the transaction has a place, or which.
         // Every server would give the same reply.
         if refused.reason == Refusal::WindowExceeded {
+            // Without a token of its own, the request has named the client's landmark, so that is the lost one.
             if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
                 self.on_rollback(self.latest.landmark);
             }
@@ -92,133 +144,162 @@ impl Machine {
         if self.is_follower(slot) {
             return self.on_follower_refused(now, server, slot, verdict);
         }
-        self.act_on_refusal((now, server), slot, refused, sink);
+        self.act_on_refusal(now, server, slot, refused, sink);
     }
 
+    /// Lets a refused request fail over, move to another session, end, or wait for a retry.
     fn act_on_refusal(
         &mut self,
-        (now, server): (LocalTime, ServerId),
+        now: LocalTime,
+        server: ServerId,
         slot: u32,
         refused: &Refused,
         sink: &mut impl FnMut(Event<'_>),
     ) {
-        let (verdict, cause) = (verdict(refused), Cause::of(refused.reason, refused.detail));
-        let (mut all, flight) = (self.round_robin(server), self.pool.get(slot));
-        // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle it,
-        // unless this is an older server among newer ones.
-        let lacks_data = cause == Some(Cause::DataUnsupported)
-            && (self.auth.has_read_data(server) || !all.any(|other| self.auth.has_read_data(other)));
-        let stays_open =
-            (lacks_data || cause == Some(Cause::InOrderUnsupported)) && (flight.once - flight.refused).is_empty();
-
-        // An expired session stays expired, and it would hardly have expired so soon after an attempt was ordered. If
-        // the clocks mislead, the retry token gets the request its original place in the next session.
-        let may_move = refused.reason == Refusal::SessionUnknown
-            && refused.is_final
-            && flight.early.is_none()
-            && now.since(flight.sent) < SESSION_TTL_MIN;
-        // Otherwise no server will ever tell, and the session cannot be reopened while the request waits.
-        let is_forgotten = refused.reason == Refusal::SessionUnknown && refused.is_final && !flight.again.is_empty();
-        let (known, nowhere) = (flight.session, may_move || flight.may_be_admitted_at().is_empty());
-        let end = if flight.is_nowhere() { End::Refused(verdict) } else { End::Unanswered };
+        let verdict = verdict(refused);
+        let flight = *self.pool.get(slot);
         if refused.reason == Refusal::SessionUnknown {
-            self.forget(known, self.pool.get(slot).moves > 0);
+            self.reopen_forgotten(&flight);
         }
-        // These refusals apply to every attempt: the content is invalid or contradicts the ledger, or the table was
-        // full at the first attempt, which the ledger remembers and repeats for all others.
-        let never = matches!(
-            refused.reason,
-            Refusal::Malformed | Refusal::RequestDiffers | Refusal::TxDiffers | Refusal::ParticipantsFull
-        );
-        if nowhere && !refused.is_final && self.fail_over(slot, now, server, verdict) {
-            return;
-        }
-        if nowhere && refused.reason == Refusal::SessionUnknown && self.evict(slot) {
-            return;
-        }
-        let is_temporary = matches!(refused.reason, Refusal::Overloaded | Refusal::NoQuorum | Refusal::NotMember);
-        let retries = self.config.insist && is_temporary && !refused.is_final;
-        let wait = self.wait_after(slot, server, verdict.retry_after);
-        if refused.is_final && never {
-            self.finish(slot, End::Refused(verdict), OrderNo::default(), sink);
-        } else if nowhere && !retries {
-            self.finish(slot, end, OrderNo::default(), sink);
-        } else if stays_open || is_forgotten {
-            self.finish(slot, End::Unanswered, OrderNo::default(), sink);
-        } else if self.pool.get(slot).asked == server {
-            match self.pool.get(slot).queue {
-                // This server will not confirm or correct its provisional answer.
-                Queue::Wait(CONFIRMING) => self.resend(slot, self.first_healthy(next(server, self.config.servers))),
-                Queue::Wait(_) => self.back_off(slot, now, wait),
-                Queue::Out | Queue::Refused(_) | Queue::Sessionless | Queue::Held | Queue::Nowhere => {}
+        if are_attempts_over(&flight, refused, now) {
+            if !refused.is_final
+                && let Some(untried) = self.failover_target(&flight, server, verdict)
+            {
+                self.health[flight.asked.index()].avoid(now);
+                self.resend(slot, untried);
+                return;
+            }
+            if refused.reason == Refusal::SessionUnknown && flight.moves < MOVES_MAX {
+                self.evict(slot);
+                return;
             }
         }
+        let wait = self.wait_after(slot, server, verdict.retry_after);
+        match self.judge_refusal(now, server, &flight, refused) {
+            Fate::Refused => self.finish(slot, End::Refused(verdict), OrderNo::default(), sink),
+            Fate::Undecided => self.finish(slot, End::Unanswered, OrderNo::default(), sink),
+            Fate::Retried => self.retry_after_refusal(now, server, slot, wait),
+        }
         if refused.reason == Refusal::Overloaded {
-            let until = now.plus(wait);
-            self.credits[server.index()].refused(until);
-            if self.credits.iter().all(Credits::is_empty) {
-                self.credits.iter_mut().for_each(|credits| credits.close(until));
+            self.on_overloaded(server, now.plus(wait));
+        }
+    }
+
+    /// R-VERDICT: decides what the refusal by `server` proves.
+    fn judge_refusal(&self, now: LocalTime, server: ServerId, flight: &InFlight, refused: &Refused) -> Fate {
+        if covers_all_attempts(refused) {
+            return Fate::Refused;
+        }
+        let insists = self.config.insist && is_temporary(refused);
+        if are_attempts_over(flight, refused, now) && !insists {
+            // The clock may say when to stop waiting, but only refusals prove that there is no place.
+            return if flight.is_nowhere() { Fate::Refused } else { Fate::Undecided };
+        }
+        let have_all_refused = (flight.once - flight.refused).is_empty();
+        if have_all_refused && self.cluster_lacks_feature(server, refused) {
+            // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle
+            // it.
+            return Fate::Undecided;
+        }
+        if has_session_expired(refused) && !flight.again.is_empty() {
+            // No server will ever tell, and the session cannot be reopened while the request waits.
+            return Fate::Undecided;
+        }
+        Fate::Retried
+    }
+
+    /// Whether a request is refused for a feature that the cluster lacks, and not just one older server among newer
+    /// ones.
+    fn cluster_lacks_feature(&self, server: ServerId, refused: &Refused) -> bool {
+        match Cause::of(refused.reason, refused.detail) {
+            Some(Cause::InOrderUnsupported) => true,
+            Some(Cause::DataUnsupported) => {
+                let reads_data = |server| self.auth.has_read_data(server);
+                reads_data(server) || !self.round_robin(server).any(reads_data)
+            }
+            _ => false,
+        }
+    }
+
+    /// Schedules the next attempt, unless the request has stopped waiting for the server that refused it.
+    fn retry_after_refusal(&mut self, now: LocalTime, server: ServerId, slot: u32, wait: Span) {
+        let flight = self.pool.get(slot);
+        if flight.asked != server {
+            return;
+        }
+        match flight.queue {
+            // This server will not confirm or correct its provisional answer.
+            Queue::Wait(CONFIRMING) => self.resend(slot, self.first_healthy(next(server, self.config.servers))),
+            Queue::Wait(_) => self.back_off(slot, now, wait),
+            Queue::Out | Queue::Refused(_) | Queue::Sessionless | Queue::Held | Queue::Nowhere => {}
+        }
+    }
+
+    /// Lowers the limit at an overloaded server. With nothing in flight anywhere, no server gets a request before
+    /// `until`.
+    fn on_overloaded(&mut self, server: ServerId, until: LocalTime) {
+        self.credits[server.index()].refused(until);
+        if self.credits.iter().all(Credits::is_empty) {
+            for credits in &mut self.credits {
+                credits.close(until);
             }
         }
     }
 
-    /// Reopens a session that the servers have forgotten after long disuse. When a request hits a second such session,
-    /// reopens all idle ones; otherwise the request would be refused in one after the other.
-    fn forget(&mut self, session: u32, is_second: bool) {
-        if is_second && self.sessions.get(session).state == State::Open {
+    /// Reopens a request's session, which the servers have forgotten after long disuse. If it is the request's second
+    /// such session, reopens all idle ones; otherwise the request would be refused in one after the other.
+    fn reopen_forgotten(&mut self, flight: &InFlight) {
+        if flight.moves > 0 && self.sessions.get(flight.session).state == State::Open {
             for other in self.sessions.all() {
-                if self.sessions.is_idle(other) && self.sessions.lost(other) {
-                    self.start_open(other);
+                if self.sessions.is_idle(other) {
+                    self.replace_session(other);
                 }
             }
         }
-        if self.sessions.lost(session) {
+        self.replace_session(flight.session);
+    }
+
+    /// Gives up a session. It is reopened at once, or else when its last request has ended.
+    pub(super) fn replace_session(&mut self, session: u32) {
+        let may_reopen = self.sessions.lost(session);
+        if may_reopen {
             self.start_open(session);
         }
     }
 
-    /// Retries at once at a server not asked yet, if that server might not refuse for the same reason.
-    fn fail_over(&mut self, slot: u32, now: LocalTime, from: ServerId, verdict: Verdict) -> bool {
+    /// A server that was not asked yet, if it might not refuse for the same reason as `from`.
+    fn failover_target(&self, flight: &InFlight, from: ServerId, verdict: Verdict) -> Option<ServerId> {
         // A server of an older release may be one that the others keep out.
         let cause = Cause::of(verdict.refusal, verdict.detail);
         let is_older = cause == Some(Cause::InOrderUnsupported)
             || (cause == Some(Cause::DataUnsupported) && !self.auth.has_read_data(from));
         if !is_older && !matches!(verdict.refusal, Refusal::NoQuorum | Refusal::NotMember) {
-            return false;
+            return None;
         }
-        let flight = self.pool.get(slot);
         let may_help = |server: ServerId| {
             !is_older || (self.auth.has_read_data(server) && self.health[server.index()].silent_since.is_none())
         };
-        let untried = self.round_robin(flight.asked).find(|server| !flight.once.contains(*server) && may_help(*server));
-        let Some(untried) = untried else { return false };
-        self.health[flight.asked.index()].avoid(now);
-        self.resend(slot, untried);
-        true
+        self.round_robin(flight.asked).find(|server| !flight.once.contains(*server) && may_help(*server))
     }
 
     /// How long a refused request waits: as the server advised. A server that sends no credit gives constant advice or
     /// none, so the client backs off exponentially.
     fn wait_after(&mut self, slot: u32, server: ServerId, advice: Span) -> Span {
-        let reached = match self.pool.get(slot).queue {
+        let level = match self.pool.get(slot).queue {
             Queue::Wait(level) if !self.credits[server.index()].has_credit() => level,
             _ => 0,
         };
-        let least =
-            if reached > 0 || advice == Span::default() { self.attempt_timeout(server, reached) } else { advice };
-        self.with_jitter(least.max(advice))
+        let shortest =
+            if level > 0 || advice == Span::default() { self.attempt_timeout(server, level) } else { advice };
+        self.with_jitter(shortest.max(advice))
     }
 
-    /// Takes a request out of a session that the servers have forgotten, to wait for another. Returns false if it was
-    /// moved too often.
-    fn evict(&mut self, slot: u32) -> bool {
-        if self.pool.get(slot).moves == MOVES_MAX {
-            return false;
-        }
+    /// Takes a request out of a session that the servers have forgotten, to wait for another.
+    fn evict(&mut self, slot: u32) {
         self.pool.get_mut(slot).moves += 1;
         if self.order.is_on {
             self.evict_all(slot);
-            return true;
+            return;
         }
         self.dequeue(slot);
         let flight = self.pool.get_mut(slot);
@@ -226,17 +307,16 @@ impl Machine {
         if let Some(early) = &mut flight.early {
             early.renumber();
         }
-        let (session, request) = (flight.session, flight.request);
+        let session = flight.session;
+        let request = flight.request;
         self.enqueue(slot, Queue::Sessionless);
         self.release(session, request, OrderNo::default());
-        true
     }
 
     /// Assigns requests without a session to sessions whose window is open.
     pub(super) fn assign_sessions(&mut self, now: LocalTime) {
-        while let Some(slot) = self.sessionless.first()
-            && let Some((session, request)) = self.sessions.next()
-        {
+        while let Some(slot) = self.sessionless.first() {
+            let Some((session, request)) = self.sessions.next() else { return };
             self.dequeue(slot);
             let home = self.sessions.get(session).home;
             let asked = self.pick(home, now).unwrap_or(home);
@@ -245,7 +325,10 @@ impl Machine {
             if flight.attempts == 0 {
                 flight.first = asked;
             }
-            (flight.session, flight.request, flight.asked, flight.here) = (session, request, asked, 0);
+            flight.session = session;
+            flight.request = request;
+            flight.asked = asked;
+            flight.here = 0;
             flight.data_sent = 0;
             self.sessions.start_request(session, request, slot);
             self.enqueue(slot, Queue::Out);

@@ -20,9 +20,9 @@
 //! **Invariants.** Refused requests come before new ones. Every request ends by its timeout.
 //! **Not here**: what a refusal means (`refusals`).
 
-use ordain_types::{LocalTime, RequestNo, ServerId, Span};
+use ordain_types::{LocalTime, ServerId, Span};
 
-use super::{Machine, next, server};
+use super::{Machine, Route, next, server};
 use crate::sans_io::backoff::{CONFIRMING, LEVELS, REFUSED_LEVELS, backoff};
 use crate::sans_io::credits::CREDIT_TTL;
 use crate::sans_io::in_flight::Queue;
@@ -32,6 +32,21 @@ use crate::sans_io::types::{Choice, SubmitError};
 
 /// Number of attempts at a live server before the request moves to another.
 const ATTEMPTS_HERE: u8 = 3;
+
+/// Where the retry of an unanswered request goes, and what it costs.
+#[derive(Clone, Copy)]
+enum Retry {
+    /// To the live server that has it, which merges the attempts. It is free after a stall of that server.
+    Repeat { is_free: bool },
+    /// To an avoided server, which may be back.
+    Probe(ServerId),
+    /// From a silent server to a steady one, as the request's one free move.
+    FailOver(ServerId),
+    /// To this server, at the usual price.
+    Charged(ServerId),
+    /// The servers that respond lack credit, or are not steady, until this time.
+    Wait(LocalTime),
+}
 
 impl Machine {
     /// All servers in round-robin order, starting with `first`.
@@ -47,21 +62,33 @@ impl Machine {
 
     /// The server for a new request, and its session and number unless it has to wait for those.
     #[inline(always)]
-    pub(super) fn route(&mut self, now: LocalTime) -> Result<(ServerId, Option<(u32, RequestNo)>), SubmitError> {
-        let (server, next) = if self.order.is_on {
-            self.route_in_order(now)?
-        } else {
+    pub(super) fn route(&mut self, now: LocalTime) -> Result<Route, SubmitError> {
+        if self.order.is_on {
+            return self.route_in_order(now);
+        }
+        let mut number = self.sessions.next();
+        if self.sessionless.first().is_some() {
             // Requests that already wait for a session come first.
-            let next = self.sessions.next().filter(|_| self.sessionless.first().is_none());
-            if next.is_none() && self.sessions.open() == self.sessions.len() {
-                return Err(SubmitError::Full);
-            }
-            (self.pick(self.sessions.get(next.unwrap_or_default().0).home, now), next)
-        };
-        server.map(|server| (server, next)).map_err(|opens| {
-            self.backpressure = Some(if opens == LocalTime::NEVER { now.plus(CREDIT_TTL) } else { opens });
-            SubmitError::Full
-        })
+            number = None;
+        }
+        if number.is_none() && self.sessions.open() == self.sessions.len() {
+            // No further session will open for it.
+            return Err(SubmitError::Full);
+        }
+        // A request that waits for a session takes credit as if it were in the first.
+        let (session, _) = number.unwrap_or_default();
+        match self.pick(self.sessions.get(session).home, now) {
+            Ok(server) => Ok(Route { server, number }),
+            Err(opens) => Err(self.apply_backpressure(now, opens)),
+        }
+    }
+
+    /// Notes that no server has credit before `opens`, and returns the error for the caller.
+    #[inline]
+    pub(super) fn apply_backpressure(&mut self, now: LocalTime, opens: LocalTime) -> SubmitError {
+        // The answer that would bring credit may never come, so the caller always gets a time to try again.
+        self.backpressure = Some(if opens == LocalTime::NEVER { now.plus(CREDIT_TTL) } else { opens });
+        SubmitError::Full
     }
 
     /// The server to ask, `home` if it has credit.
@@ -71,17 +98,30 @@ impl Machine {
     #[inline]
     pub(super) fn pick(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
         self.credits[home.index()].refresh(now);
-        let home_opens = self.credits[home.index()].opens_at();
-        let (health, is_choice) = (&mut self.health[home.index()], self.config.choice != Choice::Spread);
-        if home_opens <= now && (!health.avoid || (now >= health.shunned_until && (is_choice || health.probe(now)))) {
+        if self.credits[home.index()].opens_at() > now {
+            return self.pick_another(home, now);
+        }
+        let health = &mut self.health[home.index()];
+        if !health.avoid {
             return Ok(home);
+        }
+        // An avoided server is still asked if the program prefers it, and otherwise now and then, as a probe.
+        if now >= health.shunned_until {
+            if self.config.choice != Choice::Spread {
+                return Ok(home);
+            }
+            if health.probe(now) {
+                return Ok(home);
+            }
         }
         self.pick_another(home, now)
     }
 
     #[inline(never)]
     fn pick_another(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
-        self.credits[..self.config.servers].iter_mut().for_each(|credits| credits.refresh(now));
+        for credits in &mut self.credits[..self.config.servers] {
+            credits.refresh(now);
+        }
         let open = |server: &ServerId| self.is_eligible(*server) && self.credits[server.index()].opens_at() <= now;
         self.round_robin(home).find(open).ok_or_else(|| self.opens_at())
     }
@@ -101,9 +141,10 @@ impl Machine {
     /// When a retry may go to this server. Credit that only requests without a session hold does not count: they may be
     /// waiting for the window that this very request blocks.
     fn opens_for_retry(&self, server: ServerId) -> LocalTime {
-        let at = server.index();
-        let is_idle = self.wait[at].iter().chain([&self.out[at]]).all(|list| list.first().is_none());
-        if is_idle { self.credits[at].opens_when_idle() } else { self.credits[at].opens_at() }
+        let server_index = server.index();
+        let is_idle =
+            self.wait[server_index].iter().chain([&self.out[server_index]]).all(|list| list.first().is_none());
+        if is_idle { self.credits[server_index].opens_when_idle() } else { self.credits[server_index].opens_at() }
     }
 
     /// The server that takes a refused request soonest, and when.
@@ -120,57 +161,59 @@ impl Machine {
 
     /// For each backoff level at this server: since when its oldest request has heard nothing from the server, and the
     /// timeout.
-    fn waits_at(&self, at: usize) -> impl Iterator<Item = (LocalTime, Span)> {
-        (0..LEVELS).take(self.waits_used[at]).filter_map(move |level| {
-            let slot = self.wait[at][usize::from(level)].first()?;
-            let since = self.pool.get(slot).resent.max(self.health[at].heard);
-            Some((since, self.attempt_timeout(server(at), level)))
+    fn waits_at(&self, server_index: usize) -> impl Iterator<Item = (LocalTime, Span)> {
+        (0..LEVELS).take(self.waits_used[server_index]).filter_map(move |level| {
+            let slot = self.wait[server_index][usize::from(level)].first()?;
+            let since = self.pool.get(slot).resent.max(self.health[server_index].heard);
+            Some((since, self.attempt_timeout(server(server_index), level)))
         })
     }
 
     /// When this server will count as silent, unless it sends something first.
-    pub(super) fn silent_at(&self, at: usize) -> LocalTime {
-        let known = self.health[at].silent_since.is_some();
-        let silent = self.waits_at(at).map(|(since, backoff)| since.plus(backoff)).min();
-        silent.filter(|_| !known).unwrap_or(LocalTime::NEVER)
+    pub(super) fn silent_at(&self, server_index: usize) -> LocalTime {
+        if self.health[server_index].silent_since.is_some() {
+            // Its silence has been noticed already.
+            return LocalTime::NEVER;
+        }
+        self.waits_at(server_index).map(|(since, timeout)| since.plus(timeout)).min().unwrap_or(LocalTime::NEVER)
     }
 
     /// Whether an answer has been outstanding for at least half the time after which the server counts as silent.
-    pub(super) fn is_quiet(&self, at: usize, now: LocalTime) -> bool {
-        self.waits_at(at).any(|(since, backoff)| since.plus(Span::new(backoff.get() / 2)) <= now)
+    pub(super) fn is_quiet(&self, server_index: usize, now: LocalTime) -> bool {
+        self.waits_at(server_index).any(|(since, backoff)| since.plus(Span::new(backoff.get() / 2)) <= now)
     }
 
     /// Notes which servers have fallen silent.
     pub(super) fn detect_silent(&mut self, now: LocalTime) {
-        for at in 0..self.config.servers {
-            if self.silent_at(at) > now {
+        for server_index in 0..self.config.servers {
+            if self.silent_at(server_index) > now {
                 continue;
             }
-            let since =
-                self.waits_at(at).min_by_key(|(since, backoff)| since.plus(*backoff)).map_or(now, |(since, _)| since);
+            let first_overdue = self.waits_at(server_index).min_by_key(|(since, timeout)| since.plus(*timeout));
+            let since = first_overdue.map_or(now, |(since, _)| since);
             self.counters.noticed += 1;
             self.counters.notice_last = now.since(since);
             self.counters.notice_longest = self.counters.notice_longest.max(self.counters.notice_last);
-            self.health[at].mark_silent(now);
+            self.health[server_index].mark_silent(now);
             self.retries_blocked_until = LocalTime::default();
         }
     }
 
     /// The first request that waits for this server at this level, and when its retry is due.
-    pub(super) fn next_due(&self, at: usize, level: usize) -> Option<(u32, LocalTime)> {
-        let slot = self.wait[at][level].first()?;
-        let (flight, health) = (self.pool.get(slot), &self.health[at]);
-        let due = match health.silent_since {
+    pub(super) fn next_due(&self, server_index: usize, level: usize) -> Option<(u32, LocalTime)> {
+        let slot = self.wait[server_index][level].first()?;
+        let flight = self.pool.get(slot);
+        let health = &self.health[server_index];
+        let at_once = LocalTime::default();
+        if level == usize::from(CONFIRMING) {
             // An avoided server will not confirm or correct its provisional answers.
-            _ if level == usize::from(CONFIRMING) => {
-                if health.avoid {
-                    LocalTime::default()
-                } else {
-                    flight.expires
-                }
-            }
-            // Requests sent after it fell silent are probes, and wait for their own timeout.
-            Some(since) if flight.resent < since => LocalTime::default(),
+            let due = if health.avoid { at_once } else { flight.expires };
+            return Some((slot, due));
+        }
+        let due = match health.silent_since {
+            // The requests of a silent server fail over. Those sent later are probes, and wait for their own timeout.
+            Some(since) if flight.resent < since => at_once,
+            // A server that is back from a stall gets time to answer what it holds.
             None if flight.resent < health.recovered => flight.expires.max(health.steady),
             _ => flight.expires,
         };
@@ -178,9 +221,10 @@ impl Machine {
     }
 
     /// Retries the due requests that wait for this server at this level, as far as the limits allow.
-    pub(super) fn retry_due(&mut self, at: usize, level: usize, now: LocalTime) {
-        while let Some((slot, _)) = self.next_due(at, level).filter(|(_, due)| *due <= now) {
+    pub(super) fn retry_due(&mut self, server_index: usize, level: usize, now: LocalTime) {
+        while let Some((slot, _)) = self.next_due(server_index, level).filter(|(_, due)| *due <= now) {
             if self.is_follower(slot) {
+                // Only the head is retried, and its answer lets the followers go again.
                 self.hold_from(slot);
                 continue;
             }
@@ -208,54 +252,71 @@ impl Machine {
     /// Where to retry a request whose provisional answer was neither confirmed nor corrected.
     fn confirm_target(&mut self, slot: u32, now: LocalTime) -> Result<ServerId, LocalTime> {
         let to = self.first_healthy(next(self.pool.get(slot).asked, self.config.servers));
-        self.health[to.index()].count_retry(now).map(|()| to)
+        self.health[to.index()].count_retry(now)?;
+        Ok(to)
     }
 
-    /// Where to retry an unanswered request, or when to check again.
+    /// Chooses the server for the retry of an unanswered request, and pays for it. Fails with the time to check again.
     fn retry_target(&mut self, slot: u32, now: LocalTime) -> Result<ServerId, LocalTime> {
-        let flight = self.pool.get(slot);
-        let (asked, here) = (flight.asked, flight.here);
-        let is_alive = !self.health[asked.index()].avoid;
-        let moves_freely = !is_alive && flight.is_asked_of_one();
-        if is_alive && here < ATTEMPTS_HERE {
-            if flight.resent >= self.health[asked.index()].recovered {
-                self.budget.pay(now, slot, HERE)?;
+        let asked = self.pool.get(slot).asked;
+        let target = match self.plan_retry(slot, now) {
+            Retry::Wait(until) => return Err(until),
+            Retry::Repeat { is_free } => {
+                if !is_free {
+                    self.budget.pay(now, slot, HERE)?;
+                }
+                return Ok(asked);
             }
-            return Ok(asked);
+            Retry::Probe(probed) => {
+                self.budget.pay(now, slot, ELSEWHERE)?;
+                // This schedules its next probe.
+                self.health[probed.index()].avoid(now);
+                probed
+            }
+            Retry::FailOver(target) => target,
+            Retry::Charged(target) => {
+                let price = if target == asked { HERE } else { ELSEWHERE };
+                self.budget.pay(now, slot, price)?;
+                target
+            }
+        };
+        self.health[target.index()].count_retry(now)?;
+        Ok(target)
+    }
+
+    fn plan_retry(&self, slot: u32, now: LocalTime) -> Retry {
+        let flight = self.pool.get(slot);
+        let asked = flight.asked;
+        let is_alive = !self.health[asked.index()].avoid;
+        if is_alive && flight.here < ATTEMPTS_HERE {
+            return Retry::Repeat { is_free: flight.resent < self.health[asked.index()].recovered };
         }
         let has_had = |server: ServerId| server == asked || flight.once.contains(server);
-        // One probe at a time, or a few dead servers would pass the request round for ever.
+        // A probe starts only from a live server, or a few dead ones would pass the request round for ever.
         if is_alive
             && self.round_robin(asked).all(|server| self.health[server.index()].avoid || has_had(server))
             && let Some(probed) = self.probe_due(now)
         {
-            self.budget.pay(now, slot, ELSEWHERE)?;
-            let health = &mut self.health[probed.index()];
-            health.avoid(now);
-            return health.count_retry(now).map(|()| probed);
+            return Retry::Probe(probed);
         }
-        let mut opens = None;
+        let mut soonest = None;
         for other in self.round_robin(asked).skip(1) {
-            let (health, at) = (&self.health[other.index()], other.index());
-            if health.avoid || self.is_quiet(at, now) {
+            let health = &self.health[other.index()];
+            if health.avoid || self.is_quiet(other.index(), now) {
                 continue;
             }
             let ready = self.opens_for_retry(other).max(health.steady);
             if ready <= now {
-                if !moves_freely {
-                    self.budget.pay(now, slot, ELSEWHERE)?;
-                }
-                return self.health[at].count_retry(now).map(|()| other);
+                let is_free = !is_alive && flight.is_asked_of_one();
+                return if is_free { Retry::FailOver(other) } else { Retry::Charged(other) };
             }
-            opens = Some(opens.unwrap_or(LocalTime::NEVER).min(ready));
+            soonest = Some(soonest.unwrap_or(LocalTime::NEVER).min(ready));
         }
-        if let Some(opens) = opens {
-            return Err(opens);
+        match soonest {
+            Some(ready) => Retry::Wait(ready),
+            // No other server is responding.
+            None => Retry::Charged(self.first_healthy(next(asked, self.config.servers))),
         }
-        // No other server is responding.
-        let to = self.first_healthy(next(asked, self.config.servers));
-        self.budget.pay(now, slot, if to == asked { HERE } else { ELSEWHERE })?;
-        self.health[to.index()].count_retry(now).map(|()| to)
     }
 
     /// Queues a request to be sent again, to this server.
@@ -265,7 +326,8 @@ impl Machine {
         let flight = self.pool.get_mut(slot);
         flight.data_sent = 0;
         if flight.asked != server {
-            (flight.asked, flight.here) = (server, 0);
+            flight.asked = server;
+            flight.here = 0;
         }
         self.enqueue(slot, Queue::Out);
     }
@@ -280,6 +342,7 @@ impl Machine {
         self.dequeue(slot);
         self.hold_behind(slot);
         self.pool.get_mut(slot).expires = now.plus(wait);
+        // Only the first of a queue is looked at, so each queue holds waits of about the same length.
         let level =
             (0..REFUSED_LEVELS - 1).find(|level| wait <= Span::millis(1 << level)).unwrap_or(REFUSED_LEVELS - 1);
         self.enqueue(slot, Queue::Refused(u8::try_from(level).unwrap_or(0)));
@@ -289,7 +352,7 @@ impl Machine {
     /// chance to show that they are back.
     fn probe_due(&self, now: LocalTime) -> Option<ServerId> {
         let health = |server: &ServerId| &self.health[server.index()];
-        let is_due = |it: &ServerId| health(it).is_probe_due(now) && self.opens_for_retry(*it) <= now;
+        let is_due = |server: &ServerId| health(server).is_probe_due(now) && self.opens_for_retry(*server) <= now;
         self.round_robin(ServerId::default()).filter(is_due).min_by_key(|server| health(server).probe_at)
     }
 
@@ -297,19 +360,32 @@ impl Machine {
     pub(super) fn retry_refused(&mut self, now: LocalTime) {
         for level in (0..REFUSED_LEVELS).rev() {
             while let Some(slot) = self.refused[level].first().filter(|slot| self.pool.get(*slot).expires <= now) {
-                let first = self.first_healthy(next(self.pool.get(slot).asked, self.config.servers));
-                let probed = self.probe_due(now).inspect(|probed| self.health[probed.index()].avoid(now));
-                let picked = probed.or_else(|| self.pick(first, now).ok());
-                let idle = || self.soonest_for_retry(first).filter(|(_, opens)| *opens <= now).map(|(to, _)| to);
-                let Some(server) = picked.or_else(idle) else { return };
+                let Some(server) = self.target_after_refusal(slot, now) else { return };
                 self.resend(slot, server);
             }
         }
     }
 
+    /// The server for the retry of a refused request; `None` if none has credit.
+    fn target_after_refusal(&mut self, slot: u32, now: LocalTime) -> Option<ServerId> {
+        if let Some(probed) = self.probe_due(now) {
+            // This schedules its next probe.
+            self.health[probed.index()].avoid(now);
+            return Some(probed);
+        }
+        let first = self.first_healthy(next(self.pool.get(slot).asked, self.config.servers));
+        if let Ok(server) = self.pick(first, now) {
+            return Some(server);
+        }
+        // Requests without a session may hold all credit, while they wait for the window that this one blocks.
+        let (server, opens) = self.soonest_for_retry(first)?;
+        (opens <= now).then_some(server)
+    }
+
     /// When the next refused request is due and a server has credit, unless a datagram changes that.
     pub(super) fn refused_due(&self) -> Option<LocalTime> {
         let due = self.refused.iter().filter_map(|list| Some(self.pool.get(list.first()?).expires)).min()?;
-        Some(due.max(self.soonest_for_retry(ServerId::default())?.1))
+        let (_, opens) = self.soonest_for_retry(ServerId::default())?;
+        Some(due.max(opens))
     }
 }

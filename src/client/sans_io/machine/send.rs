@@ -25,38 +25,33 @@ impl Machine {
         if let Some(len) = self.fill_proof(server, buf) {
             return len;
         }
-        if let Some(last) = self.sessions.rotate()
-            && self.config.choice == Choice::Spread
-            && self.sessions.open() < self.sessions.len().min(self.config.servers)
-        {
-            // With fewer sessions than servers, rotate the session's home so that all servers get requests.
-            let it = self.sessions.get_mut(last);
-            it.home = next(it.home, self.config.servers);
-        }
+        self.rotate_sessions();
         let full = self.config.payload_max.min(buf.len());
         if full < PAYLOAD_MIN {
             return 0;
         }
         let is_blocked = self.latest.blocks_requests(self.config.servers);
-        let opens = !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || is_blocked;
+        let is_handshake = !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || is_blocked;
         let steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
         let is_retry = steps > 0;
         let mtu = &mut self.mtu[server.index()];
         mtu.outbound.expire(now);
         mtu.inbound.expire(now);
         // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
-        let steps = if opens { self.open_attempts.div_ceil(2).max(steps) } else { steps };
-        let (payload, reply_max) = (mtu.outbound.below(full, steps), mtu.inbound.below(full, steps));
+        let steps = if is_handshake { self.open_attempts.div_ceil(2).max(steps) } else { steps };
+        let payload = mtu.outbound.below(full, steps);
+        let reply_max = mtu.inbound.below(full, steps);
+        // Zero leaves the size of replies to the server.
         let reply_max = if reply_max < full { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
         // Where clear text is allowed, an OPEN in clear also finds a server that has gone back to an older release.
-        let encrypts = if opens { self.auth.channel.is_required() } else { self.auth.channel.encrypts(server) };
+        let encrypts = if is_handshake { self.auth.channel.is_required() } else { self.auth.channel.encrypts(server) };
         // A retry uses no extension, so that a server of any release can read it.
         let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
         let nonce_len = if encrypts { offered.with(Encryption::On).nonce_len() } else { 0 };
         let payload = payload - nonce_len;
         let mut session = self.connections[server.index()].packet().as_session();
         let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
-        if opens {
+        if is_handshake {
             self.put_handshake(now, server, &mut body);
         } else {
             session = self.put_requests(now, server, OVERHEAD + nonce_len, &mut body);
@@ -70,12 +65,24 @@ impl Machine {
         }
         self.counters.sent += 1;
         self.connections[server.index()].note_sent();
-        let (envelope, serial) = (self.envelope(session), serial::of_count(self.counters.sent));
+        let envelope = self.envelope(session);
+        let serial = serial::of_count(self.counters.sent);
         if encrypts {
             let head = self.auth.head(reply_max, serial);
             return self.auth.channel.seal((server, offered), buf, &envelope, head, len);
         }
         self.auth.seal(offered, len).with_serial(buf, &envelope, reply_max, serial, len)
+    }
+
+    /// Lets the next requests use another session.
+    #[inline]
+    fn rotate_sessions(&mut self) {
+        let Some(last) = self.sessions.rotate() else { return };
+        if self.config.choice == Choice::Spread && self.sessions.open() < self.sessions.len().min(self.config.servers) {
+            // With fewer sessions than servers, rotate the session's home so that all servers get requests.
+            let session = self.sessions.get_mut(last);
+            session.home = next(session.home, self.config.servers);
+        }
     }
 
     /// The session of this client's RELAY messages. It is random, so that no recorded reply is taken.
@@ -112,79 +119,111 @@ impl Machine {
         let Some(first) = self.out[server.index()].first() else { return SessionId::default() };
         let reads_data = self.auth.offered(now, server).reads_data();
         let packet = self.connections[server.index()].packet();
-        let (envelope, mut most) = match self.pool.get(first) {
-            flight if flight.data_len > 0 && !reads_data => (self.label(first), 1),
-            _ => (packet.as_session(), self.config.requests_per_datagram),
-        };
-        let (mut in_force, mut named, timeout) = (envelope, None, self.attempt_timeout(server, 0));
+        // A server that cannot read data refuses the whole datagram, so such a request goes alone, under its label.
+        let goes_alone = self.pool.get(first).data_len > 0 && !reads_data;
+        let envelope = if goes_alone { self.label(first) } else { packet.as_session() };
+        let mut left = if goes_alone { 1 } else { self.config.requests_per_datagram };
+        let mut in_force = envelope;
+        let mut named_since = None;
+        let timeout = self.attempt_timeout(server, 0);
         // Where a label takes its place in the envelope, the packet is the first message.
         let fits = put_session(body, &mut in_force, packet.as_session());
         debug_assert!(fits.is_ok(), "the body is empty");
-        let empty = body.len();
-        // A landmark holds for the rest of the datagram, so after one each request needs its own.
-        let (mut landmark, mut is_careful) =
-            (Landmark::NONE, self.latest.check_silence(now) || self.before_loss.is_some());
-        while most > 0 {
+        let empty_len = body.len();
+        let mut named_landmark = Landmark::NONE;
+        let is_doubted = self.latest.check_silence(now);
+        let mut needs_landmarks = is_doubted || self.before_loss.is_some();
+        while left > 0 {
             let Some(slot) = self.out[server.index()].first() else { break };
-            let (flight, whole) = (self.pool.get(slot), body.len());
-            if is_careful || flight.has_token || flight.attempts > 0 {
-                let before = std::mem::replace(&mut landmark, self.landmark_for(slot));
-                is_careful = true;
-                if landmark != before && self.latest.is_enabled && landmark.put(body, &mut in_force).is_err() {
-                    break;
+            let flight = self.pool.get(slot);
+            let len_before = body.len();
+            let is_first = len_before == empty_len;
+            if needs_landmarks || flight.has_token || flight.attempts > 0 {
+                // A landmark holds for the rest of the datagram, so after one each request needs its own.
+                needs_landmarks = true;
+                let landmark = self.landmark_for(slot);
+                if landmark != named_landmark && self.latest.is_enabled {
+                    let Ok(()) = landmark.put(body, &mut in_force) else { break };
+                    named_landmark = landmark;
                 }
             }
+            // The first attempt fixes this number for all retries (R-ONCE).
             let since = *self.pool.get_mut(slot).since.get_or_insert(self.latest.last);
-            if named != Some(since) {
-                named = Some(since);
-                if self.latest.is_enabled && put_since(body, &mut in_force, since).is_err() {
-                    break;
-                }
+            if named_since != Some(since) && self.latest.is_enabled {
+                let Ok(()) = put_since(body, &mut in_force, since) else { break };
+                named_since = Some(since);
             }
             let flight = self.pool.get(slot);
-            let written = put_session(body, &mut in_force, self.sessions.get(flight.session).id).ok();
-            let written = written.and_then(|()| match flight.data_len {
-                0 => self.request(slot).put(body).ok().map(|()| 0),
-                _ if whole > empty && !reads_data => None,
-                _ => self.put_send(slot, whole == empty, body).ok(),
-            });
+            let written = self.put_request(slot, is_first, reads_data, &mut in_force, body);
             // A retry starts a new datagram if this one would exceed its size limit.
-            let is_long =
-                flight.attempts > 0 && whole > empty && body.len() + overhead > self.size_limit(server, flight);
-            let Some(bytes) = written.filter(|_| !is_long) else {
-                body.truncate(whole);
-                break;
+            let is_too_long =
+                flight.attempts > 0 && !is_first && body.len() + overhead > self.size_limit(server, flight);
+            let bytes = match written {
+                Some(bytes) if !is_too_long => bytes,
+                _ => {
+                    body.truncate(len_before);
+                    break;
+                }
             };
             if flight.once.contains(server) && flight.data_sent == 0 {
+                // `forbidden` covers all attempts only if it answers this packet or a later one (R-RIGHTS).
                 *self.pool.repeated_in(slot, server) = packet.short_number();
             }
-            if !self.pool.get_mut(slot).note_written(server, bytes) {
+            let is_complete = self.pool.get_mut(slot).note_written(server, bytes);
+            if !is_complete {
+                // The rest of its data goes into the next datagram.
                 break;
             }
-            self.note_sent(slot, (now, timeout), server, body.len() + overhead);
-            most -= 1;
-            if most > 0 && !is_careful {
-                most = self.put_run(slot, (most, reads_data), overhead, body);
+            self.note_sent(slot, now, timeout, server, body.len() + overhead);
+            left -= 1;
+            if left > 0 && !needs_landmarks {
+                left = self.put_run(slot, left, reads_data, overhead, body);
             }
         }
         envelope
     }
 
-    /// After a first attempt, writes up to `most` more that have its session and token, and so also get its timer.
-    /// Returns what is left of `most`.
+    /// Writes one request behind its session. Returns how many bytes of data it wrote, or `None` if the request needs
+    /// another datagram. Only the first of a datagram is cut into pieces.
+    #[inline(always)]
+    fn put_request(
+        &self,
+        slot: u32,
+        is_first: bool,
+        reads_data: bool,
+        in_force: &mut SessionId,
+        body: &mut BodyWriter<'_>,
+    ) -> Option<usize> {
+        let flight = self.pool.get(slot);
+        put_session(body, in_force, self.sessions.get(flight.session).id).ok()?;
+        if flight.data_len == 0 {
+            self.request(slot).put(body).ok()?;
+            return Some(0);
+        }
+        if !is_first && !reads_data {
+            return None;
+        }
+        self.put_send(slot, is_first, body).ok()
+    }
+
+    /// After a first attempt, writes up to `left` more that have its session and token, and so also get its timer.
+    /// Returns what is left of `left`.
     #[inline(always)]
     fn put_run(
         &mut self,
         head: u32,
-        (mut most, reads_data): (usize, bool),
+        mut left: usize,
+        reads_data: bool,
         overhead: usize,
         body: &mut BodyWriter<'_>,
     ) -> usize {
         let InFlight { session, since, asked, sent, expires, .. } = *self.pool.get(head);
-        let Some(first) = self.out[asked.index()].first() else { return most };
-        let (mut slot, mut last, mut once) = (first, None, ServerSet::default());
+        let Some(first) = self.out[asked.index()].first() else { return left };
+        let mut slot = first;
+        let mut last = None;
+        let mut once = ServerSet::default();
         once.insert(asked);
-        while most > 0 {
+        while left > 0 {
             let flight = self.pool.get(slot);
             let is_new = flight.attempts == 0 && flight.once.is_empty() && !flight.has_token;
             if !is_new || flight.session != session || flight.since.or(Some(self.latest.last)) != since {
@@ -197,11 +236,19 @@ impl Machine {
             if !fits {
                 break;
             }
+            // This is what `note_written` and `note_sent` do for a first attempt. The queues change once, below.
             let flight = self.pool.get_mut(slot);
-            (flight.since, flight.sent, flight.resent, flight.expires) = (since, sent, sent, expires);
-            (flight.attempts, flight.here, flight.once, flight.queue) = (1, 1, once, Queue::Wait(0));
+            flight.since = since;
+            flight.sent = sent;
+            flight.resent = sent;
+            flight.expires = expires;
+            flight.attempts = 1;
+            flight.here = 1;
+            flight.once = once;
+            flight.queue = Queue::Wait(0);
             flight.datagram_len = u16::try_from(body.len() + overhead).unwrap_or(u16::MAX);
-            (last, most) = (Some(slot), most - 1);
+            last = Some(slot);
+            left -= 1;
             let Some(next) = self.pool.queues.after(slot) else { break };
             slot = next;
         }
@@ -209,7 +256,7 @@ impl Machine {
             self.pool.queues.remove_run(&mut self.out[asked.index()], first, last);
             self.pool.queues.push_run(&mut self.wait[asked.index()][0], first, last);
         }
-        most
+        left
     }
 
     #[inline(always)]
@@ -227,15 +274,16 @@ impl Machine {
     /// Moves a request that was just written from the server's queue to those that wait for its answer.
     /// `timeout` is that of a first attempt.
     #[inline(always)]
-    fn note_sent(&mut self, slot: u32, (now, timeout): (LocalTime, Span), server: ServerId, datagram_len: usize) {
-        let (flight, at) = (self.pool.get_mut(slot), server.index());
+    fn note_sent(&mut self, slot: u32, now: LocalTime, timeout: Span, server: ServerId, datagram_len: usize) {
+        let flight = self.pool.get_mut(slot);
+        let server_index = server.index();
         let mut level = 0;
         if flight.attempts == 0 {
             flight.sent = now;
         } else {
             self.counters.retries += 1;
             // The first retry at a live server does not raise the backoff level.
-            let is_repeat = flight.here > 0 && !self.health[at].avoid;
+            let is_repeat = flight.here > 0 && !self.health[server_index].avoid;
             level = u8::try_from(flight.attempts - u32::from(is_repeat)).unwrap_or(LEVELS).min(LEVELS - 1);
         }
         flight.attempts += 1;
@@ -245,20 +293,21 @@ impl Machine {
         flight.expires = now.plus(if level == 0 { timeout } else { backoff(timeout, level) });
         // It stays at the same server, so the credits do not change.
         flight.queue = Queue::Wait(level);
-        self.pool.queues.remove(&mut self.out[at], slot);
-        self.pool.queues.push_back(&mut self.wait[at][usize::from(level)], slot);
-        self.waits_used[at] = self.waits_used[at].max(usize::from(level) + 1);
+        self.pool.queues.remove(&mut self.out[server_index], slot);
+        self.pool.queues.push_back(&mut self.wait[server_index][usize::from(level)], slot);
+        self.waits_used[server_index] = self.waits_used[server_index].max(usize::from(level) + 1);
     }
 }
 
 /// Writes a request, and returns whether it fits. Where the compiler knows its length, it needs no call to copy it.
 #[inline(always)]
 fn put_unrolled(request: RequestView<'_>, body: &mut BodyWriter<'_>) -> bool {
-    let with = |len| RequestView { participants: Participants::new(&request.participants.bytes()[..len]), ..request };
-    match request.participants.len() {
-        1 => with(4).put(body),
-        2 => with(8).put(body),
+    let with_len =
+        |len| RequestView { participants: Participants::new(&request.participants.bytes()[..len]), ..request };
+    let written = match request.participants.len() {
+        1 => with_len(4).put(body),
+        2 => with_len(8).put(body),
         _ => request.put(body),
-    }
-    .is_ok()
+    };
+    written.is_ok()
 }

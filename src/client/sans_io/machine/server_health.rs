@@ -11,9 +11,10 @@ impl Machine {
     #[inline(always)]
     pub(super) fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
-        let asked_unless_lost = |at: ServerId, health: &ServerHealth| {
-            let may_be_lost = flight.attempts > 1 && !flight.refused.contains(at);
-            flight.asked_at(at).filter(|sent| !(may_be_lost && health.has_answered_past(*sent)))
+        // The time of a lost attempt includes the timeout, so measuring it would double that with each loss.
+        let asked_unless_lost = |asked: ServerId, health: &ServerHealth| {
+            let may_be_lost = flight.attempts > 1 && !flight.refused.contains(asked);
+            flight.asked_at(asked).filter(|sent| !(may_be_lost && health.has_answered_past(*sent)))
         };
         let health = &mut self.health[server.index()];
         if let Some(sent) = asked_unless_lost(server, health) {
