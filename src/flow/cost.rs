@@ -31,7 +31,9 @@ impl Cost {
     #[expect(clippy::cast_possible_truncation, reason = "a request has at most 64 participants")]
     #[must_use]
     pub const fn of(participants: usize, depth: u8) -> Self {
-        Self { extra: (participants as u8 as usize * (PARTICIPANT + depth as usize * STEP_LEN) / UNIT) as u16 }
+        // The cast to `u8` shows the compiler that the product cannot overflow.
+        let bytes = participants as u8 as usize * (PARTICIPANT + depth as usize * STEP_LEN);
+        Self { extra: (bytes / UNIT) as u16 }
     }
 
     /// The same for a request that also has this many bytes of data.
@@ -45,8 +47,10 @@ impl Cost {
     /// What `count` entries of another server, of `bytes` in all, cost here beyond as many ordinary requests.
     #[inline(always)]
     pub(super) const fn extra_of_entries(count: u32, bytes: usize) -> usize {
-        let each = entry_len(UNIT / PARTICIPANT);
-        bytes.saturating_sub(count as usize * each) / (each - entry_len(0))
+        // An entry costs one more for the bytes of each `UNIT / PARTICIPANT` participants beyond the first so many.
+        let ordinary_len = entry_len(UNIT / PARTICIPANT);
+        let unit_len = ordinary_len - entry_len(0);
+        bytes.saturating_sub(count as usize * ordinary_len) / unit_len
     }
 
     /// What it costs beyond an ordinary request.

@@ -43,7 +43,7 @@ pub mod window;
 pub use cost::Cost;
 
 use self::shares::{Asker, Share, Shares};
-use self::window::Window;
+use self::window::{ServerLag, Window};
 
 /// A principal below its share may exceed the window by a quarter, plus this many requests.
 const RESERVE: u32 = 4;
@@ -86,6 +86,14 @@ pub struct View {
     pub slowest: u8,
     /// The number of recently active principals.
     pub principals: u32,
+}
+
+/// What a principal may still be admitted.
+struct Capacity {
+    /// In ordinary requests.
+    left: u32,
+    /// The credit that its clients get in any case.
+    credit_min: u32,
 }
 
 /// Flow control of one server.
@@ -140,23 +148,24 @@ impl Control {
     #[inline(always)]
     pub fn admit_costing(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> Result<Share, Span> {
         let share = self.shares.of(principal, now).costing(cost);
-        if self.in_flight >= self.open_to_all() && self.is_on && self.capacity(share).0 == 0 {
+        if self.in_flight >= self.open_to_all() && self.is_on && self.capacity(share).left == 0 {
             return Err(self.window.refused(cost.get()));
         }
         self.enter(share, 1);
         Ok(share)
     }
 
-    /// Admits up to `most` more requests like the one that has just got `share`: as many as would be admitted one by one.
+    /// Admits up to `most` more requests like the one that has just got `share`: as many as would be admitted one by
+    /// one.
     #[inline]
     pub fn admit_more(&mut self, share: Share, most: usize) -> usize {
         let mut left = u32::try_from(most).unwrap_or(u32::MAX);
         while left > 0 {
             let room = match self.open_to_all().saturating_sub(self.in_flight) {
                 _ if !self.is_on => u32::MAX,
-                0 if self.shares.has_one_principal() => self.capacity(share).0,
+                0 if self.shares.has_one_principal() => self.capacity(share).left,
                 // Each request may be the one that takes the principal beyond its share.
-                0 => self.capacity(share).0.min(1),
+                0 => self.capacity(share).left.min(1),
                 open => open,
             };
             if room == 0 {
@@ -169,7 +178,7 @@ impl Control {
         most - left as usize
     }
 
-    /// Something else than the window has no room for another request. Credits must say so, or clients keep sending.
+    /// Something other than the window has no room for another request. Credits must say so, or clients keep sending.
     #[cold]
     pub fn shrink_to_in_flight(&mut self) {
         // Credits exceed the window by a quarter.
@@ -217,15 +226,15 @@ impl Control {
     /// share always has its part of the window, because one that has just shrunk is still full of other principals'
     /// requests.
     #[inline(always)]
-    fn capacity(&self, share: Share) -> (u32, u32) {
+    fn capacity(&self, share: Share) -> Capacity {
         let size = self.size();
         let capacity = (size + size / 4 + RESERVE).saturating_sub(self.in_flight);
         if self.shares.has_one_principal() {
-            (capacity, shares::AHEAD)
+            Capacity { left: capacity, credit_min: shares::AHEAD }
         } else if self.shares.is_below(share) {
-            (capacity.max(self.shares.reserved(share, size)), shares::AHEAD)
+            Capacity { left: capacity.max(self.shares.reserved(share, size)), credit_min: shares::AHEAD }
         } else {
-            (self.open_to_all().saturating_sub(self.in_flight), 1)
+            Capacity { left: self.open_to_all().saturating_sub(self.in_flight), credit_min: 1 }
         }
     }
 
@@ -297,7 +306,8 @@ impl Control {
 
     /// Records that `count` consecutive entries kept the processor busy for `busy`.
     pub fn took(&mut self, busy: Span, count: u32) {
-        let extra = u32::try_from(core::mem::take(&mut self.delivered_extra)).unwrap_or(u32::MAX);
+        let extra = u32::try_from(self.delivered_extra).unwrap_or(u32::MAX);
+        self.delivered_extra = 0;
         self.window.took(busy, count.saturating_add(extra));
     }
 
@@ -306,11 +316,21 @@ impl Control {
     #[inline]
     pub fn turn(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, u16)>) {
         if self.window.is_due(now) {
-            self.brakes_until.take_if(|until| *until <= now);
-            let mut is_braked = self.brakes_until.is_some();
-            let lags = lags.inspect(|(_, lag)| is_braked |= *lag == BRAKE).filter(|(_, lag)| *lag != BRAKE);
-            let lags = lags.map(|(index, lag)| (index, Span::new(u64::from(lag) * window::UNIT)));
-            self.window.update(now, bound, lags);
+            if self.brakes_until.is_some_and(|until| until <= now) {
+                self.brakes_until = None;
+            }
+            let mut is_braked = self.brakes();
+            let mut slowest_peer = ServerLag::default();
+            for (server, stated) in lags {
+                let lag = Span::new(u64::from(stated) * window::UNIT);
+                if stated == BRAKE {
+                    // This asks for the brake, and is no measurement.
+                    is_braked = true;
+                } else if server != self.window.me() && lag > slowest_peer.lag {
+                    slowest_peer = ServerLag { server, lag };
+                }
+            }
+            self.window.update(now, bound, slowest_peer);
             self.cap = if is_braked { BRAKED_WINDOW } else { u32::MAX };
             self.shares.update(now);
             self.repeated = 0;
@@ -348,8 +368,8 @@ impl Control {
         if !self.is_on {
             return 0;
         }
-        let (capacity, at_once) = self.capacity(share);
-        let credit = self.shares.requests_with(share, capacity).max(at_once);
+        let capacity = self.capacity(share);
+        let credit = self.shares.requests_with(share, capacity.left).max(capacity.credit_min);
         u16::try_from(credit).unwrap_or(u16::MAX).min(Notice::FREELY - 1)
     }
 

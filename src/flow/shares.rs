@@ -39,17 +39,20 @@ const REST: usize = 0;
 
 /// A principal's row, and what one request takes of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Share(u16, Cost);
+pub struct Share {
+    row: u16,
+    cost: Cost,
+}
 
 impl Share {
     #[inline(always)]
     pub(super) const fn costing(self, cost: Cost) -> Self {
-        Self(self.0, cost)
+        Self { row: self.row, cost }
     }
 
     #[inline(always)]
     pub(super) const fn cost(self) -> Cost {
-        self.1
+        self.cost
     }
 }
 
@@ -77,11 +80,10 @@ impl Row {
         u32::try_from(u64::from(cost) * u64::from(requests) / u64::from(self.recent.max(1))).unwrap_or(cost)
     }
 
-    /// Decays the recent admissions, and returns what is left.
-    fn decay(&mut self) -> u32 {
+    /// Decays the recent admissions.
+    fn decay(&mut self) {
         self.recent_extra -= self.recent_extra.div_ceil(DECAY);
         self.recent -= self.recent.div_ceil(DECAY);
-        self.recent
     }
 }
 
@@ -125,7 +127,7 @@ impl Shares {
     pub(super) fn new(special: &[(Principal, u16)]) -> Self {
         let row = Row { weight: 1, ..Row::default() };
         let mut free = Vec::with_capacity(PRINCIPALS);
-        free.extend((1..=PRINCIPALS).rev().filter_map(|at| u16::try_from(at).ok()));
+        free.extend((1..=PRINCIPALS).rev().filter_map(|row| u16::try_from(row).ok()));
         Self {
             rows: vec![row; PRINCIPALS + 1].into_boxed_slice(),
             names: vec![Named::default(); PRINCIPALS].into_boxed_slice(),
@@ -160,45 +162,46 @@ impl Shares {
             _ => self.look_up(principal),
         };
         self.last = Some((principal, share));
-        self.rows[usize::from(share.0)].last_request = now;
+        self.rows[usize::from(share.row)].last_request = now;
         share
     }
 
     /// Where a principal's row is in the index, or the free slot where it would be.
     fn slot(&self, principal: Principal) -> usize {
-        let mut at = Self::home(principal);
-        while self.index[at] != FREE && self.rows[usize::from(self.index[at])].principal != principal {
-            at = (at + 1) % SLOTS;
+        let mut slot = Self::home(principal);
+        while self.index[slot] != FREE && self.rows[usize::from(self.index[slot])].principal != principal {
+            slot = (slot + 1) % SLOTS;
         }
-        at
+        slot
     }
 
     /// The row of a principal; `REST` if it has none.
     pub(super) fn find(&self, principal: Principal) -> Share {
         let row = self.index[self.slot(principal)];
-        if row == FREE { Share::default() } else { Share(row, Cost::ONE) }
+        if row == FREE { Share::default() } else { Share { row, cost: Cost::ONE } }
     }
 
     fn look_up(&mut self, principal: Principal) -> Share {
-        let at = self.slot(principal);
-        if self.index[at] != FREE {
-            return Share(self.index[at], Cost::ONE);
+        let slot = self.slot(principal);
+        if self.index[slot] != FREE {
+            return Share { row: self.index[slot], cost: Cost::ONE };
         }
         let Some(row) = self.free.pop() else { return Share::default() };
-        let weight = self.special.iter().find(|(of, _)| *of == principal).map_or(1, |(_, weight)| u32::from(*weight));
+        let weight =
+            self.special.iter().find(|(listed, _)| *listed == principal).map_or(1, |(_, weight)| u32::from(*weight));
         self.rows[usize::from(row)] = Row { principal, weight, ..Row::default() };
-        self.index[at] = row;
+        self.index[slot] = row;
         self.used.push(row);
         self.weights += weight;
-        Share(row, Cost::ONE)
+        Share { row, cost: Cost::ONE }
     }
 
     #[inline(always)]
     pub(super) fn enter(&mut self, share: Share, count: u32) {
-        let row = &mut self.rows[usize::from(share.0)];
+        let row = &mut self.rows[usize::from(share.row)];
         row.in_flight += count;
-        if share.1 != Cost::ONE {
-            row.extra += share.1.extra() * count;
+        if share.cost != Cost::ONE {
+            row.extra += share.cost.extra() * count;
         }
         self.charge(share, count);
     }
@@ -206,20 +209,20 @@ impl Shares {
     /// Counts requests among their principal's recent admissions.
     #[inline(always)]
     pub(super) fn charge(&mut self, share: Share, count: u32) {
-        let row = &mut self.rows[usize::from(share.0)];
+        let row = &mut self.rows[usize::from(share.row)];
         // No row has more than all rows together.
-        self.recent += share.1.get() * ONE * count;
-        row.recent = row.recent.wrapping_add(share.1.get() * ONE * count);
-        if share.1 != Cost::ONE {
-            row.recent_extra += share.1.extra() * ONE * count;
+        self.recent += share.cost.get() * ONE * count;
+        row.recent = row.recent.wrapping_add(share.cost.get() * ONE * count);
+        if share.cost != Cost::ONE {
+            row.recent_extra += share.cost.extra() * ONE * count;
         }
     }
 
     #[inline]
     pub(super) fn leave(&mut self, share: Share, count: u32) {
-        let row = &mut self.rows[usize::from(share.0)];
+        let row = &mut self.rows[usize::from(share.row)];
         row.in_flight = row.in_flight.saturating_sub(count);
-        row.extra = row.extra.saturating_sub(share.1.extra() * count);
+        row.extra = row.extra.saturating_sub(share.cost.extra() * count);
     }
 
     /// Whether there is nobody to share with.
@@ -228,19 +231,19 @@ impl Shares {
         self.used.len() == 1
     }
 
-    /// A principal's weighted part of `of`.
+    /// A principal's weighted part of `total`.
     #[inline]
-    fn part(&self, row: &Row, of: u32) -> u32 {
+    fn part(&self, row: &Row, total: u32) -> u32 {
         // All principals without a row together count as one more.
         let weights = self.weights + u32::from(self.free.is_empty());
-        let part = u64::from(of) * u64::from(row.weight) / u64::from(weights.max(1));
+        let part = u64::from(total) * u64::from(row.weight) / u64::from(weights.max(1));
         u32::try_from(part).unwrap_or(u32::MAX)
     }
 
     /// Whether a principal's recent admissions are below its share, or only slightly above.
     #[inline]
     pub(super) fn is_below(&self, share: Share) -> bool {
-        let row = &self.rows[usize::from(share.0)];
+        let row = &self.rows[usize::from(share.row)];
         row.recent < self.part(row, self.recent) + AHEAD * ONE
     }
 
@@ -248,7 +251,7 @@ impl Shares {
     /// its recent admissions are below half its share.
     #[inline]
     pub(super) fn reserved(&self, share: Share, size: u32) -> u32 {
-        let row = &self.rows[usize::from(share.0)];
+        let row = &self.rows[usize::from(share.row)];
         if row.recent + ONE > self.part(row, self.recent) / 2 {
             return 0;
         }
@@ -259,50 +262,56 @@ impl Shares {
     /// How many requests a principal has in flight, and how many more fit into `capacity`.
     #[inline]
     pub(super) fn requests_with(&self, share: Share, capacity: u32) -> u32 {
-        let row = &self.rows[usize::from(share.0)];
+        let row = &self.rows[usize::from(share.row)];
         row.in_flight.saturating_add(row.requests_for(capacity))
     }
 
     /// Decays the admission counts, and removes inactive principals that have nothing in flight.
     pub(super) fn update(&mut self, now: LocalTime) {
-        self.recent = self.rows[REST].decay();
-        let mut at = 0;
-        while let Some(row) = self.used.get(at).copied() {
+        self.rows[REST].decay();
+        self.recent = self.rows[REST].recent;
+        let mut index = 0;
+        while let Some(row) = self.used.get(index).copied() {
             let held = &mut self.rows[usize::from(row)];
-            self.recent += held.decay();
+            held.decay();
+            self.recent += held.recent;
             if held.in_flight == 0 && now.since(held.last_request) >= RECENT {
                 self.weights -= held.weight;
                 self.recent -= held.recent;
-                self.used.swap_remove(at);
+                self.used.swap_remove(index);
                 self.forget(row);
             } else {
-                at += 1;
+                index += 1;
             }
         }
     }
 
+    /// Frees a row, and closes the hole that it leaves in the index.
     fn forget(&mut self, row: u16) {
         self.last = None;
         let mut hole = Self::home(self.rows[usize::from(row)].principal);
         while self.index[hole] != row {
             hole = (hole + 1) % SLOTS;
         }
-        let mut at = (hole + 1) % SLOTS;
-        while self.index[at] != FREE {
-            let home = Self::home(self.rows[usize::from(self.index[at])].principal);
+        let mut slot = (hole + 1) % SLOTS;
+        while self.index[slot] != FREE {
+            let home = Self::home(self.rows[usize::from(self.index[slot])].principal);
             // It may move back to the hole if the hole lies between its home and where it stands.
-            if (at + SLOTS - home) % SLOTS >= (at + SLOTS - hole) % SLOTS {
-                self.index[hole] = self.index[at];
-                hole = at;
+            if (slot + SLOTS - home) % SLOTS >= (slot + SLOTS - hole) % SLOTS {
+                self.index[hole] = self.index[slot];
+                hole = slot;
             }
-            at = (at + 1) % SLOTS;
+            slot = (slot + 1) % SLOTS;
         }
         self.index[hole] = FREE;
         self.free.push(row);
     }
 
     pub(super) fn clear(&mut self) {
-        self.rows.iter_mut().for_each(|row| (row.in_flight, row.extra) = (0, 0));
+        for row in &mut self.rows {
+            row.in_flight = 0;
+            row.extra = 0;
+        }
     }
 
     pub(super) fn active(&self) -> u32 {
@@ -311,7 +320,7 @@ impl Shares {
 
     /// Remembers the name that a principal gave.
     pub(super) fn name(&mut self, principal: Principal, name: &[u8]) {
-        let padded = core::array::from_fn(|at| name.get(at).copied().unwrap_or(0));
+        let padded = core::array::from_fn(|index| name.get(index).copied().unwrap_or(0));
         self.names[Self::home(principal) % PRINCIPALS] = (principal, padded);
     }
 
@@ -322,10 +331,11 @@ impl Shares {
             return name;
         }
         let id = principal.get().to_be_bytes();
-        let digit = |at: usize, byte: u8| {
-            b"0123456789abcdef"[usize::from(if at.is_multiple_of(2) { byte >> 4 } else { byte & 15 })]
+        let digit = |index: usize, byte: u8| {
+            let nibble = if index.is_multiple_of(2) { byte >> 4 } else { byte & 15 };
+            b"0123456789abcdef"[usize::from(nibble)]
         };
-        core::array::from_fn(|at| id.get(at / 2).map_or(0, |byte| digit(at, *byte)))
+        core::array::from_fn(|index| id.get(index / 2).map_or(0, |byte| digit(index, *byte)))
     }
 
     /// Fills `found` with the busiest principals by recent admissions, in descending order. Returns their number.
@@ -333,13 +343,13 @@ impl Shares {
         let mut count = 0;
         for row in &self.used {
             let row = &self.rows[usize::from(*row)];
-            let at = found[..count].iter().position(|other| other.late < row.recent).unwrap_or(count);
-            if at < found.len() {
+            let rank = found[..count].iter().position(|other| other.late < row.recent).unwrap_or(count);
+            if rank < found.len() {
                 count = (count + 1).min(found.len());
-                found[at..count].rotate_right(1);
+                found[rank..count].rotate_right(1);
                 let Row { principal, in_flight, recent, .. } = *row;
                 let name = self.name_of(principal);
-                found[at] = Asker {
+                found[rank] = Asker {
                     name,
                     under_way: in_flight,
                     part: row.requests_for(self.part(row, size)).max(1),
@@ -357,7 +367,9 @@ mod tests {
 
     #[test]
     fn a_name_outlasts_a_pause_and_an_unnamed_principal_shows_its_id() {
-        let (mut shares, named, later) = (Shares::new(&[]), Principal::new(7 << 32), LocalTime::default().plus(RECENT));
+        let mut shares = Shares::new(&[]);
+        let named = Principal::new(7 << 32);
+        let later = LocalTime::default().plus(RECENT);
         shares.of(named, LocalTime::default());
         shares.name(named, b"billing");
         shares.update(later);
@@ -371,7 +383,8 @@ mod tests {
 
     #[test]
     fn rows_are_found_forgotten_and_used_again() {
-        let (mut shares, mut random) = (Shares::new(&[]), fastrand::Rng::with_seed(4));
+        let mut shares = Shares::new(&[]);
+        let mut random = fastrand::Rng::with_seed(4);
         let mut model: Vec<(u64, u32)> = Vec::new();
         for step in 0..60_000_u64 {
             let now = LocalTime::new(step * 20_000);
@@ -383,7 +396,7 @@ mod tests {
                 model.push((principal.get(), 0));
                 model.len() - 1
             });
-            let row = &shares.rows[usize::from(share.0)];
+            let row = &shares.rows[usize::from(share.row)];
             assert_eq!((row.principal, row.in_flight), (principal, model[at].1));
             if model[at].1 > 0 && random.bool() {
                 shares.leave(share, 1);
@@ -409,7 +422,7 @@ mod tests {
         let mut shares = Shares::new(&[]);
         let rows: Vec<Share> = (1..=5_000).map(|id| shares.of(Principal::new(id << 32), LocalTime::new(1))).collect();
         assert_eq!(rows.iter().filter(|row| **row == Share::default()).count(), 5_000 - PRINCIPALS);
-        assert_eq!(usize::from(rows[0].0), REST + 1);
+        assert_eq!(usize::from(rows[0].row), REST + 1);
         assert!(shares.is_below(Share::default()));
     }
 

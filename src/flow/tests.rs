@@ -137,7 +137,8 @@ impl Model {
     }
 
     fn order(&mut self, counts: &mut [Counts]) {
-        let (mut count, mut busy) = (0, [0; SERVERS]);
+        let mut count = 0;
+        let mut busy = [0; SERVERS];
         while let Some(next) = self.queue.front() {
             let done = self.busy_until.max(next.due) + self.cost * self.clients[next.client].shape.takes;
             if done > self.now {
@@ -165,7 +166,9 @@ impl Model {
             counts[flight.client].ages.push(age);
         }
         if count > 0 {
-            self.controls.iter_mut().zip(busy).for_each(|(control, busy)| control.took(Span::new(busy), count));
+            for (control, busy) in self.controls.iter_mut().zip(busy) {
+                control.took(Span::new(busy), count);
+            }
         }
     }
 
@@ -183,7 +186,8 @@ impl Model {
                     counts[at].deferred += 1;
                     continue;
                 }
-                let (now, cost) = (LocalTime::new(self.now), Cost::of(client.shape.participants, client.shape.depth));
+                let now = LocalTime::new(self.now);
+                let cost = Cost::of(client.shape.participants, client.shape.depth);
                 match self.controls[client.server].admit_costing(now, client.principal, cost) {
                     Ok(share) => {
                         self.in_flight[at] += 1;
@@ -205,7 +209,8 @@ impl Model {
         let mut lags: Vec<(u8, u16)> = (0..3).zip(self.controls.iter().map(Control::stated)).collect();
         lags[2].1 = lags[2].1.max(self.slow);
         for control in &mut self.controls {
-            let (now, bound) = (LocalTime::new(self.now), Span::new(12_000_000 + 3 * self.round_trip));
+            let now = LocalTime::new(self.now);
+            let bound = Span::new(12_000_000 + 3 * self.round_trip);
             control.set_round_trip(now, Span::new(self.round_trip));
             control.turn(now, Some(bound), lags.iter().copied());
         }
@@ -267,7 +272,8 @@ fn overload_costs_the_excess_whether_clients_keep_to_credits_or_not() {
 fn a_long_pipe_is_filled_and_overload_adds_little_to_it() {
     for (seed, millis) in (0..2).flat_map(|seed| [5, 20, 100, 200].map(|millis| (seed, millis))) {
         let mut model = Model::new(seed, 5_000, crowd(9, 100_000.0, true));
-        (model.round_trip, model.stalls) = (millis * 1_000_000, (5.0, 2_000_000));
+        model.round_trip = millis * 1_000_000;
+        model.stalls = (5.0, 2_000_000);
         model.play(100 + 3 * millis, 1.0);
         let within = total(&model.play(1_000, 1.0));
         assert_eq!(within.refused + within.deferred, 0, "seed {seed}, {millis} ms");
@@ -338,7 +344,9 @@ fn a_server_that_dies_costs_nobody_a_refusal() {
         model.busy_until = model.now + 12_000_000;
         let waiting = total(&model.play(12, load));
         let now = LocalTime::new(model.now);
-        model.controls.iter_mut().for_each(|control| control.excuse(now));
+        for control in model.controls.iter_mut() {
+            control.excuse(now);
+        }
         let after = total(&model.play(300, load));
         let refused = waiting.refused + waiting.deferred + after.refused + after.deferred;
         assert_eq!(refused, 0, "seed {seed}, {load} of the capacity");
@@ -381,9 +389,10 @@ fn a_flood_of_the_largest_requests_takes_nothing_from_a_modest_principal() {
             model.stalls = (20.0, 1_000_000);
             model.play(200, 1.0);
             let counts = model.play(1_000, 1.0);
-            let (mut modest, greedy) = (total(&counts[..modest_at.len()]), total(&counts[modest_at.len()..]));
-            let (kept, lent) =
-                (modest.ordered as f64 / modest.offered as f64, (greedy.ordered * takes) as f64 / capacity);
+            let mut modest = total(&counts[..modest_at.len()]);
+            let greedy = total(&counts[modest_at.len()..]);
+            let kept = modest.ordered as f64 / modest.offered as f64;
+            let lent = (greedy.ordered * takes) as f64 / capacity;
             let case = (seed, modest_at, greedy_at, cost, takes, keeps, kept, lent, modest.p99_ms());
             assert!(kept > 0.99 && lent > 0.85 && modest.p99_ms() < 40.0, "{case:?}");
         }
@@ -405,8 +414,10 @@ fn large_and_small_requests_that_both_flood_get_equal_time() {
 
 #[test]
 fn large_answers_to_retries_are_limited_only_above_the_share() {
-    let (mut control, large) = (Control::new(&Settings::default(), 8_192, 0), Cost::of(64, 16));
-    let (now, [greedy, modest]) = (LocalTime::new(1), [1, 2].map(principal));
+    let mut control = Control::new(&Settings::default(), 8_192, 0);
+    let large = Cost::of(64, 16);
+    let now = LocalTime::new(1);
+    let [greedy, modest] = [1, 2].map(principal);
     let repeated =
         |control: &mut Control, now, cost| (0..100).filter(|_| control.may_repeat(now, greedy, cost)).count();
     assert_eq!(repeated(&mut control, now, large), 100, "nobody else asks");
@@ -420,7 +431,8 @@ fn large_answers_to_retries_are_limited_only_above_the_share() {
 
 #[test]
 fn a_retry_that_asks_for_a_deeper_history_pays_for_it() {
-    let (mut control, now) = (Control::new(&Settings::default(), 8_192, 0), LocalTime::new(1));
+    let mut control = Control::new(&Settings::default(), 8_192, 0);
+    let now = LocalTime::new(1);
     let mut share = control.admit_costing(now, principal(1), Cost::of(64, 0)).unwrap();
     control.recharge(&mut share, Cost::of(64, 16));
     assert_eq!(control.in_flight, 57);
@@ -473,10 +485,14 @@ fn the_slowest_server_governs_all() {
 fn clients_that_vanish_leave_nothing_behind() {
     let mut model = Model::new(3, 43_000, crowd(60, 23_000.0 * 4.0, true));
     model.play(300, 1.0);
-    model.clients[5..].iter_mut().for_each(|client| client.per_second = 0.0);
+    for client in model.clients[5..].iter_mut() {
+        client.per_second = 0.0;
+    }
     model.play(600, 1.0);
     assert_eq!(model.controls[0].view().principals, 2);
-    model.clients.iter_mut().for_each(|client| client.per_second *= 0.1);
+    for client in model.clients.iter_mut() {
+        client.per_second *= 0.1;
+    }
     let few = total(&model.play(500, 1.0));
     assert_eq!(few.refused + few.deferred, 0);
 }
@@ -529,11 +545,13 @@ fn one_servers_brake_slows_all_and_ends_by_itself() {
 #[test]
 fn a_run_gets_the_credit_that_its_requests_would_get_one_by_one() {
     for (principals, cost) in [1, 3].into_iter().flat_map(|count| [Cost::ONE, Cost::of(20, 1)].map(|it| (count, it))) {
-        let ([mut runs, mut singles], now) =
-            ([0; 2].map(|_| Control::new(&Settings::default(), 300, 0)), LocalTime::new(1));
-        let (mut admitted, mut splits) = (VecDeque::new(), 0);
+        let [mut runs, mut singles] = [0; 2].map(|_| Control::new(&Settings::default(), 300, 0));
+        let now = LocalTime::new(1);
+        let mut admitted = VecDeque::new();
+        let mut splits = 0;
         for step in 0..300 {
-            let (principal, len) = (Principal::new(step as u64 % 5 % principals), 1 + step * 7 % 40);
+            let principal = Principal::new(step as u64 % 5 % principals);
+            let len = 1 + step * 7 % 40;
             let count = (0..len).take_while(|_| singles.admit_costing(now, principal, cost).is_ok()).count();
             let share = runs.admit_costing(now, principal, cost).ok();
             assert_eq!(share.map_or(0, |share| 1 + runs.admit_more(share, len - 1)), count);
@@ -541,7 +559,9 @@ fn a_run_gets_the_credit_that_its_requests_would_get_one_by_one() {
             admitted.extend(share.map(|share| (share, u32::try_from(count).unwrap())));
             if let Some((share, count)) = admitted.pop_front_if(|_| step % 2 == 0) {
                 runs.all_leave(share, count);
-                (0..count).for_each(|_| singles.leave(share));
+                for _ in 0..count {
+                    singles.leave(share);
+                }
             }
             assert_eq!(runs.grant_of(principal), singles.grant_of(principal));
         }

@@ -32,7 +32,8 @@ pub const INTERVAL: Span = Span::millis(4);
 /// The unit of the lag in headers, in ns.
 pub const UNIT: u64 = 16_000;
 /// The minimum and maximum of a target that is derived from D.
-const TARGET: (Span, Span) = (Span::micros(500), Span::millis(10));
+const TARGET_MIN: Span = Span::micros(500);
+const TARGET_MAX: Span = Span::millis(10);
 /// The absolute minimum of the window.
 const SIZE_MIN: u32 = 4;
 /// The maximum window is at least this, because this many requests at once are a burst, not overload.
@@ -48,7 +49,8 @@ const DRAINED: Span = Span::secs(1);
 /// The counts of admissions and refusals decay by 1 / `DECAY` at every update, so "recent" means about 60 ms.
 const DECAY: u64 = 16;
 /// The minimum and maximum retry delay.
-const RETRY: (u64, u64) = (1_000_000, 1_000_000_000);
+const RETRY_MIN: Span = Span::millis(1);
+const RETRY_MAX: Span = Span::secs(1);
 
 /// One request in fixed point, so that rates below one per interval can be represented.
 const PART: u64 = 256;
@@ -82,6 +84,13 @@ impl Mean {
     }
 }
 
+/// The lag of the server with this index.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ServerLag {
+    pub(super) server: u8,
+    pub(super) lag: Span,
+}
+
 /// The window of one server.
 #[derive(Debug)]
 pub struct Window {
@@ -92,7 +101,8 @@ pub struct Window {
     size: u32,
     limit: u32,
     updated: LocalTime,
-    rests_until: LocalTime,
+    /// The window has shrunk, and does not shrink again before this time.
+    holds_until: LocalTime,
     ages: Mean,
     waits: Mean,
     /// The peak number in flight since `used_since`, which is at least a pipe ago.
@@ -104,10 +114,12 @@ pub struct Window {
     /// The mean of the interval before.
     before: Option<u64>,
     /// The smallest means of the current and the previous [`BASELINE_PERIOD`] period.
-    baseline: [u64; 2],
+    baseline: u64,
+    baseline_before: u64,
     baseline_since: LocalTime,
     lag: Span,
-    governing: (u8, Span),
+    /// The largest lag of any live server.
+    governing: ServerLag,
     /// How long an entry keeps this server busy, ns.
     cost: u64,
     /// Admissions per interval while the window was not limiting. Each counts as [`PART`].
@@ -122,13 +134,14 @@ pub struct Window {
     pressed: Option<LocalTime>,
     retry: Span,
     /// Recent admissions and refusals. They decay at every update ([`DECAY`]).
-    recent: (u64, u64),
+    recently_admitted: u64,
+    recently_refused: u64,
 }
 
 impl Window {
     /// Creates a window of the resting size, capped at `limit` requests.
     pub(super) fn new(fixed: Option<Span>, limit: u32, me: u8) -> Self {
-        let target = fixed.unwrap_or(TARGET.1);
+        let target = fixed.unwrap_or(TARGET_MAX);
         let mut window = Self {
             me,
             fixed,
@@ -136,7 +149,7 @@ impl Window {
             size: 0,
             limit,
             updated: LocalTime::default(),
-            rests_until: LocalTime::default(),
+            holds_until: LocalTime::default(),
             ages: Mean::default(),
             waits: Mean::default(),
             used: 0,
@@ -144,20 +157,22 @@ impl Window {
             admitted: 0,
             refused: 0,
             before: None,
-            baseline: [u64::MAX; 2],
+            baseline: u64::MAX,
+            baseline_before: u64::MAX,
             baseline_since: LocalTime::default(),
             lag: Span::default(),
-            governing: (me, Span::default()),
+            governing: ServerLag { server: me, lag: Span::default() },
             cost: COST,
             rate: 0,
             excused: LocalTime::default(),
             bound: Span::default(),
             pipe: 0,
             pressed: None,
-            retry: Span::new(RETRY.0),
-            recent: (0, 0),
+            retry: RETRY_MIN,
+            recently_admitted: 0,
+            recently_refused: 0,
         };
-        window.size = window.rest();
+        window.size = window.resting_size();
         window
     }
 
@@ -165,6 +180,11 @@ impl Window {
     #[inline]
     pub(super) const fn size(&self) -> u32 {
         self.size
+    }
+
+    /// This server's index.
+    pub(super) const fn me(&self) -> u8 {
+        self.me
     }
 
     /// This server's own lag.
@@ -178,26 +198,28 @@ impl Window {
         let pipe = if round_trip > INTERVAL { round_trip.get().min(AGE_MAX) * 3 / 2 } else { 0 };
         if pipe < self.pipe || self.pressed.is_none_or(|at| now.since(at) >= DRAINED) {
             self.pipe = pipe;
-            self.size = if self.pressed.is_none() { self.size.max(self.rest()) } else { self.size };
+            if self.pressed.is_none() {
+                self.size = self.size.max(self.resting_size());
+            }
         }
     }
 
     /// What this server can deliver within the pipe and the target if it does nothing else.
-    fn most(&self) -> u32 {
-        let most = u32::try_from((self.target.get() + self.pipe) / self.cost.max(1)).unwrap_or(u32::MAX);
-        most.max(BURST).min(self.limit)
+    fn size_max(&self) -> u32 {
+        let size_max = u32::try_from((self.target.get() + self.pipe) / self.cost.max(1)).unwrap_or(u32::MAX);
+        size_max.max(BURST).min(self.limit)
     }
 
     /// The resting size: the window when there is no overload.
-    fn rest(&self) -> u32 {
+    fn resting_size(&self) -> u32 {
         // Covering the part of D that is distance would let a surge queue up for many round trips.
         let silence = self.bound.get().min(AGE_MAX).saturating_sub(2 * self.pipe);
         let held_up = self.rate.saturating_mul(2 * silence / INTERVAL.get()) / PART;
-        u32::try_from(held_up).unwrap_or(u32::MAX).max(self.most() / 2).clamp(1, self.limit)
+        u32::try_from(held_up).unwrap_or(u32::MAX).max(self.size_max() / 2).clamp(1, self.limit)
     }
 
-    fn least(&self) -> u32 {
-        (self.most() / RANGE).max(SIZE_MIN).min(self.limit)
+    fn size_min(&self) -> u32 {
+        (self.size_max() / RANGE).max(SIZE_MIN).min(self.limit)
     }
 
     #[inline]
@@ -236,8 +258,9 @@ impl Window {
     pub(super) fn took(&mut self, busy: Span, count: u32) {
         let each = (busy.get() / u64::from(count.max(1))).min(AGE_MAX);
         // Cap the sample, since it may include a stall, and give larger batches more weight.
-        let (old, new) = if count < BATCH_MIN { (7, 1) } else { (1, 1) };
-        self.cost = ((self.cost * old + each.min(self.cost * 8) * new) / (old + new)).max(1);
+        let sample = each.min(self.cost * 8);
+        let old_weight = if count < BATCH_MIN { 7 } else { 1 };
+        self.cost = ((self.cost * old_weight + sample) / (old_weight + 1)).max(1);
     }
 
     #[inline]
@@ -246,73 +269,98 @@ impl Window {
     }
 
     /// Adjusts the window from the measurements since the last update.
-    pub(super) fn update(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, Span)>) {
-        let passed = now.since(self.updated).get() / INTERVAL.get();
+    pub(super) fn update(&mut self, now: LocalTime, bound: Option<Span>, slowest_peer: ServerLag) {
+        let intervals = now.since(self.updated).get() / INTERVAL.get();
         self.updated = now;
-        let was_limit = self.refused > 0 || self.used >= self.size - self.size / 8;
+        let was_limiting = self.refused > 0 || self.used >= self.size - self.size / 8;
         self.set_target(bound);
         self.bound = bound.unwrap_or_default();
-        self.measure(now, was_limit);
-        let earlier = self.governing.1;
-        let others = lags.filter(|(index, _)| *index != self.me);
-        self.governing = others.fold((self.me, self.lag), |most, other| if other.1 > most.1 { other } else { most });
+        self.measure(now, was_limiting);
+        let earlier_lag = self.governing.lag;
+        self.governing =
+            if slowest_peer.lag > self.lag { slowest_peer } else { ServerLag { server: self.me, lag: self.lag } };
         self.set_retry();
-        let (target, lag) = (self.target.get(), self.governing.1.get());
-        let rest = self.rest();
-        let (least, most) = (self.least(), self.most().max(rest));
-        if was_limit && self.size > least {
+
+        let is_overloaded = self.governing.lag > self.target;
+        let resting_size = self.resting_size();
+        let size_min = self.size_min();
+        let size_max = self.size_max().max(resting_size);
+        if was_limiting && self.size > size_min {
             self.pressed = Some(now);
         }
-        if lag <= target && !was_limit {
-            let admitted = u64::from(self.admitted) * PART / passed.max(1);
+        if !is_overloaded && !was_limiting {
+            // Only then do the admissions show what clients ask for.
+            let admitted = u64::from(self.admitted) * PART / intervals.max(1);
             self.rate = (self.rate * 31 + admitted) / 32;
         }
-        // After an overload, the resting size would only fill the queue again.
-        let returns = self.size < rest && now.since(self.rests_until).get() >= 4 * self.pipe;
-        if lag > target {
-            if now >= self.rests_until {
-                // Predict the lag of the requests in flight, and scale their number down to meet the target.
-                let ahead = growing(earlier, self.governing.1, passed);
-                let fits = u64::from(self.size.min(self.used.max(least))) * (target + self.pipe) / (ahead + self.pipe);
-                self.size = u32::try_from(fits).unwrap_or(u32::MAX).max(self.size / 8);
-                // Hold until the existing queue is delivered, plus the two intervals by which the lag trails.
-                self.rests_until = now.plus(Span::new(self.pipe + ahead + 2 * INTERVAL.get()));
+        // Soon after an overload, the resting size would only fill the queue again.
+        let returns_to_rest = self.size < resting_size && now.since(self.holds_until).get() >= 4 * self.pipe;
+        if is_overloaded {
+            if now >= self.holds_until {
+                self.shrink(now, growing(earlier_lag, self.governing.lag, intervals));
             }
-        } else if was_limit {
-            // Grow by at most an eighth, plus a step that is the same for every server, so that their windows converge.
-            let step = u64::from(self.size / 8 + most / 32 + 1) * (target - lag) / target;
-            let shows_after = INTERVAL.get() + if returns { 0 } else { self.pipe };
-            self.size += u32::try_from(step * INTERVAL.get() / shows_after).unwrap_or(0).max(1);
-        } else if returns {
-            let idle = u32::try_from(passed).unwrap_or(u32::MAX).min(64);
-            self.size = self.size.saturating_add((rest / 32).max(1).saturating_mul(idle)).min(rest);
+        } else if was_limiting {
+            let shows_after = if returns_to_rest { INTERVAL.get() } else { INTERVAL.get() + self.pipe };
+            self.grow(size_max, shows_after);
+        } else if returns_to_rest {
+            let steps = u32::try_from(intervals).unwrap_or(u32::MAX).min(64);
+            let step = (resting_size / 32).max(1);
+            self.size = self.size.saturating_add(step.saturating_mul(steps)).min(resting_size);
         }
-        self.size = self.size.clamp(least, most);
-        (self.admitted, self.refused) = (0, 0);
+        self.size = self.size.clamp(size_min, size_max);
+        self.begin_interval(now);
+    }
+
+    /// Scales the number of requests in flight down, so that their predicted lag in ns would meet the target.
+    fn shrink(&mut self, now: LocalTime, predicted_lag: u64) {
+        let in_flight = self.size.min(self.used.max(self.size_min()));
+        let fits = u64::from(in_flight) * (self.target.get() + self.pipe) / (predicted_lag + self.pipe);
+        self.size = u32::try_from(fits).unwrap_or(u32::MAX).max(self.size / 8);
+        // Hold until the existing queue is delivered, plus the two intervals by which the lag trails.
+        self.holds_until = now.plus(Span::new(self.pipe + predicted_lag + 2 * INTERVAL.get()));
+    }
+
+    /// Takes this interval's part of one step up. The step is spread over the ns after which it shows in the lag.
+    fn grow(&mut self, size_max: u32, shows_after: u64) {
+        let target = self.target.get();
+        let headroom = target - self.governing.lag.get();
+        // Grow by at most an eighth, plus a step that is the same for every server, so that their windows converge.
+        let step = u64::from(self.size / 8 + size_max / 32 + 1) * headroom / target;
+        self.size += u32::try_from(step * INTERVAL.get() / shows_after).unwrap_or(0).max(1);
+    }
+
+    fn begin_interval(&mut self, now: LocalTime) {
+        self.admitted = 0;
+        self.refused = 0;
         if now.since(self.used_since).get() >= self.pipe {
-            (self.used, self.used_since) = (0, now);
+            self.used = 0;
+            self.used_since = now;
         }
     }
 
     fn set_target(&mut self, bound: Option<Span>) {
-        let follows = bound.map_or(TARGET.1, |bound| Span::new(bound.get() / 2).clamp(TARGET.0, TARGET.1));
-        self.target = self.fixed.unwrap_or(follows);
+        let derived = bound.map_or(TARGET_MAX, |bound| Span::new(bound.get() / 2).clamp(TARGET_MIN, TARGET_MAX));
+        self.target = self.fixed.unwrap_or(derived);
     }
 
-    fn measure(&mut self, now: LocalTime, was_limit: bool) {
+    /// Computes this server's own lag from the interval that has ended.
+    fn measure(&mut self, now: LocalTime, was_limiting: bool) {
         let age = self.ages.take();
         let wait = self.waits.take().unwrap_or(0);
         let mean = age.map(|age| age + wait);
-        if now.since(self.baseline_since) >= BASELINE_PERIOD && !was_limit {
-            self.baseline = [u64::MAX, self.baseline[0]];
+        // Under load the baseline does not age, or a standing queue would become the baseline.
+        if now.since(self.baseline_since) >= BASELINE_PERIOD && !was_limiting {
+            self.baseline_before = self.baseline;
+            self.baseline = u64::MAX;
             self.baseline_since = now;
         }
         if let Some(mean) = mean {
-            self.baseline[0] = self.baseline[0].min(mean);
+            self.baseline = self.baseline.min(mean);
         }
-        let baseline = self.baseline[0].min(self.baseline[1]).max(self.pipe);
-        let stands = mean.zip(self.before).map_or(0, |(one, other)| one.min(other));
-        self.lag = Span::new(stands.saturating_sub(baseline));
+        let baseline = self.baseline.min(self.baseline_before).max(self.pipe);
+        // Only a delay that shows in two intervals is a standing queue.
+        let standing = mean.zip(self.before).map_or(0, |(mean, before)| mean.min(before));
+        self.lag = Span::new(standing.saturating_sub(baseline));
         self.before = mean;
     }
 
@@ -320,14 +368,15 @@ impl Window {
     /// a stall every request is refused, and one interval alone would lock clients out long after it.
     fn set_retry(&mut self) {
         let recent = |sum: u64, new: u32| sum - sum / DECAY + u64::from(new) * DECAY;
-        self.recent = (recent(self.recent.0, self.admitted), recent(self.recent.1, self.refused));
-        let share = self.recent.1 / self.recent.0.max(1) + 1;
-        let wait = self.target.get().max(self.governing.1.get()).saturating_mul(share);
-        self.retry = Span::new(wait.clamp(RETRY.0, RETRY.1));
+        self.recently_admitted = recent(self.recently_admitted, self.admitted);
+        self.recently_refused = recent(self.recently_refused, self.refused);
+        let rounds = self.recently_refused / self.recently_admitted.max(1) + 1;
+        let wait = self.target.max(self.governing.lag).get().saturating_mul(rounds);
+        self.retry = Span::new(wait).clamp(RETRY_MIN, RETRY_MAX);
     }
 
     pub(super) fn view(&self) -> View {
-        let (slowest, governing) = self.governing;
+        let ServerLag { server: slowest, lag: governing } = self.governing;
         View { window: self.size, target: self.target, lag: self.lag, governing, slowest, principals: 0 }
     }
 }
