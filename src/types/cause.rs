@@ -4,7 +4,8 @@ use core::fmt;
 
 use super::{PARTICIPANTS_MAX, Refusal};
 
-/// The precise reason for a refusal. It travels as the nearest [`Refusal`] with a detail, which released clients ignore.
+/// The precise reason for a refusal. It travels as the nearest [`Refusal`] with a detail, which released clients
+/// ignore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
@@ -55,7 +56,7 @@ impl Cause {
     #[must_use]
     pub fn of(refusal: Refusal, detail: u8) -> Option<Self> {
         let index = detail.checked_sub(1).filter(|index| usize::from(*index) < PARTICIPANTS_MAX);
-        Self::all(index.unwrap_or(0)).into_iter().find(|cause| (cause.refusal(), cause.detail()) == (refusal, detail))
+        Self::all(index.unwrap_or(0)).into_iter().find(|cause| cause.refusal() == refusal && cause.detail() == detail)
     }
 
     const fn all(index: u8) -> [Self; 7] {

@@ -123,7 +123,8 @@ impl<'a> Participants<'a> {
         for (index, id) in self.0.iter().enumerate() {
             let plain = u32::from_le_bytes(*id);
             let top = u64::from(plain).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 55;
-            let (word, bit) = (&mut seen[top as usize >> 6], 1_u64 << (top & 63));
+            let word = &mut seen[top as usize >> 6];
+            let bit = 1_u64 << (top & 63);
             if *word & bit != 0 && self.0[..index].contains(id) {
                 return Err(ParticipantsError::Twice(NodeId::new(plain)));
             }

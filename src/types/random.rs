@@ -35,7 +35,11 @@ fn is_safe_from_forks() -> bool {
     // No lock, which a child could inherit while it is held. Threads that race register twice, which does no harm.
     static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
     // Acquire and Release: whoever sees the flag also sees the handler.
-    let is_registered = IS_REGISTERED.load(Ordering::Acquire) || pthread_atfork(None, None, Some(drop_block)) == 0;
+    let mut is_registered = IS_REGISTERED.load(Ordering::Acquire);
+    if !is_registered {
+        is_registered = pthread_atfork(None, None, Some(drop_block)) == 0;
+    }
+    // Release: pairs with the Acquire above.
     IS_REGISTERED.store(is_registered, Ordering::Release);
     is_registered
 }
@@ -45,7 +49,9 @@ fn draw(now_ns: u128) -> std::io::Result<TxId> {
         let (mut left, mut fetched) = LEFT.get();
         let is_recent = now_ns.wrapping_sub(fetched) < LIFETIME_NS;
         if left == 0 || !is_recent {
-            (left, fetched) = (if is_recent && is_safe_from_forks() { BLOCK_IDS } else { 1 }, now_ns);
+            // A caller that draws rarely would let a whole block expire unused.
+            left = if is_recent && is_safe_from_forks() { BLOCK_IDS } else { 1 };
+            fetched = now_ns;
             getrandom::fill(block[..left].as_flattened_mut())?;
         }
         LEFT.set((left - 1, fetched));

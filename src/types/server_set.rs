@@ -125,6 +125,7 @@ impl Iterator for Members {
     #[inline]
     fn next(&mut self) -> Option<ServerId> {
         let server = ServerId::from_index(self.0.trailing_zeros() as usize)?;
+        // This clears the lowest bit that is set.
         self.0 &= self.0.wrapping_sub(1);
         Some(server)
     }

@@ -130,10 +130,13 @@ pub fn put_parts(
     assert!(first < total && usize::from(total) <= PARTICIPANTS_MAX, "part {first} of {total}");
     let space = body.spare().len();
     let (fixed, mut rest) = body.spare().split_first_chunk_mut::<ANSWER_HEAD_LEN>()?;
-    let (mut count, mut unused) = (0, 0);
+    // The parts are written first, because the head has their count.
+    let mut count = 0;
+    let mut unused = 0;
     for (id, seq, history) in parts {
         let Some(after) = put_part(rest, id, seq, history) else { break };
-        (count, unused) = (count + 1, after.len());
+        count += 1;
+        unused = after.len();
         rest = after;
     }
     if count == 0 {
@@ -160,7 +163,8 @@ fn put_part(
         assert!(usize::from(depth) < HISTORY_MAX, "history of more than {HISTORY_MAX}");
         let (step, after) = rest.split_first_chunk_mut::<STEP_LEN>()?;
         Fields::new(step).field(order).field(tx).done();
-        (depth, rest) = (depth + 1, after);
+        depth += 1;
+        rest = after;
     }
     Fields::new(fixed).field(id).field(seq).field(depth).done();
     Some(rest)
@@ -195,7 +199,9 @@ impl<'a> AnswerView<'a> {
     #[inline(always)]
     pub fn parse(kind: AnswerKind, payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(kind as u8, payload);
-        let (request, order, ts) = (r.field("request")?, r.field::<OrderNo>("order")?, r.field("ts")?);
+        let request = r.field("request")?;
+        let order = r.field::<OrderNo>("order")?;
+        let ts = r.field("ts")?;
         let instance = r.field("instance")?;
         let [flags, total, first, count] = r.array()?;
         if flags & !PROVISIONAL != 0 {
@@ -217,7 +223,8 @@ impl<'a> AnswerView<'a> {
     pub(super) fn is_whole_and_valid(payload: &[u8]) -> bool {
         let Some((fixed, mut rest)) = payload.split_first_chunk::<ANSWER_HEAD_LEN>() else { return false };
         let [.., 0 | PROVISIONAL, total, 0, count] = *fixed else { return false };
-        if fixed[8..16] == [0; 8] || total != count || !(1..=PARTICIPANTS_MAX).contains(&total.into()) {
+        let order = &fixed[8..16];
+        if order == [0; 8] || total != count || !(1..=PARTICIPANTS_MAX).contains(&total.into()) {
             return false;
         }
         for _ in 0..count {
@@ -313,7 +320,8 @@ pub struct PartView<'a> {
 impl<'a> PartView<'a> {
     #[inline(always)]
     fn read(r: &mut Reader<'a>) -> Result<Self, WireError> {
-        let (id, seq) = (r.field("id")?, r.field("seq")?);
+        let id = r.field("id")?;
+        let seq = r.field("seq")?;
         let depth: u8 = r.field("depth")?;
         r.within("depth", depth.into(), 0, HISTORY_MAX)?;
         Ok(Self { id, seq, history: History(r.slice(usize::from(depth) * STEP_LEN)?) })
@@ -410,7 +418,8 @@ impl Assembly {
     /// If the part belongs to a different answer (a contradiction or a correction); it is not recorded.
     pub fn take(&mut self, view: &AnswerView<'_>) -> Result<u64, AnswersDiffer> {
         if view.head != self.head || view.total != self.total {
-            let (held, held_total) = (self.head, self.total);
+            let held = self.head;
+            let held_total = self.total;
             return Err(AnswersDiffer { held, held_total, got: view.head, got_total: view.total });
         }
         let fresh = view.bits() & !self.seen;

@@ -47,7 +47,8 @@ impl Postmark {
         let bytes = datagram.get(AT..).and_then(<[u8]>::first_chunk);
         let [low, middle, high] = bytes.copied().unwrap_or_default();
         let to = usize::from(low & 7).checked_sub(1).and_then(ServerId::from_index);
-        Self { to, mark: Mark { era: u32::from_le_bytes([low, middle, high, 0]) >> 3, sent: envelope.sent } }
+        let era = u32::from_le_bytes([low, middle, high, 0]) >> 3;
+        Self { to, mark: Mark { era, sent: envelope.sent } }
     }
 
     /// Addressee and era as they travel; zeros from a sender that sends no packet numbers.
@@ -95,7 +96,8 @@ impl Check {
         if body.first() != Some(&Self::KIND) {
             return None;
         }
-        Self::read(RawMessages::new(body).next()?.ok().filter(|raw| raw.aux == 0)?.payload).ok()
+        let first = RawMessages::new(body).next()?.ok()?;
+        Self::read(first.without_aux().ok()?.payload).ok()
     }
 }
 
@@ -110,8 +112,11 @@ mod tests {
 
     #[test]
     fn postmark_travels_in_the_reserved_bytes_as_drawn() {
-        let (key, sent) = (ClusterKey::PUBLIC.peer(), Timestamp::new(7));
-        let (from, instance, inc) = (ServerId::default(), Instance::new(5), Incarnation::new(6));
+        let key = ClusterKey::PUBLIC.peer();
+        let sent = Timestamp::new(7);
+        let from = ServerId::default();
+        let instance = Instance::new(5);
+        let inc = Incarnation::new(6);
         let envelope = PeerEnvelope { from, instance, inc, sent, eps_ns: 8 };
         for (index, era, bytes) in [(9, 1, [8, 0, 0]), (0, 32, [1, 1, 0]), (6, ERA_MAX, [255; 3])] {
             let postmark = Postmark { to: ServerId::from_index(index), mark: Mark { era, sent } };
@@ -125,7 +130,8 @@ mod tests {
 
     #[test]
     fn check_is_laid_out_as_drawn_and_a_truncated_one_is_rejected() {
-        let (inc, heard_sent) = (Incarnation::new(1), Timestamp::new(5));
+        let inc = Incarnation::new(1);
+        let heard_sent = Timestamp::new(5);
         let check = Check { inc, question: 2, answer: 3, heard_era: 4, heard_sent, proofs: 6, heard_proofs: 7 };
         let mut bytes = [0; 56];
         check.put(&mut BodyWriter::new(&mut bytes)).unwrap();

@@ -152,7 +152,9 @@ struct Root([u8; KEY_LEN]);
 impl Root {
     fn derive_revoked(&self, principal: Principal, times: u32) -> PrincipalKey {
         let mut hasher = blake3::Hasher::new_keyed(&self.0);
-        PrincipalKey(*hasher.update(&principal.get().to_le_bytes()).update(&times.to_le_bytes()).finalize().as_bytes())
+        hasher.update(&principal.get().to_le_bytes());
+        hasher.update(&times.to_le_bytes());
+        PrincipalKey(*hasher.finalize().as_bytes())
     }
 
     fn derive(&self, principal: Principal) -> PrincipalKey {

@@ -67,7 +67,10 @@ impl<'a> BackupRows<'a> {
 
     pub(super) fn read(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (id, from, to, end) = (r.field("id")?, r.field("from")?, r.field("to")?, r.field("end")?);
+        let id = r.field("id")?;
+        let from = r.field("from")?;
+        let to = r.field("to")?;
+        let end = r.field("end")?;
         if to < from || to > end {
             return Err(WireError::Range { kind: Self::KIND, field: "to", value: to, low: from, high: end });
         }

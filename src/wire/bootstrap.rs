@@ -48,20 +48,25 @@ impl Terms {
     /// The first difference from `theirs`, as a message for that server.
     #[must_use]
     pub fn mismatch(&self, theirs: &Self) -> Option<SettingsMismatch> {
-        let (mine, yours) = (self.settings.as_slice(), theirs.settings.as_slice());
-        let at = |list: &[u64], index: usize| list.get(index).copied().unwrap_or(0);
         if self.servers != theirs.servers {
-            let (mine, yours) = (u64::from(self.servers), u64::from(theirs.servers));
+            let mine = u64::from(self.servers);
+            let yours = u64::from(theirs.servers);
             return Some(SettingsMismatch { mine, yours, index: SettingsMismatch::SERVERS });
         }
         if self.vacant != theirs.vacant {
-            let (mine, yours) = (u64::from(self.vacant), u64::from(theirs.vacant));
+            let mine = u64::from(self.vacant);
+            let yours = u64::from(theirs.vacant);
             return Some(SettingsMismatch { mine, yours, index: SettingsMismatch::VACANT });
         }
+        let mine = self.settings.as_slice();
+        let yours = theirs.settings.as_slice();
         let count = mine.len().max(yours.len());
         let index = (0..count).find(|index| mine.get(*index) != yours.get(*index))?;
-        let (mine, yours) = (at(mine, index), at(yours, index));
-        Some(SettingsMismatch { mine, yours, index: u8::try_from(index).unwrap_or(u8::MAX) })
+        Some(SettingsMismatch {
+            mine: mine.get(index).copied().unwrap_or(0),
+            yours: yours.get(index).copied().unwrap_or(0),
+            index: u8::try_from(index).unwrap_or(u8::MAX),
+        })
     }
 
     fn write(&self, f: &mut Fields<'_>) {

@@ -37,8 +37,8 @@ impl FrameBuilder {
         Self { buf: vec![0; capacity.max(LONG_FRAME_MAX)].into_boxed_slice(), writer: FrameWriter::new(capacity) }
     }
 
-    /// The largest size of a frame that is not one long entry. Callers reserve this much whatever the current limit is, because
-    /// other servers must find space for the same frames at other positions in their memory.
+    /// The largest size of a frame that is not one long entry. Callers reserve this much whatever the current limit is,
+    /// because other servers must find space for the same frames at other positions in their memory.
     #[must_use]
     pub const fn capacity(&self) -> usize {
         self.writer.capacity()
@@ -60,12 +60,12 @@ impl FrameBuilder {
         self.writer.is_empty()
     }
 
-    /// Starts frame `s` of `stream`, discarding any unfinished frame.
+    /// Starts frame `number` of `stream`, discarding any unfinished frame.
     ///
     /// # Panics
-    /// If `s` is zero.
-    pub fn start(&mut self, stream: StreamId, s: FrameNo) {
-        self.writer.start(stream, s);
+    /// If `number` is zero.
+    pub fn start(&mut self, stream: StreamId, number: FrameNo) {
+        self.writer.start(stream, number);
     }
 
     /// Sets the share of participant ids for the frame that was started.
@@ -131,7 +131,7 @@ pub struct FrameWriter {
     /// Current size limit of a frame, at most the capacity.
     limit: usize,
     stream: StreamId,
-    s: FrameNo,
+    number: FrameNo,
     len: usize,
     /// Where the entry that was pushed last begins.
     head: usize,
@@ -168,9 +168,10 @@ impl FrameWriter {
     }
 
     #[inline]
-    pub fn start(&mut self, stream: StreamId, s: FrameNo) {
-        assert!(s.get() > 0, "frames are numbered from 1");
-        *self = Self { capacity: self.capacity, limit: self.limit, stream, s, len: FRAME_HEAD_LEN, ..Self::default() };
+    pub fn start(&mut self, stream: StreamId, number: FrameNo) {
+        assert!(number.get() > 0, "frames are numbered from 1");
+        *self =
+            Self { capacity: self.capacity, limit: self.limit, stream, number, len: FRAME_HEAD_LEN, ..Self::default() };
     }
 
     pub fn set_id_share(&mut self, share: IdShare) {
@@ -189,9 +190,11 @@ impl FrameWriter {
 
     #[inline]
     pub fn push_tail(&mut self, buf: &mut [u8], tail: Tail<'_>) -> Timestamp {
-        let (wanted, end) = (tail.most(), self.len + self.room_for_tail());
+        let wanted = tail.most();
+        let end = self.len + self.room_for_tail();
         let (count, len) = tail.attach(&mut buf[self.head..end], self.len - self.head);
-        (self.len, self.count) = (self.head + len, self.count + u16::from(count));
+        self.len = self.head + len;
+        self.count += u16::from(count);
         self.last = self.last.plus(Span::new(count.into()));
         assert!(usize::from(count) == wanted && self.last.get() <= TS_MAX, "{count} of {wanted}, to {}", self.last);
         self.last
@@ -205,23 +208,34 @@ impl FrameWriter {
         since: Option<Since>,
         data: &[u8],
     ) -> Result<(), Full> {
-        let n = entry.participants.len();
-        assert!(n <= PARTICIPANTS_MAX && data.len() <= DATA_MAX, "entry of {n} participants, or too much data");
+        let participants = entry.participants.len();
+        assert!(
+            participants <= PARTICIPANTS_MAX && data.len() <= DATA_MAX,
+            "entry of {participants} participants, or too much data"
+        );
         let rises = self.count == 0 || entry.ts > self.last;
         assert!(rises && entry.ts.get() <= TS_MAX, "time stamp {} after {}", entry.ts, self.last);
         let room = self.limit.saturating_sub(self.len);
         let len = entry.len() + since.map_or(0, |_| Since::LEN) + data_len(data.len());
         let full = Full { need: len, room };
         let base = if self.count == 0 { entry.ts } else { self.base };
-        let delta = u32::try_from(entry.ts.since(base).get()).ok();
-        let Some(delta) = delta.filter(|delta| *delta <= RUNS_SPAN_MAX || !self.has_runs) else { return Err(full) };
-        let (Some(count), true) = (self.count.checked_add(1), len <= room || self.count == 0) else { return Err(full) };
+        let Ok(delta) = u32::try_from(entry.ts.since(base).get()) else { return Err(full) };
+        if delta > RUNS_SPAN_MAX && self.has_runs {
+            return Err(full);
+        }
+        let Some(count) = self.count.checked_add(1) else { return Err(full) };
+        // An entry that is longer than the limit gets a frame to itself.
+        if len > room && self.count > 0 {
+            return Err(full);
+        }
         let mut f = Fields::new(&mut buf[self.len..self.len + len]);
         f.field(delta).field(entry.principal).field(entry.session).field(entry.request).field(entry.tx);
-        let flags = entry.flag() | since.map_or(0, |_| Since::FLAG) | if data.is_empty() { 0 } else { DATA };
+        let since_flag = if since.is_some() { Since::FLAG } else { 0 };
+        let data_flag = if data.is_empty() { 0 } else { DATA };
+        let flags = entry.flag() | since_flag | data_flag;
         let ([first, second], rest) = since.unwrap_or_default().bytes();
         // At most 64, asserted above.
-        f.field(u8::try_from(n).unwrap_or(u8::MAX)).bytes(&[flags, first, second]);
+        f.field(u8::try_from(participants).unwrap_or(u8::MAX)).bytes(&[flags, first, second]);
         if since.is_some() {
             f.bytes(&rest);
         }
@@ -231,18 +245,22 @@ impl FrameWriter {
         }
         f.done();
         self.head = self.len;
-        (self.len, self.count, self.base, self.last) = (self.len + len, count, base, entry.ts);
+        self.len += len;
+        self.count = count;
+        self.base = base;
+        self.last = entry.ts;
         Ok(())
     }
 
     #[inline]
     pub fn finish<'a>(&mut self, buf: &'a mut [u8]) -> FrameView<'a> {
         assert!(self.count > 0, "a frame without entries");
-        let (count, quota) = (core::mem::take(&mut self.count), self.quota | (u8::from(self.has_runs) * MARK));
+        let count = core::mem::take(&mut self.count);
+        let quota = self.quota | (u8::from(self.has_runs) * MARK);
         let mut f = Fields::new(&mut buf[..FRAME_HEAD_LEN]);
         f.field(self.stream.server).field(quota).field(count).field(self.stream.opened);
-        f.field(self.s).field(self.base).done();
-        FrameView::built(&buf[..self.len], self.stream, self.s, count, self.last)
+        f.field(self.number).field(self.base).done();
+        FrameView::built(&buf[..self.len], self.stream, self.number, count, self.last)
     }
 }
 
@@ -271,7 +289,8 @@ mod tests {
             let since = behind.map(|behind| Since::of(OrderNo::new(last.get() - behind)));
             builder.push_with(&entry(at), since, &[]).unwrap();
         }
-        let (bytes, mut offset) = (builder.finish().bytes(), FRAME_HEAD_LEN);
+        let bytes = builder.finish().bytes();
+        let mut offset = FRAME_HEAD_LEN;
         assert!(FrameView::parse(bytes).is_ok() && FrameView::parse(&bytes[..bytes.len() - 1]).is_err());
         for (at, behind) in behind.into_iter().enumerate() {
             let (read, next) = EntryView::at(bytes, offset).unwrap();
@@ -283,7 +302,8 @@ mod tests {
 
     #[test]
     fn data_follows_the_participants_and_a_long_entry_gets_a_frame_to_itself() {
-        let (mut builder, ids) = (FrameBuilder::new(400), [[7, 0, 0, 0]]);
+        let mut builder = FrameBuilder::new(400);
+        let ids = [[7, 0, 0, 0]];
         let entry = |ts| EntryView {
             ts: Timestamp::new(ts),
             principal: Principal::new(1),
@@ -295,9 +315,12 @@ mod tests {
         let long = [9; DATA_MAX];
         for all in [&[&b"a"[..], b"", b"bcd"][..], &[&long]] {
             builder.start(StreamId::default(), FrameNo::new(1));
-            (1..).zip(all).for_each(|(ts, data)| builder.push_with(&entry(ts), None, data).unwrap());
+            for (ts, data) in (1..).zip(all) {
+                builder.push_with(&entry(ts), None, data).unwrap();
+            }
             assert!(builder.push_with(&entry(9), None, &long).is_err());
-            let (bytes, mut offset) = (builder.finish().bytes(), FRAME_HEAD_LEN);
+            let bytes = builder.finish().bytes();
+            let mut offset = FRAME_HEAD_LEN;
             assert!(FrameView::parse(bytes).is_ok() && FrameView::parse(&bytes[..bytes.len() - 1]).is_err());
             for (ts, data) in (1..).zip(all) {
                 let (read, next) = EntryView::at(bytes, offset).unwrap();
@@ -322,7 +345,9 @@ mod tests {
             participants,
         };
         let entries = [entry(5, Participants::held(&ids)), entry(6, Participants::default())];
-        entries.iter().for_each(|entry| builder.push(entry).unwrap());
+        for entry in entries.iter() {
+            builder.push(entry).unwrap();
+        }
         let bytes = builder.finish().bytes().to_vec();
         let frame = FrameView::parse(&bytes).unwrap();
         assert!(frame.entries().eq(entries));

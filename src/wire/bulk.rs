@@ -169,20 +169,20 @@ impl Seal<'_> {
         body_len: usize,
     ) -> usize {
         let word = u32::from(reply_max) | u32::from(PROVES) << 16 | u32::from(serial) << 24;
-        self.put(buf, (Kind::ClientToServer, KIND_CLIENT_AES), envelope, word, body_len)
+        self.put(buf, Kind::ClientToServer, KIND_CLIENT_AES, envelope, word, body_len)
     }
 
     /// Like [`super::seal_server_with`].
     #[must_use]
     pub fn for_client(&self, buf: &mut [u8], envelope: &ClientEnvelope, notice: Notice, body_len: usize) -> usize {
-        self.put(buf, (Kind::ServerToClient, KIND_SERVER_AES), envelope, notice.word(), body_len)
+        self.put(buf, Kind::ServerToClient, KIND_SERVER_AES, envelope, notice.word(), body_len)
     }
 
-    fn put(&self, buf: &mut [u8], kinds: (Kind, u8), envelope: &ClientEnvelope, word: u32, len: usize) -> usize {
+    fn put(&self, buf: &mut [u8], kind: Kind, aes_kind: u8, envelope: &ClientEnvelope, word: u32, len: usize) -> usize {
         let word = word | u32::from(self.offer.0) << 16;
         match self.aes {
-            Some(aes) => seal_by(buf, kinds.1, envelope, word, len, |covered| aes.aes_tag(covered)),
-            None => seal_by(buf, kinds.0 as u8, envelope, word, len, |covered| auth::tag(self.key, covered)),
+            Some(aes) => seal_by(buf, aes_kind, envelope, word, len, |covered| aes.aes_tag(covered)),
+            None => seal_by(buf, kind as u8, envelope, word, len, |covered| auth::tag(self.key, covered)),
         }
     }
 }
@@ -212,11 +212,15 @@ pub fn open_server_aes<'a>(datagram: &'a [u8], me: Principal, key: &dyn AesMac) 
 /// not fit.
 pub fn pad(body: &mut BodyWriter<'_>, full: usize) {
     let gap = full.saturating_sub(body.len());
-    let Some(len) = gap.checked_sub(super::bytes::HEAD_LEN).filter(|_| gap <= full / 3) else { return };
+    if gap > full / 3 {
+        return;
+    }
+    let Some(len) = gap.checked_sub(super::bytes::HEAD_LEN) else { return };
     let Some(payload) = body.spare().get_mut(..len) else { return };
     // The buffer may still hold bytes that were meant for somebody else.
     payload.fill(0);
-    let _stays_short_otherwise = body.message(PAD, 0, len);
+    // If even the head of PAD does not fit, the body stays short, which is as valid.
+    let _ = body.message(PAD, 0, len);
 }
 
 #[inline]

@@ -63,7 +63,9 @@ impl<T: Copy + Default, const N: usize> Few<T, N> {
     #[must_use]
     pub fn from_slice(items: &[T]) -> Option<Self> {
         let mut list = Self::new();
-        items.iter().try_for_each(|item| list.push(*item).ok())?;
+        for item in items {
+            list.push(*item).ok()?;
+        }
         Some(list)
     }
     /// Appends; gives the value back when there are `N` already.
@@ -258,10 +260,13 @@ impl<'b> Fields<'b> {
     #[inline(always)]
     pub(super) fn participants(&mut self, participants: Participants<'_>) -> &mut Self {
         let ids = participants.bytes();
-        let (Some(first), Some(last), ..=16) = (ids.first_chunk(), ids.last_chunk(), ids.len()) else {
+        // Two words, which may overlap, cover any list of 8 to 16 bytes.
+        if ids.len() > 16 {
             return self.bytes(ids);
-        };
-        let (first, last) = (u64::from_ne_bytes(*first), u64::from_ne_bytes(*last));
+        }
+        let Some((first, last)) = ids.first_chunk().zip(ids.last_chunk()) else { return self.bytes(ids) };
+        let first = u64::from_ne_bytes(*first);
+        let last = u64::from_ne_bytes(*last);
         let space = self.left.split_off_mut(..ids.len()).expect("the bytes were reserved");
         space[..8].copy_from_slice(&first.to_ne_bytes());
         space[ids.len() - 8..].copy_from_slice(&last.to_ne_bytes());
@@ -354,13 +359,18 @@ impl<'b> BodyWriter<'b> {
     /// Checks that a payload of this length fits, and returns the length as it travels.
     #[inline]
     pub(super) fn length_of(&self, payload_len: usize) -> Result<u16, Full> {
-        let (room, need) = (self.buf.len() - self.len, HEAD_LEN + payload_len);
-        u16::try_from(payload_len).ok().filter(|_| need <= room).ok_or(Full { need, room })
+        let room = self.buf.len() - self.len;
+        let need = HEAD_LEN + payload_len;
+        match u16::try_from(payload_len) {
+            Ok(length) if need <= room => Ok(length),
+            _ => Err(Full { need, room }),
+        }
     }
     /// Writes the head of a message and hands out its payload to fill.
     #[inline]
     pub(super) fn message(&mut self, kind: u8, aux: u8, payload_len: usize) -> Result<Fields<'_>, Full> {
-        let (length, need) = (self.length_of(payload_len)?, HEAD_LEN + payload_len);
+        let length = self.length_of(payload_len)?;
+        let need = HEAD_LEN + payload_len;
         let (head, payload) = self.buf[self.len..][..need].split_at_mut(HEAD_LEN);
         self.len += need;
         Fields::new(head).field(kind).field(aux).field(length);
@@ -396,6 +406,7 @@ impl<'a> RawMessages<'a> {
     }
     #[inline]
     fn split(&mut self) -> Result<Raw<'a>, WireError> {
+        // After an error nothing is left, so the iteration ends.
         let left = core::mem::take(&mut self.left);
         let Some((&[kind, aux, low, high], rest)) = left.split_first_chunk::<HEAD_LEN>() else {
             return Err(WireError::Head { left: left.len() });

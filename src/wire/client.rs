@@ -48,7 +48,8 @@ pub const SESSION_LEN: usize = HEAD_LEN + SessionId::LEN;
 pub const REQUEST_HEAD_LEN: usize = 28;
 
 const RETRY: u8 = 1;
-/// The number says the same. The flag makes older servers refuse what they would order out of turn.
+/// The request's number already shows that it keeps its sender's order. The flag makes older servers refuse it, since
+/// they would order it out of turn.
 const IN_ORDER: u8 = 2;
 
 const _: () = {
@@ -111,7 +112,8 @@ impl<'a> Open<'a> {
 
     fn read(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (nonce, length): (u64, u8) = (r.field("nonce")?, r.field("length")?);
+        let nonce: u64 = r.field("nonce")?;
+        let length: u8 = r.field("length")?;
         let bytes = r.slice(usize::from(length))?;
         r.end()?;
         let name = match (check_name(bytes), str::from_utf8(bytes)) {
@@ -318,10 +320,10 @@ impl<'a> RequestView<'a> {
 
     #[inline(always)]
     pub(super) fn write(&self, f: &mut Fields<'_>) {
-        let n = self.participants.len();
+        let count = self.participants.len();
         let flags = u8::from(self.retry) * RETRY + u8::from(self.request.is_in_order()) * IN_ORDER;
         f.field(self.request).field(self.tx).field(self.depth).field(flags);
-        f.field(u8::try_from(n).unwrap_or(u8::MAX)).field(0_u8).participants(self.participants);
+        f.field(u8::try_from(count).unwrap_or(u8::MAX)).field(0_u8).participants(self.participants);
     }
 
     #[inline(always)]
@@ -333,21 +335,23 @@ impl<'a> RequestView<'a> {
             Err(RequestFault { request, fault })
         };
         let Some((head, ids)) = payload.split_first_chunk::<REQUEST_HEAD_LEN>() else { return fail(Fault::BadLength) };
-        let [_, _, _, _, _, _, _, _, tx @ .., depth, flags, n, reserved] = *head;
-        let n = usize::from(n);
-        if n == 0 {
+        let [_, _, _, _, _, _, _, _, tx @ .., depth, flags, count, reserved] = *head;
+        let count = usize::from(count);
+        if count == 0 {
             return fail(Fault::NoParticipants);
         }
-        if n > PARTICIPANTS_MAX {
+        if count > PARTICIPANTS_MAX {
             return fail(Fault::TooManyParticipants);
         }
-        if ids.len() != 4 * n {
+        if ids.len() != 4 * count {
             return fail(Fault::BadLength);
         }
         if usize::from(depth) > HISTORY_MAX {
             return fail(Fault::DepthTooLarge);
         }
-        if (flags & !RETRY != 0 && !(flags & !RETRY == IN_ORDER && request.is_in_order())) || reserved != 0 {
+        let other_flags = flags & !RETRY;
+        let are_flags_valid = other_flags == 0 || (other_flags == IN_ORDER && request.is_in_order());
+        if !are_flags_valid || reserved != 0 {
             return fail(Fault::BadFlags);
         }
         if request.get() == 0 {
@@ -446,7 +450,10 @@ fn read_session(payload: &[u8]) -> Result<SessionId, WireError> {
 /// The session that a valid SESSION message names. Nearly every datagram of a client has some.
 #[inline(always)]
 pub(super) fn as_switch(raw: Raw<'_>) -> Option<SessionId> {
-    if (raw.kind, raw.aux) == (SESSION, 0) { raw.payload.try_into().ok().map(SessionId::from_bytes) } else { None }
+    if raw.kind != SESSION || raw.aux != 0 {
+        return None;
+    }
+    raw.payload.try_into().ok().map(SessionId::from_bytes)
 }
 
 impl<'a> ToServer<'a> {
@@ -576,7 +583,9 @@ macro_rules! direction {
                         return Some((self.session, message));
                     }
                     if let Some(session) = as_switch(raw) {
-                        (self.session, self.since) = (session, of_session(session).or(self.since));
+                        // SINCE and LANDMARK have the form of a session, and stay in force past later sessions.
+                        self.session = session;
+                        self.since = of_session(session).or(self.since);
                         if let Some(landmark) = Landmark::of_session(session) {
                             core::hint::cold_path();
                             self.landmark = Some(landmark);

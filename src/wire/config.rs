@@ -124,13 +124,14 @@ impl ConfigBody {
     /// Reads one configuration, and leaves any further bytes unread.
     pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, WireError> {
         let epoch: Epoch = r.field("e")?;
-        let (n, rows): (u8, u8) = (r.field("servers")?, r.field("rows")?);
+        let servers: u8 = r.field("servers")?;
+        let rows: u8 = r.field("rows")?;
         r.zeros::<2>()?;
-        r.within("servers", n.into(), 1, SERVERS_MAX)?;
-        r.within("rows", rows.into(), 0, 2 * usize::from(n))?;
-        let mut config = Self { epoch, instance: r.field("instance")?, incs: r.few("inc", n)?, rows: Few::new() };
+        r.within("servers", servers.into(), 1, SERVERS_MAX)?;
+        r.within("rows", rows.into(), 0, 2 * usize::from(servers))?;
+        let mut config = Self { epoch, instance: r.field("instance")?, incs: r.few("inc", servers)?, rows: Few::new() };
         for _ in 0..rows {
-            let row = read_row(r, n, epoch)?;
+            let row = read_row(r, servers, epoch)?;
             let clash = config.rows.as_slice().iter().position(|held| excludes(held, &row));
             if let Some(first) = clash {
                 return Err(WireError::Rows { first, second: config.rows.len() });
@@ -192,9 +193,9 @@ impl<'a> ConfigView<'a> {
     }
 }
 
-fn read_row(r: &mut Reader<'_>, n: u8, epoch: Epoch) -> Result<ConfigRow, WireError> {
+fn read_row(r: &mut Reader<'_>, servers: u8, epoch: Epoch) -> Result<ConfigRow, WireError> {
     let server: ServerId = r.field("row k")?;
-    r.within("row k", server.byte().into(), 0, usize::from(n) - 1)?;
+    r.within("row k", server.byte().into(), 0, usize::from(servers) - 1)?;
     let state = match r.field::<u8>("row state")? {
         0 => RowState::Open,
         1 => RowState::Closed,

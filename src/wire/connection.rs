@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn a_packet_stands_in_the_envelope_or_first_and_is_no_other_session() {
-        let (packet, real) = (Packet { connection: 7, number: 9 }, SessionId { created: Timestamp::new(5), nonce: 6 });
+        let packet = Packet { connection: 7, number: 9 };
+        let real = SessionId { created: Timestamp::new(5), nonce: 6 };
         assert_eq!(Packet::of(packet.as_session(), &[]), Some(packet));
         let mut buf = [0; 40];
         let mut body = BodyWriter::new(&mut buf);

@@ -323,7 +323,9 @@ pub fn open_client<'a>(datagram: &'a [u8], keys: &mut KeyCache) -> Result<Opened
 #[doc(hidden)]
 #[must_use]
 pub fn claimed_principal(datagram: &[u8]) -> Option<Principal> {
-    Some(read_client(&split(datagram, *datagram.get(3)?).ok()?.envelope)?.principal)
+    let kind = *datagram.get(3)?;
+    let sealed = split(datagram, kind).ok()?;
+    Some(read_client(&sealed.envelope)?.principal)
 }
 
 /// Opens a server's datagram, at a client that is `principal`.
@@ -357,6 +359,7 @@ pub(super) const fn opened(version: u8, envelope: ClientEnvelope, body: &[u8]) -
 pub(super) fn read_peer(bytes: &[u8]) -> Option<PeerEnvelope> {
     let mut r = Reader::new(0, bytes);
     let from = r.field("from").ok()?;
+    // These bytes are the postmark (`anti_replay`).
     r.array::<3>().ok()?;
     Some(PeerEnvelope {
         from,
@@ -369,6 +372,7 @@ pub(super) fn read_peer(bytes: &[u8]) -> Option<PeerEnvelope> {
 
 pub(super) fn read_client(bytes: &[u8]) -> Option<ClientEnvelope> {
     let mut r = Reader::new(0, bytes);
+    // These bytes carry extensions, which their own modules read.
     r.array::<4>().ok()?;
     Some(ClientEnvelope {
         instance: r.field("instance").ok()?,

@@ -169,11 +169,14 @@ impl<'a> Report<'a> {
 
     pub(super) fn read(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (epoch, ballot) = (r.field("e")?, r.field("b")?);
-        let (rows, suspects) = (r.field("rows")?, r.field("suspects")?);
+        let epoch = r.field("e")?;
+        let ballot = r.field("b")?;
+        let rows = r.field("rows")?;
+        let suspects = r.field("suspects")?;
         r.zeros::<2>()?;
         let accepted: u32 = r.field("acc b")?;
-        let (max_ts, lens) = (r.field("maxts")?, r.few("rows", rows)?);
+        let max_ts = r.field("maxts")?;
+        let lens = r.few("rows", rows)?;
         let accepted = if accepted == 0 { None } else { Some((accepted, ConfigView::read(&mut r)?)) };
         r.end()?;
         Ok(Self { epoch, ballot, suspects, max_ts, lens, accepted })
@@ -231,8 +234,10 @@ impl Recovered {
 
     pub(super) fn read(payload: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (member, epoch) = (r.field("member")?, r.field("e")?);
-        let (later_writers, rows) = (r.field("later")?, r.field("rows")?);
+        let member = r.field("member")?;
+        let epoch = r.field("e")?;
+        let later_writers = r.field("later")?;
+        let rows = r.field("rows")?;
         let lens = r.few("rows", rows)?;
         r.end()?;
         Ok(Self { member, epoch, later_writers, lens })

@@ -197,7 +197,7 @@ impl<H: Clone + IntoIterator<Item = (OrderNo, TxId)>> Forwarded<H> {
         for (order, _) in self.history.clone() {
             depth += 1;
             let gap = before.get().checked_sub(order.get()).filter(|gap| *gap > 0 && order.get() > 0);
-            let gap = gap.ok_or_else(|| r.range("order of a history", order.get(), 1, most(before)))?;
+            let gap = gap.ok_or_else(|| r.range("order of a history", order.get(), 1, largest_below(before)))?;
             check_depth(&r, depth, self.seq)?;
             len += number_len(gap) + TxId::LEN;
             before = order;
@@ -208,15 +208,15 @@ impl<H: Clone + IntoIterator<Item = (OrderNo, TxId)>> Forwarded<H> {
 }
 
 /// The largest order number before this one.
-fn most(before: OrderNo) -> usize {
+fn largest_below(before: OrderNo) -> usize {
     usize::try_from(before.get().saturating_sub(1)).unwrap_or(usize::MAX)
 }
 
 /// Checks that a history is within the maximum depth, and does not go back beyond place 1.
 fn check_depth(r: &Reader<'_>, depth: u8, seq: ParticipantSeq) -> Result<(), WireError> {
     let Some(before) = seq.get().checked_sub(1) else { return Err(r.range("seq", 0_u64, 1, usize::MAX)) };
-    let most = usize::try_from(before).unwrap_or(HISTORY_MAX).min(HISTORY_MAX);
-    if usize::from(depth) > most { Err(r.range("depth", depth, 0, most)) } else { Ok(()) }
+    let depth_max = usize::try_from(before).unwrap_or(HISTORY_MAX).min(HISTORY_MAX);
+    if usize::from(depth) > depth_max { Err(r.range("depth", depth, 0, depth_max)) } else { Ok(()) }
 }
 
 const fn number_len(number: u64) -> usize {
@@ -372,7 +372,9 @@ impl<'a> Forward<'a> {
         }
         let principal = head.principal;
         let mut keys = keys(principal).into_iter().peekable();
-        keys.peek().ok_or(ForwardError::Unknown(principal))?;
+        if keys.peek().is_none() {
+            return Err(ForwardError::Unknown(principal));
+        }
         if !keys.any(|key| auth::verify(&key, covered, claimed)) {
             return Err(ForwardError::Tag(principal));
         }
@@ -385,11 +387,14 @@ impl<'a> Forward<'a> {
 
     fn read_head(bytes: &[u8]) -> Result<(u8, ForwardHead), WireError> {
         let mut r = Reader::new(RESPONSE, bytes);
-        let (magic, version, kind) = (r.field::<u16>("magic")?, r.field("version")?, r.field::<u8>("kind")?);
+        let magic = r.field::<u16>("magic")?;
+        let version = r.field("version")?;
+        let kind = r.field::<u8>("kind")?;
         if magic != MAGIC || kind != Kind::TxHostToParticipant as u8 {
             return Err(WireError::Unknown { kind });
         }
-        let (participant, instance) = (r.field("participant")?, r.field("instance")?);
+        let participant = r.field("participant")?;
+        let instance = r.field("instance")?;
         Ok((version, ForwardHead { participant, instance, principal: r.field("principal")? }))
     }
 
@@ -417,7 +422,8 @@ fn read_response<'a>(r: &mut Reader<'a>) -> Result<Forwarded<Steps<'a>>, WireErr
     let order = OrderNo::new(read_number(r, "order")?);
     r.within("order", order.get(), 1, usize::MAX)?;
     check_depth(r, depth, seq)?;
-    let (ts, tx) = (r.field("ts")?, r.field("tx")?);
+    let ts = r.field("ts")?;
+    let tx = r.field("tx")?;
     let history = Steps { before: order, depth, left: r.rest() };
     let mut before = order;
     for _ in 0..depth {
@@ -430,7 +436,7 @@ fn read_step(r: &mut Reader<'_>, before: OrderNo) -> Result<(OrderNo, TxId), Wir
     let gap = read_number(r, "gap")?;
     match before.get().checked_sub(gap).filter(|order| gap > 0 && *order > 0) {
         Some(order) => Ok((OrderNo::new(order), r.field("tx")?)),
-        None => Err(r.range("gap", gap, 1, most(before))),
+        None => Err(r.range("gap", gap, 1, largest_below(before))),
     }
 }
 
@@ -463,8 +469,9 @@ impl Iterator for Steps<'_> {
         let step = read_step(&mut r, self.before).ok();
         debug_assert!(step.is_some(), "validated when opened");
         self.left = r.rest();
-        self.before = step?.0;
-        step
+        let (order, tx) = step?;
+        self.before = order;
+        Some((order, tx))
     }
     fn size_hint(&self) -> (usize, Option<usize>) {
         (self.depth.into(), Some(self.depth.into()))

@@ -200,9 +200,13 @@ impl Header {
         if flags & !(MEMBER | FENCED | WANT_OPEN | DRAINING | CLOCK_OK | OWN) != 0 {
             return Err(r.not_zero("reserved flags"));
         }
-        let (suspects, ahead) = (r.field("suspects")?, r.field("ahead")?);
-        let (acks, echoes): (u8, u8) = (r.field("acks")?, r.field("echoes")?);
-        let (load, epoch, opened) = (r.field("load")?, r.field("e")?, r.field("own g")?);
+        let suspects = r.field("suspects")?;
+        let ahead = r.field("ahead")?;
+        let acks: u8 = r.field("acks")?;
+        let echoes: u8 = r.field("echoes")?;
+        let load = r.field("load")?;
+        let epoch = r.field("e")?;
+        let opened = r.field("own g")?;
         let inc = r.field("inc")?;
         let own = OwnPart { opened, last: r.field("own last")?, promise: r.field("own promise")? };
         if flags & OWN == 0 && own != OwnPart::default() {

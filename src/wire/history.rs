@@ -14,7 +14,8 @@ use super::client::put_session;
 pub const CUTS_MAX: usize = 16;
 const CUT_LEN: usize = 17;
 
-/// Identifies a history by one of its transactions. Another history that gives the same number gives it at another time.
+/// Identifies a history by one of its transactions. Another history that gives the same number gives it at another
+/// time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Landmark {
     /// The transaction's order number.
@@ -62,9 +63,13 @@ impl Landmark {
     /// Reads what `Display` has written.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        (text.len() == 30 && text.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(())?;
-        let [order, stamp] = [&text[..14], &text[14..]].map(|digits| u64::from_str_radix(digits, 16).ok());
-        Some(Self { order: OrderNo::new(order?), stamp: stamp? })
+        // `from_str_radix` alone would also take a sign.
+        if text.len() != 30 || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return None;
+        }
+        let order = u64::from_str_radix(&text[..14], 16).ok()?;
+        let stamp = u64::from_str_radix(&text[14..], 16).ok()?;
+        Some(Self { order: OrderNo::new(order), stamp })
     }
 
     #[inline]
@@ -149,7 +154,8 @@ impl History {
     /// [`Full`] if it does not fit; nothing is written then.
     pub fn put(&self, body: &mut BodyWriter<'_>, ancestry: &Ancestry) -> Result<(), Full> {
         let mut f = body.message(Self::KIND, 0, Self::LEN + ancestry.len())?;
-        ancestry.write(f.field(self.asked).field(self.newest).field(self.fit as u8)).done();
+        f.field(self.asked).field(self.newest).field(self.fit as u8);
+        ancestry.write(&mut f).done();
         Ok(())
     }
 }
@@ -172,9 +178,12 @@ impl<'a> HistoryView<'a> {
     #[cold]
     pub(super) fn read(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(History::KIND, payload);
-        let (asked, newest, code) = (r.field("asked")?, r.field("newest")?, r.field::<u8>("fit")?);
+        let asked = r.field("asked")?;
+        let newest = r.field("newest")?;
+        let code = r.field::<u8>("fit")?;
         let fit = [Fit::Held, Fit::Ahead, Fit::Lost, Fit::BeyondCut].into_iter().find(|fit| *fit as u8 == code);
-        let (fit, cuts) = (fit.ok_or_else(|| r.range("fit", code, 0, 3))?, r.rest());
+        let fit = fit.ok_or_else(|| r.range("fit", code, 0, 3))?;
+        let cuts = r.rest();
         Ancestry::read(&mut r)?;
         r.end()?;
         Ok(Self { head: History { asked, newest, fit }, cuts })
@@ -217,23 +226,31 @@ impl Ancestry {
         since.find(|cut| !cut.is_lossless || cut.order < known)
     }
 
+    /// The cuts that stay when one is added: all, or all but the oldest.
+    fn kept(&self) -> &[Cut] {
+        if self.0.len() == CUTS_MAX { &self.cuts()[1..] } else { self.cuts() }
+    }
+
     /// The ancestry of a successor.
     #[must_use]
     pub fn then(&self, cut: Cut) -> Self {
-        let kept = &self.cuts()[usize::from(self.0.len() == CUTS_MAX)..];
-        let mut cuts = Few::from_slice(kept).unwrap_or_default();
+        let mut cuts = Few::from_slice(self.kept()).unwrap_or_default();
         let fits = cuts.push(cut);
         debug_assert!(fits.is_ok(), "the oldest has made room");
         Self(cuts)
     }
 
-    /// This ancestry with a branch that is no ancestor: an instance whose order is this one's up to `cut`, and no further.
-    /// It comes first, so that no ancestor's way to the present leads through it. If there is no room, the oldest goes.
+    /// This ancestry with a branch that is no ancestor: an instance whose order is this one's up to `cut`, and no
+    /// further. It comes first, so that no ancestor's way to the present leads through it. If there is no room, the
+    /// oldest goes.
     #[doc(hidden)]
     #[must_use]
     pub fn with_branch(&self, branch: Instance, cut: OrderNo) -> Self {
-        let kept = &self.cuts()[usize::from(self.0.len() == CUTS_MAX)..];
-        kept.iter().fold(Self::default().then(Cut::new(branch, cut, false)), |all, cut| all.then(*cut))
+        let mut ancestry = Self::default().then(Cut::new(branch, cut, false));
+        for cut in self.kept() {
+            ancestry = ancestry.then(*cut);
+        }
+        ancestry
     }
 
     /// The last number that two instances share by their ancestries; `None` if they are not related.
@@ -248,12 +265,16 @@ impl Ancestry {
     }
 
     pub(super) fn write<'f, 'b>(&self, f: &'f mut Fields<'b>) -> &'f mut Fields<'b> {
-        let cuts = self.cuts().iter();
-        cuts.fold(f.field(self.0.count()), |f, cut| f.field(cut.parent).field(cut.order).field(cut.is_lossless))
+        f.field(self.0.count());
+        for cut in self.cuts() {
+            f.field(cut.parent).field(cut.order).field(cut.is_lossless);
+        }
+        f
     }
 
     pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, WireError> {
-        let (count, mut cuts) = (r.field::<u8>("cuts")?, Few::new());
+        let count = r.field::<u8>("cuts")?;
+        let mut cuts = Few::new();
         for _ in 0..count {
             let cut = Cut::new(r.field("parent")?, r.field("cut")?, r.field("lossless")?);
             cuts.push(cut).map_err(|_| r.range("cuts", count, 0, CUTS_MAX))?;

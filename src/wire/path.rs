@@ -108,9 +108,11 @@ impl<'a> Piece<'a> {
     #[must_use]
     pub const fn place(part: usize, parts: usize, whole: usize) -> core::ops::Range<usize> {
         let step = whole.div_ceil(parts);
-        let (from, to) = (part * step, (part + 1) * step);
+        let from = part * step;
+        let to = (part + 1) * step;
         let end = if to < whole { to } else { whole };
-        (if from < end { from } else { end })..end
+        let start = if from < end { from } else { end };
+        start..end
     }
 
     /// Appends it to a body.
@@ -126,7 +128,9 @@ impl<'a> Piece<'a> {
     fn read(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
         let id = r.field("id")?;
-        let (part, parts, whole): (u8, u8, u16) = (r.field("part")?, r.field("parts")?, r.field("whole")?);
+        let part: u8 = r.field("part")?;
+        let parts: u8 = r.field("parts")?;
+        let whole: u16 = r.field("whole")?;
         r.within("parts", parts.into(), 2, PARTS_MAX)?;
         r.within("part", part.into(), 0, usize::from(parts) - 1)?;
         let len = Self::place(part.into(), parts.into(), whole.into()).len();

@@ -204,7 +204,8 @@ impl ConfigRequest {
 
     fn read(payload: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (epoch, has): (Epoch, u8) = (r.field("e")?, r.field("has one")?);
+        let epoch: Epoch = r.field("e")?;
+        let has: u8 = r.field("has one")?;
         r.end()?;
         match has {
             0 if epoch == Epoch::default() => Ok(Self { have: None }),
@@ -256,7 +257,10 @@ impl<'a> Snap<'a> {
 
     fn read(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (id, from, to, end) = (r.field("id")?, r.field("from")?, r.field("to")?, r.field("end")?);
+        let id = r.field("id")?;
+        let from = r.field("from")?;
+        let to = r.field("to")?;
+        let end = r.field("end")?;
         if to < from || to > end {
             return Err(WireError::Range { kind: Self::KIND, field: "to", value: to, low: from, high: end });
         }
@@ -302,7 +306,8 @@ impl Sketch {
         let mut r = Reader::new(Self::KIND, payload);
         let link = r.field("link")?;
         r.zeros::<3>()?;
-        let (samples, points) = (r.field("samples")?, r.fields("points")?);
+        let samples = r.field("samples")?;
+        let points = r.fields("points")?;
         r.end()?;
         Ok(Self { link, samples, points })
     }
@@ -371,7 +376,8 @@ peer_messages! {
 
 fn read_pull(payload: &[u8]) -> Result<Pull, WireError> {
     let pull = Pull::read(payload)?;
-    let (from, to) = (pull.from.get(), pull.to.get());
+    let from = pull.from.get();
+    let to = pull.to.get();
     if from == 0 {
         return Err(WireError::Range { kind: Pull::KIND, field: "from", value: 0, low: 1, high: u64::MAX });
     }

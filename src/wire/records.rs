@@ -106,7 +106,8 @@ impl Query {
     }
 
     pub(super) fn read_fields(r: &mut Reader<'_>) -> Result<Self, WireError> {
-        let (id, what): (u32, u8) = (r.field("id")?, r.field("what")?);
+        let id: u32 = r.field("id")?;
+        let what: u8 = r.field("what")?;
         r.zeros::<1>()?;
         let limit: u16 = r.field("limit")?;
         r.within("limit", limit.into(), 1, usize::from(u16::MAX))?;
@@ -200,7 +201,10 @@ impl<'b> RecordsWriter<'b> {
         let full = Full { need: RECORD_HEAD_LEN + RECORD_PART_LEN, room };
         let fit = room.saturating_sub(RECORD_HEAD_LEN) / RECORD_PART_LEN;
         let parts = u8::try_from(fit).unwrap_or(u8::MAX).min(total - first);
-        let (Some(count), true) = (self.count.checked_add(1), parts > 0) else { return Err(full) };
+        if parts == 0 {
+            return Err(full);
+        }
+        let count = self.count.checked_add(1).ok_or(full)?;
         let len = RECORD_HEAD_LEN + RECORD_PART_LEN * usize::from(parts);
         let mut f = Fields::new(&mut self.buf[self.len..self.len + len]);
         let (order, ts, tx) = record.head();
@@ -210,7 +214,8 @@ impl<'b> RecordsWriter<'b> {
             f.field(id).field(seq);
         }
         f.done();
-        (self.len, self.count) = (self.len + len, count);
+        self.len += len;
+        self.count = count;
         Ok(first + parts)
     }
 
@@ -275,13 +280,15 @@ impl<'a> RecordsView<'a> {
     /// What is wrong with it.
     pub fn parse(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(RECORDS, payload);
-        let (id, flags): (u32, u8) = (r.field("id")?, r.field("flags")?);
+        let id: u32 = r.field("id")?;
+        let flags: u8 = r.field("flags")?;
         if flags & !(MORE | GONE_BELOW) != 0 {
             return Err(r.not_zero("reserved flags"));
         }
         r.zeros::<1>()?;
         let count = r.field("records")?;
-        let (from, next) = (r.field("from")?, r.field("next")?);
+        let from = r.field("from")?;
+        let next = r.field("next")?;
         let records = r.rest();
         for _ in 0..count {
             RecordView::read(&mut r)?;
@@ -344,7 +351,9 @@ pub struct RecordView<'a> {
 
 impl<'a> RecordView<'a> {
     fn read(r: &mut Reader<'a>) -> Result<Self, WireError> {
-        let (order, ts, tx) = (r.field::<OrderNo>("order")?, r.field("ts")?, r.field("tx")?);
+        let order = r.field::<OrderNo>("order")?;
+        let ts = r.field("ts")?;
+        let tx = r.field("tx")?;
         let [total, first, count, reserved] = r.array()?;
         r.check_parts(order, [total, first, count])?;
         if reserved != 0 {

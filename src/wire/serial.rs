@@ -18,5 +18,8 @@ pub const fn of_count(sent: u64) -> u8 {
 /// Half the MAC of a client's opened datagram, if it has a serial number. Only a duplicate has the same.
 #[must_use]
 pub fn identity(datagram: &[u8]) -> Option<u64> {
-    datagram.get(AT).filter(|serial| **serial != 0).and(datagram.last_chunk()).map(|mac| u64::from_le_bytes(*mac))
+    if *datagram.get(AT)? == 0 {
+        return None;
+    }
+    datagram.last_chunk().map(|mac| u64::from_le_bytes(*mac))
 }

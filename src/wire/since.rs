@@ -41,11 +41,15 @@ mod tests {
 
     #[test]
     fn a_number_applies_to_all_that_follows_it_and_leaves_the_sessions_alone() {
-        let (mut buf, session) = ([0; 200], SessionId { created: Timestamp::new(5), nonce: 6 });
-        let (mut body, mut in_force) = (BodyWriter::new(&mut buf), session);
+        let mut buf = [0; 200];
+        let session = SessionId { created: Timestamp::new(5), nonce: 6 };
+        let mut body = BodyWriter::new(&mut buf);
+        let mut in_force = session;
         let said = [None, Some(OrderNo::new(0)), None, Some(OrderNo::new(9))];
         for since in said {
-            since.into_iter().for_each(|since| put_since(&mut body, &mut in_force, since).unwrap());
+            if let Some(since) = since {
+                put_since(&mut body, &mut in_force, since).unwrap();
+            }
             put_session(&mut body, &mut in_force, session).and_then(|()| put_close(&mut body)).unwrap();
         }
         let mut messages = parse_to_server(body.bytes(), session).unwrap();

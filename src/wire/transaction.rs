@@ -19,7 +19,8 @@ pub const TRANSACTION_MAX: usize = transaction_len(PARTICIPANTS_MAX, DATA_MAX);
 /// Bytes of a transaction with this many participants and bytes of data.
 #[must_use]
 pub const fn transaction_len(participants: usize, data: usize) -> usize {
-    TRANSACTION_HEAD_LEN + RECORD_PART_LEN * participants + if data == 0 { 0 } else { Principal::LEN + data }
+    let sender_and_data = if data == 0 { 0 } else { Principal::LEN + data };
+    TRANSACTION_HEAD_LEN + RECORD_PART_LEN * participants + sender_and_data
 }
 
 /// Bytes of the transaction that begins with `head`.
@@ -80,8 +81,11 @@ impl<'a> TransactionView<'a> {
     pub fn split(bytes: &'a [u8]) -> Result<Option<(Self, &'a [u8])>, WireError> {
         let Some(head) = bytes.first_chunk() else { return Ok(None) };
         let mut r = Reader::new(TRANSACTIONS, bytes);
-        let (order, ts, tx) = (r.field::<OrderNo>("order")?, r.field("ts")?, r.field("tx")?);
-        let (count, len): (u8, u16) = (r.field("participants")?, r.field("data")?);
+        let order = r.field::<OrderNo>("order")?;
+        let ts = r.field("ts")?;
+        let tx = r.field("tx")?;
+        let count: u8 = r.field("participants")?;
+        let len: u16 = r.field("data")?;
         r.check_parts(order, [count, 0, count])?;
         r.within("data", len.into(), 0, DATA_MAX)?;
         if bytes.len() < len_of(head) {
@@ -102,7 +106,7 @@ impl<'a> TransactionView<'a> {
     /// Its number in a participant's sequence, if it names that participant.
     #[must_use]
     pub fn seq_of(&self, id: NodeId) -> Option<ParticipantSeq> {
-        self.parts().find_map(|(of, seq)| (of == id).then_some(seq))
+        self.parts().find_map(|(participant, seq)| (participant == id).then_some(seq))
     }
 }
 
@@ -129,7 +133,8 @@ mod tests {
         let head = (OrderNo::new(5), Timestamp::new(6), TxId::new([7; 16]));
         for (count, len) in [(1, 0), (2, 1), (64, DATA_MAX)] {
             let parts = (0..count).map(|id| (NodeId::new(id), ParticipantSeq::new(u64::from(id) + 9)));
-            let (mut buf, data) = ([0; TRANSACTION_MAX], &[3; DATA_MAX][..len]);
+            let mut buf = [0; TRANSACTION_MAX];
+            let data = &[3; DATA_MAX][..len];
             let bytes = write(&mut buf, head, parts.clone(), Principal::new(8), data);
             let (read, rest) = TransactionView::split(bytes).unwrap().unwrap();
             assert_eq!((read.head(), read.data, rest), (head, data, &[][..]));

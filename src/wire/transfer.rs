@@ -56,10 +56,14 @@ impl RttEstimator {
     pub fn sample(&mut self, took: Span) {
         // One pause of either process must not inflate the timeout for long.
         let took = if self.is_measured() { took.get().min(2 * self.timeout(0).get()) } else { took.get() };
-        (self.smoothed, self.deviation) = match self.least {
-            None => (took, took / 4),
-            Some(_) => ((self.smoothed * 7 + took) / 8, (self.deviation * 3 + self.smoothed.abs_diff(took)) / 4),
-        };
+        if self.is_measured() {
+            // The deviation is measured against the old mean.
+            self.deviation = (self.deviation * 3 + self.smoothed.abs_diff(took)) / 4;
+            self.smoothed = (self.smoothed * 7 + took) / 8;
+        } else {
+            self.smoothed = took;
+            self.deviation = took / 4;
+        }
         self.least = Some(self.least.map_or(took, |least| least.min(took)));
     }
 
@@ -68,7 +72,8 @@ impl RttEstimator {
     #[must_use]
     pub fn timeout(&self, tries: u32) -> Span {
         let first = self.smoothed + (4 * self.deviation).max(self.smoothed / 8).max(JITTER.get());
-        Span::new((first << tries.min(8)).min(first.max(BACKOFF_MAX.get())))
+        let backed_off = first << tries.min(8);
+        Span::new(backed_off.min(first.max(BACKOFF_MAX.get())))
     }
 
     #[doc(hidden)]
@@ -98,7 +103,7 @@ struct Segment {
 #[derive(Clone, Debug)]
 struct Request {
     range: Range<u64>,
-    at: LocalTime,
+    sent: LocalTime,
     /// Its positions were requested before, so an answer may belong to either request (Karn's rule).
     is_ambiguous: bool,
 }
@@ -157,7 +162,7 @@ pub struct Transfer {
     window: u64,
     /// The chunks in flight on the shortest path, and the most on any.
     usual: u64,
-    most: u64,
+    chunks_max: u64,
     /// When the requests so far would all have left at an even pace.
     paced: LocalTime,
     density: Density,
@@ -186,7 +191,7 @@ impl Transfer {
             tries: 0,
             window: WINDOW_MIN * PARTS,
             usual,
-            most: slots as u64,
+            chunks_max: slots as u64,
             paced: LocalTime::default(),
             density: Density::UNKNOWN,
             round_trip,
@@ -198,20 +203,27 @@ impl Transfer {
     pub fn seek(&mut self, range: Range<u64>) {
         self.free.extend(self.segments.drain(..).filter_map(|segment| segment.slot));
         self.requests.clear();
-        (self.next, self.covered, self.untouched, self.end) = (range.start, range.start, range.start, range.end);
-        (self.overtaken, self.tries, self.density.was_full) = (0, 0, false);
+        self.next = range.start;
+        self.covered = range.start;
+        self.untouched = range.start;
+        self.end = range.end;
+        self.overtaken = 0;
+        self.tries = 0;
+        self.density.was_full = false;
     }
 
     /// Starts with a small window again.
     #[doc(hidden)]
     pub const fn slow_start(&mut self) {
-        (self.window, self.most, self.density) = (WINDOW_MIN * PARTS, self.slots as u64, Density::UNKNOWN);
+        self.window = WINDOW_MIN * PARTS;
+        self.chunks_max = self.slots as u64;
+        self.density = Density::UNKNOWN;
     }
 
     /// The sender has refused a request because too many wait there.
     #[doc(hidden)]
     pub fn refused(&mut self) {
-        self.most = self.most.min(self.requests.len() as u64 * 3 / 4).max(1);
+        self.chunks_max = self.chunks_max.min(self.requests.len() as u64 * 3 / 4).max(1);
     }
 
     /// Moves the end. What lies past it is dropped.
@@ -242,21 +254,26 @@ impl Transfer {
     }
 
     fn ceiling(&self) -> u64 {
-        (self.usual + self.round_trip.least() / CHUNK_TIME.get()).min(self.most)
+        (self.usual + self.round_trip.least() / CHUNK_TIME.get()).min(self.chunks_max)
     }
 
     /// The next range to request, and whether it is a retransmission. Call it until it returns `None`.
     #[doc(hidden)]
     pub fn request(&mut self, now: LocalTime) -> Option<(Range<u64>, bool)> {
-        let (range, is_repeated) = if now >= self.retransmit_at() {
-            (self.lost()?, true)
+        let is_repeated = now >= self.retransmit_at();
+        let range = if is_repeated {
+            self.take_lost()?
         } else if now >= self.paced_until(BURST) {
-            (self.fresh()?, false)
+            self.take_fresh()?
         } else {
             return None;
         };
-        self.paced = self.paced.max(now).plus(Span::new(self.gap()));
-        self.requests.push_back(Request { range: range.clone(), at: now, is_ambiguous: range.start < self.untouched });
+        self.paced = self.paced.max(now).plus(Span::new(self.pace()));
+        self.requests.push_back(Request {
+            range: range.clone(),
+            sent: now,
+            is_ambiguous: range.start < self.untouched,
+        });
         self.untouched = self.untouched.max(range.end);
         Some((range, is_repeated))
     }
@@ -270,26 +287,27 @@ impl Transfer {
     }
 
     /// The time between two requests at an even pace.
-    fn gap(&self) -> u64 {
+    fn pace(&self) -> u64 {
         self.round_trip.least() / (2 * self.limit())
     }
 
     fn paced_until(&self, burst: u64) -> LocalTime {
-        LocalTime::new(self.paced.get().saturating_sub(burst * self.gap()))
+        LocalTime::new(self.paced.get().saturating_sub(burst * self.pace()))
     }
 
     fn retransmit_at(&self) -> LocalTime {
         let trip = self.round_trip.smoothed;
         match (self.requests.front(), self.requests.back()) {
-            (Some(oldest), _) if self.overtaken > 0 => oldest.at.plus(Span::new(trip + trip / 4 + 1)),
-            (_, Some(newest)) => newest.at.plus(self.round_trip.timeout(self.tries)),
+            (Some(oldest), _) if self.overtaken > 0 => oldest.sent.plus(Span::new(trip + trip / 4 + 1)),
+            (_, Some(newest)) => newest.sent.plus(self.round_trip.timeout(self.tries)),
             _ => LocalTime::NEVER,
         }
     }
 
     /// Removes the request that is to be repeated.
-    fn lost(&mut self) -> Option<Range<u64>> {
+    fn take_lost(&mut self) -> Option<Range<u64>> {
         if self.overtaken == 0 {
+            // Nothing was answered, so the sender may just have stalled. Repeating the last request finds out.
             self.tries += 1;
             return self.requests.pop_back().map(|request| request.range);
         }
@@ -303,25 +321,26 @@ impl Transfer {
         if self.requests.len() as u64 >= self.limit() {
             return None;
         }
-        let at = self.segments.partition_point(|segment| segment.range.start < self.covered);
-        let end = self.segments.get(at).map_or(self.end, |segment| segment.range.start.min(self.end));
-        (self.covered < end && at < self.slots).then_some((at, self.covered..end))
+        let index = self.segments.partition_point(|segment| segment.range.start < self.covered);
+        let end = self.segments.get(index).map_or(self.end, |segment| segment.range.start.min(self.end));
+        (self.covered < end && index < self.slots).then_some((index, self.covered..end))
     }
 
-    fn fresh(&mut self) -> Option<Range<u64>> {
-        let (at, gap) = self.next_gap()?;
+    /// Makes a segment of the next positions that were not requested yet.
+    fn take_fresh(&mut self) -> Option<Range<u64>> {
+        let (index, gap) = self.next_gap()?;
         let range = gap.start..gap.end.min(gap.start.saturating_add(self.density.stride()));
-        self.insert(at, Segment { range: range.clone(), slot: None });
+        self.insert(index, Segment { range: range.clone(), slot: None });
         Some(range)
     }
 
     /// Adds a segment. If all slots are taken the last one gives way, so that a gap can always be filled.
-    fn insert(&mut self, at: usize, segment: Segment) {
+    fn insert(&mut self, index: usize, segment: Segment) {
         if self.segments.len() == self.slots {
             self.drop_last();
         }
-        self.segments.insert(at, segment);
-        for segment in self.segments.range(at..) {
+        self.segments.insert(index, segment);
+        for segment in self.segments.range(index..) {
             if segment.range.start != self.covered {
                 break;
             }
@@ -333,9 +352,11 @@ impl Transfer {
         let Some(Segment { range, slot }) = self.segments.pop_back() else { return };
         self.covered = self.covered.min(range.start);
         self.free.extend(slot);
-        if let Some(at) = self.requests.iter().rposition(|request| request.range == range) {
-            self.requests.remove(at);
-            self.overtaken -= usize::from(at < self.overtaken);
+        if let Some(index) = self.requests.iter().rposition(|request| request.range == range) {
+            self.requests.remove(index);
+            if index < self.overtaken {
+                self.overtaken -= 1;
+            }
         }
     }
 
@@ -345,37 +366,43 @@ impl Transfer {
         if range.is_empty() || range.start < self.next {
             return None;
         }
-        let at = self.segments.partition_point(|segment| segment.range.end <= range.start);
-        match self.segments.get(at).filter(|segment| segment.range.start < range.end).cloned() {
-            None if at < self.slots => self.insert(at, Segment { range: range.clone(), slot: None }),
+        let index = self.segments.partition_point(|segment| segment.range.end <= range.start);
+        let overlapped = self.segments.get(index).filter(|segment| segment.range.start < range.end);
+        match overlapped.cloned() {
+            // No request waits for it, but it fills a gap.
+            None if index < self.slots => self.insert(index, Segment { range: range.clone(), slot: None }),
             Some(Segment { range: asked, slot: None }) if asked.start == range.start && range.end <= asked.end => {
                 self.answered(now, range.start);
                 if range.end < asked.end {
+                    // The datagram was full, so the rest of the range is a gap again.
                     self.covered = self.covered.min(range.end);
                     self.density.was_full = true;
                 }
             }
+            // It is a duplicate, or does not line up with what is requested now, or there is no slot for it.
             _ => return None,
         }
         self.density.note(range.end - range.start, bytes as u64);
         let is_too_large = self.window > self.usual * PARTS && self.round_trip.shows_queue();
         let window = if is_too_large { self.window - 1 } else { self.window + PARTS };
         self.window = window.min(self.ceiling().max(WINDOW_MIN) * PARTS);
-        self.segments[at] = Segment { range, slot: self.free.pop() };
-        self.segments[at].slot
+        let slot = self.free.pop();
+        self.segments[index] = Segment { range, slot };
+        slot
     }
 
     fn answered(&mut self, now: LocalTime, from: u64) {
-        let Some(at) = self.requests.iter().position(|request| request.range.start == from) else { return };
-        let Some(Request { at: sent, is_ambiguous, .. }) = self.requests.remove(at) else { return };
+        let Some(index) = self.requests.iter().position(|request| request.range.start == from) else { return };
+        let Some(Request { sent, is_ambiguous, .. }) = self.requests.remove(index) else { return };
         if !is_ambiguous {
             self.round_trip.sample(now.since(sent));
         }
-        if at < self.overtaken {
+        if index < self.overtaken {
             self.overtaken -= 1;
         } else if !is_ambiguous || now.since(sent).get() >= self.round_trip.least() {
-            // A quicker answer is that of the first request, and has overtaken nothing (RFC 8985, 6.2).
-            self.overtaken = at;
+            // It has overtaken all earlier requests. An answer that came sooner than any round trip would be that of
+            // an earlier request for its range, and prove nothing (RFC 8985, 6.2).
+            self.overtaken = index;
         }
         self.tries = 0;
     }
@@ -390,7 +417,10 @@ impl Transfer {
     /// Delivers the next chunk, if it has arrived. Its slot may be given out again by the next arrival.
     #[doc(hidden)]
     pub fn pop(&mut self) -> Option<usize> {
-        let Segment { range, slot } = self.is_ready().then(|| self.segments.pop_front())??;
+        if !self.is_ready() {
+            return None;
+        }
+        let Segment { range, slot } = self.segments.pop_front()?;
         self.next = range.end;
         self.free.extend(slot);
         slot

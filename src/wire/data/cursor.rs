@@ -11,7 +11,8 @@ use crate::bytes::{Fields, Reader};
 pub const CURSORS_MAX: usize = 4_096;
 const NAME_MAX: usize = 32;
 
-/// Names a cursor: a position in a participant's sequence or in the whole order, after which the servers keep everything.
+/// Names a cursor: a position in a participant's sequence or in the whole order, after which the servers keep
+/// everything.
 ///
 /// Each replica of a participant has its own. Registering a participant makes the cursor with the empty name.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,7 +41,7 @@ impl CursorId {
         let mut cursor = Self::unnamed(participant);
         cursor.name.get_mut(..name.len()).ok_or(CursorNameError)?.copy_from_slice(name.as_bytes());
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        name.bytes().all(is_allowed).then_some(cursor).ok_or(CursorNameError)
+        if name.bytes().all(is_allowed) { Ok(cursor) } else { Err(CursorNameError) }
     }
 
     #[doc(hidden)]

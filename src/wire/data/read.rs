@@ -20,6 +20,10 @@ pub const RENEW_EVERY: Span = Span::secs(1);
 /// The pauses after which an empty page follows the last page with bytes, each counted from the page before.
 pub const TAIL_PROBES: [Span; 2] = [Span::millis(2), Span::millis(20)];
 
+/// What a SUBSCRIBE is for.
+const OF_PARTICIPANT: u8 = 2;
+const OF_ORDER: u8 = 3;
+
 const CANCEL: u8 = 1;
 const MORE: u8 = 1;
 const GONE_BELOW: u8 = 2;
@@ -146,7 +150,8 @@ impl Subscribe {
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
-        let (what, participant) = self.participant.map_or((3_u8, 0), |id| (2, id.get()));
+        let what = if self.participant.is_some() { OF_PARTICIPANT } else { OF_ORDER };
+        let participant = self.participant.map_or(0, NodeId::get);
         let mut f = body.message(Self::KIND, 0, Self::LEN)?;
         f.field(self.id).field(what).field(u8::from(self.cancel) * CANCEL).field(participant);
         f.field(self.from).field(self.spent).field(self.credit).done();
@@ -155,16 +160,23 @@ impl Subscribe {
 
     pub(crate) fn parse(payload: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (id, what, flags): (u32, u8, u8) = (r.field("id")?, r.field("what")?, r.field("flags")?);
+        let id: u32 = r.field("id")?;
+        let what: u8 = r.field("what")?;
+        let flags: u8 = r.field("flags")?;
         if flags & !CANCEL != 0 {
             return Err(r.not_zero("reserved flags"));
         }
         let participant = match what {
-            2 => Some(r.field("participant")?),
-            3 => r.zeros::<4>().map(|()| None)?,
-            other => return Err(r.range("what", other, 2, 3)),
+            OF_PARTICIPANT => Some(r.field("participant")?),
+            OF_ORDER => {
+                r.zeros::<4>()?;
+                None
+            }
+            other => return Err(r.range("what", other, OF_PARTICIPANT.into(), OF_ORDER.into())),
         };
-        let (from, spent, credit) = (r.field("from")?, r.field("spent")?, r.field("credit")?);
+        let from = r.field("from")?;
+        let spent = r.field("spent")?;
+        let credit = r.field("credit")?;
         r.end()?;
         Ok(Self { id, participant, from, spent, credit, cancel: flags & CANCEL != 0 })
     }
@@ -225,13 +237,23 @@ impl<'a> Transactions<'a> {
 
     pub(crate) fn parse(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (id, flags): (u32, u8) = (r.field("id")?, r.field("flags")?);
+        let id: u32 = r.field("id")?;
+        let flags: u8 = r.field("flags")?;
         if flags & !(MORE | GONE_BELOW | STALLED | DRAINING) != 0 {
             return Err(r.not_zero("reserved flags"));
         }
         r.zeros::<1>()?;
-        let [more, gone_below, stalled, draining] = [MORE, GONE_BELOW, STALLED, DRAINING].map(|flag| flags & flag != 0);
-        let (from, next, end, spent) = (r.field("from")?, r.field("next")?, r.field("end")?, r.field("spent")?);
-        Ok(Self { id, more, gone_below, stalled, draining, from, next, end, spent, bytes: r.rest() })
+        Ok(Self {
+            id,
+            more: flags & MORE != 0,
+            gone_below: flags & GONE_BELOW != 0,
+            stalled: flags & STALLED != 0,
+            draining: flags & DRAINING != 0,
+            from: r.field("from")?,
+            next: r.field("next")?,
+            end: r.field("end")?,
+            spent: r.field("spent")?,
+            bytes: r.rest(),
+        })
     }
 }

@@ -82,6 +82,7 @@ impl<'a> Piece<'a> {
     pub fn split(outcome: &'a [u8], is_failure: bool) -> impl Iterator<Item = Self> {
         let digest = siphasher::sip::SipHasher13::new_with_keys(is_failure.into(), 0).hash(outcome);
         let total = u16::try_from(outcome.len()).unwrap_or(u16::MAX);
+        // An empty outcome has one empty piece.
         let chunks = outcome.chunks(Self::LEN).chain(outcome.is_empty().then_some(outcome));
         chunks.zip(0..).map(move |(bytes, index)| Self { is_failure, index, total, digest, bytes })
     }
@@ -89,7 +90,8 @@ impl<'a> Piece<'a> {
     /// Writes it as the bytes of a RELAY.
     pub fn write<'b>(&self, buffer: &'b mut [u8; BYTES_MAX]) -> &'b [u8] {
         let len = Self::HEAD_LEN + self.bytes.len();
-        (buffer[0], buffer[1]) = (self.is_failure.into(), self.index);
+        buffer[0] = self.is_failure.into();
+        buffer[1] = self.index;
         buffer[2..4].copy_from_slice(&self.total.to_le_bytes());
         buffer[4..Self::HEAD_LEN].copy_from_slice(&self.digest.to_le_bytes());
         buffer[Self::HEAD_LEN..len].copy_from_slice(self.bytes);
@@ -102,8 +104,11 @@ impl<'a> Piece<'a> {
     /// What is wrong with them.
     pub fn read(bytes: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Relay::KIND, bytes);
-        let (flag, index, total): (u8, u8, u16) = (r.field("failure")?, r.field("index")?, r.field("total")?);
-        let (digest, count) = (r.field("digest")?, Self::count(total.into()));
+        let flag: u8 = r.field("failure")?;
+        let index: u8 = r.field("index")?;
+        let total: u16 = r.field("total")?;
+        let digest = r.field("digest")?;
+        let count = Self::count(total.into());
         if flag > 1 {
             return Err(r.range("failure", flag, 0, 1));
         } else if usize::from(total) > OUTCOME_MAX {
@@ -111,7 +116,8 @@ impl<'a> Piece<'a> {
         } else if usize::from(index) >= count {
             return Err(r.range("index", index, 0, count - 1));
         }
-        let bytes = r.slice((usize::from(total) - usize::from(index) * Self::LEN).min(Self::LEN))?;
+        let left = usize::from(total) - usize::from(index) * Self::LEN;
+        let bytes = r.slice(left.min(Self::LEN))?;
         r.end()?;
         Ok(Self { is_failure: flag == 1, index, total, digest, bytes })
     }
@@ -189,15 +195,22 @@ impl<'a> Relay<'a> {
         let code = r.field::<u8>("verb")?;
         let verb = verbs.into_iter().find(|verb| *verb as u8 == code);
         let verb = verb.ok_or_else(|| r.range("verb", code, 1, verbs.len()))?;
-        let (participant, landmark, number) = (r.field("participant")?, r.field("landmark")?, r.field("number")?);
+        let participant = r.field("participant")?;
+        let landmark = r.field("landmark")?;
+        let number = r.field("number")?;
         let asker = Asker { principal: r.field("principal")?, nonce: r.field("nonce")?, id: r.field("id")? };
         let len = r.rest().len().min(BYTES_MAX);
-        let bytes = r.slice(match verb {
+        // Take only what the verb allows, so that `end` reports anything more.
+        let allowed = match verb {
             Ask => len - len % 4,
             Outcome => len,
-            Verb::Piece => Piece::read(r.rest()).map(|_| len)?,
+            Verb::Piece => {
+                Piece::read(r.rest())?;
+                len
+            }
             _ => 0,
-        })?;
+        };
+        let bytes = r.slice(allowed)?;
         r.end()?;
         Ok(Self { verb, subject: Subject { participant, landmark, number }, asker, bytes })
     }
@@ -216,7 +229,8 @@ mod tests {
             [(Verb::Ask, 8, 7), (Verb::Ask, 256, 260), (Verb::Outcome, 256, 257), (Verb::Lost, 0, 1)]
         {
             for len in [valid, invalid] {
-                let (message, mut buf) = (Relay { verb, subject, asker, bytes: &[9; 300][..len] }, [0; 400]);
+                let message = Relay { verb, subject, asker, bytes: &[9; 300][..len] };
+                let mut buf = [0; 400];
                 let mut body = BodyWriter::new(&mut buf);
                 message.put(&mut body).unwrap();
                 assert_eq!(Relay::read(&body.bytes()[HEAD_LEN..]).ok(), (len == valid).then_some(message));

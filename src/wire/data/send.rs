@@ -63,9 +63,9 @@ impl<'a> SendView<'a> {
     /// longer than that, it is the only piece.
     pub fn pieces(self, room: usize) -> impl Iterator<Item = Self> {
         let step = room.saturating_sub(self.request.len() + PIECE_HEAD_LEN).max(1);
-        (0..self.bytes.len().max(1)).step_by(step).map(move |at| {
-            let bytes = &self.bytes[at..self.bytes.len().min(at.saturating_add(step))];
-            Self { offset: self.offset + at, bytes, ..self }
+        (0..self.bytes.len().max(1)).step_by(step).map(move |start| {
+            let bytes = &self.bytes[start..self.bytes.len().min(start.saturating_add(step))];
+            Self { offset: self.offset + start, bytes, ..self }
         })
     }
 
@@ -75,7 +75,8 @@ impl<'a> SendView<'a> {
     /// [`Full`] if it does not fit; nothing is written then.
     #[inline(always)]
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
-        let [total, offset] = [self.total, self.offset].map(|n| u16::try_from(n).unwrap_or(u16::MAX));
+        let total = u16::try_from(self.total).unwrap_or(u16::MAX);
+        let offset = u16::try_from(self.offset).unwrap_or(u16::MAX);
         let mut f = body.message(Self::KIND, 0, self.payload_len())?;
         self.request.write(&mut f);
         f.field(total).field(offset).bytes(self.bytes).done();
@@ -88,8 +89,11 @@ impl<'a> SendView<'a> {
         let (head, rest) = payload.split_at(payload.len().min(REQUEST_HEAD_LEN + 4 * participants));
         let request = RequestView::read(head)?;
         let fail = |fault| Err(RequestFault { request: request.request, fault });
-        let [t0, t1, o0, o1, ref bytes @ ..] = *rest else { return fail(Fault::BadLength) };
-        let [total, offset] = [[t0, t1], [o0, o1]].map(|n| usize::from(u16::from_le_bytes(n)));
+        let [total_low, total_high, offset_low, offset_high, ref bytes @ ..] = *rest else {
+            return fail(Fault::BadLength);
+        };
+        let total = usize::from(u16::from_le_bytes([total_low, total_high]));
+        let offset = usize::from(u16::from_le_bytes([offset_low, offset_high]));
         if total > DATA_MAX {
             return fail(Fault::DataTooLong);
         }

@@ -79,6 +79,9 @@ const REQUIRE: u8 = 19;
 pub(super) const DATA: u8 = 8;
 /// Bytes of an entry before its participants.
 pub const ENTRY_HEAD_LEN: usize = 56;
+/// Where an entry has the number of its participants, and its flags.
+const COUNT_AT: usize = 52;
+const FLAGS_AT: usize = 53;
 /// The largest valid timestamp, in the year 2262. However wrong a peer's clock is, a server that has accepted its
 /// frame can keep stamping without overflow.
 pub const TS_MAX: u64 = i64::MAX as u64;
@@ -181,12 +184,16 @@ impl<'a> EntryView<'a> {
     #[must_use]
     #[inline]
     pub const fn purpose(&self) -> Purpose {
-        match (self.participants.is_empty(), self.request.get()) {
-            (false, _) => Purpose::Order,
-            (true, 0) if self.session.created.get() == 0 => Purpose::Forget,
-            (true, 0) if self.session.created.get() == COMMAND_SESSION.get() => Purpose::Command,
-            (true, 0) => Purpose::Limits,
-            (true, _) => Purpose::End,
+        if !self.participants.is_empty() {
+            Purpose::Order
+        } else if self.request.get() != 0 {
+            Purpose::End
+        } else if self.session.created.get() == 0 {
+            Purpose::Forget
+        } else if self.session.created.get() == COMMAND_SESSION.get() {
+            Purpose::Command
+        } else {
+            Purpose::Limits
         }
     }
 
@@ -199,7 +206,8 @@ impl<'a> EntryView<'a> {
     #[inline(always)]
     pub fn at(frame: &'a [u8], offset: usize) -> Option<(Self, usize)> {
         let mut entries = Entries::from(frame, offset.max(FRAME_HEAD_LEN));
-        Some((entries.next()?, frame.len() - entries.rest().len()))
+        let entry = entries.next()?;
+        Some((entry, frame.len() - entries.rest().len()))
     }
 
     /// Where the entry after the one at `offset` is, as [`EntryView::at`] gives it.
@@ -269,24 +277,20 @@ fn entry<'a>(head: &[u8; ENTRY_HEAD_LEN], ts: u64, participants: Participants<'a
 fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>), WireError> {
     let head: &[u8; ENTRY_HEAD_LEN] = r.chunk()?;
     let delta = delta(head);
-    let (n, flags) = (head[52], part::<3>(head, 53));
-    let [flags, zeros @ ..] = flags;
-    let (flag, since_len) = (flags & !Since::FLAG, Since::len(flags));
+    let count = head[COUNT_AT];
+    let flags = head[FLAGS_AT];
+    let flag = flags & !Since::FLAG;
+    let since_len = Since::len(flags);
     let has_data = flag & DATA != 0;
     let is_control = flag & !DATA != 0;
-    if flags & !DATA != Since::FLAG || !(1..=PARTICIPANTS_MAX).contains(&n.into()) {
-        // It is no transaction with `since`.
+    // Nearly every entry is a transaction with `since`, whose flags need no other check.
+    let is_usual = flags & !DATA == Since::FLAG && (1..=PARTICIPANTS_MAX).contains(&count.into());
+    if !is_usual {
         core::hint::cold_path();
-        if (is_control && flag > FORGET && flag & !DATA != COMMAND && flag != REQUIRE)
-            || (since_len == 0 && zeros != [0; 2])
-        {
-            return Err(r.not_zero("reserved"));
-        }
-        if !(if is_control { 0..=0 } else { 1..=PARTICIPANTS_MAX }).contains(&n.into()) {
-            return Err(r.range("participants", n, 1, PARTICIPANTS_MAX));
-        }
+        check_flags_and_count(r, head)?;
     }
-    let participants = Participants::new(&r.slice(4 * usize::from(n) + since_len)?[since_len..]);
+    let since_and_ids = r.slice(4 * usize::from(count) + since_len)?;
+    let participants = Participants::new(&since_and_ids[since_len..]);
     if has_data {
         let len: u16 = r.field("data")?;
         r.within("data", len.into(), 1, DATA_MAX)?;
@@ -298,24 +302,51 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
     let entry = entry(head, ts, participants);
     if is_control || entry.request.get() == 0 {
         core::hint::cold_path();
-        let is_numberless = is_control && flag >= LIMITS;
-        if (entry.request.get() == 0) != is_numberless {
-            return Err(r.range("request", entry.request.get(), u64::from(!is_numberless), usize::MAX));
-        }
-        // A build must not follow the order past a feature that it lacks.
-        let is_unknown = flag == REQUIRE && required_by(entry.session).is_some_and(|it| !Features::ALL.has(it));
-        if is_unknown || (is_numberless && flag & !DATA != entry.flag()) {
-            return Err(r.not_zero("reserved"));
-        }
+        check_purpose(r, &entry, flag)?;
     }
     Ok((delta, entry))
 }
 
+/// Checks that an entry's flags are known, and that it has participants exactly if it is a transaction.
+#[inline(always)]
+fn check_flags_and_count(r: &Reader<'_>, head: &[u8; ENTRY_HEAD_LEN]) -> Result<(), WireError> {
+    let [count, flags, reserved @ ..] = part::<4>(head, COUNT_AT);
+    let flag = flags & !Since::FLAG;
+    let is_transaction = flag & !DATA == 0;
+    // Only transactions and commands may have data.
+    let is_known = is_transaction || flag & !DATA == COMMAND || matches!(flag, SESSION_END | LIMITS | FORGET | REQUIRE);
+    let has_since = flags & Since::FLAG != 0;
+    if !is_known || (!has_since && reserved != [0; 2]) {
+        return Err(r.not_zero("reserved"));
+    }
+    let allowed = if is_transaction { 1..=PARTICIPANTS_MAX } else { 0..=0 };
+    if !allowed.contains(&count.into()) {
+        return Err(r.range("participants", count, 1, PARTICIPANTS_MAX));
+    }
+    Ok(())
+}
+
+/// Checks that an entry's fields say what its flag says, because [`EntryView::purpose`] looks only at those.
+#[inline(always)]
+fn check_purpose(r: &Reader<'_>, entry: &EntryView<'_>, flag: u8) -> Result<(), WireError> {
+    // Only transactions and the ends of sessions have a request number.
+    let is_numberless = flag & !DATA >= LIMITS;
+    if (entry.request.get() == 0) != is_numberless {
+        return Err(r.range("request", entry.request.get(), u64::from(!is_numberless), usize::MAX));
+    }
+    // A build must not follow the order past a feature that it lacks.
+    let is_unknown = flag == REQUIRE && required_by(entry.session).is_some_and(|it| !Features::ALL.has(it));
+    if is_unknown || (is_numberless && flag & !DATA != entry.flag()) {
+        return Err(r.not_zero("reserved"));
+    }
+    Ok(())
+}
+
 /// `N` bytes of an entry's fixed part, at a constant offset.
 #[inline]
-fn part<const N: usize>(head: &[u8; ENTRY_HEAD_LEN], at: usize) -> [u8; N] {
+fn part<const N: usize>(head: &[u8; ENTRY_HEAD_LEN], offset: usize) -> [u8; N] {
     let mut bytes = [0; N];
-    bytes.copy_from_slice(&head[at..at + N]);
+    bytes.copy_from_slice(&head[offset..offset + N]);
     bytes
 }
 
@@ -326,12 +357,19 @@ pub fn id_share(frame: &[u8]) -> IdShare {
     frame.get(1).and_then(|byte| IdShare::from_byte(byte & !MARK)).unwrap_or(IdShare::ALL)
 }
 
+/// Whether reading a frame looks for a participant that an entry names twice, which is the most expensive check.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Duplicates {
+    Check,
+    Skip,
+}
+
 /// A frame payload that has been validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameView<'a> {
     bytes: &'a [u8],
     stream: StreamId,
-    s: FrameNo,
+    number: FrameNo,
     count: u16,
     last: Timestamp,
 }
@@ -343,7 +381,7 @@ impl<'a> FrameView<'a> {
     /// What is wrong with it.
     #[inline(never)]
     pub fn parse(payload: &'a [u8]) -> Result<Self, WireError> {
-        Self::read(payload, true)
+        Self::read(payload, Duplicates::Check)
     }
 
     /// The view of a payload that [`FrameView::parse`] has validated before; skips the most expensive check.
@@ -351,16 +389,16 @@ impl<'a> FrameView<'a> {
     /// # Errors
     /// Only if it was never validated; even then its entries can be read without a panic.
     pub fn again(payload: &'a [u8]) -> Result<Self, WireError> {
-        Self::read(payload, false)
+        Self::read(payload, Duplicates::Skip)
     }
 
     /// The view of a payload that this process has built, entry by entry, from what was validated.
-    pub(super) const fn built(bytes: &'a [u8], stream: StreamId, s: FrameNo, count: u16, last: Timestamp) -> Self {
-        Self { bytes, stream, s, count, last }
+    pub(super) const fn built(bytes: &'a [u8], stream: StreamId, number: FrameNo, count: u16, last: Timestamp) -> Self {
+        Self { bytes, stream, number, count, last }
     }
 
     #[inline(always)]
-    fn read(payload: &'a [u8], check_participants: bool) -> Result<Self, WireError> {
+    fn read(payload: &'a [u8], duplicates: Duplicates) -> Result<Self, WireError> {
         let mut r = Reader::new(FRAME, payload);
         let server: ServerId = r.field("k")?;
         let quota: u8 = r.field("quota")?;
@@ -369,10 +407,10 @@ impl<'a> FrameView<'a> {
         }
         let count: u16 = r.field("entries")?;
         let opened = r.field("g")?;
-        let s: FrameNo = r.field("s")?;
+        let number: FrameNo = r.field("s")?;
         let base: u64 = r.field("base ts")?;
         r.within("entries", count.into(), 1, usize::from(u16::MAX))?;
-        r.within("s", s.get(), 1, usize::MAX)?;
+        r.within("s", number.get(), 1, usize::MAX)?;
         let mut before = None;
         let mut last = Timestamp::new(base);
         let mut index = 0;
@@ -384,24 +422,28 @@ impl<'a> FrameView<'a> {
                 core::hint::cold_path();
                 return Err(WireError::EntryOrder { index, delta, before: before.unwrap_or(0) });
             }
-            if check_participants && let Some(id) = entry.participants.repeated() {
+            if duplicates == Duplicates::Check
+                && let Some(id) = entry.participants.repeated()
+            {
                 return Err(WireError::ParticipantTwice { index, id: id.get() });
             }
-            let mut more = 0;
+            let mut in_tail = 0;
             if quota & MARK != 0 {
                 r.within("ts", delta.into(), 0, RUNS_SPAN_MAX as usize)?;
                 if !Tail::new(r.rest(), 1).is_empty() {
-                    let len;
-                    (more, len) = tail::read(r.rest(), run, entry.numbers_left(), index)?;
+                    let (entries, len) = tail::read(r.rest(), run, entry.numbers_left(), index)?;
+                    in_tail = entries;
                     r.slice(len)?;
-                    r.within("entries", count.into(), u64::from(index) + 1 + u64::from(more), u16::MAX.into())?;
+                    r.within("entries", count.into(), u64::from(index) + 1 + u64::from(in_tail), u16::MAX.into())?;
                 }
             }
-            (before, last) = (Some(delta + u32::from(more)), Timestamp::new(entry.ts.get() + u64::from(more)));
-            index += 1 + u16::from(more);
+            // Each entry of a tail is one nanosecond after the one before.
+            before = Some(delta + u32::from(in_tail));
+            last = Timestamp::new(entry.ts.get() + u64::from(in_tail));
+            index += 1 + u16::from(in_tail);
         }
         r.end()?;
-        Ok(Self { bytes: payload, stream: StreamId { server, opened }, s, count, last })
+        Ok(Self { bytes: payload, stream: StreamId { server, opened }, number, count, last })
     }
 
     /// The payload: what is stored and retransmitted.
@@ -417,7 +459,7 @@ impl<'a> FrameView<'a> {
     /// Its number in the stream.
     #[must_use]
     pub const fn number(&self) -> FrameNo {
-        self.s
+        self.number
     }
     /// How many entries.
     #[must_use]
@@ -489,7 +531,8 @@ impl<'a> Entries<'a> {
             core::hint::cold_path();
             return EntryView::ts_at(self.frame, self.offset());
         }
-        Some(Timestamp::new(self.base.wrapping_add(u32::from_le_bytes(*self.rest.first_chunk()?).into())))
+        let delta = u32::from_le_bytes(*self.rest.first_chunk()?);
+        Some(Timestamp::new(self.base.wrapping_add(delta.into())))
     }
 
     /// Whether the next entry continues a run.
@@ -497,7 +540,7 @@ impl<'a> Entries<'a> {
     #[doc(hidden)]
     #[must_use]
     pub const fn is_in_tail(&self) -> bool {
-        matches!(self.rest, [_, _, _, place, ..] if *place & self.mark != 0)
+        matches!(self.rest, [_, _, _, index, ..] if *index & self.mark != 0)
     }
 
     /// What the next entry names.
@@ -549,15 +592,19 @@ impl<'a> Entries<'a> {
     pub fn next_with_data(&mut self) -> Option<(EntryView<'a>, &'a [u8])> {
         if self.is_in_tail() {
             core::hint::cold_path();
-            let ((at, steps), mut tail) = (head_of(self.frame, self.offset()), self.tail());
-            let (head, own) = (self.frame.get(at..)?.first_chunk()?, tail.next()?);
+            // The run was split here, so the shared fields come from its head.
+            let (head_offset, steps) = head_of(self.frame, self.offset());
+            let mut tail = self.tail();
+            let head = self.frame.get(head_offset..)?.first_chunk()?;
+            let tail_entry = tail.next()?;
             let head = entry(head, self.base.wrapping_add(delta(head).into()), Participants::default());
             self.catch_up(&tail);
-            return Some((own.behind(&head, steps), own.data));
+            return Some((tail_entry.behind(&head, steps), tail_entry.data));
         }
         let (head, rest) = self.rest.split_first_chunk::<ENTRY_HEAD_LEN>()?;
-        let (ids, rest) = rest.get(Since::len(head[53])..)?.split_at_checked(4 * usize::from(head[52]))?;
-        let (data, rest) = split_data(head[53], rest)?;
+        let after_since = rest.get(Since::len(head[FLAGS_AT])..)?;
+        let (ids, rest) = after_since.split_at_checked(4 * usize::from(head[COUNT_AT]))?;
+        let (data, rest) = split_data(head[FLAGS_AT], rest)?;
         self.rest = rest;
         Some((entry(head, self.base.wrapping_add(delta(head).into()), Participants::new(ids)), data))
     }

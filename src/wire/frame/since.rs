@@ -33,7 +33,8 @@ impl Since {
     #[doc(hidden)]
     #[must_use]
     pub fn at(frame: &[u8], offset: usize) -> Option<Self> {
-        Self::of_head(frame.get(super::head_of(frame, offset).0..)?)
+        let (head, _) = super::head_of(frame, offset);
+        Self::of_head(frame.get(head..)?)
     }
 
     #[inline(always)]

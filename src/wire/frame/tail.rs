@@ -64,7 +64,8 @@ impl<'a> TailEntry<'a> {
     /// Writes a valid request into `space`, as yet without a head. Returns its length; `None` if it does not fit.
     #[inline(always)]
     pub fn write(&self, space: &mut [u8]) -> Option<usize> {
-        let (n, data_len) = (u8::try_from(self.participants.len()).ok()?, u16::try_from(self.data.len()).ok()?);
+        let n = u8::try_from(self.participants.len()).ok()?;
+        let data_len = u16::try_from(self.data.len()).ok()?;
         let len = Self::FIXED_LEN + self.participants.bytes().len() + self.data.len();
         let mut f = Fields::new(space.get_mut(..len)?);
         f.bytes(&[0, 0, n, MARK]).field(data_len).field(self.tx).participants(self.participants);
@@ -145,17 +146,20 @@ impl<'a> Tail<'a> {
     #[expect(clippy::cast_possible_truncation, reason = "a frame is shorter than 64 KiB")]
     pub(crate) fn attach(mut self, run: &mut [u8], head_len: usize) -> (u8, usize) {
         assert!(self.most < RUN_MAX, "a run of more than {} entries", self.most);
-        let (end, mut count, mut at) = (run.len().min(head_len + self.bytes.len()), 0, head_len);
+        let end = run.len().min(head_len + self.bytes.len());
+        let mut count = 0;
+        let mut offset = head_len;
         self.bytes = &self.bytes[..end - head_len];
         run[head_len..end].copy_from_slice(self.bytes);
-        while self.next().is_some()
-            && let Some([low, high, _, index, ..]) = run.get_mut(at..)
-        {
+        // Let each copy lead back to its head.
+        while self.next().is_some() {
+            let Some([low, high, _, index, ..]) = run.get_mut(offset..) else { break };
             count += 1;
-            ([*low, *high], *index) = ((at as u16).to_le_bytes(), MARK | count);
-            at = end.wrapping_sub(self.bytes.len());
+            [*low, *high] = (offset as u16).to_le_bytes();
+            *index = MARK | count;
+            offset = end.wrapping_sub(self.bytes.len());
         }
-        (count, at)
+        (count, offset)
     }
 }
 
@@ -168,25 +172,29 @@ impl<'a> Iterator for Tail<'a> {
         let (fixed, rest) = self.bytes.split_first_chunk::<{ TailEntry::FIXED_LEN }>()?;
         let &[_, _, n, MARK..=u8::MAX, low, high, ref tx @ ..] = fixed else { return None };
         let ids_len = 4 * usize::from(n);
-        let (own, bytes) = rest.split_at_checked(ids_len + usize::from(u16::from_le_bytes([low, high])))?;
-        let (ids, data) = own.split_at(ids_len);
+        let data_len = usize::from(u16::from_le_bytes([low, high]));
+        let (ids_and_data, bytes) = rest.split_at_checked(ids_len + data_len)?;
+        let (ids, data) = ids_and_data.split_at(ids_len);
         *self = Self { bytes, most };
         Some(TailEntry { tx: TxId::new(*tx), participants: Participants::new(ids), data })
     }
 }
 
-/// Validates a tail of up to `most` entries, with which `bytes` begin. Its head begins `run`, and is entry `index` of its
-/// frame. Returns its entries and bytes.
+/// Validates a tail of up to `most` entries, with which `bytes` begin. Its head begins `run`, and is entry `index` of
+/// its frame. Returns its entries and bytes.
 #[inline(never)]
 pub(super) fn read(bytes: &[u8], run: &[u8], most: u64, index: u16) -> Result<(u8, usize), WireError> {
     let r = Reader::new(FRAME, bytes);
-    let data_max = if run.get(53).is_some_and(|flags| flags & super::DATA != 0) { DATA_MAX } else { 0 };
-    let (mut tail, mut count) = (Tail::new(bytes, RUN_MAX - 1), 0_u8);
-    while let (rest @ &[low, high, _, place, ..], Some(entry)) = (tail.rest(), tail.next()) {
+    let head_has_data = run.get(super::FLAGS_AT).is_some_and(|flags| flags & super::DATA != 0);
+    let data_max = if head_has_data { DATA_MAX } else { 0 };
+    let mut tail = Tail::new(bytes, RUN_MAX - 1);
+    let mut count = 0_u8;
+    while let rest @ &[low, high, _, index_in_run, ..] = tail.rest() {
+        let Some(entry) = tail.next() else { break };
         count = count.wrapping_add(1);
         let back = run.len().wrapping_sub(rest.len());
         r.within("bytes from the head", u16::from_le_bytes([low, high]).into(), back as u64, back)?;
-        r.within("place in the run", (place & !MARK).into(), count.into(), count.into())?;
+        r.within("place in the run", (index_in_run & !MARK).into(), count.into(), count.into())?;
         r.within("data", entry.data.len() as u64, 0, data_max)?;
         if entry.participants.check().is_err() {
             let index = index.saturating_add(count.into());

@@ -147,8 +147,9 @@ impl Field for BacklogRow {
     const LEN: usize = NodeId::LEN + 3 * 8 + 3 * Mark::LEN;
 
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
-        let (id, [added_at, changed_at, quota], [acked, gone, end]) =
-            (r.field(name)?, r.fields(name)?, r.fields(name)?);
+        let id = r.field(name)?;
+        let [added_at, changed_at, quota] = r.fields(name)?;
+        let [acked, gone, end] = r.fields(name)?;
         Ok(Self { id, added_at, changed_at, quota, acked, gone, end, is_order: false })
     }
 
@@ -189,7 +190,8 @@ impl Field for (CursorRow, Cap) {
     const LEN: usize = CursorRow::LEN + 26;
 
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
-        let (row, [moved_at, oldest, full_since]) = (r.field(name)?, r.fields::<Timestamp, 3>(name)?);
+        let row = r.field(name)?;
+        let [moved_at, oldest, full_since] = r.fields::<Timestamp, 3>(name)?;
         let [is_full, is_set] = r.fields::<bool, 2>(name)?;
         if !is_full && full_since != Timestamp::default() {
             return Err(r.not_zero("since when a backlog with room is full"));
@@ -233,7 +235,9 @@ impl Field for CursorRow {
 
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let participant = r.field(name)?;
-        let (id, added_at, acked) = (CursorId::read_rest(r, participant)?, r.field(name)?, r.field(name)?);
+        let id = CursorId::read_rest(r, participant)?;
+        let added_at = r.field(name)?;
+        let acked = r.field(name)?;
         Ok(Self {
             id,
             added_at,
@@ -245,7 +249,8 @@ impl Field for CursorRow {
     }
 
     fn write(self, f: &mut Fields<'_>) {
-        self.id.write_rest(f.field(self.id.id)).field(self.added_at).field(self.acked);
+        f.field(self.id.id);
+        self.id.write_rest(f).field(self.added_at).field(self.acked);
         f.field(self.drop_after.get()).field(self.since);
     }
 }

@@ -47,6 +47,35 @@ pub use data::{
     BacklogRow, CELL, Cap, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, ServiceRow,
 };
 
+/// The first byte of each row.
+mod row_type {
+    pub(super) const HEAD: u8 = 1;
+    pub(super) const NODE: u8 = 2;
+    pub(super) const SESSION: u8 = 3;
+    pub(super) const RECORD: u8 = 4;
+    pub(super) const SLOTS: u8 = 5;
+    pub(super) const CONFIGURATION: u8 = 6;
+    pub(super) const MOMENT: u8 = 7;
+    pub(super) const STREAM: u8 = 8;
+    pub(super) const ENDED: u8 = 9;
+    pub(super) const LIMITS: u8 = 10;
+    pub(super) const QUOTA: u8 = 11;
+    pub(super) const OWNED_NODE: u8 = 12;
+    pub(super) const IDS: u8 = 13;
+    pub(super) const ID: u8 = 14;
+    pub(super) const DATA: u8 = 15;
+    pub(super) const RECORD_DATA: u8 = 16;
+    pub(super) const BACKLOG: u8 = 17;
+    pub(super) const CELLS: u8 = 18;
+    pub(super) const ANCESTRY: u8 = 19;
+    pub(super) const ORDER_BACKLOG: u8 = 20;
+    pub(super) const CURSORS: u8 = 21;
+    pub(super) const CURSOR: u8 = 22;
+    pub(super) const REQUIRED: u8 = 23;
+    pub(super) const SERVICE: u8 = 24;
+    pub(super) const LONG_CURSOR: u8 = 25;
+}
+
 /// Message type of SNAP, for errors.
 const SNAP: u8 = 23;
 /// The maximum number of parts of a record in one row.
@@ -308,44 +337,66 @@ impl Row {
         let mut f = Fields::new(buf.get_mut(..len)?);
         let f = match self {
             Self::Head(row) => {
-                f.field(1_u8).field(row.last).field(row.first).field(row.hash).field(row.time).field(row.parts);
+                f.field(row_type::HEAD)
+                    .field(row.last)
+                    .field(row.first)
+                    .field(row.hash)
+                    .field(row.time)
+                    .field(row.parts);
                 f.field(row.nodes).field(row.sessions).all(&row.counters)
             }
-            Self::Node(row) => f.field(2_u8).field(row.id).all(&row.anchors).field(row.seq).field(row.last),
+            Self::Node(row) => f.field(row_type::NODE).field(row.id).all(&row.anchors).field(row.seq).field(row.last),
             Self::Session(row) => {
-                f.field(3_u8).field(row.id).field(row.principal).field(row.last_used).field(row.touched);
+                f.field(row_type::SESSION).field(row.id).field(row.principal).field(row.last_used).field(row.touched);
                 write_slots(f.field(row.highest), &row.slots)
             }
-            Self::Slots(slots) => write_slots(f.field(5_u8), slots),
+            Self::Slots(slots) => write_slots(f.field(row_type::SLOTS), slots),
             Self::Configuration(body) => {
-                body.write(f.field(6_u8));
+                body.write(f.field(row_type::CONFIGURATION));
                 &mut f
             }
-            Self::Moment(row) => f.field(7_u8).field(row.hlc).field(row.max_ts).field(row.merged.0).field(row.merged.1),
+            Self::Moment(row) => {
+                f.field(row_type::MOMENT).field(row.hlc).field(row.max_ts).field(row.merged.0).field(row.merged.1)
+            }
             Self::Stream(row) => {
-                f.field(8_u8).field(row.stream).field(row.ts0).field(u8::from(row.fin.is_some())).field(0_u8);
+                f.field(row_type::STREAM)
+                    .field(row.stream)
+                    .field(row.ts0)
+                    .field(u8::from(row.fin.is_some()))
+                    .field(0_u8);
                 f.field(row.fin.unwrap_or_default()).field(row.next).field(row.offset).field(row.done_ts)
             }
-            Self::Ended(id) => f.field(9_u8).field(*id),
-            Self::Limits(row) => f.field(10_u8).all(&row.limits).all(&row.room).field(row.oldest),
-            Self::Quota(row) => f.field(11_u8).field(row.principal).field(row.ids).field(row.owner),
-            Self::OwnedNode(row, owner) => {
-                f.field(12_u8).field(row.id).all(&row.anchors).field(row.seq).field(row.last).field(*owner)
+            Self::Ended(id) => f.field(row_type::ENDED).field(*id),
+            Self::Limits(row) => f.field(row_type::LIMITS).all(&row.limits).all(&row.room).field(row.oldest),
+            Self::Quota(row) => f.field(row_type::QUOTA).field(row.principal).field(row.ids).field(row.owner),
+            Self::OwnedNode(row, owner) => f
+                .field(row_type::OWNED_NODE)
+                .field(row.id)
+                .all(&row.anchors)
+                .field(row.seq)
+                .field(row.last)
+                .field(*owner),
+            Self::Required(features) => f.field(row_type::REQUIRED).field(*features),
+            Self::Ids(count) => f.field(row_type::IDS).field(*count),
+            Self::Id(ts, tx) => f.field(row_type::ID).field(*ts).field(*tx),
+            Self::Data(row) => f.field(row_type::DATA).field(*row),
+            Self::RecordData(row) => row.bytes.write(f.field(row_type::RECORD_DATA).field(row.sender)),
+            Self::Backlog(row) => {
+                f.field(if row.is_order { row_type::ORDER_BACKLOG } else { row_type::BACKLOG }).field(*row)
             }
-            Self::Required(features) => f.field(23_u8).field(*features),
-            Self::Ids(count) => f.field(13_u8).field(*count),
-            Self::Id(ts, tx) => f.field(14_u8).field(*ts).field(*tx),
-            Self::Data(row) => f.field(15_u8).field(*row),
-            Self::RecordData(row) => row.bytes.write(f.field(16_u8).field(row.sender)),
-            Self::Backlog(row) => f.field(if row.is_order { 20_u8 } else { 17 }).field(*row),
-            Self::Cursors(count, dropped) => f.field(21_u8).field(*count).field(*dropped),
-            Self::Cursor(row) => f.field(22_u8).field(*row),
-            Self::Service(row) => f.field(24_u8).field(*row),
-            Self::LongCursor(row) => f.field(25_u8).field(*row),
-            Self::Cells(row) => row.bytes.write(f.field(18_u8).field(row.gone)),
-            Self::Ancestry(ancestry) => ancestry.write(f.field(19_u8)),
+            Self::Cursors(count, dropped) => f.field(row_type::CURSORS).field(*count).field(*dropped),
+            Self::Cursor(row) => f.field(row_type::CURSOR).field(*row),
+            Self::Service(row) => f.field(row_type::SERVICE).field(*row),
+            Self::LongCursor(row) => f.field(row_type::LONG_CURSOR).field(*row),
+            Self::Cells(row) => row.bytes.write(f.field(row_type::CELLS).field(row.gone)),
+            Self::Ancestry(ancestry) => ancestry.write(f.field(row_type::ANCESTRY)),
             Self::Record(row) => {
-                f.field(4_u8).field(row.ts).field(row.tx).field(row.total).field(row.from).field(row.parts.count());
+                f.field(row_type::RECORD)
+                    .field(row.ts)
+                    .field(row.tx)
+                    .field(row.total)
+                    .field(row.from)
+                    .field(row.parts.count());
                 for part in row.parts.as_slice() {
                     f.field(part.id).field(part.jump).field(part.seq).field(part.before);
                 }
@@ -358,7 +409,7 @@ impl Row {
 }
 
 fn mask(slots: &Slots) -> u32 {
-    slots.iter().enumerate().filter(|(_, slot)| **slot != 0).fold(0, |mask, (at, _)| mask | (1 << at))
+    slots.iter().enumerate().filter(|(_, slot)| **slot != 0).fold(0, |mask, (index, _)| mask | (1 << index))
 }
 
 const _: () = assert!(HALF == 32, "a mask of half a window is one word");
@@ -368,16 +419,20 @@ fn slots_len(slots: &Slots) -> usize {
 }
 
 fn write_slots<'f, 'b>(f: &'f mut Fields<'b>, slots: &Slots) -> &'f mut Fields<'b> {
-    slots.iter().filter(|slot| **slot != 0).fold(f.field(mask(slots)), |f, slot| f.field(*slot))
+    f.field(mask(slots));
+    for slot in slots.iter().filter(|slot| **slot != 0) {
+        f.field(*slot);
+    }
+    f
 }
 
 fn read_slots(r: &mut Reader<'_>) -> Result<Slots, WireError> {
     let mut slots = [0; HALF];
     let used: u32 = r.field("slots in use")?;
-    for (at, slot) in slots.iter_mut().enumerate().filter(|(at, _)| used & (1 << at) != 0) {
+    for (index, slot) in slots.iter_mut().enumerate().filter(|(index, _)| used & (1 << index) != 0) {
         *slot = r.field("slot")?;
         if *slot == 0 {
-            return Err(r.range("slot", u64::try_from(at).unwrap_or(0), 1, usize::MAX));
+            return Err(r.range("slot", u64::try_from(index).unwrap_or(0), 1, usize::MAX));
         }
     }
     Ok(slots)
@@ -398,8 +453,10 @@ pub fn rows(bytes: &[u8]) -> impl Iterator<Item = Result<Row, WireError>> {
 }
 
 fn read_stream(r: &mut Reader<'_>) -> Result<StreamRow, WireError> {
-    let (stream, ts0) = (r.field("stream")?, r.field("stream ts0")?);
-    let (closed, zero): (u8, u8) = (r.field("closed")?, r.field("reserved")?);
+    let stream = r.field("stream")?;
+    let ts0 = r.field("stream ts0")?;
+    let closed: u8 = r.field("closed")?;
+    let zero: u8 = r.field("reserved")?;
     let fin: FrameNo = r.field("fin")?;
     if closed > 1 || zero != 0 || (closed == 0 && fin.get() != 0) {
         return Err(r.range("closed", closed, 0, 1));
@@ -423,9 +480,32 @@ fn read_node(r: &mut Reader<'_>) -> Result<NodeRow, WireError> {
     })
 }
 
+fn read_record(r: &mut Reader<'_>) -> Result<RecordRow, WireError> {
+    let ts = r.field("ts")?;
+    let tx = r.field("tx")?;
+    let total: u8 = r.field("total")?;
+    let from: u8 = r.field("from")?;
+    let count: u8 = r.field("count")?;
+    r.within("total", total.into(), 1, PARTICIPANTS_MAX)?;
+    if count == 0 || u16::from(from) + u16::from(count) > u16::from(total) {
+        return Err(r.range("count", count, 1, usize::from(total)));
+    }
+    let mut parts = Few::new();
+    for _ in 0..count {
+        let part = PartFields {
+            id: r.field("part id")?,
+            jump: r.field("part jump")?,
+            seq: r.field("part seq")?,
+            before: r.field("part before")?,
+        };
+        parts.push(part).map_err(|_| r.range("count", count, 1, PIECE_PARTS))?;
+    }
+    Ok(RecordRow { ts, tx, total, from, parts })
+}
+
 fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
     Ok(match r.field::<u8>("row type")? {
-        1 => Row::Head(Head {
+        row_type::HEAD => Row::Head(Head {
             last: r.field("last")?,
             first: r.field("first")?,
             hash: r.field("hash")?,
@@ -435,8 +515,8 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
             sessions: r.field("sessions")?,
             counters: r.fields("counters")?,
         }),
-        2 => Row::Node(read_node(r)?),
-        3 => Row::Session(SessionRow {
+        row_type::NODE => Row::Node(read_node(r)?),
+        row_type::SESSION => Row::Session(SessionRow {
             id: r.field("session")?,
             principal: r.field("principal")?,
             last_used: r.field("last used")?,
@@ -444,51 +524,36 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
             highest: r.field("highest")?,
             slots: read_slots(r)?,
         }),
-        5 => Row::Slots(read_slots(r)?),
-        4 => {
-            let (ts, tx) = (r.field("ts")?, r.field("tx")?);
-            let (total, from, count): (u8, u8, u8) = (r.field("total")?, r.field("from")?, r.field("count")?);
-            r.within("total", total.into(), 1, PARTICIPANTS_MAX)?;
-            if count == 0 || u16::from(from) + u16::from(count) > u16::from(total) {
-                return Err(r.range("count", count, 1, usize::from(total)));
-            }
-            let mut parts = Few::new();
-            for _ in 0..count {
-                let part = PartFields {
-                    id: r.field("part id")?,
-                    jump: r.field("part jump")?,
-                    seq: r.field("part seq")?,
-                    before: r.field("part before")?,
-                };
-                parts.push(part).map_err(|_| r.range("count", count, 1, PIECE_PARTS))?;
-            }
-            Row::Record(RecordRow { ts, tx, total, from, parts })
-        }
-        6 => Row::Configuration(ConfigBody::read(r)?),
-        7 => Row::Moment(Moment {
+        row_type::RECORD => Row::Record(read_record(r)?),
+        row_type::SLOTS => Row::Slots(read_slots(r)?),
+        row_type::CONFIGURATION => Row::Configuration(ConfigBody::read(r)?),
+        row_type::MOMENT => Row::Moment(Moment {
             hlc: r.field("hlc")?,
             max_ts: r.field("max ts")?,
             merged: (r.field("merged ts")?, r.field("merged k")?),
         }),
-        8 => Row::Stream(read_stream(r)?),
-        9 => Row::Ended(r.field("ended session")?),
-        10 => {
+        row_type::STREAM => Row::Stream(read_stream(r)?),
+        row_type::ENDED => Row::Ended(r.field("ended session")?),
+        row_type::LIMITS => {
             Row::Limits(LimitsRow { limits: r.fields("limit")?, room: r.fields("limit")?, oldest: r.field("oldest")? })
         }
-        11 => Row::Quota(QuotaRow { principal: r.field("principal")?, ids: r.field("ids")?, owner: r.field("owner")? }),
-        12 => Row::OwnedNode(read_node(r)?, r.field("owner")?),
-        13 => Row::Ids(r.field("ids")?),
-        14 => Row::Id(r.field("ts")?, r.field("tx")?),
-        15 => Row::Data(r.field("data")?),
-        16 => Row::RecordData(RecordDataRow { sender: r.field("sender")?, bytes: Piece::read(r)? }),
-        kind @ (17 | 20) => Row::Backlog(BacklogRow { is_order: kind == 20, ..r.field("backlog")? }),
-        18 => Row::Cells(CellsRow { gone: r.field("gone")?, bytes: Piece::read(r)? }),
-        19 => Row::Ancestry(Ancestry::read(r)?),
-        21 => Row::Cursors(r.field("cursors")?, r.field("dropped")?),
-        22 => Row::Cursor(r.field("cursor")?),
-        23 => Row::Required(r.field("features")?),
-        24 => Row::Service(r.field("service time")?),
-        25 => Row::LongCursor(r.field("cursor")?),
+        row_type::QUOTA => {
+            Row::Quota(QuotaRow { principal: r.field("principal")?, ids: r.field("ids")?, owner: r.field("owner")? })
+        }
+        row_type::OWNED_NODE => Row::OwnedNode(read_node(r)?, r.field("owner")?),
+        row_type::IDS => Row::Ids(r.field("ids")?),
+        row_type::ID => Row::Id(r.field("ts")?, r.field("tx")?),
+        row_type::DATA => Row::Data(r.field("data")?),
+        row_type::RECORD_DATA => Row::RecordData(RecordDataRow { sender: r.field("sender")?, bytes: Piece::read(r)? }),
+        row_type::BACKLOG => Row::Backlog(r.field("backlog")?),
+        row_type::ORDER_BACKLOG => Row::Backlog(BacklogRow { is_order: true, ..r.field("backlog")? }),
+        row_type::CELLS => Row::Cells(CellsRow { gone: r.field("gone")?, bytes: Piece::read(r)? }),
+        row_type::ANCESTRY => Row::Ancestry(Ancestry::read(r)?),
+        row_type::CURSORS => Row::Cursors(r.field("cursors")?, r.field("dropped")?),
+        row_type::CURSOR => Row::Cursor(r.field("cursor")?),
+        row_type::REQUIRED => Row::Required(r.field("features")?),
+        row_type::SERVICE => Row::Service(r.field("service time")?),
+        row_type::LONG_CURSOR => Row::LongCursor(r.field("cursor")?),
         other => return Err(r.range("row type", other, 1, 25)),
     })
 }
@@ -508,9 +573,12 @@ mod tests {
             before: u64::from(id) << 40,
         };
         let mut parts = Few::new();
-        (0..16).for_each(|id| parts.push(part(id)).unwrap());
+        for id in 0..16 {
+            parts.push(part(id)).unwrap();
+        }
         let mut slots = [0; HALF];
-        (slots[0], slots[31]) = (5, u64::MAX);
+        slots[0] = 5;
+        slots[31] = u64::MAX;
         let session = SessionRow {
             id: SessionId { created: Timestamp::new(1), nonce: 2 },
             principal: Principal::new(3),
@@ -541,7 +609,8 @@ mod tests {
 
     #[test]
     fn rows_come_back_as_they_were_written() {
-        let (mut bytes, mut len) = (vec![0; 9 * ROW_MAX], 0);
+        let mut bytes = vec![0; 9 * ROW_MAX];
+        let mut len = 0;
         for row in samples() {
             assert!(row.bytes() <= ROW_MAX);
             assert_eq!(row.write(&mut bytes[len..len + row.bytes() - 1]), None, "too short");
@@ -553,7 +622,8 @@ mod tests {
 
     #[test]
     fn invalid_rows_are_refused_and_nothing_after_them_is_read() {
-        let (mut bytes, mut len) = (vec![0; 9 * ROW_MAX], 0);
+        let mut bytes = vec![0; 9 * ROW_MAX];
+        let mut len = 0;
         for row in samples() {
             len += row.write(&mut bytes[len..]).unwrap();
         }
@@ -563,7 +633,9 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(3);
         for _ in 0..20_000 {
             let mut spoilt = bytes[..len].to_vec();
-            (0..random.usize(1..4)).for_each(|_| spoilt[random.usize(0..len)] = random.u8(..));
+            for _ in 0..random.usize(1..4) {
+                spoilt[random.usize(0..len)] = random.u8(..);
+            }
             assert!(rows(&spoilt).filter(Result::is_err).count() <= 1);
         }
         assert!(rows(&[15]).next().unwrap().is_err());
