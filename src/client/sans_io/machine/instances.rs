@@ -13,16 +13,9 @@ use ordain_wire::ClientEnvelope;
 use ordain_wire::client::{Refused, ToClient, parse_to_client};
 use ordain_wire::history::Ancestry;
 
-use super::{Machine, RETIRED_MAX};
+use super::{Machine, Messages, RETIRED_MAX};
 use crate::instance_quorum::InstanceVotes;
 use crate::sans_io::types::{End, Event, Verdict};
-
-/// What becomes of the messages in a datagram that names another instance.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Messages {
-    Read,
-    Drop,
-}
 
 impl Machine {
     /// The instance that each server named last.

@@ -32,7 +32,6 @@ use ordain_wire::history::{Ancestry, HistoryView};
 use ordain_wire::since::of_session;
 use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, Participants};
 
-use self::instances::Messages;
 use super::auth::Authenticator;
 use super::backoff::{REFUSED_LEVELS, WAITS};
 use super::connection::ServerConnection;
@@ -134,6 +133,13 @@ pub struct Machine {
     counters: Counters,
     /// How many servers the cluster has, by the last session that was opened; 0 before.
     pub(crate) cluster_size: u8,
+}
+
+/// What becomes of the messages in a datagram that names another instance.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Messages {
+    Read,
+    Drop,
 }
 
 impl Machine {
