@@ -29,7 +29,10 @@ impl Placement {
     /// The processor in one word, for tables.
     #[must_use]
     pub fn processor(&self) -> String {
-        self.cpu.filter(|(_, is_pinned)| *is_pinned).map_or_else(|| "any".to_owned(), |(cpu, _)| cpu.to_string())
+        match self.cpu {
+            Some((cpu, true)) => cpu.to_string(),
+            _ => "any".to_owned(),
+        }
     }
 
     /// The priority in a word or two, for tables.
@@ -71,7 +74,9 @@ impl fmt::Display for Placement {
 /// Pins the calling thread to `cpu` and puts it into SCHED_FIFO with priority `fifo`, as far as asked and allowed.
 #[must_use]
 pub fn place(cpu: Option<usize>, fifo: Option<u8>) -> Placement {
-    Placement { cpu: cpu.map(|cpu| (cpu, pin(cpu))), fifo: fifo.map(|priority| (priority, set_fifo(priority))) }
+    let cpu = cpu.map(|cpu| (cpu, pin(cpu)));
+    let fifo = fifo.map(|priority| (priority, set_fifo(priority)));
+    Placement { cpu, fifo }
 }
 
 /// Pins the calling thread to `cpu`. Returns whether that was allowed.
@@ -84,11 +89,14 @@ fn pin(cpu: usize) -> bool {
 pub fn away_from<T>(taken: &[usize], spawn: impl FnOnce() -> T) -> T {
     let Ok(allowed) = sched_getaffinity(THIS_THREAD) else { return spawn() };
     let mut others = allowed;
-    // The kernel refuses an empty mask.
-    let _as_far_as_possible =
-        taken.iter().try_for_each(|cpu| others.unset(*cpu)).and_then(|()| sched_setaffinity(THIS_THREAD, &others));
+    let removed = taken.iter().try_for_each(|cpu| others.unset(*cpu));
+    if removed.is_ok() {
+        // New threads inherit this mask. The kernel refuses an empty one, and they then share the processors.
+        let _ = sched_setaffinity(THIS_THREAD, &others);
+    }
     let spawned = spawn();
-    let _was_allowed_before = sched_setaffinity(THIS_THREAD, &allowed);
+    // This mask was allowed a moment ago.
+    let _ = sched_setaffinity(THIS_THREAD, &allowed);
     spawned
 }
 
@@ -101,13 +109,14 @@ pub fn allowed_cpus() -> Option<Vec<usize>> {
 
 /// Asks for a short time slice for the calling thread, if it has the normal scheduling class.
 ///
-/// Such a thread runs as soon as it wakes, instead of waiting for the slice of another to end. Its share of the processor
-/// stays the same, so this needs no privilege. Linux before 6.12 ignores it.
+/// Such a thread runs as soon as it wakes, instead of waiting for the slice of another to end. Its share of the
+/// processor stays the same, so this needs no privilege. Linux before 6.12 ignores it.
 pub fn shorten_slice() {
     if let Some(normal) = attributes().filter(|current| current.sched_policy == libc::SCHED_OTHER.unsigned_abs()) {
         let short = libc::sched_attr { sched_runtime: SLICE.get(), ..normal };
+        // If the kernel refuses, the thread runs with the usual slice.
         // SAFETY: thread 0 is the caller, and the attributes state their own size.
-        let _it_runs_all_the_same = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const short, 0) };
+        let _ = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const short, 0) };
     }
 }
 
@@ -123,7 +132,7 @@ fn attributes() -> Option<libc::sched_attr> {
 /// Gives the calling thread the lowest priority (nice 19), if that is allowed.
 pub fn give_way() {
     // SAFETY: process 0 is, on Linux, the calling thread alone.
-    let _it_runs_all_the_same = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
+    let _ = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
 }
 
 /// Processors this process may use.

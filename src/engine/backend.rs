@@ -57,17 +57,20 @@ impl fmt::Display for SocketId {
 /// The id of one of a worker's first 256 sockets in two bytes, for messages that are copied for every entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct ShortSocketId(u8, u8);
+pub struct ShortSocketId {
+    index: u8,
+    local: u8,
+}
 
 impl From<SocketId> for ShortSocketId {
     fn from(id: SocketId) -> Self {
-        Self(u8::try_from(id.index).unwrap_or(u8::MAX), id.local)
+        Self { index: u8::try_from(id.index).unwrap_or(u8::MAX), local: id.local }
     }
 }
 
 impl From<ShortSocketId> for SocketId {
-    fn from(ShortSocketId(index, local): ShortSocketId) -> Self {
-        Self { index: index.into(), local }
+    fn from(short: ShortSocketId) -> Self {
+        Self { index: short.index.into(), local: short.local }
     }
 }
 

@@ -33,10 +33,11 @@ const CLOSE: u64 = 1_500;
 pub(super) fn addresses() -> Vec<(String, IpAddr)> {
     let named = |interface: InterfaceAddress| {
         let address = interface.address?;
-        let ip =
-            address.as_sockaddr_in().map(|v4| v4.ip().into()).or(address.as_sockaddr_in6().map(|v6| v6.ip().into()));
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+        let v6 = address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip()));
         // An IPv4 address may have a label, such as eth0:1.
-        Some((interface.interface_name.split(':').next()?.to_owned(), ip?))
+        let device = interface.interface_name.split(':').next()?;
+        Some((device.to_owned(), v4.or(v6)?))
     };
     getifaddrs().into_iter().flatten().filter_map(named).collect()
 }
@@ -48,7 +49,9 @@ fn ethtool<const N: usize>(device: &str, command: u32) -> Option<[u32; N]> {
     words[0] = command;
     // SAFETY: all zeroes is a valid request.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    request.ifr_name.iter_mut().zip(device.bytes()).for_each(|(to, from)| *to = libc::c_char::from_ne_bytes([from]));
+    for (to, from) in request.ifr_name.iter_mut().zip(device.bytes()) {
+        *to = libc::c_char::from_ne_bytes([from]);
+    }
     request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
     // SAFETY: the request names a device and points to an answer of the size that the command fills.
     let status = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL, &raw mut request) };
@@ -140,7 +143,8 @@ mod tests {
     #[test]
     fn a_device_clock_is_read_between_two_readings() {
         let device = DeviceClock::played_by(libc::CLOCK_TAI);
-        let (first, second) = (device.look().expect("read"), device.look().expect("read"));
+        let first = device.look().expect("read");
+        let second = device.look().expect("read");
         assert!(first.before <= first.after && first.after <= second.before && first.shown <= second.shown);
     }
 

@@ -74,9 +74,9 @@ fn prepared(start: *mut u8, len: usize) -> *mut u8 {
     if len >= PREPARED_LEAST && IS_SERVER.get().is_some() && !start.is_null() {
         // A mapping begins a few bytes before its table, whatever the size of a page.
         let offset = start.addr() % 4096;
+        // If the kernel refuses, only speed suffers.
         // SAFETY: pages of this process, and the advice does not change what their bytes are.
-        let _only_speed_suffers =
-            unsafe { libc::madvise(start.wrapping_sub(offset).cast(), offset + len, libc::MADV_HUGEPAGE) };
+        let _ = unsafe { libc::madvise(start.wrapping_sub(offset).cast(), offset + len, libc::MADV_HUGEPAGE) };
     }
     start
 }
@@ -101,8 +101,8 @@ impl fmt::Display for Advised {
     }
 }
 
-/// Makes the C library take everything smaller than [`LEAST`] from one heap, so that [`advise`] can back it with huge pages.
-/// The heap keeps up to [`LEAST`] in reserve, or its newest objects would lie beyond its last whole huge page.
+/// Makes the C library take everything smaller than [`LEAST`] from one heap, so that [`advise`] can back it with huge
+/// pages. The heap keeps up to [`LEAST`] in reserve, or its newest objects would lie beyond its last whole huge page.
 ///
 /// This affects the whole process. Call it before starting any thread.
 pub fn gather() {
@@ -111,18 +111,19 @@ pub fn gather() {
     {
         let least = LEAST.try_into().unwrap_or(0);
         for (setting, value) in [(libc::M_MMAP_THRESHOLD, least), (libc::M_TOP_PAD, least), (libc::M_ARENA_MAX, 1)] {
+            // If the library refuses, only speed suffers.
             // SAFETY: these settings only change where later allocations lie.
-            let _only_speed_suffers = unsafe { libc::mallopt(setting, value) };
+            let _ = unsafe { libc::mallopt(setting, value) };
         }
     }
 }
 
-/// Instead of [`gather`]: makes the C library give every table a mapping of its own, which the host gets back when the table
-/// is freed. By default it stops doing so once it has freed one.
+/// Instead of [`gather`]: makes the C library give every table a mapping of its own, which the host gets back when the
+/// table is freed. By default it stops doing so once it has freed one.
 pub fn scatter() {
     #[cfg(target_env = "gnu")]
     // SAFETY: this setting only changes where later allocations lie.
-    let _only_memory_suffers = unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10) };
+    let _ = unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10) };
 }
 
 /// Requests huge pages for every large mapping of this process, and faults them all in.
@@ -148,17 +149,21 @@ pub fn advise() -> Advised {
     Advised { present, large: huge_bytes() }
 }
 
-/// Locks this process's pages in memory, so that none is swapped out or dropped. A page is locked when it is first used,
-/// so this takes no more memory. A refusal is logged, as a warning if the host has swap.
+/// Locks this process's pages in memory, so that none is swapped out or dropped. A page is locked when it is first
+/// used, so this takes no more memory. A refusal is logged, as a warning if the host has swap.
 ///
 /// This affects the whole process. Call it once its threads run.
 pub fn lock() {
     let mut flags = MlockAllFlags::MCL_CURRENT | MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
     // Under a limit, locking later mappings too could make an allocation fail.
     flags.set(MlockAllFlags::MCL_FUTURE, lock_limit() == RLIM_INFINITY);
-    let Err(cause) = mlockall(flags).map_err(std::io::Error::from) else {
-        LOCKED.get_or_init(|| flags);
-        return tracing::info!("memory is locked");
+    let cause = match mlockall(flags) {
+        Ok(()) => {
+            LOCKED.get_or_init(|| flags);
+            tracing::info!("memory is locked");
+            return;
+        }
+        Err(errno) => std::io::Error::from(errno),
     };
     let fix = "allow it with `ulimit -l unlimited`, or LimitMEMLOCK=infinity in a unit";
     // The first line has the headings.
@@ -171,9 +176,11 @@ pub fn lock() {
 
 /// Extends [`lock`] to the mappings that were made since, if it does not cover them.
 pub fn lock_again() {
-    if let Some(Err(cause)) =
-        LOCKED.get().filter(|flags| !flags.contains(MlockAllFlags::MCL_FUTURE)).map(|flags| mlockall(*flags))
-    {
+    let Some(flags) = LOCKED.get() else { return };
+    if flags.contains(MlockAllFlags::MCL_FUTURE) {
+        return;
+    }
+    if let Err(cause) = mlockall(*flags) {
         tracing::warn!("new memory is not locked ({cause}); allow it with `ulimit -l unlimited`");
     }
 }
@@ -193,10 +200,14 @@ fn tables(lines: impl Iterator<Item = impl AsRef<str>>) -> Vec<Range<usize>> {
     let mut guard_end = None;
     let mut table = |line: &str| {
         let mut fields = line.split_ascii_whitespace();
-        let ((start, end), access) = (fields.next()?.split_once('-')?, fields.next()?);
-        let [start, end] = [start, end].map(|text| usize::from_str_radix(text, 16).ok());
-        let range = start?..end?;
-        let (is_file, name) = (fields.nth(2)? != "0", fields.next());
+        let (start, end) = fields.next()?.split_once('-')?;
+        let access = fields.next()?;
+        let start = usize::from_str_radix(start, 16).ok()?;
+        let end = usize::from_str_radix(end, 16).ok()?;
+        let range = start..end;
+        let inode = fields.nth(2)?;
+        let is_file = inode != "0";
+        let name = fields.next();
         // A thread's stack begins behind a guard page. Most of a stack, and the end of a small heap, are never used.
         let is_stack = guard_end == Some(range.start);
         guard_end = (access == "---p" && range.len() < TABLE_LEAST).then_some(range.end);

@@ -63,6 +63,7 @@ impl Backends {
     /// # Errors
     /// Why [`Path::AfXdp`] is not possible, with the fix.
     pub fn open(path: Path, workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Result<Self, XdpError> {
+        // The capabilities go even if attaching has failed.
         let attached = if path == Path::AfXdp { xdp::attach(workers, peer) } else { Ok(Vec::new()) };
         xdp::give_up_capabilities();
         Ok(Self { bypasses: attached?.into(), path, refused: None })

@@ -60,11 +60,11 @@ impl Headers {
         }
     }
 
-    /// Makes the message at `at` `header`, with this payload.
-    fn set(&mut self, at: usize, header: libc::msghdr, data: *mut u8, len: usize) {
-        self.vectors[at] = libc::iovec { iov_base: data.cast(), iov_len: len };
-        let msg_iov = self.vectors.as_mut_ptr().wrapping_add(at);
-        self.messages[at].msg_hdr = libc::msghdr { msg_iov, msg_iovlen: 1, ..header };
+    /// Makes the message at `index` `header`, with this payload.
+    fn set(&mut self, index: usize, header: libc::msghdr, data: *mut u8, len: usize) {
+        self.vectors[index] = libc::iovec { iov_base: data.cast(), iov_len: len };
+        let msg_iov = self.vectors.as_mut_ptr().wrapping_add(index);
+        self.messages[index].msg_hdr = libc::msghdr { msg_iov, msg_iovlen: 1, ..header };
     }
 }
 
@@ -86,16 +86,22 @@ struct Inbox {
 impl Inbox {
     fn new(config: &UringConfig, socket: &Socket) -> Result<Self, UringError> {
         let (count, payload) = config.receive(socket.merges());
-        let (count, buffer_len) = (BATCH.min(count.into()), (PAYLOAD_AT + payload).next_multiple_of(64));
+        let count = BATCH.min(count.into());
+        let buffer_len = (PAYLOAD_AT + payload).next_multiple_of(64);
         let data =
             Pages::new(count * buffer_len).map_err(|cause| UringError::Other { what: "receive buffers", cause })?;
-        let (fd, headers) = (socket.as_raw_fd(), Headers::new(count));
+        let fd = socket.as_raw_fd();
+        let headers = Headers::new(count);
         Ok(Self { fd, headers, data, buffer_len, waiting: count..count, backoff: Backoff::default() })
     }
 
+    /// Receives as many messages as there are buffers.
     fn fill(&mut self) -> nix::Result<()> {
-        for at in 0..std::mem::take(&mut self.waiting).end {
-            let part = |offset| self.data.at(at * self.buffer_len + offset);
+        // Only the headers that the kernel has changed need to be set again.
+        let changed = self.waiting.end;
+        self.waiting = 0..0;
+        for index in 0..changed {
+            let part = |offset| self.data.at(index * self.buffer_len + offset);
             let header = libc::msghdr {
                 msg_control: part(0).cast(),
                 msg_controllen: CONTROL,
@@ -103,22 +109,25 @@ impl Inbox {
                 msg_namelen: word(ADDRESS),
                 ..NO_HEADER
             };
-            self.headers.set(at, header, part(PAYLOAD_AT), self.buffer_len - PAYLOAD_AT);
+            self.headers.set(index, header, part(PAYLOAD_AT), self.buffer_len - PAYLOAD_AT);
         }
-        let (messages, count) = (self.headers.messages.as_mut_ptr(), word(self.headers.messages.len()));
+        let messages = self.headers.messages.as_mut_ptr();
+        let count = word(self.headers.messages.len());
         // SAFETY: each header points to its own vector and its own buffer in `data`, to which no reference exists now.
         let got = unsafe { libc::recvmmsg(self.fd, messages, count, libc::MSG_DONTWAIT, ptr::null_mut()) };
         self.waiting.end = Errno::result(got)?.unsigned_abs() as usize;
         Ok(())
     }
 
-    fn message(&self, at: usize) -> Option<Message<'_>> {
-        let libc::mmsghdr { msg_hdr: header, msg_len } = &self.headers.messages[at];
+    fn message(&self, index: usize) -> Option<Message<'_>> {
+        let libc::mmsghdr { msg_hdr: header, msg_len } = &self.headers.messages[index];
         // SAFETY: each header has a buffer in `data`, which is initialised, and which the kernel writes only in `fill`.
-        let buffer = unsafe { std::slice::from_raw_parts(self.data.at(at * self.buffer_len), self.buffer_len) };
+        let buffer = unsafe { std::slice::from_raw_parts(self.data.at(index * self.buffer_len), self.buffer_len) };
         let name = buffer[CONTROL..].get(..header.msg_namelen as usize)?;
         let data = buffer[PAYLOAD_AT..].get(..*msg_len as usize)?;
-        Message::parse(name, buffer.get(..header.msg_controllen)?, data, header.msg_flags & libc::MSG_TRUNC != 0)
+        let controls = buffer.get(..header.msg_controllen)?;
+        let is_truncated = header.msg_flags & libc::MSG_TRUNC != 0;
+        Message::parse(name, controls, data, is_truncated)
     }
 }
 
@@ -144,7 +153,8 @@ impl Plain {
     ) -> Result<Self, UringError> {
         let inboxes: Vec<_> = sockets.iter().map(|socket| Inbox::new(config, socket)).collect::<Result<_, _>>()?;
         let watched = inboxes.iter().map(|inbox| inbox.fd).chain([sleeper.event()]).map(watching).collect();
-        let (outgoing, sent) = (Headers::new(BATCH), [Sent::default(); BATCH]);
+        let outgoing = Headers::new(BATCH);
+        let sent = [Sent::default(); BATCH];
         Ok(Self { sockets, inboxes, watched, outgoing, sent, sleeper, is_fallback })
     }
 
@@ -153,17 +163,21 @@ impl Plain {
     }
 
     /// Whether a socket is readable, or becomes so before `timeout` or a wake-up.
-    fn is_readable(&mut self, timeout: Option<Span>) -> bool {
+    fn poll_readable(&mut self, timeout: Option<Span>) -> bool {
         let is_any = |watched: &[libc::pollfd]| watched.iter().any(|it| it.revents != 0);
         if is_any(&self.watched) {
             return true;
         }
         for (inbox, watched) in self.inboxes.iter().zip(&mut self.watched) {
-            watched.fd = if inbox.backoff.due().is_some_and(|at| clock::monotonic() < at) { -1 } else { inbox.fd };
+            let is_backing_off = inbox.backoff.due().is_some_and(|due| clock::monotonic() < due);
+            // `ppoll` skips a negative descriptor.
+            watched.fd = if is_backing_off { -1 } else { inbox.fd };
         }
         self.sockets.counters.enters += 1;
         poll(&mut self.watched, timeout);
-        if std::mem::take(&mut self.watched[self.inboxes.len()].revents) != 0 {
+        let wake_event = &mut self.watched[self.inboxes.len()];
+        if wake_event.revents != 0 {
+            wake_event.revents = 0;
             self.sleeper.drain();
             self.sockets.counters.rung += 1;
         }
@@ -172,11 +186,13 @@ impl Plain {
 
     fn read(&mut self) {
         for (inbox, watched) in self.inboxes.iter_mut().zip(&mut self.watched) {
-            if std::mem::take(&mut watched.revents) == 0 {
+            if watched.revents == 0 {
                 continue;
             }
+            watched.revents = 0;
             self.sockets.counters.enters += 1;
-            if matches!(inbox.fill(), Ok(()) | Err(Errno::EAGAIN | Errno::EINTR)) {
+            let filled = inbox.fill();
+            if matches!(filled, Ok(()) | Err(Errno::EAGAIN | Errno::EINTR)) {
                 inbox.backoff = Backoff::default();
             } else {
                 self.sockets.counters.receive_failed += 1;
@@ -188,10 +204,12 @@ impl Plain {
     fn send_queued(&mut self) {
         while self.sockets.sends.has_pending() {
             let mut count = 0;
-            while count < BATCH
-                && let Some((prepared, sent)) = self.sockets.next_send()
-                && (count == 0 || sent.socket == self.sent[0].socket)
-            {
+            while count < BATCH {
+                let Some((prepared, sent)) = self.sockets.next_send() else { break };
+                // One `sendmmsg` serves one socket.
+                if count > 0 && sent.socket != self.sent[0].socket {
+                    break;
+                }
                 match prepared {
                     Prepared::Single { data, to: (name, msg_namelen) } => {
                         let header = libc::msghdr { msg_name: name.cast_mut().cast(), msg_namelen, ..NO_HEADER };
@@ -208,20 +226,21 @@ impl Plain {
         self.sockets.sends.release_all();
     }
 
-    /// Sends so many messages, which are of one socket. The kernel stops at one that fails, and says why only if that is
-    /// the first.
+    /// Sends so many messages, which are of one socket. The kernel stops at one that fails, and says why only if that
+    /// is the first.
     fn send_outgoing(&mut self, count: usize) {
-        let (fd, mut at) = (self.inboxes[usize::from(self.sent[0].socket)].fd, 0);
-        while at < count {
-            let rest = &mut self.outgoing.messages[at..count];
+        let fd = self.inboxes[usize::from(self.sent[0].socket)].fd;
+        let mut next = 0;
+        while next < count {
+            let rest = &mut self.outgoing.messages[next..count];
             self.sockets.counters.enters += 1;
             // SAFETY: the headers point into `outgoing` and into the outbox, which has not released its buffers.
             match Errno::result(unsafe { libc::sendmmsg(fd, rest.as_mut_ptr(), word(rest.len()), SEND_FLAGS) }) {
-                Ok(sent) => at += sent.unsigned_abs().max(1) as usize,
+                Ok(sent) => next += sent.unsigned_abs().max(1) as usize,
                 Err(errno) => {
-                    self.sockets.recover(self.sent[at], errno as i32);
-                    self.sockets.count_failure(self.sent[at], errno as i32);
-                    at += 1;
+                    self.sockets.recover(self.sent[next], errno as i32);
+                    self.sockets.count_failure(self.sent[next], errno as i32);
+                    next += 1;
                 }
             }
         }
@@ -232,13 +251,13 @@ io_by_sockets!(Plain);
 
 impl Backend for Plain {
     fn start(&mut self) -> io::Result<()> {
-        // By default, a sleep may end 50 us late.
-        let _only_latency_suffers = nix::sys::prctl::set_timerslack(1);
+        // By default, a sleep may end 50 us late. If the kernel refuses this, only latency suffers.
+        let _ = nix::sys::prctl::set_timerslack(1);
         Ok(())
     }
 
     fn fetch(&mut self) {
-        if !self.has_messages() && self.is_readable(Some(Span::default())) {
+        if !self.has_messages() && self.poll_readable(Some(Span::default())) {
             self.read();
         }
     }
@@ -247,17 +266,16 @@ impl Backend for Plain {
         self.sleeper.clear();
         let mut count = 0;
         for (index, inbox) in self.inboxes.iter_mut().enumerate() {
-            while count < max
-                && let Some(at) = inbox.waiting.next()
-            {
-                count += self.sockets.deliver(index, inbox.message(at), take);
+            while count < max {
+                let Some(message) = inbox.waiting.next() else { break };
+                count += self.sockets.deliver(index, inbox.message(message), take);
             }
         }
         count
     }
 
     fn more(&mut self) -> bool {
-        self.has_messages() || self.is_readable(Some(Span::default()))
+        self.has_messages() || self.poll_readable(Some(Span::default()))
     }
 
     fn flush(&mut self) {
@@ -273,11 +291,12 @@ impl Backend for Plain {
             return;
         }
         if !self.sleeper.fall_asleep() {
+            // A wake-up has come since this turn began.
             self.sockets.counters.rung += 1;
             return;
         }
         self.sockets.counters.waits += 1;
-        self.is_readable(until.map(|until| until.since(now)));
+        self.poll_readable(until.map(|until| until.since(now)));
         self.sleeper.clear();
     }
 

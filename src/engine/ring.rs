@@ -22,8 +22,8 @@ use crossbeam_utils::CachePadded;
 
 use super::sync::{Arc, AtomicUsize, Ordering, UnsafeCell, prefetch_start};
 
-/// A slot has left the cache when its turn comes again, and slots are too far apart for the processor to foresee that. So
-/// the producer prefetches the slot that is so many ahead, as far as most messages reach.
+/// A slot has left the cache when its turn comes again, and slots are too far apart for the processor to foresee that.
+/// So the producer prefetches the slot that is so many ahead, as far as most messages reach.
 const AHEAD: usize = 4;
 const PREFETCHED: usize = 256;
 
@@ -144,14 +144,15 @@ impl<T> Producer<T> {
         Ok(())
     }
 
-    /// Like [`Producer::push_with`], for a message that stands for several, and takes as much of the ring as they would.
-    /// `fill` returns how many, up to the [room](Producer::room). Read it with [`Consumer::pop_weighted`].
+    /// Like [`Producer::push_with`], for a message that stands for several, and takes as much of the ring as they
+    /// would. `fill` returns how many, up to the [room](Producer::room). Read it with [`Consumer::pop_weighted`].
     ///
     /// # Panics
     /// If the ring has no room for them.
     #[inline(always)]
     pub fn push_weighted(&mut self, fill: impl FnOnce(&mut T) -> usize) {
-        let (free, mut weight) = (self.free(), 0);
+        let free = self.free();
+        let mut weight = 0;
         assert!(free > 0, "the ring is full");
         self.fill_next(
             #[inline(always)]
@@ -166,8 +167,8 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Goes back to the first slot, if the ring is empty and has moved on by `least`. A ring is sized for stalls; this keeps
-    /// its usual traffic in a few slots, and those in the cache.
+    /// Goes back to the first slot, if the ring is empty and has moved on by `least`. A ring is sized for stalls; this
+    /// keeps its usual traffic in a few slots, and those in the cache.
     #[inline]
     pub(crate) fn rewind(&mut self, least: usize) {
         if self.tail.wrapping_sub(self.origin) >= least && self.is_empty() {
@@ -268,9 +269,9 @@ impl<T> Producer<T> {
 
     #[inline(always)]
     fn fill_next(&mut self, fill: impl FnOnce(&mut T)) {
-        let at = self.tail.wrapping_sub(self.origin);
-        prefetch_start(&self.shared.slots[at.wrapping_add(AHEAD) & self.shared.mask], PREFETCHED);
-        let slot = &self.shared.slots[at & self.shared.mask];
+        let position = self.tail.wrapping_sub(self.origin);
+        prefetch_start(&self.shared.slots[position.wrapping_add(AHEAD) & self.shared.mask], PREFETCHED);
+        let slot = &self.shared.slots[position & self.shared.mask];
         slot.with_mut(
             #[inline(always)]
             |slot| {
@@ -313,7 +314,8 @@ impl<T> Consumer<T> {
     /// If no such weight was pushed.
     #[inline]
     pub fn pop_weighted(&mut self, max: usize, mut take: impl FnMut(&mut T) -> usize) -> usize {
-        let (ready, mut taken) = (self.ready(), 0);
+        let ready = self.ready();
+        let mut taken = 0;
         while taken < ready.min(max) {
             let slot = self.slot(taken);
             // SAFETY: the slot lies between head and the published tail: the producer leaves it alone until given back.

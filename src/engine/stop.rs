@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn force_outranks_request_and_wakes() {
-        let (stop, sleeper) = (Stop::new(), Sleeper::new().expect("an event descriptor"));
+        let stop = Stop::new();
+        let sleeper = Sleeper::new().expect("an event descriptor");
         stop.watch(sleeper.waker());
         assert!(!stop.is_requested() && sleeper.fall_asleep());
         sleeper.clear();

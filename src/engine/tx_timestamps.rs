@@ -73,7 +73,7 @@ impl TxTimestampSocket {
             self.sent = self.sent.wrapping_add(1);
             return Some(number);
         }
-        // Kernels differ in whether they count a failed send.
+        // Kernels differ in whether they count a failed send. So drop the timestamps that wait, and restart the count.
         while self.left().is_some() {}
         self.enabled = self.enable().is_ok();
         None
@@ -84,7 +84,8 @@ impl TxTimestampSocket {
         let mut control = Control([0; CONTROL]);
         let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
         let message = recvmsg::<()>(self.socket.as_raw_fd(), &mut [], Some(&mut control.0), flags).ok()?;
-        let (mut number, mut sent_at) = (None, 0);
+        let mut number = None;
+        let mut sent_at = 0;
         for part in message.cmsgs().ok()? {
             match part {
                 ControlMessageOwned::ScmTimestampsns(times) => {

@@ -36,7 +36,8 @@ impl Generation {
             file => file?,
         };
         let mut head = [0; LEN];
-        if file.read_at(&mut head, 0)? < LEN || !head.starts_with(MAGIC) || head[HAS_COUNTER_AT] & 1 == 0 {
+        let len = file.read_at(&mut head, 0)?;
+        if len < LEN || !head.starts_with(MAGIC) || head[HAS_COUNTER_AT] & 1 == 0 {
             return Ok(None);
         }
         let mut generation = Self { page: MmapOptions::new().len(LEN).map_raw_read_only(&file)?, seen: 0 };
@@ -53,7 +54,11 @@ impl Generation {
     /// The new generation, if the machine was restored since the last call.
     #[inline]
     pub fn changed(&mut self) -> Option<u64> {
-        let now = self.read();
-        (std::mem::replace(&mut self.seen, now) != now).then_some(now)
+        let generation = self.read();
+        if generation == self.seen {
+            return None;
+        }
+        self.seen = generation;
+        Some(generation)
     }
 }

@@ -12,6 +12,7 @@
 //! **Limits**: [`ROUNDS_MAX`] rounds of role turns before datagrams leave; [`WorkerConfig::batch`] datagrams a turn.
 //! **Not here**: which roles there are and where (`server`).
 
+use std::ops::ControlFlow;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::{fmt, io};
@@ -90,8 +91,8 @@ pub trait Role: Send {
     /// Runs the role's turn. `more_input` means that more datagrams are pending, so another turn follows at once.
     fn turn(&mut self, now: Now, more_input: bool, io: &mut dyn Io) -> Turn;
 
-    /// Whether a turn might find work now, although no datagram has come and its time has not. A role that can tell saves
-    /// its worker one empty round before each sleep.
+    /// Whether a turn might find work now, although no datagram has come and its time has not. A role that can tell
+    /// saves its worker one empty round before each sleep.
     fn may_have_work(&self) -> bool {
         true
     }
@@ -300,60 +301,64 @@ impl<B: Backend> Worker<B> {
     }
 
     fn poll(mut self, stop: &Stop) -> WorkerReport {
-        while !self.turn(stop) {}
+        while self.turn(stop).is_continue() {}
         self.backend.flush();
         self.publish();
-        self.roles.into_iter().for_each(|slot| slot.role.end());
+        for slot in self.roles {
+            slot.role.end();
+        }
         WorkerReport { core: self.metrics, io: *self.backend.counters() }
     }
 
-    /// One turn; `true` once every role has finished or `stop` is forced.
-    fn turn(&mut self, stop: &Stop) -> bool {
+    /// Runs one turn. Breaks once every role has finished or `stop` is forced.
+    fn turn(&mut self, stop: &Stop) -> ControlFlow<()> {
         self.backend.fetch();
         let begun = Now::read();
-        let got = self.receive(begun);
-        let more = self.backend.more();
-        let (mut now, mut work) = (begun, got);
-        let mut round = self.round(now, more);
+        let received = self.receive(begun);
+        let more_input = self.backend.more();
+        let mut now = begun;
+        let mut work = received;
+        // Further rounds let a message pass through several roles before anything is sent.
+        let mut round = self.round(now, more_input);
         for _ in 1..ROUNDS_MAX {
             if !round.may_continue {
                 break;
             }
             work += round.work;
             now = Now { read: begun.local, ..Now::read() };
-            round = self.round(now, more);
+            round = self.round(now, more_input);
         }
         work += round.work;
-        self.account(begun.local, work, more);
+        self.account(begun.local, work, more_input);
         if work > 0 {
             self.last_busy = now.local;
         }
-        // Check `stop` after `receive` has cleared the wake-ups and before sleeping. An earlier stop is seen here, and a
-        // later one ends the sleep. With the check anywhere else, the worker could sleep through a stop.
+        // Check `stop` after `receive` has cleared the wake-ups and before sleeping. An earlier stop is seen here, and
+        // a later one ends the sleep. With the check anywhere else, the worker could sleep through a stop.
         let ended = round.finished || stop.is_forced();
-        if ended || round.may_continue || more {
+        if ended || round.may_continue || more_input {
             self.backend.flush();
             self.publish();
         } else {
             self.idle(now.local, round.wake, work);
         }
-        ended
+        if ended { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     fn receive(&mut self, now: Now) -> usize {
         let Self { backend, roles, owners, config, .. } = self;
-        backend.receive(config.batch, &mut |got| {
-            let slot = owners.get(got.socket.index()).and_then(|owner| roles.get_mut(*owner));
+        backend.receive(config.batch, &mut |received| {
+            let slot = owners.get(received.socket.index()).and_then(|owner| roles.get_mut(*owner));
             if let Some(slot) = slot.filter(|slot| !slot.finished) {
-                slot.role.datagram(now, got);
+                slot.role.datagram(now, received);
             }
         })
     }
 
-    fn round(&mut self, now: Now, more: bool) -> Round {
+    fn round(&mut self, now: Now, more_input: bool) -> Round {
         let mut round = Round { may_continue: false, work: 0, wake: LocalTime::NEVER, finished: true };
         for slot in self.roles.iter_mut().filter(|slot| !slot.finished) {
-            let turn = slot.role.turn(now, more, &mut self.backend);
+            let turn = slot.role.turn(now, more_input, &mut self.backend);
             slot.finished = turn.finished;
             round.work += turn.work;
             if turn.finished {
@@ -370,8 +375,9 @@ impl<B: Backend> Worker<B> {
         round
     }
 
-    /// Counts the turn as idle, busy or under pressure. `more` means that there was more input than one turn takes.
-    fn account(&mut self, begun: LocalTime, work: usize, more: bool) {
+    /// Counts the turn as idle, busy or under pressure. `more_input` means that there was more input than one turn
+    /// takes.
+    fn account(&mut self, begun: LocalTime, work: usize, more_input: bool) {
         let metrics = &mut self.metrics;
         metrics.turns += 1;
         metrics.work += u64::try_from(work).unwrap_or(u64::MAX);
@@ -383,7 +389,7 @@ impl<B: Backend> Worker<B> {
         metrics.busy_turns += 1;
         metrics.busy_ns += took;
         let refused = self.backend.counters().send_refused;
-        if more || refused > self.refused {
+        if more_input || refused > self.refused {
             metrics.pressed_turns += 1;
             metrics.pressed_ns += took;
             self.refused = refused;
@@ -456,13 +462,15 @@ pub struct Running {
 }
 
 impl<B: Backend + 'static> Worker<B> {
-    /// Polls on a thread of its own, pinned as configured, until every role has finished or `stop` is forced. Returns once
-    /// the backend has started there.
+    /// Polls on a thread of its own, pinned as configured, until every role has finished or `stop` is forced. Returns
+    /// once the backend has started there.
     ///
     /// # Errors
     /// [`WorkerError`], if the thread cannot be created or the backend cannot start.
     pub fn spawn(mut self, stop: &Stop) -> Result<Running, WorkerError> {
-        let (name, waiting, stats) = (self.config.name.clone(), self.config.waiting, self.stats.views());
+        let name = self.config.name.clone();
+        let waiting = self.config.waiting;
+        let stats = self.stats.views();
         let (report, started) = mpsc::sync_channel(1);
         let stop = stop.clone();
         let body = move || {
@@ -470,7 +478,8 @@ impl<B: Backend + 'static> Worker<B> {
             shorten_slice();
             let result = self.backend.start().map(|()| (placed, self.backend.describe()));
             let failed = result.is_err();
-            if report.send(result).is_err() || failed {
+            let reported = report.send(result);
+            if failed || reported.is_err() {
                 return WorkerReport::default();
             }
             self.poll(&stop)

@@ -128,7 +128,8 @@ impl ClientKeys {
     #[must_use]
     pub fn new(ring: &Keyring) -> Self {
         let second = ring.second.as_ref().map(|(slot, entry)| (*slot, entry.principal_keys()));
-        let (aes, ciphers) = (vec![None; AES_SLOTS].into(), vec![None; AES_SLOTS].into());
+        let aes = vec![None; AES_SLOTS].into();
+        let ciphers = vec![None; AES_SLOTS].into();
         Self { current: ring.current.principal_keys(), second, aes, ciphers, generation: 0, previous: None }
     }
 
@@ -159,7 +160,8 @@ impl ClientKeys {
 
     #[cold]
     fn moved(&self, principal: Principal, slot: KeySlot, generation: u8) -> Option<KeySlot> {
-        let key = self.previous.as_ref().filter(|keys| keys.generation == generation)?.key(principal, slot);
+        let previous = self.previous.as_ref().filter(|keys| keys.generation == generation)?;
+        let key = previous.key(principal, slot);
         [KeySlot::Current, KeySlot::Next, KeySlot::Old].into_iter().find(|now| self.key(principal, *now) == key)
     }
 
@@ -171,6 +173,7 @@ impl ClientKeys {
     pub fn open<'a>(&mut self, datagram: &'a [u8]) -> Result<(Opened<'a>, KeySlot), DropReason> {
         match (open_client(datagram, &mut self.current), &mut self.second) {
             (Err(DropReason::Tag), Some((slot, second))) => Ok((open_client(datagram, second)?, *slot)),
+            // It has no SipHash MAC, so it may have the AES MAC.
             (Err(DropReason::Kind), _) => match (self.open_aes(datagram, KeySlot::Current), &self.second) {
                 (Err(DropReason::Tag), Some((slot, _))) => self.open_aes(datagram, *slot),
                 (opened, _) => opened,
@@ -186,6 +189,7 @@ impl ClientKeys {
         let slots = [KeySlot::Current].into_iter().chain(self.second.as_ref().map(|(slot, _)| *slot));
         let ciphers = slots.map(|slot| (slot, self.cipher(principal, slot)));
         let (opened, (slot, cipher)) = Cipher::open_client(datagram, plain, ciphers)?;
+        // A cipher is cached only after it has opened a datagram, so that garbage evicts nothing.
         if let Cow::Owned(cipher) = cipher {
             self.ciphers[aes_slot(principal, slot)] = Some(((principal, slot), cipher));
         }
@@ -197,7 +201,7 @@ impl ClientKeys {
     #[must_use]
     pub fn cipher(&self, principal: Principal, slot: KeySlot) -> Cow<'_, Cipher> {
         match &self.ciphers[aes_slot(principal, slot)] {
-            Some((of, cipher)) if *of == (principal, slot) => Cow::Borrowed(cipher),
+            Some((owner, cipher)) if *owner == (principal, slot) => Cow::Borrowed(cipher),
             _ => Cow::Owned(Cipher::of_principal(&self.key(principal, slot))),
         }
     }
@@ -205,9 +209,13 @@ impl ClientKeys {
     fn open_aes<'a>(&mut self, datagram: &'a [u8], slot: KeySlot) -> Result<(Opened<'a>, KeySlot), DropReason> {
         let mut derived = None;
         let opened = open_client_aes(datagram, |principal, covered| match &self.aes[aes_slot(principal, slot)] {
-            Some((of, key)) if *of == (principal, slot) => key.aes_tag(covered),
-            _ => derived.insert(self.derive_aes(principal, slot)).1.aes_tag(covered),
+            Some((owner, key)) if *owner == (principal, slot) => key.aes_tag(covered),
+            _ => {
+                let (_, key) = derived.insert(self.derive_aes(principal, slot));
+                key.aes_tag(covered)
+            }
         })?;
+        // The MAC was valid, so the key may evict another principal's.
         if let Some(((principal, _), _)) = derived {
             self.aes[aes_slot(principal, slot)] = derived;
         }
@@ -221,11 +229,11 @@ impl ClientKeys {
 
     /// The key for a long answer. `None` if another principal holds its slot: SipHash is quicker than deriving it.
     pub fn aes_key(&mut self, principal: Principal, slot: KeySlot) -> Option<&AesKey> {
-        let at = aes_slot(principal, slot);
-        if self.aes[at].is_none() {
-            self.aes[at] = Some(self.derive_aes(principal, slot));
+        let index = aes_slot(principal, slot);
+        if self.aes[index].is_none() {
+            self.aes[index] = Some(self.derive_aes(principal, slot));
         }
-        self.aes[at].as_ref().filter(|(of, _)| *of == (principal, slot)).map(|(_, key)| key)
+        self.aes[index].as_ref().filter(|(owner, _)| *owner == (principal, slot)).map(|(_, key)| key)
     }
 
     /// The key for an answer to a datagram that was opened with `slot`.
@@ -259,11 +267,14 @@ mod tests {
     }
 
     fn accepts(receiver: &Keyring, sender: &Keyring) -> bool {
-        let (from, inc, sent) = (ServerId::default(), Incarnation::new(1), Timestamp::new(1));
+        let from = ServerId::default();
+        let inc = Incarnation::new(1);
+        let sent = Timestamp::new(1);
         let envelope = PeerEnvelope { from, instance: Instance::NONE, inc, sent, eps_ns: 0 };
         let mut datagram = [0; OVERHEAD];
         let len = seal_peer(&mut datagram, &envelope, 0, &PeerKeys::new(sender).current());
-        let (keys, aes) = (PeerKeys::new(receiver), PeerKeys::new(sender).current_aes());
+        let keys = PeerKeys::new(receiver);
+        let aes = PeerKeys::new(sender).current_aes();
         let accepts = keys.open(&datagram[..len]).is_ok();
         let len = seal_marked(&mut datagram, &envelope, Features::ALL, Postmark::default(), 0, &aes);
         assert_eq!(keys.open(&datagram[..len]).is_ok(), accepts, "both MACs follow the keyring");
@@ -281,7 +292,8 @@ mod tests {
     fn serves(ring: &Keyring, client: &Identity) -> Option<KeySlot> {
         let principal = client.principal();
         let envelope = ClientEnvelope { instance: Instance::NONE, principal, session: SessionId::default() };
-        let (mut datagram, mut keys) = ([0; OVERHEAD], ClientKeys::new(ring));
+        let mut datagram = [0; OVERHEAD];
+        let mut keys = ClientKeys::new(ring);
         let len = seal_client(&mut datagram, &envelope, 0, client.key());
         let slot = keys.open(&datagram[..len]).ok().map(|(_, slot)| slot);
         let aes = AesKey::of_principal(client.key());
@@ -294,7 +306,8 @@ mod tests {
             assert_eq!(keys.open(&datagram).ok().map(|(_, slot)| slot), slot, "both MACs follow the keyring");
         }
         assert_eq!(keys.aes.iter().flatten().count(), usize::from(slot.is_some()), "only a valid MAC fills a slot");
-        let (mut encrypted, cipher) = ([0; OVERHEAD + NONCE_LEN], Cipher::of_principal(client.key()));
+        let mut encrypted = [0; OVERHEAD + NONCE_LEN];
+        let cipher = Cipher::of_principal(client.key());
         let _len = cipher.seal_client(&mut encrypted, &envelope, Default::default(), 0, &mut crate::nonces());
         for _derived_then_cached in 0..2 {
             assert_eq!(keys.decrypt(&encrypted, &mut []).ok().map(|(_, slot)| slot), slot);
@@ -329,7 +342,8 @@ mod tests {
     fn an_answer_that_a_reload_overtakes_keeps_its_key_unless_that_is_invalid() {
         use KeySlot::{Current, Next, Old};
         let [_, added, switched, ended] = steps();
-        let (a, b) = (added.identity("a").unwrap().principal(), added.identity("b").unwrap().principal());
+        let a = added.identity("a").unwrap().principal();
+        let b = added.identity("b").unwrap().principal();
         let mut keys = ClientKeys::new(&added);
         let mut reload = |ring: &Keyring, asked: [(Principal, KeySlot); 2]| {
             let generation = keys.generation();
@@ -344,14 +358,16 @@ mod tests {
     #[test]
     fn revoking_refuses_all_earlier_keys_of_that_principal_only() {
         let [before, _, mut ring, _] = steps();
-        let (mut stolen, other) = (vec![before.identity("a").unwrap()], before.identity("b").unwrap());
+        let mut stolen = vec![before.identity("a").unwrap()];
+        let other = before.identity("b").unwrap();
         for name in ["c", "d", "e"] {
             stolen.push(ring.identity("a").unwrap());
             ring = ring.revoke("a").unwrap().revoke(name).unwrap();
             assert!(stolen.iter().all(|key| serves(&ring, key).is_none()));
             assert!(serves(&ring, &ring.identity("a").unwrap()).is_some() && serves(&ring, &other).is_some());
         }
-        let (valid, ended) = (ring.identity("a").unwrap(), ring.end().unwrap());
+        let valid = ring.identity("a").unwrap();
+        let ended = ring.end().unwrap();
         assert!(stolen.iter().all(|key| serves(&ended, key).is_none()) && serves(&ended, &valid).is_some());
     }
 }

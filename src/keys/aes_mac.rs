@@ -89,13 +89,15 @@ impl AesKey {
     fn compute(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
         // The crate is quickest with four blocks at a time, so the odd blocks, the padding and the length go together.
         let (groups, rest) = bytes.split_at(bytes.len() / 64 * 64);
-        let (mut end, padded) = ([0; 80], rest.len().next_multiple_of(16));
+        let mut end = [0; 80];
+        let padded = rest.len().next_multiple_of(16);
         end[..rest.len()].copy_from_slice(rest);
         end[padded..padded + 16].copy_from_slice(&(bytes.len() as u128 * 8).to_le_bytes());
         let mut hash = self.hash.clone();
         hash.update_padded(groups);
         hash.update_padded(&end[..padded + 16]);
-        let mut block = (u128::from_le_bytes(hash.finalize().into()) & (u128::MAX >> 1)).to_le_bytes().into();
+        let without_top_bit = u128::from_le_bytes(hash.finalize().into()) & (u128::MAX >> 1);
+        let mut block = without_top_bit.to_le_bytes().into();
         self.cipher.encrypt_block(&mut block);
         block.into()
     }
@@ -148,7 +150,9 @@ impl MacChoice {
     #[cfg(feature = "server")]
     #[doc(hidden)]
     pub fn replace_key(&mut self, key: AesKey) {
-        self.key = self.key.is_some().then_some(key);
+        if self.key.is_some() {
+            self.key = Some(key);
+        }
     }
 
     /// What this server adds to the features that it offers.
@@ -173,7 +177,8 @@ impl MacChoice {
     #[must_use]
     pub fn key(&self, to: Option<ServerId>, body_len: usize) -> Option<&AesKey> {
         let recipients = to.map_or(self.peers, ServerSet::of);
-        self.key.as_ref().filter(|_| body_len >= BODY_MIN && (recipients & self.siphash).is_empty())
+        let uses_aes = body_len >= BODY_MIN && (recipients & self.siphash).is_empty();
+        if uses_aes { self.key.as_ref() } else { None }
     }
 }
 
@@ -216,7 +221,8 @@ mod tests {
     #[test]
     fn only_long_datagrams_get_it_and_only_if_every_recipient_offers_it() {
         let [me, b, c] = [0, 1, 2].map(|index| ServerId::from_index(index).unwrap());
-        let (mut choice, now) = (MacChoice::new(Some(AesKey::expand([7; 16])), me, 3), LocalTime::new(1));
+        let mut choice = MacChoice::new(Some(AesKey::expand([7; 16])), me, 3);
+        let now = LocalTime::new(1);
         let chosen = |choice: &MacChoice| [Some(b), Some(c), None].map(|to| choice.key(to, BODY_MIN).is_some());
         assert_eq!(chosen(&choice), [false; 3]);
         choice.note(now, b, Features::AES_TAG);
@@ -233,7 +239,8 @@ mod tests {
 
     #[test]
     fn every_length_is_padded_as_in_the_rfc() {
-        let (key, bytes) = (AesKey::expand([7; 16]), (1..=200).collect::<Vec<u8>>());
+        let key = AesKey::expand([7; 16]);
+        let bytes = (1..=200).collect::<Vec<u8>>();
         for len in 0..bytes.len() {
             let mut hash = key.hash.clone();
             hash.update_padded(&bytes[..len]);

@@ -19,19 +19,19 @@ const CONTEXT: &str = "ordain 2026 the digest of revocations";
 /// A polynomial that begins with 1: its coefficients of `t`, `t²` and so on, modulo 2³².
 type Terms = [u32; TERMS];
 
-/// The sum of the products that the term `at` of `a * b` gets from the lower terms of both.
-fn mixed(a: &Terms, b: &Terms, at: usize) -> u32 {
-    (0..at).fold(0, |sum, k| sum.wrapping_add(a[k].wrapping_mul(b[at - 1 - k])))
+/// The sum of the products that the term `index` of `a * b` gets from the lower terms of both.
+fn mixed(a: &Terms, b: &Terms, index: usize) -> u32 {
+    (0..index).fold(0, |sum, k| sum.wrapping_add(a[k].wrapping_mul(b[index - 1 - k])))
 }
 
 fn product(a: &Terms, b: &Terms) -> Terms {
-    std::array::from_fn(|at| a[at].wrapping_add(b[at]).wrapping_add(mixed(a, b, at)))
+    std::array::from_fn(|index| a[index].wrapping_add(b[index]).wrapping_add(mixed(a, b, index)))
 }
 
 fn quotient(a: &Terms, by: &Terms) -> Terms {
     let mut found = [0; TERMS];
-    for at in 0..TERMS {
-        found[at] = a[at].wrapping_sub(by[at]).wrapping_sub(mixed(&found, by, at));
+    for index in 0..TERMS {
+        found[index] = a[index].wrapping_sub(by[index]).wrapping_sub(mixed(&found, by, index));
     }
     found
 }
@@ -56,6 +56,7 @@ impl KeyDigest {
             let [a, b, c, d, ..] = *blake3::keyed_hash(&key, name.as_bytes()).as_bytes();
             let mut factor = [0; TERMS];
             factor[0] = u32::from_le_bytes([a, b, c, d]);
+            // Multiply by the factor `times` times, by repeated squaring.
             for bit in 0..=times.ilog2() {
                 if times >> bit & 1 == 1 {
                     digest.terms = product(&digest.terms, &factor);
@@ -70,7 +71,8 @@ impl KeyDigest {
     /// Whether `later` has all of these revocations.
     fn is_within(&self, later: &Self) -> bool {
         let Some(more) = later.revocations.checked_sub(self.revocations) else { return false };
-        (0..).zip(quotient(&later.terms, &self.terms)).all(|(at, term)| at < more || term == 0)
+        // If so, the quotient is the product of `more` factors, and has no higher terms.
+        (0..).zip(quotient(&later.terms, &self.terms)).all(|(index, term)| index < more || term == 0)
     }
 }
 
@@ -119,10 +121,15 @@ impl RingDigest {
     #[doc(hidden)]
     #[must_use]
     pub fn keys_lead_to(&self, later: &Self) -> bool {
-        let (next, old) = (self.second_id(KeySlot::Next), self.second_id(KeySlot::Old));
-        let (later_next, later_old) = (later.second_id(KeySlot::Next), later.second_id(KeySlot::Old));
+        let next = self.second_id(KeySlot::Next);
+        let old = self.second_id(KeySlot::Old);
+        let later_next = later.second_id(KeySlot::Next);
+        let later_old = later.second_id(KeySlot::Old);
         if self.current.id == later.current.id {
-            next.is_none_or(|_| next == later_next) && later_old.is_none_or(|_| old == later_old)
+            // Without a switch, a next key can only be added, and an old key only be removed.
+            let keeps_next = next.is_none() || next == later_next;
+            let gains_no_old = later_old.is_none() || old == later_old;
+            keeps_next && gains_no_old
         } else {
             next == Some(later.current.id) && later_old == Some(self.current.id)
         }

@@ -119,8 +119,10 @@ impl Entry {
             return Err(StepError::Local);
         }
         let before = self.times_revoked(name);
-        let has_room = before > 0 || self.revoked.len() < REVOKED_MAX;
-        let times = before.checked_add(times).filter(|_| has_room).ok_or(StepError::Full)?;
+        if before == 0 && self.revoked.len() >= REVOKED_MAX {
+            return Err(StepError::Full);
+        }
+        let times = before.checked_add(times).ok_or(StepError::Full)?;
         self.revoked.insert(name.to_owned(), (principal, times));
         Ok(())
     }
@@ -169,7 +171,8 @@ impl Keyring {
     #[doc(hidden)]
     pub fn parse(path: &Path, text: &str) -> Result<Self, KeyError> {
         let mut lines = lines(text);
-        let mut ring = Self::new(ClusterKey::from_bytes(parse_hex(path, lines.next().map_or("", |(_, hex)| hex))?));
+        let first_line = lines.next().map_or("", |(_, hex)| hex);
+        let mut ring = Self::new(ClusterKey::from_bytes(parse_hex(path, first_line)?));
         for (line, text) in lines {
             let surplus = |what| KeyError::Surplus { path: path.to_owned(), line, what };
             let invalid =
@@ -189,7 +192,8 @@ impl Keyring {
                     if key == ring.current.key {
                         return Err(surplus("the second key is the same as the first"));
                     }
-                    ring.second = Some((if label == "next" { KeySlot::Next } else { KeySlot::Old }, Entry::new(key)));
+                    let slot = if label == "next" { KeySlot::Next } else { KeySlot::Old };
+                    ring.second = Some((slot, Entry::new(key)));
                 }
                 _ => return Err(surplus("a cluster key is one line")),
             }
@@ -251,7 +255,10 @@ impl Keyring {
     /// If there is no next key.
     pub fn switch(mut self) -> Result<Self, StepError> {
         self.expect_second(Some(KeySlot::Next))?;
-        self.second = self.second.map(|(_, next)| (KeySlot::Old, mem::replace(&mut self.current, next)));
+        if let Some((slot, second)) = &mut self.second {
+            mem::swap(&mut self.current, second);
+            *slot = KeySlot::Old;
+        }
         Ok(self)
     }
 
@@ -319,7 +326,9 @@ impl Keyring {
     pub fn revoke_at_least(&mut self, key: KeyId, name: &str, times: u32) -> Result<bool, StepError> {
         let mut entries = [&mut self.current].into_iter().chain(self.second.as_mut().map(|(_, entry)| entry));
         let lacking = entries.find(|entry| KeyId::of(&entry.key) == key && entry.times_revoked(name) < times);
-        lacking.map_or(Ok(false), |entry| entry.revoke(name, times - entry.times_revoked(name)).map(|()| true))
+        let Some(entry) = lacking else { return Ok(false) };
+        entry.revoke(name, times - entry.times_revoked(name))?;
+        Ok(true)
     }
 
     /// Removes `key` if it is one of two. Returns whether it was.
@@ -378,7 +387,8 @@ mod tests {
 
     #[test]
     fn a_wrong_line_is_refused_by_its_number_and_no_key_is_printed() {
-        let (first, second) = ("01".repeat(32), "02".repeat(32));
+        let first = "01".repeat(32);
+        let second = "02".repeat(32);
         for (rest, expected) in [
             ("revoked = a", "line 2: expected"),
             ("revoked = a 0", "line 2: expected"),

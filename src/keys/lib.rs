@@ -310,7 +310,8 @@ impl Identity {
     /// If the file is there already or cannot be written.
     #[cfg(feature = "server")]
     pub fn create(&self, path: &Path) -> Result<(), KeyError> {
-        let (name, key) = (&self.name, hex(self.key.expose()));
+        let name = &self.name;
+        let key = hex(self.key.expose());
         let head = "# The key of one principal of an Ordain cluster: keep it secret.";
         create_private(path, &format!("{head}\nname = {name}\nkey = {key}\n"))
     }
@@ -367,7 +368,9 @@ impl Forwarding {
     /// If the file is there already or cannot be written.
     #[cfg(feature = "server")]
     pub fn create(&self, path: &Path) -> Result<(), KeyError> {
-        let (name, participant, key) = (&self.name, self.participant, hex(self.key.expose()));
+        let name = &self.name;
+        let participant = self.participant;
+        let key = hex(self.key.expose());
         let head = "# The key between a principal of an Ordain cluster and a participant: keep it secret.";
         create_private(path, &format!("{head}\nname = {name}\nparticipant = {participant}\nkey = {key}\n"))
     }
@@ -403,8 +406,8 @@ fn principal(path: &Path, name: &str) -> Result<Principal, KeyError> {
 
 /// The non-empty lines of a key file with their numbers, without comments. Accepts any line ending.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let feeds_alone = !text.contains('\r') || text.contains('\n');
-    let lines = text.split(if feeds_alone { '\n' } else { '\r' }).enumerate();
+    let separator = if text.contains('\r') && !text.contains('\n') { '\r' } else { '\n' };
+    let lines = text.split(separator).enumerate();
     let lines = lines.map(|(at, line)| (at + 1, line.split_once('#').map_or(line, |(before, _)| before).trim()));
     lines.filter(|(_, line)| !line.is_empty())
 }
@@ -427,10 +430,10 @@ fn only_lines(path: &Path, text: &str, keys: &[&str], what: &'static str) -> Res
     let mut expected = keys.to_vec();
     for (number, line) in lines(text) {
         let name = line.split_once('=').map(|(name, _)| name.trim());
-        match expected.iter().position(|key| Some(*key) == name) {
-            Some(at) => drop(expected.remove(at)),
-            None => return Err(KeyError::Surplus { path: path.to_owned(), line: number, what }),
-        }
+        let Some(index) = expected.iter().position(|key| Some(*key) == name) else {
+            return Err(KeyError::Surplus { path: path.to_owned(), line: number, what });
+        };
+        expected.remove(index);
     }
     Ok(())
 }
@@ -492,6 +495,7 @@ pub fn decode(bytes: &[u8]) -> Option<String> {
         (units, []) => char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>().ok(),
         _ => None,
     };
+    // Without a byte order mark, UTF-16 shows in the zero byte of a first character that is ASCII.
     let text = match bytes {
         [0xff, 0xfe, ..] | [1..0x80, 0, ..] => wide(u16::from_le_bytes)?,
         [0xfe, 0xff, ..] | [0, 1..0x80, ..] => wide(u16::from_be_bytes)?,
@@ -525,7 +529,8 @@ mod tests {
     #[test]
     fn keys_read_back_as_written() {
         let dir = tempfile::tempdir().unwrap();
-        let (cluster, principal) = (dir.path().join("c"), dir.path().join("p"));
+        let cluster = dir.path().join("c");
+        let principal = dir.path().join("p");
         let key = generate().unwrap();
         create_cluster(&cluster, &key).unwrap();
         assert!(read_cluster(&cluster).unwrap() == key);
@@ -556,7 +561,8 @@ mod tests {
     #[test]
     fn one_kind_of_key_file_is_not_taken_for_the_other() {
         let dir = tempfile::tempdir().unwrap();
-        let (cluster, principal) = (dir.path().join("c"), dir.path().join("p"));
+        let cluster = dir.path().join("c");
+        let principal = dir.path().join("p");
         let key = generate().unwrap();
         create_cluster(&cluster, &key).unwrap();
         Identity::derive(&key, LOCAL).unwrap().create(&principal).unwrap();
@@ -573,7 +579,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.key");
         Identity::derive(&generate().unwrap(), "billing-7").unwrap().create(&path).unwrap();
-        let (text, want) = (fs::read_to_string(&path).unwrap(), Identity::read(&path).unwrap());
+        let text = fs::read_to_string(&path).unwrap();
+        let want = Identity::read(&path).unwrap();
         let read = |text: &str| {
             fs::write(&path, text).unwrap();
             Identity::read(&path)
@@ -635,7 +642,8 @@ mod tests {
                 None => None,
             }
         };
-        let (digits, other) = ("ab".repeat(32), "cd".repeat(32));
+        let digits = "ab".repeat(32);
+        let other = "cd".repeat(32);
         let cluster = |path: &Path| read_cluster(path).err();
         assert_eq!(refused_line(&format!("# a comment\n\n{digits}\n\n"), &cluster), None);
         assert_eq!(refused_line(&format!("{digits}\n# another\n{other}\n"), &cluster), Some(3));

@@ -36,6 +36,7 @@ pub fn create(path: &Path, text: &str, mode: u32) -> io::Result<()> {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // Only the kind of an error is passed on, since its text would name the temporary file.
     let mut new = tempfile::Builder::new()
         .prefix(".ordain-")
         .permissions(fs::Permissions::from_mode(mode))
@@ -48,9 +49,10 @@ pub fn create(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 }
 
 fn check(found: FileType) -> io::Result<()> {
-    let (kind, what) = if found.is_file() {
+    if found.is_file() {
         return Ok(());
-    } else if found.is_dir() {
+    }
+    let (kind, what) = if found.is_dir() {
         (io::ErrorKind::IsADirectory, "a directory")
     } else if found.is_fifo() {
         (io::ErrorKind::InvalidInput, "a pipe")

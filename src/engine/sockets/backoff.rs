@@ -5,7 +5,7 @@ use ordain_types::{LocalTime, Span};
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Backoff {
     failures: u32,
-    at: LocalTime,
+    retry_at: LocalTime,
 }
 
 impl Backoff {
@@ -15,12 +15,12 @@ impl Backoff {
 
     pub(crate) fn failed(&mut self, now: LocalTime) {
         let pause = Self::PAUSE.get() << self.failures.min(Self::DOUBLINGS_MAX);
-        *self = Self { failures: self.failures.saturating_add(1), at: now.plus(Span::new(pause)) };
+        *self = Self { failures: self.failures.saturating_add(1), retry_at: now.plus(Span::new(pause)) };
     }
 
     /// When it may be tried; `None`: now.
     pub(crate) fn due(&self) -> Option<LocalTime> {
-        (self.failures > 0).then_some(self.at)
+        (self.failures > 0).then_some(self.retry_at)
     }
 }
 
@@ -30,7 +30,8 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_about_a_second() {
-        let (mut backoff, now) = (Backoff::default(), LocalTime::new(5));
+        let mut backoff = Backoff::default();
+        let now = LocalTime::new(5);
         assert_eq!(backoff.due(), None);
         for failures in 0..40_u32 {
             backoff.failed(now);

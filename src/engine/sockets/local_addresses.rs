@@ -21,16 +21,23 @@ impl LocalAddresses {
     }
 
     pub(crate) fn number(&mut self, address: IpAddr) -> u8 {
-        let at = self.known.iter().position(|known| *known == Some(address)).unwrap_or_else(|| {
-            if self.known.len() < LOCALS_MAX.into() {
-                self.known.push(Some(address));
-                return self.known.len() - 1;
-            }
-            let at = usize::from(self.oldest);
-            (self.known[at], self.oldest) = (Some(address), (self.oldest + 1) % LOCALS_MAX);
-            at
-        });
-        u8::try_from(at + 1).unwrap_or(0)
+        let index = match self.known.iter().position(|known| *known == Some(address)) {
+            Some(index) => index,
+            None => self.insert(address),
+        };
+        u8::try_from(index + 1).unwrap_or(0)
+    }
+
+    /// Adds an address, in place of the oldest if all numbers are taken. Returns its index.
+    fn insert(&mut self, address: IpAddr) -> usize {
+        if self.known.len() < LOCALS_MAX.into() {
+            self.known.push(Some(address));
+            return self.known.len() - 1;
+        }
+        let index = usize::from(self.oldest);
+        self.known[index] = Some(address);
+        self.oldest = (self.oldest + 1) % LOCALS_MAX;
+        index
     }
 
     #[inline]
@@ -38,9 +45,12 @@ impl LocalAddresses {
         *self.known.get(usize::from(number.checked_sub(1)?))?
     }
 
-    /// Stops sending from an address that the host may have lost. It gets a new number when a datagram arrives there again.
+    /// Stops sending from an address that the host may have lost. It gets a new number when a datagram arrives there
+    /// again.
     pub(crate) fn forget(&mut self, address: IpAddr) {
-        self.known.iter_mut().filter(|known| **known == Some(address)).for_each(|known| *known = None);
+        for known in self.known.iter_mut().filter(|known| **known == Some(address)) {
+            *known = None;
+        }
     }
 }
 
@@ -50,7 +60,8 @@ mod tests {
 
     #[test]
     fn each_address_keeps_its_number_until_there_are_too_many() {
-        let (mut locals, address) = (LocalAddresses::new(true), |n: u32| IpAddr::from(n.to_be_bytes()));
+        let mut locals = LocalAddresses::new(true);
+        let address = |n: u32| IpAddr::from(n.to_be_bytes());
         assert_eq!([1, 2, 1].map(|n| locals.number(address(n))), [1, 2, 1]);
         locals.forget(address(2));
         assert_eq!([0, 1, 2].map(|number| locals.address(number)), [None, Some(address(1)), None]);

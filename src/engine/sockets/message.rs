@@ -101,7 +101,8 @@ fn control(mut bytes: &[u8]) -> Control {
     while let Some((len, level, kind)) = control_header(bytes) {
         let Some(body) = bytes.get(CONTROL_HEADER..len) else { break };
         if level == libc::SOL_SOCKET && kind == libc::SCM_TIMESTAMPING {
-            (found.stamp, found.device_stamp) = (time(body, 0), time(body, 2));
+            found.stamp = time(body, 0);
+            found.device_stamp = time(body, 2);
         } else if level == libc::SOL_SOCKET && kind == libc::SO_RXQ_OVFL {
             found.drops = array(body, 0).map(u32::from_ne_bytes);
         } else if level == libc::SOL_UDP && kind == libc::UDP_GRO {
@@ -120,13 +121,15 @@ fn control(mut bytes: &[u8]) -> Control {
 
 fn control_header(bytes: &[u8]) -> Option<(usize, i32, i32)> {
     let len = usize::try_from(u64::from_ne_bytes(array(bytes, 0)?)).ok()?;
-    let (level, kind) = (i32::from_ne_bytes(array(bytes, 8)?), i32::from_ne_bytes(array(bytes, 12)?));
+    let level = i32::from_ne_bytes(array(bytes, 8)?);
+    let kind = i32::from_ne_bytes(array(bytes, 12)?);
     (len >= CONTROL_HEADER).then_some((len, level, kind))
 }
 
 /// One of several `timespec`; none if it is all zeroes.
-fn time(body: &[u8], at: usize) -> Option<Timestamp> {
-    let (seconds, nanos) = (i64::from_ne_bytes(array(body, 16 * at)?), i64::from_ne_bytes(array(body, 16 * at + 8)?));
+fn time(body: &[u8], index: usize) -> Option<Timestamp> {
+    let seconds = i64::from_ne_bytes(array(body, 16 * index)?);
+    let nanos = i64::from_ne_bytes(array(body, 16 * index + 8)?);
     let stamp = clock::nanoseconds(seconds, nanos);
     (stamp != 0).then(|| Timestamp::new(stamp))
 }
@@ -150,8 +153,8 @@ mod tests {
         stamp[0] = 2;
         stamp[8] = 7;
         stamp[40] = 5;
-        let (stamp, drops) =
-            (message(libc::SCM_TIMESTAMPING, &stamp), message(libc::SO_RXQ_OVFL, &9_u32.to_ne_bytes()));
+        let stamp = message(libc::SCM_TIMESTAMPING, &stamp);
+        let drops = message(libc::SO_RXQ_OVFL, &9_u32.to_ne_bytes());
         let expected = || Control {
             stamp: Some(Timestamp::new(2_000_000_007)),
             device_stamp: Some(Timestamp::new(5)),

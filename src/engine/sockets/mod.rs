@@ -40,18 +40,27 @@ pub(crate) struct Port {
 
 impl Port {
     pub(crate) fn source(&self, id: SocketId) -> Option<IpAddr> {
-        Some(self.socket.local().ip()).filter(|own| !own.is_unspecified()).or(self.locals.address(id.local))
+        let bound = self.socket.local().ip();
+        if bound.is_unspecified() { self.locals.address(id.local) } else { Some(bound) }
     }
+}
+
+/// A destination for which a datagram was too long.
+struct LowMtu {
+    socket: u8,
+    to: SocketAddr,
+    /// The longest payload that its path MTU allows.
+    payload_max: usize,
 }
 
 /// The sockets, what is queued for them, and their counters.
 pub(crate) struct Sockets {
     pub(crate) ports: Vec<Port>,
     pub(crate) sends: Outbox,
-    /// Socket and destination of datagrams that were too long, each with the longest payload that its path MTU allows.
-    low_mtus: Vec<(u8, SocketAddr, usize)>,
+    low_mtus: Vec<LowMtu>,
     /// The sockets that allow fragments for a while, as a bit mask of indexes, and until when.
-    fragmenting: (u64, LocalTime),
+    fragmenting: u64,
+    fragmenting_until: LocalTime,
     pub(crate) counters: Counters,
 }
 
@@ -67,7 +76,8 @@ impl Sockets {
             ports: sockets.into_iter().map(port).collect(),
             sends: Outbox::new(config.send_buffers, config.payload_max)?,
             low_mtus: Vec::with_capacity(send_errors::REPORTS_MAX),
-            fragmenting: Default::default(),
+            fragmenting: 0,
+            fragmenting_until: LocalTime::default(),
             counters: Counters::default(),
         })
     }
@@ -107,8 +117,10 @@ impl Sockets {
     #[inline]
     pub(crate) fn submitted(&mut self, Sent { count, .. }: Sent) {
         self.sends.entry_queued();
-        self.counters.batches += u64::from(count > 1);
-        self.counters.batched += if count > 1 { u64::from(count) } else { 0 };
+        if count > 1 {
+            self.counters.batches += 1;
+            self.counters.batched += u64::from(count);
+        }
     }
 
     /// Passes on the datagrams of a message that the socket with this index has received, and returns their number.
@@ -119,7 +131,8 @@ impl Sockets {
         message: Option<Message<'_>>,
         take: &mut dyn FnMut(Received<'_>),
     ) -> usize {
-        let (port, counters) = (&mut self.ports[index], &mut self.counters);
+        let port = &mut self.ports[index];
+        let counters = &mut self.counters;
         let Some(message) = message else {
             counters.malformed += 1;
             return 0;
@@ -137,7 +150,9 @@ impl Sockets {
         if let Some(local) = message.local {
             socket.local = port.locals.number(local);
         }
-        let (mut count, from, stamp) = (0, message.from, message.stamp);
+        let mut count = 0;
+        let from = message.from;
+        let stamp = message.stamp;
         // The hardware timestamp applies only to the first of several coalesced datagrams.
         let device_stamp = message.device_stamp.filter(|_| message.datagrams().nth(1).is_none());
         for data in message.datagrams() {
@@ -147,7 +162,9 @@ impl Sockets {
             take(Received { socket, from, stamp, device_stamp, data });
             count += 1;
         }
-        counters.merged += if count > 1 { count as u64 } else { 0 };
+        if count > 1 {
+            counters.merged += count as u64;
+        }
         count
     }
 
@@ -159,14 +176,16 @@ impl Sockets {
 
     /// The offloads in use, to follow the name of a back end.
     pub(crate) fn offloads(&self) -> String {
-        let (all, with_gso) = (self.ports.len(), self.ports.iter().filter(|port| port.gso.is_on()).count());
+        let all = self.ports.len();
+        let with_gso = self.ports.iter().filter(|port| port.gso.is_on()).count();
         let gso = match with_gso {
             _ if all == 0 => "",
             0 => ", no gso (off or refused by kernel or device: datagrams leave singly)",
             _ if with_gso == all => " gso",
             _ => " gso (on some sockets off or refused: there datagrams leave singly)",
         };
-        [gso, if self.iter().any(Socket::merges) { " gro" } else { "" }].concat()
+        let gro = if self.iter().any(Socket::merges) { " gro" } else { "" };
+        [gso, gro].concat()
     }
 }
 

@@ -88,8 +88,12 @@ impl Batch {
     }
 
     fn begin(&mut self, socket: SocketId, to: SocketAddr, slot: u16, segments: Segments) {
-        (self.socket, self.to, self.address) = (socket, to, Address::from(to));
-        (self.first, self.last, self.segments) = (slot, slot, segments);
+        self.socket = socket;
+        self.to = to;
+        self.address = Address::from(to);
+        self.first = slot;
+        self.last = slot;
+        self.segments = segments;
     }
 
     /// Whether it needs no control message.
@@ -97,6 +101,7 @@ impl Batch {
         self.segments.count == 1 && self.source.is_none()
     }
 
+    /// Counts one more datagram, if it may join this batch. Returns whether it has.
     fn add(&mut self, socket: SocketId, to: SocketAddr, len: usize) -> bool {
         self.socket == socket && self.to == to && self.segments.add(len)
     }
@@ -157,8 +162,8 @@ impl Outbox {
         usize::from(self.used) == self.slots.len()
     }
 
-    /// Lets `fill` write the next datagram and queues it. It may join a batch if it is shorter than `batch_below`. Returns
-    /// its length, which is 0 if `fill` wrote nothing, or `None` if every buffer is in use.
+    /// Lets `fill` write the next datagram and queues it. It may join a batch if it is shorter than `batch_below`.
+    /// Returns its length, which is 0 if `fill` wrote nothing, or `None` if every buffer is in use.
     #[inline]
     pub(crate) fn add(
         &mut self,
@@ -194,7 +199,8 @@ impl Outbox {
         batch_below: usize,
         data: &[u8],
     ) -> Option<usize> {
-        let Some(&last) = self.slots[..self.used.into()].last().filter(|_| !self.is_full()) else {
+        let last = if self.is_full() { None } else { self.slots[..self.used.into()].last() };
+        let Some(&last) = last else {
             return self.add(socket, to, batch_below, &mut |buffer| {
                 buffer[..data.len()].copy_from_slice(data);
                 data.len()
@@ -215,7 +221,8 @@ impl Outbox {
         let latest = usize::from(self.recent[cached]);
         // Never batch to port 0: anyone can forge that address, and its error looks like a refusal to split a batch.
         let may_batch = len < batch_below && to.port() != 0;
-        if may_batch && latest >= self.submitted && latest < self.begun && self.batches[latest].add(socket, to, len) {
+        let is_pending = (self.submitted..self.begun).contains(&latest);
+        if may_batch && is_pending && self.batches[latest].add(socket, to, len) {
             let batch = &mut self.batches[latest];
             self.slots[usize::from(batch.last)].next = slot;
             batch.last = slot;
@@ -279,7 +286,9 @@ impl Outbox {
     /// Records that the entry last returned is submitted.
     pub(crate) fn entry_queued(&mut self) {
         let batch = &self.batches[self.submitted];
-        self.vectors_used += if batch.is_plain() { 0 } else { batch.header.msg_iovlen };
+        if !batch.is_plain() {
+            self.vectors_used += batch.header.msg_iovlen;
+        }
         self.submitted += 1;
     }
 
@@ -296,24 +305,33 @@ impl Outbox {
         unsafe { std::slice::from_raw_parts(self.data.at(slot.start).cast_const(), slot.len) }
     }
 
-    /// Removes the pending datagrams that `take` accepts. It is not offered batches of `bulk` or more, nor what follows a
-    /// datagram that stays on the way to the same destination.
+    /// Removes the pending datagrams that `take` accepts. It is not offered batches of `bulk` or more, nor what follows
+    /// a datagram that stays on the way to the same destination.
     pub(crate) fn divert(&mut self, bulk: u16, mut take: impl FnMut(SocketId, SocketAddr, &[u8]) -> bool) {
-        let (mut kept, mut staying) = (self.submitted, 0_u64);
-        for at in self.submitted..self.begun {
-            let Batch { socket, to, mut first, segments: Segments { mut count, .. }, .. } = self.batches[at];
+        let mut kept = self.submitted;
+        // This has a bit for the hash of each destination to which a datagram stays. A collision only keeps more here.
+        let mut staying = 0_u64;
+        for index in self.submitted..self.begun {
+            let Batch { socket, to, mut first, segments: Segments { mut count, .. }, .. } = self.batches[index];
             let destination = 1 << hash_slot(socket, to);
             if count < bulk && staying & destination == 0 {
-                while count > 0 && take(socket, to, self.payload(self.slots[usize::from(first)])) {
-                    (first, count) = (self.slots[usize::from(first)].next, count - 1);
+                while count > 0 {
+                    let slot = self.slots[usize::from(first)];
+                    if !take(socket, to, self.payload(slot)) {
+                        break;
+                    }
+                    first = slot.next;
+                    count -= 1;
                 }
             }
             if count > 0 {
                 staying |= destination;
-                self.batches.swap(kept, at);
+                self.batches.swap(kept, index);
                 let batch = &mut self.batches[kept];
-                (batch.first, batch.segments) = (first, Segments::of(self.slots[usize::from(first)].len, false));
-                (batch.segments.count, kept) = (count, kept + 1);
+                batch.first = first;
+                batch.segments = Segments::of(self.slots[usize::from(first)].len, false);
+                batch.segments.count = count;
+                kept += 1;
             }
         }
         self.begun = kept;
@@ -324,14 +342,19 @@ impl Outbox {
 
     /// Frees all buffers, once the kernel is done with them.
     pub(crate) fn release_all(&mut self) {
-        (self.filled, self.used, self.begun, self.submitted, self.vectors_used) = (0, 0, 0, 0, 0);
+        self.filled = 0;
+        self.used = 0;
+        self.begun = 0;
+        self.submitted = 0;
+        self.vectors_used = 0;
         self.recent.fill(NO_BATCH);
     }
 }
 
 /// Fills `vectors` with a batch's payloads, merging adjacent ones. Returns the number of vectors used.
 fn fill_vectors(batch: &Batch, slots: &[Slot], data: &Pages, vectors: &mut [libc::iovec]) -> usize {
-    let (mut used, mut end) = (0, usize::MAX);
+    let mut used = 0;
+    let mut end = usize::MAX;
     let mut index = batch.first;
     for _ in 0..batch.segments.count {
         let slot = slots[usize::from(index)];
@@ -341,7 +364,8 @@ fn fill_vectors(batch: &Batch, slots: &[Slot], data: &Pages, vectors: &mut [libc
             vectors[used] = libc::iovec { iov_base: data.at(slot.start).cast(), iov_len: slot.len };
             used += 1;
         }
-        (end, index) = (slot.start + slot.len, slot.next);
+        end = slot.start + slot.len;
+        index = slot.next;
     }
     used
 }
@@ -402,7 +426,8 @@ mod tests {
 
     #[test]
     fn a_broadcast_shares_its_payload_until_that_is_released() {
-        let (mut outbox, socket) = (Outbox::new(5, 100).expect("memory"), SocketId::new(0));
+        let mut outbox = Outbox::new(5, 100).expect("memory");
+        let socket = SocketId::new(0);
         let sent = |outbox: &mut Outbox| {
             let (_, Sent { batch, .. }) = outbox.entry(|_| None).expect("a batch");
             outbox.entry_queued();
@@ -463,7 +488,8 @@ mod tests {
         for (port, len) in [(1, 30), (1, 30), (1, 9), (1, 20), (2, 40), (2, 40), (2, 40), (2, 40), (2, 50), (3, 60)] {
             outbox.add(SocketId::new(0), to(port), usize::MAX, &mut |_| len).expect("room");
         }
-        let (mut offered, mut left) = (Vec::new(), Vec::new());
+        let mut offered = Vec::new();
+        let mut left = Vec::new();
         outbox.divert(4, |_, _, data| {
             offered.push(data.len());
             data.len() != 9

@@ -13,7 +13,8 @@ impl Pages {
     pub(crate) fn new(len: usize) -> io::Result<Self> {
         let map = MmapOptions::new().len(len.next_multiple_of(PAGE).max(PAGE)).map_anon()?;
         for advice in [Advice::HugePage, Advice::PopulateWrite] {
-            let _only_speed_suffers = map.advise(advice);
+            // If the kernel refuses, only speed suffers.
+            let _ = map.advise(advice);
         }
         Ok(Self(map.into()))
     }

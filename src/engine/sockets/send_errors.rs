@@ -24,22 +24,29 @@ const NO_SOURCE: [i32; 3] = [libc::EINVAL, libc::ENETUNREACH, libc::EADDRNOTAVAI
 impl Sockets {
     /// Learns from a failed send, and gets its datagrams through if that is possible.
     pub(crate) fn recover(&mut self, sent: Sent, errno: i32) {
-        let Self { ports, sends, low_mtus, fragmenting, .. } = self;
+        let Self { ports, sends, low_mtus, fragmenting, fragmenting_until, .. } = self;
         let port = &mut ports[usize::from(sent.socket)];
         let Some((source, to, datagrams)) = sends.batch(sent.batch) else { return };
         // Older kernels return EINVAL for a batch whose datagrams are too long.
         let may_be_too_long = errno == libc::EMSGSIZE || (errno == libc::EINVAL && sent.count > 1);
-        let is_fragmenting = fragmenting.0 & (1 << sent.socket) != 0;
+        let is_fragmenting = *fragmenting & (1 << sent.socket) != 0;
         if may_be_too_long && (is_fragmenting || port.socket.fragments() == Fragments::LastResort) {
             let fits = route::path_payload_max(to).filter(|fits| *fits < sent.segment.into());
-            low_mtus.extend(fits.filter(|_| low_mtus.len() < REPORTS_MAX).map(|fits| (sent.socket, to, fits)));
+            if let Some(payload_max) = fits
+                && low_mtus.len() < REPORTS_MAX
+            {
+                low_mtus.push(super::LowMtu { socket: sent.socket, to, payload_max });
+            }
             if fits.is_some_and(|fits| fits < PAYLOAD_MIN) {
                 port.socket.set_fragments(Fragments::Allowed);
-                *fragmenting = (fragmenting.0 | (1 << sent.socket), clock::monotonic().plus(FRAGMENT_FOR));
+                *fragmenting |= 1 << sent.socket;
+                *fragmenting_until = clock::monotonic().plus(FRAGMENT_FOR);
             }
             // A datagram that fails again is lost, and its receiver asks for it again.
-            let _lost = port.socket.send_in_fragments(source, to, datagrams);
-        } else if let Some(source) = source.filter(|_| NO_SOURCE.contains(&errno)) {
+            let _ = port.socket.send_in_fragments(source, to, datagrams);
+        } else if let Some(source) = source
+            && NO_SOURCE.contains(&errno)
+        {
             port.locals.forget(source);
         }
     }
@@ -47,20 +54,28 @@ impl Sockets {
     /// The next report for one of `sockets`, a bit mask of indexes.
     #[inline]
     pub(crate) fn next_low_mtu(&mut self, sockets: u64) -> Option<(SocketAddr, usize)> {
-        if self.fragmenting.0 != 0 && clock::monotonic() >= self.fragmenting.1 {
-            let indexes = std::mem::take(&mut self.fragmenting.0);
-            let ports = self.ports.iter_mut().enumerate().filter(|(index, _)| indexes & (1 << index) != 0);
-            ports.for_each(|(_, port)| port.socket.set_fragments(Fragments::LastResort));
+        if self.fragmenting != 0 && clock::monotonic() >= self.fragmenting_until {
+            self.stop_fragmenting();
         }
-        let at = self.low_mtus.iter().position(|(socket, ..)| sockets & (1 << socket) != 0)?;
-        let (_, to, fits) = self.low_mtus.swap_remove(at);
-        Some((to, fits))
+        let index = self.low_mtus.iter().position(|report| sockets & (1 << report.socket) != 0)?;
+        let report = self.low_mtus.swap_remove(index);
+        Some((report.to, report.payload_max))
     }
 
-    /// Counts a failed send. If the kernel or the device could not segment the batch, such datagrams are not batched for
-    /// a while.
+    fn stop_fragmenting(&mut self) {
+        for (index, port) in self.ports.iter_mut().enumerate() {
+            if self.fragmenting & (1 << index) != 0 {
+                port.socket.set_fragments(Fragments::LastResort);
+            }
+        }
+        self.fragmenting = 0;
+    }
+
+    /// Counts a failed send. If the kernel or the device could not segment the batch, such datagrams are not batched
+    /// for a while.
     pub(crate) fn count_failure(&mut self, sent: Sent, errno: i32) {
-        let (counters, count) = (&mut self.counters, u64::from(sent.count));
+        let counters = &mut self.counters;
+        let count = u64::from(sent.count);
         let port = &mut self.ports[usize::from(sent.socket)];
         if errno == libc::EMSGSIZE && port.socket.fragments() != Fragments::Allowed {
             // The sender adapts to that one path, so batches to others go on.

@@ -10,14 +10,16 @@ use crate::backend::{Counters, SocketId};
 impl Uring {
     /// Makes a sleep also end when `fd` is readable.
     pub(crate) fn watching(self, fd: RawFd) -> Self {
-        Self { watched: Some((fd, false)), ..self }
+        Self { watched: Some(fd), watch_armed: false, ..self }
     }
 
     /// Arms the poll for one event. A multishot poll would cost a spinning worker a system call for every datagram.
     pub(super) fn arm_watch(&mut self) {
-        if let Some((fd, false)) = self.watched {
+        if let Some(fd) = self.watched
+            && !self.watch_armed
+        {
             let entry = opcode::PollAdd::new(types::Fd(fd), libc::POLLIN.unsigned_abs().into()).build();
-            self.watched = Some((fd, self.push(&entry.user_data(WATCH << KIND_SHIFT))));
+            self.watch_armed = self.push(&entry.user_data(WATCH << KIND_SHIFT));
         }
     }
 
@@ -27,7 +29,8 @@ impl Uring {
 
     /// The id for a datagram that has arrived at the address `local` of the socket with this index.
     pub(crate) fn socket_at(&mut self, index: u16, local: IpAddr) -> SocketId {
-        let (port, mut id) = (&mut self.sockets.ports[usize::from(index)], SocketId::new(index));
+        let port = &mut self.sockets.ports[usize::from(index)];
+        let mut id = SocketId::new(index);
         if port.socket.local().ip().is_unspecified() {
             id.local = port.locals.number(local);
         }
@@ -42,8 +45,8 @@ impl Uring {
         self.sockets.sends.is_full()
     }
 
-    /// Offers `take` the queued datagrams that are in batches shorter than `bulk`, each with its socket, its source unless
-    /// the kernel is to pick that, and its destination. Those for which it returns true leave the queue.
+    /// Offers `take` the queued datagrams that are in batches shorter than `bulk`, each with its socket, its source
+    /// unless the kernel is to pick that, and its destination. Those for which it returns true leave the queue.
     pub(crate) fn divert(
         &mut self,
         bulk: u16,

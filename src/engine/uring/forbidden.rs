@@ -35,7 +35,8 @@ mod tests {
 
     #[test]
     fn each_cause_has_its_own_fix() {
-        let (plain, filtered) = ("Seccomp:\t0\nSeccomp_filters:\t0\n", "Name:\tordain\nSeccomp:\t2\n");
+        let plain = "Seccomp:\t0\nSeccomp_filters:\t0\n";
+        let filtered = "Name:\tordain\nSeccomp:\t2\n";
         // The unit always has a filter, so the sysctl goes first.
         assert!(explain("2\n", filtered).contains("sysctl -w kernel.io_uring_disabled=0"));
         assert!(explain("1\n", filtered).contains("kernel.io_uring_group"));

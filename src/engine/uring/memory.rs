@@ -35,7 +35,9 @@ impl BufferRing {
         // SAFETY: page-aligned, long enough, and held until after the ring is closed (`Uring`'s field order).
         unsafe { ring.submitter().register_buf_ring_with_flags(start, count, group, 0) }.map_err(failed)?;
         let mut buffers = Self { entries, data, count, buffer_len, tail: 0 };
-        (0..count).for_each(|buffer| buffers.put_back(buffer));
+        for buffer in 0..count {
+            buffers.put_back(buffer);
+        }
         buffers.publish();
         Ok(buffers)
     }
@@ -49,7 +51,8 @@ impl BufferRing {
     pub(super) fn filled(&self, buffer: u16, len: usize) -> &[u8] {
         assert!(buffer < self.count && len <= self.buffer_len, "buffer {buffer} with {len} bytes was never provided");
         let start = self.data.at(usize::from(buffer) * self.buffer_len);
-        // SAFETY: the buffer is ours since its completion, its bytes are initialised (zeroed pages), and it lies in `data`.
+        // SAFETY: the buffer is ours since its completion, its bytes are initialised (zeroed pages), and it lies in
+        // `data`.
         unsafe { std::slice::from_raw_parts(start, len) }
     }
 

@@ -60,15 +60,26 @@ const SEND: u64 = 2;
 const WAKE: u64 = 3;
 const WATCH: u64 = 4;
 
+/// Whether a system call also waits for a completion.
+#[derive(Clone, Copy)]
+enum Sleep {
+    No,
+    AtMost(Duration),
+    UntilWoken,
+}
+
 impl Sent {
     fn user_data(self) -> u64 {
-        let ([a, b], [c, d]) = (self.segment.to_le_bytes(), self.batch.to_le_bytes());
-        (SEND << KIND_SHIFT) | u64::from_le_bytes([self.socket, self.count, a, b, c, d, 0, 0])
+        let [segment_low, segment_high] = self.segment.to_le_bytes();
+        let [batch_low, batch_high] = self.batch.to_le_bytes();
+        (SEND << KIND_SHIFT)
+            | u64::from_le_bytes([self.socket, self.count, segment_low, segment_high, batch_low, batch_high, 0, 0])
     }
 
     fn of(user_data: u64) -> Option<Self> {
-        let [socket, count, a, b, c, d, ..] = user_data.to_le_bytes();
-        let (segment, batch) = (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]));
+        let [socket, count, segment_low, segment_high, batch_low, batch_high, ..] = user_data.to_le_bytes();
+        let segment = u16::from_le_bytes([segment_low, segment_high]);
+        let batch = u16::from_le_bytes([batch_low, batch_high]);
         (user_data >> KIND_SHIFT == SEND).then_some(Self { socket, count, segment, batch })
     }
 }
@@ -94,12 +105,12 @@ impl Granted {
     pub(crate) fn ask(config: &UringConfig, sockets: &[Socket], sleeper: &Sleeper) -> Result<Self, UringError> {
         config.check(sockets.len())?;
         let (ring, features) = setup::open(config, sockets, sleeper)?;
-        let port = |(group, socket): (u16, &Socket)| {
+        let mut ports = Vec::with_capacity(sockets.len());
+        for (group, socket) in (0..).zip(sockets) {
             let (count, payload) = config.receive(socket.merges());
             let buffers = BufferRing::new(&ring, group, count, Layout::buffer_len(payload))?;
-            Ok(Port { buffers, armed: false, backoff: Backoff::default(), unpublished: false })
-        };
-        let ports = (0..).zip(sockets).map(port).collect::<Result<_, UringError>>()?;
+            ports.push(Port { buffers, armed: false, backoff: Backoff::default(), unpublished: false });
+        }
         Ok(Self { ring, ports, features })
     }
 }
@@ -114,7 +125,8 @@ pub struct Uring {
     sleeper: Sleeper,
     wake_armed: bool,
     /// A further descriptor that ends a sleep, and whether its poll is armed.
-    watched: Option<(RawFd, bool)>,
+    watched: Option<RawFd>,
+    watch_armed: bool,
     /// Whether the kernel flagged deferred work but had none. The kernel sets its flag after queueing the work, so if
     /// this thread takes the work in between, the flag stays set until the next datagram. Trusting it would make the
     /// thread spin until then. A sleep always checks for work first, whatever the flag says.
@@ -123,8 +135,8 @@ pub struct Uring {
 }
 
 impl Uring {
-    /// Creates a ring over `sockets` (indexed by `SocketId`) that `sleeper`'s wakers can wake, and allocates all memory.
-    /// The ring works after [`Backend::start`], on the thread that calls it.
+    /// Creates a ring over `sockets` (indexed by `SocketId`) that `sleeper`'s wakers can wake, and allocates all
+    /// memory. The ring works after [`Backend::start`], on the thread that calls it.
     ///
     /// # Errors
     /// [`UringError`]: what the kernel refused, why, and the fix.
@@ -135,7 +147,18 @@ impl Uring {
 
     pub(crate) fn with(Granted { ring, ports, features }: Granted, sockets: Sockets, sleeper: Sleeper) -> Self {
         let layout = Layout::new();
-        Self { ring, ports, sockets, layout, sleeper, wake_armed: false, watched: None, empty_flag: false, features }
+        Self {
+            ring,
+            ports,
+            sockets,
+            layout,
+            sleeper,
+            wake_armed: false,
+            watched: None,
+            watch_armed: false,
+            empty_flag: false,
+            features,
+        }
     }
 
     /// The sockets, in index order.
@@ -190,7 +213,8 @@ impl Uring {
                     opcode::SendMsg::new(file, header).flags(SEND_FLAGS.unsigned_abs()).build()
                 }
             };
-            if !self.push(&entry.flags(squeue::Flags::SKIP_SUCCESS).user_data(sent.user_data())) {
+            let entry = entry.flags(squeue::Flags::SKIP_SUCCESS).user_data(sent.user_data());
+            if !self.push(&entry) {
                 break;
             }
             self.sockets.submitted(sent);
@@ -198,7 +222,7 @@ impl Uring {
     }
 
     fn send_queued(&mut self) {
-        self.enter(None);
+        self.enter(Sleep::No);
     }
 
     /// Inspects the completions after the first `old` ones, and leaves them in the ring.
@@ -207,21 +231,24 @@ impl Uring {
         // Dropping the queue would tell the kernel that its entries are consumed.
         let mut completions = ManuallyDrop::new(self.ring.completion());
         for done in completions.by_ref().skip(old).filter(|done| done.result() < 0) {
-            Sent::of(done.user_data()).into_iter().for_each(|sent| self.sockets.recover(sent, -done.result()));
+            if let Some(sent) = Sent::of(done.user_data()) {
+                self.sockets.recover(sent, -done.result());
+            }
         }
     }
 
     /// One system call: submits everything queued, runs deferred work, and sleeps if `sleep` says so.
-    fn enter(&mut self, sleep: Option<Option<Duration>>) {
+    fn enter(&mut self, sleep: Sleep) {
         self.queue_sends();
         self.sockets.counters.enters += 1;
         let submits = !self.ring.submission().is_empty();
+        // A send that fails does so during this call, so its completion comes after those that are there now.
         let old = submits.then(|| self.ring.completion().len());
         let flags = if self.features.no_iowait { EnterFlags::NO_IOWAIT } else { EnterFlags::empty() };
         let result = match sleep {
-            None => self.submit(),
-            Some(None) => self.ring.submitter().submit_with_args_and_flags(1, &types::SubmitArgs::new(), flags),
-            Some(Some(limit)) => {
+            Sleep::No => self.submit(),
+            Sleep::UntilWoken => self.ring.submitter().submit_with_args_and_flags(1, &types::SubmitArgs::new(), flags),
+            Sleep::AtMost(limit) => {
                 let limit = types::Timespec::from(limit);
                 let until = types::SubmitArgs::new().timespec(&limit);
                 self.ring.submitter().submit_with_args_and_flags(1, &until, flags)
@@ -299,7 +326,7 @@ impl Backend for Uring {
     fn start(&mut self) -> io::Result<()> {
         self.ring.submitter().register_enable_rings()?;
         self.arm();
-        self.enter(None);
+        self.enter(Sleep::No);
         Ok(())
     }
 
@@ -308,7 +335,7 @@ impl Backend for Uring {
         self.empty_flag = false;
         if self.ring.completion().is_empty() && self.deferred() {
             self.arm();
-            self.enter(None);
+            self.enter(Sleep::No);
             self.empty_flag = self.ring.completion().is_empty();
         }
     }
@@ -321,10 +348,13 @@ impl Backend for Uring {
             let index = usize::from(u16::try_from(done.user_data() & u64::from(u16::MAX)).unwrap_or(u16::MAX));
             match done.user_data() >> KIND_SHIFT {
                 RECEIVE => count += self.received(index, &done, take),
-                SEND => Sent::of(done.user_data())
-                    .into_iter()
-                    .for_each(|sent| self.sockets.count_failure(sent, -done.result())),
-                WATCH => self.watched = self.watched.map(|(fd, _)| (fd, false)),
+                SEND => {
+                    if let Some(sent) = Sent::of(done.user_data()) {
+                        self.sockets.count_failure(sent, -done.result());
+                    }
+                }
+                WATCH => self.watch_armed = false,
+                // The only other kind is `WAKE`.
                 _ => {
                     self.sockets.counters.rung += 1;
                     self.wake_armed &= cqueue::more(done.flags());
@@ -344,7 +374,7 @@ impl Backend for Uring {
     fn flush(&mut self) {
         self.arm();
         if self.sockets.sends.has_pending() || !self.ring.submission().is_empty() || self.deferred() {
-            self.enter(None);
+            self.enter(Sleep::No);
         }
     }
 
@@ -358,12 +388,14 @@ impl Backend for Uring {
             return self.flush();
         }
         if !self.sleeper.fall_asleep() {
+            // A wake-up has come since this turn began.
             self.sockets.counters.rung += 1;
             return self.flush();
         }
         self.sockets.counters.waits += 1;
         self.arm_watch();
-        self.enter(Some(timeout.map(Duration::from_nanos)));
+        let sleep = timeout.map_or(Sleep::UntilWoken, |ns| Sleep::AtMost(Duration::from_nanos(ns)));
+        self.enter(sleep);
         self.sleeper.clear();
     }
 
@@ -433,7 +465,9 @@ mod tests {
         peer.set_read_timeout(Some(std::time::Duration::from_secs(10))).expect("a timeout");
         let to = peer.local_addr().expect("an address");
         let send = |uring: &mut Uring| {
-            (0..5).for_each(|_| uring.send_bytes(SocketId::new(0), to, b"datagram").expect("a buffer"));
+            for _ in 0..5 {
+                uring.send_bytes(SocketId::new(0), to, b"datagram").expect("a buffer");
+            }
             uring.flush();
         };
         send(&mut uring);
@@ -442,7 +476,9 @@ mod tests {
         assert!(uring.describe().contains("no gso"), "{}", uring.describe());
         send(&mut uring);
         let mut buffer = [0; 16];
-        (0..5).for_each(|_| assert_eq!(peer.recv(&mut buffer).expect("a datagram"), 8));
+        for _ in 0..5 {
+            assert_eq!(peer.recv(&mut buffer).expect("a datagram"), 8);
+        }
         assert_eq!((uring.counters().batches, uring.counters().send_failed), (1, 5));
         // After the pause, batching is tried again, refused again, and paused for longer.
         let until = uring.sockets.ports[0].gso.until;
@@ -472,7 +508,9 @@ mod tests {
         // 1 + 2 + 4 + 8 + 16 ms lie between six failures.
         assert!(clock::monotonic().since(begun) >= Span::millis(31));
         let failed = uring.counters().receive_failed;
-        (0..100).for_each(|_| uring.flush());
+        for _ in 0..100 {
+            uring.flush();
+        }
         assert!(uring.counters().receive_failed <= failed + 1, "turns do not bring failures: {:?}", uring.counters());
     }
 }

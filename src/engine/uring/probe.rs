@@ -18,7 +18,8 @@ const TIMEOUT: Span = Span::millis(10);
 /// The pause between tries. On a busy host, enabling timestamps takes some milliseconds.
 const PAUSE: Span = Span::millis(5);
 
-/// Whether datagrams carry rx timestamps. `None` if the probe could not run; code that needs the same resource reports why.
+/// Whether datagrams carry rx timestamps. `None` if the probe could not run; code that needs the same resource reports
+/// why.
 #[must_use]
 pub fn stamps_come() -> Option<bool> {
     stamps_come_on(Path::Auto)
@@ -28,14 +29,16 @@ pub fn stamps_come() -> Option<bool> {
 #[must_use]
 pub fn stamps_come_on(path: Path) -> Option<bool> {
     let socket = Socket::bind(([127, 0, 0, 1], 0).into(), SocketOptions::default()).ok()?;
-    let (is_enabled, local) = (socket.stamps(), socket.local());
+    let is_enabled = socket.stamps();
+    let local = socket.local();
     if !is_enabled {
         return Some(false);
     }
     let config = UringConfig { receive_buffers: 4, send_buffers: 4, ..UringConfig::default() };
     let mut ring = Backends::without_bypass(path).make(config, vec![socket], Sleeper::new().ok()?).ok()?;
     ring.start().ok()?;
-    let (mut arrived, mut stamped) = (false, false);
+    let mut arrived = false;
+    let mut stamped = false;
     for _ in 0..TRIES {
         ring.send_bytes(SocketId::new(0), local, b"stamped?").ok()?;
         let until = clock::monotonic().plus(TIMEOUT);

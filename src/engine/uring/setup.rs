@@ -38,8 +38,8 @@ const _: () = assert!(SOCKETS_MAX * (BUFFERS_MAX as usize + 2) < u32::MAX as usi
 /// Sizes of a ring. All memory is allocated at construction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UringConfig {
-    /// Receive buffers of each socket, a power of two: how many datagrams may come in while the worker is busy before the
-    /// receive must be armed again. More wait in the socket's own buffer.
+    /// Receive buffers of each socket, a power of two: how many datagrams may come in while the worker is busy before
+    /// the receive must be armed again. More wait in the socket's own buffer.
     pub receive_buffers: u16,
     /// Send buffers of the worker, a power of two: datagrams of one turn sent in one system call.
     pub send_buffers: u16,
@@ -78,8 +78,8 @@ impl UringConfig {
     }
 
     pub(crate) fn check(&self, sockets: usize) -> Result<(), UringError> {
-        let power = |count: u16| count.is_power_of_two() && count <= BUFFERS_MAX;
-        if !power(self.receive_buffers) || !power(self.send_buffers) {
+        let is_valid = |count: u16| count.is_power_of_two() && count <= BUFFERS_MAX;
+        if !is_valid(self.receive_buffers) || !is_valid(self.send_buffers) {
             return Err(UringError::Buffers { receive: self.receive_buffers, send: self.send_buffers });
         }
         if self.payload_max == 0 || self.payload_max > PAYLOAD_MAX {
@@ -248,10 +248,8 @@ pub(super) fn open(
     let files: Vec<RawFd> = sockets.iter().map(AsRawFd::as_raw_fd).chain([sleeper.event()]).collect();
     submitter.register_files(&files).map_err(|cause| UringError::from_system("registering sockets", 0, cause))?;
     // A filter may forbid this call alone. The kernel itself answers that the ring is disabled.
-    if submitter
-        .submit()
-        .is_err_and(|cause| matches!(cause.raw_os_error(), Some(libc::EPERM | libc::EACCES | libc::ENOSYS)))
-    {
+    let submitted = submitter.submit();
+    if submitted.is_err_and(|cause| matches!(cause.raw_os_error(), Some(libc::EPERM | libc::EACCES | libc::ENOSYS))) {
         return Err(UringError::Forbidden);
     }
     let no_iowait = ring.params().is_feature_no_iowait();
@@ -266,7 +264,8 @@ fn build(config: &UringConfig, sockets: usize) -> Result<(IoUring, TaskWork), Ur
         (TaskWork::Cooperative, true),
         (TaskWork::Interrupting, true),
     ];
-    let (submissions, completions) = (config.submissions(), config.completions(sockets));
+    let submissions = config.submissions();
+    let completions = config.completions(sockets);
     let bytes = 64 * submissions as usize + 16 * completions as usize;
     let mut refused = io::Error::from_raw_os_error(libc::EINVAL);
     for (task_work, index_array) in modes {

@@ -41,10 +41,13 @@ struct Served<'a> {
 }
 
 impl Device {
+    /// The device that has the address `local`. If that stands for all addresses, it is the one that leads to `peer`.
     fn of(local: SocketAddr, peer: Option<SocketAddr>) -> Result<Self, XdpError> {
         let toward = |peer| {
+            // Connecting sends nothing, but makes the kernel choose a source address.
             let probe = UdpSocket::bind((local.ip(), 0)).ok()?;
-            probe.connect(peer).and_then(|()| probe.local_addr()).ok()
+            probe.connect(peer).ok()?;
+            probe.local_addr().ok()
         };
         let own = if local.ip().is_unspecified() { peer.and_then(toward) } else { Some(local) };
         let no_route = || XdpError::new("no route to a server shows which device to use", USE_IO_URING);
@@ -71,11 +74,10 @@ impl Device {
 
     /// The device's addresses at which a socket receives.
     fn addresses_of(&self, socket: &Socket) -> impl Iterator<Item = IpAddr> {
-        let own = socket.local().ip();
-        self.addresses
-            .iter()
-            .copied()
-            .filter(move |ip| *ip == own || own.is_unspecified() && ip.is_ipv4() == own.is_ipv4())
+        let bound = socket.local().ip();
+        let receives_at =
+            move |ip: &IpAddr| *ip == bound || (bound.is_unspecified() && ip.is_ipv4() == bound.is_ipv4());
+        self.addresses.iter().copied().filter(receives_at)
     }
 
     /// Checks that the device is ours to use, and returns its MTU.
@@ -104,8 +106,9 @@ impl Device {
         if !matches!(cause.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINVAL | libc::ERANGE)) {
             return self.failed("attach the XDP program to")(cause);
         }
-        let queues = (device::receive_queues(&self.name), device::receive_queues_max(&self.name));
-        XdpError::refused(&self.name, &device::driver(&self.name), mtu, queues)
+        let queues = device::receive_queues(&self.name);
+        let queues_max = device::receive_queues_max(&self.name);
+        XdpError::refused(&self.name, &device::driver(&self.name), mtu, queues, queues_max)
     }
 }
 
@@ -128,9 +131,11 @@ fn until_released<T>(mut attempt: impl FnMut() -> T, is_busy: impl Fn(&T) -> boo
 
 /// One rule for each address and port. Sockets that share a port are neighbours in `served`.
 fn rules(device: &Device, served: &[Served<'_>]) -> Vec<Rule> {
-    let (mut rules, mut first) = (Vec::new(), 0);
+    let mut rules = Vec::new();
+    let mut first = 0;
     for sharing in served.chunk_by(|one, other| one.socket.local() == other.socket.local()) {
-        let (socket, count) = (sharing[0].socket, sharing.len());
+        let socket = sharing[0].socket;
+        let count = sharing.len();
         rules.extend(device.addresses_of(socket).map(|ip| Rule {
             to: (ip, socket.local().port()).into(),
             first,
@@ -141,17 +146,57 @@ fn rules(device: &Device, served: &[Served<'_>]) -> Vec<Rule> {
     rules
 }
 
+/// The workers' sockets that receive on the device, sorted by address. A socket's index here is its *slot*.
+fn served_by<'a>(device: &Device, workers: &[Vec<&'a Socket>]) -> Vec<Served<'a>> {
+    let mut served = Vec::new();
+    for (worker, sockets) in workers.iter().enumerate() {
+        for (index, socket) in (0..).zip(sockets) {
+            if device.addresses_of(socket).next().is_some() {
+                served.push(Served { worker, index, socket });
+            }
+        }
+    }
+    served.sort_by_key(|it| it.socket.local());
+    served
+}
+
+/// One worker's AF_XDP sockets, in the form that [`Bypass`] holds them.
+struct WorkerSockets {
+    receivers: Vec<(u16, Receiver)>,
+    senders: Vec<Option<(u16, Sender)>>,
+}
+
+impl WorkerSockets {
+    fn new(sockets: &[&Socket]) -> Self {
+        Self { receivers: Vec::new(), senders: sockets.iter().map(|_| None).collect() }
+    }
+
+    fn add(&mut self, served: &Served<'_>, receiver: Receiver, sender: Option<Sender>) {
+        self.receivers.push((served.index, receiver));
+        // Our frames forbid fragmentation, so they stand in only for a socket that does too.
+        if let Some(sender) = sender
+            && served.socket.sets_dont_fragment()
+        {
+            self.senders[usize::from(served.index)] = Some((served.socket.local().port(), sender));
+        }
+    }
+
+    /// A descriptor that is readable while any receiver is.
+    fn watch(&self) -> io::Result<Epoll> {
+        let readable = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+        for (_, receiver) in &self.receivers {
+            readable.add(receiver.fd(), EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
+        }
+        Ok(readable)
+    }
+}
+
 /// Returns each worker's share of the device.
 pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Result<Vec<Bypass>, XdpError> {
     let first = workers.iter().flatten().next().filter(|_| cfg!(target_endian = "little"));
     let first = first.ok_or_else(|| XdpError::new("it needs a socket and a little-endian processor", USE_IO_URING))?;
     let device = Device::of(first.local(), peer)?;
-    let all = workers
-        .iter()
-        .enumerate()
-        .flat_map(|(worker, sockets)| (0..).zip(sockets).map(move |(index, socket)| Served { worker, index, socket }));
-    let mut served: Vec<_> = all.filter(|it| device.addresses_of(it.socket).next().is_some()).collect();
-    served.sort_by_key(|it| it.socket.local());
+    let served = served_by(&device, workers);
     let all_queues = device::receive_queues(&device.name);
     let queues = all_queues.min(QUEUES_MAX);
     let map = SocketMap::new(queues, served.len()).map_err(device.failed("make a socket map for"))?;
@@ -164,25 +209,22 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
         receive: (first.receive_buffer().got / FRAME).next_power_of_two().clamp(512, 8_192),
         driver: device::receive_ring(&device.name),
     };
-    let mut receivers: Vec<Vec<(u16, Receiver)>> = workers.iter().map(|_| Vec::new()).collect();
-    let mut senders: Vec<Vec<Option<(u16, Sender)>>> =
-        workers.iter().map(|sockets| sockets.iter().map(|_| None).collect()).collect();
-    let (mut is_zero_copy, mut redirects) = (false, Redirects::new(map));
+    let mut by_worker: Vec<_> = workers.iter().map(|sockets| WorkerSockets::new(sockets)).collect();
+    let mut is_zero_copy = false;
+    let mut redirects = Redirects::new(map);
     for queue in 0..queues {
         let is_busy = |opened: &io::Result<_>| opened.as_ref().is_err_and(|it| it.raw_os_error() == Some(libc::EBUSY));
         let opened = until_released(|| socket::open(device.index, queue, sizes), is_busy);
         let opened = opened.map_err(device.failed("open a socket on"))?;
-        for (slot, (it, (receiver, sender))) in served.iter().zip(opened).enumerate() {
+        for (slot, (receiver, sender)) in opened.into_iter().enumerate() {
             redirects.add(queue, slot, receiver.fd()).map_err(device.failed("fill the socket map of"))?;
             is_zero_copy = receiver.is_zero_copy();
-            receivers[it.worker].push((it.index, receiver));
-            if let Some(sender) = sender.filter(|_| it.socket.sets_dont_fragment()) {
-                senders[it.worker][usize::from(it.index)] = Some((it.socket.local().port(), sender));
-            }
+            by_worker[served[slot].worker].add(&served[slot], receiver, sender);
         }
     }
     let program = program::load(&redirects.map, device.index, &rules(&device, &served));
     let program = program.map_err(device.failed("load the XDP program, which needs Linux 6.1, for"))?;
+    // The policies are applied before the program runs, so that no datagram passes them by.
     let policies = Policies::read(served.iter().map(|it| it.socket.local()).collect(), &redirects);
     let policies = policies.map_err(device.failed("read the IPsec policies and routing rules for"))?;
     let link = program::attach(&program, device.index).map_err(|cause| device.not_attached(mtu, cause))?;
@@ -194,12 +236,18 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
         neighbours::Watch { netlink, policies, device: device.index, name: device.name.clone(), queues: all_queues };
     let neighbours = watch.start(redirects, workers.len());
     let neighbours = neighbours.map_err(device.failed("start the thread for the neighbours of"))?;
-    let bypass = |((receivers, senders), neighbours): ((Vec<(u16, Receiver)>, _), _)| {
-        let readable = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
-        receivers.iter().try_for_each(|(_, it)| readable.add(it.fd(), EpollEvent::new(EpollFlags::EPOLLIN, 0)))?;
-        let (description, _link) = (description.clone(), Arc::clone(&link));
-        Ok(Bypass { receivers, senders, neighbours, readable, device: device.index, description, _link })
-    };
-    let bypasses = receivers.into_iter().zip(senders).zip(neighbours).map(bypass);
-    bypasses.collect::<io::Result<_>>().map_err(device.failed("watch the sockets on"))
+    let mut bypasses = Vec::with_capacity(workers.len());
+    for (sockets, neighbours) in by_worker.into_iter().zip(neighbours) {
+        let readable = sockets.watch().map_err(device.failed("watch the sockets on"))?;
+        bypasses.push(Bypass {
+            receivers: sockets.receivers,
+            senders: sockets.senders,
+            neighbours,
+            readable,
+            device: device.index,
+            description: description.clone(),
+            _link: Arc::clone(&link),
+        });
+    }
+    Ok(bypasses)
 }

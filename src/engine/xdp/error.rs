@@ -57,9 +57,9 @@ impl XdpError {
         Some(Self::new(format!("{device} is {what}"), fix))
     }
 
-    /// The driver has refused the program, while the device uses `queues` of `most`.
-    pub(super) fn refused(device: &str, driver: &str, mtu: u32, (queues, most): (u32, u32)) -> Self {
-        let half = most / 2;
+    /// The driver has refused the program, while the device uses `queues` of `queues_max`.
+    pub(super) fn refused(device: &str, driver: &str, mtu: u32, queues: u32, queues_max: u32) -> Self {
+        let half = queues_max / 2;
         let lower_mtu = "many drivers need a lower MTU, such as 1500";
         if matches!(driver, "ena" | "gve") && queues > half {
             let fix = match (driver, half) {
@@ -68,7 +68,8 @@ impl XdpError {
                 _ => format!("run `ethtool -L {device} rx {half} tx {half}`"),
             };
             let also = if mtu > 1_500 { format!(" (and {lower_mtu})") } else { String::new() };
-            let reason = format!("{driver} needs half of its queues for XDP, and {device} uses {queues} of {most}");
+            let reason =
+                format!("{driver} needs half of its queues for XDP, and {device} uses {queues} of {queues_max}");
             Self::new(reason, format!("{fix}{also}, or {USE_IO_URING}"))
         } else if mtu > 1_500 {
             let reason = format!("the driver of {device} has no native XDP at its MTU of {mtu}");
@@ -110,7 +111,8 @@ mod tests {
             ("gve", 1_460, (1, 1), "at least two queues"),
             ("e1000", 1_500, (1, 1), "has no native XDP;"),
         ] {
-            let said = XdpError::refused("e0", driver, mtu, queues).to_string();
+            let (queues, queues_max) = queues;
+            let said = XdpError::refused("e0", driver, mtu, queues, queues_max).to_string();
             assert!(said.contains(fix), "{said}");
         }
         let reasons =

@@ -96,16 +96,23 @@ impl Xdp {
 
     fn receive_frames(&mut self, max: usize, take: &mut dyn FnMut(Received<'_>)) -> usize {
         let Self { uring, bypass: Bypass { receivers, device, .. }, first, .. } = self;
-        let (tai_offset, payload_max, mut count) = (clock::tai_offset(), uring.payload_max(), 0);
+        let tai_offset = clock::tai_offset();
+        let payload_max = uring.payload_max();
+        let mut count = 0;
         *first = (*first + 1) % receivers.len();
         let (later, sooner) = receivers.split_at_mut(*first);
         for (index, receiver) in sooner.iter_mut().chain(later) {
             uring.counters_mut().kernel_drops += receiver.new_drops();
             receiver.receive(max - count, |frame| {
-                let Some(datagram) = packet::parse(frame, *device) else { return uring.counters_mut().malformed += 1 };
-                let (socket, counters) = (uring.socket_at(*index, datagram.to), uring.counters_mut());
+                let Some(datagram) = packet::parse(frame, *device) else {
+                    uring.counters_mut().malformed += 1;
+                    return;
+                };
+                let socket = uring.socket_at(*index, datagram.to);
+                let counters = uring.counters_mut();
                 if datagram.data.len() > payload_max {
-                    return counters.truncated += 1;
+                    counters.truncated += 1;
+                    return;
                 }
                 counters.received += 1;
                 counters.received_bytes += datagram.data.len() as u64;
@@ -124,17 +131,24 @@ impl Xdp {
             return;
         }
         let Bypass { senders, neighbours, .. } = &mut self.bypass;
-        let (now, mut sent, mut kicked) = (clock::monotonic(), 0, Kicked::default());
+        let now = clock::monotonic();
+        let mut sent = 0;
+        let mut kicked = Kicked::default();
         neighbours.take_answers();
         self.uring.divert(BULK, |socket, source, to, data| {
             let Some((port, sender)) = &mut senders[socket.index()] else { return false };
             let Some(hop) = neighbours.next_hop(now, source, to) else { return false };
-            let fits = packet::len(to, data) <= FRAME.min(packet::ETHERNET + hop.mtu);
-            let is_sent = fits && sender.push(&mut kicked, |frame| packet::write(frame, hop, *port, to, data));
+            if packet::len(to, data) > FRAME.min(packet::ETHERNET + hop.mtu) {
+                // The stack refuses it, which tells its sender the path's MTU, or fragments it.
+                return false;
+            }
+            let is_sent = sender.push(&mut kicked, |frame| packet::write(frame, hop, *port, to, data));
             sent += u64::from(is_sent);
             is_sent
         });
-        senders.iter_mut().flatten().for_each(|(_, sender)| sender.kick(&mut kicked));
+        for (_, sender) in senders.iter_mut().flatten() {
+            sender.kick(&mut kicked);
+        }
         self.has_unsent = kicked.must_retry;
         if kicked.unreachable > 0 {
             neighbours.forget_all();
@@ -211,6 +225,7 @@ impl Backend for Xdp {
     }
 
     fn receive(&mut self, max: usize, take: &mut dyn FnMut(Received<'_>)) -> usize {
+        // While the ordinary sockets have input too, the frames get only half, so that neither starves the other.
         let share = if self.uring.more() { max.div_ceil(2) } else { max };
         let count = if self.has_frames() { self.receive_frames(share, take) } else { 0 };
         count + self.uring.receive(max - count, take)

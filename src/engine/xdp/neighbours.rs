@@ -82,8 +82,9 @@ impl Neighbours {
     pub(super) const BYTES: usize = (ENTRIES + 2 * QUESTIONS) * size_of::<(usize, Entry)>();
 
     pub(super) fn take_answers(&mut self) {
-        self.answers.pop_batch(QUESTIONS, |(at, answer)| {
-            let entry = &mut self.entries[*at];
+        self.answers.pop_batch(QUESTIONS, |(index, answer)| {
+            let entry = &mut self.entries[*index];
+            // Another destination may have taken the entry since the question.
             if entry.key == answer.key {
                 *entry = Entry { ask_at: entry.ask_at, ..*answer };
             }
@@ -100,30 +101,40 @@ impl Neighbours {
             IpAddr::V6(ip) => ip.octets().as_chunks().0.iter().fold(0, |all, word| all ^ u32::from_be_bytes(*word)),
         };
         let first = (bits.wrapping_mul(0x9e37_79b1) >> (u32::BITS - ENTRIES.ilog2())) as usize;
-        let ways = || (first..first + WAYS).map(|at| at % ENTRIES);
-        let own = ways().find(|at| self.entries[*at].key == key);
-        let at = own.or_else(|| ways().find(|at| self.entries[*at].ask_at.plus(REFRESH) <= now))?;
-        let entry = &mut self.entries[at];
-        if own.is_none() {
+        let ways = || (first..first + WAYS).map(|index| index % ENTRIES);
+        let cached = ways().find(|index| self.entries[*index].key == key);
+        // A new destination takes only an entry that has been out of use for a while.
+        let index = cached.or_else(|| ways().find(|index| self.entries[*index].ask_at.plus(REFRESH) <= now))?;
+        let entry = &mut self.entries[index];
+        if cached.is_none() {
             *entry = Entry { key, ..Entry::default() };
         }
-        if now >= entry.ask_at && self.questions.push((at, *entry)).is_ok() {
+        if now >= entry.ask_at && self.questions.push((index, *entry)).is_ok() {
             entry.ask_at = now.plus(REFRESH);
             self.shared.waker.wake();
+            // This datagram takes the ordinary socket, so that the kernel keeps the neighbour resolved.
             return None;
         }
         let is_fresh = now < entry.expires && entry.changes == self.shared.changes();
-        entry.hop.as_ref().filter(|_| is_fresh && !entry.covered.is_some_and(|ports| ports.has(port)))
+        if !is_fresh || entry.covered.is_some_and(|ports| ports.has(port)) {
+            return None;
+        }
+        entry.hop.as_ref()
     }
 
     /// For a device that is down or gone.
     pub(super) fn forget_all(&mut self) {
-        self.entries.iter_mut().for_each(|entry| entry.hop = None);
+        for entry in &mut self.entries {
+            entry.hop = None;
+        }
     }
 }
 
 /// The thread's ends of a cache's rings.
-type Rings = (Consumer<(usize, Entry)>, Producer<(usize, Entry)>);
+struct Rings {
+    questions: Consumer<(usize, Entry)>,
+    answers: Producer<(usize, Entry)>,
+}
 
 /// The thread's state. It also warns if the device is gone, or has gained queues.
 pub(super) struct Watch {
@@ -137,21 +148,22 @@ pub(super) struct Watch {
 impl Watch {
     /// Starts the thread, and returns a cache for each worker.
     pub(super) fn start(self, redirects: Redirects, workers: usize) -> io::Result<Vec<Neighbours>> {
-        let (ours, mut theirs): (Vec<_>, Vec<Rings>) = (0..workers)
-            .map(|_| (ring(QUESTIONS), ring(QUESTIONS)))
-            .map(|((ask, asked), (answer, answered))| ((ask, answered), (asked, answer)))
-            .unzip();
         let sleeper = Sleeper::new()?;
         let shared = Arc::new(Shared { waker: sleeper.waker(), changes: AtomicU64::new(0), redirects });
         let weak = Arc::downgrade(&shared);
+        let mut caches = Vec::with_capacity(workers);
+        let mut rings = Vec::with_capacity(workers);
+        for _ in 0..workers {
+            let (ask, asked) = ring(QUESTIONS);
+            let (answer, answered) = ring(QUESTIONS);
+            let entries = vec![Entry::default(); ENTRIES].into();
+            caches.push(Neighbours { entries, questions: ask, answers: answered, shared: Arc::clone(&shared) });
+            rings.push(Rings { questions: asked, answers: answer });
+        }
         std::thread::Builder::new()
             .name("neighbours".to_owned())
-            .spawn(move || self.run(&sleeper, &weak, &mut theirs))?;
-        let cache = |(questions, answers)| {
-            let entries = vec![Entry::default(); ENTRIES].into();
-            Neighbours { entries, questions, answers, shared: Arc::clone(&shared) }
-        };
-        Ok(ours.into_iter().map(cache).collect())
+            .spawn(move || self.run(&sleeper, &weak, &mut rings))?;
+        Ok(caches)
     }
 
     fn run(mut self, sleeper: &Sleeper, shared: &Weak<Shared>, caches: &mut [Rings]) {
@@ -159,8 +171,12 @@ impl Watch {
         loop {
             let [ipsec, rules] = self.policies.news();
             let mut watched = [sleeper.event(), ipsec, rules].map(watching);
-            if sleeper.fall_asleep() && poll(&mut watched, Some(REFRESH)) && watched[0].revents != 0 {
-                sleeper.drain();
+            if sleeper.fall_asleep() {
+                let is_ready = poll(&mut watched, Some(REFRESH));
+                let [wake_event, ..] = watched;
+                if is_ready && wake_event.revents != 0 {
+                    sleeper.drain();
+                }
             }
             // News ends this wait, and a further question does not.
             poll(&mut watched[1..], Some(SETTLE));
@@ -177,7 +193,8 @@ impl Watch {
             }
             if !self.answer(shared.changes(), caches) {
                 let name = self.name;
-                return tracing::warn!("af_xdp: {name} is gone; datagrams take the network stack until the next start");
+                tracing::warn!("af_xdp: {name} is gone; datagrams take the network stack until the next start");
+                return;
             }
         }
     }
@@ -189,20 +206,21 @@ impl Watch {
         if link.as_ref().is_err_and(|cause| cause.raw_os_error() == Some(libc::ENODEV)) {
             return false;
         }
-        let now = crate::device::receive_queues(name);
-        if now > self.queues {
-            self.queues = now;
+        let queues = crate::device::receive_queues(name);
+        if queues > self.queues {
+            self.queues = queues;
             tracing::warn!(
-                "af_xdp: {name} has {now} queues now; the new ones take the network stack until the next start"
+                "af_xdp: {name} has {queues} queues now; the new ones take the network stack until the next start"
             );
         }
         let link = link.ok().filter(|link| link.is_up);
-        for (asked, answer) in caches {
-            asked.pop_batch(QUESTIONS, |(at, entry)| {
+        for Rings { questions, answers } in caches {
+            questions.pop_batch(QUESTIONS, |(index, entry)| {
                 let expires = clock::monotonic().plus(REFRESH).plus(REFRESH);
                 let hop = entry.key.zip(link.as_ref()).and_then(|((source, to), link)| netlink.hop(link, source, to));
                 let covered = entry.key.and_then(|(_, to)| policies.covered(to.ip()));
-                let _it_is_asked_again = answer.push((*at, Entry { hop, expires, covered, changes, ..*entry }));
+                // If the ring is full, the cache asks again at its next refresh.
+                let _ = answers.push((*index, Entry { hop, expires, covered, changes, ..*entry }));
             });
         }
         true

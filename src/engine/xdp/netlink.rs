@@ -41,10 +41,13 @@ pub(super) struct Link {
 }
 
 /// A connection to the kernel.
-pub(super) struct Netlink(File, Vec<u8>);
+pub(super) struct Netlink {
+    socket: File,
+    buffer: Vec<u8>,
+}
 
-pub(super) fn short(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_ne_bytes(*bytes.get(at..)?.first_chunk()?))
+pub(super) fn short(bytes: &[u8], offset: usize) -> Option<u16> {
+    Some(u16::from_ne_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
 pub(super) fn number(bytes: &[u8]) -> Option<u32> {
@@ -82,27 +85,28 @@ impl Netlink {
 
     pub(super) fn of(protocol: i32) -> io::Result<Self> {
         // It need not block: the answer is there when the question's system call returns.
-        Ok(Self(raw_socket(libc::AF_NETLINK, protocol)?.into(), vec![0; ANSWER_MAX]))
+        Ok(Self { socket: raw_socket(libc::AF_NETLINK, protocol)?.into(), buffer: vec![0; ANSWER_MAX] })
     }
 
     /// A connection that hears the notifications of these groups, also once the process has no capability left.
     pub(super) fn listening(protocol: i32, groups: &[u32]) -> io::Result<Self> {
         let netlink = Self::of(protocol)?;
-        let _an_overflow_is_noticed = setsockopt(&netlink.0, sockopt::RcvBufForce, &NEWS_BYTES);
+        // With a smaller buffer notifications may be lost, which `read_all` then reports.
+        let _ = setsockopt(&netlink.socket, sockopt::RcvBufForce, &NEWS_BYTES);
         bind(netlink.fd(), &NetlinkAddr::new(0, groups.iter().map(|group| 1 << (group - 1)).sum()))?;
         Ok(netlink)
     }
 
     pub(super) fn fd(&self) -> RawFd {
-        self.0.as_raw_fd()
+        self.socket.as_raw_fd()
     }
 
     /// Passes the kind and body of each waiting message to `take`. Fails if some were lost.
     pub(super) fn read_all(&mut self, mut take: impl FnMut(u16, &[u8])) -> io::Result<()> {
         loop {
-            let mut rest = match self.0.read(&mut self.1) {
+            let mut rest = match self.socket.read(&mut self.buffer) {
                 Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                len => &self.1[..len?],
+                len => &self.buffer[..len?],
             };
             while let Some((len, kind)) = number(rest).zip(short(rest, 4)) {
                 let body = rest.get(HEADER..len as usize).ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -120,7 +124,8 @@ impl Netlink {
 
     /// Passes each row of a table to `take`. Each read makes the kernel write the next part.
     pub(super) fn dump(&mut self, kind: u16, fixed: &[u8], take: impl FnMut(u16, &[u8])) -> io::Result<()> {
-        self.write(kind, REQUEST | DUMP, fixed, &[]).and_then(|()| self.read_all(take))
+        self.write(kind, REQUEST | DUMP, fixed, &[])?;
+        self.read_all(take)
     }
 
     fn write(&mut self, kind: u16, flags: u16, fixed: &[u8], attributes: &[(u16, Vec<u8>)]) -> io::Result<()> {
@@ -131,15 +136,16 @@ impl Netlink {
         }
         let len = u32::try_from(question.len()).map_err(io::Error::other)?;
         question[..4].copy_from_slice(&len.to_ne_bytes());
-        self.0.write_all(&question)
+        self.socket.write_all(&question)
     }
 
-    /// Returns the answer's fixed part, which is as long as the question's, and its attributes. Values have whole words.
+    /// Returns the answer's fixed part, which is as long as the question's, and its attributes. Values have whole
+    /// words.
     pub(super) fn ask(&mut self, kind: u16, fixed: &[u8], attributes: &[(u16, Vec<u8>)]) -> io::Result<(&[u8], &[u8])> {
         self.write(kind, REQUEST, fixed, attributes)?;
-        let len = self.0.read(&mut self.1)?;
-        let body = self.1[..len].get(HEADER..).unwrap_or_default();
-        if short(&self.1, 4) == Some(ERROR) {
+        let len = self.socket.read(&mut self.buffer)?;
+        let body = self.buffer[..len].get(HEADER..).unwrap_or_default();
+        if short(&self.buffer, 4) == Some(ERROR) {
             return Err(io::Error::from_raw_os_error(number(body).unwrap_or(0).cast_signed().wrapping_neg()));
         }
         body.split_at_checked(fixed.len()).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
@@ -170,21 +176,36 @@ impl Netlink {
         if let SocketAddr::V6(to) = to {
             wanted.push((libc::RTA_OIF, to.scope_id().to_ne_bytes().into()));
         }
+        // This is a `struct rtmsg`: the family, and the prefix lengths of destination and source.
         let fixed = [family, bits, if source.is_some() { bits } else { 0 }, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         let (fixed, route) = self.ask(libc::RTM_GETROUTE, &fixed, &wanted).ok()?;
-        let is_plain =
-            fixed[7] == libc::RTN_UNICAST && attribute(route, RTA_VIA).or(attribute(route, RTA_ENCAP)).is_none();
-        attribute(route, libc::RTA_OIF).and_then(number).filter(|device| *device == link.index && is_plain)?;
+        let route_type = fixed[7];
+        let is_plain = route_type == libc::RTN_UNICAST
+            && attribute(route, RTA_VIA).is_none()
+            && attribute(route, RTA_ENCAP).is_none();
+        let device = attribute(route, libc::RTA_OIF).and_then(number)?;
+        if !is_plain || device != link.index {
+            return None;
+        }
         let source = source.or_else(|| attribute(route, libc::RTA_PREFSRC).and_then(address));
         let source = source.filter(|source| source.is_ipv4() == to.is_ipv4())?;
         let mtu = attribute(route, libc::RTA_METRICS).and_then(|metrics| attribute(metrics, RTAX_MTU)).and_then(number);
         let next = attribute(route, libc::RTA_GATEWAY).and_then(address).unwrap_or(to.ip());
 
+        let mac = self.neighbour_mac(link, family, next)?;
+        Some(Hop { source, macs: [mac, link.mac], mtu: mtu.unwrap_or(u32::MAX).min(link.mtu) as usize })
+    }
+
+    /// The MAC address of the neighbour `next`, if the kernel would send to it.
+    fn neighbour_mac(&mut self, link: &Link, family: u8, next: IpAddr) -> Option<[u8; 6]> {
+        // This is a `struct ndmsg`.
         let fixed = [[family, 0, 0, 0], link.index.to_ne_bytes(), [0; 4]];
         let (fixed, neighbour) =
             self.ask(libc::RTM_GETNEIGH, fixed.as_flattened(), &[(libc::NDA_DST, octets(next))]).ok()?;
-        short(fixed, 8).filter(|state| state & USABLE != 0)?;
-        let mac = attribute(neighbour, libc::NDA_LLADDR)?.try_into().ok()?;
-        Some(Hop { source, macs: [mac, link.mac], mtu: mtu.unwrap_or(u32::MAX).min(link.mtu) as usize })
+        let state = short(fixed, 8)?;
+        if state & USABLE == 0 {
+            return None;
+        }
+        attribute(neighbour, libc::NDA_LLADDR)?.try_into().ok()
     }
 }

@@ -25,39 +25,74 @@ pub(super) struct Datagram<'a> {
     pub(super) data: &'a [u8],
 }
 
-fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
-    bytes.get(at..)?.first_chunk().copied()
+fn array<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+    bytes.get(offset..)?.first_chunk().copied()
+}
+
+fn number(bytes: &[u8], offset: usize) -> Option<u16> {
+    array(bytes, offset).map(u16::from_be_bytes)
+}
+
+/// An IP packet with a UDP datagram.
+struct Packet<'a> {
+    from: SocketAddr,
+    to: IpAddr,
+    /// The datagram with its header.
+    udp: &'a [u8],
+}
+
+#[inline]
+fn parse_ipv4(ip: &[u8]) -> Option<Packet<'_>> {
+    let total_len = usize::from(number(ip, 2)?);
+    let udp = ip.get(IPV4..total_len)?;
+    let source = Ipv4Addr::from(array::<4>(ip, 12)?);
+    if source.is_broadcast() {
+        return None;
+    }
+    let port = number(udp, 0)?;
+    Some(Packet { from: (source, port).into(), to: array::<4>(ip, 16)?.into(), udp })
+}
+
+#[inline]
+fn parse_ipv6(ip: &[u8], device: u32) -> Option<Packet<'_>> {
+    let payload_len = usize::from(number(ip, 4)?);
+    let udp = ip.get(IPV6..IPV6 + payload_len)?;
+    let source = Ipv6Addr::from(array::<16>(ip, 8)?);
+    if source.to_ipv4_mapped().is_some() {
+        return None;
+    }
+    let zone = if source.is_unicast_link_local() { device } else { 0 };
+    let port = number(udp, 0)?;
+    Some(Packet { from: SocketAddrV6::new(source, port, 0, zone).into(), to: array::<16>(ip, 24)?.into(), udp })
 }
 
 /// Parses a frame that the program has redirected on `device`. Returns `None` if its lengths are wrong, or the kernel
 /// would not accept its source from a network.
 pub(super) fn parse(frame: &[u8], device: u32) -> Option<Datagram<'_>> {
-    let (ip, number) = (frame.get(ETHERNET..)?, |bytes, at| array(bytes, at).map(u16::from_be_bytes));
-    let (from, to, udp): (SocketAddr, IpAddr, _) = if number(frame, 12)? == 0x0800 {
-        let udp = ip.get(IPV4..number(ip, 2)?.into())?;
-        let from = Some(Ipv4Addr::from(array::<4>(ip, 12)?)).filter(|from| !from.is_broadcast())?;
-        ((from, number(udp, 0)?).into(), array::<4>(ip, 16)?.into(), udp)
-    } else {
-        let udp = ip.get(IPV6..IPV6 + usize::from(number(ip, 4)?))?;
-        let from = Some(Ipv6Addr::from(array::<16>(ip, 8)?)).filter(|from| from.to_ipv4_mapped().is_none())?;
-        let zone = if from.is_unicast_link_local() { device } else { 0 };
-        (SocketAddrV6::new(from, number(udp, 0)?, 0, zone).into(), array::<16>(ip, 24)?.into(), udp)
-    };
-    let is_martian = from.ip().is_loopback() || from.ip().is_multicast() || from.ip().is_unspecified();
-    let data = udp.get(UDP..number(udp, 4)?.into()).filter(|_| !is_martian)?;
+    let ip = frame.get(ETHERNET..)?;
+    let is_ipv4 = number(frame, 12)? == 0x0800;
+    let Packet { from, to, udp } = if is_ipv4 { parse_ipv4(ip)? } else { parse_ipv6(ip, device)? };
+    if from.ip().is_loopback() || from.ip().is_multicast() || from.ip().is_unspecified() {
+        return None;
+    }
+    let udp_len = usize::from(number(udp, 4)?);
+    let data = udp.get(UDP..udp_len)?;
+    // The program has written the arrival time over the MAC addresses.
     Some(Datagram { tai_ns: u64::from_ne_bytes(array(frame, 0)?), from, to, data })
 }
 
 /// The length of the frame for a datagram.
 pub(super) fn len(to: SocketAddr, data: &[u8]) -> usize {
-    ETHERNET + if to.is_ipv4() { IPV4 } else { IPV6 } + UDP + data.len()
+    let ip = if to.is_ipv4() { IPV4 } else { IPV6 };
+    ETHERNET + ip + UDP + data.len()
 }
 
 /// The Internet checksum of these parts. All but the last have even lengths.
 fn checksum(parts: &[&[u8]]) -> [u8; 2] {
     let mut sum = 0_u64;
     for part in parts {
-        let ((words, rest), mut last) = (part.as_chunks(), [0; 4]);
+        let (words, rest) = part.as_chunks();
+        let mut last = [0; 4];
         last[..rest.len()].copy_from_slice(rest);
         sum = words.iter().chain([&last]).fold(sum, |sum, word| sum.wrapping_add(u32::from_ne_bytes(*word).into()));
     }
@@ -68,7 +103,8 @@ fn checksum(parts: &[&[u8]]) -> [u8; 2] {
 /// Writes the frame for a datagram from `port`, and returns its length. Routers may not fragment it.
 pub(super) fn write(frame: &mut [u8], hop: &Hop, port: u16, to: SocketAddr, data: &[u8]) -> usize {
     let bytes = |len: usize| u16::try_from(len).unwrap_or(0).to_be_bytes();
-    let (total, [long, short]) = (len(to, data), bytes(UDP + data.len()));
+    let total = len(to, data);
+    let [len_high, len_low] = bytes(UDP + data.len());
     let (headers, udp) = frame[..total].split_at_mut(total - UDP - data.len());
     let (ethernet, ip) = headers.split_at_mut(ETHERNET);
     ethernet[..12].copy_from_slice(hop.macs.as_flattened());
@@ -84,15 +120,16 @@ pub(super) fn write(frame: &mut [u8], hop: &Hop, port: u16, to: SocketAddr, data
         }
         (IpAddr::V6(source), IpAddr::V6(to)) => {
             ethernet[12..].copy_from_slice(&[0x86, 0xdd]);
-            ip[..8].copy_from_slice(&[0x60, 0, 0, 0, long, short, PROTOCOL, HOP_LIMIT]);
+            ip[..8].copy_from_slice(&[0x60, 0, 0, 0, len_high, len_low, PROTOCOL, HOP_LIMIT]);
             ip[8..].copy_from_slice([source.octets(), to.octets()].as_flattened());
             &ip[8..]
         }
         _ => unreachable!("a hop's source has the family of its destination"),
     };
-    udp[..UDP].copy_from_slice([port.to_be_bytes(), to.port().to_be_bytes(), [long, short], [0; 2]].as_flattened());
+    udp[..UDP]
+        .copy_from_slice([port.to_be_bytes(), to.port().to_be_bytes(), [len_high, len_low], [0; 2]].as_flattened());
     udp[UDP..].copy_from_slice(data);
-    let sum = checksum(&[addresses, &[0, PROTOCOL, long, short], udp]);
+    let sum = checksum(&[addresses, &[0, PROTOCOL, len_high, len_low], udp]);
     udp[6..UDP].copy_from_slice(&sum);
     total
 }
@@ -102,7 +139,8 @@ mod tests {
     use super::*;
 
     fn frame(source: &str, to: &str, data: &[u8]) -> Vec<u8> {
-        let (hop, mut frame) = (Hop { source: source.parse().unwrap(), macs: [[0; 6]; 2], mtu: 1_500 }, vec![0; 2_048]);
+        let hop = Hop { source: source.parse().unwrap(), macs: [[0; 6]; 2], mtu: 1_500 };
+        let mut frame = vec![0; 2_048];
         let len = write(&mut frame, &hop, 7, to.parse().unwrap(), data);
         frame[..len].to_vec()
     }
@@ -122,7 +160,8 @@ mod tests {
             let mut frame = frame(source, to, b"abc");
             assert!((0..frame.len()).all(|len| parse(&frame[..len], 3).is_none()));
             frame.extend([0xee; 15]);
-            let (from, to) = (from.parse().unwrap(), to.parse::<SocketAddr>().unwrap().ip());
+            let from = from.parse().unwrap();
+            let to = to.parse::<SocketAddr>().unwrap().ip();
             assert_eq!(parse(&frame, 3), Some(Datagram { tai_ns: 0, from, to, data: b"abc" }));
             for (at, byte) in (0..frame.len()).flat_map(|at| [(at, 0), (at, 0xff)]) {
                 let mut changed = frame.clone();

@@ -46,9 +46,11 @@ impl Policies {
     /// Reads and applies them, which needs CAP_NET_ADMIN.
     pub(super) fn read(own: Vec<SocketAddr>, redirects: &Redirects) -> io::Result<Self> {
         let rule_news = Netlink::listening(libc::NETLINK_ROUTE, &[libc::RTNLGRP_IPV4_RULE, libc::RTNLGRP_IPV6_RULE])?;
-        let (ipsec, is_passed) = (Ipsec::read()?, vec![false; own.len()]);
+        let ipsec = Ipsec::read()?;
+        let is_passed = vec![false; own.len()];
         let mut policies = Self { own, ipsec, rule_news, destinations: Vec::new(), is_passed, logged: Vec::new() };
-        policies.apply(redirects).map(|()| policies)
+        policies.apply(redirects)?;
+        Ok(policies)
     }
 
     /// One of these is readable when there is something to follow.
@@ -59,13 +61,17 @@ impl Policies {
     /// Reads the news, and returns whether there is a change to apply.
     pub(super) fn follow(&mut self) -> bool {
         let mut is_changed = self.ipsec.follow();
-        self.rule_news.read_all(|_, _| is_changed = true).is_err() || is_changed
+        let read = self.rule_news.read_all(|_, _| is_changed = true);
+        // A notification that was lost may have been a change.
+        is_changed || read.is_err()
     }
 
+    /// Works out what the policies and rules cover, and takes the sockets that they cover out of the program's map.
     pub(super) fn apply(&mut self, redirects: &Redirects) -> io::Result<()> {
-        let from_us = |it: Selector| self.own.iter().any(|own| it.from.has(*own)).then_some(it.to);
+        let from_us = |selector: Selector| self.own.iter().any(|own| selector.from.has(*own)).then_some(selector.to);
         self.destinations = self.ipsec.selectors(OUT).filter_map(from_us).collect();
         let by_ipsec = self.destinations.len();
+        // Rules that cannot be read count as covering everything.
         let rules = selectors::rules().unwrap_or_else(|_| vec![Selector::ALL]);
         self.destinations.extend(rules.into_iter().filter_map(from_us));
 
@@ -77,19 +83,25 @@ impl Policies {
                 _ => {}
             }
         }
+        self.is_passed = is_passed;
+        self.log_coverage(by_ipsec);
+        Ok(())
+    }
+
+    /// Logs what is covered, if that has changed. The first `by_ipsec` destinations are those of IPsec policies.
+    fn log_coverage(&mut self, by_ipsec: usize) {
         let covered = [
             (by_ipsec > 0, "sends what IPsec policies cover"),
             (self.destinations.len() > by_ipsec, "sends what routing rules for marks, protocols or ports cover"),
-            (is_passed.contains(&true), "receives for the ports that IPsec policies cover"),
+            (self.is_passed.contains(&true), "receives for the ports that IPsec policies cover"),
         ];
-        let covered: Vec<_> = covered.into_iter().filter_map(|(is, what)| is.then_some(what)).collect();
+        let covered: Vec<_> = covered.into_iter().filter_map(|(applies, what)| applies.then_some(what)).collect();
         match &covered[..] {
             same if same == self.logged => {}
             [] => tracing::info!("af_xdp: no IPsec policy or routing rule covers its datagrams any more"),
             some => tracing::info!("af_xdp: the network stack {}", some.join(", and ")),
         }
-        (self.is_passed, self.logged) = (is_passed, covered);
-        Ok(())
+        self.logged = covered;
     }
 
     /// The ports of a host to which the kernel must send.

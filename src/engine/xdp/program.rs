@@ -107,8 +107,13 @@ fn length(condition: u8, len: usize) -> [Instruction; 3] {
 fn require(offset: usize, bytes: &[u8], mask: [u8; 4]) -> [Instruction; 3] {
     let mut value = [0; 4];
     value[..bytes.len()].copy_from_slice(bytes);
+    let load = match bytes.len() {
+        1 => LOAD_8,
+        2 => LOAD_16,
+        _ => LOAD_32,
+    };
     [
-        op([LOAD_8, LOAD_16, LOAD_32][bytes.len() / 2], SCRATCH, DATA, offset, 0),
+        op(load, SCRATCH, DATA, offset, 0),
         op(AND, SCRATCH, 0, 0, u32::from_le_bytes(mask)),
         op(IF_NOT, SCRATCH, 0, 0, u32::from_le_bytes(value)),
     ]
@@ -136,6 +141,7 @@ impl Rule {
         }
         let mut code = code.into_flattened();
         code.extend([
+            // Register 2 gets the key in the map: the queue, and the slot that the sender's port selects.
             op(LOAD_16, 2, DATA, udp, 0),
             // A prime first, so that both bytes of the port count.
             op(MODULO, 2, 0, 0, 251),
@@ -145,6 +151,7 @@ impl Rule {
             op(MULTIPLY, SCRATCH, 0, 0, word(map.sockets)),
             op(ADD_REGISTER, 2, SCRATCH, 0, 0),
             op(LOAD_MAP, 1, 1, 0, map.fd.as_raw_fd().cast_unsigned()),
+            // Loading a map takes two instructions.
             op(0, 0, 0, 0, 0),
             // The result if the queue has no socket.
             op(MOVE, 3, 0, 0, XDP_PASS),
@@ -204,7 +211,8 @@ impl SocketMap {
     }
 
     pub(super) fn insert(&self, queue: u32, slot: usize, socket: BorrowedFd<'_>) -> io::Result<()> {
-        let (key, value) = (queue * word(self.sockets) + word(slot), socket.as_raw_fd());
+        let key = queue * word(self.sockets) + word(slot);
+        let value = socket.as_raw_fd();
         let words = [[number(&self.fd), 0], pointer(&raw const key), pointer(&raw const value)];
         // SAFETY: key and value have the four bytes that the map was made for.
         unsafe { bpf(MAP_UPDATE, words.as_flattened()) }.map(drop)
@@ -233,7 +241,8 @@ pub(super) fn load(map: &SocketMap, device: u32, rules: &[Rule]) -> io::Result<O
     let mut code = block(code);
     code.extend([op(MOVE, RESULT, 0, 0, XDP_PASS), op(EXIT, 0, 0, 0, 0)]);
     let name = [*b"orda", *b"in\0\0"].map(u32::from_le_bytes);
-    let (head, license) = ([PROGRAM_XDP, word(code.len())], pointer(c"Apache-2.0".as_ptr()));
+    let head = [PROGRAM_XDP, word(code.len())];
+    let license = pointer(c"Apache-2.0".as_ptr());
     let words = [head, pointer(code.as_ptr()), license, [0; 2], [0; 2], [0; 2], name];
     // SAFETY: the code has the length given, and the license ends with a zero.
     unsafe { create(PROGRAM_LOAD, words.as_flattened()) }

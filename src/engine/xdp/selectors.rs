@@ -85,14 +85,19 @@ fn rule(body: &[u8]) -> Option<Selector> {
     const TO: [u16; 3] = [1, 24, 29];
     let (&[family, to_bits, from_bits, .., flags, _, _, _], list) = body.split_first_chunk::<12>()?;
     let any = address(&[0; 16][..address_len(family.into())?])?;
-    [MARK_MASK, PROTOCOL, FROM[1], TO[1]].into_iter().find_map(|kind| attribute(list, kind))?;
+    let has_condition = [MARK_MASK, PROTOCOL, FROM[1], TO[1]].into_iter().any(|kind| attribute(list, kind).is_some());
+    if !has_condition {
+        return None;
+    }
     if flags & INVERT != 0 {
+        // An inverted rule cannot be written as a selector, so it counts as covering everything.
         return Some(Selector::ALL);
     }
     let end = |[host, ports, mask]: [u16; 3], bits| {
         let is_range = attribute(list, mask).is_none_or(|mask| mask == [0xff; 2]);
-        let ports =
-            attribute(list, ports).filter(|_| is_range).and_then(|it| Some(Ports(short(it, 0)?, short(it, 2)?)));
+        // A mask may select any ports, so with one all count.
+        let range = if is_range { attribute(list, ports) } else { None };
+        let ports = range.and_then(|range| Some(Ports(short(range, 0)?, short(range, 2)?)));
         End {
             prefix: Some((attribute(list, host).and_then(address).unwrap_or(any), bits)),
             ports: ports.unwrap_or(Ports::ALL),
@@ -128,7 +133,8 @@ const EXPIRE_GROUP: u32 = 2;
 const POLICY_GROUP: u32 = 4;
 const BLOCK: u8 = 1;
 
-// The offsets in `xfrm_userpolicy_info`, which begins with its selector, and the sizes of it and of `xfrm_userpolicy_id`.
+// The offsets in `xfrm_userpolicy_info`, which begins with its selector, and the sizes of it and of
+// `xfrm_userpolicy_id`.
 const TO_AT: [usize; 3] = [0, 32, 42];
 const FROM_AT: [usize; 3] = [16, 36, 43];
 const FAMILY_AT: usize = 40;
@@ -162,13 +168,18 @@ struct Policy {
 
 impl Ipsec {
     pub(super) fn read() -> io::Result<Self> {
+        // Listen first, so that no change between the dump and the first notification is missed.
         let news = match Netlink::listening(libc::NETLINK_XFRM, &[EXPIRE_GROUP, POLICY_GROUP]) {
             Err(cause) if cause.raw_os_error() == Some(libc::EPROTONOSUPPORT) => return Ok(Self::default()),
             news => Some(news?),
         };
-        let (mut netlink, mut table) = (Netlink::of(libc::NETLINK_XFRM)?, Table::default());
-        netlink.dump(GET_POLICY, &[], |kind, body| _ = table.change(kind, body))?;
-        table.change(GET_DEFAULT, netlink.ask(GET_DEFAULT, &[0; 3], &[])?.0);
+        let mut netlink = Netlink::of(libc::NETLINK_XFRM)?;
+        let mut table = Table::default();
+        netlink.dump(GET_POLICY, &[], |kind, body| {
+            table.change(kind, body);
+        })?;
+        let (defaults, _) = netlink.ask(GET_DEFAULT, &[0; 3], &[])?;
+        table.change(GET_DEFAULT, defaults);
         Ok(Self { news, table })
     }
 
@@ -179,10 +190,13 @@ impl Ipsec {
 
     /// Returns whether anything has changed.
     pub(super) fn follow(&mut self) -> bool {
-        let (Some(news), mut is_changed) = (&mut self.news, false) else { return false };
-        if news.read_all(|kind, body| is_changed |= self.table.change(kind, body).is_some()).is_ok() {
+        let Some(news) = &mut self.news else { return false };
+        let mut is_changed = false;
+        let read = news.read_all(|kind, body| is_changed |= self.table.change(kind, body).is_some());
+        if read.is_ok() {
             return is_changed;
         }
+        // Notifications were lost. Reading all again fails once the process has given up its capabilities.
         *self = Self::read().unwrap_or_else(|_| {
             tracing::warn!("af_xdp: IPsec policies changed too fast to follow; datagrams take the network stack until the next start");
             Self { news: None, table: Table { covers_all: [true; 2], ..Table::default() } }
@@ -203,8 +217,11 @@ impl Table {
         let kind = |list| attribute(list, POLICY_TYPE).and_then(<[u8]>::first).copied().unwrap_or(0);
         match message {
             NEW_POLICY | UPDATE_POLICY => {
-                let (info, list) =
-                    body.split_at_checked(INFO).filter(|(info, _)| [0, UDP].contains(&info[PROTOCOL_AT]))?;
+                let (info, list) = body.split_at_checked(INFO)?;
+                // Protocol 0 stands for any.
+                if ![0, UDP].contains(&info[PROTOCOL_AT]) {
+                    return None;
+                }
                 let end = |[host, port, bits]: [usize; 3]| {
                     let host =
                         short(info, FAMILY_AT).and_then(address_len).and_then(|len| address(&info[host..][..len]));
@@ -215,9 +232,14 @@ impl Table {
                 self.policies
                     .insert(index(info)?, Policy { selector, direction: info[DIRECTION_AT], kind: kind(list) });
             }
-            DELETE_POLICY => _ = self.policies.remove(&index(attribute(body.get(ID..)?, POLICY)?)?)?,
+            DELETE_POLICY => {
+                let info = attribute(body.get(ID..)?, POLICY)?;
+                self.policies.remove(&index(info)?)?;
+            }
             // A soft expiry only asks for new keys.
-            POLICY_EXPIRED if *body.get(INFO)? != 0 => _ = self.policies.remove(&index(body)?)?,
+            POLICY_EXPIRED if *body.get(INFO)? != 0 => {
+                self.policies.remove(&index(body)?)?;
+            }
             FLUSH_POLICIES => self.policies.retain(|_, policy| policy.kind != kind(body)),
             GET_DEFAULT => {
                 let &[incoming, _forwarded, outgoing] = body.first_chunk()?;

@@ -105,16 +105,18 @@ struct Pool {
 impl Pool {
     /// Gives a receive frame to the kernel. The ring has room for all.
     ///
-    /// An entry names the lap in which it was written. So a thread can see that another has written the next entry but not
-    /// yet published it, and does that for it instead of waiting.
+    /// An entry names the lap in which it was written. So a thread can see that another has written the next entry but
+    /// not yet published it, and does that for it instead of waiting.
     fn give(&self, address: u64) {
         loop {
             let next = self.fill.producer().load(Acquire);
-            let (entry, lap) = (self.fill.word(next, 0), u64::from(next / self.fill.size + 1) & LAP);
+            let entry = self.fill.word(next, 0);
+            let lap = u64::from(next / self.fill.size + 1) & LAP;
             let old = entry.load(Acquire);
             let is_free = old.wrapping_add(1) & LAP == lap;
             let is_ours = is_free && entry.compare_exchange(old, (address & !LAP) | lap, AcqRel, Relaxed).is_ok();
-            let _or_another_has = self.fill.producer().compare_exchange(next, next.wrapping_add(1), AcqRel, Relaxed);
+            // Publish the entry, whoever wrote it. This fails only if another thread has done so.
+            let _ = self.fill.producer().compare_exchange(next, next.wrapping_add(1), AcqRel, Relaxed);
             if is_ours {
                 return;
             }
@@ -124,9 +126,11 @@ impl Pool {
     /// Frees the frames that the kernel has sent, whichever socket they belong to.
     fn reap(&self) {
         let ring = &self.completion;
-        while let next = ring.consumer().load(Acquire)
-            && next != ring.producer().load(Acquire)
-        {
+        loop {
+            let next = ring.consumer().load(Acquire);
+            if next == ring.producer().load(Acquire) {
+                return;
+            }
             let address = ring.word(next, 0).load(Relaxed);
             if ring.consumer().compare_exchange(next, next.wrapping_add(1), AcqRel, Relaxed).is_ok() {
                 // Release: pairs with the load in `Sender::push`, which then writes the frame.
@@ -171,16 +175,22 @@ impl Receiver {
 
     /// The drops since they were last counted. Asks the kernel only if the ring is full.
     pub(super) fn new_drops(&mut self) -> u64 {
-        let all = (self.waiting() == self.ring.size).then(|| dropped(self.fd())).flatten();
-        all.map_or(0, |all| all.wrapping_sub(std::mem::replace(&mut self.drops_seen, all)).into())
+        if self.waiting() != self.ring.size {
+            return 0;
+        }
+        let Some(total) = dropped(self.fd()) else { return 0 };
+        let new = total.wrapping_sub(self.drops_seen);
+        self.drops_seen = total;
+        new.into()
     }
 
     /// Passes up to `max` frames to `take`.
     pub(super) fn receive(&mut self, max: usize, mut take: impl FnMut(&[u8])) {
-        let (first, count) =
-            (self.ring.consumer().load(Relaxed), self.waiting().min(max.try_into().unwrap_or(u32::MAX)));
+        let first = self.ring.consumer().load(Relaxed);
+        let count = self.waiting().min(max.try_into().unwrap_or(u32::MAX));
         for entry in (0..count).map(|at| first.wrapping_add(at)) {
-            let [address, len] = [0, 1].map(|word| self.ring.word(entry, word).load(Relaxed));
+            let address = self.ring.word(entry, 0).load(Relaxed);
+            let len = self.ring.word(entry, 1).load(Relaxed);
             let len = index(len & u64::from(u32::MAX)).min(FRAME - index(address & LAP));
             // SAFETY: the bytes lie in one frame of the pool, which the kernel does not touch until it is given back.
             take(unsafe { std::slice::from_raw_parts(self.pool.frames.at(index(address)), len) });
@@ -189,7 +199,8 @@ impl Receiver {
         if count > 0 {
             self.ring.consumer().store(first.wrapping_add(count), Release);
             if self.pool.fill.needs_wakeup() {
-                let _the_next_wakes_it = recv(self.fd.as_raw_fd(), &mut [], MsgFlags::MSG_DONTWAIT);
+                // This call only wakes the driver. If it fails, the next one does.
+                let _ = recv(self.fd.as_raw_fd(), &mut [], MsgFlags::MSG_DONTWAIT);
             }
         }
     }
@@ -223,8 +234,9 @@ impl Sender {
     pub(super) fn push(&mut self, kicked: &mut Kicked, write: impl FnOnce(&mut [u8]) -> usize) -> bool {
         let next = self.ring.producer().load(Relaxed);
         let frame = self.first_frame + next as usize % SEND_FRAMES;
-        let is_free = |it: &Self| !it.pool.busy[frame].load(Acquire) && it.ring.len() < it.ring.size;
+        let is_free = |sender: &Self| !sender.pool.busy[frame].load(Acquire) && sender.ring.len() < sender.ring.size;
         if !is_free(self) {
+            // Have the kernel send all that is in the ring, which frees frames.
             self.unsent = self.ring.len();
             self.kick(kicked);
             self.pool.reap();
@@ -258,6 +270,7 @@ impl Sender {
                 Err(errno @ (Errno::EAGAIN | Errno::EBUSY | Errno::ENOBUFS | Errno::ENOMEM)) => {
                     kicked.dropped += u64::from(errno == Errno::EBUSY);
                     if self.ring.len() == before {
+                        // The kernel took nothing, so another call now would not help.
                         self.unsent = before;
                         kicked.must_retry |= before > 0;
                         break;
@@ -300,10 +313,12 @@ impl Pool {
         let frames = Pages::new(all * FRAME)?;
         // SAFETY: all zeroes are valid numbers.
         let mut memory: libc::xdp_umem_reg = unsafe { std::mem::zeroed() };
-        (memory.addr, memory.len) = (frames.at(0).expose_provenance() as u64, (all * FRAME) as u64);
+        memory.addr = frames.at(0).expose_provenance() as u64;
+        memory.len = (all * FRAME) as u64;
         memory.chunk_size = FRAME.try_into().map_err(io::Error::other)?;
         setsockopt(fd, Memory, &memory)?;
-        let (fills, completions) = (receive_frames.next_power_of_two(), send_frames.next_power_of_two());
+        let fills = receive_frames.next_power_of_two();
+        let completions = send_frames.next_power_of_two();
         setsockopt(fd, FillSize, &fills)?;
         setsockopt(fd, CompletionSize, &completions)?;
         let offsets = getsockopt(fd, Offsets)?;
@@ -314,7 +329,9 @@ impl Pool {
             completion: Ring::map(fd, libc::XDP_UMEM_PGOFF_COMPLETION_RING, offsets.cr, completions, 1)?,
             busy: (0..send_frames).map(|_| AtomicBool::new(false)).collect(),
         };
-        (send_frames..all).for_each(|frame| pool.give((frame * FRAME) as u64));
+        for frame in send_frames..all {
+            pool.give((frame * FRAME) as u64);
+        }
         Ok(pool)
     }
 }
@@ -322,7 +339,8 @@ impl Pool {
 /// Opens the sockets of a queue. Those of queue 0 also send. The driver uses zero copy if it can.
 pub(super) fn open(device: u32, queue: u32, sizes: Sizes) -> io::Result<Vec<(Receiver, Option<Sender>)>> {
     let owner = Arc::new(raw_socket(libc::AF_XDP, 0)?);
-    let pool = Arc::new(Pool::new(&owner, sizes, if queue == 0 { sizes.sockets * SEND_FRAMES } else { 0 })?);
+    let send_frames = if queue == 0 { sizes.sockets * SEND_FRAMES } else { 0 };
+    let pool = Arc::new(Pool::new(&owner, sizes, send_frames)?);
     let open = |slot| {
         let fd = if slot == 0 { Arc::clone(&owner) } else { Arc::new(raw_socket(libc::AF_XDP, 0)?) };
         let offsets = getsockopt(&fd, Offsets)?;
@@ -333,7 +351,8 @@ pub(super) fn open(device: u32, queue: u32, sizes: Sizes) -> io::Result<Vec<(Rec
             setsockopt(&fd, SendSize, &SEND_FRAMES)?;
             setsockopt(&fd, sockopt::SndBuf, &(SEND_FRAMES * FRAME))?;
             let ring = Ring::map(&fd, libc::XDP_PGOFF_TX_RING.cast_unsigned(), offsets.tx, SEND_FRAMES, 2)?;
-            let (fd, pool) = (Arc::clone(&fd), Arc::clone(&pool));
+            let fd = Arc::clone(&fd);
+            let pool = Arc::clone(&pool);
             sender = Some(Sender { fd, ring, pool, first_frame: slot * SEND_FRAMES, unsent: 0 });
         }
         let address = libc::sockaddr_xdp {
@@ -359,9 +378,14 @@ mod tests {
     fn ring(size: u32) -> Ring {
         let map = MmapOptions::new().len(64 + 8 * size as usize).map_anon().unwrap().into();
         let offsets = libc::xdp_ring_offset { producer: 0, consumer: 8, flags: 16, desc: 64 };
-        let (ring, first) = (Ring { map, offsets, size, words: 1 }, 0_u32.wrapping_sub(4 * size));
-        [ring.producer(), ring.consumer()].iter().for_each(|index| index.store(first, Relaxed));
-        (0..size).for_each(|entry| ring.word(entry, 0).store(u64::from(first / size) & LAP, Relaxed));
+        let ring = Ring { map, offsets, size, words: 1 };
+        let first = 0_u32.wrapping_sub(4 * size);
+        for index in [ring.producer(), ring.consumer()].iter() {
+            index.store(first, Relaxed);
+        }
+        for entry in 0..size {
+            ring.word(entry, 0).store(u64::from(first / size) & LAP, Relaxed);
+        }
         ring
     }
 
