@@ -50,11 +50,16 @@ impl Measure {
     #[must_use]
     pub fn noise(&self) -> f64 {
         let squares = |values: &[f64]| {
-            let (values, mean) = (logs(values), mean(&logs(values)));
+            let values = logs(values);
+            let mean = mean(&values);
             values.iter().map(|value| (value - mean).powi(2)).sum::<f64>()
         };
-        let free = (self.before.len() + self.after.len()).saturating_sub(2);
-        if free == 0 { 0.0 } else { ((squares(&self.before) + squares(&self.after)) / float(free)).sqrt().exp() - 1.0 }
+        let degrees_of_freedom = (self.before.len() + self.after.len()).saturating_sub(2);
+        if degrees_of_freedom == 0 {
+            return 0.0;
+        }
+        let variance = (squares(&self.before) + squares(&self.after)) / float(degrees_of_freedom);
+        variance.sqrt().exp() - 1.0
     }
 }
 
@@ -89,12 +94,12 @@ pub fn measures(before: &[Log], after: &[Log]) -> Vec<Measure> {
         all().flat_map(|log| log.series.iter().map(|series| series.tag.clone())).collect();
     let mut found = Vec::new();
     for tag in tags {
-        for (at, point) in POINTS {
+        for (quantile, point) in POINTS {
             let value = |log: &Log| {
                 let series = log.series.iter().find(|series| series.tag == tag)?;
-                let beyond = float(usize::try_from(series.total.len()).unwrap_or(usize::MAX)) * (1.0 - at);
+                let beyond = float(usize::try_from(series.total.len()).unwrap_or(usize::MAX)) * (1.0 - quantile);
                 #[expect(clippy::cast_precision_loss, reason = "nanoseconds of an hour fit a double")]
-                let value = series.total.value_at_quantile(at).max(1) as f64;
+                let value = series.total.value_at_quantile(quantile).max(1) as f64;
                 (beyond >= BEYOND_MIN).then_some(value)
             };
             let side = |logs: &[Log]| logs.iter().map(value).collect::<Option<Vec<f64>>>();
@@ -110,36 +115,69 @@ pub fn measures(before: &[Log], after: &[Log]) -> Vec<Measure> {
 #[must_use]
 pub fn judge(measures: &[Measure]) -> Verdict {
     let Some(first) = measures.first() else { return Verdict::CannotTell };
-    let (before, runs) = (first.before.len(), first.before.len() + first.after.len());
-    if before.min(runs - before) < RUNS_MIN {
+    let before = first.before.len();
+    let after = first.after.len();
+    if before.min(after) < RUNS_MIN {
         return Verdict::CannotTell;
     }
     // Centre each measure on zero and scale it by its own spread.
     let scaled: Vec<Vec<f64>> = measures.iter().map(scaled).collect();
-    let greatest = |side: &[bool], sign: f64| {
-        let difference = |values: &Vec<f64>| {
-            let sum = |wanted| values.iter().zip(side).filter(|(_, is)| **is == wanted).map(|(value, _)| value).sum();
-            let (second, first): (f64, f64) = (sum(true), sum(false));
-            sign * (second / float(runs - before) - first / float(before))
-        };
-        let found = scaled.iter().map(difference).enumerate();
-        found.max_by(|(_, one), (_, two)| one.total_cmp(two)).unwrap_or((0, 0.0))
-    };
-    let seen: Vec<bool> = (0..runs).map(|run| run >= before).collect();
-    let (slower, faster) = (greatest(&seen, 1.0), greatest(&seen, -1.0));
-    let (mut all, mut as_slow, mut as_fast) = (0_usize, 0_usize, 0_usize);
-    splits(runs, runs - before, &mut |side| {
+    let observed: Vec<bool> = (0..before + after).map(|run| run >= before).collect();
+    let slower = Difference::greatest(&scaled, &observed, SLOWER);
+    let faster = Difference::greatest(&scaled, &observed, FASTER);
+    let mut all = 0_usize;
+    let mut as_slow = 0_usize;
+    let mut as_fast = 0_usize;
+    splits(before + after, after, &mut |split| {
         all += 1;
-        as_slow += usize::from(greatest(side, 1.0).1 >= slower.1 - 1e-9);
-        as_fast += usize::from(greatest(side, -1.0).1 >= faster.1 - 1e-9);
+        as_slow += usize::from(Difference::greatest(&scaled, split, SLOWER).reaches(slower));
+        as_fast += usize::from(Difference::greatest(&scaled, split, FASTER).reaches(faster));
     });
     let chance = |as_much: usize| float(as_much.max(1)) / float(all.max(1));
     if chance(as_slow) <= CHANCE_MAX {
-        Verdict::Slower { measure: slower.0, chance: chance(as_slow) }
+        Verdict::Slower { measure: slower.measure, chance: chance(as_slow) }
     } else if chance(as_fast) <= CHANCE_MAX {
-        Verdict::Faster { measure: faster.0, chance: chance(as_fast) }
+        Verdict::Faster { measure: faster.measure, chance: chance(as_fast) }
     } else {
         Verdict::Same
+    }
+}
+
+/// The sign of a difference by which the second side is slower.
+const SLOWER: f64 = 1.0;
+/// The sign of one by which it is faster.
+const FASTER: f64 = -1.0;
+
+/// How far the means of the two sides are apart in one measure.
+#[derive(Clone, Copy, Default)]
+struct Difference {
+    measure: usize,
+    size: f64,
+}
+
+impl Difference {
+    /// The greatest difference with `sign` among the measures. `split` is true for the runs of the second side.
+    fn greatest(scaled: &[Vec<f64>], split: &[bool], sign: f64) -> Self {
+        let after = split.iter().filter(|is_after| **is_after).count();
+        let before = split.len() - after;
+        let differences = scaled.iter().enumerate().map(|(measure, values)| {
+            let mut sum_before = 0.0;
+            let mut sum_after = 0.0;
+            for (value, is_after) in values.iter().zip(split) {
+                if *is_after {
+                    sum_after += value;
+                } else {
+                    sum_before += value;
+                }
+            }
+            Self { measure, size: sign * (sum_after / float(after) - sum_before / float(before)) }
+        });
+        differences.max_by(|one, two| one.size.total_cmp(&two.size)).unwrap_or_default()
+    }
+
+    /// Whether it is as large as `other`, apart from rounding errors.
+    fn reaches(self, other: Self) -> bool {
+        self.size >= other.size - 1e-9
     }
 }
 
@@ -151,7 +189,9 @@ fn scaled(measure: &Measure) -> Vec<f64> {
     let center = median(&values);
     let typical = median(&values.iter().map(|value| (value - center).abs()).collect::<Vec<_>>());
     if typical > 0.0 {
-        values.iter_mut().for_each(|value| *value = value.clamp(center - FAR * typical, center + FAR * typical));
+        for value in values.iter_mut() {
+            *value = value.clamp(center - FAR * typical, center + FAR * typical);
+        }
     }
     let middle = mean(&values);
     let spread = (values.iter().map(|value| (value - middle).powi(2)).sum::<f64>() / float(values.len())).sqrt();
@@ -160,7 +200,7 @@ fn scaled(measure: &Measure) -> Vec<f64> {
 
 /// Calls `take` with every way to choose `chosen` of `runs`, or with a random sample if there are too many.
 fn splits(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
-    let ways = (0..chosen).fold(1.0, |ways, at| ways * float(runs - at) / float(at + 1));
+    let ways = (0..chosen).fold(1.0, |ways, taken| ways * float(runs - taken) / float(taken + 1));
     let mut side: Vec<bool> = (0..runs).map(|run| run >= runs - chosen).collect();
     if ways > float(SPLITS_MAX) {
         // The seed is fixed, so the same logs get the same verdict. The sample includes the observed split.
@@ -174,11 +214,11 @@ fn splits(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
     loop {
         take(&side);
         // Next combination: move the last movable `true` one position forward, and reset those behind it to the end.
-        let Some(at) = (1..runs).rev().find(|at| side[*at] && !side[at - 1]) else { return };
-        side.swap(at - 1, at);
-        let behind = side[at + 1..].iter().filter(|is| **is).count();
+        let Some(movable) = (1..runs).rev().find(|movable| side[*movable] && !side[movable - 1]) else { return };
+        side.swap(movable - 1, movable);
+        let behind = side[movable + 1..].iter().filter(|is_chosen| **is_chosen).count();
         let end = runs - behind;
-        side[at + 1..end].fill(false);
+        side[movable + 1..end].fill(false);
         side[end..].fill(true);
     }
 }

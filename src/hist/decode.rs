@@ -39,24 +39,31 @@ const BYTES_MAX: u64 = 64 << 20;
 /// More values than a row can have; sums of such rows would overflow.
 const COUNT_MAX: u64 = 1 << 44;
 
+fn from_base64(field: &str) -> Result<Vec<u8>, &'static str> {
+    let field = field.trim_end_matches('=').as_bytes();
+    if let Ok(bytes) = STANDARD_NO_PAD.decode(field) {
+        return Ok(bytes);
+    }
+    // Text that was cut may end within a group of four.
+    let may_be_cut = field.last().is_some_and(|last| last.is_ascii_alphanumeric() || b"+/".contains(last));
+    if !may_be_cut {
+        return Err(DAMAGED);
+    }
+    STANDARD_NO_PAD.decode(&field[..field.len() / 4 * 4]).map_err(|_| DAMAGED)
+}
+
 /// Decodes the last field of a row, or says what is wrong with it.
 pub(super) fn histogram(field: &str, deserializer: &mut Deserializer) -> Result<Histogram<u64>, &'static str> {
-    let field = field.trim_end_matches('=').as_bytes();
-    // Text that was cut may end within a group of four.
-    let bytes = STANDARD_NO_PAD.decode(field).or_else(|error| match field.last() {
-        Some(last) if last.is_ascii_alphanumeric() || b"+/".contains(last) => {
-            STANDARD_NO_PAD.decode(&field[..field.len() / 4 * 4])
-        }
-        _ => Err(error),
-    });
-    let bytes = bytes.map_err(|_| DAMAGED)?;
+    let bytes = from_base64(field)?;
     let mut rest = bytes.as_slice();
     let cookie = word(&mut rest)?;
-    let v2 = if [V0 + 1, V1 + 1, V2 + 1].contains(&(cookie & !WORD_BITS)) {
+    let is_compressed = [V0 + 1, V1 + 1, V2 + 1].contains(&(cookie & !WORD_BITS));
+    let v2 = if is_compressed {
         let len = word(&mut rest)?;
         let mut plain = Vec::new();
         let compressed = take(&mut rest, len as usize)?;
         ZlibDecoder::new(compressed).take(BYTES_MAX).read_to_end(&mut plain).map_err(|_| DAMAGED)?;
+        // All compressed bytes were there, so a histogram that ends early was not cut.
         as_v2(&plain).map_err(|what| if what == SHORT { DAMAGED } else { what })?
     } else {
         as_v2(&bytes)?
@@ -83,7 +90,8 @@ fn as_v2(mut rest: &[u8]) -> Result<Vec<u8>, &'static str> {
             (range, counts)
         }
         version @ (V1 | V2) => {
-            let (len, shift) = (word(&mut rest)?, word(&mut rest)?);
+            let len = word(&mut rest)?;
+            let shift = word(&mut rest)?;
             let range = take(&mut rest, RANGE_BYTES)?;
             if take(&mut rest, 8)? != ratio {
                 return Err(DOUBLE);

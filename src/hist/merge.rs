@@ -78,13 +78,14 @@ pub fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError>
     let mut sources = readers.into_iter().map(Source::new).collect::<Result<Vec<_>, _>>()?;
     let base = sources.iter().filter_map(Source::at).min().unwrap_or_default();
     let mut writer = Writer::begin(out, base)?;
-    let (mut open, mut merged) = (Open::new(), Merged::default());
-    while let Some(at) = earliest(&sources) {
-        let source = &mut sources[at];
+    let mut open = Open::new();
+    let mut merged = Merged::default();
+    while let Some(index) = earliest(&sources) {
+        let source = &mut sources[index];
         let now = source.at().unwrap_or_default();
         // Every row still to come begins at `now` or later.
-        let over = now.get().saturating_sub(base.get()) / ROW.get();
-        while let Some(entry) = open.first_entry().filter(|entry| entry.key().0 < over) {
+        let complete_before = now.get().saturating_sub(base.get()) / ROW.get();
+        while let Some(entry) = open.first_entry().filter(|entry| entry.key().0 < complete_before) {
             let ((second, tag), histogram) = entry.remove_entry();
             writer.row(tag.as_deref(), Span::new(second * ROW.get()), ROW, &histogram)?;
         }
@@ -109,9 +110,10 @@ pub fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError>
     Ok(merged)
 }
 
+/// The index of the source whose next item is the earliest.
 fn earliest(sources: &[Source]) -> Option<usize> {
-    let times = sources.iter().enumerate().filter_map(|(at, source)| Some((source.at()?, at)));
-    times.min().map(|(_, at)| at)
+    let times = sources.iter().enumerate().filter_map(|(index, source)| Some((source.at()?, index)));
+    times.min().map(|(_, index)| index)
 }
 
 fn add(open: &mut Open, base: Timestamp, row: Row) {

@@ -218,12 +218,13 @@ impl Reader {
                 Ok(_) => {}
                 Err(what) => {
                     let line = self.number;
-                    // A bad first line means a different kind of file, not a truncated row, unless it looks like a row.
-                    let like_a_row = self.line.iter().take(4).all(|byte| b"Tag=0123456789.,;\"".contains(byte));
-                    let may_be_cut = what == SHORT || (what == NO_ROW && line > 1);
-                    if like_a_row && may_be_cut && !self.next_line()? {
-                        self.is_cut = true;
-                        return Ok(None);
+                    if self.may_be_cut(what) {
+                        // Only the last line can have been cut.
+                        let has_more = self.next_line()?;
+                        if !has_more {
+                            self.is_cut = true;
+                            return Ok(None);
+                        }
                     }
                     return Err(ReadError::Line { path: self.path.clone(), line, what });
                 }
@@ -232,47 +233,19 @@ impl Reader {
         Ok(None)
     }
 
+    /// Whether the current line, which has the error `what`, may be the beginning of a row. A first line without a
+    /// histogram rather means another kind of file.
+    fn may_be_cut(&self, what: &str) -> bool {
+        let begins_like_a_row = self.line.iter().take(4).all(|byte| b"Tag=0123456789.,;\"".contains(byte));
+        begins_like_a_row && (what == SHORT || (what == NO_ROW && self.number > 1))
+    }
+
     /// Reads the next non-blank line, with any line ending. Returns false at the end of the input.
     fn next_line(&mut self) -> Result<bool, ReadError> {
         loop {
-            self.line.clear();
-            let mut ended = false;
-            while !ended {
-                let bytes = match self.input.fill_buf() {
-                    Ok([]) => break,
-                    Ok(bytes) => bytes,
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                    Err(error)
-                        if self.is_gzip && error.kind() != io::ErrorKind::Other && error.raw_os_error().is_none() =>
-                    {
-                        return Err(self.wrong(GZIP));
-                    }
-                    Err(source) => return Err(ReadError::File { path: self.path.clone(), source }),
-                };
-                if self.line.is_empty() && bytes[0] == 0 {
-                    let zeros = leading_zeros(bytes);
-                    self.input.consume(zeros);
-                    self.zeros += zeros as u64;
-                    if self.zeros > ZEROS_MAX {
-                        return Err(self.wrong(ZEROS));
-                    }
-                    continue;
-                }
-                if std::mem::take(&mut self.after_return) && bytes[0] == b'\n' {
-                    self.input.consume(1);
-                    continue;
-                }
-                let end = bytes.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
-                self.line.extend_from_slice(&bytes[..end.unwrap_or(bytes.len())]);
-                self.after_return = end.is_some_and(|end| bytes[end] == b'\r');
-                ended = end.is_some();
-                let taken = end.map_or(bytes.len(), |end| end + 1);
-                self.input.consume(taken);
-                if self.line.len() > LINE_MAX {
-                    return Err(self.wrong(NO_END));
-                }
-            }
-            if !ended && self.number == 0 && self.line.is_empty() && self.zeros > 0 {
+            let ended = self.read_line()?;
+            let is_only_zeros = !ended && self.number == 0 && self.line.is_empty() && self.zeros > 0;
+            if is_only_zeros {
                 return Err(self.wrong(ZEROS));
             }
             self.number += 1;
@@ -283,6 +256,52 @@ impl Reader {
                 return Ok(false);
             }
         }
+    }
+
+    /// Reads one line, without the zero bytes before it. Returns false if the input ended before a line end.
+    fn read_line(&mut self) -> Result<bool, ReadError> {
+        self.line.clear();
+        let mut ended = false;
+        while !ended {
+            let bytes = match self.input.fill_buf() {
+                Ok([]) => break,
+                Ok(bytes) => bytes,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => return Err(self.input_error(error)),
+            };
+            if self.line.is_empty() && bytes[0] == 0 {
+                let zeros = leading_zeros(bytes);
+                self.input.consume(zeros);
+                self.zeros += zeros as u64;
+                if self.zeros > ZEROS_MAX {
+                    return Err(self.wrong(ZEROS));
+                }
+                continue;
+            }
+            let after_return = std::mem::take(&mut self.after_return);
+            if after_return && bytes[0] == b'\n' {
+                self.input.consume(1);
+                continue;
+            }
+            let end = bytes.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
+            self.line.extend_from_slice(&bytes[..end.unwrap_or(bytes.len())]);
+            self.after_return = end.is_some_and(|end| bytes[end] == b'\r');
+            ended = end.is_some();
+            let taken = end.map_or(bytes.len(), |end| end + 1);
+            self.input.consume(taken);
+            if self.line.len() > LINE_MAX {
+                return Err(self.wrong(NO_END));
+            }
+        }
+        Ok(ended)
+    }
+
+    fn input_error(&self, source: io::Error) -> ReadError {
+        // The system's errors have a number, and a failed copy of a pipe is `Other`. The rest are the decompressor's.
+        if self.is_gzip && source.kind() != io::ErrorKind::Other && source.raw_os_error().is_none() {
+            return self.wrong(GZIP);
+        }
+        ReadError::File { path: self.path.clone(), source }
     }
 
     /// An error in the line that is being read.
@@ -304,11 +323,12 @@ impl Reader {
             if comment.starts_with("[Histogram log format") {
                 // Another log follows, which may name no base.
                 self.base_s = None;
-            } else if let Some(seconds) = said(comment, "[StartTime:") {
-                (self.start_s, self.implied_base_s) = (Some(seconds), None);
-            } else if let Some(seconds) = said(comment, "[BaseTime:") {
+            } else if let Some(seconds) = seconds_after(comment, "[StartTime:") {
+                self.start_s = Some(seconds);
+                self.implied_base_s = None;
+            } else if let Some(seconds) = seconds_after(comment, "[BaseTime:") {
                 self.base_s = Some(seconds);
-            } else if let Some(seconds) = said(comment, "[Event:") {
+            } else if let Some(seconds) = seconds_after(comment, "[Event:") {
                 let words =
                     comment.trim_start_matches("[Event:").trim_start().split_once(' ').map_or("", |(_, text)| text);
                 let at = timestamp(seconds + self.base_s.or(self.implied_base_s).or(self.start_s).unwrap_or(0.0));
@@ -323,22 +343,34 @@ impl Reader {
         if head.is_some_and(|head| head.eq_ignore_ascii_case(HEAD)) {
             return Ok(None);
         }
-        let separator = separator.unwrap_or(',');
-        let plain = |field: &'_ str| field.trim().trim_matches('"').trim().to_owned();
-        let mut fields = text.split(separator).map(plain).peekable();
-        let tag = fields.next_if(|first| first.starts_with("Tag=")).map(|tag| tag["Tag=".len()..].to_owned());
-        let mut number = || {
-            let field = fields.next()?;
-            let field = if separator == ',' { field } else { field.replace(',', ".") };
-            field.parse::<f64>().ok().filter(|number| number.is_finite())
-        };
-        let (Some(start), Some(length), Some(_max)) = (number(), number(), number()) else { return Err(NO_ROW) };
-        let encoded = fields.next().ok_or(NO_ROW)?;
+        let Fields { tag, start, length, encoded } = Fields::split(text, separator.unwrap_or(',')).ok_or(NO_ROW)?;
         let histogram = decode::histogram(&encoded, &mut self.deserializer)?;
         let start_s = *self.start_s.get_or_insert(start);
         let implied = *self.implied_base_s.get_or_insert(if start < start_s - YEAR_S { start_s } else { 0.0 });
         let at = timestamp(start + self.base_s.unwrap_or(implied));
         Ok(Some(Item::Row(Row { tag, start: span(start), at, length: span(length), histogram })))
+    }
+}
+
+/// The fields of a row. Times are in seconds.
+struct Fields {
+    tag: Option<String>,
+    start: f64,
+    length: f64,
+    encoded: String,
+}
+
+impl Fields {
+    fn split(text: &str, separator: char) -> Option<Self> {
+        let mut fields = text.split(separator).map(|field| field.trim().trim_matches('"').trim()).peekable();
+        let tag = fields.next_if(|first| first.starts_with("Tag=")).map(|tag| tag["Tag=".len()..].to_owned());
+        // A comma that is not the separator is a decimal comma.
+        let number = |field: &str| field.replace(',', ".").parse::<f64>().ok().filter(|number| number.is_finite());
+        let start = number(fields.next()?)?;
+        let length = number(fields.next()?)?;
+        let _max = number(fields.next()?)?;
+        let encoded = fields.next()?.to_owned();
+        Some(Self { tag, start, length, encoded })
     }
 }
 
@@ -356,7 +388,7 @@ fn separator(text: &str) -> Option<char> {
 }
 
 /// Parses the seconds in a comment that starts with `kind`.
-fn said(comment: &str, kind: &str) -> Option<f64> {
+fn seconds_after(comment: &str, kind: &str) -> Option<f64> {
     comment.strip_prefix(kind)?.split_whitespace().next()?.trim_end_matches(']').parse().ok()
 }
 
@@ -402,7 +434,8 @@ mod tests {
 
     fn read(text: &[u8]) -> Result<Read, String> {
         let mut reader = Reader::new(Path::new("x"), Cursor::new(text.to_vec()));
-        let (mut rows, mut events) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut events = Vec::new();
         while let Some(item) = reader.next_item().map_err(|error| error.to_string())? {
             match item {
                 Item::Row(row) => rows.push(row),

@@ -51,7 +51,8 @@ impl Source {
         let undated = log.points().filter(|point| !is_dated(point.at)).map(Point::end).max();
         let dated = log.points().map(|point| point.at).filter(|at| is_dated(*at)).min();
         let assumed_base = dated.zip(undated).map(|(dated, undated)| Timestamp::new(dated.since(undated).get()));
-        let (path, zeros) = (path.to_owned(), reader.zeros());
+        let path = path.to_owned();
+        let zeros = reader.zeros();
         let mut source = Self { path, file, log, zeros, assumed_base, filter: Filter::default() };
         if assumed_base.is_some() {
             source.log = Log::of(&mut source.reader()?)?;
@@ -61,15 +62,18 @@ impl Source {
 
     /// Reads the chosen part from its beginning.
     pub fn reader(&self) -> Result<Reader, ReadError> {
-        let again = self.file.try_clone().and_then(|mut file| file.rewind().map(|()| file));
-        let again = again.map_err(|source| ReadError::File { path: self.path.clone(), source })?;
+        let fail = |source| ReadError::File { path: self.path.clone(), source };
+        let mut again = self.file.try_clone().map_err(fail)?;
+        again.rewind().map_err(fail)?;
         Ok(Reader::unpacking(&self.path, again)?.only(self.filter.clone(), self.assumed_base))
     }
 
     /// The chosen part, in the order of time: rotated logs may have been joined in any order.
     pub fn into_chosen(self) -> Result<Log, ReadError> {
         let mut log = if self.filter == Filter::default() { self.log } else { Log::of(&mut self.reader()?)? };
-        log.series.iter_mut().for_each(|series| series.points.sort_by_key(|point| point.at));
+        for series in log.series.iter_mut() {
+            series.points.sort_by_key(|point| point.at);
+        }
         Ok(log)
     }
 
@@ -108,9 +112,12 @@ impl Source {
         let clock =
             if is_dated(start) { format!("{} to {} UTC", utc(start), utc(end)) } else { "no time of day".into() };
         let mut tags: Vec<&str> = self.tags().take(TAGS_LISTED).collect();
-        tags.extend((self.log.series.len() > TAGS_LISTED).then_some("and more"));
+        if self.log.series.len() > TAGS_LISTED {
+            tags.push("and more");
+        }
         let tags = if tags == [UNTAGGED] { "no tags".to_owned() } else { format!("the tags {}", tags.join(", ")) };
-        let (start, end) = (seconds(start), seconds(end));
+        let start = seconds(start);
+        let end = seconds(end);
         super::plot::plain(&format!("{path} has rows from {start:.3}s to {end:.3}s ({clock}), and {tags}"))
     }
 }

@@ -46,6 +46,7 @@ impl Point {
 
 /// Computes [`Point::values`] in one pass.
 fn values(recorded: &Histogram<u64>) -> [u64; 6] {
+    /// For each percentile, how many values in 10,000 are above it.
     const BEYOND: [u64; 5] = [5_000, 1_000, 100, 10, 1];
     let mut found = [recorded.max(); 6];
     if recorded.is_empty() {
@@ -53,16 +54,16 @@ fn values(recorded: &Histogram<u64>) -> [u64; 6] {
     }
     let count = recorded.len();
     // The rank of each percentile, rounded up.
-    let mut ranks =
-        BEYOND.map(|beyond| (count - count / 10_000 * beyond - count % 10_000 * beyond / 10_000).max(1)).into_iter();
-    let (mut at, mut rank, mut seen) = (0, ranks.next(), 0_u64);
+    let ranks = BEYOND.map(|beyond| (count - count / 10_000 * beyond - count % 10_000 * beyond / 10_000).max(1));
+    let mut next = 0;
+    let mut seen = 0;
     for bucket in recorded.iter_recorded() {
         seen += bucket.count_since_last_iteration();
-        while rank.is_some_and(|rank| seen >= rank) {
-            found[at] = bucket.value_iterated_to().min(recorded.max());
-            (at, rank) = (at + 1, ranks.next());
+        while next < ranks.len() && seen >= ranks[next] {
+            found[next] = bucket.value_iterated_to().min(recorded.max());
+            next += 1;
         }
-        if rank.is_none() {
+        if next == ranks.len() {
             break;
         }
     }
@@ -120,11 +121,11 @@ impl Log {
     /// Adds a row.
     pub fn add(&mut self, row: &Row) {
         let found = self.series.iter().position(|series| series.tag == row.tag);
-        let at = found.unwrap_or_else(|| {
+        let index = found.unwrap_or(self.series.len());
+        if found.is_none() {
             self.series.push(Series { tag: row.tag.clone(), total: super::sum(), points: Vec::new() });
-            self.series.len() - 1
-        });
-        self.series[at].add(row.start, row.at, row.length, &row.histogram);
+        }
+        self.series[index].add(row.start, row.at, row.length, &row.histogram);
     }
 }
 
@@ -166,7 +167,9 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(3);
         for count in [0, 1, 2, 99, 100, 101, 12_345, 200_000] {
             let mut recorded = crate::histogram();
-            (0..count).for_each(|_| recorded.record(random.u64(1_000..50_000_000)).unwrap());
+            for _ in 0..count {
+                recorded.record(random.u64(1_000..50_000_000)).unwrap();
+            }
             let mut want = [0.5, 0.9, 0.99, 0.999, 0.9999, 1.0].map(|share| recorded.value_at_quantile(share));
             want[5] = recorded.max();
             let found = values(&recorded);

@@ -66,9 +66,10 @@ impl Writer {
              #[BaseTime: {base} (seconds since epoch)]\n#[MaxValueDivisor: 1000000.000]\n\
              \"StartTimestamp\",\"Interval_Length\",\"Interval_Max\",\"Interval_Compressed_Histogram\"\n"
         );
-        let (serializer, compressor) = (V2Serializer::new(), ZlibEncoder::new(Vec::new(), Compression::default()));
+        let serializer = V2Serializer::new();
+        let compressor = ZlibEncoder::new(Vec::new(), Compression::default());
         let mut writer = Self { file, is_appended, line: header.clone(), header, whole, serializer, compressor };
-        writer.put()?;
+        writer.write_line()?;
         Ok(writer)
     }
 
@@ -82,11 +83,12 @@ impl Writer {
         let len = u32::try_from(compressed.len()).map_err(io::Error::other)?;
         let bytes = [&COMPRESSED.to_be_bytes(), &len.to_be_bytes(), &compressed[..]].concat();
         let tag = tag.map(|tag| format!("Tag={tag},")).unwrap_or_default();
-        let (start, length) = (decimal(start.get() / 1_000_000), decimal(length.get() / 1_000_000));
+        let start = decimal(start.get() / 1_000_000);
+        let length = decimal(length.get() / 1_000_000);
         self.line = format!("{tag}{start},{length},{},", decimal(histogram.max() / 1_000));
         STANDARD.encode_string(bytes, &mut self.line);
         self.line.push('\n');
-        self.put()
+        self.write_line()
     }
 
     /// Records an event at the offset `at` from the base. Plots mark it.
@@ -96,7 +98,7 @@ impl Writer {
     pub fn event(&mut self, at: Span, text: &str) -> io::Result<()> {
         let text: String = text.chars().map(|c| if c.is_control() || c == ']' { ' ' } else { c }).collect();
         self.line = format!("#[Event: {} {text}]\n", decimal(at.get() / 1_000_000));
-        self.put()
+        self.write_line()
     }
 
     /// Bytes written so far.
@@ -117,7 +119,7 @@ impl Writer {
         &self.file
     }
 
-    fn put(&mut self) -> io::Result<()> {
+    fn write_line(&mut self) -> io::Result<()> {
         self.append()?;
         if !self.is_appended {
             return Ok(());
@@ -125,6 +127,7 @@ impl Writer {
         // Where the line went reveals a truncation without a race, unlike checking the length before the write.
         let end = self.file.stream_position()?;
         if end < self.whole {
+            // Somebody has truncated the file. Take the line back, and write it again after a header.
             self.whole = end.saturating_sub(self.line.len() as u64);
             self.file.set_len(self.whole)?;
             self.line.insert_str(0, &self.header);
@@ -137,7 +140,9 @@ impl Writer {
     fn append(&mut self) -> io::Result<()> {
         if let Err(error) = self.file.write_all(self.line.as_bytes()) {
             // A pipe or a device cannot be truncated. That is harmless, because nobody reads it again.
-            let _only_files_can = self.file.metadata().and_then(|found| self.file.set_len(self.whole.min(found.len())));
+            if let Ok(found) = self.file.metadata() {
+                let _ = self.file.set_len(self.whole.min(found.len()));
+            }
             return Err(error);
         }
         self.whole += self.line.len() as u64;
@@ -148,8 +153,11 @@ impl Writer {
 /// Makes every write to a regular file go to its end, so that a truncation leaves no hole. Returns whether it is so.
 #[must_use]
 pub fn append_only(file: &File) -> bool {
-    let append = |flags| fcntl(file, FcntlArg::F_SETFL(OFlag::from_bits_retain(flags) | OFlag::O_APPEND));
-    file.metadata().is_ok_and(|found| found.is_file()) && fcntl(file, FcntlArg::F_GETFL).and_then(append).is_ok()
+    if !file.metadata().is_ok_and(|found| found.is_file()) {
+        return false;
+    }
+    let Ok(flags) = fcntl(file, FcntlArg::F_GETFL) else { return false };
+    fcntl(file, FcntlArg::F_SETFL(OFlag::from_bits_retain(flags) | OFlag::O_APPEND)).is_ok()
 }
 
 /// Thousandths as a decimal.
@@ -169,7 +177,9 @@ mod tests {
         let mut writer = Writer::begin(file.reopen().unwrap(), Timestamp::new(7_000_000_000)).unwrap();
         writer.event(Span::secs(1), "before").unwrap();
         file.as_file().set_len(0).unwrap();
-        (2..=3).for_each(|second| writer.event(Span::secs(second), "after").unwrap());
+        for second in 2..=3 {
+            writer.event(Span::secs(second), "after").unwrap();
+        }
         let text = std::fs::read_to_string(file.path()).unwrap();
         assert_eq!(text, format!("{}#[Event: 2.000 after]\n#[Event: 3.000 after]\n", writer.header));
         assert_eq!(writer.len(), text.len() as u64);
@@ -178,10 +188,13 @@ mod tests {
     #[test]
     fn every_row_is_encoded_as_the_crate_does_it() {
         let mut writer = Writer::begin(tempfile::tempfile().unwrap(), Timestamp::default()).unwrap();
-        let (mut histogram, mut random) = (Histogram::<u64>::new(3).unwrap(), fastrand::Rng::with_seed(1));
+        let mut histogram = Histogram::<u64>::new(3).unwrap();
+        let mut random = fastrand::Rng::with_seed(1);
         for count in [0, 1, 100_000, 10] {
             histogram.reset();
-            (0..count).for_each(|_| histogram.record(random.u64(..1 << 36) >> random.u32(..30)).unwrap());
+            for _ in 0..count {
+                histogram.record(random.u64(..1 << 36) >> random.u32(..30)).unwrap();
+            }
             writer.row(None, Span::default(), Span::secs(1), &histogram).unwrap();
             let mut bytes = Vec::new();
             V2DeflateSerializer::new().serialize(&histogram, &mut bytes).unwrap();

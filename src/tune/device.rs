@@ -9,6 +9,31 @@ use std::os::fd::AsRawFd as _;
 
 use libc::{SIOCETHTOOL, SIOCGHWTSTAMP, SIOCSHWTSTAMP};
 
+// The commands of `SIOCETHTOOL`.
+const ETHTOOL_GCOALESCE: u32 = 0x0e;
+const ETHTOOL_SCOALESCE: u32 = 0x0f;
+const ETHTOOL_GRINGPARAM: u32 = 0x10;
+const ETHTOOL_SRINGPARAM: u32 = 0x11;
+const ETHTOOL_GET_TS_INFO: u32 = 0x41;
+
+/// The word of each ethtool structure that holds the command.
+const CMD: usize = 0;
+
+// Words of `struct ethtool_ringparam`.
+const RX_MAX_PENDING: usize = 1;
+const TX_MAX_PENDING: usize = 4;
+const RX_PENDING: usize = 5;
+const TX_PENDING: usize = 8;
+
+// Words of `struct ethtool_coalesce`.
+const RX_COALESCE_USECS: usize = 1;
+const USE_ADAPTIVE_RX_COALESCE: usize = 10;
+
+// Words of `struct ethtool_ts_info`.
+const SO_TIMESTAMPING: usize = 1;
+const PHC_INDEX: usize = 2;
+const RX_FILTERS: usize = 7;
+
 /// The sizes of a device's receive and send rings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rings {
@@ -26,7 +51,9 @@ fn request<const N: usize>(device: &str, code: libc::c_ulong, words: &mut [u32; 
     if device.len() >= libc::IFNAMSIZ {
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    request.ifr_name.iter_mut().zip(device.bytes()).for_each(|(to, from)| *to = libc::c_char::from_ne_bytes([from]));
+    for (to, from) in request.ifr_name.iter_mut().zip(device.bytes()) {
+        *to = libc::c_char::from_ne_bytes([from]);
+    }
     request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
     // SAFETY: the request names a device and points to words of the size that the command reads and fills.
     let status = unsafe { libc::ioctl(socket.as_raw_fd(), code, &raw mut request) };
@@ -36,8 +63,9 @@ fn request<const N: usize>(device: &str, code: libc::c_ulong, words: &mut [u32; 
 /// `struct ethtool_ringparam`.
 fn ringparam(device: &str) -> io::Result<[u32; 9]> {
     let mut words = [0; 9];
-    words[0] = 0x10;
-    request(device, SIOCETHTOOL, &mut words).map(|()| words)
+    words[CMD] = ETHTOOL_GRINGPARAM;
+    request(device, SIOCETHTOOL, &mut words)?;
+    Ok(words)
 }
 
 /// The rings of a device.
@@ -45,7 +73,8 @@ fn ringparam(device: &str) -> io::Result<[u32; 9]> {
 /// # Errors
 /// If it has none that can be set.
 pub fn rings(device: &str) -> io::Result<Rings> {
-    ringparam(device).map(|words| Rings { now: [words[5], words[8]], most: [words[1], words[4]] })
+    let words = ringparam(device)?;
+    Ok(Rings { now: [words[RX_PENDING], words[TX_PENDING]], most: [words[RX_MAX_PENDING], words[TX_MAX_PENDING]] })
 }
 
 /// Sets the ring sizes of a device.
@@ -54,15 +83,18 @@ pub fn rings(device: &str) -> io::Result<Rings> {
 /// If the device refuses.
 pub fn set_rings(device: &str, [receive, send]: [u32; 2]) -> io::Result<()> {
     let mut words = ringparam(device)?;
-    (words[0], words[5], words[8]) = (0x11, receive, send);
+    words[CMD] = ETHTOOL_SRINGPARAM;
+    words[RX_PENDING] = receive;
+    words[TX_PENDING] = send;
     request(device, SIOCETHTOOL, &mut words)
 }
 
 /// `struct ethtool_coalesce`.
 fn coalesce(device: &str) -> io::Result<[u32; 23]> {
     let mut words = [0; 23];
-    words[0] = 0x0e;
-    request(device, SIOCETHTOOL, &mut words).map(|()| words)
+    words[CMD] = ETHTOOL_GCOALESCE;
+    request(device, SIOCETHTOOL, &mut words)?;
+    Ok(words)
 }
 
 /// A device's interrupt coalescing: whether it is adaptive (1), and its delay in microseconds.
@@ -70,7 +102,8 @@ fn coalesce(device: &str) -> io::Result<[u32; 23]> {
 /// # Errors
 /// If the device does not support it.
 pub fn coalescing(device: &str) -> io::Result<[u32; 2]> {
-    coalesce(device).map(|words| [words[10], words[1]])
+    let words = coalesce(device)?;
+    Ok([words[USE_ADAPTIVE_RX_COALESCE], words[RX_COALESCE_USECS]])
 }
 
 /// Sets a device's interrupt coalescing.
@@ -79,7 +112,9 @@ pub fn coalescing(device: &str) -> io::Result<[u32; 2]> {
 /// If the device refuses.
 pub fn set_coalescing(device: &str, [adaptive, us]: [u32; 2]) -> io::Result<()> {
     let mut words = coalesce(device)?;
-    (words[0], words[10], words[1]) = (0x0f, adaptive, us);
+    words[CMD] = ETHTOOL_SCOALESCE;
+    words[USE_ADAPTIVE_RX_COALESCE] = adaptive;
+    words[RX_COALESCE_USECS] = us;
     request(device, SIOCETHTOOL, &mut words)
 }
 
@@ -87,11 +122,16 @@ pub fn set_coalescing(device: &str, [adaptive, us]: [u32; 2]) -> io::Result<()> 
 #[must_use]
 pub fn can_stamp(device: &str) -> bool {
     let mut words = [0; 11];
-    words[0] = 0x41;
-    let receives = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
-    let is_known = request(device, SIOCETHTOOL, &mut words).is_ok();
-    // A device without a clock has the number -1 for it. The filter "all" is bit 1.
-    is_known && words[1] & receives == receives && words[2] != u32::MAX && words[7] & 2 != 0
+    words[CMD] = ETHTOOL_GET_TS_INFO;
+    if request(device, SIOCETHTOOL, &mut words).is_err() {
+        return false;
+    }
+    let wanted = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
+    let stamps_received = words[SO_TIMESTAMPING] & wanted == wanted;
+    // A device without a clock has the index -1 for it.
+    let has_clock = words[PHC_INDEX] != u32::MAX;
+    let stamps_all = words[RX_FILTERS] & (1 << libc::HWTSTAMP_FILTER_ALL) != 0;
+    stamps_received && has_clock && stamps_all
 }
 
 /// The device's timestamping modes, for sending and for receiving.
@@ -100,7 +140,9 @@ pub fn can_stamp(device: &str) -> bool {
 /// If it cannot be asked.
 pub fn stamps(device: &str) -> io::Result<[u32; 2]> {
     let mut words = [0; 3];
-    request(device, SIOCGHWTSTAMP, &mut words).map(|()| [words[1], words[2]])
+    request(device, SIOCGHWTSTAMP, &mut words)?;
+    let [_flags, sent, received] = words;
+    Ok([sent, received])
 }
 
 /// Sets the device's timestamping modes.

@@ -137,7 +137,8 @@ impl Host {
                 // Remove a directory that exists only for these files together with the last of them.
                 let own = |dir: &&Path| dir.to_string_lossy().ends_with(".service.d") || dir.ends_with("ordain-tune");
                 if let Some(dir) = path.parent().filter(own) {
-                    let _it_may_hold_others = fs::remove_dir(dir);
+                    // This fails while the directory holds other files.
+                    let _ = fs::remove_dir(dir);
                 }
                 Ok(())
             }

@@ -113,23 +113,23 @@ impl Profile {
         Ok(Self { name: name.to_owned(), ..read })
     }
 
-    /// The processors reserved for the server, out of those in `there`, if each is a core; empty if the host has too
+    /// The processors reserved for the server, out of those in `online`, if each is a core; empty if the host has too
     /// few.
     ///
     /// # Errors
     /// If a named processor does not exist, or none would be left for other work.
-    pub fn reserved(&self, there: &BTreeSet<usize>) -> Result<BTreeSet<usize>, ProfileError> {
+    pub fn reserved(&self, online: &BTreeSet<usize>) -> Result<BTreeSet<usize>, ProfileError> {
         let Some(wanted) = &self.processors else { return Ok(BTreeSet::new()) };
         if wanted == "auto" {
-            let count = match there.len() {
+            let count = match online.len() {
                 8.. => 3,
                 4.. => 2,
                 _ => 0,
             };
-            return Ok(there.iter().rev().take(count).copied().collect());
+            return Ok(online.iter().rev().take(count).copied().collect());
         }
-        parse_list(wanted).filter(|list| list.is_subset(there) && list.len() < there.len()).ok_or_else(|| {
-            ProfileError::Processors { name: self.name.clone(), wanted: wanted.clone(), there: show_list(there) }
+        parse_list(wanted).filter(|list| list.is_subset(online) && list.len() < online.len()).ok_or_else(|| {
+            ProfileError::Processors { name: self.name.clone(), wanted: wanted.clone(), there: show_list(online) }
         })
     }
 }
@@ -140,7 +140,8 @@ pub fn parse_list(text: &str) -> Option<BTreeSet<usize>> {
     let mut found = BTreeSet::new();
     for part in text.trim().split(',').filter(|part| !part.is_empty()) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last): (usize, usize) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+        let first: usize = first.trim().parse().ok()?;
+        let last: usize = last.trim().parse().ok()?;
         if last > CPU_MAX || first > last {
             return None;
         }

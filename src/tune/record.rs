@@ -27,6 +27,22 @@ pub struct Change {
     pub set: Option<String>,
 }
 
+impl Change {
+    /// Restores the old value, unless somebody else has set another one since.
+    fn undo(&self, host: &Host) -> io::Result<Undone> {
+        let now = host.get(&self.knob)?;
+        if now == self.before {
+            // A reboot has restored it, or the change was saved and never made.
+            return Ok(Undone::Restored);
+        }
+        if now != self.set {
+            return Ok(Undone::Foreign(now));
+        }
+        host.set(&self.knob, self.before.as_deref())?;
+        Ok(Undone::Restored)
+    }
+}
+
 /// All changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
@@ -100,7 +116,10 @@ impl Record {
     pub fn save(&self, host: &Host) -> Result<(), RecordError> {
         let file = Knob::File(PATH.to_owned());
         if self.changes.is_empty() && self.managed.is_empty() {
-            return if host.get(&file)?.is_some() { Ok(host.set(&file, None)?) } else { Ok(()) };
+            if host.get(&file)?.is_some() {
+                host.set(&file, None)?;
+            }
+            return Ok(());
         }
         let text = serde_json::to_string_pretty(self).map_err(|error| RecordError::Damaged(error.to_string()))?;
         Ok(host.set(&file, Some(&text))?)
@@ -117,16 +136,18 @@ impl Record {
             Err(error) => return Ok(Err(error)),
         };
         let as_it_was = self.changes.clone();
-        let at = self.changes.iter().position(|change| change.knob == *knob).unwrap_or_else(|| {
+        let earlier = self.changes.iter().position(|change| change.knob == *knob);
+        let index = earlier.unwrap_or(self.changes.len());
+        // A knob that is set again keeps the value from before its first change.
+        if earlier.is_none() {
             self.changes.push(Change { stage: stage.to_owned(), knob: knob.clone(), before: now, set: None });
-            self.changes.len() - 1
-        });
-        self.changes[at].set = Some(to.to_owned());
+        }
+        self.changes[index].set = Some(to.to_owned());
         self.save(host)?;
         let answer = host.set(knob, Some(to));
         if answer.is_ok() {
             // Read the value back: the kernel may format it differently, or choose a nearby one.
-            self.changes[at].set = host.get(knob).unwrap_or_else(|_| Some(to.to_owned()));
+            self.changes[index].set = host.get(knob).unwrap_or_else(|_| Some(to.to_owned()));
         } else {
             self.changes = as_it_was;
         }
@@ -145,24 +166,18 @@ impl Record {
         mut report: impl FnMut(&Change, &Undone),
     ) -> Result<(), RecordError> {
         self.stages.retain(|stage| !wanted(stage));
-        self.managed.retain(|_| !wanted("interrupts"));
-        for at in (0..self.changes.len()).rev() {
-            let change = self.changes[at].clone();
+        if wanted("interrupts") {
+            self.managed.clear();
+        }
+        for index in (0..self.changes.len()).rev() {
+            let change = self.changes[index].clone();
             if !wanted(&change.stage) {
                 continue;
             }
-            let undone = match host.get(&change.knob) {
-                Ok(now) if now == change.before => Undone::Restored,
-                Ok(now) if now == change.set => match host.set(&change.knob, change.before.as_deref()) {
-                    Ok(()) => Undone::Restored,
-                    Err(error) => Undone::Refused(error),
-                },
-                Ok(now) => Undone::Foreign(now),
-                Err(error) => Undone::Refused(error),
-            };
+            let undone = change.undo(host).unwrap_or_else(Undone::Refused);
             report(&change, &undone);
             if !matches!(undone, Undone::Refused(_)) {
-                self.changes.remove(at);
+                self.changes.remove(index);
                 self.save(host)?;
             }
         }

@@ -23,37 +23,47 @@ pub struct Stalls {
 /// The gaps caused by the loss of `server` at `at`: those that ended after it, and began at most a second later.
 #[must_use]
 pub fn of_loss(lines: &[Line], server: u8, at: LocalTime) -> Stalls {
-    let gap = |own: bool| {
-        let lines = lines.iter().filter(|line| (line.server == server) == own);
-        longest_gap(lines, at.get(), at.plus(COST).get())
-    };
-    Stalls { others: gap(false), own: gap(true) }
+    let own = lines.iter().filter(|line| line.server == server);
+    let others = lines.iter().filter(|line| line.server != server);
+    let until_ns = at.plus(COST).get();
+    Stalls { others: longest_gap(others, at.get(), until_ns), own: longest_gap(own, at.get(), until_ns) }
+}
+
+/// The time for which the user of one request waited.
+struct Wait {
+    sent_ns: u64,
+    ended_ns: u64,
+    /// Whether it ended with a place, rather than with a refusal or a timeout.
+    is_answered: bool,
+}
+
+impl Wait {
+    fn of(line: &Line) -> Self {
+        let answered = line.answered_ns();
+        Self { sent_ns: line.sent_ns, ended_ns: answered.unwrap_or(line.done_ns), is_answered: answered.is_some() }
+    }
 }
 
 /// The longest time during which some of `lines` waited and none got a place. Counts only gaps that ended after
 /// `from_ns` and began before `until_ns`. Times are those of the lines: `CLOCK_MONOTONIC`.
 #[must_use]
 fn longest_gap<'a>(lines: impl IntoIterator<Item = &'a Line>, from_ns: u64, until_ns: u64) -> Span {
-    // For each line: when it was sent, when its wait ended, and whether an answer ended it.
-    let wait = |line: &Line| {
-        let answered = line.answered_ns();
-        (line.sent_ns, answered.unwrap_or(line.done_ns), answered.is_some())
-    };
-    let mut lines: Vec<_> = lines.into_iter().map(wait).filter(|(sent, ended, _)| sent <= ended).collect();
-    lines.sort_unstable_by_key(|(_, ended, _)| *ended);
-    // For each index: the earliest send time of this line and all that end later.
-    let mut waits: Vec<u64> = lines.iter().map(|(sent, ..)| *sent).collect();
-    for at in (1..waits.len()).rev() {
-        waits[at - 1] = waits[at - 1].min(waits[at]);
+    let mut waits: Vec<Wait> = lines.into_iter().map(Wait::of).filter(|wait| wait.sent_ns <= wait.ended_ns).collect();
+    waits.sort_unstable_by_key(|wait| wait.ended_ns);
+    // For each wait, find the earliest send among it and all that end later.
+    let mut earliest_sends: Vec<u64> = waits.iter().map(|wait| wait.sent_ns).collect();
+    for index in (1..earliest_sends.len()).rev() {
+        earliest_sends[index - 1] = earliest_sends[index - 1].min(earliest_sends[index]);
     }
-    let (mut longest, mut answered) = (0, 0);
-    for ((_, ended, is_answer), waits) in lines.into_iter().zip(waits) {
-        let began = waits.max(answered);
-        if ended > from_ns && began < until_ns {
-            longest = longest.max(ended.saturating_sub(began));
+    let mut longest = 0;
+    let mut last_answer = 0;
+    for (wait, earliest_send) in waits.into_iter().zip(earliest_sends) {
+        let began = earliest_send.max(last_answer);
+        if wait.ended_ns > from_ns && began < until_ns {
+            longest = longest.max(wait.ended_ns.saturating_sub(began));
         }
-        if is_answer {
-            answered = ended;
+        if wait.is_answered {
+            last_answer = wait.ended_ns;
         }
     }
     Span::new(longest)

@@ -119,7 +119,7 @@ impl Output {
     pub fn plan(flag: &'static str, path: &Path, kind: Kind) -> Result<Self, OutputError> {
         let output = Self { flag, path: path.to_owned(), kind };
         match fs::metadata(path) {
-            Ok(found) if found.is_file() => drop(output.lock(false)?),
+            Ok(found) if found.is_file() => output.check_existing()?,
             Ok(found) if found.is_dir() => return Err(output.failed(io::ErrorKind::IsADirectory.into())),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -135,8 +135,8 @@ impl Output {
     /// # Errors
     /// [`OutputError::Shared`].
     pub fn apart(outputs: &[&Self]) -> Result<(), OutputError> {
-        for (at, one) in outputs.iter().enumerate() {
-            if let Some(other) = outputs[..at].iter().find(|other| other.is_same(one)) {
+        for (index, one) in outputs.iter().enumerate() {
+            if let Some(other) = outputs[..index].iter().find(|other| other.is_same(one)) {
                 return Err(OutputError::Shared { one: other.flag, other: one.flag, path: one.path.clone() });
             }
         }
@@ -168,10 +168,19 @@ impl Output {
         OutputError::Io { flag: self.flag, path: self.path.clone(), source }
     }
 
+    /// Checks that the regular file is of the right kind, and that no other run writes it.
+    fn check_existing(&self) -> Result<(), OutputError> {
+        self.lock(&mut OpenOptions::new()).map(drop)
+    }
+
+    /// Whether the path names something other than a regular file, such as `/dev/null` or a pipe.
+    fn is_special(&self) -> bool {
+        fs::metadata(&self.path).is_ok_and(|found| !found.is_file())
+    }
+
     /// Opens and locks a regular file without truncating it, and checks its kind.
-    fn lock(&self, create: bool) -> Result<File, OutputError> {
-        let open = OpenOptions::new().read(true).write(true).create(create).truncate(false).open(&self.path);
-        let file = open.map_err(|source| self.failed(source))?;
+    fn lock(&self, options: &mut OpenOptions) -> Result<File, OutputError> {
+        let file = options.read(true).write(true).open(&self.path).map_err(|source| self.failed(source))?;
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Err(OutputError::InUse { flag: self.flag, path: self.path.clone() });
         }
@@ -190,11 +199,10 @@ impl Output {
     /// # Errors
     /// [`OutputError`].
     pub fn open(&self) -> Result<File, OutputError> {
-        let is_other = fs::metadata(&self.path).is_ok_and(|found| !found.is_file());
-        if is_other {
+        if self.is_special() {
             return OpenOptions::new().write(true).open(&self.path).map_err(|source| self.failed(source));
         }
-        let file = self.lock(true)?;
+        let file = self.lock(OpenOptions::new().create(true))?;
         file.set_len(0).map_err(|source| self.failed(source))?;
         Ok(file)
     }
@@ -204,7 +212,7 @@ impl Output {
     /// # Errors
     /// [`OutputError`], or the error of `write`.
     pub fn whole<T, E: From<OutputError>>(&self, write: impl FnOnce(File) -> Result<T, E>) -> Result<T, E> {
-        if fs::metadata(&self.path).is_ok_and(|found| !found.is_file()) {
+        if self.is_special() {
             return write(self.open()?);
         }
         // Replace the target of a symbolic link, not the link.
@@ -215,10 +223,11 @@ impl Output {
             .permissions(fs::Permissions::from_mode(mode))
             .tempfile_in(directory(&path))
             .map_err(|source| self.failed(source))?;
-        let done = write(named.reopen().map_err(|source| self.failed(source))?)?;
+        let file = named.reopen().map_err(|source| self.failed(source))?;
+        let done = write(file)?;
         if path.exists() {
             // Somebody may have put another file there meanwhile.
-            drop(self.lock(false)?);
+            self.check_existing()?;
         }
         named.persist(&path).map_err(|error| self.failed(error.error))?;
         Ok(done)
@@ -277,9 +286,11 @@ mod tests {
     #[test]
     fn no_file_is_shared() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, link) = (dir.path().join("file"), dir.path().join("./file"));
+        let path = dir.path().join("file");
+        let link = dir.path().join("./file");
         let plan = |path: &Path, kind| Output::plan("--x", path, kind).unwrap();
-        let (one, two) = (plan(&path, Kind::Log), plan(&link, Kind::Trace));
+        let one = plan(&path, Kind::Log);
+        let two = plan(&link, Kind::Trace);
         assert!(matches!(Output::apart(&[&one, &two]), Err(OutputError::Shared { .. })));
         let null = plan(Path::new("/dev/null"), Kind::Log);
         Output::apart(&[&one, &null, &null]).unwrap();

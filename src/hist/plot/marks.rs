@@ -27,12 +27,16 @@ pub(super) fn labels(xs: &[i32], edge: i32) -> Vec<Label> {
         let left = ((xs[marks.start] + xs[marks.end - 1] - width) / 2).min(edge - width).max(0);
         Label { text, pixels: left..left + width, marks }
     };
+    // A label takes the space of its text, and that of the bracket over its marks.
+    let collide = |left: &Label, right: &Label| {
+        let left_end = left.pixels.end.max(xs[left.marks.end - 1]);
+        let right_start = right.pixels.start.min(xs[right.marks.start]);
+        left_end + GAP > right_start
+    };
     let mut labels: Vec<Label> = Vec::new();
     for mark in 0..xs.len() {
         let mut new = label(mark..mark + 1);
-        while let Some(last) = labels.pop_if(|last| {
-            last.pixels.end.max(xs[last.marks.end - 1]) + GAP > new.pixels.start.min(xs[new.marks.start])
-        }) {
+        while let Some(last) = labels.pop_if(|last| collide(last, &new)) {
             new = label(last.marks.start..new.marks.end);
         }
         labels.push(new);

@@ -89,6 +89,29 @@ struct Curve<'a> {
     zero: Timestamp,
 }
 
+/// An event that the plot marks and lists.
+struct Event {
+    /// Its place on the time axis.
+    seconds: f64,
+    text: String,
+}
+
+/// The events within `time`, in order. Several servers report the same change, so a text that comes again within a
+/// second is left out.
+fn events_shown(mut events: Vec<Event>, time: &Range<f64>) -> Vec<Event> {
+    events.retain(|event| (time.start..=time.end).contains(&event.seconds));
+    events.sort_by(|one, two| one.seconds.total_cmp(&two.seconds));
+    let mut last_seen = std::collections::BTreeMap::new();
+    let mut shown = Vec::new();
+    for event in events {
+        let before = last_seen.insert(event.text.clone(), event.seconds);
+        if before.is_none_or(|before| event.seconds - before >= 1.0) {
+            shown.push(event);
+        }
+    }
+    shown
+}
+
 /// Draws logs, each with its name, as one SVG.
 ///
 /// # Errors
@@ -100,7 +123,7 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
 /// Draws logs whose times count from `zeros`. If they are a stretch of longer logs, the time axis shows only that.
 pub fn svg_of_part(logs: &[(String, Log)], zeros: &[Timestamp], is_stretch: bool) -> Result<String, PlotError> {
     let mut curves = Vec::new();
-    let mut events: Vec<(f64, String)> = Vec::new();
+    let mut events = Vec::new();
     for ((name, log), zero) in logs.iter().zip(zeros) {
         for series in log.series.iter().filter(|series| !series.total.is_empty()) {
             let name = series.tag.as_ref().map_or_else(|| name.clone(), |tag| format!("{name}: {tag}"));
@@ -113,14 +136,10 @@ pub fn svg_of_part(logs: &[(String, Log)], zeros: &[Timestamp], is_stretch: bool
                 zero: *zero,
             });
         }
-        events.extend(log.events.iter().map(|(at, text)| (seconds(*at, *zero), plain(text))));
+        events.extend(log.events.iter().map(|(at, text)| Event { seconds: seconds(*at, *zero), text: plain(text) }));
     }
     let time = time_shown(&curves, &events, is_stretch);
-    events.retain(|(at, _)| (time.start..=time.end).contains(at));
-    events.sort_by(|one, two| one.0.total_cmp(&two.0));
-    // Several servers report the same change.
-    let mut last_seen = std::collections::BTreeMap::new();
-    events.retain(|(at, text)| last_seen.insert(text.clone(), *at).is_none_or(|before| at - before >= 1.0));
+    let events = events_shown(events, &time);
     let named = events.len().min(EVENTS_MAX);
     let legend = rows(curves.len()) * LINE + 16;
     let notes = if events.is_empty() { 8 } else { u32::try_from(named + 1).unwrap_or(1) * LINE + 16 };
@@ -131,10 +150,10 @@ pub fn svg_of_part(logs: &[(String, Log)], zeros: &[Timestamp], is_stretch: bool
         let (top, rest) = root.split_vertically(legend);
         let (upper, rest) = rest.split_vertically(PANEL);
         let (lower, bottom) = rest.split_vertically(PANEL);
-        names(&top, &curves)?;
-        distribution(&upper, &curves)?;
-        over_time(&lower, &curves, &events, time)?;
-        happened(&bottom, &events)?;
+        draw_legend(&top, &curves)?;
+        draw_distribution(&upper, &curves)?;
+        draw_over_time(&lower, &curves, &events, time)?;
+        draw_event_list(&bottom, &events)?;
         root.present()?;
     }
     Ok(text.replacen('>', &format!(">\n{MARK}"), 1))
@@ -148,18 +167,19 @@ pub fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
         let near = |at: &Timestamp| start.is_some_and(|start| start.since(*at) <= Span::secs(2));
         let start = log.events.iter().map(|(at, _)| *at).filter(near).chain(start).min();
         let end = log.points().map(Point::end).max();
-        (start.unwrap_or_default(), end.or(start).unwrap_or_default())
+        start.unwrap_or_default()..end.or(start).unwrap_or_default()
     };
-    let mut all: Vec<(usize, (Timestamp, Timestamp))> = logs.map(times).enumerate().collect();
-    all.sort_by_key(|(_, (start, _))| *start);
+    let mut all: Vec<(usize, Range<Timestamp>)> = logs.map(times).enumerate().collect();
+    all.sort_by_key(|(_, time)| time.start);
     let mut zeros = vec![Timestamp::default(); all.len()];
-    let (mut zero, mut until) = (Timestamp::default(), Timestamp::default());
-    for (at, (start, end)) in all {
+    let mut zero = Timestamp::default();
+    let mut until = Timestamp::default();
+    for (index, Range { start, end }) in all {
         if start >= until {
             zero = start;
         }
         until = until.max(end);
-        zeros[at] = zero;
+        zeros[index] = zero;
     }
     zeros
 }
@@ -169,20 +189,22 @@ fn rows(curves: usize) -> u32 {
     u32::try_from(curves.div_ceil(2)).unwrap_or(u32::MAX / LINE / 2)
 }
 
-fn names(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> {
-    for (at, curve) in (0_i32..).zip(curves) {
-        let (x, y) = (70 + at % 2 * 460, 16 + at / 2 * 20);
+fn draw_legend(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> {
+    for (index, curve) in (0_i32..).zip(curves) {
+        let x = 70 + index % 2 * 460;
+        let y = 16 + index / 2 * 20;
         area.draw(&PathElement::new(vec![(x, y), (x + 24, y)], curve.colour.stroke_width(3)))?;
         area.draw(&Text::new(marks::tail(&curve.name, 430), (x + 32, y - 7), ("sans-serif", 14)))?;
     }
     Ok(())
 }
 
-fn distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> {
+fn draw_distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> {
     let most = curves.iter().map(|curve| curve.total.len()).max().unwrap_or(1);
     let end = digits(most).clamp(1.0, 7.0);
     let values = curves.iter().flat_map(|curve| [curve.total.min(), curve.total.max()]);
-    let (range, shares) = (latencies(values), shares(end));
+    let range = latencies(values);
+    let shares = shares(end);
     let mut chart = ChartBuilder::on(area)
         .margin_left(8)
         .margin_right(24)
@@ -221,12 +243,7 @@ fn time_title(curves: &[Curve<'_>]) -> String {
     }
 }
 
-fn over_time(
-    area: &Area<'_>,
-    curves: &[Curve<'_>],
-    events: &[(f64, String)],
-    time: Range<f64>,
-) -> Result<(), PlotError> {
+fn draw_over_time(area: &Area<'_>, curves: &[Curve<'_>], events: &[Event], time: Range<f64>) -> Result<(), PlotError> {
     let values = curves.iter().flat_map(|curve| curve.points).filter(|point| point.count > 0);
     let range = latencies(values.flat_map(|point| [point.p50(), point.p99()]));
     let mut chart = ChartBuilder::on(area)
@@ -248,14 +265,14 @@ fn over_time(
         .axis_desc_style(("sans-serif", 14))
         .draw()?;
     let (left, top) = area.get_base_pixel();
-    let xs: Vec<i32> = events.iter().map(|(at, _)| chart.backend_coord(&(*at, range.end)).0 - left).collect();
+    let xs: Vec<i32> = events.iter().map(|event| chart.backend_coord(&(event.seconds, range.end)).0 - left).collect();
     let ys = chart.plotting_area().get_pixel_range().1;
-    // Before the curves, which many marks would hide.
-    mark(area, &xs, ys.start - top..ys.end - top)?;
+    // The marks come first, because many of them would hide the curves.
+    draw_marks(area, &xs, ys.start - top..ys.end - top)?;
     for curve in curves {
         for (width, value) in [(2, Point::p99 as fn(&Point) -> u64), (1, Point::p50)] {
             // Where nothing was recorded there is a gap, not a line.
-            for part in drawn(curve, value).split(|point| point.1.is_none()).filter(|part| !part.is_empty()) {
+            for part in plot_points(curve, value).split(|point| point.1.is_none()).filter(|part| !part.is_empty()) {
                 let points = part.iter().filter_map(|(at, value)| Some((*at, log((*value)?))));
                 chart.draw_series(LineSeries::new(points.clone(), curve.colour.stroke_width(width)))?;
                 if let [alone] = points.collect::<Vec<_>>()[..] {
@@ -268,7 +285,7 @@ fn over_time(
 }
 
 /// Draws a line at each of `xs`, and above the lines their numbers.
-fn mark(area: &Area<'_>, xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
+fn draw_marks(area: &Area<'_>, xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
     let grey = RGBColor(110, 110, 110).stroke_width(1);
     let mut apart = xs.to_vec();
     apart.dedup_by(|x, before| *x - *before < 3);
@@ -276,7 +293,8 @@ fn mark(area: &Area<'_>, xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
         area.draw(&DashedPathElement::new(vec![(x, ys.start), (x, ys.end)], 4, 4, grey))?;
     }
     for label in marks::labels(xs, WIDTH.cast_signed()) {
-        let (first, last) = (xs[label.marks.start], xs[label.marks.end - 1]);
+        let first = xs[label.marks.start];
+        let last = xs[label.marks.end - 1];
         let bracket = vec![(first, ys.start), (first, ys.start - 4), (last, ys.start - 4), (last, ys.start)];
         area.draw(&PathElement::new(bracket, grey))?;
         area.draw(&Text::new(label.text, (label.pixels.start, ys.start - 17), ("sans-serif", 13)))?;
@@ -285,13 +303,14 @@ fn mark(area: &Area<'_>, xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
 }
 
 /// Draws the numbered list of events.
-fn happened(area: &Area<'_>, events: &[(f64, String)]) -> Result<(), PlotError> {
-    let decimals = if events.windows(2).any(|pair| pair[1].0 - pair[0].0 < 0.1) { 3 } else { 1 };
-    let listed =
-        (1..=EVENTS_MAX).zip(events).map(|(number, (at, text))| format!("{number}: {at:.decimals$} s, {text}"));
-    let more = events.get(EVENTS_MAX).map(|(at, _)| {
+fn draw_event_list(area: &Area<'_>, events: &[Event]) -> Result<(), PlotError> {
+    let decimals = if events.windows(2).any(|pair| pair[1].seconds - pair[0].seconds < 0.1) { 3 } else { 1 };
+    let listed = (1..=EVENTS_MAX)
+        .zip(events)
+        .map(|(number, Event { seconds, text })| format!("{number}: {seconds:.decimals$} s, {text}"));
+    let more = events.get(EVENTS_MAX).map(|Event { seconds, .. }| {
         format!(
-            "and {} more from {at:.decimals$} s on: choose a shorter time with --from and --to",
+            "and {} more from {seconds:.decimals$} s on: choose a shorter time with --from and --to",
             events.len() - EVENTS_MAX
         )
     });
@@ -302,7 +321,7 @@ fn happened(area: &Area<'_>, events: &[(f64, String)]) -> Result<(), PlotError> 
 }
 
 /// Converts a curve's rows to plot points. Rows that share a point contribute their maximum.
-fn drawn(curve: &Curve<'_>, value: fn(&Point) -> u64) -> Vec<(f64, Option<u64>)> {
+fn plot_points(curve: &Curve<'_>, value: fn(&Point) -> u64) -> Vec<(f64, Option<u64>)> {
     let together = curve.points.len().div_ceil(POINTS_MAX).max(1);
     let point = |points: &[Point]| {
         let middle = points[points.len() / 2];
@@ -310,15 +329,15 @@ fn drawn(curve: &Curve<'_>, value: fn(&Point) -> u64) -> Vec<(f64, Option<u64>)>
         (at, points.iter().filter(|point| point.count > 0).map(value).max())
     };
     let mut drawn = Vec::new();
-    for (before, points) in
-        curve.points.chunks(together).scan(None, |before, points| Some((before.replace(points), points)))
-    {
-        let over = |last: &Point| last.at.get().saturating_add(last.length.get().saturating_mul(2));
-        // Servers write no row for a second without requests.
-        if before.and_then(<[Point]>::last).is_some_and(|last| points[0].at.get() > over(last)) {
+    let gap_begins = |last: &Point| last.at.get().saturating_add(last.length.get().saturating_mul(2));
+    let mut previous_row = None;
+    for points in curve.points.chunks(together) {
+        // Servers write no row for a second without requests. A point without a value breaks the line there.
+        if previous_row.is_some_and(|last| points[0].at.get() > gap_begins(last)) {
             drawn.push((seconds(points[0].at, curve.zero), None));
         }
         drawn.push(point(points));
+        previous_row = points.last();
     }
     drawn
 }
@@ -328,19 +347,26 @@ fn seconds(at: Timestamp, zero: Timestamp) -> f64 {
 }
 
 /// The range of the time axis: from 0 to the end of the last row, or all that there is of a stretch.
-fn time_shown(curves: &[Curve<'_>], events: &[(f64, String)], is_stretch: bool) -> Range<f64> {
+fn time_shown(curves: &[Curve<'_>], events: &[Event], is_stretch: bool) -> Range<f64> {
     let rows = curves.iter().flat_map(|curve| {
         curve.points.iter().flat_map(|point| [point.at, point.end()]).map(|at| seconds(at, curve.zero))
     });
-    let times = rows.chain(events.iter().map(|(at, _)| *at).filter(|at| is_stretch && *at >= 0.0));
-    let start = times.clone().reduce(f64::min).filter(|_| is_stretch).unwrap_or(0.0);
+    if !is_stretch {
+        return 0.0..rows.fold(1.0, f64::max);
+    }
+    let times = rows.chain(events.iter().map(|event| event.seconds).filter(|seconds| *seconds >= 0.0));
+    let start = times.clone().reduce(f64::min).unwrap_or(0.0);
     start..times.fold(start + 1.0, f64::max)
 }
 
 /// The range of the latency axis, in decimal logarithms of nanoseconds: the data plus a small margin.
 fn latencies(values: impl Iterator<Item = u64>) -> Range<f64> {
-    let (least, most) =
-        values.fold((f64::MAX, f64::MIN), |(least, most), value| (least.min(log(value)), most.max(log(value))));
+    let mut least = f64::MAX;
+    let mut most = f64::MIN;
+    for value in values.map(log) {
+        least = least.min(value);
+        most = most.max(value);
+    }
     if least > most { 3.0..6.0 } else { least - 0.1..most.max(least + 0.5) + 0.1 }
 }
 
@@ -414,7 +440,9 @@ mod tests {
         let mut series = Series { tag: None, total: crate::sum(), points: Vec::new() };
         for second in 0..10 {
             let mut recorded = histogram();
-            (1..=100).for_each(|value| recorded.record(value * 100_000).unwrap());
+            for value in 1..=100 {
+                recorded.record(value * 100_000).unwrap();
+            }
             let at = Timestamp::new((start_s + second) * 1_000_000_000);
             series.add(Span::secs(second), at, Span::secs(1), &recorded);
         }

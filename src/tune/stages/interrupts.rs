@@ -24,7 +24,13 @@ impl Checker<'_> {
         let others: BTreeSet<usize> = self.cpus.difference(&reserved).copied().collect();
         let is_away = |cpus: Option<BTreeSet<usize>>| cpus.is_some_and(|cpus| cpus.is_disjoint(&reserved));
         let effect = "documented: a device that comes up later interrupts the server";
-        self.kernel(STAGE, "/proc/irq/default_smp_affinity", &show_mask(&others), |is| is_away(parse_mask(is)), effect);
+        self.check_kernel(
+            STAGE,
+            "/proc/irq/default_smp_affinity",
+            &show_mask(&others),
+            |value| is_away(parse_mask(value)),
+            effect,
+        );
         let refused = Record::load(self.host).ok().flatten().map(|record| record.managed).unwrap_or_default();
         for irq in self.host.list("/proc/irq") {
             // An interrupt without a handler has only files here, and no subdirectory.
@@ -33,13 +39,13 @@ impl Checker<'_> {
             let Some(handler) = names.find(|name| self.host.has(&format!("{dir}/{name}/."))) else { continue };
             let path = format!("{dir}/smp_affinity_list");
             let effect = "documented: the device's interrupts stop the server in the middle of a turn";
-            let is_good = |is: &str| is_away(parse_list(is));
+            let is_good = |value: &str| is_away(parse_list(value));
             let is_managed = refused.contains(&path) || self.host.is_read_only(&path);
-            if is_managed && !self.host.read(&path).is_some_and(|is| is_good(&is)) {
+            if is_managed && !self.host.read(&path).is_some_and(|value| is_good(&value)) {
                 let why = format!("the kernel manages the interrupt of {handler}, and lets nobody move it");
                 self.impossible(STAGE, &path, &why);
             } else {
-                self.kernel(STAGE, &path, &show_list(&others), is_good, effect);
+                self.check_kernel(STAGE, &path, &show_list(&others), is_good, effect);
             }
         }
     }
@@ -50,7 +56,7 @@ impl Checker<'_> {
             return;
         }
         let effect = "documented: irqbalance moves interrupts back to the server's processors every 10 s";
-        // Its own file goes before a drop-in, and the mask before the list.
+        // For irqbalance, its own file overrides a drop-in, and the mask overrides the list.
         for path in ["/etc/default/irqbalance", "/etc/sysconfig/irqbalance"] {
             let text = self.host.text(path);
             let value = |name: &str| {
@@ -66,7 +72,7 @@ impl Checker<'_> {
             let values = [format!("bans '{}'", show_list(&banned)), format!("bans '{want}'")];
             return self.add(STAGE, path, values, verdict, effect, fix);
         }
-        // A list replaces its default, which is to avoid these.
+        // A list replaces irqbalance's default, which is to avoid these processors, so it must include them.
         let avoided = ["isolated", "nohz_full"].map(|name| self.host.text(&format!("/sys/devices/system/cpu/{name}")));
         let banned = avoided.iter().filter_map(|list| parse_list(list)).flatten().chain(reserved.iter().copied());
         let line = format!("Environment={BANNED}={}", show_list(&banned.collect()));
@@ -81,7 +87,7 @@ fn parse_mask(text: &str) -> Option<BTreeSet<usize>> {
 }
 
 fn show_mask(cpus: &BTreeSet<usize>) -> String {
-    let word = |at: usize| cpus.range(32 * at..32 * (at + 1)).fold(0_u32, |word, cpu| word | 1 << (cpu % 32));
-    let words = (0..=cpus.last().map_or(0, |cpu| cpu / 32)).rev().map(|at| format!("{:08x}", word(at)));
+    let word = |index: usize| cpus.range(32 * index..32 * (index + 1)).fold(0_u32, |word, cpu| word | 1 << (cpu % 32));
+    let words = (0..=cpus.last().map_or(0, |cpu| cpu / 32)).rev().map(|index| format!("{:08x}", word(index)));
     words.collect::<Vec<_>>().join(",")
 }

@@ -102,7 +102,8 @@ pub fn look(host: &Host, profile: &Profile) -> Result<Vec<Finding>, ProfileError
 
 impl Checker<'_> {
     /// Adds a finding for a value of the running kernel, which should be `want` unless `is_good` accepts it.
-    fn kernel(
+    /// Returns false, and adds nothing, if the kernel has no such value.
+    fn check_kernel(
         &mut self,
         stage: &'static str,
         path: &str,
@@ -110,10 +111,13 @@ impl Checker<'_> {
         is_good: impl Fn(&str) -> bool,
         effect: &str,
     ) -> bool {
-        let Some(is) = self.host.read(path) else { return false };
-        let verdict =
-            if is_good(&is) { Verdict::Good } else { Verdict::Short(Knob::Kernel(path.to_owned()), want.to_owned()) };
-        self.add(stage, path, [is, want.to_owned()], verdict, effect, format!("echo {want} > {path}"));
+        let Some(value) = self.host.read(path) else { return false };
+        let verdict = if is_good(&value) {
+            Verdict::Good
+        } else {
+            Verdict::Short(Knob::Kernel(path.to_owned()), want.to_owned())
+        };
+        self.add(stage, path, [value, want.to_owned()], verdict, effect, format!("echo {want} > {path}"));
         true
     }
 
@@ -127,7 +131,8 @@ impl Checker<'_> {
         effect: &str,
         fix: String,
     ) {
-        let (subject, effect) = (subject.to_owned(), effect.to_owned());
+        let subject = subject.to_owned();
+        let effect = effect.to_owned();
         self.found.push(Finding { stage, subject, is, want, verdict, effect, mend: fix, reboot: stage == "boot" });
     }
 
@@ -138,10 +143,11 @@ impl Checker<'_> {
 
     fn buffers(&mut self) {
         let Some(want) = self.profile.socket_buffer else { return };
-        let enough = |is: &str| is.parse::<u64>().is_ok_and(|is| is >= want);
+        let enough = |value: &str| value.parse::<u64>().is_ok_and(|value| value >= want);
         let effect = "documented: a socket gets no larger buffer, so a burst that comes while its server is busy is dropped and retransmitted";
         for path in ["/proc/sys/net/core/rmem_max", "/proc/sys/net/core/wmem_max"] {
-            if !self.kernel("buffers", path, &want.to_string(), enough, effect) {
+            let is_supported = self.check_kernel("buffers", path, &want.to_string(), enough, effect);
+            if !is_supported {
                 self.impossible("buffers", path, "not visible here; set it on the host that runs this container");
             }
         }
@@ -151,7 +157,8 @@ impl Checker<'_> {
         let Some(want) = self.profile.large_pages.clone() else { return };
         let path = "/sys/kernel/mm/transparent_hugepage/enabled";
         let effect = "documented: the ledger's tables are in pages of 4 KiB, which causes more TLB misses";
-        if !self.kernel("pages", path, &want, |is| is == want || is == "always", effect) {
+        let is_supported = self.check_kernel("pages", path, &want, |value| value == want || value == "always", effect);
+        if !is_supported {
             self.impossible("pages", path, "this kernel has no transparent huge pages");
         }
     }
@@ -167,7 +174,7 @@ impl Checker<'_> {
         match fast.iter().find(|name| offered.split_whitespace().any(|offered| offered == **name)) {
             Some(best) => {
                 let effect = "documented: every reading of the clock is a system call, and a server reads it several times a turn";
-                self.kernel("clock", &path, best, |is| fast.contains(&is), effect);
+                self.check_kernel("clock", &path, best, |value| fast.contains(&value), effect);
             }
             None => self.impossible("clock", &path, "the kernel offers no clock that is read without a system call"),
         }
@@ -179,35 +186,37 @@ impl Checker<'_> {
             return;
         }
         let path = "/proc/sys/kernel/sched_rt_runtime_us";
-        let release = self.host.read("/proc/sys/kernel/osrelease").unwrap_or_default();
-        let grouped = self.is_grouped();
         // From Linux 6.12 on the limit holds only for kernels with RT_GROUP_SCHED.
-        if version(&release) >= (6, 12) && !grouped {
+        if version(&self.kernel_release()) >= (6, 12) && !self.has_realtime_groups() {
             return;
         }
         let effect = "documented: real-time threads are stopped for 50 ms in each second that they would use whole";
-        self.kernel("realtime", path, "-1", |is| is == "-1", effect);
+        self.check_kernel("realtime", path, "-1", |value| value == "-1", effect);
+    }
+
+    fn kernel_release(&self) -> String {
+        self.host.read("/proc/sys/kernel/osrelease").unwrap_or_default()
     }
 
     /// Whether the kernel allots real-time by control group, in which case a service gets none by default.
-    fn is_grouped(&self) -> bool {
-        self.host.has("/sys/fs/cgroup/cpu/cpu.rt_runtime_us")
-            || self
-                .host
-                .read(&format!("/boot/config-{}", self.host.read("/proc/sys/kernel/osrelease").unwrap_or_default()))
-                .is_some_and(|config| config.contains("CONFIG_RT_GROUP_SCHED=y"))
+    fn has_realtime_groups(&self) -> bool {
+        if self.host.has("/sys/fs/cgroup/cpu/cpu.rt_runtime_us") {
+            return true;
+        }
+        let config = self.host.read(&format!("/boot/config-{}", self.kernel_release()));
+        config.is_some_and(|config| config.contains("CONFIG_RT_GROUP_SCHED=y"))
     }
 
     fn governor(&mut self) {
         let Some(want) = self.profile.governor.clone() else { return };
         let effect =
             "documented: a processor that was idle begins at a low frequency, and so does the work that woke it";
-        let mut any = false;
+        let mut is_supported = false;
         for cpu in self.cpus.clone() {
             let path = format!("/sys/devices/system/cpu/cpu{cpu}/cpufreq/scaling_governor");
-            any |= self.kernel("governor", &path, &want, |is| is == want, effect);
+            is_supported |= self.check_kernel("governor", &path, &want, |value| value == want, effect);
         }
-        if !any {
+        if !is_supported {
             self.impossible(
                 "governor",
                 "frequency of the processors",
@@ -218,22 +227,22 @@ impl Checker<'_> {
 
     fn idle(&mut self) {
         let Some(most) = self.profile.idle_exit_us else { return };
-        let mut any = false;
+        let mut is_supported = false;
         for cpu in self.cpus.clone() {
             let dir = format!("/sys/devices/system/cpu/cpu{cpu}/cpuidle");
             for state in self.host.list(&dir) {
                 let about = |what: &str| self.host.read(&format!("{dir}/{state}/{what}"));
                 let Some(latency) = about("latency").and_then(|text| text.parse::<u64>().ok()) else { continue };
-                any = true;
+                is_supported = true;
                 if latency > most {
                     let name = about("name").unwrap_or_default();
                     let effect =
                         format!("documented by this kernel: to leave the idle state {name} takes {latency} us");
-                    self.kernel("idle", &format!("{dir}/{state}/disable"), "1", |is| is == "1", &effect);
+                    self.check_kernel("idle", &format!("{dir}/{state}/disable"), "1", |value| value == "1", &effect);
                 }
             }
         }
-        if !any {
+        if !is_supported {
             let why = "this kernel manages none: in a virtual machine the hypervisor does";
             self.impossible("idle", "idle states", why);
         }
@@ -245,11 +254,15 @@ impl Checker<'_> {
 
     /// In a guest, waking a halted processor involves the hypervisor. Polling for a while before halting avoids that.
     fn haltpoll(&mut self) {
-        let Some(want) = self.profile.halt_poll_ns.filter(|_| self.is_guest()) else { return };
+        let Some(want) = self.profile.halt_poll_ns else { return };
+        if !self.is_guest() {
+            return;
+        }
         let path = "/sys/module/haltpoll/parameters/guest_halt_poll_ns";
         let effect = "measured in a KVM guest: a round trip between two idle processors takes 75 us, and 15 us with it";
-        let enough = |is: &str| is.parse::<u64>().is_ok_and(|is| is >= want);
-        if !self.kernel("haltpoll", path, &want.to_string(), enough, effect) {
+        let enough = |value: &str| value.parse::<u64>().is_ok_and(|value| value >= want);
+        let is_supported = self.check_kernel("haltpoll", path, &want.to_string(), enough, effect);
+        if !is_supported {
             self.impossible("haltpoll", path, "this kernel was built without CPU_IDLE_GOV_HALTPOLL");
         }
     }
@@ -276,7 +289,7 @@ impl Checker<'_> {
             if self.profile.largest_rings {
                 let read = device::rings(name).map(|rings| (rings.now, rings.most));
                 let effect = "documented: a burst longer than the ring is dropped by the device";
-                let fix = |[a, b]: [u32; 2]| format!("ethtool -G {name} rx {a} tx {b}");
+                let fix = |[receive, send]: [u32; 2]| format!("ethtool -G {name} rx {receive} tx {send}");
                 self.device("rings", name, Knob::Rings(name.clone()), read, effect, fix);
             }
             if let Some(us) = self.profile.coalesce_us {
@@ -311,13 +324,13 @@ impl Checker<'_> {
         effect: &str,
         fix: impl Fn([u32; 2]) -> String,
     ) {
-        let (is, want) = match read {
+        let (value, want) = match read {
             Ok(read) => read,
             Err(error) => return self.impossible(stage, name, &format!("its driver has no such setting ({error})")),
         };
         let show = |[a, b]: [u32; 2]| format!("{a} {b}");
-        let verdict = if is == want { Verdict::Good } else { Verdict::Short(knob, show(want)) };
-        self.add(stage, name, [show(is), show(want)], verdict, effect, fix(want));
+        let verdict = if value == want { Verdict::Good } else { Verdict::Short(knob, show(want)) };
+        self.add(stage, name, [show(value), show(want)], verdict, effect, fix(want));
     }
 
     /// Adds a finding for a drop-in that gives `unit` these lines.
@@ -332,59 +345,62 @@ impl Checker<'_> {
     /// Adds a finding for a file that should hold `text`.
     fn file(&mut self, stage: &'static str, path: &str, text: &str, want: &str, effect: &str, fix: &str) {
         let knob = Knob::File(path.to_owned());
-        let is = self.host.get(&knob).ok().flatten();
-        let verdict = if is.as_deref() == Some(text) { Verdict::Good } else { Verdict::Short(knob, text.to_owned()) };
-        let is = match (is, &verdict) {
+        let value = self.host.get(&knob).ok().flatten();
+        let verdict =
+            if value.as_deref() == Some(text) { Verdict::Good } else { Verdict::Short(knob, text.to_owned()) };
+        let value = match (value, &verdict) {
             (None, _) => "not there",
             (_, Verdict::Good) => "there",
             _ => "something else",
         };
-        self.add(stage, path, [is, want].map(str::to_owned), verdict, effect, fix.to_owned());
+        self.add(stage, path, [value, want].map(str::to_owned), verdict, effect, fix.to_owned());
     }
 
-    /// Checks the settings that need the kernel's command line.
-    fn boot(&mut self) {
-        let mut wanted: Vec<(String, &str)> = Vec::new();
-        if self.profile.isolate {
-            if self.processors.reserved.is_empty() {
-                let why = format!(
-                    "it has {} processors; from four on, two can be kept for the server alone",
-                    self.cpus.len()
-                );
-                self.impossible("boot", "isolated processors", &why);
-            } else {
-                let list = show_list(&self.processors.reserved);
-                let effect =
-                    "documented: other threads and the kernel's own work are scheduled on the server's processors";
-                wanted.push((format!("isolcpus=managed_irq,domain,{list}"), effect));
-                wanted.push((
-                    format!("nohz_full={list}"),
-                    "documented: the timer interrupts the server 100 to 1000 times a second",
-                ));
-                wanted.push((
-                    format!("rcu_nocbs={list}"),
-                    "documented: the kernel's deferred work runs on the server's processors",
-                ));
-            }
+    /// The parameters that the kernel's command line should have, each with the effect of its absence.
+    fn boot_parameters(&self) -> Vec<(String, &'static str)> {
+        let mut wanted = Vec::new();
+        if self.profile.isolate && !self.processors.reserved.is_empty() {
+            let list = show_list(&self.processors.reserved);
+            let effect = "documented: other threads and the kernel's own work are scheduled on the server's processors";
+            wanted.push((format!("isolcpus=managed_irq,domain,{list}"), effect));
+            wanted.push((
+                format!("nohz_full={list}"),
+                "documented: the timer interrupts the server 100 to 1000 times a second",
+            ));
+            wanted.push((
+                format!("rcu_nocbs={list}"),
+                "documented: the kernel's deferred work runs on the server's processors",
+            ));
         }
         if self.lacks_haltpoll_driver() {
             let effect = "seen here: no idle driver is loaded, so that guest_halt_poll_ns has no effect, and an idle processor halts at once";
             wanted.push(("cpuidle_haltpoll.force=1".to_owned(), effect));
         }
-        if self.profile.fifo && self.is_grouped() {
+        if self.profile.fifo && self.has_realtime_groups() {
             let effect =
                 "documented: RT_GROUP_SCHED refuses real-time priority to a service in a control group of its own";
             wanted.push(("rt_group_sched=0".to_owned(), effect));
         }
+        wanted
+    }
+
+    /// Checks the settings that need the kernel's command line.
+    fn boot(&mut self) {
+        if self.profile.isolate && self.processors.reserved.is_empty() {
+            let why =
+                format!("it has {} processors; from four on, two can be kept for the server alone", self.cpus.len());
+            self.impossible("boot", "isolated processors", &why);
+        }
+        let wanted = self.boot_parameters();
         let line = self.host.read("/proc/cmdline").unwrap_or_default();
         let all: Vec<&str> = wanted.iter().map(|(parameter, _)| parameter.as_str()).collect();
         let has_grub = self.host.has("/etc/default/grub.d") || self.host.has("/etc/default/grub");
         let fix =
             if has_grub { "update-grub, then reboot" } else { "add it to the kernel's command line, then reboot" };
         for (parameter, effect) in &wanted {
-            let there = line.split_whitespace().any(|word| word == parameter);
-            let (is, verdict) = if there { ("there", Verdict::Good) } else { ("not there", Verdict::ByHand) };
-            self.add("boot", parameter, [is, "there"].map(str::to_owned), verdict, effect, fix.to_owned());
+            let is_given = line.split_whitespace().any(|word| word == parameter);
+            let (value, verdict) = if is_given { ("there", Verdict::Good) } else { ("not there", Verdict::ByHand) };
+            self.add("boot", parameter, [value, "there"].map(str::to_owned), verdict, effect, fix.to_owned());
         }
         if has_grub && !all.is_empty() {
             let text = format!(
@@ -494,7 +510,8 @@ mod tests {
     fn what_is_applied_is_good_then_and_reverting_leaves_no_trace() {
         let dir = tempfile::tempdir().unwrap();
         let host = host(dir.path(), &[]);
-        let (before, profile) = (all(dir.path()), Profile::find("dedicated").unwrap());
+        let before = all(dir.path());
+        let profile = Profile::find("dedicated").unwrap();
         apply(&host, &profile);
         let found = look(&host, &profile).unwrap();
         assert!(!found.iter().any(|finding| matches!(finding.verdict, Verdict::Short(..))), "{found:?}");
@@ -529,8 +546,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let host = host(dir.path(), &[]);
         let mut record = apply(&host, &Profile::find("dedicated").unwrap());
-        let (send, clock) =
-            ("/proc/sys/net/core/wmem_max", "/sys/devices/system/clocksource/clocksource0/current_clocksource");
+        let send = "/proc/sys/net/core/wmem_max";
+        let clock = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
         host.set(&Knob::Kernel(send.to_owned()), Some("7777")).unwrap();
         let mut seen = Vec::new();
         let mut report =

@@ -11,11 +11,12 @@ const STAGE: &str = "service";
 /// The drop-in for the servers.
 pub const DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/50-tune.conf";
 
-/// Apart from the other, so that a host which was tuned without this stage does not gain rights at its next boot.
+/// The drop-in with the rights for AF_XDP. It is apart from [`DROP_IN`], so that a host which was tuned without this
+/// stage does not gain rights at its next boot.
 pub const RIGHTS_DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/51-af-xdp.conf";
 
 impl Checker<'_> {
-    /// What attaching needs. A server gives up the capabilities before it reads its first datagram.
+    /// Checks for the rights that attaching needs. A server gives them up before it reads its first datagram.
     pub(super) fn af_xdp(&mut self) {
         let lines = [
             "AmbientCapabilities=CAP_BPF CAP_NET_ADMIN CAP_NET_RAW",
@@ -75,7 +76,9 @@ impl Checker<'_> {
             let command = text.lines().rfind(|line| line.trim_start().starts_with("ExecStart="))?;
             Some((command.contains("$ORDAIN_TUNING"), path))
         });
-        if let Some((false, path)) = commands.next_back() {
+        // The last file that has a command decides.
+        let Some((passes_tuning, path)) = commands.next_back() else { return };
+        if !passes_tuning {
             let values = ["ExecStart= without $ORDAIN_TUNING", "with it"].map(str::to_owned);
             let effect = "documented: servers get neither their processors nor their priority";
             let fix = "add $ORDAIN_TUNING after `--id %i`, then: systemctl daemon-reload".to_owned();

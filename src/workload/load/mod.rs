@@ -59,7 +59,7 @@ use super::output_file::OutputError;
 
 /// Most requests in flight at once.
 pub const IN_FLIGHT_MAX: usize = 1 << 16;
-/// Maximum number of datagrams handled before checking for due requests again.
+/// Maximum number of datagrams that one call takes from the backend.
 const RECEIVE_BATCH: usize = 64;
 /// Requests started in one turn beyond those that have just ended, so that answers are not left waiting while a backlog
 /// is worked off.
@@ -151,7 +151,7 @@ pub enum LoadError {
         waited: Span,
     },
     /// Sessions were refused.
-    #[error("sessions are refused: {open} of {wanted} are open; {said}{}", remedy(verdict.refusal))]
+    #[error("sessions are refused: {open} of {wanted} are open; {said}{}", advice(verdict.refusal))]
     Refused {
         /// The latest refusal.
         verdict: Verdict,
@@ -178,7 +178,7 @@ pub enum LoadError {
 }
 
 /// What to do about refused sessions.
-const fn remedy(refusal: Refusal) -> &'static str {
+const fn advice(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::SessionsFull => {
             "; give fewer --clients than ledger.sessions_per_key, or wait ledger.session_ttl, 60 s if not set, for sessions \
@@ -196,9 +196,11 @@ pub struct Generator {
     machine: Machine,
     /// It has one socket for each server.
     backend: Box<dyn Backend>,
-    /// It never sleeps.
+    /// Whether the generator polls instead of sleeping.
     spins: bool,
     participants: Participants,
+    /// The participants of the next transaction. They are kept until it is submitted, so that a seed gives the same
+    /// transactions however often the client is full.
     ids: Vec<NodeId>,
     data: Data,
     transactions: u64,
@@ -217,12 +219,19 @@ enum Backlog {
     More,
 }
 
+/// The counts at the start of a phase, which its report leaves out.
+struct Baseline {
+    counters: Counters,
+    datagrams: Datagrams,
+}
+
 /// Ends the sessions, so that they do not count against the next run's.
 impl Drop for Generator {
     fn drop(&mut self) {
         let Self { machine, backend, plan, .. } = self;
         while let Some(server) = machine.ends_at() {
-            let (socket, address) = (SocketId::new(u16::from(server.byte())), plan.cluster.servers[server.index()]);
+            let socket = SocketId::new(u16::from(server.byte()));
+            let address = plan.cluster.servers[server.index()];
             if backend.send(socket, address, &mut |buf| machine.fill_ends(buf)).is_err() {
                 break;
             }
@@ -365,6 +374,10 @@ impl Generator {
         Datagrams { sent: counters.sent, received: counters.received, syscalls: counters.enters }
     }
 
+    fn baseline(&self) -> Baseline {
+        Baseline { counters: self.machine.counters(), datagrams: self.datagrams() }
+    }
+
     fn open_sessions(&mut self, timeout: Span, stop: &dyn Fn() -> bool) -> Result<(), LoadError> {
         let wanted = self.machine.sessions();
         let give_up = clock::monotonic().plus(timeout);
@@ -378,18 +391,11 @@ impl Generator {
             if let Some((server, version)) = version {
                 return Err(LoadError::Version { server, version });
             }
-            let open = self.machine.sessions_open();
-            if open == wanted {
+            if self.machine.sessions_open() == wanted {
                 return Ok(());
             }
-            if let Some(verdict) = self.machine.no_session().filter(|_| now > give_up) {
-                let machine = &self.machine;
-                let said = self.plan.cluster.heard(machine.open_refusals(), machine.votes(), machine.instance());
-                return Err(LoadError::Refused { verdict, said, open, wanted });
-            }
             if now > give_up {
-                let servers: Vec<String> = self.plan.cluster.servers.iter().map(ToString::to_string).collect();
-                return Err(LoadError::Unreachable { servers: servers.join(", "), waited: timeout });
+                return Err(self.why_no_sessions(timeout));
             }
             if stop() {
                 return Err(LoadError::Interrupted);
@@ -397,6 +403,17 @@ impl Generator {
             self.send(now);
             self.backend.wait(Some(self.machine.deadline().min(now.plus(PROGRESS))));
         }
+    }
+
+    /// The error for sessions that are still not open after `waited`.
+    fn why_no_sessions(&self, waited: Span) -> LoadError {
+        let machine = &self.machine;
+        let Some(verdict) = machine.no_session() else {
+            let servers: Vec<String> = self.plan.cluster.servers.iter().map(ToString::to_string).collect();
+            return LoadError::Unreachable { servers: servers.join(", "), waited };
+        };
+        let said = self.plan.cluster.heard(machine.open_refusals(), machine.votes(), machine.instance());
+        LoadError::Refused { verdict, said, open: machine.sessions_open(), wanted: machine.sessions() }
     }
 
     /// Runs a phase to its end, or until `stop`, and returns its report. Calls `watch` with the progress a few times a
@@ -418,10 +435,11 @@ impl Generator {
         let mut due = Schedule::new(seed, self.plan.arrival, phase.rate, start);
         let mut submitted = due.clone();
         let pace = if phase.rate >= PACE_RATE_MIN { PACE } else { Span::default() };
-        let (mut next_progress, mut next_turn) = (start, start);
-        let before = (self.machine.counters(), self.datagrams());
+        let mut next_progress = start;
+        let mut next_turn = start;
+        let before = self.baseline();
         loop {
-            let most = self.machine.in_flight() + SUBMIT_BATCH;
+            let in_flight_max = self.machine.in_flight() + SUBMIT_BATCH;
             let now = self.receive_for(&mut recorder);
             let end = recorder.end_at(stop(), now);
             while due.next() <= now && due.next() < end {
@@ -430,7 +448,7 @@ impl Generator {
             }
             let mut backlog = Backlog::None;
             if now >= next_turn {
-                backlog = self.submit_due(now, most, &due, &mut submitted, &mut recorder);
+                backlog = self.submit_due(now, in_flight_max, &due, &mut submitted, &mut recorder);
                 next_turn = now.plus(pace);
             }
             self.send(now);
@@ -440,17 +458,17 @@ impl Generator {
                 watch(&recorder.progress(now, self.machine.in_flight()));
                 next_progress = now.plus(PROGRESS);
             }
-            let all = submitted.next() >= due.next().min(end);
-            if now >= end && all && self.machine.in_flight() == 0 {
-                return Ok(self.close(recorder, now, end, before));
+            let is_all_submitted = submitted.next() >= due.next().min(end);
+            if now >= end && is_all_submitted && self.machine.in_flight() == 0 {
+                return Ok(self.close(recorder, now, end, &before));
             }
-            let start = match backlog {
+            let next_start = match backlog {
                 Backlog::Blocked => LocalTime::NEVER,
                 Backlog::More => next_turn,
                 Backlog::None if submitted.next() < end => submitted.next().max(next_turn),
                 Backlog::None => LocalTime::NEVER,
             };
-            self.sleep(now, start, end, next_progress, phase.rate);
+            self.sleep(now, next_start, end, next_progress, phase.rate);
         }
     }
 
@@ -464,7 +482,8 @@ impl Generator {
         self.files.open(start)?;
         let phase = Phase { rate: f64::INFINITY, warmup: Span::default(), duration };
         let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files), self.data.clone());
-        let (end, before) = (start.plus(duration), (self.machine.counters(), self.datagrams()));
+        let end = start.plus(duration);
+        let before = self.baseline();
         loop {
             let now = self.receive_for(&mut recorder);
             while now < end && self.submit(now, now, &mut recorder).is_ok() {
@@ -473,34 +492,28 @@ impl Generator {
             self.send(now);
             recorder.rows(now);
             if now >= end && self.machine.in_flight() == 0 {
-                return Ok(self.close(recorder, now, end, before));
+                return Ok(self.close(recorder, now, end, &before));
             }
             self.sleep(now, LocalTime::NEVER, end, now.plus(PROGRESS), phase.rate);
         }
     }
 
-    /// Ends a phase. The last argument has the counts at its start.
-    fn close(
-        &mut self,
-        recorder: PhaseRecorder,
-        now: LocalTime,
-        end: LocalTime,
-        (before, datagrams_before): (Counters, Datagrams),
-    ) -> Report {
+    /// Ends a phase, and makes its report.
+    fn close(&mut self, recorder: PhaseRecorder, now: LocalTime, end: LocalTime, before: &Baseline) -> Report {
         let counters = self.machine.counters();
         let (files, mut report) = recorder.close(now, end, self.plan.cluster.servers.len());
-        report.duplicates = counters.duplicates - before.duplicates;
-        report.retries = counters.retries - before.retries;
+        report.duplicates = counters.duplicates - before.counters.duplicates;
+        report.retries = counters.retries - before.counters.retries;
         report.silent = Silent {
-            noticed: counters.noticed - before.noticed,
+            noticed: counters.noticed - before.counters.noticed,
             notice_max_ms: micros(counters.notice_longest.get()) / 1_000.0,
         };
         report.engine = self.engine();
         let datagrams = self.datagrams();
         report.datagrams = Datagrams {
-            sent: datagrams.sent - datagrams_before.sent,
-            received: datagrams.received - datagrams_before.received,
-            syscalls: datagrams.syscalls - datagrams_before.syscalls,
+            sent: datagrams.sent - before.datagrams.sent,
+            received: datagrams.received - before.datagrams.received,
+            syscalls: datagrams.syscalls - before.datagrams.syscalls,
         };
         self.files = files;
         report
@@ -588,15 +601,21 @@ impl Generator {
         let Self { machine, backend, plan, names, .. } = self;
         backend.fetch();
         let mut now = clock::monotonic();
-        while backend.receive(RECEIVE_BATCH, &mut |got: Received<'_>| {
-            let server = ServerId::from_index(got.socket.index());
-            if let Some(server) = server.filter(|server| plan.cluster.servers[server.index()] == got.from) {
+        let mut on_datagram = |got: Received<'_>| {
+            if let Some(server) = ServerId::from_index(got.socket.index())
+                && plan.cluster.servers[server.index()] == got.from
+            {
                 now = clock::monotonic();
                 names.on_reply(server);
-                machine.receive(now, server, got.data, &mut at(now, &mut sink));
+                machine.receive(now, server, got.data, &mut with_time(now, &mut sink));
             }
-        }) == RECEIVE_BATCH
-        {}
+        };
+        loop {
+            let received = backend.receive(RECEIVE_BATCH, &mut on_datagram);
+            if received != RECEIVE_BATCH {
+                break;
+            }
+        }
         machine.tick(now, &mut |event| sink(now, event));
         // A load counts its failures, and goes on.
         machine.resume();
@@ -605,7 +624,11 @@ impl Generator {
 
     fn send(&mut self, now: LocalTime) {
         let Self { machine, backend, plan, names, .. } = self;
-        if std::iter::from_fn(|| backend.narrow_path(u64::MAX)).count() > 0 {
+        let mut has_narrow_path = false;
+        while backend.narrow_path(u64::MAX).is_some() {
+            has_narrow_path = true;
+        }
+        if has_narrow_path {
             plan.cluster.measure_paths(machine);
         }
         while let Some(server) = machine.output() {
@@ -625,8 +648,10 @@ impl Generator {
     }
 }
 
+/// A sink for the machine, which passes each event on together with `now`.
+///
 /// Inlined, so that the parts of an event that the sink does not read are never put together.
-fn at(now: LocalTime, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> impl FnMut(Event<'_>) {
+fn with_time(now: LocalTime, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> impl FnMut(Event<'_>) {
     #[inline(always)]
     move |event| sink(now, event)
 }

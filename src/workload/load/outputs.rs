@@ -26,14 +26,17 @@ struct Sink(Option<Output>);
 impl Sink {
     fn open<W>(&mut self, to: &mut Option<W>, begin: impl FnOnce(File) -> io::Result<W>) -> Result<(), OutputError> {
         if let Some(output) = &mut self.0 {
-            *to = Some(begin(output.open()?).map_err(|error| output.failed(error))?);
+            let file = output.open()?;
+            let writer = begin(file).map_err(|error| output.failed(error))?;
+            *to = Some(writer);
         }
         Ok(())
     }
 
     /// Closes the writer if the write fails.
     fn write<W>(&self, to: &mut Option<W>, lost: &mut Vec<OutputError>, write: impl FnOnce(&mut W) -> io::Result<()>) {
-        if let Some(Err(source)) = to.as_mut().map(write) {
+        let Some(writer) = to else { return };
+        if let Err(source) = write(writer) {
             lost.push(match &self.0 {
                 Some(output) => output.failed(source),
                 None => OutputError::Io { flag: "the load's", path: "output".into(), source },
@@ -55,7 +58,7 @@ pub struct Files {
     kept: Option<Log>,
     /// The latest row of `kept`.
     last_row: Option<Histogram<u64>>,
-    /// There with `kept`, once the files are open.
+    /// Present if `kept` is, once the files are open.
     timeline: Option<Timeline>,
     /// The log's start time on the monotonic and the wall clock; set when the files are opened.
     base: Option<(LocalTime, Timestamp)>,
@@ -134,7 +137,8 @@ impl Files {
         if self.base.is_some() {
             return Ok(());
         }
-        let (now, wall) = (clock::monotonic(), clock::realtime());
+        let now = clock::monotonic();
+        let wall = clock::realtime();
         let ahead = base.since(now).get();
         let wall = Timestamp::new((wall.get() + ahead).saturating_sub(now.since(base).get()));
         self.base = Some((base, wall));
@@ -168,28 +172,32 @@ impl Files {
         let Some((base, wall)) = *base else { return };
         let start = from.since(base);
         log_sink.write(log, lost, |writer| writer.row(start, length, recorded));
-        if let Some(kept) = kept {
-            if kept.series.is_empty() {
-                kept.series.push(Series { tag: None, total: sum(), points: Vec::new() });
-            }
-            let series = &mut kept.series[0];
-            series.add(start, Timestamp::new(wall.get() + start.get()), length, recorded);
-            let last_row = last_row.get_or_insert_with(sum);
-            // The percentiles of a few last answers would jump in the picture, so they join the second before them.
-            let joins = |[before, last]: &[Point; 2]| {
-                before.start.get() + before.length.get() == last.start.get() && last.length < before.length
-            };
-            let joined = series.points.last_chunk().copied().filter(joins);
-            if joined.is_none() {
-                last_row.reset();
-            }
-            last_row.add(recorded).expect("a histogram that resizes takes any value");
-            if let Some([before, _]) = joined {
-                let mut both = Series { tag: None, total: sum(), points: Vec::new() };
-                both.add(before.start, before.at, Span::new(before.length.get() + length.get()), last_row);
-                series.points.splice(series.points.len() - 2.., both.points);
-            }
+        let Some(kept) = kept else { return };
+        if kept.series.is_empty() {
+            kept.series.push(Series { tag: None, total: sum(), points: Vec::new() });
         }
+        let series = &mut kept.series[0];
+        series.add(start, Timestamp::new(wall.get() + start.get()), length, recorded);
+        join_short_row(series, last_row.get_or_insert_with(sum), recorded);
+    }
+}
+
+/// Joins the newest point of `series`, which was made from `recorded`, with the one before if it is a shorter
+/// remainder: the percentiles of a few last answers would jump in the picture. `last_row` keeps the values of the last
+/// point.
+fn join_short_row(series: &mut Series, last_row: &mut Histogram<u64>, recorded: &Histogram<u64>) {
+    let is_remainder = |[before, last]: &[Point; 2]| {
+        before.start.get() + before.length.get() == last.start.get() && last.length < before.length
+    };
+    let to_join = series.points.last_chunk().copied().filter(is_remainder);
+    if to_join.is_none() {
+        last_row.reset();
+    }
+    last_row.add(recorded).expect("a histogram that resizes takes any value");
+    if let Some([before, last]) = to_join {
+        let mut both = Series { tag: None, total: sum(), points: Vec::new() };
+        both.add(before.start, before.at, Span::new(before.length.get() + last.length.get()), last_row);
+        series.points.splice(series.points.len() - 2.., both.points);
     }
 }
 
@@ -201,7 +209,8 @@ mod tests {
 
     #[test]
     fn last_partial_second_joins_the_one_before_it() {
-        let (mut files, base) = (Files::default().keep(true), clock::monotonic());
+        let mut files = Files::default().keep(true);
+        let base = clock::monotonic();
         files.open(base).unwrap();
         for (start_ms, length_ms, count, ns) in [(0, 1_000, 500, 9), (1_000, 1_000, 500, 100), (2_000, 3, 1, 1_000)] {
             let mut row = histogram();

@@ -42,8 +42,10 @@ pub struct Progress {
 pub(super) struct PhaseRecorder {
     phase: Phase,
     start: LocalTime,
-    /// When the measured time begins, and when it is to end.
-    measured: (LocalTime, LocalTime),
+    /// When the measured time begins.
+    measured_from: LocalTime,
+    /// When it is to end.
+    measured_until: LocalTime,
     /// When the phase was stopped early, if it was.
     stopped: Option<LocalTime>,
     recorder: Recorder,
@@ -62,7 +64,8 @@ impl PhaseRecorder {
         Self {
             phase,
             start,
-            measured: (from, from.plus(phase.duration)),
+            measured_from: from,
+            measured_until: from.plus(phase.duration),
             stopped: None,
             recorder: Recorder::new(),
             last_answer: from,
@@ -77,28 +80,28 @@ impl PhaseRecorder {
 
     /// When no more requests start: the end of the measured time, or now if `stop`.
     pub(super) fn end_at(&mut self, stop: bool, now: LocalTime) -> LocalTime {
-        if stop && self.stopped.is_none() && now < self.measured.1 {
+        if stop && self.stopped.is_none() && now < self.measured_until {
             self.stopped = Some(now);
         }
-        self.stopped.unwrap_or(self.measured.1)
+        self.stopped.unwrap_or(self.measured_until)
     }
 
     /// The `user` value of a request due at `start`.
     pub(super) fn user_value(&self, start: LocalTime) -> u64 {
-        if start < self.measured.0 { start.get() } else { start.get() | MEASURED }
+        if start < self.measured_from { start.get() } else { start.get() | MEASURED }
     }
 
     /// Counts a request that became due.
     pub(super) fn due(&mut self, start: LocalTime) {
         self.files.count(Count::Offered, start);
-        if start >= self.measured.0 {
+        if start >= self.measured_from {
             self.recorder.due(start);
         }
     }
 
     /// Counts a request that was submitted.
     pub(super) fn asked(&mut self, server: ServerId, start: LocalTime) {
-        if start >= self.measured.0 {
+        if start >= self.measured_from {
             self.recorder.asked(server, start);
         }
     }
@@ -106,7 +109,7 @@ impl PhaseRecorder {
     /// Counts a request that timed out before it could be submitted.
     pub(super) fn never_asked(&mut self, start: LocalTime, now: LocalTime) {
         self.files.count(Count::NeverSent, start);
-        if start >= self.measured.0 {
+        if start >= self.measured_from {
             self.recorder.never_asked(now);
         }
     }
@@ -114,7 +117,7 @@ impl PhaseRecorder {
     /// Counts a request that was dropped because the servers accepted no more when it was due.
     pub(super) fn held_back(&mut self, start: LocalTime, now: LocalTime) {
         self.files.count(Count::Refused, start);
-        if start >= self.measured.0 {
+        if start >= self.measured_from {
             self.recorder.held_back(now);
         }
     }
@@ -198,7 +201,9 @@ impl PhaseRecorder {
                 if done.sent == LocalTime::NEVER {
                     self.recorder.never_sent();
                 }
-                done.said.into_iter().for_each(|refusal| self.recorder.said(refusal));
+                if let Some(refusal) = done.said {
+                    self.recorder.said(refusal);
+                }
             }
         }
     }
@@ -244,7 +249,7 @@ impl PhaseRecorder {
         if let Some(timeline) = self.files.timeline_mut() {
             timeline.offered_until(end);
         }
-        let measured = end.max(self.last_answer).since(self.measured.0);
+        let measured = end.max(self.last_answer).since(self.measured_from);
         let report = self.recorder.report(now, measured, servers);
         self.files.flush();
         (self.files, report)

@@ -180,7 +180,8 @@ impl Recorder {
     /// Records an order number, also in the warm-up, and counts a contradiction if another request had it.
     #[inline]
     pub fn number(&mut self, order: OrderNo) {
-        self.contradictions += u64::from(self.numbers.seen_before(order));
+        let is_repeated = self.numbers.seen_before(order);
+        self.contradictions += u64::from(is_repeated);
     }
 
     /// The cluster has begun a new order, whose numbers start again from 1.
@@ -380,7 +381,7 @@ impl Report {
     /// The six percentiles of the latency, the service time and the send lag; `None` for what was not measured.
     #[must_use]
     pub fn percentiles(&self) -> [Option<[f64; 6]>; 3] {
-        let all = |it: Latency| [it.p50, it.p90, it.p99, it.p999, it.p9999, it.max];
+        let all = |latency: Latency| [latency.p50, latency.p90, latency.p99, latency.p999, latency.p9999, latency.max];
         [
             self.has_latency().then(|| all(self.latency_us)),
             self.has_latency().then(|| all(self.service_us)),
@@ -394,7 +395,9 @@ impl Latency {
     #[must_use]
     pub fn of(histogram: &Histogram<u64>) -> Self {
         let at = |quantile| micros(histogram.value_at_quantile(quantile));
-        let (p50, p90, p99) = (at(0.5), at(0.9), at(0.99));
+        let p50 = at(0.5);
+        let p90 = at(0.9);
+        let p99 = at(0.99);
         Self { p50, p90, p99, p999: at(0.999), p9999: at(0.9999), max: micros(histogram.max()) }
     }
 }
@@ -481,8 +484,8 @@ impl Numbers {
     }
 
     fn slot(&mut self, word: u64) -> &mut u64 {
-        let at = usize::try_from(word % Self::WORDS).expect("below the length of the ring");
-        &mut self.bits[at]
+        let index = usize::try_from(word % Self::WORDS).expect("below the length of the ring");
+        &mut self.bits[index]
     }
 }
 
@@ -600,7 +603,9 @@ mod tests {
             recorder.provisional(server(1), Times { due: at(0), sent: at(0), done: at(2) });
         }
         assert_eq!(recorder.ordered_so_far(), 0);
-        ends.into_iter().for_each(|(outcome, proof)| recorder.settled(outcome, proof));
+        for (outcome, proof) in ends {
+            recorder.settled(outcome, proof);
+        }
         let report = recorder.report(at(5_000), Span::secs(1), 1);
         assert_eq!((report.ordered, report.unanswered, report.refused["tx_differs"]), (2, 1, 1));
         assert_eq!((report.provisional, report.confirmed, report.corrected), (4, 1, 2));

@@ -22,15 +22,23 @@ impl Samples {
 
     #[inline(always)]
     pub(super) fn record(&mut self, value: u64) {
-        if value ^ self.last < self.width { self.repeats += 1 } else { self.begin_run(value) }
+        // Two values are in one bucket if they differ only in the bits below its width.
+        let is_same_bucket = (value ^ self.last) < self.width;
+        if is_same_bucket {
+            self.repeats += 1;
+        } else {
+            self.begin_run(value);
+        }
     }
 
     fn begin_run(&mut self, value: u64) {
         if self.repeats > 0 {
-            self.histogram.saturating_record_n(self.last, std::mem::take(&mut self.repeats));
+            self.histogram.saturating_record_n(self.last, self.repeats);
+            self.repeats = 0;
         }
         self.histogram.saturating_record(value);
-        (self.last, self.width) = (value, 1 << (u64::BITS - BITS).saturating_sub(value.leading_zeros()));
+        self.last = value;
+        self.width = 1 << (u64::BITS - BITS).saturating_sub(value.leading_zeros());
     }
 
     /// Without the repeats of the last value.
@@ -53,7 +61,9 @@ mod tests {
 
     #[test]
     fn the_result_is_that_of_recording_each_value() {
-        let (mut samples, mut each, mut random) = (Samples::new(), histogram(), fastrand::Rng::with_seed(1));
+        let mut samples = Samples::new();
+        let mut each = histogram();
+        let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..2_000 {
             let first = random.u64(..) >> random.u32(20..64);
             for value in (0..20).map(|step| first + step * first / 5_000) {

@@ -94,8 +94,17 @@ pub struct Participants {
     space: u32,
     /// The smallest id.
     first: u32,
-    /// Walker's tables for a skewed draw: for each id, the probability of keeping it, and the alias to use otherwise.
-    alias: Option<Box<[(f32, u32)]>>,
+    /// Walker's table for a skewed draw, with an entry for each id.
+    alias: Option<Box<[Alias]>>,
+}
+
+/// What becomes of an id that was drawn uniformly.
+#[derive(Clone, Copy, Debug)]
+struct Alias {
+    /// The probability that it is kept.
+    keep: f32,
+    /// The id that is taken otherwise, as an offset from the smallest.
+    other: u32,
 }
 
 impl Participants {
@@ -123,7 +132,7 @@ impl Participants {
         // A heavy skew draws the same ids again and again. When the tries run out, take neighbouring ids.
         let mut tries = 16 * count;
         while ids.len() < count {
-            let mut id = NodeId::new(self.first + self.one());
+            let mut id = NodeId::new(self.first + self.draw_offset());
             while ids.contains(&id) && tries == 0 {
                 id = NodeId::new(self.first + (id.get() - self.first + 1) % self.space);
             }
@@ -134,25 +143,27 @@ impl Participants {
         }
     }
 
-    fn one(&mut self) -> u32 {
-        let at = self.random.u32(0..self.space);
-        let stands_for = self.alias.as_ref().and_then(|table| table.get(usize::try_from(at).ok()?)).copied();
-        match stands_for {
-            Some((itself, other)) if self.random.f32() >= itself => other,
-            _ => at,
-        }
+    /// Draws one id, as an offset from the smallest.
+    fn draw_offset(&mut self) -> u32 {
+        let offset = self.random.u32(0..self.space);
+        let Some(table) = &self.alias else { return offset };
+        let alias = table[index(offset)];
+        let chance = self.random.f32();
+        if chance >= alias.keep { alias.other } else { offset }
     }
 }
 
 /// Walker's alias tables (1977) for weights `1 / k^exponent`: one draw is two random numbers and one lookup.
-fn walker(space: u32, exponent: f64) -> Box<[(f32, u32)]> {
+fn walker(space: u32, exponent: f64) -> Box<[Alias]> {
     let weights: Vec<f64> = (1..=space).map(|k| f64::from(k).powf(-exponent)).collect();
     let mean = weights.iter().sum::<f64>() / f64::from(space);
     let mut left: Vec<f64> = weights.iter().map(|weight| weight / mean).collect();
-    let mut table: Vec<(f32, u32)> = (0..space).map(|at| (1.0, at)).collect();
-    let (mut small, mut large): (Vec<u32>, Vec<u32>) = (0..space).partition(|at| left[index(*at)] < 1.0);
-    while let (Some(less), Some(more)) = (small.pop(), large.last().copied()) {
-        table[index(less)] = (probability(left[index(less)]), more);
+    let mut table: Vec<Alias> = (0..space).map(|offset| Alias { keep: 1.0, other: offset }).collect();
+    let (mut small, mut large): (Vec<u32>, Vec<u32>) = (0..space).partition(|offset| left[index(*offset)] < 1.0);
+    // Each id with less than the mean weight is filled up from one with more.
+    while let Some(less) = small.pop() {
+        let Some(&more) = large.last() else { break };
+        table[index(less)] = Alias { keep: probability(left[index(less)]), other: more };
         left[index(more)] -= 1.0 - left[index(less)];
         if left[index(more)] < 1.0 {
             large.pop();
@@ -162,8 +173,8 @@ fn walker(space: u32, exponent: f64) -> Box<[(f32, u32)]> {
     table.into()
 }
 
-fn index(at: u32) -> usize {
-    usize::try_from(at).expect("usize has 32 bits at least")
+fn index(offset: u32) -> usize {
+    usize::try_from(offset).expect("usize has 32 bits at least")
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a probability to seven digits is plenty")]
@@ -220,7 +231,8 @@ mod tests {
             let mut low = Participants::new(1, 1, 64, space, skew);
             let mut reserved = low.clone();
             reserved.use_test_ids();
-            let (mut ids, mut test_ids) = (Vec::new(), Vec::new());
+            let mut ids = Vec::new();
+            let mut test_ids = Vec::new();
             for _ in 0..100 {
                 low.draw(&mut ids);
                 reserved.draw(&mut test_ids);

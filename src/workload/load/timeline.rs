@@ -92,13 +92,13 @@ impl Timeline {
 
     pub(super) fn count(&mut self, what: Count, at: LocalTime) {
         if at >= self.base {
-            let slot = self.slot(at.since(self.base));
+            let slot = self.widen_for(at.since(self.base));
             self.slots[slot][what as usize] += 1;
         }
     }
 
-    /// The slot of a time, after widening the slots if needed.
-    fn slot(&mut self, at: Span) -> usize {
+    /// Widens the slots until they reach `at`, and returns its slot.
+    fn widen_for(&mut self, at: Span) -> usize {
         loop {
             if let Some(slot) = usize::try_from(at.get() / self.width.get()).ok().filter(|slot| *slot < SLOTS) {
                 return slot;
@@ -112,14 +112,27 @@ impl Timeline {
 
     /// Notes whether the generator avoids a server now.
     pub(super) fn server(&mut self, server: ServerId, is_avoided: bool, now: LocalTime) {
-        let (open, now) = (&mut self.open[server.index()], now.since(self.base));
+        let open = &mut self.open[server.index()];
+        let now = now.since(self.base);
         if is_avoided {
             open.get_or_insert(Failover { server, start: now, length: Span::default(), lasts: true });
         }
         let Some(failover) = open else { return };
-        (failover.length, failover.lasts) = (Span::new(now.get() - failover.start.get()), is_avoided);
-        // One that ended in the warm-up has no length.
-        let Some(over) = open.take_if(|failover| !failover.lasts).filter(|over| over.length.get() > 0) else { return };
+        failover.length = Span::new(now.get() - failover.start.get());
+        failover.lasts = is_avoided;
+        if is_avoided {
+            return;
+        }
+        let over = *failover;
+        *open = None;
+        // A failover that ended in the warm-up has no length.
+        if over.length.get() > 0 {
+            self.keep_if_long(over);
+        }
+    }
+
+    /// Keeps a failover that is over, if it is among the [`FAILOVERS_MAX`] longest.
+    fn keep_if_long(&mut self, over: Failover) {
         if self.failovers.len() < FAILOVERS_MAX {
             return self.failovers.push(over);
         }
@@ -133,7 +146,7 @@ impl Timeline {
     /// Notes the end of a phase's offer.
     pub(super) fn offered_until(&mut self, end: LocalTime) {
         self.end = end.since(self.base);
-        self.slot(self.end);
+        self.widen_for(self.end);
     }
 
     /// Until when requests were offered.
@@ -157,21 +170,33 @@ impl Timeline {
     pub fn rates(&self) -> Vec<Rates> {
         let whole = usize::try_from(self.end.get() / self.width.get()).unwrap_or(SLOTS);
         let slots = &self.slots[..whole.max(1)];
-        let (mut together, mut width) = (1, self.width.get());
-        let mut requests = sum(slots)[Count::Offered as usize] / slots.len() as u64;
-        while requests < REQUESTS_MIN && width < Span::secs(1).get() {
-            (together, width, requests) = (2 * together, 2 * width, 2 * requests);
-        }
-        let (mut rest, mut from, mut rates) = (slots, Span::default(), Vec::new());
+        let together = self.slots_to_join(slots);
+        let mut rest = slots;
+        let mut from = Span::default();
+        let mut rates = Vec::new();
         while !rest.is_empty() && from < self.end {
             // The last part takes the slots that are left over.
             let (part, later) = rest.split_at(if rest.len() < 2 * together { rest.len() } else { together });
             let length = Span::new(self.width.get() * part.len() as u64).min(self.end);
             let to = if later.is_empty() { self.end } else { Span::new(from.get() + length.get()) };
             rates.push(Rates { from, to, per_s: sum(part).map(|count| float(count) / seconds(length).max(1e-6)) });
-            (rest, from) = (later, to);
+            rest = later;
+            from = to;
         }
         rates
+    }
+
+    /// How many of `slots` make one part: enough for [`REQUESTS_MIN`] requests on average, or for a second.
+    fn slots_to_join(&self, slots: &[[u64; KINDS]]) -> usize {
+        let mut together = 1;
+        let mut width = self.width.get();
+        let mut requests = sum(slots)[Count::Offered as usize] / slots.len() as u64;
+        while requests < REQUESTS_MIN && width < Span::secs(1).get() {
+            together *= 2;
+            width *= 2;
+            requests *= 2;
+        }
+        together
     }
 }
 
@@ -194,7 +219,9 @@ mod tests {
         for end_ms in [40, 125, 1_003, 2_999, 32_000, 100_130] {
             let mut timeline = Timeline::new(BASE);
             timeline.count(Count::Offered, LocalTime::new(1));
-            (0..end_ms).for_each(|ms| timeline.count(Count::Offered, at(ms)));
+            for ms in 0..end_ms {
+                timeline.count(Count::Offered, at(ms));
+            }
             // Answers come long after the end, too.
             timeline.count(Count::Ordered, at(end_ms + 5_000));
             timeline.offered_until(at(end_ms));
@@ -207,8 +234,8 @@ mod tests {
 
     #[test]
     fn longest_failovers_are_kept_and_an_open_one_ends_with_the_run() {
-        let (mut timeline, [one, two]) =
-            (Timeline::new(BASE), [0, 1].map(|index| ServerId::from_index(index).unwrap()));
+        let mut timeline = Timeline::new(BASE);
+        let [one, two] = [0, 1].map(|index| ServerId::from_index(index).unwrap());
         for (from, to) in (0..600).map(|ms| (2 * ms, 2 * ms + 1)).chain([(2_000, 2_700)]) {
             timeline.server(one, true, at(from));
             timeline.server(one, false, at(to));

@@ -192,6 +192,56 @@ pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
     check_among(traces, &[], options, Others::None)
 }
 
+/// Whether the timestamps of one trace look rounded.
+#[derive(Clone, Copy, Default)]
+struct Rounding {
+    timestamps: usize,
+    has_exact: bool,
+}
+
+impl Rounding {
+    fn add(&mut self, ts: u64) {
+        self.timestamps += 1;
+        self.has_exact = self.has_exact || !total_order::looks_rounded(ts);
+    }
+
+    fn is_rounded(self) -> bool {
+        // Fewer lines may look rounded by chance, and are too few to break the limit on equal timestamps.
+        !self.has_exact && self.timestamps > ordain_types::SERVERS_MAX
+    }
+}
+
+/// The first pass over the traces: counts their lines in `report`, and checks each line by itself.
+fn read_lines<'a>(traces: &'a [Trace], others: Others, report: &mut Report) -> Result<Lines<'a>, ReadError> {
+    let mut first_instance = None;
+    let mut roundings = vec![Rounding::default(); traces.len()];
+    let mut instances: Vec<(Instance, usize)> = Vec::new();
+    let mut lines = Lines::read(traces, &mut |lines, at, line, extra| {
+        let trace = usize::from(lines.entry(at).trace);
+        let seen = (line.instance, trace);
+        if line.instance != Instance::NONE && instances.len() < INSTANCES_MAX && !instances.contains(&seen) {
+            instances.push(seen);
+        }
+        report.lines += 1;
+        report.provisional += u64::from(line.provisional);
+        match line.certain() {
+            Outcome::Ordered => {
+                report.ordered += 1;
+                roundings[trace].add(line.ts.get());
+            }
+            Outcome::Unanswered => report.unanswered += 1,
+            Outcome::Refused(_) => *report.refused.entry(extra.status(line.outcome)).or_default() += 1,
+        }
+        total_order::check_line(&mut Checker { lines, report, others }, at, line, &mut first_instance);
+    })?;
+    let rounded = traces.iter().zip(roundings).filter(|(_, rounding)| rounding.is_rounded());
+    report.rounded = rounded.map(|(trace, _)| trace.name().to_owned()).collect();
+    report.instances =
+        instances.into_iter().map(|(instance, trace)| (instance, traces[trace].name().to_owned())).collect();
+    report.cut = std::mem::take(&mut lines.cut);
+    Ok(lines)
+}
+
 /// Checks traces of a cluster that may have had other clients, and files of records against them.
 pub fn check_among(
     traces: &[Trace],
@@ -200,43 +250,21 @@ pub fn check_among(
     others: Others,
 ) -> Result<Report, ReadError> {
     let mut report = Report::default();
-    let (mut first, mut rounded) = (None, vec![(0_usize, true); traces.len()]);
-    let mut instances: Vec<(Instance, u16)> = Vec::new();
-    let mut lines = Lines::read(traces, &mut |lines, at, line, extra| {
-        report.lines += 1;
-        let here = (line.instance, lines.entry(at).trace);
-        if line.instance != Instance::NONE && instances.len() < INSTANCES_MAX && !instances.contains(&here) {
-            instances.push(here);
-        }
-        match line.certain() {
-            Outcome::Ordered => report.ordered += 1,
-            Outcome::Unanswered => report.unanswered += 1,
-            Outcome::Refused(_) => *report.refused.entry(extra.status(line.outcome)).or_default() += 1,
-        }
-        report.provisional += u64::from(line.provisional);
-        if line.certain() == Outcome::Ordered {
-            let (seen, all) = &mut rounded[usize::from(lines.entry(at).trace)];
-            *seen += 1;
-            *all = *all && total_order::looks_rounded(line.ts.get());
-        }
-        total_order::line(&mut Checker { lines, report: &mut report, others }, at, line, &mut first);
-    })?;
-    // Fewer lines may look rounded by chance, and are too few to break the limit on equal timestamps.
-    let rounded = traces.iter().zip(rounded).filter(|(_, (seen, all))| *all && *seen > ordain_types::SERVERS_MAX);
-    report.rounded = rounded.map(|(trace, _)| trace.name().to_owned()).collect();
-    let named = |(instance, trace): (Instance, u16)| (instance, traces[usize::from(trace)].name().to_owned());
-    report.instances = instances.into_iter().map(named).collect();
-    report.cut = std::mem::take(&mut lines.cut);
+    let mut lines = read_lines(traces, others, &mut report)?;
     lines.share_times(options.clock_per_trace);
     let checker = &mut Checker { lines: &lines, report: &mut report, others };
     let index = Index::build(checker, options);
-    total_order::requests(checker);
-    total_order::dense(checker, &index);
-    total_order::timestamps(checker, &index);
-    total_order::real_time(checker, &index, options);
+    total_order::check_requests(checker);
+    total_order::check_gaps(checker, &index);
+    total_order::check_timestamps(checker, &index);
+    total_order::check_real_time(checker, &index, options);
     sequences::check(checker, &index)?;
-    checker.report.records = records.first().map(|_| 0);
-    records.iter().try_for_each(|path| records::check(checker, &index, path))?;
+    if !records.is_empty() {
+        checker.report.records = Some(0);
+    }
+    for path in records {
+        records::check(checker, &index, path)?;
+    }
     let counts = &report.contradiction_counts;
     report.seems_incomplete = report.unchecked.contains_key(&Kind::NumberHole)
         || (counts.contains_key(&Kind::NumberHole) && counts.contains_key(&Kind::HistoryUnknown));
@@ -310,7 +338,8 @@ struct Index {
 }
 
 impl Index {
-    fn build(checker: &mut Checker<'_>, options: Options) -> Self {
+    /// Checks that no transaction has two numbers. Returns how many are unanswered, and so may have an unreported one.
+    fn check_transactions(checker: &mut Checker<'_>) -> u64 {
         let lines = checker.lines;
         let number = |at: LineIndex| lines.entry(at).order;
         let mut may_be_placed = 0;
@@ -330,19 +359,27 @@ impl Index {
                 });
             }
         }
+        may_be_placed
+    }
+
+    fn build(checker: &mut Checker<'_>, options: Options) -> Self {
+        let may_be_placed = Self::check_transactions(checker);
+        let lines = checker.lines;
+        let number = |at: LineIndex| lines.entry(at).order;
         let mut order: Vec<LineIndex> = lines.all().filter(|at| lines.entry(*at).end == End::Ordered).collect();
         order.sort_unstable_by_key(|at| (number(*at), *at));
         order.dedup_by(|again, first| {
             let is_same = number(*again) == number(*first);
             if is_same {
-                total_order::same_number(checker, *first, *again);
+                total_order::check_same_number(checker, *first, *again);
             }
             is_same
         });
         let smallest = order.first().map_or(1, |at| number(*at));
         let last = order.last().map_or(0, |at| number(*at));
         let from = options.from.map_or(smallest, |from| from.get().min(smallest));
-        (checker.report.order_first, checker.report.order_last) = (from, last);
+        checker.report.order_first = from;
+        checker.report.order_last = last;
         let retained_from = options.retained.map_or(0, |kept| last.saturating_sub(kept) + 1);
         Self { order, from, may_be_placed, retained_from }
     }
@@ -355,19 +392,22 @@ impl Index {
 
     /// Where a number is in the order.
     fn position(&self, lines: &Lines<'_>, order: u64) -> Option<usize> {
-        let number = |at: usize| lines.entry(self.order[at]).order;
-        // Where it is if nothing is missing before it.
+        let number = |position: usize| lines.entry(self.order[position]).order;
+        // The guess is right if no number is missing before this one.
         let guess = usize::try_from(order.saturating_sub(self.from)).unwrap_or(usize::MAX);
-        let found = first_not(self.order.len(), guess, |at| number(at) < order);
-        Some(found).filter(|at| *at < self.order.len() && number(*at) == order)
+        let found = first_not(self.order.len(), guess, |position| number(position) < order);
+        (found < self.order.len() && number(found) == order).then_some(found)
     }
 }
 
 /// Finds the first index below `len` for which `is_before` is false; it must be true for a prefix only. Fast if the
 /// result is near `guess`.
 fn first_not(len: usize, guess: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    let (guess, mut step) = (guess.min(len), 1);
-    let (mut low, mut high);
+    let guess = guess.min(len);
+    let mut step = 1;
+    // Steps of doubling length away from the guess find a range that has the result. A binary search does the rest.
+    let mut low;
+    let mut high;
     if guess < len && is_before(guess) {
         low = guess + 1;
         while low + step < len && is_before(low + step) {

@@ -99,13 +99,13 @@ impl Source<'_> {
         self.len().div_ceil(CHUNK_BYTES).max(1)
     }
 
-    /// Reads every line once. `visit` gets them in order, each with its position; it returns false when it has seen
-    /// enough. Returns whether the last line was cut short, and so is missing.
+    /// Reads every line once. `visit` gets them in order, each with its position. Returns whether the last line was cut
+    /// short, and so is missing.
     pub(super) fn each_line(
         &self,
         path: &Path,
-        with_histories: bool,
-        visit: &mut dyn FnMut(LinePosition, &Line) -> Result<bool, ReadError>,
+        histories: Histories,
+        visit: &mut dyn FnMut(LinePosition, &Line) -> Result<(), ReadError>,
     ) -> Result<bool, ReadError> {
         let chunks = self.chunks();
         let wanted = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
@@ -116,37 +116,45 @@ impl Source<'_> {
             for first in 0..wanted {
                 let (filled, batches) = sync_channel(AHEAD);
                 let (used, empty) = channel();
-                let worker = Worker { source: self, path, with_histories, filled, empty };
-                let mine = (first as u64..chunks).step_by(wanted);
-                let name = thread::Builder::new().name("read".to_owned());
-                name.spawn_scoped(scope, move || worker.run(mine)).map_err(file_error)?;
+                let worker = Worker { source: self, path, histories, filled, empty };
+                let its_chunks = (first as u64..chunks).step_by(wanted);
+                let builder = thread::Builder::new().name("read".to_owned());
+                builder.spawn_scoped(scope, move || worker.run(its_chunks)).map_err(file_error)?;
                 threads.push((batches, used));
             }
-            let (mut lines_before, mut is_cut) = (0, false);
+            let mut lines_before = 0;
+            let mut is_cut = false;
             for (batches, used) in (0..chunks).zip((0..wanted).cycle()).map(|(_, thread)| &threads[thread]) {
                 loop {
                     // A thread ends early only if the caller does.
                     let Ok(mut batch) = batches.recv() else { return Ok(is_cut) };
                     for (position, line) in batch.positions.iter().zip(&batch.lines) {
-                        if !visit(LinePosition { number: lines_before + position.number, ..*position }, line)? {
-                            return Ok(is_cut);
-                        }
+                        visit(LinePosition { number: lines_before + position.number, ..*position }, line)?;
                     }
-                    match batch.end.take() {
+                    let end = batch.end.take();
+                    // This fails if the thread has read all its chunks, and then it needs no batch.
+                    let _ = used.send(batch);
+                    match end {
                         Some(End::Wrong(error)) => return Err(error.further_on(lines_before)),
                         Some(End::Read { lines, cut }) => {
                             lines_before += lines;
                             is_cut |= cut;
-                            let _it_may_be_done = used.send(batch);
                             break;
                         }
-                        None => drop(used.send(batch)),
+                        None => {}
                     }
                 }
             }
             Ok(is_cut)
         })
     }
+}
+
+/// Whether the histories of the lines are wanted.
+#[derive(Clone, Copy)]
+pub(super) enum Histories {
+    Parse,
+    Skip,
 }
 
 /// Where a line is in its trace, and what it has beyond a [`Line`].
@@ -178,7 +186,7 @@ enum End {
 struct Worker<'a> {
     source: &'a Source<'a>,
     path: &'a Path,
-    with_histories: bool,
+    histories: Histories,
     filled: SyncSender<Batch>,
     empty: Receiver<Batch>,
 }
@@ -190,12 +198,16 @@ impl Worker<'_> {
                 Ok(Some((offset, end))) => {
                     let part = Part { source: self.source, offset, end };
                     let reader = Reader::new(self.path, part).part(offset, end == self.source.len());
-                    Some(if self.with_histories { reader } else { reader.without_histories() })
+                    match self.histories {
+                        Histories::Parse => Some(reader),
+                        Histories::Skip => Some(reader.without_histories()),
+                    }
                 }
                 Ok(None) => None,
                 Err(source) => {
                     let error = ReadError::File { path: self.path.to_owned(), source };
-                    let _nobody_asks = self.filled.send(Batch { end: Some(End::Wrong(error)), ..Batch::default() });
+                    // This fails only if the caller has returned with an earlier error.
+                    let _ = self.filled.send(Batch { end: Some(End::Wrong(error)), ..Batch::default() });
                     return;
                 }
             };
@@ -273,16 +285,17 @@ mod tests {
 
     /// Returns each request's number and line number, and whether the last line was cut short.
     fn read(text: &str) -> Result<(Vec<(u64, u64)>, bool), String> {
-        let (source, path) = (Source::Memory(text.as_bytes().to_vec()), Path::new("trace"));
+        let source = Source::Memory(text.as_bytes().to_vec());
+        let path = Path::new("trace");
         assert!(source.chunks() > 3, "{} bytes", text.len());
         let mut found = Vec::new();
-        let cut = source.each_line(path, true, &mut |position, line| {
+        let cut = source.each_line(path, Histories::Parse, &mut |position, line| {
             if found.len() % 1_000 == 0 {
                 let mut reader = source.reader(path, position.offset);
                 assert!(reader.advance()? && reader.line() == line, "{position:?}");
             }
             found.push((line.req.get(), position.number));
-            Ok(true)
+            Ok(())
         });
         cut.map(|cut| (found, cut)).map_err(|error| error.to_string())
     }

@@ -43,7 +43,8 @@ impl Sequences {
     fn continue_with(&mut self, record: &Record) -> bool {
         let parts = record.parts.iter().map(|part| (Some(part.id), part.seq));
         let all: Vec<_> = parts.chain([(None, record.order)]).collect();
-        let follows = |(of, number): &(Option<u32>, u64)| self.0.contains(&(*of, number.wrapping_sub(1)));
+        let follows =
+            |(participant, number): &(Option<u32>, u64)| self.0.contains(&(*participant, number.wrapping_sub(1)));
         let continued: Vec<_> = all.iter().copied().filter(follows).collect();
         let continues = self.0.is_empty() || !continued.is_empty();
         self.0 = if continued.is_empty() { all } else { continued };
@@ -54,26 +55,30 @@ impl Sequences {
 /// Checks every record of a file.
 pub(super) fn check(checker: &mut Checker<'_>, index: &Index, path: &Path) -> Result<(), ReadError> {
     let failed = |source| ReadError::File { path: path.to_owned(), source };
-    let (mut input, mut text) = (BufReader::new(File::open(path).map_err(failed)?), Vec::new());
+    let mut input = BufReader::new(File::open(path).map_err(failed)?);
+    let mut text = Vec::new();
     let mut sequences = Sequences::default();
     for number in 1_u64.. {
         text.clear();
-        if input.by_ref().take(LINE_MAX).read_until(b'\n', &mut text).map_err(failed)? == 0 {
+        let bytes_read = input.by_ref().take(LINE_MAX).read_until(b'\n', &mut text).map_err(failed)?;
+        if bytes_read == 0 {
             break;
         }
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).trim_ascii();
-        if !text.is_empty() {
-            let (record, tx, data) = parse(text).map_err(|why| {
-                let why = format!("line {number}: {why}; give what `ordain query --json` prints");
-                failed(std::io::Error::new(std::io::ErrorKind::InvalidData, why))
-            })?;
-            let at = || format!("{}:{number}", path.display());
-            if !sequences.continue_with(&record) {
-                let what = || format!("{}: number {} does not follow the record before it", at(), record.order);
-                checker.violation(Kind::SequenceHole, &[], what);
-            }
-            compare(checker, index, &record, tx, data, at);
+        if text.is_empty() {
+            continue;
         }
+        let (record, tx, data) = parse(text).map_err(|why| {
+            let why = format!("line {number}: {why}; give what `ordain query --json` prints");
+            failed(std::io::Error::new(std::io::ErrorKind::InvalidData, why))
+        })?;
+        let location = || format!("{}:{number}", path.display());
+        let follows = sequences.continue_with(&record);
+        if !follows {
+            let what = || format!("{}: number {} does not follow the record before it", location(), record.order);
+            checker.violation(Kind::SequenceHole, &[], what);
+        }
+        compare(checker, index, &record, tx, data, location);
     }
     Ok(())
 }
@@ -86,33 +91,36 @@ fn parse(text: &[u8]) -> Result<(Record, TxId, DataHash), String> {
     Ok((record, tx, DataHash::of(&data)))
 }
 
+/// Checks one record against the lines of its number and of its transaction.
 fn compare(
     checker: &mut Checker<'_>,
     index: &Index,
     record: &Record,
     tx: TxId,
     data: DataHash,
-    at: impl Fn() -> String,
+    location: impl Fn() -> String,
 ) {
-    let (lines, order) = (checker.lines, record.order);
+    let lines = checker.lines;
+    let order = record.order;
     let numbered = index.order.binary_search_by_key(&order, |line| lines.entry(*line).order).ok();
     if let Some(line) = numbered.map(|found| index.order[found]).filter(|line| lines.entry(*line).tx != tx) {
-        return checker.violation(Kind::NumberTwice, &[line], || format!("{}: number {order} is {tx}", at()));
+        return checker.violation(Kind::NumberTwice, &[line], || format!("{}: number {order} is {tx}", location()));
     }
     let Some(known) = Known::of(lines, tx) else { return };
     *checker.report.records.get_or_insert(0) += 1;
     if let Some(line) = known.placed {
         let answered = lines.ids(line).iter().zip(lines.seqs(line)).map(|(id, seq)| (id.get(), seq.get()));
         if lines.entry(line).order != order {
-            checker.violation(Kind::TxTwice, &[line], || format!("{}: {tx} has the number {order}", at()));
+            checker.violation(Kind::TxTwice, &[line], || format!("{}: {tx} has the number {order}", location()));
         } else if !answered.eq(record.parts.iter().map(|part| (part.id, part.seq))) {
-            checker.violation(Kind::AnswerDiffers, &[line], || format!("{}: other participants or sequences", at()));
+            checker
+                .violation(Kind::AnswerDiffers, &[line], || format!("{}: other participants or sequences", location()));
         } else if lines.data(line) != data {
-            checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", at()));
+            checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", location()));
         }
     } else if let Some(line) = known.unanswered
         && !lines.of_tx(tx).any(|line| lines.entry(line).end == End::Unanswered && lines.data(line) == data)
     {
-        checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", at()));
+        checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", location()));
     }
 }

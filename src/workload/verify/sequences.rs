@@ -32,46 +32,51 @@ impl ParticipantRows<'_> {
     }
 }
 
+/// Where the rows of one participant are in [`Participants::rows`].
+struct Extent {
+    start: u32,
+    len: u32,
+    /// The participant's smallest sequence number.
+    smallest: u64,
+}
+
 /// The transactions of all participants.
 struct Participants {
     rows: Vec<Row>,
-    /// For each participant: where its rows begin and end, and its smallest sequence number.
-    of: HashMap<NodeId, (u32, u32, u64)>,
+    extents: HashMap<NodeId, Extent>,
 }
 
 impl Participants {
+    /// Groups the order by participant, with a counting sort: counts each one's rows, makes space, and fills it.
     fn new(lines: &Lines<'_>, index: &Index) -> Self {
-        let mut of: HashMap<NodeId, (u32, u32, u64)> = HashMap::new();
+        let mut extents = HashMap::new();
         let parts = |at: LineIndex| lines.ids(at).iter().zip(lines.seqs(at));
         for (id, seq) in index.order.iter().flat_map(|at| parts(*at)) {
-            let (_, count, smallest) = of.entry(*id).or_insert((0, 0, u64::MAX));
-            *count += 1;
-            *smallest = seq.get().min(*smallest);
+            let extent = extents.entry(*id).or_insert(Extent { start: 0, len: 0, smallest: u64::MAX });
+            extent.len += 1;
+            extent.smallest = extent.smallest.min(seq.get());
         }
-        let mut start = 0;
-        for (from, to, _) in of.values_mut() {
-            let count = *to;
-            (*from, *to) = (start, start);
-            start += count;
+        let mut total = 0;
+        for extent in extents.values_mut() {
+            extent.start = total;
+            total += extent.len;
+            extent.len = 0;
         }
-        let mut rows = vec![Row { position: 0, step: 0 }; start as usize];
+        let mut rows = vec![Row { position: 0, step: 0 }; total as usize];
         for (position, at) in (0_u32..).zip(&index.order) {
             for (id, seq) in parts(*at) {
-                let Some((_, end, smallest)) = of.get_mut(id) else { continue };
-                let step = u32::try_from(seq.get() - *smallest).unwrap_or(u32::MAX);
-                rows[*end as usize] = Row { position, step };
-                *end += 1;
+                let extent = extents.get_mut(id).expect("every participant was counted");
+                let step = u32::try_from(seq.get() - extent.smallest).unwrap_or(u32::MAX);
+                rows[(extent.start + extent.len) as usize] = Row { position, step };
+                extent.len += 1;
             }
         }
-        Self { rows, of }
+        Self { rows, extents }
     }
 
     fn own(&self, id: NodeId) -> ParticipantRows<'_> {
-        let found = self.of.get(&id);
-        found.map_or_else(ParticipantRows::default, |(from, to, smallest)| ParticipantRows {
-            rows: &self.rows[*from as usize..*to as usize],
-            smallest: *smallest,
-        })
+        let Some(extent) = self.extents.get(&id) else { return ParticipantRows::default() };
+        ParticipantRows { rows: &self.rows[extent.start as usize..][..extent.len as usize], smallest: extent.smallest }
     }
 }
 
@@ -87,16 +92,16 @@ pub(super) fn check(checker: &mut Checker<'_>, index: &Index) -> Result<(), Read
     let lines = checker.lines;
     let participants = Participants::new(lines, index);
     let budget = Budget::new(lines);
-    let mut ids: Vec<NodeId> = participants.of.keys().copied().collect();
+    let mut ids: Vec<NodeId> = participants.extents.keys().copied().collect();
     ids.sort_unstable();
     checker.report.participants = ids.len() as u64;
     for id in ids {
-        dense(checker, index, id, participants.own(id), budget.of(id));
+        check_gaps(checker, index, id, participants.own(id), budget.of(id));
     }
     let mut reported = Reported::default();
-    lines.again(&mut |at, line| {
+    lines.read_again(&mut |at, line| {
         if line.certain() == Outcome::Ordered {
-            histories(checker, index, &participants, &mut reported, at, line);
+            check_histories(checker, index, &participants, &mut reported, at, line);
         }
     })
 }
@@ -129,7 +134,7 @@ impl Budget {
 }
 
 /// A participant's sequence rises with the order, without gaps but those that unanswered requests explain.
-fn dense(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: ParticipantRows<'_>, budget: u64) {
+fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: ParticipantRows<'_>, budget: u64) {
     let lines = checker.lines;
     let at = |row: Row| index.order[row.position as usize];
     let gaps_before = |row: Row| index.gaps_before(lines, row.position as usize);
@@ -146,7 +151,8 @@ fn dense(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: ParticipantR
     }
     let mut missing_total = 0_u64;
     for pair in own.rows.windows(2) {
-        let (one, two) = (own.seq(pair[0]), own.seq(pair[1]));
+        let one = own.seq(pair[0]);
+        let two = own.seq(pair[1]);
         let both = [at(pair[0]), at(pair[1])];
         if two == one {
             checker.violation(Kind::SequenceTwice, &both, || format!("participant {id}: {one} has two transactions"));
@@ -181,15 +187,17 @@ fn number_of(lines: &Lines<'_>, index: &Index, own: ParticipantRows<'_>, seq: u6
 }
 
 /// Checks that a history is as long as was asked for, or ends where retention does.
-fn length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'_>, at: LineIndex, part: Part, h: u8) {
-    let (depth, wanted) = (u64::from(part.depth), u64::from(h).min(part.seq.get().saturating_sub(1)));
+fn check_length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'_>, at: LineIndex, part: Part, h: u8) {
+    let depth = u64::from(part.depth);
+    let wanted = u64::from(h).min(part.seq.get().saturating_sub(1));
     if depth == wanted {
         return;
     }
     let next = number_of(checker.lines, index, own, part.seq.get().saturating_sub(depth + 1));
     let what = || {
         let hint = if depth < wanted { "; if the rest had left retention, say so with --retained" } else { "" };
-        let (id, seq) = (part.id, part.seq);
+        let id = part.id;
+        let seq = part.seq;
         format!("participant {id} at {seq}: {depth} entries of history, not min({h}, {seq} - 1){hint}")
     };
     match next {
@@ -201,7 +209,7 @@ fn length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'_>, at
     }
 }
 
-fn histories(
+fn check_histories(
     checker: &mut Checker<'_>,
     index: &Index,
     participants: &Participants,
@@ -213,12 +221,13 @@ fn histories(
     let position = index.position(lines, line.order.get());
     for (part, history) in line.parts() {
         let own = participants.own(part.id);
-        length(checker, index, own, at, part, line.h);
+        check_length(checker, index, own, at, part, line.h);
         let Some(position) = position else { continue };
-        // Where it is if the participant has no gaps.
+        // The guess is right if the participant has no gaps.
         let guess = usize::try_from(part.seq.get().saturating_sub(own.smallest)).unwrap_or(usize::MAX);
         let mut row = first_not(own.rows.len(), guess, |row| (own.rows[row].position as usize) < position);
-        let (mut seq, mut above) = (part.seq.get(), line.order.get());
+        let mut seq = part.seq.get();
+        let mut above = line.order.get();
         for earlier in history {
             checker.report.history_entries += 1;
             seq = seq.saturating_sub(1);
@@ -227,7 +236,7 @@ fn histories(
             }
             let known = row.checked_sub(1).map(|below| own.rows[below]).filter(|row| own.seq(*row) == seq);
             if let Some(known) = known {
-                check_entry(checker, at, (part, seq), *earlier, index.order[known.position as usize]);
+                check_entry(checker, at, part.id, seq, *earlier, index.order[known.position as usize]);
             } else {
                 let before = row.checked_sub(1).map(|below| index.order[own.rows[below].position as usize]);
                 Unplaced { at, part, seq, earlier: *earlier, above, before }.check(checker, index, reported);
@@ -238,19 +247,18 @@ fn histories(
 }
 
 /// Checks a history entry against the line that has its place.
-fn check_entry(checker: &mut Checker<'_>, at: LineIndex, place: (Part, u64), said: Earlier, truth: LineIndex) {
+fn check_entry(checker: &mut Checker<'_>, at: LineIndex, id: NodeId, seq: u64, said: Earlier, truth: LineIndex) {
     let lines = checker.lines;
     let line = lines.entry(truth);
     if said.order.get() == line.order && said.tx == line.tx {
         return;
     }
-    let (part, seq) = place;
     checker.violation(Kind::HistoryWrong, &[at, truth], || {
         let placed = Known::of(lines, said.tx).and_then(|known| known.placed);
         let own = placed.map_or(String::new(), |at| format!(" (whose own number is {})", lines.entry(at).order));
         format!(
-            "participant {} at {seq}: the history says number {}, {}{own}; the order says number {}, {}",
-            part.id, said.order, said.tx, line.order, line.tx
+            "participant {id} at {seq}: the history says number {}, {}{own}; the order says number {}, {}",
+            said.order, said.tx, line.order, line.tx
         )
     });
 }
@@ -269,7 +277,10 @@ struct Unplaced {
 
 impl Unplaced {
     fn check(&self, checker: &mut Checker<'_>, index: &Index, reported: &mut Reported) {
-        let (order, tx, id, seq) = (self.earlier.order.get(), self.earlier.tx, self.part.id, self.seq);
+        let order = self.earlier.order.get();
+        let tx = self.earlier.tx;
+        let id = self.part.id;
+        let seq = self.seq;
         let says = || format!("participant {id} at {seq}: the history says number {order}, {tx}");
         let lines = checker.lines;
         let known = Known::of(lines, tx);
@@ -297,12 +308,18 @@ impl Unplaced {
                     format!("{}, which no line of these traces asked for", says())
                 });
             }
-            self.agrees(checker, known.and_then(|known| known.unanswered), reported, &says());
+            self.check_agreement(checker, known.and_then(|known| known.unanswered), reported, &says());
         }
     }
 
     /// Checks a plausible entry against its transaction's participants and against all other histories.
-    fn agrees(&self, checker: &mut Checker<'_>, unanswered: Option<LineIndex>, reported: &mut Reported, says: &str) {
+    fn check_agreement(
+        &self,
+        checker: &mut Checker<'_>,
+        unanswered: Option<LineIndex>,
+        reported: &mut Reported,
+        says: &str,
+    ) {
         if let Some(line) = unanswered {
             let asked = checker.lines.ids(line);
             if !asked.is_empty() && !asked.contains(&self.part.id) {

@@ -17,7 +17,7 @@ use ordain_client::trace::{DataHash, Extra, Line, Outcome, ReadError, Reader, Re
 use ordain_hist::tee::{self, Tee};
 use ordain_types::{NodeId, ParticipantSeq, SessionId, TxId};
 
-use super::parallel_read::Source;
+use super::parallel_read::{Histories, LinePosition, Source};
 
 /// A trace and its name.
 #[derive(Debug)]
@@ -67,7 +67,9 @@ impl Trace {
             return Source::File(file, *len);
         }
         let mut text = Vec::new();
-        self.lines.iter().for_each(|line| line.write_to(&mut text));
+        for line in self.lines.iter() {
+            line.write_to(&mut text);
+        }
         Source::Memory(text)
     }
 
@@ -112,6 +114,14 @@ pub(super) enum End {
     Refused,
 }
 
+/// From the line `from` on, line numbers in the file exceed positions in the trace by `by`. Blank lines and requests of
+/// several lines cause that.
+struct Shift {
+    from: LineIndex,
+    by: u64,
+}
+
+/// The lines of all traces, with what is needed to find and to quote them.
 pub(super) struct Lines<'a> {
     traces: &'a [Trace],
     /// The text of each trace.
@@ -127,9 +137,8 @@ pub(super) struct Lines<'a> {
     pub(super) sessions: Vec<SessionId>,
     /// Requests with several lines, as pairs of the first line and a later one.
     pub(super) requests_twice: Vec<(LineIndex, LineIndex)>,
-    /// Pairs of a line and a shift: from that line on, line numbers in the file exceed positions in the trace by the
-    /// shift.
-    shifts: Vec<(LineIndex, u64)>,
+    /// Sorted by line.
+    shifts: Vec<Shift>,
     /// The first line of each trace.
     starts: Vec<LineIndex>,
     /// Traces whose last line was cut short.
@@ -161,12 +170,12 @@ impl<'a> Lines<'a> {
         for (number, trace) in traces.iter().enumerate() {
             let start = lines.end();
             lines.starts.push(start);
-            lines.shifts.push((start, 0));
+            lines.shifts.push(Shift { from: start, by: 0 });
             let mut last_session = None;
             // Stored first, because `visit` may quote a line of this trace.
             let source = Arc::new(trace.source());
             lines.sources.push(Arc::clone(&source));
-            let is_cut = source.each_line(trace.path(), false, &mut |position, line| {
+            let is_cut = source.each_line(trace.path(), Histories::Skip, &mut |position, line| {
                 let session = match last_session {
                     Some((id, session)) if id == line.session => session,
                     _ => *sessions.entry(line.session).or_insert_with(|| {
@@ -175,56 +184,66 @@ impl<'a> Lines<'a> {
                     }),
                 };
                 last_session = Some((line.session, session));
-                let (Ok(trace_number), Some(at)) = (u16::try_from(number), lines.add(line, session, position.offset))
-                else {
+                let Some(at) = lines.add(line, number, session, position.offset) else {
                     let reason = Reason::Text("more lines or traces than can be checked together");
                     return Err(ReadError::Line { path: trace.path().to_owned(), line: position.number, reason });
                 };
-                lines.entries[at as usize].trace = trace_number;
-                let shift = position.number - u64::from(at - start) - 1;
-                if lines.shifts.last().is_none_or(|(_, last)| *last != shift) {
-                    lines.shifts.push((at, shift));
-                }
-                if position.extra.data != DataHash::default() {
-                    lines.data.resize(at as usize, DataHash::default());
-                    lines.data.push(position.extra.data);
-                }
+                lines.note_position(at, start, position);
                 visit(&lines, at, line, position.extra);
-                Ok(true)
+                Ok(())
             })?;
             if is_cut {
                 lines.cut.push(trace.name.clone());
             }
         }
-        lines.connect();
+        lines.link_repeats();
         Ok(lines)
     }
 
-    /// Finds the lines of each transaction, and those of each request.
-    fn connect(&mut self) {
+    /// Notes the line number and the data of the line `at`, whose trace begins with the line `start`.
+    fn note_position(&mut self, at: LineIndex, start: LineIndex, position: LinePosition) {
+        let by = position.number - u64::from(at - start) - 1;
+        if self.shifts.last().is_none_or(|last| last.by != by) {
+            self.shifts.push(Shift { from: at, by });
+        }
+        if position.extra.data != DataHash::default() {
+            self.data.resize(at as usize, DataHash::default());
+            self.data.push(position.extra.data);
+        }
+    }
+
+    /// Finds the lines of each transaction, and those of each request, on two threads.
+    fn link_repeats(&mut self) {
         let Self { entries, hasher, .. } = &*self;
         let (txs, requests_twice) = thread::scope(|scope| {
-            let txs = || alike(entries, hasher, |entry| entry.tx);
-            let other = thread::Builder::new().spawn_scoped(scope, txs);
-            let (_, requests) = alike(entries, hasher, |entry| (entry.session, entry.req));
-            (other.ok().and_then(|other| other.join().ok()).unwrap_or_else(txs), requests)
+            let group_txs = || group_by(entries, hasher, |entry| entry.tx);
+            let thread = thread::Builder::new().spawn_scoped(scope, group_txs);
+            let requests_twice = group_by(entries, hasher, |entry| (entry.session, entry.req)).repeats;
+            // If no thread could be started, this one does its work too.
+            let txs = thread.ok().and_then(|thread| thread.join().ok()).unwrap_or_else(group_txs);
+            (txs, requests_twice)
         });
-        let (txs, again) = txs;
-        for (first, again) in again {
+        for (first, again) in txs.repeats {
             // Insert after the first line: the order of the others does not matter, and most transactions have no
             // others.
-            let next = std::mem::replace(&mut self.entries[first as usize].next, again);
-            self.entries[again as usize].next = next;
+            self.entries[again as usize].next = self.entries[first as usize].next;
+            self.entries[first as usize].next = again;
         }
-        (self.txs, self.requests_twice) = (txs, requests_twice);
+        self.txs = txs.firsts;
+        self.requests_twice = requests_twice;
     }
 
     fn end(&self) -> LineIndex {
         LineIndex::try_from(self.entries.len()).unwrap_or(NONE)
     }
 
-    fn add(&mut self, line: &Line, session: u32, offset: u64) -> Option<LineIndex> {
-        let at = Some(self.end()).filter(|at| *at < NONE)?;
+    /// Stores a line. Returns `None` if there are too many lines, participants or traces to index.
+    fn add(&mut self, line: &Line, trace: usize, session: u32, offset: u64) -> Option<LineIndex> {
+        let at = self.end();
+        if at == NONE {
+            return None;
+        }
+        let trace = u16::try_from(trace).ok()?;
         let first_part = u32::try_from(self.ids.len()).ok()?;
         let end = match line.certain() {
             Outcome::Ordered => End::Ordered,
@@ -250,7 +269,7 @@ impl<'a> Lines<'a> {
             session,
             first_part,
             next: NONE,
-            trace: 0,
+            trace,
             parts,
             end,
         });
@@ -307,7 +326,8 @@ impl<'a> Lines<'a> {
             let done: Vec<u64> = all.iter().map(|at| known(self.entry(*at).trace).unwrap_or(u64::MAX)).collect();
             for (at, done) in all.into_iter().zip(done) {
                 let entry = &mut self.entries[at as usize];
-                (entry.sent_ns, entry.done_ns) = (sent, done);
+                entry.sent_ns = sent;
+                entry.done_ns = done;
             }
         }
     }
@@ -321,7 +341,7 @@ impl<'a> Lines<'a> {
     pub(super) fn text(&self, at: LineIndex) -> String {
         let entry = self.entry(at);
         let trace = &self.traces[usize::from(entry.trace)];
-        let shift = self.shifts[self.shifts.partition_point(|(from, _)| *from <= at) - 1].1;
+        let shift = self.shifts[self.shifts.partition_point(|shift| shift.from <= at) - 1].by;
         let number = u64::from(at - self.starts[usize::from(entry.trace)]) + 1 + shift;
         let mut text = Vec::new();
         let mut reader = self.sources[usize::from(entry.trace)].reader(trace.path(), entry.offset);
@@ -333,22 +353,22 @@ impl<'a> Lines<'a> {
     }
 
     /// Reads all lines once more, with their histories.
-    pub(super) fn again(&self, visit: &mut dyn FnMut(LineIndex, &Line)) -> Result<(), ReadError> {
+    pub(super) fn read_again(&self, visit: &mut dyn FnMut(LineIndex, &Line)) -> Result<(), ReadError> {
         for (number, trace) in self.traces.iter().enumerate() {
             let end = self.starts.get(number + 1).copied().unwrap_or(self.end());
-            let mut all = self.starts[number]..end;
+            let mut unread = self.starts[number]..end;
             let changed = || {
                 let source = io::Error::other("it was changed while it was read: run again");
                 ReadError::File { path: PathBuf::from(&trace.name), source }
             };
-            self.sources[number].each_line(trace.path(), true, &mut |_, line| match all.next() {
+            self.sources[number].each_line(trace.path(), Histories::Parse, &mut |_, line| match unread.next() {
                 Some(at) if line.tx == self.entry(at).tx => {
                     visit(at, line);
-                    Ok(true)
+                    Ok(())
                 }
                 _ => Err(changed()),
             })?;
-            if !all.is_empty() {
+            if !unread.is_empty() {
                 return Err(changed());
             }
         }
@@ -356,20 +376,26 @@ impl<'a> Lines<'a> {
     }
 }
 
-/// Returns the first line with each `key`, and a pair (first line, later line) for each repetition of a key.
-fn alike<K: Hash + Eq>(
-    entries: &[Entry],
-    hasher: &DefaultHashBuilder,
-    key: impl Fn(&Entry) -> K,
-) -> (HashTable<LineIndex>, Vec<(LineIndex, LineIndex)>) {
-    let (mut first, mut found) = (HashTable::with_capacity(entries.len()), Vec::new());
+/// Lines that are grouped by a key.
+struct Groups {
+    /// The first line with each key.
+    firsts: HashTable<LineIndex>,
+    /// For each further line with a key: the first line, and that one.
+    repeats: Vec<(LineIndex, LineIndex)>,
+}
+
+fn group_by<K: Hash + Eq>(entries: &[Entry], hasher: &DefaultHashBuilder, key_of: impl Fn(&Entry) -> K) -> Groups {
+    let key_at = |at: &LineIndex| key_of(&entries[*at as usize]);
+    let mut firsts = HashTable::with_capacity(entries.len());
+    let mut repeats = Vec::new();
     for (at, entry) in (0..).zip(entries) {
-        let mine = key(entry);
-        let hash = |at: &LineIndex| hasher.hash_one(key(&entries[*at as usize]));
-        match first.find(hasher.hash_one(&mine), |other| key(&entries[*other as usize]) == mine) {
-            Some(other) => found.push((*other, at)),
-            None => drop(first.insert_unique(hasher.hash_one(&mine), at, hash)),
+        let key = key_of(entry);
+        let hash = hasher.hash_one(&key);
+        if let Some(first) = firsts.find(hash, |other| key_at(other) == key) {
+            repeats.push((*first, at));
+        } else {
+            firsts.insert_unique(hash, at, |other| hasher.hash_one(key_at(other)));
         }
     }
-    (first, found)
+    Groups { firsts, repeats }
 }

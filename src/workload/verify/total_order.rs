@@ -9,14 +9,19 @@ use ordain_types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Timestamp};
 use super::{Checker, End, Index, Kind, LineIndex, Lines, Options, Others};
 
 /// Checks one line by itself: its times, its participants, and that its instance is that of `first`.
-pub(super) fn line(checker: &mut Checker<'_>, at: LineIndex, line: &Line, first: &mut Option<(LineIndex, Instance)>) {
+pub(super) fn check_line(
+    checker: &mut Checker<'_>,
+    at: LineIndex,
+    line: &Line,
+    first: &mut Option<(LineIndex, Instance)>,
+) {
     if line.done_ns < line.sent_ns {
         checker.violation(Kind::Backwards, &[at], || {
             format!("done {} ns before it was sent", line.sent_ns - line.done_ns)
         });
     }
     if line.certain() == Outcome::Ordered {
-        participants(checker, at, line);
+        check_participants(checker, at, line);
     }
     if line.instance != Instance::NONE {
         let (first, instance) = *first.get_or_insert((at, line.instance));
@@ -28,7 +33,7 @@ pub(super) fn line(checker: &mut Checker<'_>, at: LineIndex, line: &Line, first:
     }
 }
 
-fn participants(checker: &mut Checker<'_>, at: LineIndex, line: &Line) {
+fn check_participants(checker: &mut Checker<'_>, at: LineIndex, line: &Line) {
     let ids = || line.parts.iter().map(|part| part.id);
     let count = line.parts.len();
     if count == 0 || count > PARTICIPANTS_MAX {
@@ -38,14 +43,18 @@ fn participants(checker: &mut Checker<'_>, at: LineIndex, line: &Line) {
         checker.violation(Kind::Participants, &[at], || "answered for other participants than asked".to_owned());
     }
     let twice = ids().enumerate().find(|(index, id)| ids().take(*index).any(|other| other == *id));
-    if let Some((_, id)) = twice.filter(|_| count <= PARTICIPANTS_MAX) {
+    if let Some((_, id)) = twice
+        && count <= PARTICIPANTS_MAX
+    {
         checker.violation(Kind::Participants, &[at], || format!("participant {id} twice"));
     }
 }
 
-pub(super) fn requests(checker: &mut Checker<'_>) {
+/// Checks that all lines of a request have one transaction and one number.
+pub(super) fn check_requests(checker: &mut Checker<'_>) {
     for (first, again) in checker.lines.requests_twice.iter().copied() {
-        let (one, two) = (checker.lines.entry(first), checker.lines.entry(again));
+        let one = checker.lines.entry(first);
+        let two = checker.lines.entry(again);
         let session = checker.lines.sessions[one.session as usize];
         if one.tx != two.tx {
             checker.violation(Kind::RequestTwice, &[first, again], || {
@@ -70,23 +79,24 @@ const fn whole(ts: f64) -> u64 {
     ts as u64
 }
 
-#[expect(clippy::cast_precision_loss, reason = "that is what is asked")]
+#[expect(clippy::cast_precision_loss, reason = "it rounds as the other program did")]
 const fn float(ts: u64) -> f64 {
     ts as f64
 }
 
 /// Compares two timestamps; at floating-point precision if either looks rounded.
-fn compared(one: u64, two: u64) -> std::cmp::Ordering {
+fn compare_timestamps(one: u64, two: u64) -> std::cmp::Ordering {
     if looks_rounded(one) || looks_rounded(two) { float(one).total_cmp(&float(two)) } else { one.cmp(&two) }
 }
 
 /// Checks that two lines with the same number have the same transaction and the same answer.
-pub(super) fn same_number(checker: &mut Checker<'_>, first: LineIndex, again: LineIndex) {
+pub(super) fn check_same_number(checker: &mut Checker<'_>, first: LineIndex, again: LineIndex) {
     let lines = checker.lines;
-    let (one, two) = (lines.entry(first), lines.entry(again));
+    let one = lines.entry(first);
+    let two = lines.entry(again);
     if one.tx != two.tx {
         checker.violation(Kind::NumberTwice, &[first, again], || format!("number {} has two transactions", one.order));
-    } else if compared(one.ts, two.ts).is_ne()
+    } else if compare_timestamps(one.ts, two.ts).is_ne()
         || lines.ids(first) != lines.ids(again)
         || lines.seqs(first) != lines.seqs(again)
     {
@@ -101,7 +111,7 @@ pub(super) fn same_number(checker: &mut Checker<'_>, first: LineIndex, again: Li
 }
 
 /// Checks that no more numbers are missing than unanswered transactions can explain.
-pub(super) fn dense(checker: &mut Checker<'_>, index: &Index) {
+pub(super) fn check_gaps(checker: &mut Checker<'_>, index: &Index) {
     let Some(last) = index.order.len().checked_sub(1) else { return };
     let lines = checker.lines;
     let number = |at: LineIndex| lines.entry(at).order;
@@ -127,7 +137,8 @@ pub(super) fn dense(checker: &mut Checker<'_>, index: &Index) {
         checker.violation_if_alone(Kind::NumberHole, &[first], || say(index.from, number(first) - 1));
     }
     for pair in index.order.windows(2) {
-        let (one, two) = (number(pair[0]), number(pair[1]));
+        let one = number(pair[0]);
+        let two = number(pair[1]);
         if two - one > 1 {
             checker.violation_if_alone(Kind::NumberHole, pair, || say(one + 1, two - 1));
         }
@@ -136,26 +147,35 @@ pub(super) fn dense(checker: &mut Checker<'_>, index: &Index) {
 
 /// How many request numbers are missing in the sessions, from 1 to the largest of each.
 fn lines_missing(lines: &Lines<'_>) -> u64 {
-    let mut sessions = vec![(0, 0); lines.sessions.len()];
+    #[derive(Clone, Copy, Default)]
+    struct Requests {
+        largest: u64,
+        count: u64,
+    }
+    let mut sessions = vec![Requests::default(); lines.sessions.len()];
     for entry in lines.entries.iter().filter(|entry| entry.req > 0) {
-        let (largest, count) = &mut sessions[entry.session as usize];
-        (*largest, *count) = (entry.req.max(*largest), *count + 1);
+        let requests = &mut sessions[entry.session as usize];
+        requests.largest = requests.largest.max(entry.req);
+        requests.count += 1;
     }
     for again in lines.requests_twice.iter().map(|(_, again)| lines.entry(*again)).filter(|entry| entry.req > 0) {
-        sessions[again.session as usize].1 -= 1;
+        sessions[again.session as usize].count -= 1;
     }
-    sessions.into_iter().map(|(largest, count)| largest - count).fold(0, u64::saturating_add)
+    sessions.into_iter().map(|requests| requests.largest - requests.count).fold(0, u64::saturating_add)
 }
 
 /// Checks that timestamps never fall, and that no more are equal than there can be servers.
-pub(super) fn timestamps(checker: &mut Checker<'_>, index: &Index) {
-    let (mut equal, lines) = (1, checker.lines);
+pub(super) fn check_timestamps(checker: &mut Checker<'_>, index: &Index) {
+    let mut equal = 1;
+    let lines = checker.lines;
     let is_rounded = !checker.report.rounded.is_empty();
     for pair in index.order.windows(2) {
-        let (one, two) = (lines.entry(pair[0]), lines.entry(pair[1]));
-        let (earlier, later) = (Timestamp::new(one.ts), Timestamp::new(two.ts));
+        let one = lines.entry(pair[0]);
+        let two = lines.entry(pair[1]);
+        let earlier = Timestamp::new(one.ts);
+        let later = Timestamp::new(two.ts);
         equal = if one.ts == two.ts { equal + 1 } else { 1 };
-        if compared(two.ts, one.ts).is_lt() {
+        if compare_timestamps(two.ts, one.ts).is_lt() {
             checker.violation(Kind::Timestamp, pair, || {
                 format!("number {} has {earlier}, number {} the earlier {later}", one.order, two.order)
             });
@@ -168,7 +188,7 @@ pub(super) fn timestamps(checker: &mut Checker<'_>, index: &Index) {
 }
 
 /// Checks that a transaction answered before another was sent has the smaller number.
-pub(super) fn real_time(checker: &mut Checker<'_>, index: &Index, options: Options) {
+pub(super) fn check_real_time(checker: &mut Checker<'_>, index: &Index, options: Options) {
     let lines = checker.lines;
     let mut latest_sent: Vec<Option<(u64, LineIndex)>> = Vec::new();
     for at in &index.order {
