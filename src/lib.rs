@@ -56,8 +56,9 @@
 // | `stats` | the metrics, and the mapped file that they live in | `protocol`, `types`, `wire` |
 // | `hist` | interval logs of latencies: write, read, merge, compare, plot | `types` |
 // | `engine` | pinned workers, rings, io_uring, plain sockets and AF_XDP | `os`, `stats`, `types` |
-// | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `hist`, `os`, `protocol`, `types`, `wire` |
-// | `archive` | the archive on disk: its files, their indices, and the thread that writes and reads them | `os`, `types`, `wire` |
+// | `disk` | writes past the page cache | `os` |
+// | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `disk`, `hist`, `os`, `protocol`, `types`, `wire` |
+// | `archive` | the archive on disk: its files, their indices, and the thread that writes and reads them | `disk`, `hist`, `os`, `types`, `wire` |
 // | `sim` | deterministic simulation of servers and clients, with checkers | `archive`, `client`, `clock`, `flow`, `journal`, `keys`, `os`, `protocol`, `server`, `types`, `wire` |
 // | `client` | the client library: sessions, retries, failover, queries, the participant's gate | `keys`, `os`, `types`, `wire` |
 // | `workload` | the load generator, and the verifier of traces | `client`, `engine`, `hist`, `os`, `types`, `wire` |
@@ -95,8 +96,12 @@ pub use ordain_client::{
 };
 #[doc(inline)]
 pub use ordain_client::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
+#[doc(hidden)]
+pub use ordain_client::{BatchLost, FailCallError, KEEP_RESULTS, VerdictError, Verdicts};
 #[doc(inline)]
-pub use ordain_client::{Call, CallError, Commit, Failure, Record, ServeError, Service, Store, StoreError};
+pub use ordain_client::{
+    Call, CallError, Commit, Difference, Failure, Record, ServeError, Service, Store, StoreError, StoredId,
+};
 #[doc(inline)]
 pub use ordain_keys::{Forwarding, Identity, KeyError};
 #[doc(inline)]

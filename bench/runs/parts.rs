@@ -21,14 +21,15 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: TAGS,
         budget_in: None,
-        paths: "keys/ types/principal.rs wire/aegis.rs wire/auth.rs wire/bulk.rs wire/encryption.rs wire/envelope.rs",
+        paths: "keys/ types/principal.rs wire/aegis.rs wire/aegis_without_avx.rs wire/auth.rs wire/bulk.rs
+                wire/encryption.rs wire/envelope.rs",
     },
     Part { name: "client", budget_in: Some("src/client/sans_io/mod.rs"), paths: "client/ workload/" },
     Part {
         name: "parse_request",
         budget_in: Some("src/server/ingress/mod.rs"),
         paths: "server/ingress/mod.rs server/ingress/reply_packer.rs server/messages.rs wire/client.rs
-                server/ingress/runs.rs wire/data/send.rs wire/history.rs wire/serial.rs wire/since.rs",
+                server/ingress/runs.rs wire/data/send.rs wire/data/votes.rs wire/history.rs wire/serial.rs wire/since.rs",
     },
     Part {
         name: "admit",
@@ -107,7 +108,7 @@ pub(crate) const PARTS: &[Part] = &[
                 wire/epoch_change.rs wire/error.rs wire/forward.rs wire/records.rs wire/snapshot/ wire/status.rs
                 wire/data/mod.rs wire/data/read.rs wire/command.rs wire/transaction.rs wire/stop.rs
                 wire/data/backlog.rs wire/data/cursor.rs wire/transfer.rs wire/backup.rs protocol/restore/ journal/
-                archive/ wire/archive.rs server/order/archive/ bindings/",
+                archive/ disk/ wire/archive.rs server/order/archive/ bindings/",
     },
 ];
 

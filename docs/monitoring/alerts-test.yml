@@ -35,6 +35,29 @@ tests:
       - {eval_time: 4m, alertname: OrdainClockNotTrusted}
       - {eval_time: 4m, alertname: OrdainRefuses}
 
+  - name: one wall clock is wrong, and later cluster time is
+    interval: 1m
+    input_series:
+      - {series: 'ordain_clock_offset_seconds{job="ordain",server="1"}', values: "-90x4 6x4"}
+      - {series: 'ordain_clock_majority_offset_seconds{job="ordain",server="1"}', values: "0x4 6x4"}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: OrdainClusterTimeWrong}
+      - eval_time: 3m
+        alertname: OrdainWallClockWrong
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: The wall clock of server 1 is off by more than a second.
+              description: Check the time service on its host.
+      - {eval_time: 8m, alertname: OrdainWallClockWrong}
+      - eval_time: 8m
+        alertname: OrdainClusterTimeWrong
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: Cluster time differs from most hosts' wall clocks by more than a second.
+              description: Timestamps may not be the time of day. `ordain status` says how far they are off, and what to do.
+
   - name: two of three servers die
     interval: 5s
     input_series:
@@ -231,6 +254,26 @@ tests:
             exp_annotations:
               summary: The servers belong to 2 instances of the order.
               description: Do not stop any server yet. One may belong to another cluster; `ordain status` shows which.
+
+  - name: a replica stops, and is repaired
+    interval: 1m
+    input_series:
+      - {series: 'ordain_backlog_transactions{job="ordain",server="1",participant="7",cursor="b"}', values: "0x9"}
+      - series: 'ordain_backlog_transactions{job="ordain",server="1",participant="7",cursor="stopped.b"}'
+        values: "_x3 0x2 stale"
+      - series: 'ordain_backlog_transactions{job="ordain",server="2",participant="7",cursor="stopped.b"}'
+        values: "_x3 0x2 stale"
+    alert_rule_test:
+      - {eval_time: 2m, alertname: OrdainReplicaStopped}
+      - eval_time: 4m
+        alertname: OrdainReplicaStopped
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain, participant: "7", replica: b}
+            exp_annotations:
+              summary: Replica b of participant 7 has stopped.
+              description: >-
+                Its log says why. Fix that and start it again, from a copy of a peer's database if its data differs.
+      - {eval_time: 8m, alertname: OrdainReplicaStopped}
 
   - name: one registered participant stops, and another keeps up
     interval: 5s

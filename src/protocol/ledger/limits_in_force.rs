@@ -95,6 +95,7 @@ impl Ledger {
     pub(crate) fn require(&mut self, ts: Timestamp, features: Features) {
         self.begin_control_entry(ts);
         self.required = self.required.with(features);
+        self.data.has_votes |= features.has(Features::AFTER_0F955E9);
         if features.has(Features::AFTER_8CEFF1D) && !self.data.has_archive_format {
             self.data.extend(ts, self.counters.delivered);
         }

@@ -498,6 +498,7 @@ impl SnapshotLoader {
             Row::Required(features) => {
                 ledger.required = *features;
                 ledger.data.has_archive_format = features.has(Features::AFTER_8CEFF1D);
+                ledger.data.has_votes = features.has(Features::AFTER_0F955E9);
                 ensure_fit(Features::ALL.has(*features), "feature")
             }
             Row::Ids(count) => {

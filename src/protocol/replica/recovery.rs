@@ -155,6 +155,7 @@ impl<W: Copy> Replica<W> {
         let mut loader = SnapshotLoader::new();
         let mut loaded = Ok(Loaded::Partly);
         read(&mut |record| {
+            self.journal.on_checkpoint_record(record);
             loaded = self.load_record(now, record, &mut loader, out);
             loaded == Ok(Loaded::Partly)
         });

@@ -454,6 +454,7 @@ settings! {
         retain_parts: usize = "3000000" / "500000", Agreed, Kind::Count { min: 1_000, max: 1 << 30, unit: "participants" };
         /// How much data all retained records may have together. At this limit, records are discarded early. The
         /// smallest value among the servers is in force. It falls below what is retained only once all are set lower.
+        /// With an archive, the standard profile's default is 16MiB.
         retain_data: usize = "64MiB" / "8MiB", Local, bytes(DataLimits::RETAIN_DATA);
         /// Memory for the transactions that registered participants have not acknowledged: the most that their quotas
         /// may add up to. The smallest value among the servers is in force, but never less than the quotas.
@@ -481,7 +482,8 @@ settings! {
         /// The directory of a server's journal, or of the state that it writes at a clean stop. `{id}` stands for its
         /// id, and a leading `{state_dir}` for that setting. To change it, stop the server and move the directory.
         dir: PathBuf = "{state_dir}/journal", Local, Kind::Path;
-        /// The most that goes between two checkpoints. More takes more disk space, and longer to read at a start.
+        /// How much goes between two checkpoints, unless they are larger than a quarter of this. More takes more disk
+        /// space, and longer to read at a start.
         size: u64 = "256MiB" / "16MiB", Local, Kind::Bytes { min: MIB, max: 1 << 40 };
         /// After a restart of most servers, how long a bare majority waits for one more server, which would expose a
         /// journal that was restored from a backup. It then trusts its journals. `never`: it waits until one comes.

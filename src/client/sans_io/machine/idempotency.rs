@@ -24,7 +24,12 @@ impl Machine {
     /// call again after the next datagram.
     pub fn retry_token(&mut self, now: LocalTime) -> Option<RetryToken> {
         let is_recent = self.ensure_recent(now);
-        if !is_recent || self.sessions.open() == 0 {
+        if is_recent { self.last_token() } else { None }
+    }
+
+    /// A token from what was last heard. It is as safe as a recent one, but reaches less far.
+    pub(crate) fn last_token(&self) -> Option<RetryToken> {
+        if self.sessions.open() == 0 {
             return None;
         }
         Some(self.before_loss.unwrap_or(self.token_since(self.latest.last)))

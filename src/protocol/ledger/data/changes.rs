@@ -119,6 +119,7 @@ impl DataState {
         }
         self.cursors.all.remove(cursor_index);
         self.on_removal(backlog_index, position);
+        self.remove_companions(id, position);
     }
 
     /// Delivers an ack of all up to `seq`, which is the entry with timestamp `ts`.
@@ -151,10 +152,10 @@ impl DataState {
     }
 
     /// The quota after an add that asks for so many bytes. Zero asks for no change, or for the default.
-    fn quota_for(&self, bytes: u64, backlog: Option<&Backlog>, limits: DataLimits) -> Quota {
+    fn quota_for(&self, id: CursorId, bytes: u64, backlog: Option<&Backlog>, limits: DataLimits) -> Quota {
         let unchanged = || match backlog {
             Some(backlog) => Quota::of(backlog),
-            None => Quota { cells: self.default_quota(limits), is_cap: false },
+            None => Quota { cells: self.first_quota(id, limits), is_cap: false },
         };
         match bytes {
             0 => unchanged(),
@@ -241,7 +242,7 @@ impl Ledger {
         let backlogs = &self.data.backlogs;
         let backlog = backlogs.get(id.participant());
         let old_quota = backlog.map(Quota::of).unwrap_or_default();
-        let quota = self.data.quota_for(bytes, backlog, limits);
+        let quota = self.data.quota_for(id, bytes, backlog, limits);
         let cursor = self.data.cursors.get(id);
         let old_drop_after = cursor.map(|cursor| cursor.drop_after);
         let drop_after = drop_after.or(old_drop_after).unwrap_or_default();
@@ -255,18 +256,22 @@ impl Ledger {
         if seen < changed_at {
             return Err(Declined::Stale);
         }
+        if self.data.is_orphan(id) {
+            return Err(Declined::NotRegistered);
+        }
         let used = backlog.map_or(0, Backlog::used);
         if quota.cells < used.max((QUOTA_MIN / CELL) as u64) {
             return Err(Declined::QuotaTooSmall);
         }
-        let exceeds_backlogs = backlog.is_none() && backlogs.all().len() == REGISTERED_MAX;
-        let exceeds_cursors = cursor.is_none() && self.data.cursors.all.len() == CURSORS_MAX;
+        let pool = self.data.pool_of(id.participant());
+        let exceeds_backlogs = backlog.is_none() && pool.backlogs >= REGISTERED_MAX;
+        let exceeds_cursors = cursor.is_none() && pool.cursors >= CURSORS_MAX;
         if exceeds_backlogs || exceeds_cursors {
             return Err(Declined::TooMany);
         }
         // The quotas may exceed a limit that was lowered, so only growth is declined.
         let grows = quota.cells > old_quota.cells;
-        if grows && backlogs.quotas() - old_quota.cells + quota.cells > (limits.backlog / CELL) as u64 {
+        if grows && pool.quotas - old_quota.cells + quota.cells > (limits.backlog / CELL) as u64 {
             return Err(Declined::NoMemory);
         }
 
@@ -399,6 +404,7 @@ impl Ledger {
         self.data.backlogs.cap_mut(index).is_set = add.quota.is_cap;
         self.data.cursors.reindex();
         self.data.follow_new_cursors(index);
+        self.data.share_rule(command.id);
         assert!(self.data.has_cursor(index), "every backlog has a cursor");
     }
 

@@ -6,6 +6,7 @@
 
 use ordain_types::{Cause, NodeId, Participants, Refusal, Span, Timestamp};
 use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::votes;
 use ordain_wire::snapshot::CursorRow;
 use ordain_wire::transaction::transaction_len;
 
@@ -105,7 +106,10 @@ impl DataState {
             return Room::Now;
         }
         // Unless one replica keeps up, dropping another helps nobody, and the participant could lose transactions.
-        let keeps_up = |cursor: &CursorRow| !is_in_the_way(cursor) && backlog.held_by(cursor) <= row.quota / 2;
+        let is_stopped = |cursor: &CursorRow| self.has_votes && votes::is_stopped(cursor.id);
+        let keeps_up = |cursor: &CursorRow| {
+            !is_stopped(cursor) && !is_in_the_way(cursor) && backlog.held_by(cursor) <= row.quota / 2
+        };
         let is_alive = |cursor: &CursorRow| {
             !self.has_archive_format || cursor.acked == row.end || now.since(cursor.moved_at) < ALIVE
         };
@@ -126,8 +130,10 @@ impl DataState {
 
     fn drop_cursors(&mut self, index: usize, position: u64, is_in_the_way: impl Fn(&CursorRow) -> bool) {
         let participant = self.backlogs.all()[index].row.participant();
+        let before = self.cursors.all.len();
         self.cursors.drop_where(participant, is_in_the_way);
         self.on_removal(index, position);
+        self.remove_companions_of_dropped(before - self.cursors.all.len(), position);
     }
 
     /// Whether more service time could change which cursors of this backlog may be dropped.

@@ -18,6 +18,8 @@ pub(crate) struct DataState {
     pub(super) cursors: Cursors,
     /// The format of `archived` is in force.
     pub(crate) has_archive_format: bool,
+    /// The rules of `votes` are in force.
+    pub(crate) has_votes: bool,
     pub(super) service: ServiceRow,
     /// `service` when the current snapshot began, if that has the format.
     pub(super) kept_service: Option<ServiceRow>,
@@ -29,6 +31,7 @@ impl DataState {
         self.offers = [None; SERVERS_MAX];
         self.removed_at = 0;
         self.has_archive_format = false;
+        self.has_votes = false;
         self.service = ServiceRow::default();
         self.backlogs.clear();
         self.cursors.clear();
