@@ -447,8 +447,8 @@ impl Gap {
 #[derive(Debug)]
 pub struct Numbers {
     bits: Box<[u64]>,
-    /// The smallest number of the ring, a multiple of 64; zero until the first is seen.
-    base: u64,
+    /// The oldest word in the ring, once a number has been seen.
+    first_word: Option<u64>,
 }
 
 impl Numbers {
@@ -457,24 +457,21 @@ impl Numbers {
     const WORDS: u64 = Self::SPAN / 64;
 
     fn new() -> Self {
-        Self { bits: (0..Self::WORDS).map(|_| 0).collect(), base: 0 }
+        Self { bits: (0..Self::WORDS).map(|_| 0).collect(), first_word: None }
     }
 
     /// Records the number, and returns whether it was seen before. One older than the ring counts as new.
     fn seen_before(&mut self, order: OrderNo) -> bool {
         let word = order.get() / 64;
-        if self.base == 0 {
-            // Leave space below the first one seen: answers come out of order.
-            self.base = word.saturating_sub(Self::WORDS / 2).max(1) * 64;
-        }
-        let first = self.base / 64;
-        if word < first && word > 0 {
+        // Leave space below the first one seen: answers come out of order.
+        let first = *self.first_word.get_or_insert(word.saturating_sub(Self::WORDS / 2));
+        if word < first {
             return false;
         }
         for fresh in first + Self::WORDS..=word {
             // The oldest word leaves the ring.
             *self.slot(fresh) = 0;
-            self.base += 64;
+            self.first_word = Some(fresh + 1 - Self::WORDS);
         }
         let bit = 1 << (order.get() % 64);
         let slot = self.slot(word);
@@ -520,6 +517,15 @@ pub fn float(value: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_numbers_of_an_order_leave_the_ring_like_all_others() {
+        let mut numbers = Numbers::new();
+        for order in (1..3 * Numbers::SPAN).step_by(32).map(OrderNo::new) {
+            assert!(!numbers.seen_before(order), "{order}");
+            assert!(numbers.seen_before(order), "{order}");
+        }
+    }
 
     fn at(ms: u64) -> LocalTime {
         LocalTime::new(ms * 1_000_000)
