@@ -40,10 +40,9 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_config_request(&mut self, from: Sender, have: Option<Epoch>, out: &mut impl Outbox<W>) {
         self.state.change.is_outcome_requested |= have == Some(self.epoch());
         match have {
-            // The next configuration is kept here, or this server does not know it either.
-            Some(have) if self.kept(have.next()).is_some() || have >= self.epoch() => {
-                self.send_next_config(from.server, have, out)
-            }
+            // This server does not know the next configuration either.
+            Some(have) if have >= self.epoch() => {}
+            Some(have) if self.kept(have.next()).is_some() => self.send_next_config(from.server, have, out),
             _ => self.send_exists(from, out),
         }
     }

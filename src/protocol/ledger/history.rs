@@ -151,7 +151,7 @@ impl Ledger {
     /// Whether ids are forgotten that a transaction may have had, if its place is after `since` and at or before
     /// `last`.
     pub(crate) fn has_forgotten_between(&self, since: OrderNo, last: OrderNo) -> bool {
-        since < last && since.next() < self.ids_from()
+        since < last && !self.remembers_ids_after(since)
     }
 
     /// Whether a number of a participant's sequence was given at or before a cut. In doubt, only if nothing was lost.

@@ -60,7 +60,13 @@ impl Ledger {
     /// Whether the ledger can tell that a transaction has no place after this number.
     #[must_use]
     pub fn is_unknown_since(&self, tx: TxId, since: OrderNo) -> bool {
-        since.next() >= self.ids_from() && !self.has_id(tx)
+        self.remembers_ids_after(since) && !self.has_id(tx)
+    }
+
+    /// Whether no id after this number is forgotten. The number may come from a client, and so have any value.
+    #[inline]
+    pub(crate) fn remembers_ids_after(&self, since: OrderNo) -> bool {
+        since.get().saturating_add(1) >= self.ids_from().get()
     }
 
     /// The oldest number whose transaction id is remembered; one past [`Ledger::last_order`] if none is.

@@ -131,7 +131,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-ONCE: whether an earlier attempt with this retry token may have a place that the ledger no longer knows.
     fn has_forgotten_ids_after(&self, token: Option<OrderNo>) -> bool {
-        token.is_some_and(|token| token.next() < self.ledger.ids_from())
+        token.is_some_and(|token| !self.ledger.remembers_ids_after(token))
     }
 
     /// R-RUN: stamps as much of `tail` as may follow `head`, and returns how many requests that is.

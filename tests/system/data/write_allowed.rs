@@ -2,7 +2,7 @@
 use std::process::Command;
 
 use ordain::types::{Cause, NodeId, Refusal};
-use ordain::{OrderError, SendError};
+use ordain::{OrderError, OrderNo, RetryToken, SendError};
 
 use crate::support::data::{connect, send};
 use crate::support::releases::{FIRST, THIRD, each_between, each_since};
@@ -31,6 +31,15 @@ fn principals_name_only_the_participants_that_the_setting_allows() {
     let refused = connect(&cluster, "billing").order(tx_id(100), &[NodeId::new(4)], 0);
     assert!(matches!(refused, Err(OrderError::Malformed(_))), "{refused:?}");
     wait_for("the refusals to be counted", || (metric(&cluster, 1, "write_forbidden") >= 9).then_some(()));
+}
+
+#[test]
+fn the_largest_retry_token_stops_no_server() {
+    let cluster = Cluster::start_with(1, &[ALLOWED]);
+    let mut client = connect(&cluster, "billing");
+    let token = RetryToken::new(client.retry_token().unwrap().instance(), OrderNo::new(u64::MAX));
+    assert!(client.send_with(token, tx_id(1), &[NodeId::new(4)], b"").is_err());
+    assert_eq!(send(&mut connect(&cluster, "billing"), 2, 1, 0).unwrap().order.get(), 1);
 }
 
 #[test]
