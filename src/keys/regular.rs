@@ -45,7 +45,12 @@ pub fn create(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     new.write_all(text.as_bytes())
         .and_then(|()| new.as_file().sync_all())
         .map_err(|error| io::Error::from(error.kind()))?;
-    new.persist_noclobber(path).map(drop).map_err(|error| error.error)
+    new.persist_noclobber(path).map_err(|error| error.error)?;
+    // The name must survive a power cut too. A directory may let users create files without letting them open it.
+    match File::open(directory) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        opened => opened?.sync_all(),
+    }
 }
 
 fn check(found: FileType) -> io::Result<()> {
