@@ -14,7 +14,7 @@ use crate::name::Name;
 const MAGIC: [u8; 8] = *b"ORDAINAR";
 const VERSION: u32 = 1;
 /// No file is larger: a server closes one at 32 MiB.
-pub(crate) const FILE_MAX: u32 = 33 << 20;
+pub const FILE_MAX: u32 = 33 << 20;
 pub(crate) const HEADER_LEN: u32 = 24;
 pub(crate) const CHECK_LEN: usize = 4;
 pub(crate) const RECORD_MAX: usize = CHECK_LEN + TRANSACTION_MAX;

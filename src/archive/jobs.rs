@@ -18,6 +18,8 @@ pub enum Job {
     Patch(Batch),
     /// Transactions from a backlog. Its id comes back as 0 unless all are synced.
     Backfill(Batch),
+    /// The ledger's cursors, when one was added, changed or removed.
+    Roster(Vec<u8>),
     Read(Box<Chunk>),
     Exchange(Box<Exchange>),
 }

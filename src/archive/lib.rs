@@ -8,7 +8,7 @@
 //! | `format`, `name` | the bytes of a file, and its name |
 //! | `files`, `dir`, `memory` | what the archive needs of a disk; a directory; the simulator's disk |
 //! | `writer`, `segment`, `scan` | writing one file; looking something up in one; reading all of one |
-//! | `origin`, `piece`, `chain` | which history a file continues; what it holds; which files are of one history |
+//! | `chain` | which history a file continues; what it holds; which files are of one history |
 //! | `numbers`, `holdings` | sets of order numbers; which of them cursors need, and which are held |
 //! | `store` | all files: loading, appending, deleting, filling holes and reading |
 //! | `batch`, `jobs`, `worker` | what passes between the threads; the archive's thread |
@@ -29,8 +29,6 @@ mod memory;
 mod name;
 mod numbers;
 pub mod offline;
-mod origin;
-mod piece;
 mod scan;
 mod segment;
 mod store;

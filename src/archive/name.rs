@@ -1,6 +1,6 @@
 //! The name of a file, which says what it should hold, so that a copy needs no catalogue.
 //!
-//! **Not here**: what it does hold (`piece`), and of which history (`chain`).
+//! **Not here**: what it does hold, and of which history (`chain`).
 
 use std::fmt;
 

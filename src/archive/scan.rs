@@ -6,10 +6,10 @@ use std::ops::ControlFlow;
 
 use ordain_wire::transaction::TransactionView;
 
+use crate::chain::{Origin, roster};
 use crate::files::{Fault, Files};
 use crate::format::{self, CHECK_LEN, FILE_MAX, HEADER_LEN, RECORD_MAX};
 use crate::name::Name;
-use crate::origin::Origin;
 use crate::segment::Segment;
 
 const WINDOW: usize = 128 << 10;
@@ -104,7 +104,9 @@ fn is_whole(files: &mut impl Files, name: Name, size: u64) -> Result<bool, Fault
     segment.check_index()?;
     let end = segment.end();
 
-    let mut sound_bytes = HEADER_LEN as usize + Origin::read(files, name)?.encode(&name).len();
+    let origin = Origin::read(files, name)?;
+    let roster_len = roster::read(files, name, &origin)?.map_or(0, |bytes| roster::HEAD_LEN + bytes.len());
+    let mut sound_bytes = HEADER_LEN as usize + origin.encode(&name).len() + roster_len;
     let mut count = 0;
     let mut last_ts = None;
     for_each(files, name, end.into(), &mut |bytes, transaction| {

@@ -5,12 +5,12 @@
 use ordain_types::{NodeId, TxId};
 use ordain_wire::transaction::TransactionView;
 
+use crate::chain::Mark;
 use crate::files::{Fault, Files};
 use crate::format::{
     self, FILE_MAX, HEADER_LEN, Layout, MARK_EVERY, PAGE_LEN, PAGE_WORDS, RECORD_MAX, RUN_WORDS, TRAILER_LEN,
 };
 use crate::name::Name;
-use crate::origin::Mark;
 use crate::writer::{Run, Writer};
 
 /// A record that begins within so many bytes of the one before is fetched by the same read.
@@ -124,7 +124,7 @@ impl<'a, F: Files> Segment<'a, F> {
     /// The mark of one of its transactions.
     pub(crate) fn mark_at(&mut self, order: u64) -> Result<Mark, Fault> {
         let mut mark = None;
-        self.by_order((order, 8 << 10), &mut Vec::new(), &mut |bytes, transaction| {
+        self.by_order(order, 8 << 10, &mut Vec::new(), &mut |bytes, transaction| {
             mark = Some(Mark::of_parsed(bytes, transaction));
             false
         })?;
@@ -134,7 +134,8 @@ impl<'a, F: Files> Segment<'a, F> {
     /// Passes about `len` bytes of transactions to `each`, from an order number on, until that returns false.
     pub(crate) fn by_order(
         &mut self,
-        (order, len): (u64, usize),
+        order: u64,
+        len: usize,
         buf: &mut Vec<u8>,
         each: &mut dyn FnMut(&[u8], &TransactionView<'_>) -> bool,
     ) -> Result<(), Fault> {

@@ -146,6 +146,7 @@ impl<F: Files> Worker<F> {
                     continue;
                 }
                 Job::Append(ref mut batch) => self.store.append(batch),
+                Job::Roster(ref roster) => self.store.note_roster(roster),
                 Job::Patch(ref mut batch) => self.store.patch(batch),
                 Job::Backfill(ref mut batch) => self.store.backfill(batch),
                 Job::Exchange(ref mut exchange) => exchange.status = self.store.exchange(&exchange.view),

@@ -8,10 +8,10 @@ use hashbrown::HashMap;
 use ordain_types::{NodeId, Timestamp};
 use ordain_wire::transaction::TransactionView;
 
+use crate::chain::{Origin, roster};
 use crate::files::Files;
 use crate::format::{self, CHECK_LEN, Layout, MARK_EVERY, PAGE_LEN, PAGE_WORDS, RUN_WORDS, narrow};
 use crate::name::{Kind, Name};
-use crate::origin::Origin;
 
 /// It bounds the memory of the index.
 const PARTS_MAX: usize = 1 << 18;
@@ -77,6 +77,14 @@ impl Writer {
             runs: HashMap::new(),
             parts: Vec::new(),
         })
+    }
+
+    pub(crate) fn write_roster(&mut self, files: &mut impl Files, roster: &[u8]) -> io::Result<()> {
+        assert!(self.ids.is_empty(), "a roster comes before the first record");
+        let block = roster::encode(&self.name, self.len, roster);
+        files.append(&self.name, &block)?;
+        self.len += narrow(block.len());
+        Ok(())
     }
 
     /// No less than the size of the closed file, with one more record of this length.

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::process::ExitCode;
 
+use ordain_archive::offline::Depth;
 use ordain_protocol::ledger::Ledger;
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::TransactionView;
 
+use crate::backup::inspect;
 use crate::error::{Error, Status};
 use crate::out::transaction::write_line;
 use crate::restore::archives::Archives;
@@ -24,17 +25,22 @@ then all retained ones. The registrations follow, as from `ordain participant li
 not be read, goes to stderr. Of a damaged journal, it reads the newest whole checkpoint and what \
 follows that, up to the next damage. Of archives, it prints every transaction of each instance once, also those that a restore has cut off, and warns of numbers that none has.
 
-Exit status: 0 done; 1 a source is damaged, or none has a state; 2 usage, or unreadable; 77 permission.";
+Exit status: 0 done; 1 a source is damaged, numbers are missing, the files are of two histories, or none has a state; 2 usage, or unreadable; 77 permission.";
 
-pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<ExitCode, Error> {
-    match Archives::among(paths)? {
-        (archives, others) if others.is_empty() => return archives.export(json).map(Into::into),
-        (archives, _) if archives.is_empty() => {}
-        _ => return Err(Error::usage("export archives apart from journals and backups")),
+pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
+    let (archives, others) = Archives::among(paths, Depth::EveryByte)?;
+    if others.is_empty() {
+        return inspect::export(archives, json);
+    }
+    if !archives.is_empty() {
+        return Err(Error::usage("export archives apart from journals and backups"));
     }
     let Sources { remains, is_whole, .. } = Sources::read(paths, None, None)?;
-    let (ledger, retained_from) = (remains.ledger(), remains.ledger().retained_from());
-    let (backlogs, mut older): (Vec<_>, _) = (ledger.backlogs().collect(), BTreeMap::new());
+    let ledger = remains.ledger();
+    let retained_from = ledger.retained_from();
+    let backlogs: Vec<_> = ledger.backlogs().collect();
+    // The lines of the transactions that only backlogs hold. Several may hold the same one.
+    let mut older = BTreeMap::new();
     for backlog in &backlogs {
         let sequence = backlog
             .cursor
@@ -55,12 +61,14 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<ExitCode, Error> {
     if let count @ 1.. = remains.undecided() {
         out::note(format_args!("ordain: {count} later transactions are left out, since no source shows their numbers"));
     }
-    older.values().try_for_each(|line| out::text(String::from_utf8_lossy(line)))?;
+    for line in older.values() {
+        out::text(String::from_utf8_lossy(line))?;
+    }
     read_all(ledger, Lookup::Order(retained_from), |transaction, text| write_line(transaction, json, text))?;
     if !backlogs.is_empty() {
         participant::list(&backlogs, json)?;
     }
-    Ok(if is_whole { Status::Done } else { Status::No }.into())
+    Ok(if is_whole { Status::Done } else { Status::No })
 }
 
 /// Passes each transaction from `lookup` on to `each`, and prints what that writes.
@@ -72,18 +80,17 @@ fn read_all(
     loop {
         let mut text = Vec::new();
         let page = ledger.read(lookup, usize::MAX, |bytes| {
-            TransactionView::split(bytes).ok().flatten().map(|(transaction, _)| each(&transaction, &mut text)).is_some()
+            let Ok(Some((transaction, _))) = TransactionView::split(bytes) else { return false };
+            each(&transaction, &mut text);
+            true
         });
         out::text(String::from_utf8_lossy(&text))?;
-        match (page.more, page.next > page.from) {
-            (false, _) => return Ok(()),
-            (true, true) => lookup = lookup.at(page.next),
-            (true, false) => {
-                return Err(Error::no(format!(
-                    "transaction {} of a backlog is invalid; use another source",
-                    page.next
-                )));
-            }
+        if !page.more {
+            return Ok(());
         }
+        if page.next <= page.from {
+            return Err(Error::no(format!("transaction {} of a backlog is invalid; use another source", page.next)));
+        }
+        lookup = lookup.at(page.next);
     }
 }

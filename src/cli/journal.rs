@@ -6,11 +6,12 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use ordain_archive::offline::Depth;
 use ordain_journal::{Damage, Found, JournalError};
 use ordain_server::config::units::{self, Measure};
 use ordain_server::startup::holding::Holding;
 
-use crate::backup::{copy, file};
+use crate::backup::{copy, file, inspect};
 use crate::error::{Error, Status};
 use crate::restore::archives::Archives;
 use crate::restore::sources::extent;
@@ -23,9 +24,10 @@ const EXAMPLES: &str = "Examples:
 
 A torn tail is a last write that a crash interrupted. No vote depended on it, so the journal is still whole. A damaged \
 journal has lost data that was synced. An old copy looks whole, unless it lies in a state directory whose file \
-`lineage` shows its age. Of an archive or a copy of one, it checks every byte, and that no number is missing.
+`lineage` shows its age. Of an archive or a copy of one, it checks every byte, that no number is missing, and \
+that the files of each instance are of one history.
 
-Exit status: 0 whole; 1 damaged, outdated, no journal, or no complete checkpoint; 2 usage, or unreadable; 77 permission.";
+Exit status: 0 whole; 1 damaged, outdated, two histories, no journal, or no complete checkpoint; 2 usage, or unreadable; 77 permission.";
 
 /// A running server may reuse a file while it is being read.
 const ATTEMPTS: u32 = 5;
@@ -109,20 +111,31 @@ struct Checkpoint {
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
-    let (dir, json) = match &args.command {
-        Command::Copy { source, dir, size } => return copy::run(source, dir, *size).map(|()| Status::Done.into()),
-        Command::Export { sources, json } => return export::run(sources, *json),
-        Command::Check { dir, json }
-            if let (archive, others) = Archives::among(std::slice::from_ref(dir))?
-                && others.is_empty() =>
-        {
-            return archive.check(*json).map(Into::into);
+    let status = match &args.command {
+        Command::Check { dir, json } => check(dir, *json)?,
+        Command::Export { sources, json } => export::run(sources, *json)?,
+        Command::Copy { source, dir, size } => {
+            copy::run(source, dir, *size)?;
+            Status::Done
         }
-        Command::Check { dir, json } if file::is_file(dir) => return check_backup(dir, *json),
-        Command::Check { dir, json } => (dir, json),
     };
-    let report = inspect(dir)?;
-    if *json {
+    Ok(status.into())
+}
+
+fn check(path: &Path, json: bool) -> Result<Status, Error> {
+    let (archives, others) = Archives::among(&[path.to_owned()], Depth::EveryByte)?;
+    if others.is_empty() {
+        inspect::check(archives, json)
+    } else if file::is_file(path) {
+        check_backup(path, json)
+    } else {
+        check_journal(path, json)
+    }
+}
+
+fn check_journal(dir: &Path, json: bool) -> Result<Status, Error> {
+    let report = read_journal(dir)?;
+    if json {
         out::line(serde_json::to_string(&report).expect("numbers and strings"))?;
     } else if report.files == 0 {
         let missing = if dir.exists() { "" } else { ": that path does not exist" };
@@ -134,10 +147,10 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     } else {
         out::text(report.text())?;
     }
-    Ok(if report.whole { Status::Done } else { Status::No }.into())
+    Ok(if report.whole { Status::Done } else { Status::No })
 }
 
-fn check_backup(path: &Path, json: bool) -> Result<ExitCode, Error> {
+fn check_backup(path: &Path, json: bool) -> Result<Status, Error> {
     let (header, remains) = match file::read(path) {
         Err(damage) if json && damage.status() == Status::No => {
             out::line(serde_json::json!({"whole": false, "damage": damage.to_string()}))?;
@@ -146,23 +159,25 @@ fn check_backup(path: &Path, json: bool) -> Result<ExitCode, Error> {
         read => read?,
     };
     if json {
-        let (instance, last) = (header.instance.to_string(), remains.ledger().last_order().get());
+        let instance = header.instance.to_string();
+        let last = remains.ledger().last_order().get();
         out::line(serde_json::json!({"whole": true, "instance": instance, "checkpoint": {"last_order": last}}))?;
     } else {
         out::line(format_args!("{}: whole; {}", path.display(), extent(&remains)))?;
     }
-    Ok(Status::Done.into())
+    Ok(Status::Done)
 }
 
-fn inspect(dir: &Path) -> Result<Report, JournalError> {
-    let mut attempts = 0;
-    loop {
-        let report = Holding::at(dir).map(|holding| Report::new(&holding));
-        attempts += 1;
-        if attempts == ATTEMPTS || report.as_ref().is_ok_and(|report| !report.in_use || report.damage.is_none()) {
-            return report;
+fn read_journal(dir: &Path) -> Result<Report, JournalError> {
+    let read = || Holding::at(dir).map(|holding| Report::new(&holding));
+    for _ in 1..ATTEMPTS {
+        if let Ok(report) = read()
+            && (!report.in_use || report.damage.is_none())
+        {
+            return Ok(report);
         }
     }
+    read()
 }
 
 /// While a server writes, later blocks appear behind what was the end a moment ago. They prove nothing.
@@ -173,11 +188,13 @@ fn damage(found: &Found, in_use: bool) -> Option<Damage> {
 impl Report {
     fn new(holding: &Holding) -> Self {
         let own = &holding.journals[holding.own()];
-        let (dir, found, in_use) = (own.journal.path(), own.journal.found(), own.is_in_use);
+        let found = own.journal.found();
+        let in_use = own.is_in_use;
         let outdated = !in_use && found.damage.is_none() && holding.lineage.outdates(&own.journal);
-        let (damage, contents) = (damage(found, in_use), found.checkpoint);
+        let damage = damage(found, in_use);
+        let contents = found.checkpoint;
         Self {
-            dir: dir.display().to_string(),
+            dir: own.journal.path().display().to_string(),
             whole: damage.is_none() && contents.is_some() && !outdated,
             outdated,
             in_use,

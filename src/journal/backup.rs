@@ -137,23 +137,42 @@ impl<R: Read> Blocks<R> {
     }
 }
 
+/// Reads the header, and returns the blocks that follow it.
+fn open<R: Read>(from: R) -> Result<(Header, Blocks<R>), BackupError> {
+    let mut blocks = Blocks { from, block: Vec::new(), checksum: 0, offset: 0 };
+    if blocks.bytes(MAGIC.len() as u64)? != MAGIC {
+        return Err(BackupError::NoBackup);
+    }
+    let first = blocks.next()?;
+    let version = u64::from_le_bytes(*first.first_chunk().ok_or(BackupError::NoBackup)?);
+    if !(1..=VERSION).contains(&version) {
+        return Err(BackupError::Version(version));
+    }
+    let header = Header::decode(first).ok_or(BackupError::NoBackup)?;
+    Ok((header, blocks))
+}
+
+/// Reads a backup's header, and whether all its other checksums are right. It loads no ledger.
+pub fn skim(from: impl Read) -> Result<(Header, bool), BackupError> {
+    let (header, mut blocks) = open(from)?;
+    loop {
+        match blocks.next() {
+            Ok([]) => return Ok((header, true)),
+            Ok(_) => {}
+            Err(BackupError::Damaged(_)) => return Ok((header, false)),
+            Err(error) => return Err(error),
+        }
+    }
+}
+
 /// Verifies and loads a backup. `seed` lays out the hash tables.
 pub fn read(
     from: impl Read,
     seed: u64,
     mut has_memory: impl FnMut(usize) -> bool,
 ) -> Result<(Header, Remains), BackupError> {
-    let mut blocks = Blocks { from, block: Vec::new(), checksum: 0, offset: 0 };
-    if blocks.bytes(MAGIC.len() as u64)? != MAGIC {
-        return Err(BackupError::NoBackup);
-    }
-    let first = blocks.next()?;
-    if let Some(other) =
-        first.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)).filter(|it| !(1..=VERSION).contains(it))
-    {
-        return Err(BackupError::Version(other));
-    }
-    let (header, mut loader) = (Header::decode(first).ok_or(BackupError::NoBackup)?, LedgerLoader::new(seed));
+    let (header, mut blocks) = open(from)?;
+    let mut loader = LedgerLoader::new(seed);
     while let rows @ [_, ..] = blocks.next()? {
         loader.load(rows, &mut has_memory)?;
     }

@@ -199,6 +199,11 @@ impl<F: Files> Store<F> {
         let Some(numbers) = lacking.range_of(name.first) else { return Ok(()) };
         let mut writer = Writer::create(&mut Nowhere, Name { kind: Kind::Open, ..name }, &piece.origin)?;
         writer.name = name;
+        // The records lie behind it.
+        let roster = crate::chain::roster::read(&mut self.files, name, &piece.origin);
+        if let Some(roster) = roster.map_err(|fault| Trouble::of_read(name, fault))? {
+            writer.write_roster(&mut Nowhere, &roster)?;
+        }
         let mut batch = Batch::new(0);
         let scanned = scan::for_each(&mut self.files, name, piece.size, &mut |bytes, _| {
             batch.clear();

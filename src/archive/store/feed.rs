@@ -18,6 +18,10 @@ impl<F: Files> Store<F> {
         }
     }
 
+    pub(crate) fn note_roster(&mut self, roster: &[u8]) {
+        self.history.roster.replace(roster);
+    }
+
     pub(crate) fn backfill(&mut self, batch: &mut Batch) {
         let may_write = batch.id == self.feed_id && !self.has_failed() && self.history.unconfirmed.is_none();
         if !may_write || self.attempt(|store| store.append_backlog(batch)) != Some(Written::All) {
@@ -55,6 +59,10 @@ impl<F: Files> Store<F> {
             self.note_skip(first);
         }
         if self.history.writing == Writing::Working {
+            if self.head().is_some() && self.history.roster.wants_file(self.file_size(), self.view.now) {
+                self.history.roster.note_early_close(self.view.now);
+                self.close_file(Source::Feed)?;
+            }
             let stores_from = self.history.feed.stores_from.max(self.history.expired_through + 1);
             if self.write(Source::Feed, batch, &records, &(stores_from..=last).into())? == Written::NoRoom {
                 self.history.writing = Writing::Full;

@@ -12,6 +12,7 @@
 //! | `upkeep`, `report` | what is due with each view; the status that goes back |
 //! | `directory`, `admit` | noticing files that come and go; taking files into use |
 //! | `feed`, `patch`, `write` | transactions from the ledger; from peers; writing either |
+//! | `roster` | which files get the list of cursors |
 //! | `room`, `faults` | deleting files; what follows an error |
 //! | `read` | lookups |
 //!
@@ -29,6 +30,7 @@ mod peers;
 mod read;
 mod report;
 mod room;
+mod roster;
 mod shelf;
 mod spares;
 mod state;

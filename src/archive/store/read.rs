@@ -179,7 +179,7 @@ impl<F: Files> Store<F> {
         chunk.found.next = from;
         walk.before = walk.before.min(from);
         self.look_into(stop.index, |segment, buffer| {
-            segment.by_order((from, chunk.ask.bytes), buffer, &mut |bytes, it| walk.take(chunk, bytes, it))
+            segment.by_order(from, chunk.ask.bytes, buffer, &mut |bytes, it| walk.take(chunk, bytes, it))
         })?;
         Ok(Step::Done)
     }

@@ -6,6 +6,7 @@ use ordain_types::{LocalTime, Span, Timestamp};
 
 use super::hints::Hints;
 use super::peers::{PATIENCE, Peers, Question};
+use super::roster::Roster;
 use super::shelf::{Index, Shelf};
 use super::spares::Spares;
 use crate::chain::{Mark, Origin};
@@ -139,6 +140,7 @@ pub(super) struct History {
     /// What was deleted unasked.
     pub(super) lost: Numbers,
     pub(super) hints: Hints,
+    pub(super) roster: Roster,
     pub(super) list_at: LocalTime,
 }
 

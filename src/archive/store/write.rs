@@ -99,7 +99,13 @@ impl<F: Files> Store<F> {
         let starts = self.output(source).origin.starts.iter().copied().filter(|start| start.order <= first.order);
         let origin = Origin { before, starts: starts.collect() };
         let name = self.new_name(first.order);
-        let writer = Writer::create(&mut self.files, name, &origin)?;
+        let mut writer = Writer::create(&mut self.files, name, &origin)?;
+        if source == Source::Feed
+            && let Some(roster) = self.history.roster.for_file(self.file_size())
+        {
+            writer.write_roster(&mut self.files, roster)?;
+            self.history.roster.note_written();
+        }
         self.output(source).file = Some(OpenFile { writer, before, first_ts: first.ts, opened_at: self.view.now });
         Ok(())
     }

@@ -5,24 +5,31 @@
 //! was left. A stream that was cut short lacks its last block, so no command takes it for whole.
 
 use std::fs::{self, File};
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Read as _};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{AT_FDCWD, AtFlags};
+use nix::fcntl::{AT_FDCWD, AtFlags, FcntlArg, OFlag, fcntl};
+use nix::poll::{PollFd, PollFlags, poll};
 use nix::unistd::linkat;
+use ordain_archive::Name;
+use ordain_archive::offline::FILE_MAX;
 use ordain_journal::backup::{self, BackupError, Header, Writer};
 use ordain_keys::regular;
 use ordain_protocol::restore::Remains;
 use ordain_server::startup::memory_check;
-use ordain_server::startup::permissions::parent;
+use ordain_server::startup::permissions::{hand_over, parent};
 use tempfile::TempPath;
 
 use crate::error::Error;
 use crate::out;
 
-const PARTIAL: (&str, &str) = ("ordain-", ".partial");
+/// The name of a draft, where it needs one.
+const DRAFT_PREFIX: &str = "ordain-";
+const DRAFT_SUFFIX: &str = ".partial";
+/// How long a named pipe may be without a writer, which a shell starts at the same time as its reader.
+const WRITER_WAIT_MS: u16 = 1_000;
 
 pub(crate) fn is_standard(path: &Path) -> bool {
     path.as_os_str() == "-"
@@ -37,22 +44,36 @@ pub(crate) fn is_file(path: &Path) -> bool {
     is_standard(path) || (path.exists() && !path.is_dir())
 }
 
+/// Shells give such a path for `<(gpg --decrypt FILE)`.
+fn is_pipe(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|found| found.file_type().is_fifo())
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    if is_standard(path) {
+        return Ok(io::stdin().as_fd().try_clone_to_owned()?.into());
+    }
+    if !is_pipe(path) {
+        return regular::open(path);
+    }
+    // A plain open would wait for a writer for ever. This way, a pipe without one reads as empty, and a slow one is awaited.
+    let pipe = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+    poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], WRITER_WAIT_MS)?;
+    fcntl(&pipe, FcntlArg::F_SETFL(OFlag::empty()))?;
+    Ok(pipe)
+}
+
 /// Verifies and loads a backup, or the file of a successor.
 pub(crate) fn read(path: &Path) -> Result<(Header, Remains), Error> {
-    let file = match is_standard(path) {
-        true if io::stdin().is_terminal() => {
-            return Err(Error::usage("-: standard input is a terminal; redirect it, as in `< monday.backup`"));
-        }
-        true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
-        // Shells name a pipe so, as in `<(gpg --decrypt FILE)`.
-        false if fs::metadata(path).is_ok_and(|it| it.file_type().is_fifo()) => File::open(path),
-        false => regular::open(path),
-    };
-    let read = file.map_err(BackupError::Io).and_then(|file| backup::read(file, ordain_client::seed(), has_memory));
+    if is_standard(path) && io::stdin().is_terminal() {
+        return Err(Error::usage("-: standard input is a terminal; redirect it, as in `< monday.backup`"));
+    }
+    let read =
+        open(path).map_err(BackupError::Io).and_then(|file| backup::read(file, ordain_client::seed(), has_memory));
     let name = if is_standard(path) { "standard input".to_owned() } else { path.display().to_string() };
     read.map_err(|error| match error {
         BackupError::Io(cause) => Error::io(name, &cause),
-        BackupError::NoBackup if is_standard(path) => {
+        BackupError::NoBackup if is_standard(path) || is_pipe(path) => {
             Error::usage(format!("{name}: it is empty, or not a backup; check the command before the pipe"))
         }
         BackupError::NoBackup | BackupError::Version(_) => Error::usage(format!("{name}: {error}")),
@@ -66,8 +87,12 @@ pub(crate) fn check_is_free(path: &Path) -> Result<(), Error> {
         // A standard output that was closed is /dev/null by now, and unlike a shell's it can be read.
         let is_null = fs::read_link("/proc/self/fd/1").is_ok_and(|to| to == Path::new("/dev/null"));
         let is_closed = is_null && nix::unistd::read(io::stdout(), &mut [0]).is_ok();
-        let lost = || Error::usage("-: standard output is a terminal, or closed; redirect it, as in `> monday.backup`");
-        return if io::stdout().is_terminal() || is_closed { Err(lost()) } else { Ok(()) };
+        if io::stdout().is_terminal() || is_closed {
+            return Err(Error::usage(
+                "-: standard output is a terminal, or closed; redirect it, as in `> monday.backup`",
+            ));
+        }
+        return Ok(());
     }
     if path.symlink_metadata().is_ok() {
         return Err(Error::usage(format!(
@@ -76,7 +101,8 @@ pub(crate) fn check_is_free(path: &Path) -> Result<(), Error> {
         )));
     }
     for entry in fs::read_dir(parent(path)).into_iter().flatten().flatten() {
-        if entry.file_name().to_str().is_some_and(|name| name.starts_with(PARTIAL.0) && name.ends_with(PARTIAL.1)) {
+        if entry.file_name().to_str().is_some_and(|name| name.starts_with(DRAFT_PREFIX) && name.ends_with(DRAFT_SUFFIX))
+        {
             out::warning(format_args!(
                 "ordain: warning: {} is a backup that was not finished; delete it, unless that command still runs",
                 entry.path().display()
@@ -94,6 +120,25 @@ pub(crate) fn report(path: &Path, text: impl std::fmt::Display) -> Result<(), Er
         out::text(format_args!("{text}\n"))?;
     }
     Ok(())
+}
+
+/// Copies any file into a directory, for that directory's owner. It replaces a file of that name once it is synced.
+pub(crate) fn copy_into(from: &Path, dir: &Path, name: &str) -> io::Result<()> {
+    let path = dir.join(format!(".{name}"));
+    // An interrupted command may have left it.
+    if path.symlink_metadata().is_ok() {
+        fs::remove_file(&path)?;
+    }
+    // Whatever lies beyond the greatest size of an archive's file is junk, and could fill the disk.
+    let most = if Name::parse(name).is_some() { FILE_MAX.into() } else { u64::MAX };
+    let mut source = regular::open(from)?.take(most);
+    // Unlike `fs::copy`, this needs no `chmod`, which some network file systems refuse.
+    let mut copy = File::options().mode(0o600).write(true).create_new(true).open(&path)?;
+    let draft = TempPath::try_from_path(path)?;
+    io::copy(&mut source, &mut copy)?;
+    hand_over(&draft, 0o600, 0);
+    copy.sync_all()?;
+    Ok(draft.persist(dir.join(name))?)
 }
 
 /// A file that is being written. Nothing is written before its first rows, so a pipe can still take another.
@@ -118,7 +163,7 @@ impl<'a> Draft<'a> {
         } else if let Some(file) = unnamed().ok().filter(|file| by_descriptor(file).exists()) {
             (file, None)
         } else {
-            let named = tempfile::Builder::new().prefix(PARTIAL.0).suffix(PARTIAL.1).tempfile_in(parent(path))?;
+            let named = tempfile::Builder::new().prefix(DRAFT_PREFIX).suffix(DRAFT_SUFFIX).tempfile_in(parent(path))?;
             let (file, name) = named.into_parts();
             (file, Some(name))
         };
@@ -126,7 +171,10 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn rows(&mut self, rows: &[u8]) -> io::Result<()> {
-        let writer = self.writer.take().map_or_else(|| Writer::new(self.file.try_clone()?, self.header), Ok)?;
+        let writer = match self.writer.take() {
+            Some(writer) => writer,
+            None => Writer::new(self.file.try_clone()?, self.header)?,
+        };
         self.writer.insert(writer).rows(rows)
     }
 
@@ -137,12 +185,15 @@ impl<'a> Draft<'a> {
     pub(crate) fn finish(mut self) -> io::Result<()> {
         self.writer.take().ok_or(io::ErrorKind::UnexpectedEof)?.finish()?;
         self.sync()?;
+        if is_standard(self.path) {
+            return Ok(());
+        }
         match self.partial {
-            _ if is_standard(self.path) => return Ok(()),
             Some(partial) => partial.persist_noclobber(self.path).map_err(|failed| failed.error)?,
             None => linkat(AT_FDCWD, &by_descriptor(&self.file), AT_FDCWD, self.path, AtFlags::AT_SYMLINK_FOLLOW)?,
         }
         // The count of links is the file's, and the name the directory's.
-        self.file.sync_all().and_then(|()| File::open(parent(self.path))?.sync_all())
+        self.file.sync_all()?;
+        File::open(parent(self.path))?.sync_all()
     }
 }

@@ -1,13 +1,17 @@
 //! A directory of backups that are named by their time, for a schedule that has no shell to name, list or delete them.
 //!
-//! **Invariants**: only files with such a name are deleted, and only once a newer backup is whole.
+//! **Invariants**: only files with such a name are deleted, only once a newer backup is whole, and none of
+//! another cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use ordain_hist::time::utc;
+use ordain_journal::backup::{BackupError, Header, skim};
+use ordain_keys::regular;
 use ordain_os::clock;
 use ordain_types::Span;
+use ordain_wire::history::Ancestry;
 
 use crate::error::Error;
 use crate::out;
@@ -17,9 +21,11 @@ const FORM: &str = "ordain-0000-00-00T000000Z.backup";
 
 /// The file for a backup that begins now. If one has begun in this second, it takes the next.
 pub(super) fn next(dir: &Path) -> PathBuf {
-    let named = |later| utc(clock::realtime().plus(Span::secs(later))).replace(':', "");
-    let mut paths = (0..60).map(|later| dir.join(format!("ordain-{}Z.backup", named(later))));
-    paths.clone().find(|path| path.symlink_metadata().is_err()).or_else(|| paths.next()).unwrap_or_default()
+    let named = |seconds_later| {
+        let time = utc(clock::realtime().plus(Span::secs(seconds_later))).replace(':', "");
+        dir.join(format!("ordain-{time}Z.backup"))
+    };
+    (0..60).map(named).find(|path| path.symlink_metadata().is_err()).unwrap_or_else(|| named(0))
 }
 
 /// Its backups, the newest first. There are none if the path is no directory that can be read.
@@ -32,11 +38,67 @@ pub(crate) fn list(dir: &Path) -> Vec<PathBuf> {
     all
 }
 
-/// Deletes the oldest backups, so that `keep` are left. `new` is one of them, even if the clock was set back.
-pub(super) fn prune(dir: &Path, new: &Path, keep: usize) -> Result<(), Error> {
-    for old in list(dir).into_iter().filter(|it| it != new).skip(keep - 1) {
-        fs::remove_file(&old).map_err(|cause| Error::io(old.display(), &cause))?;
-        out::line(format_args!("{}: deleted", old.display()))?;
+/// A cluster, as one of its backups shows it.
+pub(crate) struct Owner<'a> {
+    pub(crate) header: &'a Header,
+    pub(crate) ancestry: &'a Ancestry,
+    /// The ids of its keys.
+    pub(crate) keys: &'a [u64],
+}
+
+impl Owner<'_> {
+    /// Whether another backup is of this cluster. No single field tells: a key may be changed or shared, a drill has the
+    /// ancestors of the cluster that it rehearses, and a restore may change the servers.
+    pub(crate) fn owns(&self, other: &Header) -> bool {
+        if other.instance == self.header.instance {
+            return true;
+        }
+        self.keys.contains(&other.cluster)
+            && (self.ancestry.has(other.instance) || other.servers == self.header.servers)
+    }
+}
+
+/// What a file with a backup's name is to a cluster.
+#[derive(Clone, Copy, Debug)]
+enum Worth {
+    Own,
+    /// It is damaged, and not known to be another cluster's.
+    Useless,
+    /// It is another cluster's, or cannot be read, and so may be.
+    Foreign,
+}
+
+fn worth_of(path: &Path, owner: &Owner<'_>) -> Worth {
+    match regular::open(path).map_err(BackupError::Io).and_then(skim) {
+        Ok((header, _)) if !owner.owns(&header) => Worth::Foreign,
+        Ok((_, true)) => Worth::Own,
+        Ok((_, false)) | Err(BackupError::NoBackup | BackupError::Damaged(_)) => Worth::Useless,
+        Err(_) => Worth::Foreign,
+    }
+}
+
+/// Deletes a cluster's oldest backups, so that `keep` whole ones are left. `new` is one of them, even if the clock was set back.
+pub(super) fn prune(dir: &Path, new: &Path, keep: usize, owner: &Owner<'_>) -> Result<(), Error> {
+    let mut kept = 1;
+    let mut foreign = 0;
+    for old in list(dir).into_iter().filter(|path| path != new) {
+        match worth_of(&old, owner) {
+            Worth::Foreign => foreign += 1,
+            Worth::Own if kept < keep => kept += 1,
+            Worth::Useless if kept < keep => {
+                out::warning(format_args!(
+                    "ordain: warning: {} is damaged, so --keep does not count it",
+                    old.display()
+                ));
+            }
+            Worth::Own | Worth::Useless => {
+                fs::remove_file(&old).map_err(|cause| Error::io(old.display(), &cause))?;
+                out::line(format_args!("{}: deleted", old.display()))?;
+            }
+        }
+    }
+    if foreign > 0 {
+        out::note(format_args!("ordain: backups that are unreadable or of other clusters are left alone: {foreign}"));
     }
     Ok(())
 }

@@ -1,19 +1,23 @@
 //! `ordain backup`: writes a snapshot of a running server's ledger to a file.
 //!
-//! `file` writes and reads such files, and `folder` keeps several. `copy` is for archives and journals.
+//! `file` writes and reads such files, and `folder` keeps several. `copy` copies journals, `mirror` archives, and
+//! `inspect` checks and exports those.
 //! **Not here**: the format ([`ordain_journal::backup`]), the transfer (`client::query::backup`).
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use ordain_client::Connector;
 use ordain_client::query::backup::Incomplete;
 use ordain_client::query::{QueryError, Reader, Registry};
 use ordain_journal::backup::Header;
 use ordain_server::key_rotation::revocations::Revoked;
 use ordain_types::{Instance, ServerId, ServerSet, Span};
+use ordain_wire::history::Ancestry;
 use ordain_wire::snapshot::{Head, Row, rows};
 
 use self::file::Draft;
+use self::folder::Owner;
 use crate::error::{Error, Status};
 use crate::flags::config::{load, locate};
 use crate::flags::expected::Expected;
@@ -24,6 +28,8 @@ use crate::restore::site::Site;
 pub(super) mod copy;
 pub(super) mod file;
 pub(super) mod folder;
+pub(super) mod inspect;
+mod mirror;
 
 const HELP: &str = "Examples:
   ordain backup monday.backup --config d/ordain.toml
@@ -52,7 +58,7 @@ const SYNC_EVERY: usize = 512 << 10;
 pub(super) struct Args {
     /// The file to create; or a directory, in which the file is named after the current time; or - for standard output
     file: PathBuf,
-    /// If FILE is a directory, delete its oldest backups afterwards, so that this many remain
+    /// If FILE is a directory, delete this cluster's oldest backups in it afterwards, so that this many remain
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=100_000_usize))]
     keep: Option<usize>,
     /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
@@ -77,15 +83,12 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::usage(format!("--keep: {} is no directory; make it first", args.file.display())));
     }
     let path = if is_folder { folder::next(&args.file) } else { args.file.clone() };
-    write(args, &path)?;
-    args.keep.map_or(Ok(()), |keep| folder::prune(&args.file, &path, keep)).map(|()| Status::Done.into())
-}
-
-fn write(args: &Args, path: &Path) -> Result<(), Error> {
-    file::check_is_free(path)?;
+    file::check_is_free(&path)?;
     let config = load(&locate(args.config.as_deref())?, &args.set)?;
     let (connector, _) = Target::of_config(config.path(), &args.set).connector()?;
-    args.server.map_or(Ok(()), |server| check_server(connector.cluster(), server))?;
+    if let Some(server) = args.server {
+        check_server(connector.cluster(), server)?;
+    }
     let instance = args.expected.reader((&connector, Some(&config)), args.server, args.timeout)?.instance();
     let site = Site::new(config)?;
     let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
@@ -93,24 +96,66 @@ fn write(args: &Args, path: &Path) -> Result<(), Error> {
         Revoked::of_keys(&site.ring)
     });
     let header = site.header(instance, Instance::NONE, &revoked);
-    let (mut problems, mut status, mut is_spent) = (Vec::new(), Status::No, false);
-    for server in args.server.map_or(ServerSet::all(header.servers.len()), ServerSet::of) {
-        let reader = || Ok(Reader::open_with(&connector, Some(server), args.timeout)?.with_instance(instance));
-        let problem = match from_server(args, (path, &header), &mut is_spent, reader) {
-            Ok(head) => {
-                let (file, last, records) = (path.display(), head.last, head.last.get() + 1 - head.first.get());
-                let said = format!(
-                    "{file}: instance {instance} up to number {last}, with {records} records, from server {server}"
-                );
-                return file::report(path, said);
+    let mut transfer = Transfer { args, connector: &connector, path: &path, header: &header, is_spent: false };
+    let written = transfer.run()?;
+    if let Some(keep) = args.keep {
+        let owner = Owner { header: &header, ancestry: &written.ancestry, keys: &site.key_ids() };
+        folder::prune(&args.file, &path, keep, &owner)?;
+    }
+    Ok(Status::Done.into())
+}
+
+/// What the rows of a backup have said of it.
+#[derive(Default)]
+struct Written {
+    head: Head,
+    ancestry: Ancestry,
+}
+
+/// Fetches one backup from some server.
+struct Transfer<'a> {
+    args: &'a Args,
+    connector: &'a Connector,
+    path: &'a Path,
+    header: &'a Header,
+    /// Standard output has got a beginning, and no other attempt can follow that.
+    is_spent: bool,
+}
+
+impl Transfer<'_> {
+    fn run(&mut self) -> Result<Written, Error> {
+        let mut problems = Vec::new();
+        let mut status = Status::No;
+        for server in self.args.server.map_or(ServerSet::all(self.header.servers.len()), ServerSet::of) {
+            let problem = match self.try_server(server) {
+                Ok(written) => {
+                    self.report(&written.head, server)?;
+                    return Ok(written);
+                }
+                // No other server would help.
+                Err(Incomplete::Store(cause)) => return Err(Error::file("backup", self.path, &cause)),
+                Err(problem) => problem,
+            };
+            if !matches!(problem, Incomplete::Unsupported) {
+                status = Status::Unreachable;
             }
-            Err(problem) => problem,
-        };
-        if !matches!(problem, Incomplete::Unsupported) {
-            status = Status::Unreachable;
+            problems.push(format!("server {server} {}", self.explain(&problem)));
+            if self.is_spent {
+                break;
+            }
         }
+        let what = if self.is_spent { "the output is no whole backup" } else { "no backup was written" };
+        Err(Error::new(status, format!("{what}: {}", problems.join("; "))))
+    }
+
+    fn report(&self, head: &Head, server: ServerId) -> Result<(), Error> {
+        let records = head.last.get() + 1 - head.first.get();
+        let contents = format!("instance {} up to number {}, with {records} records", self.header.instance, head.last);
+        file::report(self.path, format_args!("{}: {contents}, from server {server}", self.path.display()))
+    }
+
+    fn explain(&self, problem: &Incomplete) -> String {
         let why = match problem {
-            Incomplete::Store(cause) => return Err(Error::file("backup", path, &cause)),
             Incomplete::Unsupported => "runs a release without backups: upgrade it",
             Incomplete::Overtaken => {
                 "gave its snapshot up, for a peer or because records left retention faster than they were \
@@ -119,54 +164,60 @@ fn write(args: &Args, path: &Path) -> Result<(), Error> {
             Incomplete::Query(QueryError::Overloaded(_)) => {
                 "is busy with another backup, a checkpoint or a peer: try again"
             }
-            Incomplete::Query(QueryError::NotMember(_)) if args.server.is_some() => "has no state",
+            Incomplete::Query(QueryError::NotMember(_)) if self.args.server.is_some() => "has no state",
             Incomplete::Query(QueryError::NotMember(_)) => "is not part of a majority: --server takes what it has",
             Incomplete::Query(QueryError::Unreachable) => "does not answer",
-            Incomplete::Query(other) => &format!("fails: {other}"),
+            Incomplete::Query(other) => return format!("fails: {other}"),
+            Incomplete::Store(cause) => return format!("fails: {cause}"),
         };
-        problems.push(format!("server {server} {why}"));
-        if is_spent {
-            break;
-        }
+        why.to_owned()
     }
-    let what = if is_spent { "the output is no whole backup" } else { "no backup was written" };
-    Err(Error::new(status, format!("{what}: {}", problems.join("; "))))
-}
 
-/// `is_spent` is set once standard output has a beginning, since no other attempt can follow that.
-fn from_server(
-    args: &Args,
-    to: (&Path, &Header),
-    is_spent: &mut bool,
-    reader: impl Fn() -> Result<Reader, QueryError>,
-) -> Result<Head, Incomplete> {
-    // R-BARRIER: once a server has listed the registrations, it has delivered all that was answered before.
-    if let Err(ordain_client::RegistryError::Query(error)) = Registry::from(reader()?).list() {
-        let Some(server) = args.server else { return Err(error.into()) };
-        out::warning(format_args!(
-            "ordain: warning: server {server} reaches no majority, so it may lack answered transactions"
-        ));
+    fn reader(&self, server: ServerId) -> Result<Reader, QueryError> {
+        Ok(Reader::open_with(self.connector, Some(server), self.args.timeout)?.with_instance(self.header.instance))
     }
-    for _ in 1..ATTEMPTS {
-        match fetch(reader()?, to, is_spent) {
-            Err(Incomplete::Overtaken) if !*is_spent => {}
-            result => return result,
-        }
-    }
-    fetch(reader()?, to, is_spent)
-}
 
-fn fetch(reader: Reader, (path, header): (&Path, &Header), is_spent: &mut bool) -> Result<Head, Incomplete> {
-    let (mut draft, mut head, mut unsynced) = (Draft::new(path, header)?, None, 0);
-    reader.backup(|chunk| {
-        head =
-            head.or_else(|| rows(chunk).find_map(|row| if let Ok(Row::Head(head)) = row { Some(head) } else { None }));
-        (unsynced, *is_spent) = (unsynced + chunk.len(), file::is_standard(path));
-        if unsynced >= SYNC_EVERY {
-            unsynced = 0;
-            draft.sync()?;
+    fn try_server(&mut self, server: ServerId) -> Result<Written, Incomplete> {
+        // R-BARRIER: once a server has listed the registrations, it has delivered all that was answered before.
+        if let Err(ordain_client::RegistryError::Query(error)) = Registry::from(self.reader(server)?).list() {
+            if self.args.server.is_none() {
+                return Err(error.into());
+            }
+            out::warning(format_args!(
+                "ordain: warning: server {server} reaches no majority, so it may lack answered transactions"
+            ));
         }
-        draft.rows(chunk)
-    })?;
-    Ok(draft.finish().map(|()| head.unwrap_or_default())?)
+        for _ in 1..ATTEMPTS {
+            match self.fetch(server) {
+                Err(Incomplete::Overtaken) if !self.is_spent => {}
+                result => return result,
+            }
+        }
+        self.fetch(server)
+    }
+
+    fn fetch(&mut self, server: ServerId) -> Result<Written, Incomplete> {
+        let reader = self.reader(server)?;
+        let mut draft = Draft::new(self.path, self.header)?;
+        let mut written = Written::default();
+        let mut unsynced = 0;
+        reader.backup(|chunk| {
+            for row in rows(chunk).map_while(Result::ok) {
+                match row {
+                    Row::Head(head) => written.head = head,
+                    Row::Ancestry(ancestry) => written.ancestry = ancestry,
+                    _ => {}
+                }
+            }
+            self.is_spent = file::is_standard(self.path);
+            unsynced += chunk.len();
+            if unsynced >= SYNC_EVERY {
+                unsynced = 0;
+                draft.sync()?;
+            }
+            draft.rows(chunk)
+        })?;
+        draft.finish()?;
+        Ok(written)
+    }
 }

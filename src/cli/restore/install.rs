@@ -13,9 +13,8 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use ordain_hist::time::utc;
+use ordain_hist::time::rfc3339;
 use ordain_journal::backup::Header;
-use ordain_keys::keyring::KeyId;
 use ordain_os::clock;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::{Remains, Successor};
@@ -25,6 +24,8 @@ use ordain_server::startup::instance_file::Remembered;
 use ordain_server::startup::preflight;
 use ordain_types::{Instance, ServerId, ServerSet, Span, majority_of};
 
+use super::archives::{Archives, is_same_path};
+use super::bequest::{Bequest, dir_beside};
 use super::outlook;
 use super::receipts::Receipts;
 use super::site::{Beyond, Running, Site};
@@ -41,7 +42,8 @@ const HELP: &str = "Examples:
   ordain install-successor successor --id 2
   ssh host-2 ordain install-successor - --id 2 < successor
 
-Run this on each host, with the file that `ordain restore --out` has written, and then start the server. A server that the \
+Run this on each host, with the file that `ordain restore --out` has written, and then start the server. If \
+there is a directory FILE.needed, copy it along: it has the archive files that cursors need. A server that the \
 configuration no longer lists is retired. Old journals are moved to aside-TIME in journal.dir; nothing is deleted.
 
 You may interrupt and repeat it. Once the successor has begun, a server that lacks its state fetches that from the \
@@ -66,7 +68,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
-    let (site, (header, own)) = (Site::new(args.server.load()?)?, file::read(&args.file)?);
+    let site = Site::new(args.server.load()?)?;
+    let (header, own) = file::read(&args.file)?;
     if header.parent == Instance::NONE {
         return Err(Error::usage(format!(
             "{0}: this is a backup, not a successor's file; write one with `ordain restore {0} --out FILE`",
@@ -81,9 +84,13 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
 /// What becomes of a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
+    /// It has its vote in the successor already.
     Keep,
+    /// It gets the first state.
     First,
+    /// It gets no state, and fetches that of the others.
     Fetch,
+    /// The configuration no longer lists it.
     Retire,
 }
 
@@ -99,7 +106,7 @@ pub(super) struct Install<'a> {
 impl<'a> Install<'a> {
     /// Installs the ledger that was read from the file.
     pub(super) fn run(&self, own: Remains) -> Result<(), Error> {
-        let (site, instance) = (self.site, self.header.instance);
+        let site = self.site;
         if own.servers() != site.servers() {
             return Err(unchanged(
                 Status::Usage,
@@ -111,22 +118,52 @@ impl<'a> Install<'a> {
                 ),
             ));
         }
-        let (holdings, stopped) = (site.holdings()?, self.lock()?);
+        let holdings = site.holdings()?;
+        let stopped = self.lock()?;
         let steps = self.plan(&stopped, &holdings, &site.running([self.header])?)?;
-        let is_lossless = own.ledger().ancestry().parent().is_some_and(|cut| cut.is_lossless);
-        // Once the successor has begun, its promise cannot be taken back.
-        let is_strict = is_lossless && (steps.contains(&Step::First) || !self.yes.contains(&self.header.parent));
-        let is_news = stopped.iter().any(|server| !server.unconfirmed(&[instance]).is_empty());
-        if is_news || steps.contains(&Step::First) {
-            let beyond = Beyond::of(holdings, (self.header.parent, instance), own.ledger(), self.header.written)?;
-            outlook::judge(&beyond, is_strict).map_err(|error| {
-                let or = format!(". To give that up instead, add --yes {}", self.header.parent);
-                Error::new(error.status(), format!("{error}{}", if steps.contains(&Step::First) { "" } else { &or }))
-            })?;
+        let gives_first_state = steps.contains(&Step::First);
+        let gives_up_something = stopped.iter().any(|server| !server.unconfirmed(&[self.header.instance]).is_empty());
+        if gives_first_state || gives_up_something {
+            self.check_later_journals(holdings, own.ledger(), &steps)?;
         }
         self.warn(own.ledger(), &steps);
-        let first = steps.contains(&Step::First).then(|| Successor::again(own)).flatten();
+        let founders = stopped.iter().zip(&steps).filter(|(_, step)| **step == Step::First);
+        self.give_archive_files(&own, founders.map(|(server, _)| server.id).collect())?;
+        let first = if gives_first_state { Successor::again(own) } else { None };
         Ok(out::text(self.apply(stopped, steps, first.as_ref())?)?)
+    }
+
+    fn check_later_journals(&self, holdings: Vec<Holding>, ledger: &Ledger, steps: &[Step]) -> Result<(), Error> {
+        let beyond = Beyond::of(holdings, self.header, ledger);
+        let is_lossless = ledger.ancestry().parent().is_some_and(|cut| cut.is_lossless);
+        if steps.contains(&Step::First) {
+            return outlook::judge(&beyond, is_lossless);
+        }
+        // Once the successor has begun, its promise cannot be taken back, so the operator may accept the loss.
+        let parent = self.header.parent;
+        outlook::judge(&beyond, is_lossless && !self.yes.contains(&parent)).map_err(|error| {
+            Error::new(error.status(), format!("{error}. To give that up instead, add --yes {parent}"))
+        })
+    }
+
+    /// Gives these servers what cursors need of the archives. A server that comes later fetches it from them.
+    fn give_archive_files(&self, own: &Remains, servers: ServerSet) -> Result<(), Error> {
+        if servers.is_empty() || own.ledger().archive_need().is_none() {
+            return Ok(());
+        }
+        let live = self.site.archive_dirs();
+        let mut archives = Archives::default();
+        for dir in live.iter().chain([&dir_beside(self.file)]) {
+            archives.add_found(dir);
+        }
+        let mut bequest = Bequest::of(archives, own, &live)?;
+        if let Some(lack) = bequest.lack() {
+            out::warning(format_args!(
+                "ordain: warning: {lack}. Unless another server of the successor has them, copy them into archive.dir: from \
+                 the parent's archive, or from the directory FILE.needed that `ordain restore --out FILE` has written"
+            ));
+        }
+        bequest.give_to(&self.site.config, servers)
     }
 
     fn anew(&self) -> String {
@@ -136,21 +173,24 @@ impl<'a> Install<'a> {
     }
 
     fn warn(&self, ledger: &Ledger, steps: &[Step]) {
-        if self.site.ring.keys().all(|key| KeyId::of(key).0 != self.header.cluster) {
+        if !self.site.key_ids().contains(&self.header.cluster) {
             out::warning(format_args!(
                 "ordain: warning: the file was written under another cluster key than {}; the servers hear each other only \
                  if all have the same",
                 self.site.config.key_path().display()
             ));
         }
-        if let Some(dropped) = outlook::dropped(ledger, &self.site.config).filter(|_| steps.contains(&Step::First)) {
+        if steps.contains(&Step::First)
+            && let Some(dropped) = outlook::dropped(ledger, &self.site.config)
+        {
             out::warning(format_args!("ordain: warning: the servers will drop {dropped}"));
         }
     }
 
     /// Locks the servers that are meant. On one host these include the parent's that the successor does without.
     pub(super) fn lock(&self) -> Result<Vec<Stopped<'a>>, Error> {
-        let (site, all) = (self.site, ServerSet::all(self.site.servers()));
+        let site = self.site;
+        let all = ServerSet::all(site.servers());
         let retired = (site.local_ids() - all).filter(|id| self.server.id.is_none_or(|given| given == id.id()));
         let ids = match self.server.id {
             None if site.is_one_host() => all | retired,
@@ -164,7 +204,8 @@ impl<'a> Install<'a> {
         for Stopped { id, holding, .. } in stopped.iter().filter(|it| all.contains(it.id)) {
             let own = &holding.journals[holding.own()];
             if own.location == Location::Elsewhere {
-                let (there, here) = (own.journal.path(), site.config.journal_dir(*id));
+                let there = own.journal.path();
+                let here = site.config.journal_dir(*id);
                 return Err(unchanged(
                     Status::Usage,
                     format!(
@@ -197,15 +238,14 @@ impl<'a> Install<'a> {
 
     /// Whether the file is one that `ordain restore` keeps until it has installed all servers of this host.
     fn is_unfinished(&self) -> bool {
-        let real = |path: &Path| path.canonicalize().ok();
-        let is_it =
-            |id| real(self.file) == real(&unfinished_path(&self.site.config.state_dir(id), self.header.instance));
-        self.file.exists() && self.site.local_ids().into_iter().any(is_it)
+        let kept_for = |id| unfinished_path(&self.site.config.state_dir(id), self.header.instance);
+        self.site.local_ids().into_iter().any(|id| is_same_path(self.file, &kept_for(id)))
     }
 
     /// Why a server must not get the first state.
     fn objection(&self, server: &Stopped<'_>, has_begun: bool) -> Option<String> {
-        let (id, Header { instance, written, .. }) = (server.id, self.header);
+        let id = server.id;
+        let Header { instance, written, .. } = self.header;
         if let Some(there) = self.site.moved_from(self.header, id) {
             Some(format!(
                 "the file has server {id} at {there}, and at two places an instance would give its numbers twice"
@@ -220,7 +260,10 @@ impl<'a> Install<'a> {
         } else if server.holding.may_have_voted_in(*instance) {
             Some(format!("server {id} has been in instance {instance}, and its state is missing, damaged or outdated"))
         } else if clock::realtime().since(*written) > FILE_TTL && !self.is_unfinished() {
-            Some(format!("the file was written at {}Z, and instance {instance} may have ordered since", utc(*written)))
+            Some(format!(
+                "the file was written at {}, and instance {instance} may have ordered since",
+                rfc3339(*written)
+            ))
         } else {
             None
         }
@@ -233,57 +276,79 @@ impl<'a> Install<'a> {
         holdings: &[Holding],
         running: &[Running],
     ) -> Result<Vec<Step>, Error> {
-        let (site, Header { instance, parent, .. }) = (self.site, self.header);
-        let own = || running.iter().filter(|server| server.instance == *instance);
-        let has_begun = own().any(|server| server.report.epoch > Some(0))
-            || holdings.iter().any(|holding| holding.has_seen_begin(*instance));
-        let is_given_up = |server: &&Running| server.instance == *parent || self.yes.contains(&server.instance);
-        if let Some(Running { at, instance: other, .. }) =
-            running.iter().filter(|server| !has_begun && server.instance != *instance).find(is_given_up)
-        {
-            let again =
-                if other == parent { "of the parent runs again" } else { "of an instance that you give up runs" };
-            return Err(unchanged(
-                Status::No,
-                format!("a server {again}, at {at}. Stop it; if instance {other} has ordered since, restore again"),
-            ));
+        let site = self.site;
+        let instance = self.header.instance;
+        let has_begun = running.iter().any(|server| server.instance == instance && server.report.epoch > Some(0))
+            || holdings.iter().any(|holding| holding.has_seen_begin(instance));
+        if !has_begun {
+            self.check_given_up_are_silent(running)?;
         }
+        let alone: Vec<_> = stopped.iter().map(|server| self.step_alone(server, has_begun)).collect();
+
         let all = ServerSet::all(site.servers());
-        let alone = |server: &Stopped<'_>| match all.contains(server.id) {
-            false => Ok(Step::Retire),
-            true if server.holding.has_vote_in(*instance) => Ok(Step::Keep),
-            true => self.objection(server, has_begun).map_or(Ok(Step::First), Err),
-        };
-        let steps: Vec<_> = stopped.iter().map(alone).collect();
-        let answers = |id: ServerId| own().find(|server| server.at == site.addresses[id.index()]).map(|it| &it.report);
-        let has_state = |id: ServerId| match stopped.iter().position(|server| server.id == id) {
-            Some(at) => steps[at].is_ok(),
-            None => {
-                let is_here = |it: &Holding| it.state_dir == site.config.state_dir(id) && it.has_vote_in(*instance);
-                answers(id).is_some_and(|it| is_member(it) || is_heir(it)) || holdings.iter().any(is_here)
+        let answer_of =
+            |id: ServerId| running.iter().find(|it| it.instance == instance && it.at == site.addresses[id.index()]);
+        let has_state = |id: ServerId| {
+            if let Some(index) = stopped.iter().position(|server| server.id == id) {
+                return alone[index].is_ok();
             }
+            let is_here = |it: &Holding| it.state_dir == site.config.state_dir(id) && it.has_vote_in(instance);
+            answer_of(id).is_some_and(|it| is_member(&it.report) || is_heir(&it.report)) || holdings.iter().any(is_here)
         };
         let can_fetch = all.filter(has_state).len() >= majority_of(site.servers());
-        let decide = |(server, step): (&Stopped<'_>, &Result<Step, String>)| match step {
-            _ if all.contains(server.id) && answers(server.id).is_some() => Err(unchanged(
-                Status::No,
-                format!(
-                    "server {} of instance {instance} runs at its address, with another state_dir or on another host",
-                    server.id
-                ),
-            )),
-            Ok(step) => Ok(*step),
-            Err(_) if can_fetch => Ok(Step::Fetch),
-            Err(why) => Err(unchanged(
-                Status::No,
-                format!(
-                    "{why}. If a majority of the servers has that state, start them, and repeat this. If not, restore again, \
-                     from the newest that is left of instance {instance} or of its parent. {}",
-                    self.anew()
-                ),
-            )),
-        };
-        stopped.iter().zip(&steps).map(decide).collect()
+
+        let mut steps = Vec::new();
+        for (Stopped { id, .. }, step) in stopped.iter().zip(alone) {
+            if all.contains(*id) && answer_of(*id).is_some() {
+                let why = format!(
+                    "server {id} of instance {instance} runs at its address, with another state_dir or on another host"
+                );
+                return Err(unchanged(Status::No, why));
+            }
+            match step {
+                Ok(step) => steps.push(step),
+                Err(_) if can_fetch => steps.push(Step::Fetch),
+                Err(objection) => {
+                    let why = format!(
+                        "{objection}. If a majority of the servers has that state, start them, and repeat this. If not, restore \
+                         again, from the newest that is left of instance {instance} or of its parent. {}",
+                        self.anew()
+                    );
+                    return Err(unchanged(Status::No, why));
+                }
+            }
+        }
+        Ok(steps)
+    }
+
+    /// The step of a server that can rely on no other, or else the objection.
+    fn step_alone(&self, server: &Stopped<'_>, has_begun: bool) -> Result<Step, String> {
+        if server.id.index() >= self.site.servers() {
+            return Ok(Step::Retire);
+        }
+        if server.holding.has_vote_in(self.header.instance) {
+            return Ok(Step::Keep);
+        }
+        match self.objection(server, has_begun) {
+            Some(objection) => Err(objection),
+            None => Ok(Step::First),
+        }
+    }
+
+    fn check_given_up_are_silent(&self, running: &[Running]) -> Result<(), Error> {
+        for Running { at, instance, .. } in running.iter().filter(|server| server.instance != self.header.instance) {
+            let runs = if *instance == self.header.parent {
+                "of the parent runs again"
+            } else if self.yes.contains(instance) {
+                "of an instance that you give up runs"
+            } else {
+                continue;
+            };
+            let why =
+                format!("a server {runs}, at {at}. Stop it; if instance {instance} has ordered since, restore again");
+            return Err(unchanged(Status::No, why));
+        }
+        Ok(())
     }
 
     /// Returns a line for each server.
@@ -293,40 +358,16 @@ impl<'a> Install<'a> {
         steps: Vec<Step>,
         first: Option<&Successor>,
     ) -> Result<String, Error> {
-        let (config, instance, mut revoked) = (&self.site.config, self.header.instance, Revoked::default());
+        let config = &self.site.config;
+        let mut revoked = Revoked::default();
         revoked.add(&self.header.revoked).map_err(|cause| Error::io(self.file.display(), &cause))?;
         let is_all =
             stopped.iter().filter(|server| server.id.index() < self.site.servers()).count() == self.site.servers();
-        let one = |(mut server, step): (Stopped<'_>, Step)| {
-            let id = server.id;
-            let was_there = server.holding.named == instance;
-            let moved = server.replace(instance, first.filter(|_| step == Step::First))?;
-            if step != Step::Retire {
-                self.receipts(id).leave();
-                revoked.leave_in(&config.state_dir(id))?;
-            }
-            server.commit(&Remembered { instance, vacant: 0 })?;
-            if step != Step::Retire {
-                let will_not =
-                    |why| Error::no(format!("server {id} has instance {instance}, but will not start: {why}"));
-                preflight::check_files(config, id).map_err(will_not)?;
-            }
-            let mut line = match step {
-                Step::Keep if was_there => {
-                    format!("server {id} belongs to instance {instance} already, and is left as it is")
-                }
-                Step::Keep | Step::First => format!("server {id} is ready to start in instance {instance}"),
-                Step::Fetch => format!(
-                    "server {id} is ready to start in instance {instance}, whose state it fetches from the others"
-                ),
-                Step::Retire => format!("server {id} is retired"),
-            };
-            line.extend(moved.iter().map(|(_, to)| format!("; its old journal is in {}", to.display())));
-            Ok(line + "\n")
-        };
-        let lines =
-            side_by_side(stopped.into_iter().zip(steps).collect(), one).into_iter().collect::<Result<_, Error>>()?;
-        if let names @ [_, ..] = &Vec::from_iter(revoked.lacking_in(&self.site.ring))[..] {
+        let work = stopped.into_iter().zip(steps).collect();
+        let lines = side_by_side(work, |(server, step)| self.apply_to(server, step, first, &revoked));
+        let lines = lines.into_iter().collect::<Result<String, Error>>()?;
+        let names = Vec::from_iter(revoked.lacking_in(&self.site.ring));
+        if !names.is_empty() {
             out::warning(format_args!(
                 "ordain: warning: {} lacks revocations of {}. The servers keep those keys revoked; copy the newest key \
                  file here, or repeat `ordain key revoke`",
@@ -334,10 +375,51 @@ impl<'a> Install<'a> {
                 names.join(", ")
             ));
         }
-        let own = unfinished_path(&config.state_dir(ServerId::default()), instance);
-        if own.exists() && !(is_all && std::fs::remove_file(&own).is_ok()) {
-            out::note(format_args!("ordain: {} is left; delete it once all servers have it", own.display()));
+        let kept = unfinished_path(&config.state_dir(ServerId::default()), self.header.instance);
+        if !kept.exists() {
+            return Ok(lines);
+        }
+        if !is_all {
+            out::note(format_args!("ordain: {} is left; delete it once all servers have it", kept.display()));
+        } else if let Err(cause) = std::fs::remove_file(&kept) {
+            out::note(format_args!("ordain: {} is left ({cause}); delete it", kept.display()));
         }
         Ok(lines)
+    }
+
+    fn apply_to(
+        &self,
+        mut server: Stopped<'_>,
+        step: Step,
+        first: Option<&Successor>,
+        revoked: &Revoked,
+    ) -> Result<String, Error> {
+        let config = &self.site.config;
+        let instance = self.header.instance;
+        let id = server.id;
+        let was_there = server.holding.named == instance;
+        let state = if step == Step::First { first } else { None };
+        let moved = server.replace(instance, state)?;
+        if step != Step::Retire {
+            self.receipts(id).leave()?;
+            revoked.leave_in(&config.state_dir(id))?;
+        }
+        server.commit(&Remembered { instance, vacant: 0 })?;
+        if step != Step::Retire {
+            let will_not = |why| Error::no(format!("server {id} has instance {instance}, but will not start: {why}"));
+            preflight::check_files(config, id).map_err(will_not)?;
+        }
+        let mut line = match step {
+            Step::Keep if was_there => {
+                format!("server {id} belongs to instance {instance} already, and is left as it is")
+            }
+            Step::Keep | Step::First => format!("server {id} is ready to start in instance {instance}"),
+            Step::Fetch => {
+                format!("server {id} is ready to start in instance {instance}, whose state it fetches from the others")
+            }
+            Step::Retire => format!("server {id} is retired"),
+        };
+        line.extend(moved.iter().map(|(_, to)| format!("; its old journal is in {}", to.display())));
+        Ok(line + "\n")
     }
 }

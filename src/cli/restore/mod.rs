@@ -1,7 +1,8 @@
 //! `ordain restore`: begins a successor from what is left of an instance. `docs/operate/recovery.md` is the runbook.
 //!
-//! - `sources` reads journals and backups, and `archives` continues them;
-//!   `site` finds what else runs and lies here; `outlook` tells the operator.
+//! - `parent` brings the ledger to the cut: `choice` picks a backup, `sources` reads journals and backups, and `replay`
+//!   continues them from `archives`.
+//! - `bequest` gives the successor archive files; `site` finds what else runs and lies here; `outlook` tells the operator.
 //! - `install` is the command that gives servers a successor, and `receipts` remembers that; `stopped` changes their files.
 //!
 //! **Why a file in between.** Journals end at different places, and each restore draws a new instance. So there is one
@@ -17,23 +18,29 @@ use ordain_journal::backup::Header;
 use ordain_protocol::restore::{Remains, Successor};
 use ordain_server::startup::holding::{Holding, unfinished, unfinished_path};
 use ordain_server::startup::permissions;
-use ordain_types::{Instance, ServerSet, majority_of};
+use ordain_types::{Instance, OrderNo, ServerSet, majority_of};
 
-use self::archives::{Archives, Point};
+use self::archives::{dirs_under, is_same_path};
+use self::bequest::{Bequest, dir_beside};
 use self::install::Install;
+use self::outlook::Outlook;
+use self::parent::{Parent, Request, successor_in};
+use self::replay::Point;
 use self::site::{Beyond, Site};
-use self::sources::Sources;
 use crate::backup::file::{self, Draft};
-use crate::backup::folder;
 use crate::error::{Error, Status, unchanged};
 use crate::flags::OneServer;
 use crate::flags::instance::Confirmed;
 use crate::out;
 
 pub(super) mod archives;
+pub(super) mod bequest;
+mod choice;
 pub(super) mod install;
 mod outlook;
+mod parent;
 mod receipts;
+mod replay;
 pub(super) mod site;
 pub(super) mod sources;
 pub(super) mod stopped;
@@ -51,10 +58,10 @@ With servers on several hosts, restore once, copy the file, and install it on ea
 A restore creates a successor: a new instance that continues the order of the old one, its parent. The last order \
 number that it keeps is called the cut, and is the last number in the newest source. If you also give a copy of an \
 archive, the cut moves to the archive's end, or to --to. For a directory of backups, that includes the copies in it \
-and in the directories directly under it.
+and in the directories directly under it, and --to is taken in the history of this cluster's newest backup.
 
 The successor has the servers that the configuration lists, however many the parent had. It keeps numbers, sequences, \
-remembered ids, registrations, backlogs and revocations. A client that has seen a number beyond the cut gets an error \
+remembered ids, registrations, backlogs and revocations, and gets the archive files that its cursors need. A client that has seen a number beyond the cut gets an error \
 that names the cut.
 
 All servers of the parent must be stopped, and stay so. If one has survived and still runs, first save what it has: `ordain \
@@ -81,7 +88,8 @@ pub(super) struct Args {
     /// servers
     #[arg(long)]
     lossless: bool,
-    /// End with this order number, or with the last transaction at or before this time in UTC [default: the end]
+    /// End with this order number, or with the last transaction at or before this time, which is UTC unless it has an
+    /// offset [default: the end]
     #[arg(long, value_name = "NUMBER|TIME", value_parser = Point::parse, conflicts_with = "lossless")]
     to: Option<Point>,
     /// Only write the restored state to this file, for `ordain install-successor` on each host; - is standard output
@@ -90,70 +98,37 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
-    args.out.as_deref().map_or(Ok(()), |out| file::check_is_free(out).map_err(|error| exists(args, out, error)))?;
+    if let Some(out) = &args.out
+        && let Err(error) = file::check_is_free(out)
+    {
+        return Err(explain_existing(args, out).unwrap_or(error));
+    }
     // A ledger loads much faster into huge pages, and clients wait.
     huge_pages::gather();
     let site = Site::new(args.server.load()?)?;
-    let (restore, holdings) = (Restore { args, site: &site, yes: &args.confirmed.yes }, site.holdings()?);
-    let is_source = |path: &Path| args.sources.iter().any(|it| it.canonicalize().ok() == path.canonicalize().ok());
-    let has_ledger = |(_, path): &(Instance, PathBuf)| path.metadata().is_ok_and(|it| it.len() > 0);
-    let mut begun = holdings.iter().flat_map(|holding| unfinished(&holding.state_dir)).filter(has_ledger);
-    if let Some((_, path)) = begun.find(|(of, path)| !restore.yes.contains(of) && !is_source(path)) {
-        return restore.finish(&path).map(|()| Status::Done.into());
-    }
-    let (sources, archives) = restore.read(None)?;
-    match sources.headers.iter().find(|it| it.parent != Instance::NONE && !restore.yes.contains(&it.instance)) {
-        None => restore.begin(sources, &archives, holdings)?,
-        Some(header) if args.sources.len() == 1 && args.out.is_none() => {
-            restore.install(header, &args.sources[0]).run(sources.remains)?;
-        }
-        Some(Header { instance, .. }) => {
-            let fix = format!(
-                "Install it with `ordain install-successor`; or if instance {instance} has ended, add --yes {instance}"
-            );
-            return Err(unchanged(Status::Usage, format!("a source is the file of a successor. {fix}")));
-        }
-    }
+    Restore { args, site: &site, yes: &args.confirmed.yes }.run()?;
     Ok(Status::Done.into())
 }
 
-/// The error for an `--out` that exists. Advising another name would lead a repeat to a second successor.
-fn exists(args: &Args, out: &Path, error: Error) -> Error {
-    let reach = |parent| {
-        let site = Site::new(args.server.load().ok()?).ok()?;
-        let (sources, _) = Restore { args, site: &site, yes: &[] }.read(Some(parent)).ok()?;
-        Some(sources.remains.ledger().last_order())
-    };
-    match successor_in(out) {
-        Some((header, own))
-            if let Some(last) = reach(header.parent).filter(|last| *last > own.ledger().last_order()) =>
-        {
-            let (out, cut) = (out.display(), own.ledger().last_order());
-            unchanged(
-                Status::Usage,
-                format!(
-                    "{out} exists, and is OUT OF DATE: it ends at number {cut}, and the sources reach {last}. If a server has \
-                     installed it, go on with that restore. If not, never install it: delete it, or give --out another name"
-                ),
-            )
-        }
-        Some((header, own)) => unchanged(
-            Status::Usage,
-            format!(
-                "{} exists, and is whole: by it, {}. If you are repeating that restore, it is done: go on with `ordain \
-                 install-successor`. If you want another one, delete the file and its copies first",
-                out.display(),
-                begun(header.instance, own.ledger().ancestry().parent().unwrap_or_default())
-            ),
+/// The error for an `--out` that is a successor's file already. Advising another name would lead a repeat to a second successor.
+fn explain_existing(args: &Args, out: &Path) -> Option<Error> {
+    let (header, own) = successor_in(out)?;
+    let site = args.server.load().ok().and_then(|config| Site::new(config).ok());
+    let reach = site.and_then(|site| Restore { args, site: &site, yes: &args.confirmed.yes }.reach_in(header.parent));
+    let cut = own.ledger().last_order();
+    let out = out.display();
+    let why = match reach {
+        Some(last) if last > cut => format!(
+            "{out} exists, and is OUT OF DATE: it ends at number {cut}, and the sources reach {last}. If a server has \
+             installed it, go on with that restore. If not, never install it: delete it, or give --out another name"
         ),
-        _ => error,
-    }
-}
-
-/// What a file holds, if it is a successor's.
-fn successor_in(path: &Path) -> Option<(Header, Remains)> {
-    let read = (path.is_file() && !file::is_standard(path)).then(|| file::read(path));
-    read?.ok().filter(|(header, _)| header.parent != Instance::NONE)
+        _ => format!(
+            "{out} exists, and is whole: by it, {}. If you are repeating that restore, it is done: go on with `ordain \
+             install-successor`. If you want another one, delete the file and its copies first",
+            begun(header.instance, own.ledger().ancestry().parent().unwrap_or_default())
+        ),
+    };
+    Some(unchanged(Status::Usage, why))
 }
 
 struct Restore<'a> {
@@ -163,31 +138,49 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    fn read(&self, only: Option<Instance>) -> Result<(Sources, Archives), Error> {
-        let (mut archives, mut others) = Archives::among(&self.args.sources)?;
-        let folders: Vec<_> = self.args.sources.iter().filter(|dir| !folder::list(dir).is_empty()).collect();
-        folders.iter().try_for_each(|dir| archives.add_below(dir))?;
-        others.retain(|it| !folders.contains(&it));
-        // Until a successor has a backup of its own, its file takes the place of its parent's.
-        if !folders.is_empty() && others.iter().all(|it| successor_in(it).is_none()) {
-            others.extend(folders.iter().filter_map(|dir| archives::backup_in(dir, self.args.to)));
+    fn run(&self) -> Result<(), Error> {
+        let holdings = self.site.holdings()?;
+        if let Some(path) = self.interrupted(&holdings) {
+            return self.finish(&path);
         }
-        if others.is_empty() {
-            return Err(unchanged(
-                Status::Usage,
-                "an archive has no cursors and not all sequences; give a backup too, however old",
-            ));
-        } else if self.args.lossless && !archives.is_empty() {
-            return Err(unchanged(
-                Status::Usage,
-                "--lossless takes only journals: an archive may lack the last transactions",
-            ));
+        let parent = Parent::read(self.request(), self.site, None)?;
+        // A successor's file is a backup only once the operator has said that the successor has ended.
+        let is_to_install = |header: &&Header| header.parent != Instance::NONE && !self.yes.contains(&header.instance);
+        let Some(header) = parent.sources.headers.iter().find(is_to_install) else {
+            return self.begin(parent, holdings);
+        };
+        if let [file] = &self.args.sources[..]
+            && self.args.out.is_none()
+        {
+            return self.install(header, file).run(parent.sources.remains);
         }
-        let mut sources = Sources::read(&others, Some(&self.site.config), only)?;
-        if archives.continue_to(&mut sources.remains, self.args.to)? {
-            sources.newest = "the archive".into();
+        let instance = header.instance;
+        let fix = format!(
+            "Install it with `ordain install-successor`; or if instance {instance} has ended, add --yes {instance}"
+        );
+        Err(unchanged(Status::Usage, format!("a source is the file of a successor. {fix}")))
+    }
+
+    /// The file of a restore that was interrupted on this host, unless the operator gives it up or names it as a source.
+    fn interrupted(&self, holdings: &[Holding]) -> Option<PathBuf> {
+        for (instance, path) in holdings.iter().flat_map(|holding| unfinished(&holding.state_dir)) {
+            let has_ledger = path.metadata().is_ok_and(|found| found.len() > 0);
+            let is_source = self.args.sources.iter().any(|source| is_same_path(source, &path));
+            if has_ledger && !is_source && !self.yes.contains(&instance) {
+                return Some(path);
+            }
         }
-        Ok((sources, archives))
+        None
+    }
+
+    fn request(&self) -> Request<'_> {
+        Request { sources: &self.args.sources, to: self.args.to, is_lossless: self.args.lossless, confirmed: self.yes }
+    }
+
+    /// The cut that this command would give in an instance.
+    fn reach_in(&self, instance: Instance) -> Option<OrderNo> {
+        let parent = Parent::read(self.request(), self.site, Some(instance)).ok()?;
+        Some(parent.sources.remains.ledger().last_order())
     }
 
     fn install<'a>(&'a self, header: &'a Header, file: &'a Path) -> Install<'a> {
@@ -207,10 +200,11 @@ impl Restore<'_> {
     /// Finishes an interrupted restore, if this command asks for no more than that gives.
     fn finish(&self, path: &Path) -> Result<(), Error> {
         let (header, own) = file::read(path)?;
-        let (cut, instance) = (own.ledger().ancestry().parent().unwrap_or_default(), header.instance);
+        let cut = own.ledger().ancestry().parent().unwrap_or_default();
+        let instance = header.instance;
         let is_newer = || {
-            let last = self.read(Some(header.parent)).map(|(sources, _)| sources.remains.ledger().last_order());
-            last.is_ok_and(|last| last > cut.order || (self.args.to.is_some() && last != cut.order))
+            self.reach_in(header.parent)
+                .is_some_and(|last| last > cut.order || (self.args.to.is_some() && last != cut.order))
         };
         let is_same =
             self.yes.contains(&header.parent) && self.args.out.is_none() && self.args.lossless == cut.is_lossless;
@@ -229,106 +223,138 @@ impl Restore<'_> {
         Ok(out::line(begun(instance, cut))?)
     }
 
-    fn begin(&self, sources: Sources, archives: &Archives, holdings: Vec<Holding>) -> Result<(), Error> {
-        let (args, site, parent) = (self.args, self.site, sources.remains.instance());
+    fn begin(&self, parent: Parent, holdings: Vec<Holding>) -> Result<(), Error> {
+        let Parent { sources, mut archives, next_time } = parent;
+        let site = self.site;
+        let is_lossless = self.args.lossless;
         self.check_parent(&sources.remains, &holdings)?;
         self.check_lossless(&sources.remains)?;
-        let in_use = holdings.iter().find(|holding| holding.is_in_use()).map(|holding| holding.state_dir.clone());
+
+        let mut remains = if is_lossless { sources.remains.deliver_all() } else { sources.remains };
+        remains.settle_backlogs();
         let instance = Instance::new(ordain_client::seed().max(1));
-        let header = site.header(instance, parent, &site.revoked(&sources.state_dirs, &sources.headers)?);
-        let table = outlook::table(&sources, &site.config, args.lossless);
-        let Sources { remains, headers, in_use: source_in_use, .. } = sources;
-        let remains = if args.lossless { remains.deliver_all() } else { remains };
-        let beyond = Beyond::of(holdings, (parent, instance), remains.ledger(), header.written)?;
-        let stopped = self.check_is_stopped(&headers, source_in_use.or(in_use));
+        let header = site.header(instance, remains.instance(), &site.revoked(&sources.state_dirs, &sources.headers)?);
+
+        let live = site.archive_dirs();
+        let in_sources = sources.state_dirs.iter().flat_map(|dir| dirs_under(dir));
+        let beside_sources = self.args.sources.iter().map(|source| dir_beside(source));
+        for dir in live.iter().cloned().chain(in_sources).chain(beside_sources) {
+            archives.add_found(&dir);
+        }
+        let mut bequest = Bequest::of(archives, &remains, &live)?;
+
+        let in_use = holdings.iter().find(|holding| holding.is_in_use()).map(|holding| holding.state_dir.clone());
+        let beyond = Beyond::of(holdings, &header, remains.ledger());
+        // While a server runs, the table is still of use, but it is no news that its files go further.
+        let stopped = self.check_is_stopped(&sources.headers, sources.in_use.or(in_use));
         if stopped.is_ok() {
-            outlook::judge(&beyond, args.lossless)?;
+            outlook::judge(&beyond, is_lossless)?;
+            outlook::judge_need(&bequest, is_lossless)?;
+            // Otherwise the operator has chosen to lose what follows.
+            if next_time.is_none() {
+                outlook::judge_reach(&bequest, is_lossless)?;
+            }
         }
-        out::notes(table);
-        stopped.and_then(|()| self.check_confirmed(parent))?;
-        let successor = || {
-            Successor::in_place_of(&beyond.branches, remains, instance, site.servers(), args.lossless)
-                .expect("it was checked")
-        };
-        let Some(out) = &args.out else { return self.install_here(&header, archives, successor) };
-        if !archives.is_empty() {
-            out::note(
-                "ordain: before the servers start, also copy the archive's files into archive.dir of at least one server",
-            );
+        let config = &site.config;
+        let newest = &sources.newest;
+        out::notes(Outlook { config, remains: &remains, newest, next_time, bequest: &bequest, is_lossless }.table());
+        stopped?;
+        self.check_confirmed(header.parent)?;
+
+        let successor = Successor::in_place_of(&beyond.branches, remains, instance, site.servers(), is_lossless)
+            .expect("the majority and the number of servers were checked");
+        match &self.args.out {
+            Some(out) => self.write_out(&successor, &header, &bequest, out),
+            None => self.install_here(&successor, &header, &mut bequest),
         }
-        let (begun, command) = (save(&successor(), &header, out)?, self.command(out));
+    }
+
+    fn write_out(&self, successor: &Successor, header: &Header, bequest: &Bequest, out: &Path) -> Result<(), Error> {
+        let needed = bequest.needed();
+        let mut what = "the file".to_owned();
+        if !needed.is_empty() && file::is_standard(out) {
+            out::warning(format_args!(
+                "ordain: warning: a pipe carries no archive files, and cursors need numbers {needed}. Before the servers \
+                 start, copy those into archive.dir of at least one"
+            ));
+        } else if !needed.is_empty() {
+            // These come first: once the file exists, a repeat says that the restore is done.
+            bequest.copy_needed(&dir_beside(out))?;
+            what += &format!(" and the archive files in {}", dir_beside(out).display());
+        }
+        let left = bequest.held().without(needed);
+        if !left.is_empty() {
+            out::note(format_args!(
+                "ordain: numbers {left} stay behind in the archive, and no cursor needs them. To keep them on new hosts, also \
+                 copy the archive's files into archive.dir of at least one server"
+            ));
+        }
+        let begun = save(successor, header, out)?;
+        let command = self.command(out);
         file::report(
             out,
-            format_args!("{begun}\nwithin an hour, copy the file to each server N, and run there: {command} --id N"),
+            format_args!("{begun}\nwithin an hour, copy {what} to each server N, and run there: {command} --id N"),
         )
     }
 
-    fn install_here(
-        &self,
-        header: &Header,
-        archives: &Archives,
-        successor: impl FnOnce() -> Successor,
-    ) -> Result<(), Error> {
+    fn install_here(&self, successor: &Successor, header: &Header, bequest: &mut Bequest) -> Result<(), Error> {
         let dir = self.site.config.state_dir(Default::default());
         let file = unfinished_path(&dir, header.instance);
         let install = self.install(header, &file);
         let stopped = install.lock()?;
-        let (steps, successor) = (install.plan(&stopped, &[], &[])?, successor());
-        let config = &self.site.config;
-        for id in ServerSet::all(self.site.servers()).filter(|_| !archives.is_empty()) {
-            let dir = config.archive_dir(id);
-            if config.settings().archive.size > 0 {
-                archives.copy_into(&dir).map_err(|cause| Error::file("archive.dir", &dir, &cause))?;
-            } else {
-                out::warning(format_args!(
-                    "ordain: warning: server {id} has no archive (archive.size), so it keeps only what its memory holds"
-                ));
-            }
-        }
+        let steps = install.plan(&stopped, &[], &[])?;
+        // The archives come first: once the file exists, a repeat only installs that.
+        bequest.give_to(&self.site.config, ServerSet::all(self.site.servers()))?;
         permissions::make_dir(&dir).map_err(|cause| Error::file("state_dir", &dir, &cause))?;
-        let begun = save(&successor, header, &file)?;
+        let begun = save(successor, header, &file)?;
         let unfinished = |error: Error| Error::new(error.status(), format!("{error}. Then repeat this command"));
-        let lines = install.apply(stopped, steps, Some(&successor)).map_err(unfinished)?;
+        let lines = install.apply(stopped, steps, Some(successor)).map_err(unfinished)?;
         Ok(out::text(format_args!("{begun}\n{lines}"))?)
     }
 
     /// Fails if `--yes` names other instances, and not the sources'.
     fn check_parent(&self, remains: &Remains, holdings: &[Holding]) -> Result<(), Error> {
         let parent = remains.instance();
-        let Some(other) = self.yes.first().filter(|_| !self.yes.contains(&parent)) else { return Ok(()) };
+        if self.yes.contains(&parent) {
+            return Ok(());
+        }
+        let Some(other) = self.yes.first() else { return Ok(()) };
         let is_ready = |holding: &&Holding| holding.named == parent && holding.has_vote_in(parent);
         let is_done = holdings.iter().filter(is_ready).count() >= majority_of(self.site.servers());
-        let more = match (self.yes.iter().any(|it| remains.ledger().ancestry().has(*it)), is_done) {
-            (false, _) => &format!(". If they are the right ones, and that has ended, add --yes {parent}"),
-            (true, true) => ", which continues it: that restore is done, so start the servers",
-            (true, false) => {
-                ", which continues it: run `ordain install-successor` with its file for each server, and start them"
-            }
+        let names_ancestor = self.yes.iter().any(|named| remains.ledger().ancestry().has(*named));
+        let more = if !names_ancestor {
+            &format!(". If they are the right ones, and that has ended, add --yes {parent}")
+        } else if is_done {
+            ", which continues it: that restore is done, so start the servers"
+        } else {
+            ", which continues it: run `ordain install-successor` with its file for each server, and start them"
         };
         Err(unchanged(Status::Usage, format!("--yes names {other}, but the sources are of instance {parent}{more}")))
     }
 
     fn check_confirmed(&self, parent: Instance) -> Result<(), Error> {
-        let is_whole = self.site.servers() == 1 || (self.site.is_one_host() && self.args.server.id.is_none());
-        let with_out = (self.args.out.is_none() && !is_whole).then_some(
-            "All servers must start from one restore: give --out FILE and no --id, and install that file on each host",
-        );
-        if self.yes.contains(&parent) {
-            return with_out.map_or(Ok(()), |text| Err(Error::usage(format!("nothing was changed. {text}"))));
+        const WITH_OUT: &str =
+            "All servers must start from one restore: give --out FILE and no --id, and install that file on each host";
+        let has_all_servers = self.site.servers() == 1 || (self.site.is_one_host() && self.args.server.id.is_none());
+        let lacks_out = self.args.out.is_none() && !has_all_servers;
+        if !self.yes.contains(&parent) {
+            let ask =
+                "no server of the parent answers, but one may be cut off. Once all are stopped for good, add --yes";
+            let also = if lacks_out { format!(". {WITH_OUT}") } else { String::new() };
+            return Err(unchanged(Status::Usage, format!("{ask} {parent}{also}")));
         }
-        let ask = "no server of the parent answers, but one may be cut off. Once all are stopped for good, add --yes";
-        Err(unchanged(
-            Status::Usage,
-            format!("{ask} {parent}{}", with_out.map(|it| format!(". {it}")).unwrap_or_default()),
-        ))
+        if lacks_out {
+            return Err(Error::usage(format!("nothing was changed. {WITH_OUT}")));
+        }
+        Ok(())
     }
 
     fn check_lossless(&self, remains: &Remains) -> Result<(), Error> {
         if !self.args.lossless || remains.has_majority() {
             return Ok(());
         }
-        let (voters, servers): (ServerSet, _) = (remains.voters(), remains.servers());
-        let found = match voters.len() {
+        let servers = remains.servers();
+        let found = match remains.voters().len() {
             enough if enough >= majority_of(servers) => "another source shows that these are old copies".to_owned(),
             found => format!("{found} are among the sources"),
         };
@@ -366,10 +392,11 @@ fn begun(instance: Instance, cut: ordain_types::Cut) -> String {
 
 /// Writes the successor's file, and says what that begins.
 fn save(successor: &Successor, header: &Header, file: &Path) -> Result<String, Error> {
-    let written = Draft::new(file, header).and_then(|mut draft| {
-        successor.rows().try_for_each(|rows| draft.rows(rows))?;
-        draft.finish()
-    });
-    written.map_err(|cause| Error::file("the successor's file", file, &cause))?;
+    let failed = |cause| Error::file("the successor's file", file, &cause);
+    let mut draft = Draft::new(file, header).map_err(failed)?;
+    for rows in successor.rows() {
+        draft.rows(rows).map_err(failed)?;
+    }
+    draft.finish().map_err(failed)?;
     Ok(begun(header.instance, successor.ledger().ancestry().parent().unwrap_or_default()))
 }

@@ -1,16 +1,23 @@
 //! Says what a restore keeps, drops and loses, before anything changes.
 
-use ordain_protocol::ledger::Ledger;
-use ordain_server::config::Config;
+use std::path::Path;
 
-use super::site::Beyond;
-use super::sources::Sources;
+use ordain_hist::time::rfc3339;
+use ordain_protocol::ledger::Ledger;
+use ordain_protocol::restore::Remains;
+use ordain_server::config::Config;
+use ordain_types::Timestamp;
+
+use super::archives::mark_at;
+use super::bequest::Bequest;
+use super::site::{Beyond, LaterJournal};
 use crate::error::{Error, Status, unchanged};
 use crate::out;
 
 /// The records that the limits of this configuration have no room for, and the fix.
 pub(super) fn dropped(ledger: &Ledger, config: &Config) -> Option<String> {
-    let (from, first) = (ledger.retained_from(), ledger.retained_under(&config.ledger_limits(), config.data_limits()));
+    let from = ledger.retained_from();
+    let first = ledger.retained_under(&config.ledger_limits(), config.data_limits());
     (first > from).then(|| {
         format!(
             "the records from number {from} to {}, but for those in backlogs: to keep them, give ledger.profile, \
@@ -20,55 +27,136 @@ pub(super) fn dropped(ledger: &Ledger, config: &Config) -> Option<String> {
     })
 }
 
-pub(super) fn table(Sources { remains, newest, .. }: &Sources, config: &Config, is_lossless: bool) -> String {
-    let (ledger, last) = (remains.ledger(), remains.ledger().last_order());
-    let (more, loss) = match (is_lossless, remains.undecided()) {
-        (true, 0) => (String::new(), "nothing".to_owned()),
-        (true, count) => (format!(", and up to {count} more that were in flight"), "nothing".to_owned()),
-        (false, count) => {
-            let mut loss = format!("all that the parent ordered after number {last}");
-            loss.extend((count > 0).then(|| format!("; the sources hold {count} transactions without a number")));
-            loss.extend(
-                remains.has_majority().then_some(". If no journal here is an old copy, --lossless loses nothing"),
-            );
-            (String::new(), loss)
+/// What a restore would do.
+pub(super) struct Outlook<'a> {
+    pub(super) config: &'a Config,
+    pub(super) remains: &'a Remains,
+    /// The source that reaches the cut.
+    pub(super) newest: &'a Path,
+    /// The time of the first transaction after the cut.
+    pub(super) next_time: Option<Timestamp>,
+    pub(super) bequest: &'a Bequest,
+    pub(super) is_lossless: bool,
+}
+
+impl Outlook<'_> {
+    pub(super) fn table(&self) -> String {
+        let ledger = self.remains.ledger();
+        let rows = [
+            ("parent", Some(self.remains.instance().to_string())),
+            ("cut", Some(format!("number {}, from {}", ledger.last_order(), self.newest.display()))),
+            ("time", self.times()),
+            ("kept", Some(self.kept())),
+            ("cursors", self.cursors()),
+            ("archive", self.archive()),
+            ("dropped", dropped(ledger, self.config)),
+            ("lost", Some(self.lost())),
+            ("servers", Some(format!("{} before, {} after", self.remains.servers(), self.config.servers().len()))),
+        ];
+        let lines: Vec<_> = rows.into_iter().filter_map(|(name, value)| Some(format!("{name:<9}{}", value?))).collect();
+        lines.join("\n")
+    }
+
+    fn times(&self) -> Option<String> {
+        let ledger = self.remains.ledger();
+        let mut sides = Vec::new();
+        if let Some(last) = mark_at(ledger, ledger.last_order()) {
+            sides.push(format!("the last kept is {last}"));
         }
-    };
-    let first = ledger.retained_under(&config.ledger_limits(), config.data_limits());
-    let (records, registered) = (last.next().get() - first.get(), ledger.registered());
-    let rows = [
-        ("parent", Some(remains.instance().to_string())),
-        ("cut", Some(format!("number {last}, from {}{more}", newest.display()))),
-        (
-            "kept",
-            Some(format!("all sequences and revocations; records: {records}; registered participants: {registered}")),
-        ),
-        ("dropped", dropped(ledger, config)),
-        ("lost", Some(loss)),
-        ("servers", Some(format!("{} before, {} after", remains.servers(), config.servers().len()))),
-    ];
-    rows.into_iter().filter_map(|(name, value)| Some(format!("{name:<9}{}", value?))).collect::<Vec<_>>().join("\n")
+        if let Some(time) = self.next_time {
+            sides.push(format!("the first lost is number {} at {}", ledger.last_order().next(), rfc3339(time)));
+        }
+        (!sides.is_empty()).then(|| format!("in cluster time, {}", sides.join(" and ")))
+    }
+
+    fn kept(&self) -> String {
+        let ledger = self.remains.ledger();
+        let first = ledger.retained_under(&self.config.ledger_limits(), self.config.data_limits());
+        let records = ledger.last_order().next().get() - first.get();
+        format!("all sequences and revocations; records: {records}; registered participants: {}", ledger.registered())
+    }
+
+    fn cursors(&self) -> Option<String> {
+        let known = self.remains.registrations_as_of()?;
+        Some(format!(
+            "registrations were last recorded after number {known}; repeat any later `ordain participant add` or `remove`"
+        ))
+    }
+
+    fn archive(&self) -> Option<String> {
+        let held = self.bequest.held();
+        let needed = self.bequest.needed();
+        if held.is_empty() {
+            let retained_from = self.remains.ledger().retained_from();
+            let has_older = retained_from.get() > 1 && self.config.settings().archive.size > 0;
+            return has_older.then(|| {
+                format!("none is here; history before number {retained_from} stays in the parent's archives")
+            });
+        }
+        if needed.is_empty() {
+            return Some(format!("numbers {held}, of which cursors need none"));
+        }
+        Some(format!("numbers {held}, of which the successor gets at least {needed} for its cursors"))
+    }
+
+    fn lost(&self) -> String {
+        if self.is_lossless {
+            return "nothing".to_owned();
+        }
+        let mut loss = format!("all that the parent ordered after number {}", self.remains.ledger().last_order());
+        let undecided = self.remains.undecided();
+        if undecided > 0 {
+            loss += &format!("; the sources hold {undecided} transactions without a number");
+        }
+        if self.remains.has_majority() {
+            loss += ". If no journal here is an old copy, --lossless loses nothing";
+        }
+        loss
+    }
 }
 
 /// A restore that promises to lose nothing fails if this host holds more than it, and any other warns.
 pub(super) fn judge(beyond: &Beyond, is_lossless: bool) -> Result<(), Error> {
-    let Some((dir, is_parents)) = &beyond.journal else { return Ok(()) };
-    let newer = format!("the journal in {} goes beyond the cut", dir.display());
-    match (is_lossless, is_parents) {
-        (true, true) => Err(unchanged(
-            Status::No,
-            format!("{newer}, so the parent has run since. Restore again, from the current journals"),
-        )),
-        (true, false) => Err(unchanged(
-            Status::No,
-            format!(
-                "{newer}: another restore of the parent has ordered. Restore from that one's journals, or without --lossless"
-            ),
-        )),
-        (false, _) => {
-            let other = if *is_parents { "with it as a source" } else { "from it alone" };
-            out::warning(format_args!("ordain: warning: {newer}; a restore {other} may lose less"));
-            Ok(())
+    let (dir, refusal, better) = match &beyond.journal {
+        None => return Ok(()),
+        Some(LaterJournal::Parent(dir)) => {
+            (dir, ", so the parent has run since. Restore again, from the current journals", "with it as a source")
         }
+        Some(LaterJournal::OtherRestore(dir)) => (
+            dir,
+            ": another restore of the parent has ordered. Restore from that one's journals, or without --lossless",
+            "from it alone",
+        ),
+    };
+    let newer = format!("the journal in {} goes beyond the cut", dir.display());
+    if is_lossless {
+        return Err(unchanged(Status::No, format!("{newer}{refusal}")));
     }
+    out::warning(format_args!("ordain: warning: {newer}; a restore {better} may lose less"));
+    Ok(())
+}
+
+/// The same for an archive that goes beyond the cut.
+pub(super) fn judge_reach(bequest: &Bequest, is_lossless: bool) -> Result<(), Error> {
+    let Some((dir, last)) = bequest.beyond() else { return Ok(()) };
+    let newer = format!("the archive in {} goes beyond the cut, to number {last}", dir.display());
+    if is_lossless {
+        let fix = "Restore from the current ones, or with that archive as a source and without --lossless";
+        return Err(unchanged(Status::No, format!("{newer}, so the journals are old copies. {fix}")));
+    }
+    out::warning(format_args!("ordain: warning: {newer}; a restore with it as a source may lose less"));
+    Ok(())
+}
+
+/// The same for transactions that cursors need, and that no source has.
+pub(super) fn judge_need(bequest: &Bequest, is_lossless: bool) -> Result<(), Error> {
+    let Some(lack) = bequest.lack() else { return Ok(()) };
+    let fix = "Give a server's archive.dir, or a copy of it, as a source too";
+    if is_lossless {
+        return Err(unchanged(Status::No, format!("{lack}. {fix}; or do without --lossless")));
+    }
+    out::warning(format_args!(
+        "ordain: warning: {lack}. {fix}. Unless a server of the successor has them, they are lost"
+    ));
+    Ok(())
 }

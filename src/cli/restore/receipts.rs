@@ -3,8 +3,8 @@
 //! **Why.** A successor's first state is a vote. A server that got it twice could forget what it has voted for since, and a
 //! majority of such servers would give the successor's numbers again. Empty disks look the same before the first install
 //! and after a loss.
-//! **Where**: in the state directory, beside the configuration, and beside the successor's file, as far as these can be
-//! written. Each has a line `INSTANCE SERVER` for each install.
+//! **Where**: in the state directory, beside the configuration, and beside the successor's file, the last two as far as they
+//! can be written. Each has a line `INSTANCE SERVER` for each install.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -16,12 +16,16 @@ use ordain_server::config::Config;
 use ordain_server::startup::permissions;
 use ordain_types::{Instance, ServerId};
 
+use crate::error::Error;
+use crate::out;
+
 /// Room for 50,000 installs.
 const BYTES_MAX: u64 = 1 << 20;
 
 /// The receipts for one server's install of one successor.
 pub(super) struct Receipts {
     line: String,
+    /// The first is in the state directory.
     paths: Vec<PathBuf>,
 }
 
@@ -43,16 +47,34 @@ impl Receipts {
         self.paths.iter().map(PathBuf::as_path).find(|path| self.is_in(path))
     }
 
-    pub(super) fn leave(&self) {
-        let append = |path: &Path| -> io::Result<()> {
-            let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-            let mut file = File::options().append(true).create(true).custom_flags(flags).open(path)?;
-            permissions::hand_over(path, 0o644, 0o020);
-            file.write_all(self.line.as_bytes()).and_then(|()| file.sync_all())?;
-            File::open(permissions::parent(path))?.sync_all()
-        };
-        for path in self.paths.iter().filter(|path| !self.is_in(path)) {
-            let _the_directory_is_often_read_only = append(path);
+    pub(super) fn leave(&self) -> Result<(), Error> {
+        let (own, elsewhere) = self.paths.split_first().expect("there is a state directory");
+        self.leave_in(own).map_err(|cause| Error::file("state_dir", own, &cause))?;
+        // These places are often read-only, and one of them is enough.
+        let mut failures = Vec::new();
+        for path in elsewhere {
+            if let Err(cause) = self.leave_in(path) {
+                failures.push(format!("{}: {cause}", path.display()));
+            }
         }
+        if failures.len() == elsewhere.len() {
+            out::note(format_args!(
+                "ordain: only the state directory has a receipt of this install ({}). If that is lost, do not install this file again",
+                failures.join("; ")
+            ));
+        }
+        Ok(())
+    }
+
+    fn leave_in(&self, path: &Path) -> io::Result<()> {
+        if self.is_in(path) {
+            return Ok(());
+        }
+        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+        let mut file = File::options().append(true).create(true).custom_flags(flags).open(path)?;
+        permissions::hand_over(path, 0o644, 0o020);
+        file.write_all(self.line.as_bytes())?;
+        file.sync_all()?;
+        File::open(permissions::parent(path))?.sync_all()
     }
 }

@@ -15,7 +15,7 @@ use ordain_protocol::ledger::Ledger;
 use ordain_server::config::{Config, server_list};
 use ordain_server::key_rotation::revocations::Revoked;
 use ordain_server::startup::holding::{Holding, Location};
-use ordain_types::{Instance, SERVERS_MAX, ServerId, ServerSet, Timestamp};
+use ordain_types::{Instance, SERVERS_MAX, ServerId, ServerSet};
 use ordain_wire::history::Ancestry;
 
 use super::sources::{replay, side_by_side};
@@ -40,11 +40,16 @@ pub(super) struct Running {
     pub(super) report: Report,
 }
 
+/// Where a journal is that has gone on after the cut, and whose it is.
+pub(super) enum LaterJournal {
+    Parent(PathBuf),
+    OtherRestore(PathBuf),
+}
+
 /// What this host holds that a successor lacks.
 #[derive(Default)]
 pub(super) struct Beyond {
-    /// A journal that has gone on after the cut, and whether it is the parent's own.
-    pub(super) journal: Option<(PathBuf, bool)>,
+    pub(super) journal: Option<LaterJournal>,
     /// The instances of other restores.
     pub(super) branches: Vec<(Instance, Ancestry)>,
 }
@@ -65,6 +70,16 @@ impl Site {
         self.addresses.iter().all(|address| address.ip().is_loopback())
     }
 
+    pub(crate) fn key_ids(&self) -> Vec<u64> {
+        self.ring.keys().map(|key| KeyId::of(key).0).collect()
+    }
+
+    /// The archives on this host, also those of servers that the configuration no longer lists.
+    pub(super) fn archive_dirs(&self) -> Vec<PathBuf> {
+        let dirs = ServerSet::all(SERVERS_MAX).into_iter().map(|id| self.config.archive_dir(id));
+        dirs.filter(|dir| dir.is_dir()).collect()
+    }
+
     /// The header of a file that is begun now.
     pub(crate) fn header(&self, instance: Instance, parent: Instance, revoked: &Revoked) -> Header {
         let hosts = self.config.servers().iter().map(|server| server.host.clone());
@@ -77,20 +92,23 @@ impl Site {
             written: clock::realtime(),
             cluster: KeyId::of(self.ring.current()).0,
             servers: self.addresses.clone(),
-            hosts: hosts.filter(|_| has_names).collect(),
+            hosts: if has_names { hosts.collect() } else { Vec::new() },
             revoked: revoked.lines(),
         }
     }
 
     /// Where a file has a server, if the configuration has it elsewhere.
     pub(super) fn moved_from(&self, header: &Header, id: ServerId) -> Option<String> {
-        let (there, here, name) =
-            (header.servers[id.index()], self.addresses[id.index()], header.hosts.get(id.index()));
-        let is_same = match (there.ip().is_unspecified() || here.ip().is_unspecified(), name) {
-            (_, Some(name)) if name.eq_ignore_ascii_case(&self.config.server(id).host) => true,
-            (false, _) => there.ip() == here.ip(),
-            // Earlier releases wrote no names.
-            (true, name) => name.is_none(),
+        let there = header.servers[id.index()];
+        let here = self.addresses[id.index()];
+        let name = header.hosts.get(id.index());
+        let is_same = if name.is_some_and(|name| name.eq_ignore_ascii_case(&self.config.server(id).host)) {
+            true
+        } else if there.ip().is_unspecified() || here.ip().is_unspecified() {
+            // Earlier releases wrote no names, and then there is nothing to compare.
+            name.is_none()
+        } else {
+            there.ip() == here.ip()
         };
         let place = name.map_or(there.to_string(), |name| format!("{name}:{}", there.port()));
         (!is_same || there.port() != here.port()).then_some(place)
@@ -111,7 +129,8 @@ impl Site {
         all.dedup();
         let mut questions = Vec::new();
         for key in self.ring.keys() {
-            let (identity, payload_max) = (Identity::derive(key, LOCAL)?, self.config.settings().wire.payload);
+            let identity = Identity::derive(key, LOCAL)?;
+            let payload_max = self.config.settings().wire.payload;
             questions.extend(all.iter().map(|at| Cluster { payload_max, ..Cluster::new(vec![*at], &identity) }));
         }
         let ask = |one: Cluster| {
@@ -144,34 +163,41 @@ impl Site {
         for dir in self.local_ids().into_iter().map(|id| self.config.state_dir(id)).chain(state_dirs.iter().cloned()) {
             revoked.add_remembered(&dir)?;
         }
-        let added = headers.iter().try_for_each(|header| revoked.add(&header.revoked));
-        added.map(|()| revoked).map_err(|cause| Error::io("the revocations in a backup", &cause))
+        for header in headers {
+            revoked.add(&header.revoked).map_err(|cause| Error::io("the revocations in a backup", &cause))?;
+        }
+        Ok(revoked)
     }
 }
 
 impl Beyond {
-    /// Compares all journals of this host with the ledger of `parent` at a cut. `own` is the successor, if it exists yet.
-    pub(super) fn of(
-        holdings: Vec<Holding>,
-        (parent, own): (Instance, Instance),
-        ledger: &Ledger,
-        written: Timestamp,
-    ) -> Result<Self, Error> {
-        let mut this = Self::default();
+    /// Compares all journals of this host with the ledger that a successor begins with.
+    pub(super) fn of(holdings: Vec<Holding>, successor: &Header, ledger: &Ledger) -> Self {
+        let mut beyond = Self::default();
         for held in holdings.into_iter().flat_map(|holding| holding.journals) {
-            let (Some(of), Some(contents)) = (held.instance(), held.journal.found().checkpoint) else { continue };
-            let (is_later, path) = (contents.goes_beyond(ledger.time(), written), held.journal.path());
-            if of == parent {
-                this.journal = is_later.then_some((path, true)).or(this.journal);
-            } else if of != own && !ledger.ancestry().has(of) && (is_later || held.location != Location::Aside) {
-                // One that cannot be replayed is given up all the same, since the operator names its instance.
-                let Ok(Some(other)) = replay(held) else { continue };
-                let (ancestry, last) = (*other.ledger().ancestry(), other.ledger().last_order());
-                let has_ordered = ancestry.cut_of(parent).is_some_and(|cut| cut.order < last || other.undecided() > 0);
-                this.journal = this.journal.or(has_ordered.then_some((path, false)));
-                this.branches.push((of, ancestry));
+            let Some(instance) = held.instance() else { continue };
+            let Some(contents) = held.journal.found().checkpoint else { continue };
+            let is_later = contents.goes_beyond(ledger.time(), successor.written);
+            let path = held.journal.path();
+            if instance == successor.parent {
+                if is_later {
+                    beyond.journal = Some(LaterJournal::Parent(path));
+                }
+                continue;
             }
+            let is_own_lineage = instance == successor.instance || ledger.ancestry().has(instance);
+            if is_own_lineage || (held.location == Location::Aside && !is_later) {
+                continue;
+            }
+            // One that cannot be replayed is given up all the same, since the operator names its instance.
+            let Ok(Some(other)) = replay(held) else { continue };
+            let ancestry = *other.ledger().ancestry();
+            let its_cut = ancestry.cut_of(successor.parent);
+            if its_cut.is_some_and(|cut| cut.order < other.ledger().last_order() || other.undecided() > 0) {
+                beyond.journal.get_or_insert(LaterJournal::OtherRestore(path));
+            }
+            beyond.branches.push((instance, ancestry));
         }
-        Ok(this)
+        beyond
     }
 }

@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use ordain_hist::time::utc;
+use ordain_hist::time::rfc3339;
 use ordain_journal::backup::Header;
 use ordain_protocol::restore::Remains;
 use ordain_server::config::Config;
 use ordain_server::startup::holding::{Held, Holding};
 use ordain_server::startup::lineage_file::LineageFile;
-use ordain_types::{Instance, SERVERS_MAX, ServerSet, Timestamp};
+use ordain_types::{Instance, SERVERS_MAX, ServerSet};
 
 use crate::backup::file::{self, has_memory};
 use crate::error::Error;
@@ -38,14 +38,15 @@ pub(crate) struct Sources {
 
 /// How far it has got, in words.
 pub(crate) fn extent(remains: &Remains) -> String {
-    let (ledger, instance) = (remains.ledger(), remains.instance());
-    let time = ledger.record(ledger.last_order()).map(|last| format!(" ({}Z)", utc(last.ts()))).unwrap_or_default();
+    let ledger = remains.ledger();
+    let instance = remains.instance();
+    let time = ledger.record(ledger.last_order()).map(|last| format!(" ({})", rfc3339(last.ts()))).unwrap_or_default();
     let parent =
         ledger.ancestry().parent().map(|cut| format!(", which continues {} after number {}", cut.parent, cut.order));
     format!("instance {instance} up to number {}{time}{}", ledger.last_order(), parent.unwrap_or_default())
 }
 
-pub(super) fn replay(held: Held) -> Result<Option<Remains>, Error> {
+pub(crate) fn replay(held: Held) -> Result<Option<Remains>, Error> {
     Ok(held.journal.remains(ordain_client::seed(), has_memory)?)
 }
 
@@ -64,15 +65,19 @@ fn warn(path: &Path, text: impl std::fmt::Display) {
 /// What a directory holds. The configuration knows where the journal of one of its own state directories lies.
 fn holding(path: &Path, config: Option<&Config>) -> Result<Holding, Error> {
     let real = path.canonicalize().map_err(|cause| Error::io(path.display(), &cause))?;
-    let ids = config.into_iter().flat_map(|config| ServerSet::all(SERVERS_MAX).into_iter().map(move |id| (config, id)));
-    let mut own = ids.filter(|(config, id)| config.state_dir(*id).canonicalize().is_ok_and(|dir| dir == real));
-    let holding = match (Holding::at(path)?, own.next(), own.next()) {
-        (found, Some((config, id)), None) if found.journals[found.own()].instance().is_none() => {
-            Holding::of(config, id)?
+    let mut holding = Holding::at(path)?;
+    if let Some(config) = config
+        && holding.journals[holding.own()].instance().is_none()
+    {
+        let is_owner = |id| config.state_dir(id).canonicalize().is_ok_and(|dir| dir == real);
+        // Without `{id}` in state_dir, the path does not tell whose it is.
+        if let [id] = Vec::from_iter(ServerSet::all(SERVERS_MAX).filter(is_owner))[..] {
+            holding = Holding::of(config, id)?;
         }
-        (found, ..) => found,
-    };
-    holding.unread.iter().for_each(|problem| warn(path, problem));
+    }
+    for problem in &holding.unread {
+        warn(path, problem);
+    }
     if holding.lacks_journal() {
         let last = holding.lineage.elsewhere(&holding.journals[0].journal.path());
         let at = last.map(|dir| format!(", nor in {}", dir.display())).unwrap_or_default();
@@ -91,9 +96,17 @@ struct Candidate {
     is_outdated: bool,
 }
 
+/// What one source holds.
+struct Loaded {
+    path: PathBuf,
+    remains: Remains,
+}
+
 impl Candidate {
-    fn load(Self { path, held, is_outdated }: Self) -> Result<Option<(PathBuf, Remains)>, Error> {
-        let (found, is_in_use) = (*held.journal.found(), held.is_in_use);
+    fn load(self) -> Result<Option<Loaded>, Error> {
+        let Self { path, held, is_outdated } = self;
+        let found = *held.journal.found();
+        let is_in_use = held.is_in_use;
         let Some(mut remains) = replay(held)? else { return Ok(None) };
         if is_in_use {
             warn(&path, "a server is writing it, so its end is missing; `ordain backup` reads a running cluster");
@@ -103,7 +116,8 @@ impl Candidate {
         if is_outdated {
             remains.distrust();
         }
-        let (server, servers) = (found.server.unwrap_or(0), remains.servers());
+        let server = found.server.unwrap_or(0);
+        let servers = remains.servers();
         let is_copy = remains.voters().is_empty() && !is_outdated && found.damage.is_none();
         let copy = if is_copy { ", which had only copied the order, and had no vote" } else { "" };
         out::note(format_args!(
@@ -111,53 +125,73 @@ impl Candidate {
             path.display(),
             extent(&remains)
         ));
-        Ok(Some((path, remains)))
+        Ok(Some(Loaded { path, remains }))
     }
 }
 
 /// The furthest source so far.
 #[derive(Default)]
-struct Best(Option<(PathBuf, Remains)>);
+struct Best(Option<Loaded>);
 
 impl Best {
-    fn add(&mut self, (path, remains): (PathBuf, Remains)) -> Result<(), Error> {
-        let Some((other, before)) = self.0.take() else {
-            self.0 = Some((path, remains));
+    fn add(&mut self, new: Loaded) -> Result<(), Error> {
+        let Some(known) = self.0.take() else {
+            self.0 = Some(new);
             return Ok(());
         };
-        let newest = if remains.is_ahead_of(&before) { &path } else { &other };
-        let older = [(&before, &remains, &path), (&remains, &before, &other)]
-            .into_iter()
-            .find(|(new, old, _)| new.ledger().ancestry().has(old.instance()));
-        let fix = older.map_or("leave one out".to_owned(), |(.., path)| {
-            format!("leave out {}, which is from before a restore", path.display())
-        });
-        let differ = |why| Error::no(format!("{} and {}: {why}; {fix}", other.display(), path.display()));
-        self.0 = Some((newest.clone(), before.merge(remains).map_err(differ)?));
+        let continues = |one: &Loaded, other: &Loaded| one.remains.ledger().ancestry().has(other.remains.instance());
+        let leave_out = |older: &Loaded| format!("leave out {}, which is from before a restore", older.path.display());
+        let fix = if continues(&known, &new) {
+            leave_out(&new)
+        } else if continues(&new, &known) {
+            leave_out(&known)
+        } else {
+            "leave one out".to_owned()
+        };
+        let path = if new.remains.is_ahead_of(&known.remains) { new.path.clone() } else { known.path.clone() };
+        let differ = |why| Error::no(format!("{} and {}: {why}; {fix}", known.path.display(), new.path.display()));
+        let remains = known.remains.merge(new.remains).map_err(differ)?;
+        self.0 = Some(Loaded { path, remains });
+        Ok(())
+    }
+
+    /// Replays journals, side by side if the host has the memory for that.
+    fn add_journals(&mut self, mut journals: Vec<Candidate>) -> Result<(), Error> {
+        let sizes = journals.iter().map(|it| it.held.journal.found().allocated_bytes.max(LEDGER_BYTES));
+        let bytes = sizes.fold(0, u64::saturating_add);
+        let at_once = if bytes.try_into().is_ok_and(has_memory) { SERVERS_MAX } else { 1 };
+        while !journals.is_empty() {
+            let some = journals.drain(..at_once.min(journals.len())).collect();
+            for loaded in side_by_side(some, Candidate::load) {
+                if let Some(loaded) = loaded? {
+                    self.add(loaded)?;
+                }
+            }
+        }
         Ok(())
     }
 
     /// Takes a journal that nobody has named if it is further, and says what else lies aside if there is nothing to read.
     fn add_if_further(&mut self, other: Candidate, named: Instance) -> Result<(), Error> {
         let Some(contents) = other.held.journal.found().checkpoint else { return Ok(()) };
-        let (instance, time) =
-            self.0.as_ref().map_or((named, Timestamp::default()), |(_, best)| (best.instance(), best.ledger().time()));
-        if let Some(of) = contents.instance.filter(|of| *of != instance) {
-            if self.0.is_none() || contents.goes_beyond(time, time) {
-                warn(&other.path, format_args!("it holds instance {of}, and is read only if it is given as a source"));
+        let best = self.0.as_ref().map(|best| &best.remains);
+        if best.is_some_and(|best| !contents.goes_beyond(best.ledger().time(), best.ledger().time())) {
+            return Ok(());
+        }
+        let path = other.path.clone();
+        let meant = best.map_or(named, Remains::instance);
+        if let Some(instance) = contents.instance.filter(|instance| *instance != meant) {
+            warn(&path, format_args!("it holds instance {instance}, and is read only if it is given as a source"));
+            return Ok(());
+        }
+        // Its server has gone on without it, so it holds no vote.
+        match Candidate::load(Candidate { is_outdated: true, ..other }) {
+            Err(problem) => warn(&path, problem),
+            Ok(Some(found)) if best.is_some_and(|best| best.contradicts(&found.remains)) => {
+                warn(&path, "it holds another order of that instance, and is read only if it is given alone");
             }
-        } else if self.0.is_none() || contents.goes_beyond(time, time) {
-            let path = other.path.clone();
-            match Candidate::load(Candidate { is_outdated: true, ..other }) {
-                Err(problem) => warn(&path, problem),
-                Ok(Some((_, remains))) if self.0.as_ref().is_some_and(|(_, best)| best.contradicts(&remains)) => {
-                    warn(&path, "it holds another order of that instance, and is read only if it is given alone");
-                }
-                Ok(Some(found)) if self.0.as_ref().is_none_or(|(_, best)| found.1.is_ahead_of(best)) => {
-                    self.add(found)?
-                }
-                Ok(_) => {}
-            }
+            Ok(Some(found)) if best.is_none_or(|best| found.remains.is_ahead_of(best)) => self.add(found)?,
+            Ok(_) => {}
         }
         Ok(())
     }
@@ -179,20 +213,24 @@ impl Journals {
             ServerSet::all(SERVERS_MAX).into_iter().map(|id| LineageFile::read(&config.state_dir(id), id))
         });
         let lineages: Vec<_> = holdings.iter().map(|(_, it)| it.lineage.clone()).chain(here).collect();
-        let (mut this, mut seen) = (Self::default(), BTreeSet::new());
+        let mut this = Self::default();
+        let mut seen = BTreeSet::new();
         for (path, holding) in holdings {
             let voted = holding.lineage.lineage().map(|lineage| lineage.vote.instance);
-            let (own, named) = (holding.own(), only.or(voted).unwrap_or(holding.named));
-            for (at, held) in holding.journals.into_iter().enumerate() {
-                let path = if at == 0 { path.clone() } else { held.journal.path() };
+            let own = holding.own();
+            let named = only.or(voted).unwrap_or(holding.named);
+            for (index, held) in holding.journals.into_iter().enumerate() {
+                let path = if index == 0 { path.clone() } else { held.journal.path() };
                 let is_outdated = lineages.iter().any(|lineage| lineage.outdates(&held.journal));
                 if only.is_some_and(|only| held.instance() != Some(only)) {
                     continue;
                 }
-                if at == own {
+                if index == own {
                     // A state directory and its journal.dir may both be given.
                     let is_new = seen.insert(held.journal.path().canonicalize().unwrap_or(path.clone()));
-                    this.own.extend(is_new.then_some(Candidate { path, held, is_outdated }));
+                    if is_new {
+                        this.own.push(Candidate { path, held, is_outdated });
+                    }
                 } else {
                     this.others.push((Candidate { path, held, is_outdated }, named));
                 }
@@ -206,8 +244,12 @@ impl Journals {
         let mut is_whole = true;
         for Candidate { path, held, .. } in self.own.iter().filter(|it| !it.held.is_in_use) {
             let found = held.journal.found();
-            found.old_damage.inspect(|damage| warn(path, format_args!("{damage}, but a whole checkpoint follows")));
-            found.damage.inspect(|damage| warn(path, format_args!("{damage}, so nothing from there on can be read")));
+            if let Some(damage) = found.old_damage {
+                warn(path, format_args!("{damage}, but a whole checkpoint follows"));
+            }
+            if let Some(damage) = found.damage {
+                warn(path, format_args!("{damage}, so nothing from there on can be read"));
+            }
             if found.checkpoint.is_none() {
                 out::note(format_args!("ordain: {}: no journal with a complete checkpoint", path.display()));
             }
@@ -228,8 +270,11 @@ impl Sources {
         let holdings = holdings.into_iter().collect::<Result<Vec<_>, Error>>()?;
         let state_dirs = holdings.iter().map(|(_, it)| it.state_dir.clone()).collect();
         let in_use = holdings.iter().find(|(_, it)| it.is_in_use()).map(|(path, _)| (*path).clone());
-        let (journals, mut best, mut headers) = (Journals::of(holdings, config, only), Best::default(), Vec::new());
-        let (is_whole, Journals { mut own, others }) = (journals.describe(), journals);
+        let journals = Journals::of(holdings, config, only);
+        let is_whole = journals.describe();
+
+        let mut best = Best::default();
+        let mut headers = Vec::new();
         for path in files {
             // Going on without it could lose more than the operator knows.
             let or = if paths.len() > 1 { ". To go on from the other sources, leave it out" } else { "" };
@@ -239,18 +284,14 @@ impl Sources {
             out::note(format_args!("ordain: {}: {what}; {}", path.display(), extent(&remains)));
             if only.is_none_or(|only| only == header.instance) {
                 headers.push(header);
-                best.add((path.clone(), remains))?;
+                best.add(Loaded { path: path.clone(), remains })?;
             }
         }
-        let bytes: u64 = own.iter().map(|it| it.held.journal.found().allocated_bytes.max(LEDGER_BYTES)).sum();
-        let at_once = if bytes.try_into().is_ok_and(has_memory) { SERVERS_MAX } else { 1 };
-        while !own.is_empty() {
-            for loaded in side_by_side(own.drain(..at_once.min(own.len())).collect(), Candidate::load) {
-                loaded?.map_or(Ok(()), |found| best.add(found))?;
-            }
+        best.add_journals(journals.own)?;
+        for (other, named) in journals.others {
+            best.add_if_further(other, named)?;
         }
-        others.into_iter().try_for_each(|(other, named)| best.add_if_further(other, named))?;
-        let (newest, remains) = best.0.ok_or_else(|| {
+        let Loaded { path: newest, remains } = best.0.ok_or_else(|| {
             Error::no(
                 "there is nothing to read; give a backup, a state directory, a journal.dir, or an aside-TIME in that. With \
                  the journal off, a server leaves its state only at a clean stop",

@@ -68,19 +68,20 @@ impl<'a> Stopped<'a> {
     pub(crate) fn lock(config: &'a Config, id: ServerId) -> Result<Self, Error> {
         let doubt = Marker::new(config, id, &config.keyring()?).doubt();
         let is_missing = config.state_dir(id).symlink_metadata().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
-        let file = (!is_missing).then(|| lock(config, id)).transpose()?;
+        let file = if is_missing { None } else { Some(lock(config, id)?) };
         let damage = match file.as_ref().map(InstanceFile::read) {
             Some(Err(damaged @ InstanceFileError::Damaged { .. })) => Some(damaged),
-            read => read.transpose().map(|_| None)?,
+            Some(Err(error)) => return Err(error.into()),
+            Some(Ok(_)) | None => None,
         };
         let holding = Holding::of(config, id)?;
         for held in holding.journals.iter().filter(|held| held.location != Location::Aside) {
-            let (dir, server) = (held.journal.path(), held.journal.found().server);
+            let dir = held.journal.path();
             if held.is_in_use {
                 // A process that was just killed keeps its lock for a moment, and this waits for that.
                 Dir::open(&dir)?;
             }
-            if let Some(found) = server.filter(|found| *found != u32::from(id.id())) {
+            if let Some(found) = held.journal.found().server.filter(|found| *found != u32::from(id.id())) {
                 return Err(JournalError::OtherServer { dir, found, me: id }.into());
             }
         }
@@ -107,16 +108,20 @@ impl<'a> Stopped<'a> {
         next: Instance,
         first: Option<&Successor>,
     ) -> Result<Vec<(Option<Instance>, PathBuf)>, Error> {
-        self.file = Some(self.file.take().map_or_else(|| lock(self.config, self.id), Ok)?);
+        if self.file.is_none() {
+            self.file = Some(lock(self.config, self.id)?);
+        }
         let dir = &self.holding.state_dir;
         let failed = |cause| Error::file("state_dir", dir, &cause);
         if next != Instance::NONE {
+            // While this file exists, the server does not start.
+            let marker = unfinished_path(dir, next);
             let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-            let created =
-                File::options().append(true).create(true).custom_flags(flags).open(unfinished_path(dir, next));
-            created.and_then(|_| File::open(dir)?.sync_all()).map_err(failed)?;
+            File::options().append(true).create(true).custom_flags(flags).open(marker).map_err(failed)?;
+            File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
         }
-        let (mut moved, lineage) = (Vec::new(), &self.holding.lineage);
+        let mut moved = Vec::new();
+        let lineage = &self.holding.lineage;
         let stays = |of: Option<Instance>| of == Some(next) && first.is_none();
         for held in self.holding.journals.iter().filter(|held| held.location != Location::Aside) {
             let path = held.journal.path();
@@ -124,8 +129,8 @@ impl<'a> Stopped<'a> {
                 // The command that wrote it may have been killed before its sync.
                 let synced = File::open(&path).and_then(|dir| Ok(nix::unistd::syncfs(dir)?));
                 synced.map_err(|cause| JournalError::io(&path, "sync", cause))?;
-            } else {
-                moved.extend(move_aside(&mut Dir::open(&path)?)?.map(|aside| (held.instance(), aside)));
+            } else if let Some(aside) = move_aside(&mut Dir::open(&path)?)? {
+                moved.push((held.instance(), aside));
             }
         }
         if !stays(lineage.lineage().map(|lineage| lineage.vote.instance)) {
@@ -140,7 +145,10 @@ impl<'a> Stopped<'a> {
 
     /// Writes the instance file and the marker, and lets the server start.
     pub(crate) fn commit(self, next: &Remembered) -> Result<Marker, Error> {
-        let file = self.file.map_or_else(|| lock(self.config, self.id), Ok)?;
+        let file = match self.file {
+            Some(file) => file,
+            None => lock(self.config, self.id)?,
+        };
         file.write(next)?;
         // A successor's own file may still be needed for the other servers of this host.
         for (of, path) in unfinished(&self.holding.state_dir) {

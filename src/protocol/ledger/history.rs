@@ -34,6 +34,17 @@ impl Ledger {
         self.ancestry = self.ancestry.then(Cut::new(parent, self.last_order(), is_lossless));
     }
 
+    /// Takes the ancestry of a descendant, whose order this ledger is the beginning of.
+    pub(crate) fn adopt_ancestry(&mut self, descendants: &Ancestry) {
+        let last = self.last_order();
+        self.ancestry = Ancestry::default();
+        for cut in descendants.cuts() {
+            // No ancestor shares more with this ledger than it has.
+            let shared = if cut.order > last { Cut::new(cut.parent, last, false) } else { *cut };
+            self.ancestry = self.ancestry.then(shared);
+        }
+    }
+
     /// Records where the order of a related instance, which is given up for this one, parts from this one's. So do the
     /// instances that only it continues. Ancestors are never pushed out for them.
     pub(crate) fn note_branch(&mut self, branch: Instance, its: &Ancestry) {

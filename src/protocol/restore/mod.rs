@@ -13,3 +13,5 @@ mod successor;
 
 pub use remains::{LedgerLoader, Mismatch, Remains};
 pub use successor::Successor;
+
+pub use crate::ledger::data::roster::Roster;

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 
 use ordain_types::{FrameNo, Instance, LocalTime, OrderNo, ServerId, ServerSet, Span, StreamId, Timestamp};
 use ordain_wire::frame::{Entries, IdShare, Since};
+use ordain_wire::history::Ancestry;
 use ordain_wire::peer::SETTINGS_MAX;
 use ordain_wire::snapshot::{Row, rows};
 use ordain_wire::transaction::TransactionView;
@@ -20,6 +21,7 @@ use crate::configuration::Configuration;
 use crate::failure_detector::timeout;
 use crate::interface::settings::{Differs, Insurance, Redundancy, Settings};
 use crate::journal::record::Record;
+use crate::ledger::data::roster::Roster;
 use crate::ledger::{Format, Ledger, Limits, SnapshotLoader};
 use crate::replica::Replica;
 use crate::replica::recovery::{RecoveryError, Silent};
@@ -74,7 +76,8 @@ pub struct Remains {
     delivered: Option<Position>,
     reports: Vec<Report>,
     frames: BTreeMap<(StreamId, FrameNo), Vec<u8>>,
-    is_replayed: bool,
+    /// Once an archive has continued the ledger: the last number when its registrations were known.
+    registrations_as_of: Option<OrderNo>,
 }
 
 impl Remains {
@@ -88,7 +91,7 @@ impl Remains {
             delivered: None,
             reports: Vec::new(),
             frames: BTreeMap::new(),
-            is_replayed: false,
+            registrations_as_of: None,
         }
     }
 
@@ -129,11 +132,43 @@ impl Remains {
     /// Continues with the next transaction from an archive. Returns false if it does not follow. What journals hold
     /// beyond the ledger is then given up.
     pub fn replay(&mut self, next: &TransactionView<'_>) -> bool {
-        if !core::mem::replace(&mut self.is_replayed, true) {
-            self.ledger.settle_backlogs();
-            (self.delivered, self.reports, self.frames) = Default::default();
-        }
+        self.leave_journals();
         self.ledger.replay(next)
+    }
+
+    /// Takes the registrations that an archive has recorded after the ledger's last number.
+    pub fn adopt(&mut self, roster: &Roster) {
+        self.leave_journals();
+        self.ledger.adopt(roster);
+        self.registrations_as_of = Some(roster.last);
+    }
+
+    fn leave_journals(&mut self) {
+        if self.registrations_as_of.is_none() {
+            self.registrations_as_of = Some(self.ledger.last_order());
+            self.ledger.settle_backlogs();
+            self.delivered = None;
+            self.reports.clear();
+            self.frames.clear();
+        }
+    }
+
+    /// The last number when the registrations were known, if an archive has continued the ledger from there.
+    #[must_use]
+    pub const fn registrations_as_of(&self) -> Option<OrderNo> {
+        self.registrations_as_of
+    }
+
+    /// Makes this what is left of a descendant with that ancestry. Its whole order must be the descendant's too.
+    pub fn pass_to(&mut self, descendant: Instance, servers: usize, ancestry: &Ancestry) {
+        self.instance = descendant;
+        self.servers = servers;
+        self.ledger.adopt_ancestry(ancestry);
+    }
+
+    /// Gives up the entries that would have followed, so that the backlogs are those that a successor begins with.
+    pub fn settle_backlogs(&mut self) {
+        self.ledger.settle_backlogs();
     }
 
     /// Notes that these journals have lost their ends, so they count towards no majority.

@@ -201,6 +201,15 @@ impl Ledger {
         (through.cell - row.acked.cell >= row.quota / 4).then_some(it)
     }
 
+    /// For a restore: the numbers that cursors need and no backlog holds, in the sequence of each participant or the whole order.
+    #[doc(hidden)]
+    pub fn sequences_in_archives(&self) -> impl Iterator<Item = (Option<NodeId>, core::ops::RangeInclusive<u64>)> {
+        self.data.backlogs.all().iter().filter_map(|backlog| {
+            let slowest = self.data.slowest_in_archive(backlog)?;
+            Some((backlog.row.participant(), slowest.acked.seq + 1..=backlog.row.acked.seq))
+        })
+    }
+
     /// For a restore: leaves the older half of each backlog to the archive, if it has no room for a transaction.
     pub(crate) fn relieve(&mut self, participants: Participants<'_>, data_len: usize) {
         let cells = cells_of(transaction_len(participants.len(), data_len));

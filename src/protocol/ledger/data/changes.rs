@@ -270,7 +270,7 @@ impl Ledger {
     }
 
     /// Resizes a backlog, or makes an empty one. Returns where it is among all.
-    fn set_quota(&mut self, of: Option<NodeId>, quota: u64) -> usize {
+    pub(super) fn set_quota(&mut self, of: Option<NodeId>, quota: u64) -> usize {
         if let Some(room) = self.room_for_quota(of, quota) {
             self.data.backlogs.reserve(room);
             self.data.cursors.reserve();
@@ -289,7 +289,7 @@ impl Ledger {
     }
 
     /// Puts the retained transactions after a number before a backlog, as long as that has at most `most` cells.
-    fn reach_back(&mut self, at: usize, after: u64, most: u64) {
+    pub(super) fn reach_back(&mut self, at: usize, after: u64, most: u64) {
         let (row, mut buf) = (self.data.backlogs.all()[at].row, [0; TRANSACTION_MAX]);
         let newest = self.order_at(row.participant(), row.acked.seq);
         for (_, record) in (after..row.acked.seq).zip(backwards(&self.records, row.participant(), newest)) {

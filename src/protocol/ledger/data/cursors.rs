@@ -29,6 +29,8 @@ pub(super) struct Cursors {
     tree: Vec<u16>,
     /// A bit for each cursor that has moved since the last transaction of its sequence.
     moved: Vec<u64>,
+    /// How often cursors were added, changed or removed here. No snapshot has it.
+    pub(super) revision: u64,
     pub(super) are_named: bool,
     pub(super) dropped: u64,
     /// The latest of those, for the log. No snapshot has them.
@@ -102,6 +104,7 @@ impl Cursors {
     }
 
     pub(super) fn reindex(&mut self) {
+        self.revision += 1;
         let leaves = self.all.len();
         self.tree.clear();
         self.tree.resize(leaves, 0);

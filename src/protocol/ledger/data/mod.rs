@@ -15,6 +15,7 @@
 //! | `archived` | what a majority has archived leaves the backlogs |
 //! | `commands`, `changes` | the entries; how they add, acknowledge and remove cursors |
 //! | `votes` | room for vote sequences, and the cursors that accompany a replica's own |
+//! | `roster` | all cursors, as an archive records them for a restore |
 //! | `rows` | all of this in a snapshot |
 
 pub(super) mod archived;
@@ -27,6 +28,7 @@ mod in_force;
 mod keeping;
 pub(super) mod limits;
 pub(super) mod ring;
+pub(crate) mod roster;
 pub(super) mod rows;
 pub(super) mod state;
 #[cfg(test)]

@@ -56,7 +56,7 @@ impl Ledger {
     }
 
     /// A sequence begins again, so its participant had been removed and had expired.
-    fn forget(&mut self, id: NodeId) {
+    pub(in crate::ledger) fn forget(&mut self, id: NodeId) {
         if self.participant(id).is_some() {
             self.data.remove_all(Some(id), self.counters.delivered);
             self.quota.forget(&mut self.participants, |other, _| other == id);

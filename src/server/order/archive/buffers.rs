@@ -13,9 +13,9 @@ pub struct Buffers {
 }
 
 impl Buffers {
-    /// How many jobs that makes, with those of `fetch` and `backfill`, and the exchange.
+    /// How many jobs that makes, with those of `fetch` and `backfill`, the roster, and the exchange.
     #[must_use]
     pub const fn jobs(self) -> usize {
-        2 * self.count + FETCH_BATCHES + 2
+        2 * self.count + FETCH_BATCHES + 3
     }
 }

@@ -5,6 +5,7 @@
 
 use ordain_archive::{Batch, Exchange, Job, Link, Status};
 use ordain_protocol::ledger::Ledger;
+use ordain_protocol::restore::Roster;
 use ordain_types::{LocalTime, OrderNo, Span};
 use ordain_wire::transaction::TRANSACTION_MAX;
 
@@ -28,6 +29,10 @@ pub(crate) struct Feed {
     /// No status has come that knows of this feed.
     is_new: bool,
     flush_at: Option<LocalTime>,
+    /// Memory for the list of cursors; `None` while the thread has it.
+    roster: Option<Vec<u8>>,
+    /// The [`Roster::revision`] that was passed on last.
+    roster_revision: Option<u64>,
     encoded: [u8; TRANSACTION_MAX],
 }
 
@@ -41,12 +46,15 @@ impl Feed {
             next: u64::MAX,
             is_new: true,
             flush_at: None,
+            roster: Some(Vec::with_capacity(Roster::LEN_MAX)),
+            roster_revision: None,
             encoded: [0; TRANSACTION_MAX],
         })
     }
 
     pub(super) fn pause(&mut self) {
         self.restart(0, u64::MAX);
+        self.roster_revision = None;
     }
 
     fn restart(&mut self, id: u64, next: u64) {
@@ -111,6 +119,7 @@ impl Feed {
     /// Returns when it is due again.
     pub(super) fn poll(&mut self, ledger: &Ledger, now: LocalTime) -> LocalTime {
         if self.id != 0 {
+            self.pass_roster(ledger);
             self.take(ledger, IN_TURN);
         }
         if self.free.last().is_some_and(|batch| !batch.is_empty()) {
@@ -121,6 +130,21 @@ impl Feed {
         }
         let can_go_on = self.next <= ledger.last_order().get() && !self.free.is_empty();
         if can_go_on { LocalTime::default() } else { self.flush_at.unwrap_or(LocalTime::NEVER) }
+    }
+
+    fn pass_roster(&mut self, ledger: &Ledger) {
+        let revision = Some(Roster::revision(ledger));
+        if self.roster_revision == revision {
+            return;
+        }
+        let Some(mut memory) = self.roster.take() else { return };
+        Roster::write(ledger, &mut memory);
+        self.roster_revision = revision;
+        self.link.send(Job::Roster(memory));
+    }
+
+    pub(super) fn take_back_roster(&mut self, memory: Vec<u8>) {
+        self.roster = Some(memory);
     }
 
     pub(super) fn flush(&mut self) {

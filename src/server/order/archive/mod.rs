@@ -32,6 +32,7 @@ use ordain_archive::chain::Mark;
 use ordain_archive::{Exchange, Job, Link, Status, View};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::{Now, Sender};
+use ordain_protocol::restore::Roster;
 use ordain_types::{Incarnation, Instance, LocalTime, OrderNo, Reading, SERVERS_MAX, ServerId, Span};
 use ordain_wire::archive::{ArchiveMessage, ArchiveNeed, Health};
 use ordain_wire::transaction::TRANSACTION_MAX;
@@ -56,7 +57,7 @@ const FINISH_MAX: Duration = Duration::from_secs(5);
 impl Buffers {
     /// With the late retries, and the index of the open files.
     pub(crate) const fn memory(self) -> usize {
-        self.jobs() * self.bytes + LateRetries::bytes(self.count) + self.count * self.bytes
+        self.jobs() * self.bytes + LateRetries::bytes(self.count) + self.count * self.bytes + Roster::LEN_MAX
     }
 }
 
@@ -148,6 +149,7 @@ impl Order {
         while let Some(job) = feed.link.receive() {
             match job {
                 Job::Append(batch) => feed.take_back(batch),
+                Job::Roster(memory) => feed.take_back_roster(memory),
                 Job::Patch(batch) => archive.fetcher.take_back(batch),
                 Job::Backfill(batch) => archive.backfill.take_back(batch),
                 Job::Read(chunk) => {

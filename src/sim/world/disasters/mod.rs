@@ -200,11 +200,8 @@ impl Disasters {
         if let Some(remains) = remains.as_mut().filter(|_| !is_lossless && self.tally.rollbacks == 0 && self.rng.bool())
         {
             // It goes on with one host's archive, up to some number.
-            let (instance, last) = (remains.instance(), self.rng.u64(0..=self.order.len() as u64));
-            let (next, files) = (remains.ledger().last_order().get() + 1, self.archives[0].synced());
-            let mut replay = |it: &TransactionView<'_>| it.order.get() <= last && remains.replay(it);
-            let mut copy = ordain_archive::offline::Copy::of(files).expect("the disk is sound");
-            copy.follow(next, &|name| name.instance == instance, &mut replay).expect("the disk is sound");
+            let last = self.rng.u64(0..=self.order.len() as u64);
+            continue_with_archive(remains, self.archives[0].synced(), last).expect("the disk is sound");
         }
         if self.rng.u32(0..3) == 0 {
             self.schedule.servers = SERVERS[self.rng.usize(0..SERVERS.len())];
@@ -274,6 +271,32 @@ impl Disasters {
             self.transit.insert((at, self.sent), Transit { from: from.address(), to, bytes: Rc::clone(bytes) });
         }
     }
+}
+
+/// Replays what the chain of an archive's files gives of the ledger's history, up to a number.
+fn continue_with_archive(
+    remains: &mut Remains,
+    files: ordain_archive::Memory,
+    last: u64,
+) -> Result<(), ordain_archive::Fault> {
+    use std::ops::ControlFlow;
+
+    use ordain_archive::chain::Mark;
+    use ordain_archive::offline::{Copies, Copy, Depth, Lineage};
+
+    let ledger = remains.ledger();
+    let mut encoded = [0; ordain_wire::transaction::TRANSACTION_MAX];
+    let newest = ledger.record(ledger.last_order()).and_then(|record| Mark::of(record.encode(&mut encoded)));
+    let lineage =
+        Lineage { instance: remains.instance(), ancestry: *ledger.ancestry(), anchors: Vec::from_iter(newest) };
+    let next = ledger.last_order().get() + 1;
+    let mut copies = Copies::default();
+    copies.add(Copy::of(files)?, Depth::Ends)?;
+    let history = copies.history(&lineage)?;
+    copies.follow(&history.pieces, next, &mut |transaction: &TransactionView<'_>| {
+        let goes_on = transaction.order.get() <= last && remains.replay(transaction);
+        if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })
 }
 
 #[cfg(test)]

@@ -6,13 +6,17 @@
 //! **Invariant**: no two marks of a chain contradict each other, unless its anchors did.
 //! **Limits**: a few small reads for a closed file. Memory grows with the number of files, not with their size.
 
+mod origin;
+mod piece;
+pub(crate) mod roster;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use self::origin::{Mark, Origin};
+pub use self::piece::Piece;
 use crate::files::{Fault, Files};
-pub use crate::origin::{Mark, Origin};
-pub use crate::piece::Piece;
 
 /// Whether a file belongs to a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

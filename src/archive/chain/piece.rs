@@ -2,9 +2,9 @@
 
 use std::ops::{ControlFlow, RangeInclusive};
 
+use super::origin::{Mark, Origin};
 use crate::files::{Fault, Files};
 use crate::name::{Kind, Name};
-use crate::origin::{Mark, Origin};
 use crate::scan;
 use crate::segment::Segment;
 

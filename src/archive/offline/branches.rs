@@ -1,0 +1,120 @@
+//! Sorts files into the histories that they are of, and says what each of those lacks.
+
+use std::collections::BTreeMap;
+
+use ordain_types::{Instance, Timestamp};
+
+use super::copies::{Copies, numbers_in};
+use crate::chain::{Chain, Fit, Fork, Piece};
+use crate::files::{Fault, Files};
+use crate::holdings::Numbers;
+use crate::name::Kind;
+
+/// What a branch is to its instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// The history with the newest transaction.
+    Newest,
+    /// Another one, whose files' names do not show that.
+    Forked(Fork),
+    /// A server has set its files aside.
+    RolledBack,
+}
+
+/// Files of one instance that do not contradict each other.
+#[derive(Debug)]
+pub struct Branch {
+    pub instance: Instance,
+    pub standing: Standing,
+    /// At least one. Files that several branches share count for the newest.
+    pub pieces: Vec<Piece>,
+    /// The holes in the newest branch.
+    pub missing: Numbers,
+}
+
+impl Branch {
+    /// The time of its last transaction.
+    #[must_use]
+    pub fn end(&self) -> Timestamp {
+        self.pieces.iter().map(|piece| piece.last.ts).max().unwrap_or_default()
+    }
+}
+
+impl<F: Files> Copies<F> {
+    /// All branches, the oldest first.
+    pub fn branches(&mut self) -> Result<Vec<Branch>, Fault> {
+        let mut groups: BTreeMap<(Instance, bool), Vec<Piece>> = BTreeMap::new();
+        for piece in self.files.iter().filter_map(|file| file.piece.clone()) {
+            groups.entry((piece.name.instance, piece.name.kind == Kind::Lost)).or_default().push(piece);
+        }
+        let mut branches = Vec::new();
+        for ((instance, is_set_aside), pieces) in groups {
+            let standing = if is_set_aside { Standing::RolledBack } else { Standing::Newest };
+            branches.append(&mut self.split(instance, standing, pieces)?);
+        }
+        branches.sort_by_key(Branch::end);
+        Ok(branches)
+    }
+
+    /// Takes one history after the other out of some pieces. The first gets this standing.
+    fn split(
+        &mut self,
+        instance: Instance,
+        mut standing: Standing,
+        mut rest: Vec<Piece>,
+    ) -> Result<Vec<Branch>, Fault> {
+        let mut branches = Vec::new();
+        rest.sort_by_key(|piece| (piece.last.ts, piece.last.order));
+        while let Some(newest) = rest.pop() {
+            let mut chain = Chain::default();
+            chain.add(newest.clone());
+            let mut branch = Branch { instance, standing, pieces: vec![newest], missing: Numbers::default() };
+            let mut forks = Vec::new();
+            for (piece, fit) in chain.admit(&mut self.sources, std::mem::take(&mut rest))? {
+                if let Fit::Forked(fork) = fit {
+                    forks.push(fork);
+                    rest.push(piece);
+                } else {
+                    branch.pieces.push(piece);
+                }
+            }
+            if standing == Standing::Newest {
+                branch.missing = self.holes(&branch, &chain)?;
+            }
+            branches.push(branch);
+
+            rest.sort_by_key(|piece| (piece.last.ts, piece.last.order));
+            if standing != Standing::RolledBack
+                && let Some(earliest) = forks.into_iter().min_by_key(|fork| fork.theirs.order)
+            {
+                standing = Standing::Forked(earliest);
+            }
+        }
+        Ok(branches)
+    }
+
+    fn holes(&mut self, branch: &Branch, chain: &Chain) -> Result<Numbers, Fault> {
+        let own = numbers_in(&branch.pieces);
+        let last = own.last().unwrap_or_default();
+        let mut held = own.clone();
+        let mut promised = Numbers::default();
+        for file in self.files.iter().filter(|file| file.name.kind != Kind::Lost) {
+            if file.name.instance == branch.instance {
+                let sound = numbers_in(&file.piece);
+                promised = promised.with(&Numbers::from(file.name.first..=file.name.last).without(&sound));
+                continue;
+            }
+            // A successor goes on with its ancestors' files, so those fill its holes, and may leave one before it.
+            let Some(piece) = file.piece.as_ref().filter(|piece| piece.first.order < last) else { continue };
+            let shared = match chain.judge(&mut self.sources, piece)? {
+                Fit::Forked(fork) => fork.shared,
+                Fit::Proven | Fit::Unproven => last,
+            };
+            held = held.with(&numbers_in([piece]).within(0..=shared));
+        }
+        // Holes among an ancestor's files are that instance's.
+        let first = own.first().unwrap_or_default();
+        let start = held.within(0..=first.saturating_sub(1)).last().unwrap_or(first);
+        Ok(Numbers::from(start..=last).with(&promised).without(&held))
+    }
+}

@@ -1,0 +1,201 @@
+//! Reads the files of several directories as one archive.
+//!
+//! **Invariant**: a file that cannot be read is damaged, or an error. Only one that was deleted meanwhile is passed over.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+
+use ordain_wire::transaction::TransactionView;
+
+use super::Copy;
+use crate::chain::{Piece, roster};
+use crate::dir::Dir;
+use crate::files::{Fault, Files};
+use crate::holdings::Numbers;
+use crate::name::{Kind, Name};
+use crate::scan;
+use crate::segment::Segment;
+
+/// How much of a closed file is checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    Ends,
+    EveryByte,
+}
+
+/// A file in one of the directories.
+#[derive(Clone, Debug)]
+pub struct File {
+    pub source: usize,
+    pub name: Name,
+    pub size: u64,
+    pub is_damaged: bool,
+    /// `None` if it has no sound transaction.
+    pub piece: Option<Piece>,
+}
+
+#[derive(Debug)]
+pub struct Copies<F = Dir> {
+    pub(super) sources: Vec<F>,
+    pub files: Vec<File>,
+}
+
+impl<F> Default for Copies<F> {
+    fn default() -> Self {
+        Self { sources: Vec::new(), files: Vec::new() }
+    }
+}
+
+/// Why no more was taken from a file.
+enum Pause {
+    /// The visitor has had enough.
+    Done,
+    /// The file goes on with this number, behind damage.
+    Skips(u64),
+    Ends,
+}
+
+type Visitor<'a> = dyn FnMut(&TransactionView<'_>) -> ControlFlow<()> + 'a;
+
+impl<F: Files> Copies<F> {
+    /// Adds the next source. After an error, nothing is added.
+    pub fn add(&mut self, mut copy: Copy<F>, depth: Depth) -> Result<(), Fault> {
+        let mut found = Vec::new();
+        for name in copy.names.clone() {
+            match read_file(&mut copy.files, self.sources.len(), name, depth) {
+                Ok(file) => found.push(file),
+                // A link that leads nowhere is still listed.
+                Err(fault) if fault.has_vanished() && !copy.files.list()?.contains(&name) => {}
+                Err(fault) => return Err(fault),
+            }
+        }
+        self.sources.push(copy.files);
+        self.files.append(&mut found);
+        Ok(())
+    }
+
+    /// Checks every byte of a piece's file. Returns what is sound of the piece.
+    pub fn verify(&mut self, piece: &Piece) -> Result<Option<Piece>, Fault> {
+        let files = &mut self.sources[piece.source];
+        if !is_damage(scan::check(files, piece.name))? {
+            return Ok(Some(piece.clone()));
+        }
+        let sound = Piece::scan(files, piece.name, piece.last.order)?;
+        Ok(sound.map(|sound| Piece { source: piece.source, ..sound }))
+    }
+
+    /// The roster in a piece's file, if it has one that can be read.
+    pub fn roster(&mut self, piece: &Piece) -> Result<Option<Vec<u8>>, Fault> {
+        match roster::read(&mut self.sources[piece.source], piece.name, &piece.origin) {
+            Err(Fault::Damaged(_)) => Ok(None),
+            result => result,
+        }
+    }
+
+    /// Visits each transaction of one history's pieces once, in their order, from number `first` on. It passes over numbers
+    /// that none of them has.
+    pub fn follow(&mut self, pieces: &[Piece], first: u64, visit: &mut Visitor<'_>) -> Result<(), Fault> {
+        // Each piece, with the lowest number that it may still give. They are sorted by that.
+        let mut waiting: VecDeque<(u64, &Piece)> = pieces.iter().map(|piece| (piece.first.order, piece)).collect();
+        waiting.make_contiguous().sort_by_key(|(lowest, _)| *lowest);
+        let mut next = first;
+        while let Some((lowest, piece)) = waiting.pop_front() {
+            next = next.max(lowest);
+            if piece.last.order < next {
+                continue;
+            }
+            match self.follow_piece(piece, &mut next, visit)? {
+                Pause::Done => break,
+                Pause::Ends => {}
+                Pause::Skips(resume) => {
+                    // The others may bridge the damage first.
+                    let index = waiting.partition_point(|(lowest, _)| *lowest < resume);
+                    waiting.insert(index, (resume, piece));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Visits consecutive transactions from `next` on, and advances it.
+    fn follow_piece(&mut self, piece: &Piece, next: &mut u64, visit: &mut Visitor<'_>) -> Result<Pause, Fault> {
+        let mut pause = Pause::Ends;
+        let scanned = scan::for_each(&mut self.sources[piece.source], piece.name, piece.size, &mut |_, transaction| {
+            let order = transaction.order.get();
+            if order < *next {
+                return ControlFlow::Continue(());
+            }
+            pause = if order > piece.last.order {
+                Pause::Ends
+            } else if order > *next {
+                Pause::Skips(order)
+            } else if visit(transaction).is_break() {
+                Pause::Done
+            } else {
+                *next += 1;
+                return ControlFlow::Continue(());
+            };
+            ControlFlow::Break(())
+        });
+        match scanned {
+            Err(fault) if !fault.has_vanished() => Err(fault),
+            _ => Ok(pause),
+        }
+    }
+}
+
+fn is_damage(checked: Result<(), Fault>) -> Result<bool, Fault> {
+    match checked {
+        Ok(()) => Ok(false),
+        Err(Fault::Damaged(_)) => Ok(true),
+        Err(fault) => Err(fault),
+    }
+}
+
+fn read_file(files: &mut impl Files, source: usize, name: Name, depth: Depth) -> Result<File, Fault> {
+    let size = files.size(&name)?;
+    let is_damaged = if depth == Depth::Ends && name.has_index() {
+        is_damage(Segment::open(files, name, size).map(drop))?
+    } else {
+        is_damage(scan::check(files, name))?
+    };
+    let piece = if is_damaged { Piece::scan(files, name, u64::MAX)? } else { Piece::read(files, name, u64::MAX)? };
+    // Nothing reads or copies more of it, so junk cannot pass for a full directory.
+    let size = size.min(super::FILE_MAX.into());
+    Ok(File { source, name, size, is_damaged, piece: piece.map(|piece| Piece { source, ..piece }) })
+}
+
+impl File {
+    /// Whether it is damaged, and nobody has dealt with that by setting it aside.
+    #[must_use]
+    pub fn needs_repair(&self) -> bool {
+        self.is_damaged && self.name.kind != Kind::Damaged
+    }
+}
+
+pub fn numbers_in<'a>(pieces: impl IntoIterator<Item = &'a Piece>) -> Numbers {
+    pieces.into_iter().flat_map(|piece| piece.runs.iter().cloned()).collect()
+}
+
+/// A few pieces that hold as much of `wanted` as all of them do, the newest first.
+#[must_use]
+pub fn cover<'a>(pieces: &'a [Piece], wanted: &Numbers) -> Vec<&'a Piece> {
+    let mut lower: Vec<&Piece> = pieces.iter().collect();
+    lower.sort_by_key(|piece| piece.last.order);
+    let mut candidates: Vec<&Piece> = Vec::new();
+    let mut chosen = Vec::new();
+    let mut left = wanted.shared_with(&numbers_in(pieces));
+    while let Some(newest) = left.last() {
+        while let Some(piece) = lower.pop_if(|piece| piece.last.order >= newest) {
+            candidates.push(piece);
+        }
+        candidates.retain(|piece| piece.first.order <= newest);
+        let holders = candidates.iter().copied().filter(|piece| piece.has(newest));
+        let Some(widest) = holders.min_by_key(|piece| (piece.first.order, piece.source)) else {
+            unreachable!("only numbers that some piece has are left");
+        };
+        left = left.without(&numbers_in([widest]));
+        chosen.push(widest);
+    }
+    chosen
+}

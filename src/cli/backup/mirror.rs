@@ -1,0 +1,271 @@
+//! Brings a copy of an archive up to date.
+//!
+//! **Invariants**: it never puts two branches of an instance into one directory, and never replaces a file by one with fewer
+//! transactions. It succeeds only if each file that it has written is sound, and the copy has no hole.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::{fs, io};
+
+use ordain_archive::offline::{Copy, Depth, File, numbers_in};
+use ordain_archive::{Fault, Kind, Name};
+use ordain_server::startup::permissions;
+use ordain_stats::backlogs::size;
+use ordain_types::Timestamp;
+
+use super::file;
+use super::inspect::{Flaw, flaws_of};
+use crate::error::{Error, Status, unchanged};
+use crate::out;
+use crate::restore::archives::Archives;
+
+/// A server closes its open file now and then, and so gives it another name.
+const ATTEMPTS: u32 = 3;
+
+/// What the plan needs to know of a file.
+#[derive(Clone, Copy, Debug)]
+struct Contents {
+    size: u64,
+    /// The time of its last transaction.
+    end: Timestamp,
+    transactions: u64,
+    is_sound: bool,
+}
+
+impl Contents {
+    fn of(file: &File) -> Self {
+        Self {
+            size: file.size,
+            end: file.piece.as_ref().map_or(file.name.ts, |piece| piece.last.ts),
+            transactions: numbers_in(&file.piece).count(),
+            is_sound: !file.is_damaged,
+        }
+    }
+
+    fn is_better_than(self, other: Self) -> bool {
+        (self.transactions, self.is_sound) > (other.transactions, other.is_sound)
+    }
+}
+
+type Listing = BTreeMap<Name, Contents>;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Plan {
+    /// These go first, to make room.
+    delete: Vec<Name>,
+    /// The oldest first, so that an interruption leaves no hole.
+    copy: Vec<Name>,
+}
+
+/// The closed file that takes the place of an open one, or of a damaged copy.
+fn replacement(name: &Name, all: &Listing) -> Option<Name> {
+    match name.kind {
+        Kind::Open => all.keys().copied().find(|other| other.closes(name)),
+        Kind::Damaged => Some(Name { kind: Kind::Closed, ..*name }).filter(|closed| all.contains_key(closed)),
+        Kind::Closed | Kind::Lost => None,
+    }
+}
+
+/// Keeps the newest files of both directories that fit into `most` bytes, and at least one.
+fn plan(source: &Listing, held: &Listing, most: u64) -> Plan {
+    // What the source's server has set aside stays there.
+    let is_wanted = |name: &Name| {
+        let is_better = |new: &Contents| held.get(name).is_none_or(|old| new.is_better_than(*old));
+        name.kind != Kind::Damaged && source.get(name).is_some_and(is_better)
+    };
+    let mut all = held.clone();
+    all.extend(source.iter().filter(|(name, _)| is_wanted(name)));
+    let mut newest_first: Vec<_> = all.iter().filter(|(name, _)| replacement(name, &all).is_none()).collect();
+    newest_first.sort_by_key(|(name, contents)| Reverse((contents.end, name.first)));
+
+    let mut plan = Plan::default();
+    let mut bytes = 0_u64;
+    for (index, (name, contents)) in newest_first.into_iter().enumerate() {
+        bytes = bytes.saturating_add(contents.size);
+        let fits = index == 0 || bytes <= most;
+        if fits && is_wanted(name) {
+            plan.copy.push(*name);
+        } else if !fits && held.contains_key(name) {
+            plan.delete.push(*name);
+        }
+    }
+    plan.copy.reverse();
+    plan.delete.reverse();
+    plan
+}
+
+fn listing(archives: &Archives, dir: &Path) -> Listing {
+    let source = archives.source_at(dir);
+    let files = archives.files().iter().filter(|file| Some(file.source) == source && file.name.kind != Kind::Lost);
+    files.map(|file| (file.name, Contents::of(file))).collect()
+}
+
+/// How an attempt has ended.
+#[derive(PartialEq, Eq)]
+enum Pass {
+    Complete,
+    /// The server has closed or deleted a file meanwhile.
+    Overtaken,
+}
+
+struct Mirror<'a> {
+    from: &'a Path,
+    to: &'a Path,
+    copied: usize,
+    deleted: usize,
+    /// The files that were damaged when they arrived.
+    damaged: Vec<Name>,
+}
+
+pub(super) fn run(from: &Path, to: &Path, most: u64) -> Result<(), Error> {
+    let mut mirror = Mirror { from, to, copied: 0, deleted: 0, damaged: Vec::new() };
+    for _ in 0..ATTEMPTS {
+        let plan = mirror.prepare(most)?;
+        if mirror.carry_out(&plan).map_err(|cause| mirror.failed(&cause))? == Pass::Complete {
+            return mirror.conclude();
+        }
+    }
+    Err(mirror.failed(&io::Error::other("the server deletes files faster than they are copied; raise archive.size")))
+}
+
+impl Mirror<'_> {
+    fn failed(&self, cause: &io::Error) -> Error {
+        Error::io(format!("copying {} to {}", self.from.display(), self.to.display()), cause)
+    }
+
+    fn prepare(&self, most: u64) -> Result<Plan, Error> {
+        // The source is read last, so that its server has little time to change it.
+        let (mut both, _) = Archives::among(&[self.to.to_owned(), self.from.to_owned()], Depth::Ends)?;
+        let branches = both.read(|copies| copies.branches())?;
+        if let Some(fork) = flaws_of(&both, &branches).iter().find(|flaw| matches!(flaw, Flaw::Forked { .. })) {
+            let fix = "Move those files to another place, or copy into a new directory; then take a new backup";
+            return Err(unchanged(
+                Status::No,
+                format!("{} would hold two histories, since {fork}. {fix}", self.to.display()),
+            ));
+        }
+        Ok(plan(&listing(&both, self.from), &listing(&both, self.to), most))
+    }
+
+    fn carry_out(&mut self, plan: &Plan) -> io::Result<Pass> {
+        permissions::make_dir(self.to)?;
+        for name in &plan.delete {
+            fs::remove_file(self.to.join(name.to_string()))?;
+            self.deleted += 1;
+        }
+        let mut pass = Pass::Complete;
+        for name in &plan.copy {
+            match self.copy_file(*name) {
+                Err(cause) if cause.kind() == io::ErrorKind::NotFound => pass = Pass::Overtaken,
+                result => result?,
+            }
+        }
+        fs::File::open(self.to)?.sync_all()?;
+        Ok(pass)
+    }
+
+    fn copy_file(&mut self, name: Name) -> io::Result<()> {
+        let path = self.from.join(name.to_string());
+        if !path.metadata()?.is_file() {
+            self.damaged.push(name);
+            return Ok(());
+        }
+        let mut original = Copy::open(&path)?.ok_or(io::ErrorKind::NotFound)?;
+        let kind = match original.check(name) {
+            Ok(()) => name.kind,
+            Err(Fault::Io(cause)) => return Err(cause),
+            // What is sound in it is worth having. Under this name, the next run does not take it for whole.
+            Err(Fault::Damaged(_)) => Kind::Damaged,
+        };
+        if kind == Kind::Damaged {
+            self.damaged.push(name);
+        }
+        file::copy_into(&path, self.to, &Name { kind, ..name }.to_string())?;
+        self.copied += 1;
+        Ok(())
+    }
+
+    /// Deletes what has been replaced, and judges the rest.
+    fn conclude(&self) -> Result<(), Error> {
+        let (mut copy, _) = Archives::among(&[self.to.to_owned()], Depth::Ends)?;
+        let branches = copy.read(|copies| copies.branches())?;
+        let held = listing(&copy, self.to);
+        let mut bytes = 0_u64;
+        for (name, contents) in &held {
+            if replacement(name, &held).is_some_and(|closed| !contents.is_better_than(held[&closed])) {
+                fs::remove_file(self.to.join(name.to_string())).map_err(|cause| self.failed(&cause))?;
+            } else {
+                bytes = bytes.saturating_add(contents.size);
+            }
+        }
+        let Self { copied, deleted, .. } = self;
+        let to = self.to.display();
+        out::line(format_args!("{to}: {copied} files copied, {deleted} deleted; it has {} of archives", size(bytes)))?;
+
+        let flaws = self.damaged.iter().copied().map(Flaw::Damaged).chain(flaws_of(&copy, &branches));
+        let flaws: Vec<String> = flaws.map(|flaw| flaw.to_string()).collect();
+        if flaws.is_empty() {
+            return Ok(());
+        }
+        Err(Error::no(format!(
+            "{to} is not whole: {}. No restore goes past a hole. Copy another server's archive there too; or take a new \
+             backup, and move the files before the hole to another place",
+            flaws.join("; ")
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::Instance;
+
+    use super::*;
+
+    fn closed(first: u64) -> Name {
+        Name {
+            first,
+            last: first + 9,
+            ts: Timestamp::new(first + 9),
+            instance: Instance::new(1),
+            salt: 0,
+            kind: Kind::Closed,
+        }
+    }
+
+    fn open(first: u64) -> Name {
+        Name { last: 0, ts: Timestamp::new(0), kind: Kind::Open, ..closed(first) }
+    }
+
+    /// Files with so many transactions, of a byte each.
+    fn files(all: &[(Name, u64)]) -> Listing {
+        let contents = |name: Name, count| Contents {
+            size: count,
+            end: Timestamp::new(name.first + count),
+            transactions: count,
+            is_sound: true,
+        };
+        all.iter().map(|(name, count)| (*name, contents(*name, *count))).collect()
+    }
+
+    #[test]
+    fn the_newest_files_that_fit_are_kept_and_none_gets_shorter() {
+        let [one, two, three] = [1, 11, 21].map(closed);
+        let damaged = Name { kind: Kind::Damaged, ..one };
+        let cases = [
+            ("new files", vec![(one, 10), (two, 10), (three, 10)], vec![(one, 10)], 99, vec![two, three], vec![]),
+            ("a file cut short", vec![(one, 10)], vec![(one, 4)], 99, vec![one], vec![]),
+            ("a source cut short", vec![(one, 4)], vec![(one, 10)], 99, vec![], vec![]),
+            ("an open file has grown", vec![(open(1), 5)], vec![(open(1), 4)], 99, vec![open(1)], vec![]),
+            ("a power cut has shortened it", vec![(open(1), 3)], vec![(open(1), 4)], 99, vec![], vec![]),
+            ("it was closed", vec![(one, 10)], vec![(open(1), 4)], 10, vec![one], vec![]),
+            ("a damaged copy is tried again", vec![(one, 10)], vec![(damaged, 9)], 99, vec![one], vec![]),
+            ("the server has set it aside", vec![(damaged, 9)], vec![], 99, vec![], vec![]),
+            ("the oldest makes room", vec![(three, 10)], vec![(one, 10), (two, 10)], 25, vec![three], vec![one]),
+            ("one is always kept", vec![(one, 10), (two, 10)], vec![], 1, vec![two], vec![]),
+        ];
+        for (case, source, held, most, copy, delete) in cases {
+            assert_eq!(plan(&files(&source), &files(&held), most), Plan { delete, copy }, "{case}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Chooses among the backups in directories: first the cluster, then its newest lineage, and then a backup within that.
+//!
+//! **Why not by their names.** A name has the time of the host that wrote it, and says nothing of its cluster.
+
+use std::path::PathBuf;
+
+use ordain_archive::chain::Mark;
+use ordain_archive::offline::Lineage;
+use ordain_journal::backup::Header;
+use ordain_types::{Instance, Timestamp};
+
+use super::archives::{Archives, lineage_of, mark_at};
+use super::replay::Point;
+use super::site::Site;
+use crate::backup::file;
+use crate::backup::folder::Owner;
+use crate::error::{Error, Status, unchanged};
+use crate::out;
+
+/// A sound backup.
+#[derive(Clone, Debug)]
+pub(super) struct Backup {
+    pub(super) path: PathBuf,
+    pub(super) header: Header,
+    pub(super) lineage: Lineage,
+    /// Its last transaction, and the time of its last entry of any kind.
+    last: Mark,
+    time: Timestamp,
+}
+
+impl Backup {
+    fn read(path: PathBuf) -> Result<Self, Error> {
+        let (header, remains) = file::read(&path)?;
+        let ledger = remains.ledger();
+        let last = mark_at(ledger, ledger.last_order()).unwrap_or_default();
+        Ok(Self { path, header, lineage: lineage_of(&remains), last, time: ledger.time() })
+    }
+
+    fn owns(&self, other: &Self) -> bool {
+        Owner { header: &self.header, ancestry: &self.lineage.ancestry, keys: &[self.header.cluster] }
+            .owns(&other.header)
+    }
+}
+
+/// What some directories of backups stand for.
+pub(super) struct Choice {
+    /// The backup to start from.
+    pub(super) base: Backup,
+    /// The backup whose history is meant. It lies after `--to`, unless it is the base.
+    pub(super) newest: Backup,
+    /// The instances of other clusters that have backups there.
+    pub(super) strangers: Vec<Instance>,
+}
+
+/// `paths` are the backups, of which there is at least one.
+pub(super) fn choose(
+    paths: Vec<PathBuf>,
+    site: &Site,
+    confirmed: &[Instance],
+    to: Option<Point>,
+    archives: &mut Archives,
+) -> Result<Choice, Error> {
+    let mut backups = Vec::new();
+    let mut last_error = None;
+    for path in paths {
+        match Backup::read(path) {
+            Ok(backup) => backups.push(backup),
+            Err(error) => {
+                out::warning(format_args!("ordain: warning: {error}"));
+                last_error = Some(error);
+            }
+        }
+    }
+    if let Some(error) = last_error.filter(|_| backups.is_empty()) {
+        return Err(error);
+    }
+
+    let mut clusters = clusters_of(backups);
+    let keys = site.key_ids();
+    let clues: [&Clue<'_>; 3] =
+        [&|header| confirmed.contains(&header.instance), &|header| keys.contains(&header.cluster), &|header| {
+            keys.contains(&header.cluster) && header.servers == site.addresses
+        }];
+    let Some(meant) = meant_among(&clusters, &clues) else {
+        let why = format!("the backups are of several clusters: {}. Give the file that you want", describe(&clusters));
+        return Err(unchanged(Status::Usage, why));
+    };
+    let own = clusters.swap_remove(meant);
+    if !clusters.is_empty() {
+        out::note(format_args!("ordain: the backups of other clusters are left out: {}", describe(&clusters)));
+    }
+    if own.iter().all(|backup| !keys.contains(&backup.header.cluster)) {
+        out::note(
+            "ordain: the backups were written under another cluster key; make sure that they are of the cluster that you mean",
+        );
+    }
+    let newest = newest_of(&own).clone();
+    let base = match to {
+        Some(to) => base_for(to, own, &newest, archives)?,
+        None => newest.clone(),
+    };
+    Ok(Choice { base, newest, strangers: clusters.iter().flatten().map(|backup| backup.header.instance).collect() })
+}
+
+fn clusters_of(backups: Vec<Backup>) -> Vec<Vec<Backup>> {
+    let mut clusters: Vec<Vec<Backup>> = Vec::new();
+    for backup in backups {
+        // One backup may join two groups: those from before a change of the key, and those of a later successor.
+        let is_related =
+            |cluster: &mut Vec<Backup>| cluster.iter().any(|other| backup.owns(other) || other.owns(&backup));
+        let mut joined: Vec<Backup> = clusters.extract_if(.., is_related).flatten().collect();
+        joined.push(backup);
+        clusters.push(joined);
+    }
+    clusters
+}
+
+/// Whether a backup looks like one of the cluster that the operator means.
+type Clue<'a> = dyn Fn(&Header) -> bool + 'a;
+
+/// The one cluster that the clues leave, of which the strongest comes first.
+fn meant_among(clusters: &[Vec<Backup>], clues: &[&Clue<'_>]) -> Option<usize> {
+    let mut candidates: Vec<usize> = (0..clusters.len()).collect();
+    for clue in clues {
+        let fits = |index: &usize| clusters[*index].iter().any(|backup| clue(&backup.header));
+        if candidates.iter().any(fits) {
+            candidates.retain(fits);
+        }
+    }
+    if let [only] = candidates[..] { Some(only) } else { None }
+}
+
+/// A successor is newer than its ancestors, although a restore to an earlier point takes its ledger's time back.
+fn newest_of(cluster: &[Backup]) -> &Backup {
+    let is_continued = |backup: &Backup| cluster.iter().any(|other| other.lineage.ancestry.has(backup.header.instance));
+    cluster.iter().max_by_key(|backup| (!is_continued(backup), backup.time, &backup.path)).expect("it has a backup")
+}
+
+fn describe(clusters: &[Vec<Backup>]) -> String {
+    let newest = clusters.iter().map(|cluster| newest_of(cluster));
+    let parts: Vec<_> = newest.map(|it| format!("instance {} in {}", it.header.instance, it.path.display())).collect();
+    parts.join(", ")
+}
+
+/// The last backup in the newest one's history that does not lie after the point; or else the first, which gives the error.
+fn base_for(to: Point, mut backups: Vec<Backup>, newest: &Backup, archives: &mut Archives) -> Result<Backup, Error> {
+    let history = archives.read(|copies| copies.history(&newest.lineage))?;
+    backups.sort_by_key(|backup| (backup.last.order, backup.time));
+    let mut base = newest.clone();
+    while to.is_before(base.last.order, base.last.ts)
+        && let Some(earlier) = backups.pop()
+    {
+        let is_before_cut =
+            newest.lineage.shared_with(earlier.header.instance).is_some_and(|cut| earlier.last.order <= cut);
+        if is_before_cut && !archives.read(|copies| copies.rules_out(&history, earlier.last))? {
+            base = earlier;
+        }
+    }
+    Ok(base)
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::{Cut, OrderNo};
+    use ordain_wire::history::Ancestry;
+
+    use super::*;
+
+    /// Each instance has a server of its own.
+    fn backup(instance: u8, key: u64, last: u64, time: u64) -> Backup {
+        let servers = vec![([127, 0, 0, instance], 7_101).into()];
+        let instance = Instance::new(instance.into());
+        let time = Timestamp::new(time);
+        let last = Mark { order: last, ts: time, hash: time.get() };
+        let lineage = Lineage { instance, ancestry: Ancestry::default(), anchors: vec![last] };
+        Backup {
+            path: PathBuf::new(),
+            header: Header { instance, cluster: key, servers, ..Header::default() },
+            lineage,
+            last,
+            time,
+        }
+    }
+
+    /// Makes it a backup of a successor that has left instance 1 after number 20.
+    fn restored(mut backup: Backup) -> Backup {
+        backup.lineage.ancestry = Ancestry::default().then(Cut::new(Instance::new(1), OrderNo::new(20), false));
+        backup
+    }
+
+    #[test]
+    fn the_newest_backup_of_the_cluster_with_our_key_is_chosen() {
+        // Our key is 7. The result is the last number of the backup.
+        let cases = [
+            ("another cluster is newer", vec![backup(1, 7, 10, 10), backup(2, 8, 99, 99)], Some(10)),
+            ("a drill is newer", vec![backup(1, 7, 20, 20), restored(backup(2, 8, 99, 99))], Some(20)),
+            ("the key has changed", vec![backup(1, 7, 10, 10), backup(1, 8, 20, 20)], Some(20)),
+            ("a successor has an earlier time", vec![backup(1, 7, 50, 50), restored(backup(2, 7, 20, 20))], Some(20)),
+            ("we are a drill", vec![backup(1, 8, 10, 10)], Some(10)),
+            ("neither is ours", vec![backup(1, 8, 10, 10), backup(2, 9, 20, 20)], None),
+            ("both have our key", vec![backup(1, 7, 10, 10), backup(2, 7, 20, 20)], None),
+        ];
+        for (case, backups, expected) in cases {
+            let clusters = clusters_of(backups);
+            let meant = meant_among(&clusters, &[&|header| header.cluster == 7]);
+            assert_eq!(meant.map(|index| newest_of(&clusters[index]).last.order), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_restore_to_a_point_starts_from_no_backup_that_a_restore_or_a_rollback_has_given_up() {
+        let mut newest = restored(backup(2, 7, 45, 945));
+        newest.lineage.anchors.push(backup(2, 7, 33, 933).last);
+        let cut_off = backup(1, 7, 25, 25);
+        let rolled_back = restored(backup(2, 7, 35, 535));
+        let all = vec![backup(1, 7, 10, 10), cut_off, restored(backup(2, 7, 30, 530)), rolled_back, newest.clone()];
+        for (to, expected) in [(5, 10), (15, 10), (29, 10), (30, 30), (40, 30), (45, 45), (99, 45)] {
+            let base = base_for(Point::Number(to), all.clone(), &newest, &mut Archives::default()).unwrap();
+            assert_eq!(base.last.order, expected, "--to {to}");
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Continues a backup or a journal with the transactions in archives, up to a point.
+//!
+//! **Invariant**: a restore never passes over a hole, and never chooses between two histories by itself.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use ordain_archive::Kind;
+use ordain_archive::offline::{History, Lineage, Rival};
+use ordain_hist::time::rfc3339;
+use ordain_protocol::restore::{Remains, Roster};
+use ordain_types::{OrderNo, Timestamp};
+use ordain_wire::transaction::TransactionView;
+
+use super::archives::{Archives, list_of, mark_at};
+use crate::backup::file::has_memory;
+use crate::error::{Error, Status, unchanged};
+use crate::flags::{DATE, date};
+use crate::out;
+
+/// Where a restore ends.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Point {
+    Number(u64),
+    Time(Timestamp),
+}
+
+impl Point {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        match text.trim().parse() {
+            Ok(number) => Ok(Self::Number(number)),
+            Err(_) => date(text).map(Self::Time).ok_or_else(|| format!("give an order number, or {DATE}")),
+        }
+    }
+
+    pub(super) fn is_before(self, order: u64, ts: Timestamp) -> bool {
+        match self {
+            Self::Number(last) => last < order,
+            Self::Time(time) => time < ts,
+        }
+    }
+}
+
+/// Why no more transactions were replayed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// The next has this time, and lies after the point.
+    Reached(Timestamp),
+    /// The next is missing, and so are all up to this number.
+    Hole(u64),
+    /// The next does not continue the ledger's sequences or its time.
+    Differs,
+    End,
+}
+
+/// Whether a replay gives what the operator has asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Done,
+    /// Nothing may have been ordered between the end of the sources and that time.
+    EndsBeforeTime,
+    EndsBeforeNumber(u64),
+    Hole(u64),
+    Differs,
+    /// Another branch would give another result.
+    Disputed,
+}
+
+fn judge(stop: Stop, cut: u64, to: Option<Point>, rival: Option<&Rival>) -> Verdict {
+    let is_undisputed = |rival: &Rival| match to {
+        Some(Point::Number(last)) => last <= rival.undisputed,
+        // The first transaction after the fork may lie before that time in one branch, and after it in the other.
+        Some(Point::Time(time)) => {
+            let is_fork_next = rival.fork.theirs.order == cut + 1;
+            cut < rival.undisputed || (cut == rival.undisputed && is_fork_next && time < rival.fork.theirs.ts)
+        }
+        None => false,
+    };
+    if rival.is_some_and(|rival| !is_undisputed(rival)) {
+        return Verdict::Disputed;
+    }
+    match (stop, to) {
+        (_, Some(Point::Number(last))) if last == cut => Verdict::Done,
+        (Stop::Reached(_), _) | (Stop::End, None) => Verdict::Done,
+        (Stop::Hole(last), _) => Verdict::Hole(last),
+        (Stop::Differs, _) => Verdict::Differs,
+        (Stop::End, Some(Point::Number(last))) => Verdict::EndsBeforeNumber(last),
+        (Stop::End, Some(Point::Time(_))) => Verdict::EndsBeforeTime,
+    }
+}
+
+/// Continues `remains` within a lineage, to a point or to the end.
+pub(super) fn continue_to(
+    archives: &mut Archives,
+    remains: &mut Remains,
+    lineage: &Lineage,
+    to: Option<Point>,
+) -> Result<Stop, Error> {
+    check_start(archives, remains, lineage, to)?;
+    let history = archives.read(|copies| copies.history(lineage))?;
+    if !history.abandoned.is_empty() {
+        let files = list_of(history.abandoned.iter().copied());
+        out::warning(format_args!(
+            "ordain: warning: a rollback has taken back what is in {files}; that is left behind"
+        ));
+    }
+    let mut stop = replay(archives, &history, remains, to)?;
+    let cut = remains.ledger().last_order().get();
+    if stop == Stop::End
+        && let Some(last) = promised_after(cut, archives, lineage, &history)
+    {
+        stop = Stop::Hole(last);
+    }
+
+    let next = cut + 1;
+    let why = match judge(stop, cut, to, history.rival.as_ref()) {
+        Verdict::Done => return Ok(stop),
+        Verdict::EndsBeforeTime => {
+            let end = rfc3339(remains.ledger().time());
+            out::warning(format_args!("ordain: warning: the sources end before --to, at {end}"));
+            return Ok(stop);
+        }
+        Verdict::EndsBeforeNumber(last) => {
+            format!("--to {last}: the sources end at number {cut}; give a newer copy of the archive")
+        }
+        Verdict::Hole(last) => format!(
+            "the archive lacks numbers {next} to {last}, or they are damaged. Give another server's archive too, or a newer backup; or restore with --to {cut}"
+        ),
+        Verdict::Differs => format!(
+            "the archive and the other sources differ at or before number {next}, so the instance was rolled back between them; give a backup of the history that you want"
+        ),
+        Verdict::Disputed => {
+            let Rival { fork, files, undisputed } = history.rival.expect("only a rival disputes");
+            format!(
+                "the sources are of two histories, so the instance was rolled back: {fork}. The latter is in {}. Give only \
+                 the backups and files of the history that you want; or restore with --to {undisputed}",
+                list_of(files)
+            )
+        }
+    };
+    Err(unchanged(Status::No, why))
+}
+
+fn check_start(archives: &Archives, remains: &Remains, lineage: &Lineage, to: Option<Point>) -> Result<(), Error> {
+    if let Some(start) = mark_at(remains.ledger(), remains.ledger().last_order())
+        && to.is_some_and(|to| to.is_before(start.order, start.ts))
+    {
+        let why = format!("--to lies before {start}, where the newest other source ends; give an older backup");
+        return Err(unchanged(Status::No, why));
+    }
+    let is_related = archives.files().iter().any(|file| lineage.shared_with(file.name.instance).is_some());
+    if !archives.is_empty() && !is_related {
+        let why = format!(
+            "the archive has no file of instance {}, or of an ancestor; is it another cluster's, or a successor's?",
+            lineage.instance
+        );
+        return Err(unchanged(Status::No, why));
+    }
+    Ok(())
+}
+
+fn replay(archives: &mut Archives, history: &History, remains: &mut Remains, to: Option<Point>) -> Result<Stop, Error> {
+    let first = remains.ledger().last_order().get() + 1;
+    let rosters = later_rosters(archives, history, remains)?;
+    let mut stop = Stop::End;
+    let mut visit = |transaction: &TransactionView<'_>| {
+        let last = remains.ledger().last_order();
+        if transaction.order != last.next() {
+            stop = Stop::Hole(transaction.order.get() - 1);
+        } else if to.is_some_and(|to| to.is_before(transaction.order.get(), transaction.ts)) {
+            stop = Stop::Reached(transaction.ts);
+        } else {
+            // Only now is it certain that these changes came before the cut.
+            if let Some(roster) = rosters.get(&last) {
+                remains.adopt(roster);
+            }
+            if !remains.replay(transaction) {
+                stop = Stop::Differs;
+            }
+        }
+        if stop == Stop::End { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    };
+    archives.read(|copies| copies.follow(&history.pieces, first, &mut visit))?;
+    Ok(stop)
+}
+
+/// The rosters that are newer than the ledger: the last one after each order number.
+fn later_rosters(
+    archives: &mut Archives,
+    history: &History,
+    remains: &Remains,
+) -> Result<BTreeMap<OrderNo, Roster>, Error> {
+    let mut rosters: BTreeMap<OrderNo, Roster> = BTreeMap::new();
+    let mut most_quotas = 0;
+    for piece in &history.pieces {
+        let Some(bytes) = archives.read(|copies| copies.roster(piece))? else { continue };
+        let Some(roster) = Roster::read(&bytes) else {
+            return Err(unchanged(
+                Status::No,
+                format!("the registrations in {} are invalid; leave it out", piece.name),
+            ));
+        };
+        let known = rosters.get(&roster.last).map_or(remains.ledger().time(), |known| known.time);
+        if roster.time > known {
+            most_quotas = most_quotas.max(roster.quotas());
+            rosters.insert(roster.last, roster);
+        }
+    }
+    if !most_quotas.try_into().is_ok_and(has_memory) {
+        let why = format!("the backlogs need {most_quotas} bytes of memory; restore on a larger host");
+        return Err(unchanged(Status::No, why));
+    }
+    Ok(rosters)
+}
+
+/// The last number that is known to exist although it could not be read: by the name of a damaged file, or by a later backup.
+fn promised_after(cut: u64, archives: &Archives, lineage: &Lineage, history: &History) -> Option<u64> {
+    let files =
+        archives.files().iter().filter(|it| it.name.kind != Kind::Lost && !history.abandoned.contains(&it.name));
+    let in_names = files.filter_map(|file| {
+        // The name of an open file has no last number.
+        let last = if file.needs_repair() { file.name.last.max(file.name.first) } else { file.name.last };
+        Some(last.min(lineage.shared_with(file.name.instance)?))
+    });
+    in_names.chain(lineage.anchors.iter().map(|mark| mark.order)).filter(|last| *last > cut).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_archive::chain::{Fork, Mark};
+
+    use super::*;
+
+    #[test]
+    fn a_replay_is_done_only_where_the_operator_has_asked_and_no_branch_disputes_it() {
+        let number = |last| Some(Point::Number(last));
+        let time = |ts| Some(Point::Time(Timestamp::new(ts)));
+        let reached = Stop::Reached(Timestamp::new(900));
+        let eleventh = |ts| Mark { order: 11, ts: Timestamp::new(ts), hash: ts };
+        let fork = Fork { ours: eleventh(900), theirs: eleventh(500), shared: 10 };
+        let rival = Some(&Rival { fork, files: Vec::new(), undisputed: 10 });
+        let cases = [
+            (Stop::End, 30, None, None, Verdict::Done),
+            (Stop::End, 30, number(30), None, Verdict::Done),
+            (Stop::End, 30, number(31), None, Verdict::EndsBeforeNumber(31)),
+            (Stop::End, 30, time(800), None, Verdict::EndsBeforeTime),
+            (reached, 30, time(800), None, Verdict::Done),
+            (Stop::Hole(40), 30, None, None, Verdict::Hole(40)),
+            (Stop::Hole(40), 30, time(800), None, Verdict::Hole(40)),
+            (Stop::Hole(40), 30, number(30), None, Verdict::Done),
+            (Stop::Differs, 30, None, None, Verdict::Differs),
+            (Stop::End, 30, None, rival, Verdict::Disputed),
+            (reached, 11, number(11), rival, Verdict::Disputed),
+            (reached, 10, number(10), rival, Verdict::Done),
+            (reached, 9, time(100), rival, Verdict::Done),
+            (reached, 10, time(499), rival, Verdict::Done),
+            (reached, 10, time(500), rival, Verdict::Disputed),
+        ];
+        for (stop, cut, to, rival, expected) in cases {
+            assert_eq!(judge(stop, cut, to, rival), expected, "{stop:?} at {cut}, to {to:?}, {rival:?}");
+        }
+    }
+}
