@@ -11,6 +11,7 @@ use std::path::Path;
 
 use {ordain_types as types, ordain_wire as wire};
 
+mod archive;
 mod backup;
 mod datagram;
 mod journal;
@@ -34,12 +35,13 @@ pub struct Target {
 }
 
 /// All of them.
-pub static TARGETS: [Target; 6] = [
+pub static TARGETS: [Target; 7] = [
     Target { name: "datagram", seeds: datagram::seeds, read: datagram::read },
     Target { name: "snapshot", seeds: snapshot::seeds, read: snapshot::read },
     Target { name: "records", seeds: journal::record_seeds, read: journal::read_records },
     Target { name: "blocks", seeds: journal::block_seeds, read: journal::read_blocks },
     Target { name: "backup", seeds: backup::seeds, read: backup::read },
+    Target { name: "archive", seeds: archive::seeds, read: archive::read },
     Target { name: "trace", seeds: trace::seeds, read: trace::read },
 ];
 

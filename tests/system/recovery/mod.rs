@@ -1,5 +1,6 @@
 //! Backups, restores and resizes, by the commands of `docs/operate/recovery.md`.
 
+mod histories;
 mod mistakes;
 mod random_operator;
 mod repeats;

@@ -167,7 +167,7 @@ impl Clients {
 }
 
 /// The participant's transactions after a bookmark, up to `last` or an error.
-fn read(
+pub(super) fn read(
     cluster: &Connector,
     after: Bookmark,
     last: TxId,

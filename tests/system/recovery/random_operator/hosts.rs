@@ -20,8 +20,9 @@ pub(super) struct Layout {
     /// All servers of a site share one configuration, as after `ordain init d`. Otherwise no host sees another's files.
     pub(super) is_one_host: bool,
     pub(super) has_journal: bool,
-    /// `journal.dir` is outside the state directory.
+    /// `journal.dir` and `archive.dir` are outside the state directory.
     pub(super) has_own_disk: bool,
+    pub(super) has_archive: bool,
 }
 
 pub(super) struct Site {
@@ -72,7 +73,25 @@ impl Site {
         }
     }
 
-    /// The directories in which a server has anything.
+    pub(super) fn archive_dir(&self, id: u8) -> PathBuf {
+        if self.layout.has_own_disk {
+            self.host(id).join(format!("archive-{id}"))
+        } else {
+            self.state_dir(id).join("archive")
+        }
+    }
+
+    /// Leaves a host nothing but the configuration and the key.
+    pub(super) fn wipe(&self, id: u8) {
+        for entry in fs::read_dir(self.host(id)).unwrap() {
+            let path = entry.unwrap().path();
+            if path != self.config(id) && !path.ends_with("cluster.key") {
+                remove(&path);
+            }
+        }
+    }
+
+    /// The directories in which a server has its state and its journal.
     pub(super) fn disks(&self, id: u8) -> Vec<PathBuf> {
         let own = self.layout.has_own_disk.then(|| self.journal_dir(id));
         [self.state_dir(id)].into_iter().chain(own).filter(|dir| dir.exists()).collect()
@@ -92,6 +111,10 @@ impl Site {
         settings.extend([("ledger.retain_entries", "1000"), ("journal.patience", "300ms")]);
         settings.extend(self.layout.has_journal.then_some(("journal.on", "true")));
         settings.extend(self.layout.has_own_disk.then_some(("journal.dir", "disk-{id}")));
+        if self.layout.has_archive {
+            let dir = if self.layout.has_own_disk { "archive-{id}" } else { "{state_dir}/archive" };
+            settings.extend([("archive.size", "16MiB"), ("archive.dir", dir)]);
+        }
         (1..=HOSTS).for_each(|id| fs::write(self.config(id), template::render(&entries, &settings)).unwrap());
     }
 

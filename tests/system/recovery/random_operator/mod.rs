@@ -6,9 +6,11 @@
 //! runbook brings back a cluster.
 //! **What the operator never does**: put back an old copy of a whole state directory, which nothing can tell from the original;
 //! or install a successor again on a new host with a file that lacks its receipt, as one from a pipe does. The runbook forbids both.
+//! A second operator, in `archivist`, makes no such slips, but copies archives, and rolls all disks back.
 //!
 //! `ORDAIN_TEST_SEED` is the first seed, and `ORDAIN_TEST_SEEDS` their number; a single one prints its transcript. A seed gives the operator's choices; what the
 //! servers do in between depends on timing too.
+pub(super) mod archivist;
 mod clients;
 mod commands;
 mod hosts;
@@ -22,6 +24,7 @@ use fastrand::Rng;
 use ordain::Span;
 use ordain::engine::clock;
 
+use self::archivist::Archivist;
 use self::clients::{Clients, Ended};
 use self::commands::{Line, file_to_remove};
 use self::hosts::{HOSTS, Layout, Site, copy, remove};
@@ -60,7 +63,12 @@ struct Operator {
 impl Operator {
     fn new(seed: u64, can_install: bool) -> Self {
         let (mut rng, dir) = (Rng::with_seed(seed), tempfile::tempdir().unwrap());
-        let layout = Layout { is_one_host: rng.bool(), has_journal: rng.u32(0..5) > 0, has_own_disk: rng.bool() };
+        let layout = Layout {
+            is_one_host: rng.bool(),
+            has_journal: rng.u32(0..5) > 0,
+            has_own_disk: rng.bool(),
+            has_archive: seed % 4 > 0,
+        };
         let size = [1, HOSTS][rng.usize(..2)];
         let sites = ["a", "b"].map(|name| Site::new(dir.path().join(name), layout, size));
         let (clients, backups, successors, piped, copies) = Default::default();
@@ -344,7 +352,7 @@ impl Operator {
 
 impl Drop for Operator {
     fn drop(&mut self) {
-        if thread::panicking() || std::env::var_os("ORDAIN_TEST_SEEDS").is_some_and(|count| count == "1") {
+        if thread::panicking() || is_single_seed() {
             for (site, id) in [0, 1].into_iter().flat_map(|site| (1..=HOSTS).map(move |id| (site, id))) {
                 let log = self.sites[site].servers.log(id);
                 let lines = log.lines().filter(|line| !line.contains(" INFO ") && !line.starts_with(' '));
@@ -362,12 +370,28 @@ fn no_instance_gives_a_number_twice_and_no_client_is_silently_wrong() {
     {
         return not_tested("strace does not run: install it");
     }
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().expect(name));
-    let (first, count, next) = (number("ORDAIN_TEST_SEED", 1), number("ORDAIN_TEST_SEEDS", 6), AtomicU64::new(0));
     let can_install = ordain().args(["install-successor", "--help"]).output().unwrap().status.success();
+    play_seeds(|seed| Operator::new(seed, can_install).play());
+}
+
+#[ignore = "long"]
+#[test]
+fn archives_and_their_copies_give_one_history_and_all_that_a_cursor_needs() {
+    play_seeds(Archivist::play);
+}
+
+fn is_single_seed() -> bool {
+    std::env::var_os("ORDAIN_TEST_SEEDS").is_some_and(|count| count == "1")
+}
+
+fn play_seeds(play: impl Fn(u64) + Sync + std::panic::RefUnwindSafe) {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().expect(name));
+    let first = number("ORDAIN_TEST_SEED", 1);
+    let count = number("ORDAIN_TEST_SEEDS", 6);
+    let next = AtomicU64::new(0);
     let failures = || {
         let seeds = std::iter::from_fn(|| Some(next.fetch_add(1, Ordering::Relaxed)).filter(|at| *at < count));
-        let fails = |seed: &u64| std::panic::catch_unwind(|| Operator::new(*seed, can_install).play()).is_err();
+        let fails = |seed: &u64| std::panic::catch_unwind(|| play(*seed)).is_err();
         seeds.map(|at| first.wrapping_add(at)).filter(fails).collect::<Vec<_>>()
     };
     let failed: Vec<u64> = thread::scope(|scope| {
