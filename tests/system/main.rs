@@ -35,6 +35,7 @@ mod recovery;
 #[path = "../support/retry.rs"]
 mod retry;
 mod security;
+mod services;
 mod support;
 #[path = "../support/untested.rs"]
 mod untested;

@@ -31,6 +31,8 @@ pub enum NoVotes {
     IdTooLarge,
     /// The sequence's id is an ordinary participant.
     IdInUse,
+    /// The sequence has had transactions, but none is retained to show whether they were votes.
+    IdWasUsed,
     /// A server runs a release without votes. This passes with its upgrade.
     OldServers,
 }
@@ -40,7 +42,7 @@ impl fmt::Display for NoVotes {
         let largest = u32::MAX - FIRST_SEQUENCE.get();
         match self {
             Self::IdTooLarge => write!(f, "only ids up to {largest} have a vote sequence; give the service such an id"),
-            Self::IdInUse => write!(
+            Self::IdInUse | Self::IdWasUsed => write!(
                 f,
                 "the id of its vote sequence, which is its own plus {FIRST_SEQUENCE}, is in use as a participant or in \
                  a list of rights; give the service another id"
@@ -62,8 +64,8 @@ impl Registry {
             Err(RegistryError::Unsupported) => return Ok(Joined::No(NoVotes::OldServers)),
             other => other?,
         }
-        if self.is_in_use(sequence, cursor)? {
-            return Ok(Joined::No(NoVotes::IdInUse));
+        if let Some(why) = self.other_use(sequence, cursor)? {
+            return Ok(Joined::No(why));
         }
         self.add_cursor(cursor, CursorOptions::default()).map(Joined::Yes)
     }
@@ -83,21 +85,22 @@ impl Registry {
     }
 
     /// Whether the id of a vote sequence is an ordinary participant.
-    fn is_in_use(&mut self, sequence: NodeId, own: CursorId) -> Result<bool, RegistryError> {
+    fn other_use(&mut self, sequence: NodeId, own: CursorId) -> Result<Option<NoVotes>, RegistryError> {
         match self.ask(own, Action::Show) {
             // This key may act for the service, so the lists of rights have given the id to somebody else.
-            Err(RegistryError::Forbidden(_)) => return Ok(true),
+            Err(RegistryError::Forbidden(_)) => return Ok(Some(NoVotes::IdInUse)),
             other => other?,
         };
         let cursors = self.cursors_of(sequence)?;
         if cursors.iter().any(|state| votes::is_vote_cursor(state.cursor)) {
-            return Ok(false);
+            return Ok(None);
         }
         // It may hold the votes of replicas that were removed, or of another shard.
         let (oldest, page) = self.reader.read(Lookup::Participant(sequence, ParticipantSeq::new(1)), 1)?;
         Ok(match oldest.iter().next() {
-            Some(transaction) => votes::voter(transaction.parts().map(|(id, _)| id), transaction.data).is_none(),
-            None => page.gone_below || !cursors.is_empty(),
+            Some(first) if votes::voter(first.parts().map(|(id, _)| id), first.data).is_some() => None,
+            None if cursors.is_empty() => page.gone_below.then_some(NoVotes::IdWasUsed),
+            _ => Some(NoVotes::IdInUse),
         })
     }
 }

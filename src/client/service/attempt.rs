@@ -419,7 +419,7 @@ impl Turn<'_> {
         )
     }
 
-    /// R-VOTE: a replica votes on a call only when the earlier ones are settled.
+    /// R-FIRST-VOTE: a replica votes on a call only when the earlier ones are settled.
     fn is_in_turn(&self) -> bool {
         self.audit.unsettled() == 0 || Fix::VoteInTurn.is_undone()
     }

@@ -31,6 +31,8 @@ mod settings;
 mod start;
 mod store;
 mod tally;
+#[cfg(test)]
+mod tests;
 mod together;
 mod veto;
 mod vote;

@@ -147,9 +147,13 @@ impl Start {
         Ok(Next::Now(Step::Join(LocalTime::default())))
     }
 
+    const fn needs_votes(&self, settings: &Settings) -> bool {
+        !settings.together.shards.is_empty() || self.progress.votes.is_some()
+    }
+
     fn join(&mut self, settings: &Settings) -> Result<Next, ServeError> {
         let commits_together = !settings.together.shards.is_empty();
-        let needs_votes = commits_together || self.progress.votes.is_some();
+        let needs_votes = self.needs_votes(settings);
         let obstacle = match self.add_cursors(settings) {
             Ok(Ok(membership)) => {
                 let applied = self.progress.bookmark.into();
@@ -178,6 +182,13 @@ impl Start {
         let joined_at = clock::monotonic();
         let cursor = match registry.join_votes(settings.cursor)? {
             Joined::Yes(cursor) => cursor,
+            // What has passed retention there were this service's votes, or the declarations of its other shards.
+            Joined::No(NoVotes::IdWasUsed)
+                if self.needs_votes(settings)
+                    && let Some(cursor) = votes::vote_cursor(settings.cursor) =>
+            {
+                registry.add_cursor(cursor, CursorOptions::default())?
+            }
             Joined::No(why) => return Ok(Err(why)),
         };
         let peers = Peers::open(registry, settings)?;
@@ -207,7 +218,7 @@ impl Start {
         &mut self,
         settings: &Settings,
         store: &mut dyn Store,
-        membership: Box<Membership>,
+        mut membership: Box<Membership>,
         checkpoint: Checkpoint,
         mut calls: Box<Subscription>,
     ) -> Result<Next, ServeError> {
@@ -220,7 +231,16 @@ impl Start {
             let ids = find_ids(store, &batch)?;
             for call in batch.iter().take_while(|call| call.seq <= applied.seq) {
                 let number = CallNo::from(call.bookmark());
-                let has_own_id = ids.get(&key_of(&call)).is_some_and(|id| id.order == call.order);
+                let id = ids.get(&key_of(&call));
+                let has_own_id = id.is_some_and(|id| id.order == call.order);
+                if id.is_none()
+                    && call.seq == applied.seq
+                    && let Some(position) = &mut self.progress.votes
+                {
+                    // A release that stores no ids has used this store in between.
+                    position.ids_after = call.order;
+                    membership.ids_after = call.order;
+                }
                 // The votes on a call that the checkpoint mentions may lie before it.
                 let record = if call.order > checkpoint.mentioned { store.find(call.order)? } else { None };
                 match record {

@@ -1,4 +1,4 @@
-//! What a vote sequence has decided (R-VOTE), without I/O.
+//! What a vote sequence has decided (R-FIRST-VOTE), without I/O.
 //!
 //! **Invariant**: a decision depends only on the messages, never on the reader or its settings, and never changes. A reader
 //! that begins at a [`Checkpoint`] gets the same decisions for the calls after it.

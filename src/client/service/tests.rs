@@ -1,0 +1,131 @@
+//! The tally and the audit, on made-up vote sequences.
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
+
+use super::audit::{Audit, Effect};
+use super::error::{Difference, ServeError};
+use super::tally::{Decision, Successes, Tally};
+use super::vote::{Author, Body, CallNo, Checkpoint, Message, Rejection};
+use crate::subscription::bookmark::Bookmark;
+
+const OWN: NodeId = NodeId::new(1);
+
+const fn call(number: u64) -> CallNo {
+    CallNo { seq: ParticipantSeq::new(number), order: OrderNo::new(10 * number) }
+}
+
+const fn yes(first: u64, last: u64, digest: u64) -> Body {
+    Body::Yes { first: call(first).seq, last: call(last), digest }
+}
+
+fn no(number: u64, rejection: &Rejection) -> Body {
+    Body::No { call: call(number), pieces: Vec::new(), rest: rejection.encode() }
+}
+
+fn veto(number: u64) -> Body {
+    Body::Veto { call: call(number), reason: "veto".to_owned() }
+}
+
+fn message(service: u32, shards: &[u32], body: Body) -> Message {
+    let shards = shards.iter().copied().map(NodeId::new).collect();
+    Message {
+        service: NodeId::new(service),
+        shards,
+        author: Author::default(),
+        checkpoint: Checkpoint::default(),
+        body,
+    }
+}
+
+fn read(start: Checkpoint, messages: &[Message]) -> Tally {
+    let mut tally = Tally::new(OWN, start);
+    for message in messages {
+        let number = tally.state().read.next();
+        let order = OrderNo::new(1_000 + number.get());
+        tally.add(Bookmark::START.after(number, order, Timestamp::default(), TxId::default()), Some(message));
+    }
+    tally
+}
+
+fn alone<const N: usize>(bodies: [Body; N]) -> Tally {
+    read(Checkpoint::default(), &bodies.map(|body| message(1, &[], body)))
+}
+
+const fn success(first: u64, last: u64, digest: u64) -> Decision {
+    Decision::Yes(Successes { first: call(first).seq, last: call(last).seq, digest })
+}
+
+#[test]
+fn a_vote_is_void_if_the_service_has_voted_on_any_of_its_calls() {
+    let late = Rejection::because("late");
+    let tally = alone([yes(2, 3, 7), no(3, &late), yes(3, 4, 8), veto(5), yes(4, 6, 9), yes(4, 4, 10), veto(2)]);
+    let vetoed = Decision::No(Rejection::because("veto"));
+    let expected = [Decision::Unvoted, success(2, 3, 7), success(2, 3, 7), success(4, 4, 10), vetoed, Decision::Open];
+    assert_eq!([1, 2, 3, 4, 5, 6].map(|number| tally.decision(call(number))), expected);
+    assert_eq!(tally.checkpoint().voted, call(5).seq);
+}
+
+#[test]
+fn the_first_vote_of_each_named_shard_decides() {
+    let declined = Rejection::because("declined");
+    let repeat = Rejection::Repeats(OrderNo::new(3));
+    let vote = |service, body| message(service, &[1, 2], body);
+    let decide = |messages: &[Message]| read(Checkpoint::default(), messages).decision(call(1));
+    let own = || vote(1, yes(1, 1, 7));
+    assert_eq!(decide(&[own()]), Decision::Awaits(NodeId::new(2)));
+    assert_eq!(decide(&[vote(2, yes(1, 1, 8)), vote(2, no(1, &declined)), own()]), success(1, 1, 7));
+    assert_eq!(decide(&[own(), vote(2, no(1, &declined)), vote(2, yes(1, 1, 8))]), Decision::No(declined.clone()));
+    assert_eq!(decide(&[vote(1, no(1, &declined)), vote(2, no(1, &repeat))]), Decision::No(repeat));
+    assert_eq!(decide(&[message(3, &[1, 3], veto(1)), own(), vote(2, yes(1, 1, 8))]), success(1, 1, 7));
+    assert!(matches!(decide(&[own(), message(2, &[1, 2, 3], yes(1, 1, 8))]), Decision::No(_)));
+}
+
+#[test]
+fn a_reader_decides_alike_from_every_checkpoint() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut compared = 0;
+    for _ in 0..300 {
+        let draw = |index: u64| {
+            let number = 1 + index / 2 + random.u64(0..3);
+            match random.u8(0..6) {
+                0 => message(1, &[], veto(number + 2)),
+                1 => message(1, &[], no(number, &Rejection::because("no"))),
+                2 => message(1, &[1, 2], yes(number, number, index)),
+                3 => message(2, &[1, 2], yes(number, number, index)),
+                _ => message(1, &[], yes(number, number + random.u64(0..3), index)),
+            }
+        };
+        let messages: Vec<_> = (0..30).map(draw).collect();
+        let whole = read(Checkpoint::default(), &messages);
+        for count in 1..messages.len() {
+            let checkpoint = read(Checkpoint::default(), &messages[..count]).checkpoint();
+            let rest = read(checkpoint, &messages[count..]);
+            for applied in (0..20).filter(|applied| checkpoint.suffices_after(call(*applied))) {
+                assert_eq!(rest.decision(call(applied + 1)), whole.decision(call(applied + 1)), "{messages:?}");
+                compared += 1;
+            }
+        }
+    }
+    assert!(compared > 10_000, "{compared}");
+}
+
+#[test]
+fn a_replica_settles_what_it_agrees_with_and_names_each_difference() {
+    let settle = |tally: Tally| {
+        let mut audit = Audit::default();
+        audit.push(call(1), Effect::Applied(3));
+        audit.push(call(2), Effect::Applied(4));
+        audit.push(call(3), Effect::Rejected(Rejection::because("here")));
+        match audit.settle(&tally, OrderNo::default()) {
+            Ok(()) => Ok(audit.next_vote(&tally)),
+            Err(ServeError::Differs { how, .. }) => Err(how),
+            Err(error) => panic!("{error}"),
+        }
+    };
+    assert_eq!(settle(alone([])), Ok(Some(yes(1, 2, 7))));
+    assert_eq!(settle(alone([veto(2)])), Ok(Some(yes(1, 1, 3))));
+    assert_eq!(settle(alone([yes(1, 1, 3)])), Ok(Some(yes(2, 2, 4))));
+    assert_eq!(settle(alone([yes(1, 2, 7), veto(3)])), Ok(None));
+    assert_eq!(settle(alone([yes(1, 2, 8)])), Err(Difference::OtherResults));
+    assert_eq!(settle(alone([veto(1)])), Err(Difference::AppliedFailedCall));
+    assert_eq!(settle(alone([yes(1, 3, 7)])), Err(Difference::Raised("here".to_owned())));
+}

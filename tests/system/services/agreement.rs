@@ -1,0 +1,236 @@
+//! The replicas of one service.
+use std::sync::mpsc;
+
+use ordain::{
+    CallError, Connector, CursorId, CursorOptions, Difference, FailCallError, Failure, NodeId, Options, OutcomeError,
+    ParticipantSeq, ServeError, Span, Timestamp,
+};
+
+use super::replica::{
+    Disk, ONE, await_cursor, cursor, deposit, failure, lacks_table, open, pass_retention, run, start_cluster,
+};
+use crate::support::data::{connect, registry_at, servers};
+use crate::support::{Cluster, tx_id, wait_for};
+
+fn add_cursor(cluster: &Cluster, name: &str) {
+    registry_at(cluster, None).add_cursor(CursorId::new(Some(ONE), name).unwrap(), CursorOptions::default()).unwrap();
+}
+
+fn fail(cluster: &Cluster, call: u64) -> Result<(), FailCallError> {
+    Connector::from(servers(cluster, "local")).fail_call(ONE, ParticipantSeq::new(call), "poison", Span::secs(60))
+}
+
+fn difference(error: ServeError) -> Difference {
+    let ServeError::Differs { how, .. } = error else { panic!("{error}") };
+    how
+}
+
+#[test]
+fn a_fault_of_one_replica_fails_no_call_and_a_callers_mistake_stops_no_replica() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    let _a = run(open(&cluster, ONE, "a", &Disk::default()), deposit);
+    await_cursor(&cluster, "a", Some(0));
+    let disk = Disk::default();
+    let b = run(open(&cluster, ONE, "b", &disk), lacks_table);
+    assert_eq!(client.call(tx_id(1), &[ONE], b"5").unwrap(), b"5");
+    assert_eq!(difference(b.stopped()), Difference::Raised("no such table".to_owned()));
+    assert!(cursor(&cluster, "stopped.b").is_some());
+
+    let _b = run(open(&cluster, ONE, "b", &disk), deposit);
+    await_cursor(&cluster, "stopped.b", None);
+    assert_eq!(failure(client.call(tx_id(2), &[ONE], b"five")), "no amount");
+    assert_eq!(client.call(tx_id(3), &[ONE], b"1").unwrap(), b"6");
+    assert_eq!(disk.balance_after(3), 6);
+}
+
+#[test]
+fn a_replica_that_comes_after_retention_follows_a_failure_and_finds_other_results() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    add_cursor(&cluster, "b");
+    let first = Disk::default();
+    let a = run(open(&cluster, ONE, "a", &first), lacks_table);
+    assert_eq!(failure(client.call(tx_id(1), &[ONE], b"100")), "no such table");
+    drop(a);
+    let _a = run(open(&cluster, ONE, "a", &first), deposit);
+    for number in 2..=4 {
+        client.call(tx_id(number), &[ONE], b"1").unwrap();
+        await_cursor(&cluster, "a", Some(number));
+    }
+    pass_retention(&cluster);
+
+    let late = Disk::default();
+    let stopped = run(open(&cluster, ONE, "b", &late), |_, _| Ok(b"wrong".to_vec())).stopped();
+    assert_eq!(difference(stopped), Difference::OtherResults);
+    let _b = run(open(&cluster, ONE, "b", &late), deposit);
+    assert_eq!(late.balance_after(4), 3);
+}
+
+#[test]
+fn a_replica_that_has_applied_a_failed_call_stops_at_every_start_until_it_is_trusted() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    let disk = Disk::default();
+    let a = run(open(&cluster, ONE, "a", &disk), deposit);
+    await_cursor(&cluster, "votes.a", Some(0));
+    drop(a);
+    let place = client.send(tx_id(1), &[ONE], b"5").unwrap();
+    // The operator's no overtakes the yes. A replica that has been slow would vote first, and follow it.
+    let mut service = open(&cluster, ONE, "a", &disk);
+    let Err(stopped) = service.serve(|account, call| {
+        fail(&cluster, 1).unwrap();
+        deposit(account, call)
+    });
+    assert_eq!(difference(stopped), Difference::AppliedFailedCall);
+    for name in ["a", "copy"] {
+        let stopped = run(open(&cluster, ONE, name, &disk.copy()), deposit).stopped();
+        assert_eq!(difference(stopped), Difference::AppliedFailedCall);
+    }
+    let _a = run(open(&cluster, ONE, "a", &disk).trust_through(place.order), deposit);
+    assert_eq!(client.call(tx_id(2), &[ONE], b"1").unwrap(), b"6");
+}
+
+#[test]
+fn restarts_bring_the_cursor_to_a_call_that_kills_and_the_operator_fails_it() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    for number in 1..=20 {
+        client.send(tx_id(number), &[ONE], if number == 14 { b"kill" } else { b"1" }).unwrap();
+    }
+    assert!(matches!(fail(&cluster, 14), Err(FailCallError::NoVotes)));
+    let disk = Disk::default();
+    let start = || {
+        run(open(&cluster, ONE, "a", &disk), |account, call| match call.data {
+            b"kill" => Err(Failure::Store("killed".into())),
+            _ => deposit(account, call),
+        })
+    };
+    for _ in 0..4 {
+        assert!(matches!(start().stopped(), ServeError::Store(_)));
+    }
+    assert_eq!(cursor(&cluster, "a"), Some(13));
+    assert!(matches!(fail(&cluster, 2), Err(FailCallError::Succeeded)));
+    assert!(matches!(fail(&cluster, 21), Err(FailCallError::NoSuchCall)));
+    for call in [17, 14, 14] {
+        fail(&cluster, call).unwrap();
+    }
+    let _a = start();
+    assert_eq!(failure(client.call(tx_id(14), &[ONE], b"kill")), "poison");
+    assert_eq!(disk.balance_after(20), 18);
+}
+
+#[test]
+fn a_store_that_cannot_write_fails_no_call() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    client.send(tx_id(1), &[ONE], b"5").unwrap();
+    let disk = Disk::default();
+    let mut service = open(&cluster, ONE, "a", &disk);
+    service.store().is_full = true;
+    assert!(matches!(run(service, lacks_table).stopped(), ServeError::Store(_)));
+    let _a = run(open(&cluster, ONE, "a", &disk), deposit);
+    assert_eq!(client.call(tx_id(1), &[ONE], b"5").unwrap(), b"5");
+}
+
+#[test]
+fn a_replica_stops_if_a_peer_without_votes_has_applied_the_call() {
+    let cluster = start_cluster();
+    add_cursor(&cluster, "older");
+    let older = Connector::from(servers(&cluster, "local")).outcomes(Some(ONE)).unwrap().into_async().unwrap();
+    let place = connect(&cluster, "alice").send(tx_id(1), &[ONE], b"5").unwrap();
+    older.give(&place.ticket(), 0, b"5").unwrap();
+    let stopped = run(open(&cluster, ONE, "a", &Disk::default()), lacks_table).stopped();
+    assert!(matches!(difference(stopped), Difference::Raised(_)));
+}
+
+#[test]
+fn the_later_of_two_processes_under_one_name_stops() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    let _first = run(open(&cluster, ONE, "web", &Disk::default()), deposit);
+    client.call(tx_id(1), &[ONE], b"5").unwrap();
+    await_cursor(&cluster, "web", Some(1));
+    let stopped = run(open(&cluster, ONE, "web", &Disk::default()), deposit).stopped();
+    assert!(matches!(stopped, ServeError::NameInUse(_)), "{stopped}");
+    assert_eq!(client.call(tx_id(2), &[ONE], b"1").unwrap(), b"6");
+}
+
+#[test]
+fn an_id_that_the_servers_have_forgotten_is_applied_once() {
+    let cluster = start_cluster();
+    let disks = [Disk::default(), Disk::default()];
+    let start =
+        || [("a", &disks[0]), ("b", &disks[1])].map(|(name, disk)| run(open(&cluster, ONE, name, disk), deposit));
+    let call = |number, data: &[u8]| connect(&cluster, "alice").call(tx_id(number), &[ONE], data);
+    let replicas = start();
+    assert_eq!(call(1, b"5").unwrap(), b"5");
+    assert_eq!(call(2, b"2").unwrap(), b"7");
+    assert_eq!(disks.each_ref().map(|disk| disk.balance_after(2)), [7, 7]);
+    drop(replicas);
+    pass_retention(&cluster);
+
+    let replicas = start();
+    assert!(failure(call(2, b"3")).contains("other data"));
+    assert_eq!(call(1, b"5").unwrap(), b"5");
+    drop(replicas);
+    let _replicas = start();
+    assert_eq!(call(3, b"1").unwrap(), b"8");
+    assert_eq!(disks.each_ref().map(|disk| disk.balance_after(5)), [8, 8]);
+}
+
+#[test]
+fn an_old_copy_finds_its_votes_before_the_cursor() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    let disk = Disk::default();
+    let a = run(open(&cluster, ONE, "a", &disk), deposit);
+    client.call(tx_id(1), &[ONE], b"5").unwrap();
+    let copy = disk.copy();
+    drop(a);
+    let a = run(open(&cluster, ONE, "a", &disk), lacks_table);
+    for number in 2..=6 {
+        failure(client.call(tx_id(number), &[ONE], b"1"));
+    }
+    wait_for("the votes to be acknowledged", || cursor(&cluster, "votes.a").filter(|acked| *acked >= 4));
+    drop(a);
+    let _a = run(open(&cluster, ONE, "a", &copy), deposit);
+    assert_eq!(copy.balance_after(6), 5);
+}
+
+#[test]
+fn a_service_that_can_have_no_vote_sequence_runs_without_one() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    client.send(tx_id(0), &[NodeId::new(4_250_000_001)], b"in use").unwrap();
+    for service in [ONE, NodeId::new(50_000_000)] {
+        let _a = run(open(&cluster, service, "a", &Disk::default()), deposit);
+        let first = u64::from(service.get());
+        assert_eq!(failure(client.call(tx_id(first), &[service], b"five")), "no amount");
+        assert_eq!(client.call(tx_id(first + 1), &[service], b"5").unwrap(), b"5");
+        assert_eq!(cursor(&cluster, "votes.a"), None);
+
+        let declared =
+            open(&cluster, service, "b", &Disk::default()).together(&[service, NodeId::new(2)], Timestamp::default());
+        let refusal = declared.map_or_else(|error| error, |service| run(service, deposit).stopped());
+        assert!(matches!(refusal, ServeError::Together(_)), "{refusal}");
+    }
+}
+
+#[ignore = "long"]
+#[test]
+fn a_replica_in_a_long_call_is_not_called_absent_and_follows_a_no_from_meanwhile() {
+    let cluster = start_cluster();
+    let (release, released) = mpsc::channel();
+    let disk = Disk::default();
+    let _a = run(open(&cluster, ONE, "a", &disk), move |account, call| {
+        released.recv().unwrap();
+        deposit(account, call)
+    });
+    let options = Options { timeout: Span::secs(6), ..Options::default() };
+    let told = Connector::from(servers(&cluster, "alice")).connect(options).unwrap().call(tx_id(1), &[ONE], b"5");
+    assert!(matches!(told, Err(CallError::Outcome(OutcomeError::Timeout))), "{told:?}");
+    fail(&cluster, 1).unwrap();
+    release.send(()).unwrap();
+    assert_eq!(disk.balance_after(1), 0);
+}

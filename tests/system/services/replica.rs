@@ -1,0 +1,177 @@
+//! A store with one balance, and a replica that serves it on a thread.
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{Builder, JoinHandle};
+
+use ordain::{
+    Bookmark, Call, CallError, Commit, Connector, CursorId, Failure, NodeId, OrderNo, OutcomeError, Record, ServeError,
+    Service, Span, Store, StoreError, StoredId,
+};
+
+use crate::support::data::{registry_at, servers};
+use crate::support::{Cluster, STEADY, wait_for};
+
+pub(super) const ONE: NodeId = NodeId::new(1);
+pub(super) const TWO: NodeId = NodeId::new(2);
+
+#[derive(Clone, Debug, Default)]
+struct Committed {
+    balance: i64,
+    bookmark: String,
+    votes: String,
+    records: BTreeMap<OrderNo, Record>,
+    ids: BTreeMap<i64, StoredId>,
+}
+
+/// What outlasts a replica.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Disk(Arc<Mutex<Committed>>);
+
+impl Disk {
+    pub(super) fn copy(&self) -> Self {
+        Self(Arc::new(Mutex::new(self.0.lock().unwrap().clone())))
+    }
+
+    /// The balance, once so many calls are committed.
+    pub(super) fn balance_after(&self, calls: usize) -> i64 {
+        wait_for("the commits", || {
+            let committed = self.0.lock().unwrap();
+            (committed.records.len() == calls).then_some(committed.balance)
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Account {
+    pub(super) balance: i64,
+    pub(super) is_full: bool,
+    before: i64,
+    disk: Disk,
+}
+
+impl Store for Account {
+    fn bookmark(&mut self) -> Result<Bookmark, StoreError> {
+        Ok(self.disk.0.lock().unwrap().bookmark.parse()?)
+    }
+
+    fn savepoint(&mut self) -> Result<(), StoreError> {
+        self.before = self.balance;
+        Ok(())
+    }
+
+    fn undo(&mut self) -> Result<(), StoreError> {
+        self.balance = self.before;
+        Ok(())
+    }
+
+    fn test_write(&mut self) -> Result<(), StoreError> {
+        if self.is_full { Err("the disk is full".into()) } else { Ok(()) }
+    }
+
+    fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
+        let mut committed = self.disk.0.lock().unwrap();
+        committed.balance = self.balance;
+        committed.bookmark = commit.bookmark.to_string();
+        committed.votes = commit.votes.to_owned();
+        committed.records.extend(commit.records.iter().map(|(_, record)| (record.order(), record.clone())));
+        committed.ids.extend(commit.ids.iter().map(|id| (id.key, *id)));
+        Ok(())
+    }
+
+    fn find(&mut self, order: OrderNo) -> Result<Option<Record>, StoreError> {
+        Ok(self.disk.0.lock().unwrap().records.get(&order).cloned())
+    }
+
+    fn find_ids(&mut self, keys: &[i64]) -> Result<Vec<StoredId>, StoreError> {
+        let committed = self.disk.0.lock().unwrap();
+        Ok(keys.iter().filter_map(|key| committed.ids.get(key).copied()).collect())
+    }
+
+    fn votes(&mut self) -> Result<String, StoreError> {
+        Ok(self.disk.0.lock().unwrap().votes.clone())
+    }
+}
+
+pub(super) type Returned = Result<Vec<u8>, Failure>;
+
+/// Adds the call's amount, and returns the balance.
+pub(super) fn deposit(account: &mut Account, call: &mut Call<'_>) -> Returned {
+    account.balance += String::from_utf8_lossy(call.data).parse::<i64>().map_err(|_| "no amount")?;
+    Ok(account.balance.to_string().into())
+}
+
+pub(super) fn lacks_table(_: &mut Account, _: &mut Call<'_>) -> Returned {
+    Err("no such table".into())
+}
+
+pub(super) fn start_cluster() -> Cluster {
+    Cluster::start_with(1, &["ledger.profile=laptop", "ledger.retain_entries=1000", "archive.size=0", STEADY])
+}
+
+pub(super) fn open(cluster: &Cluster, service: NodeId, name: &str, disk: &Disk) -> Service<Account> {
+    let balance = disk.0.lock().unwrap().balance;
+    let account = Account { balance, is_full: false, before: balance, disk: disk.clone() };
+    Connector::from(servers(cluster, "local")).service(CursorId::new(Some(service), name).unwrap(), account).unwrap()
+}
+
+/// Dropping it ends the replica, which must not have stopped.
+pub(super) struct Running {
+    must_end: Arc<AtomicBool>,
+    thread: Option<JoinHandle<Result<(), ServeError>>>,
+}
+
+pub(super) fn run(
+    mut service: Service<Account>,
+    mut function: impl FnMut(&mut Account, &mut Call<'_>) -> Returned + Send + 'static,
+) -> Running {
+    let must_end = Arc::new(AtomicBool::new(false));
+    let has_ended = Arc::clone(&must_end);
+    let serve = move || {
+        while !has_ended.load(Ordering::Relaxed) {
+            service.poll(Span::millis(20), &mut function)?;
+        }
+        Ok(())
+    };
+    Running { must_end, thread: Some(Builder::new().spawn(serve).unwrap()) }
+}
+
+impl Running {
+    pub(super) fn stopped(mut self) -> ServeError {
+        let thread = self.thread.take().unwrap();
+        wait_for("the replica to stop", || thread.is_finished().then_some(()));
+        thread.join().unwrap().unwrap_err()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.must_end.store(true, Ordering::Relaxed);
+        if let Some(thread) = self.thread.take().filter(|_| !std::thread::panicking()) {
+            thread.join().unwrap().unwrap();
+        }
+    }
+}
+
+/// How far the first cursor of this name has come.
+pub(super) fn cursor(cluster: &Cluster, name: &str) -> Option<u64> {
+    let cursors = registry_at(cluster, None).cursors().unwrap();
+    cursors.iter().find(|state| state.cursor.name() == name).map(|state| state.acked.get())
+}
+
+pub(super) fn await_cursor(cluster: &Cluster, name: &str, expected: Option<u64>) {
+    wait_for(name, || (cursor(cluster, name) == expected).then_some(()));
+}
+
+/// Pushes all ids, and all that no cursor keeps, out of the servers' memory.
+pub(super) fn pass_retention(cluster: &Cluster) {
+    let mut client = crate::support::data::connect(cluster, "others");
+    for number in 0..2_100 {
+        client.send(crate::support::tx_id(1_000_000 + number), &[NodeId::new(99)], b"").unwrap();
+    }
+}
+
+pub(super) fn failure(result: Result<Vec<u8>, CallError>) -> String {
+    let Err(CallError::Outcome(OutcomeError::Failed(reason))) = result else { panic!("{result:?}") };
+    reason
+}

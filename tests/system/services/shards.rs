@@ -1,0 +1,103 @@
+//! Calls to several services.
+use ordain::{Call, Connector, NodeId, ParticipantSeq, ServeError, Span, Timestamp};
+
+use super::replica::{
+    Account, Disk, ONE, Returned, Running, TWO, await_cursor, deposit, failure, open, pass_retention, run,
+    start_cluster,
+};
+use crate::support::data::{connect, servers};
+use crate::support::{Cluster, tx_id};
+
+const BOTH: [NodeId; 2] = [ONE, TWO];
+
+/// Moves 10 from the first shard to the second. The data may name a shard that fails.
+fn transfer(shard: NodeId, account: &mut Account, call: &Call<'_>) -> Returned {
+    account.balance += if shard == ONE { -10 } else { 10 };
+    if call.data == shard.to_string().as_bytes() {
+        return Err(format!("declined by {shard}").into());
+    }
+    Ok(account.balance.to_string().into())
+}
+
+fn start(cluster: &Cluster, shard: NodeId, name: &str, disk: &Disk, together: &[NodeId]) -> Running {
+    let service = open(cluster, shard, name, disk).together(together, Timestamp::default()).unwrap();
+    run(service, move |account, call| transfer(shard, account, call))
+}
+
+#[test]
+fn a_call_takes_effect_at_all_shards_or_at_none_and_only_once() {
+    let cluster = start_cluster();
+    let replicas = [(ONE, "a"), (ONE, "b"), (TWO, "a"), (TWO, "b")].map(|(shard, name)| (shard, name, Disk::default()));
+    let start_all = || replicas.each_ref().map(|(shard, name, disk)| start(&cluster, *shard, name, disk, &BOTH));
+    let balances = |calls| replicas.each_ref().map(|(.., disk)| disk.balance_after(calls));
+    let call = |number, data: &[u8]| connect(&cluster, "alice").call(tx_id(number), &BOTH, data);
+    let running = start_all();
+    assert_eq!(call(1, b"pay").unwrap(), b"-10");
+    assert_eq!(failure(call(2, b"1")), "declined by 1");
+    assert_eq!(failure(call(3, b"2")), "declined by 2");
+    assert_eq!(balances(3), [-10, -10, 10, 10]);
+    drop(running);
+    pass_retention(&cluster);
+
+    connect(&cluster, "alice").send(tx_id(4), &BOTH, b"pay").unwrap();
+    Connector::from(servers(&cluster, "local"))
+        .fail_call(TWO, ParticipantSeq::new(4), "poison", Span::secs(60))
+        .unwrap();
+    let _running = start_all();
+    assert_eq!(failure(call(4, b"pay")), "poison");
+    assert_eq!(call(5, b"pay").unwrap(), b"-20");
+    assert_eq!(call(1, b"pay").unwrap(), b"-10");
+    assert_eq!(balances(6), [-20, -20, 20, 20]);
+}
+
+#[test]
+fn a_call_fails_at_both_shards_if_only_one_declares_them() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    let disks = [Disk::default(), Disk::default()];
+    let _one = start(&cluster, ONE, "one", &disks[0], &BOTH);
+    // Its declaration precedes its first vote.
+    failure(client.call(tx_id(1), &[ONE], b"1"));
+    let _two = start(&cluster, TWO, "two", &disks[1], &[]);
+    assert!(failure(client.call(tx_id(2), &BOTH, b"pay")).contains("the same `together`"));
+    assert_eq!([disks[0].balance_after(2), disks[1].balance_after(1)], [0, 0]);
+}
+
+#[test]
+fn a_shard_stops_once_if_the_other_has_committed_alone() {
+    let cluster = start_cluster();
+    let _two = start(&cluster, TWO, "two", &Disk::default(), &[]);
+    connect(&cluster, "alice").call(tx_id(1), &[TWO, ONE], b"pay").unwrap();
+    let disk = Disk::default();
+    let stopped = start(&cluster, ONE, "one", &disk, &BOTH).stopped();
+    assert!(matches!(&stopped, ServeError::Together(text) if text.contains("participant 2 has finished")), "{stopped}");
+    let _one = start(&cluster, ONE, "one", &disk, &[]);
+    assert_eq!(disk.balance_after(1), -10);
+    await_cursor(&cluster, "stopped.one", None);
+}
+
+#[test]
+fn a_verdict_outlives_a_failure_only_if_it_was_sent() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    let one = run(open(&cluster, ONE, "a", &Disk::default()), |_, call| {
+        call.give_verdict(&[7; 1_024])?;
+        if call.data == b"wait" {
+            call.verdict_of(TWO)?;
+        }
+        Err("x".repeat(1_024).into())
+    });
+    let _two = run(open(&cluster, TWO, "two", &Disk::default()), |_, call| call.verdict_of(ONE).map(<[u8]>::to_vec));
+    let tickets =
+        [(1, b"fail"), (2, b"wait")].map(|(number, data)| client.send(tx_id(number), &BOTH, data).unwrap().ticket());
+    await_cursor(&cluster, "a", Some(2));
+    drop(one);
+
+    // This replica has only the votes to go by.
+    let _late = run(open(&cluster, ONE, "b", &Disk::default()), deposit);
+    let mut asker = Connector::from(servers(&cluster, "alice")).outcomes(None).unwrap();
+    let mut outcome = |call: usize, number| asker.wait(&tickets[call], ONE, number, Span::secs(60)).map_err(Into::into);
+    assert_eq!(failure(outcome(0, 1)), "x".repeat(1_024));
+    assert_eq!(failure(outcome(1, 0)), "x".repeat(1_024));
+    assert_eq!(outcome(1, 1).unwrap(), [7; 1_024]);
+}
