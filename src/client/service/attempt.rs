@@ -474,12 +474,8 @@ impl Turn<'_> {
         let call = self.attempt.number;
         let now = clock::monotonic();
         let anew = Patience { until: now.plus(PATIENCE), progress: None };
-        if self.attempt.patience.is_none() && !voter.peers.may_answer() {
-            // One may have started since the last listing.
-            let Some(peers) = voter.peers.refresh()? else { return Ok(true) };
-            if !peers.may_answer() {
-                return Ok(false);
-            }
+        if self.attempt.patience.is_none() && voter.peers.is_alone(now)? {
+            return Ok(false);
         }
         let patience = self.attempt.patience.get_or_insert(anew);
         // The time counts only while the peers can know of the doubt, and can vote.

@@ -50,6 +50,7 @@ pub struct Verdicts {
 
 impl Verdicts {
     /// See [`Call::give_verdict`].
+    #[doc(hidden)]
     pub fn give(&mut self, verdict: &[u8]) -> Result<(), VerdictError> {
         self.check_allowed()?;
         check_length("verdict", verdict).map_err(VerdictError::Invalid)?;
@@ -64,6 +65,7 @@ impl Verdicts {
     }
 
     /// See [`Call::verdict_of`].
+    #[doc(hidden)]
     pub fn of(&mut self, participant: NodeId) -> Result<Vec<u8>, VerdictError> {
         let received = self.received.clone();
         self.look_up(participant, &received).map(<[u8]>::to_vec)

@@ -13,6 +13,8 @@ use crate::query::registry::{CursorOptions, Registry, RegistryError};
 
 /// How often a replica that has work lists the cursors.
 const LIST_EVERY: Span = Span::secs(1);
+/// How long a replica whose calls keep failing relies on having found no peer.
+const ALONE_FOR: Span = Span::millis(100);
 /// How long a replica that stops tries to report that.
 const REPORT_WAIT: Span = Span::secs(5);
 
@@ -31,6 +33,7 @@ pub(super) struct Peers {
     service: NodeId,
     listed: Vec<Peer>,
     list_at: LocalTime,
+    alone_until: LocalTime,
     /// The service's last call at the last listing.
     pub(super) last_call: ParticipantSeq,
     /// Whether this replica was then reported as stopped.
@@ -41,7 +44,7 @@ pub(super) struct Peers {
     pub(super) silent_since: Option<ParticipantSeq>,
 }
 
-/// `None` for a failure that a later attempt can mend. One that lasts shows in the subscriptions too.
+/// `None` for a failure that may pass. One that lasts shows in the subscriptions too.
 fn or_later<T>(result: Result<T, RegistryError>) -> Result<Option<T>, ServeError> {
     match result {
         Err(RegistryError::Query(QueryError::Io(error))) => Err(error.into()),
@@ -57,6 +60,7 @@ impl Peers {
             service: settings.service,
             listed: Vec::new(),
             list_at: LocalTime::default(),
+            alone_until: LocalTime::default(),
             last_call: ParticipantSeq::default(),
             is_reported: false,
             readers: BTreeSet::new(),
@@ -99,8 +103,19 @@ impl Peers {
         self.listed.iter().filter(|peer| peer.votes || !self.readers.contains(&peer.cursor))
     }
 
-    /// Whether a peer may have something to say about a doubt.
-    pub(super) fn may_answer(&self) -> bool {
+    /// Whether it is certain that no peer would answer a doubt.
+    pub(super) fn is_alone(&mut self, now: LocalTime) -> Result<bool, ServeError> {
+        // One may have started since the last listing.
+        if !self.may_answer() && now >= self.alone_until {
+            if self.refresh()?.is_none() {
+                return Ok(false);
+            }
+            self.alone_until = now.plus(ALONE_FOR);
+        }
+        Ok(!self.may_answer())
+    }
+
+    fn may_answer(&self) -> bool {
         self.iter().any(|peer| self.silent_since.is_none_or(|call| peer.acked >= call))
     }
 

@@ -30,7 +30,7 @@ const BATCH_TIME: Span = Span::millis(100);
 /// How long an open batch waits for the votes on one call.
 const HOLD_MAX: Span = Span::millis(50);
 /// A yes waits this long for more calls, unless it has so many, or the backlog is filling up.
-const YES_AFTER: Span = Span::millis(20);
+const YES_AFTER: Span = Span::millis(50);
 const YES_WORTH: usize = 256;
 /// The longest sleep while something is unfinished, and otherwise. The replica's own timers are no finer.
 const BUSY_TICK: Span = Span::millis(20);
@@ -105,7 +105,7 @@ impl Replica {
     pub(super) fn turn(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         if self.has_stopped || self.batch.is_open {
             return Err(ServeError::Store(
-                "it has stopped amid a batch; roll it back, and open the service again".into(),
+                "it has stopped before; roll back what is open, and open the service again".into(),
             ));
         }
         self.has_work = false;

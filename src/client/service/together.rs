@@ -1,5 +1,5 @@
 //! Which shards commit a call together (R-TOGETHER).
-use ordain_types::{NodeId, PARTICIPANTS_MAX, Timestamp};
+use ordain_types::{NodeId, PARTICIPANTS_MAX, ServerId, Timestamp};
 use ordain_wire::data::votes;
 
 use crate::query::votes::NoVotes;
@@ -42,6 +42,12 @@ impl Together {
         }
         shards.sort_unstable();
         shards
+    }
+
+    /// The server that all these shards prefer. Their votes on a call then share a frame and a sync, and are read where
+    /// they are first delivered.
+    pub(super) fn meeting_place(&self, servers: usize) -> Option<ServerId> {
+        ServerId::from_index(self.shards.first()?.get() as usize % servers)
     }
 
     /// The shards that are told of this declaration: as many as one transaction can name beside the own.

@@ -10,6 +10,7 @@ use ordain_os::clock;
 use ordain_os::simulated::Fix;
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Span, TxId};
 use ordain_wire::command::BacklogState;
+use ordain_wire::data::votes;
 
 use super::error::ServeError;
 use super::peers::Peers;
@@ -18,7 +19,7 @@ use super::tally::Tally;
 use super::together::Together;
 use super::vote::{Author, Body, CallNo, Checkpoint, Message, YES_MAX};
 use crate::random::seed;
-use crate::sans_io::types::{Ask, SubmitError};
+use crate::sans_io::types::{Ask, Choice, SubmitError};
 use crate::subscription::blocking::Subscription;
 use crate::subscription::bookmark::Position;
 use crate::subscription::error::SubscriptionError;
@@ -80,6 +81,8 @@ pub(super) struct Voter {
     lost_touch_at: Option<LocalTime>,
     waypoints: VecDeque<Waypoint>,
     newest_waypoint: ParticipantSeq,
+    /// The last message was refused, since the votes fill their backlog.
+    is_full: bool,
     has_client_lost_history: bool,
 }
 
@@ -98,13 +101,18 @@ impl Voter {
     pub(super) fn open(settings: &Settings, membership: Membership, start: Checkpoint) -> Result<Self, ServeError> {
         let Membership { instance, cursor, joined_at, peers, ids_after } = membership;
         let connector = settings.connector_to(instance);
-        let options = Options { in_flight_max: 16, ..Options::default() };
+        let mut options = Options { in_flight_max: 16, ..Options::default() };
+        let mut subscription = connector.subscribe_at(cursor.cursor, Position::new(instance, start.read).into())?;
+        if let Some(server) = settings.together.meeting_place(connector.cluster.servers.len()) {
+            options.choice = Choice::Server(server);
+            subscription.begin_at(server);
+        }
         let has_news = !settings.together.shards.is_empty() || ids_after > start.ids_after;
         Ok(Self {
             tally: Tally::new(settings.service, start),
             peers,
             declarations: BTreeMap::new(),
-            subscription: connector.subscribe_at(cursor.cursor, Position::new(instance, start.read).into())?,
+            subscription,
             client: connector.client(options).map_err(|error| ServeError::Vote(OrderError::from(error).into()))?,
             instance,
             service: settings.service,
@@ -120,6 +128,7 @@ impl Voter {
             lost_touch_at: None,
             waypoints: VecDeque::new(),
             newest_waypoint: start.read,
+            is_full: false,
             has_client_lost_history: false,
         })
     }
@@ -203,6 +212,7 @@ impl Voter {
         let Some(own) = self.in_flight.filter(|own| own.tx == tx) else { return };
         self.in_flight = None;
         self.refused_since = None;
+        self.is_full = false;
         if self.lost_touch_at.is_some_and(|lost_at| lost_at <= own.sent_at) {
             self.lost_touch_at = None;
         }
@@ -268,6 +278,7 @@ impl Voter {
                 self.in_flight = None;
                 self.send_at = now.plus(RETRY_AFTER);
             }
+            self.is_full = matches!(error, SendError::Backlogged(id) if votes::service_of(id) == Some(self.service));
             match error {
                 SendError::BeyondCut { .. }
                 | SendError::RolledBack { .. }
@@ -335,7 +346,9 @@ impl Voter {
         if can_move && self.peers.is_stale(self.read_at) {
             self.peers.refresh()?;
         }
-        let without_cursor = self.peers.iter().filter(|peer| !peer.votes && !Fix::KeepVotes.is_undone());
+        // Such a peer may never read the votes, so it must not stall the service. If it misses some, it does not start.
+        let keeps_for_peers = !self.is_full && !Fix::KeepVotes.is_undone();
+        let without_cursor = self.peers.iter().filter(|peer| !peer.votes && keeps_for_peers);
         let slowest = without_cursor.map(|peer| peer.acked).min().unwrap_or(settled.seq);
         let count = self.waypoints.partition_point(|waypoint| waypoint.after.is_some_and(|after| after <= slowest));
         if let Some(waypoint) = self.waypoints.drain(..count).next_back() {

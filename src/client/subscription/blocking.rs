@@ -287,6 +287,11 @@ impl Subscription {
         self.machine.acks.is_urgent
     }
 
+    /// Chooses the first server of a subscription that was just opened.
+    pub(crate) const fn begin_at(&mut self, server: ServerId) {
+        self.machine.begin_at(server);
+    }
+
     /// When it has something to send.
     pub(crate) fn due(&self) -> LocalTime {
         self.machine.due()

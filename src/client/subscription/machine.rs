@@ -257,6 +257,11 @@ impl Machine {
         self.stream.bookmark(self.instance)
     }
 
+    /// Chooses the first server. Nothing must have been sent yet.
+    pub(super) const fn begin_at(&mut self, server: ServerId) {
+        self.at.server = server;
+    }
+
     /// Names the transaction at the position that it was opened at.
     pub(super) fn set_landmark(&mut self, landmark: Landmark) {
         self.stream.reset(landmark);

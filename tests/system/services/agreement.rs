@@ -121,6 +121,18 @@ fn restarts_bring_the_cursor_to_a_call_that_kills_and_the_operator_fails_it() {
 }
 
 #[test]
+fn a_cursor_that_reads_no_votes_does_not_fill_their_backlog() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    let idle = CursorId::new(Some(ONE), "idle").unwrap();
+    registry_at(&cluster, None).add_cursor(idle, CursorOptions::default().with_quota(16 << 10)).unwrap();
+    let _a = run(open(&cluster, ONE, "a", &Disk::default()), |_, _| Err("x".repeat(1_000).into()));
+    for number in 1..=80 {
+        assert_eq!(failure(client.call(tx_id(number), &[ONE], b"1")).len(), 1_000);
+    }
+}
+
+#[test]
 fn a_store_that_cannot_write_fails_no_call() {
     let cluster = start_cluster();
     let mut client = connect(&cluster, "alice");
