@@ -72,18 +72,13 @@ fn a_replica_that_has_applied_a_failed_call_stops_at_every_start_until_it_is_tru
     let cluster = start_cluster();
     let mut client = connect(&cluster, "alice");
     let disk = Disk::default();
-    let a = run(open(&cluster, ONE, "a", &disk), deposit);
-    await_cursor(&cluster, "votes.a", Some(0));
-    drop(a);
     let place = client.send(tx_id(1), &[ONE], b"5").unwrap();
-    // The operator's no overtakes the yes. A replica that has been slow would vote first, and follow it.
+    // The replica dies between its commit and its yes, so the operator's no comes first.
     let mut service = open(&cluster, ONE, "a", &disk);
-    let Err(stopped) = service.serve(|account, call| {
-        fail(&cluster, 1).unwrap();
-        deposit(account, call)
-    });
-    assert_eq!(difference(stopped), Difference::AppliedFailedCall);
-    for name in ["a", "copy"] {
+    service.store().dies_after_commit = true;
+    assert!(matches!(run(service, deposit).stopped(), ServeError::Store(_)));
+    fail(&cluster, 1).unwrap();
+    for name in ["a", "a", "copy"] {
         let stopped = run(open(&cluster, ONE, name, &disk.copy()), deposit).stopped();
         assert_eq!(difference(stopped), Difference::AppliedFailedCall);
     }

@@ -46,6 +46,7 @@ impl Disk {
 pub(super) struct Account {
     pub(super) balance: i64,
     pub(super) is_full: bool,
+    pub(super) dies_after_commit: bool,
     before: i64,
     disk: Disk,
 }
@@ -76,7 +77,7 @@ impl Store for Account {
         committed.votes = commit.votes.to_owned();
         committed.records.extend(commit.records.iter().map(|(_, record)| (record.order(), record.clone())));
         committed.ids.extend(commit.ids.iter().map(|id| (id.key, *id)));
-        Ok(())
+        if self.dies_after_commit { Err("killed".into()) } else { Ok(()) }
     }
 
     fn find(&mut self, order: OrderNo) -> Result<Option<Record>, StoreError> {
@@ -111,7 +112,7 @@ pub(super) fn start_cluster() -> Cluster {
 
 pub(super) fn open(cluster: &Cluster, service: NodeId, name: &str, disk: &Disk) -> Service<Account> {
     let balance = disk.0.lock().unwrap().balance;
-    let account = Account { balance, is_full: false, before: balance, disk: disk.clone() };
+    let account = Account { balance, is_full: false, dies_after_commit: false, before: balance, disk: disk.clone() };
     Connector::from(servers(cluster, "local")).service(CursorId::new(Some(service), name).unwrap(), account).unwrap()
 }
 
