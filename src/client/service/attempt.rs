@@ -295,17 +295,10 @@ impl Turn<'_> {
             return Ok(Next::AwaitVotes);
         }
         let original = self.original();
-        if let Some(original) = original {
-            let Some(peers) = self.voter().peers.refresh()? else { return Ok(Next::Pause) };
-            let older = peers.iter().find(|peer| !peer.votes && peer.acked.get() > 0).map(|peer| peer.cursor);
-            match older {
-                None => return Ok(self.adopt(Stance::No(self.rejection_of_repeat(original)))),
-                Some(cursor) => self.settings.warn(format_args!(
-                    "transaction {} repeats the id of {}, and is applied again, because {cursor} does not vote and would \
-                     apply it too; upgrade that replica, or retry with tokens",
-                    self.call.order, original.order
-                )),
-            }
+        if let Some(original) = original
+            && let Some(next) = self.reject_repeat(original)?
+        {
+            return Ok(next);
         }
         if let Some(rejection) = self.no_of_shard() {
             return Ok(self.adopt(Stance::No(rejection)));
@@ -407,6 +400,28 @@ impl Turn<'_> {
         // A participant that commits separately might apply the repeat, and then only half of it would take effect.
         let is_decided_as_one = self.call.parts().len() == self.attempt.shards.len().max(1);
         (is_known_to_all && !has_expired && is_decided_as_one && !Fix::ApplyIdOnce.is_undone()).then_some(original)
+    }
+
+    /// `None` if the repeat must be applied, because a replica that does not vote would apply it.
+    fn reject_repeat(&mut self, original: StoredId) -> Result<Option<Next>, ServeError> {
+        let seq = self.call.seq;
+        let Some(peers) = self.voter().peers.refresh()? else { return Ok(Some(Next::Pause)) };
+        // A cursor without votes may be a plain subscriber's. That shows when it passes the call, and gives no result.
+        if peers.without_votes().is_some() && self.answers.ask(&self.call, self.settings.service, RESULT)?.is_none() {
+            if clock::monotonic().since(self.attempt.begun_at) < PATIENCE {
+                return Ok(Some(Next::Pause));
+            }
+            self.voter().peers.note_readers(seq);
+        }
+        let Some(cursor) = self.voter().peers.without_votes() else {
+            return Ok(Some(self.adopt(Stance::No(self.rejection_of_repeat(original)))));
+        };
+        self.settings.warn(format_args!(
+            "transaction {} repeats the id of {}, and is applied again, because {cursor} does not vote and would apply \
+             it too; upgrade or remove that replica, or retry with tokens",
+            self.call.order, original.order
+        ));
+        Ok(None)
     }
 
     fn rejection_of_repeat(&self, original: StoredId) -> Rejection {

@@ -127,6 +127,16 @@ impl Peers {
     /// Notes that no peer has answered a doubt about `call`.
     pub(super) fn note_silence(&mut self, call: ParticipantSeq) {
         self.silent_since = Some(call);
+        self.note_readers(call);
+    }
+
+    /// A peer that has applied calls, but does not vote.
+    pub(super) fn without_votes(&self) -> Option<CursorId> {
+        self.iter().find(|peer| !peer.votes && peer.acked.get() > 0).map(|peer| peer.cursor)
+    }
+
+    /// Notes that nobody has given the result of `call`, so the cursors that have passed it are no replicas.
+    pub(super) fn note_readers(&mut self, call: ParticipantSeq) {
         self.readers =
             self.listed.iter().filter(|peer| !peer.votes && peer.acked >= call).map(|peer| peer.cursor).collect();
     }

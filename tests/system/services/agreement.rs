@@ -186,6 +186,29 @@ fn an_id_that_the_servers_have_forgotten_is_applied_once() {
     assert_eq!(disks.each_ref().map(|disk| disk.balance_after(5)), [8, 8]);
 }
 
+#[ignore = "long"]
+#[test]
+fn a_repeat_is_applied_again_beside_a_replica_without_votes_but_not_beside_a_subscriber() {
+    for (gives_results, balance) in [(true, 10), (false, 5)] {
+        let cluster = start_cluster();
+        let other = CursorId::new(Some(ONE), "other").unwrap();
+        let responder = Connector::from(servers(&cluster, "local")).outcomes(Some(ONE)).unwrap().into_async().unwrap();
+        add_cursor(&cluster, "other");
+        let disk = Disk::default();
+        let _a = run(open(&cluster, ONE, "a", &disk), deposit);
+        connect(&cluster, "alice").call(tx_id(1), &[ONE], b"5").unwrap();
+        registry_at(&cluster, None).ack_cursor(other, ParticipantSeq::new(1)).unwrap();
+        pass_retention(&cluster);
+
+        let repeat = connect(&cluster, "alice").send(tx_id(1), &[ONE], b"5").unwrap();
+        if gives_results {
+            responder.give(&repeat.ticket(), 0, b"10").unwrap();
+        }
+        registry_at(&cluster, None).ack_cursor(other, ParticipantSeq::new(2)).unwrap();
+        assert_eq!(disk.balance_after(2), balance);
+    }
+}
+
 #[test]
 fn an_old_copy_finds_its_votes_before_the_cursor() {
     let cluster = start_cluster();
