@@ -159,12 +159,8 @@ impl<R: Read> Blocks<R> {
     }
 }
 
-/// Verifies and loads a backup. `seed` lays out the hash tables.
-pub fn read(
-    from: impl Read,
-    seed: u64,
-    mut has_memory: impl FnMut(usize) -> bool,
-) -> Result<(Header, Remains), BackupError> {
+/// Reads the header, and returns the blocks that follow it.
+fn open<R: Read>(from: R) -> Result<(Header, Blocks<R>), BackupError> {
     let mut blocks = Blocks { from, block: Vec::new(), checksum: 0, offset: 0 };
     if blocks.bytes(MAGIC.len() as u64)? != MAGIC {
         return Err(BackupError::NoBackup);
@@ -175,6 +171,29 @@ pub fn read(
         return Err(BackupError::Version(version));
     }
     let header = Header::decode(first).ok_or(BackupError::NoBackup)?;
+    Ok((header, blocks))
+}
+
+/// Reads a backup's header, and whether all its other checksums are right. It loads no ledger.
+pub fn skim(from: impl Read) -> Result<(Header, bool), BackupError> {
+    let (header, mut blocks) = open(from)?;
+    loop {
+        match blocks.next() {
+            Ok([]) => return Ok((header, true)),
+            Ok(_) => {}
+            Err(BackupError::Damaged(_)) => return Ok((header, false)),
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Verifies and loads a backup. `seed` lays out the hash tables.
+pub fn read(
+    from: impl Read,
+    seed: u64,
+    mut has_memory: impl FnMut(usize) -> bool,
+) -> Result<(Header, Remains), BackupError> {
+    let (header, mut blocks) = open(from)?;
     let mut loader = LedgerLoader::new(seed);
     loop {
         let rows = blocks.next()?;

@@ -34,6 +34,17 @@ impl Ledger {
         self.ancestry = self.ancestry.then(Cut::new(parent, self.last_order(), is_lossless));
     }
 
+    /// Takes the ancestry of a descendant, whose order this ledger is the beginning of.
+    pub(crate) fn adopt_ancestry(&mut self, descendants: &Ancestry) {
+        let last = self.last_order();
+        self.ancestry = Ancestry::default();
+        for cut in descendants.cuts() {
+            // No ancestor shares more with this ledger than it has.
+            let shared = if cut.order > last { Cut::new(cut.parent, last, false) } else { *cut };
+            self.ancestry = self.ancestry.then(shared);
+        }
+    }
+
     /// Records the last number that this order shares with `branch`, a related instance that is given up for this one,
     /// and with each instance that only `branch` continues. Ancestors are never pushed out for them.
     pub(crate) fn note_branch(&mut self, branch: Instance, branch_ancestry: &Ancestry) {

@@ -438,7 +438,7 @@ impl Ledger {
     }
 
     /// Resizes a backlog, or makes an empty one. Returns its index.
-    fn set_quota(&mut self, participant: Option<NodeId>, quota: u64) -> usize {
+    pub(super) fn set_quota(&mut self, participant: Option<NodeId>, quota: u64) -> usize {
         if let Some(room) = self.room_for_quota(participant, quota) {
             self.data.backlogs.reserve(room);
             self.data.cursors.reserve();
@@ -463,7 +463,7 @@ impl Ledger {
     }
 
     /// Puts the retained transactions after a number before a backlog, as long as that has at most `cells_max` cells.
-    fn reach_back(&mut self, index: usize, after: u64, cells_max: u64) {
+    pub(super) fn reach_back(&mut self, index: usize, after: u64, cells_max: u64) {
         let row = self.data.backlogs.all()[index].row;
         let mut buf = [0; TRANSACTION_MAX];
         let newest = self.order_at(row.participant(), row.acked.seq);

@@ -29,6 +29,8 @@ pub(super) struct Cursors {
     tree: Vec<u16>,
     /// A bit for each cursor that has moved since the last transaction of its sequence.
     moved: Vec<u64>,
+    /// How often cursors were added, changed or removed here. No snapshot has it.
+    pub(super) revision: u64,
     /// Whether named cursors are in force.
     pub(super) are_named: bool,
     /// How many cursors their rules have dropped.
@@ -111,6 +113,7 @@ impl Cursors {
 
     /// Rebuilds both indices after cursors were added or removed. Every cursor then counts as moved.
     pub(super) fn reindex(&mut self) {
+        self.revision += 1;
         let leaves = self.all.len();
         self.tree.clear();
         self.tree.resize(leaves, 0);
