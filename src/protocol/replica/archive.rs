@@ -86,6 +86,11 @@ impl<W: Copy> Replica<W> {
         self.commands.waits_for_archives = waits;
     }
 
+    /// R-LIMITS: while this holds, this server puts no limit of data in force that would drop records.
+    pub const fn set_archive_starting(&mut self, is_starting: bool) {
+        self.commands.is_archive_starting = is_starting;
+    }
+
     /// Puts the health of a majority of the archives into the order. Returns whether that command is in flight.
     pub fn note_archives(&mut self, now: Now, health: Health) -> bool {
         if self.require_archive_format(now).is_err() {

@@ -340,6 +340,17 @@ fn archives_that_come_later_take_what_only_a_backlog_has_and_are_missed_when_the
 }
 
 #[test]
+fn a_new_archive_gets_what_was_retained_before_a_lower_limit_drops_it() {
+    let mut cluster = Cluster::start_with(1, &[STEADY, UNLIMITED, NO_ARCHIVE]);
+    let places = send(&mut connect(&cluster, "local"), 1..=10_000);
+    assert!(cluster.terminate(1).success());
+    cluster.spawn(1, &["archive.size=64MiB", "ledger.retain_data=1MiB"]);
+    cluster.wait_log(1, "ready: instance");
+    wait_status(&cluster, 1, |server| server["data"]["limit_bytes"] == 1 << 20);
+    assert_brings(&mut subscribe(&cluster), &places);
+}
+
+#[test]
 fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_right_ones() {
     let mut cluster = Cluster::start_with(1, &[&SMALL[..], &[JOURNAL, "archive.size=32MiB"]].concat());
     let (mut client, copies) = (connect(&cluster, "local"), cluster.config().with_file_name("copies"));

@@ -183,7 +183,10 @@ impl<W: Copy> Replica<W> {
         // The agreed limits depend on how much data is retained, so what has expired must not count.
         self.ledger.expire_data();
         let offers = self.data_offers()?;
-        offers.agreed().filter(|limits| !offers.outdated(*limits).is_empty())
+        let limits = offers.agreed().filter(|limits| !offers.outdated(*limits).is_empty())?;
+        // Turning an archive on lowers the default limit. The archive must get the records before they are dropped.
+        let drops_records = limits.retain_data < self.ledger.data_retained();
+        if drops_records && self.commands.is_archive_starting { None } else { Some(limits) }
     }
 
     /// Returns whether all entries that these limits need are in flight.

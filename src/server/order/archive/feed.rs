@@ -80,6 +80,10 @@ impl Feed {
         self.id != 0 && self.next > order + 1
     }
 
+    pub(super) const fn has_caught_up(&self, ledger: &Ledger) -> bool {
+        self.id != 0 && self.next > ledger.last_order().get()
+    }
+
     pub(super) const fn is_ahead_of(&self, ledger: &Ledger) -> bool {
         self.id != 0 && self.next > ledger.last_order().get() + 1
     }

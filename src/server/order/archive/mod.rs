@@ -127,6 +127,7 @@ impl Order {
     }
 
     pub(super) fn start_archive(&mut self, link: Link, buffers: Buffers) {
+        self.replica.set_archive_starting(true);
         self.out.feed = Some(Feed::new(link, buffers));
         self.out.late = Some(LateRetries::new(buffers.count));
         *self.readers.cache() = Cache::new(buffers);
@@ -214,6 +215,9 @@ impl Order {
             due = due.min(self.poll_fetcher(now.local));
             due = due.min(self.tell_peers(own));
             due = due.min(self.poll_thread(now, oscillator));
+            if self.has_archive_started() {
+                self.replica.set_archive_starting(false);
+            }
         } else {
             self.out.forget_late_retries();
         }
@@ -224,6 +228,12 @@ impl Order {
         // Only the next turn sends what this has queued.
         let has_queued = stamped != self.replica.counters().stamped || queued != self.out.waiting.len();
         if has_queued { LocalTime::default() } else { due }
+    }
+
+    /// Whether the archive has been given all that the ledger retains, or cannot take it.
+    fn has_archive_started(&self) -> bool {
+        let has_caught_up = self.out.feed.as_ref().is_some_and(|feed| feed.has_caught_up(self.replica.ledger()));
+        has_caught_up || matches!(self.archive.status.health, Health::Full | Health::Failed)
     }
 
     /// A process that has given up its ledger may get another history.
