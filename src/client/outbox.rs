@@ -70,14 +70,14 @@ impl Outbox {
 
     /// Writes one datagram, and returns its length. It drops the messages that the server could not read.
     pub(crate) fn fill(&mut self, now: LocalTime, path: &Path, channel: &mut Channel, datagram: &mut [u8]) -> usize {
-        let (is_bulk, has_archive_format) = (self.is_bulk(now, path.offered), path.offered.is_after_8ceff1d());
+        let (is_bulk, is_extended) = (self.is_bulk(now, path.offered), path.offered.is_after_8ceff1d());
         let offered = if now < self.narrow_until { Extras::default() } else { path.offered };
         let reply_max = if is_bulk { path.payload_max.clamp(PAYLOAD_MIN, PAYLOAD_MAX) } else { PAYLOAD_MIN };
         let (head, left) =
             ((&path.envelope, u16::try_from(reply_max).unwrap_or(0)), &mut self.messages[path.server.index()]);
         let len = channel.seal_short(datagram, (path.server, offered), head, |body, full| {
             let mut put = |&mut (verb, subject, asker, ref range): &mut Message| {
-                (verb.has_archive_format() && !is_extended)
+                (verb.is_extended() && !is_extended)
                     || Relay { verb, subject, asker, bytes: &self.bytes[range.clone()] }.put(body).is_ok()
             };
             while left.pop_front_if(&mut put).is_some() {}

@@ -39,7 +39,7 @@ struct Route {
     to: Waiter,
     expires: LocalTime,
     /// The client reads all verbs.
-    has_archive_format: bool,
+    is_extended: bool,
 }
 
 impl Route {
@@ -71,7 +71,7 @@ impl Routes {
 
     /// Adds or renews a route. Returns false if there is no room.
     fn note(&mut self, now: LocalTime, participant: Option<NodeId>, to: Waiter, own: Asker) -> bool {
-        let route = Route { participant, to, expires: now.plus(TTL), has_archive_format: own.nonce == Asker::EXTENDED.nonce };
+        let route = Route { participant, to, expires: now.plus(TTL), is_extended: own.nonce == Asker::EXTENDED.nonce };
         match self.find(route.key()) {
             Ok(at) => self.rows[at] = route,
             Err(at) if self.rows.len() < self.most && self.of_principal.get(&to.reply.principal) < self.most / 2 => {
@@ -198,12 +198,12 @@ impl Out {
         let dice = BuildHasherDefault::<DefaultHasher>::new().hash_one((self.now.get(), asker.id));
         let first = if all.len() > REPLICAS_MAX { usize::try_from(dice % all.len() as u64).unwrap_or(0) } else { 0 };
         for at in all.clone().skip(first).chain(all.take(first)).take(REPLICAS_MAX) {
-            let Route { mut to, has_archive_format, .. } = self.relays.responders.rows[at];
+            let Route { mut to, is_extended, .. } = self.relays.responders.rows[at];
             // An asker that repeats its question asks for short datagrams. The loss may have been on this path too.
             if usize::from(from.reply.room) == PAYLOAD_MIN {
                 to.reply.room = from.reply.room;
             }
-            if self.guard.rights.may_respond(to.reply.principal, id) && (has_archive_format || !message.verb.is_extended()) {
+            if self.guard.rights.may_respond(to.reply.principal, id) && (is_extended || !message.verb.is_extended()) {
                 self.relay(to, Relay { asker, ..message });
                 is_passed = true;
             }
@@ -220,7 +220,7 @@ impl Out {
         }
         let route = self.relays.askers.find((None, answer.asker.principal, answer.asker.nonce));
         let route = route.ok().map(|at| &self.relays.askers.rows[at]);
-        let to = route.filter(|route| route.has_archive_format || !answer.verb.is_extended()).map(|route| route.to);
+        let to = route.filter(|route| route.is_extended || !answer.verb.is_extended()).map(|route| route.to);
         if let Some(to) = to {
             self.relay(to, answer);
         }

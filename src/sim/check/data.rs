@@ -63,7 +63,7 @@ impl Checks {
             (|| ledger.backlogs().collect::<Vec<_>>(), ledger.backlogs().map(|it| shown(&it)).eq(data.shown()));
         hold!(same, "I15", "server {id} has the backlogs {:?}, not {data:?}", held());
         hold!(
-            ledger.has_named_cursors() == (data.named_at.is_some() || data.has_archive_format),
+            ledger.has_named_cursors() == (data.named_at.is_some() || data.is_extended),
             "I31",
             "server {id} differs from {data:?}"
         );

@@ -71,7 +71,7 @@ pub(crate) struct Data {
     offers: [Option<[u64; 2]>; SERVERS_MAX],
     removed_at: u64,
     /// The archive's format is in force, and archives relieve the backlogs.
-    pub(crate) has_archive_format: bool,
+    pub(crate) is_extended: bool,
     is_archiving: bool,
     /// The timestamp of the last entry that has shown service, and the outages so far.
     served_at: u64,
@@ -112,7 +112,7 @@ impl Data {
 
     /// An entry shows that the cluster serves.
     pub(super) fn tick(&mut self, ts: u64) {
-        if self.has_archive_format {
+        if self.is_extended {
             let gap = ts - std::mem::replace(&mut self.served_at, ts);
             self.paused += if gap > SECOND { gap } else { 0 };
         }
@@ -234,7 +234,7 @@ impl Model {
             }
             Change::Remove { seen } => {
                 let changed_at = |it: &Cursor| {
-                    if self.data.has_archive_format { it.added_at } else { self.data.registered[&owner(&id)].changed_at }
+                    if self.data.is_extended { it.added_at } else { self.data.registered[&owner(&id)].changed_at }
                 };
                 if self.data.cursors.get(&id).is_some_and(|it| seen >= changed_at(it)) {
                     self.remove(id);
@@ -250,7 +250,7 @@ impl Model {
     pub(super) fn require(&mut self, key: &Key) {
         let data = &mut self.data;
         if ordain_wire::command::required_by(key.1).is_some_and(|it| it.has(Features::AFTER_8CEFF1D))
-            && !std::mem::replace(&mut data.has_archive_format, true)
+            && !std::mem::replace(&mut data.is_extended, true)
             && data.limits.is_some()
         {
             let usual = data.usual_quota(false);
@@ -263,7 +263,7 @@ impl Model {
 
     fn command_of_archives(&mut self, key: &Key, body: &Body) {
         match key.1.nonce >> 32 {
-            _ if !self.data.has_archive_format => {}
+            _ if !self.data.is_extended => {}
             7 => {
                 let health = Health::ALL[usize::try_from(key.0).unwrap_or_default()];
                 self.data.is_archiving = health != Health::Off;
@@ -312,7 +312,7 @@ impl Model {
             let half = self.places(of).take_while(|(_, used, is_retained)| *is_retained && *used <= quota / 2).last();
             return slowest.map(|it| [it.acked, kept]).or(half.map(|(seq, ..)| [seq, seq]));
         };
-        let archived = cell.checked_sub(BEFORE).filter(|_| self.data.has_archive_format);
+        let archived = cell.checked_sub(BEFORE).filter(|_| self.data.is_extended);
         if after >= kept {
             let is_seen = held.is_some_and(|held| held.added_at == added_at && after <= held.last);
             return (after == kept || is_seen).then_some([after, kept]);
@@ -346,7 +346,7 @@ impl Model {
         let (quota, is_capped) = match quota {
             0 => (usual, before.is_capped),
             NO_QUOTA if self.data.is_archiving => (usual, false),
-            _ => (quota.min(1 << 60).next_multiple_of(CELL), self.data.has_archive_format),
+            _ => (quota.min(1 << 60).next_multiple_of(CELL), self.data.is_extended),
         };
         let others = self.data.registered.values().map(|other| other.quota).sum::<u64>() - before.quota;
         let fits = quota >= before.used.max(QUOTA_MIN) && (quota <= before.quota || others + quota <= limit);
@@ -371,7 +371,7 @@ impl Model {
             moved_at: 0,
         };
         let registered = Registered {
-            changed_at: if self.data.has_archive_format
+            changed_at: if self.data.is_extended
                 && is_same
                 && old.is_none()
                 && self.data.slowest(of).is_some_and(|it| it.acked <= acked)
@@ -389,7 +389,7 @@ impl Model {
             is_capped,
             ..before
         };
-        let new = Cursor { moved_at: if self.data.has_archive_format { now } else { 0 }, ..new };
+        let new = Cursor { moved_at: if self.data.is_extended { now } else { 0 }, ..new };
         self.data.cursors.insert(id, old.map_or(new, |old| Cursor { drop_after, still_since: now, ..old }));
         self.data.registered.insert(of, registered);
         self.tally.registrations += 1;
@@ -415,7 +415,7 @@ impl Model {
         let start = self.data.registered[&of].start;
         let place = self.places(of).find(|(at, ..)| *at == seq.max(start)).filter(|_| is_in_backlog || seq <= start);
         let Some((_, used, _)) = place else { return };
-        let moved_at = if self.data.has_archive_format { now } else { 0 };
+        let moved_at = if self.data.is_extended { now } else { 0 };
         self.data.cursors.insert(id, Cursor { acked: seq, used, still_since: now, moved_at, ..held });
         self.data.follow_cursors(of);
         self.tally.acks += 1;
@@ -431,7 +431,7 @@ impl Model {
             return Err(false);
         }
         let near: Vec<_> = others.into_iter().map(|(_, it)| it).filter(|it| 2 * it.used <= quota).collect();
-        let is_alive = |it: &&Cursor| !data.has_archive_format || it.acked == last || now.saturating_sub(it.moved_at) < SECOND;
+        let is_alive = |it: &&Cursor| !data.is_extended || it.acked == last || now.saturating_sub(it.moved_at) < SECOND;
         if of.is_some() && !near.iter().any(is_alive) {
             return Err(!near.is_empty());
         }
@@ -453,7 +453,7 @@ impl Model {
             let Some(held) = self.data.registered.get_mut(&of).filter(|it| it.used + bytes > it.quota) else {
                 continue;
             };
-            let is_early = self.data.has_archive_format && now - *held.full_since.get_or_insert(now) < 2 * SECOND;
+            let is_early = self.data.is_extended && now - *held.full_since.get_or_insert(now) < 2 * SECOND;
             let (waits, quota) = (is_early && self.data.is_archiving && !held.is_capped, held.quota);
             match if waits { Err(true) } else { self.drop_cursors(of, |it| it.used + bytes > quota) } {
                 Ok(()) => {}

@@ -90,7 +90,7 @@ impl World {
     pub(super) const fn time_for_backlogs(&self) -> u64 {
         match self.archives {
             Some(_) => LIVENESS_MORE_NS,
-            None if self.checks.model.data.has_archive_format && self.checks.model.tally.backlogs_waited > 0 => GRACE_NS,
+            None if self.checks.model.data.is_extended && self.checks.model.tally.backlogs_waited > 0 => GRACE_NS,
             None => 0,
         }
     }

@@ -47,7 +47,7 @@ pub enum Verb {
 impl Verb {
     /// Whether the releases up to `8ceff1d` cannot read it.
     #[must_use]
-    pub const fn has_archive_format(self) -> bool {
+    pub const fn is_extended(self) -> bool {
         self as u8 >= Self::Watch as u8
     }
 }
@@ -146,7 +146,7 @@ pub struct Asker {
 }
 
 impl Asker {
-    /// In its own messages, a client that reads [all verbs](Verb::has_archive_format) gives this as the nonce.
+    /// In its own messages, a client that reads [all verbs](Verb::is_extended) gives this as the nonce.
     pub const EXTENDED: Self = Self { principal: Principal::new(0), nonce: 1, id: 0 };
 }
 
