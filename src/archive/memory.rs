@@ -84,11 +84,13 @@ impl Memory {
     /// Another disk, with those of these files that are synced, as far as they are.
     #[must_use]
     pub fn synced(&self) -> Self {
-        let disk = self.0.borrow();
-        let copy = |(name, file): (&Name, &File)| {
-            Some((*name, File { bytes: file.bytes[..file.synced?].to_vec(), synced: file.synced }))
-        };
-        Self(Rc::new(RefCell::new(Disk { files: disk.files.iter().filter_map(copy).collect(), ..Disk::default() })))
+        let mut copy = Disk::default();
+        for (name, file) in &self.0.borrow().files {
+            if let Some(len) = file.synced {
+                copy.files.insert(*name, File { bytes: file.bytes[..len].to_vec(), synced: Some(len) });
+            }
+        }
+        Self(Rc::new(RefCell::new(copy)))
     }
 
     /// Copies the files of another disk.
