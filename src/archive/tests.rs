@@ -509,3 +509,40 @@ fn many_holes_and_silent_peers_hide_no_file_after_a_restart() {
     assert_eq!(server.all().count(), 600 + RETAINED);
     assert_eq!([3, 4].map(|order| server.presence(order)), [Presence::Held, Presence::Unknown]);
 }
+
+#[test]
+fn a_full_archive_fetches_the_needed_part_of_a_hole_and_marks_the_end_at_a_stop() {
+    let files = Memory::default();
+    let mut server = Server::start(&files, 64 << 10, None, 0);
+    server.need(1..=450);
+    assert_eq!(server.append(1_000).health, Health::Full);
+    server.store.close();
+    let mut server = Server::new(&files, 64 << 10, None, 1_000);
+    server.need(1..=450);
+    server.meet(kept, 1..=700, Keeping::Partial);
+    assert_eq!(server.status().keeping, Keeping::Whole);
+    assert_eq!(server.all().to_string(), "1 to 450, 1000");
+}
+
+#[test]
+fn a_file_that_is_cut_short_is_missed_without_a_reader() {
+    let mut files = Memory::default();
+    let [_, middle, _] = [1..=20, 21..=40, 41..=60].map(|numbers| put_file(&files, kept, numbers));
+    let mut server = Server::start(&files, AMPLE, None, 60);
+    server.need(6..=50);
+    files.remove(&middle).unwrap();
+    files.create(&middle).unwrap();
+    assert_eq!(server.status().keeping, Keeping::Lost);
+    assert!(server.has_noted("participant 0 needs some of the numbers 21 to 40"));
+}
+
+#[test]
+fn later_files_name_the_first_transaction_that_was_ordered_after_a_start() {
+    let mut files = Memory::default();
+    put_file(&files, kept, 1..=FORK - 1);
+    let mut server = Server::start(&files, AMPLE, None, FORK);
+    server.append(20);
+    server.append(30);
+    let head = names(&files, Kind::Open)[0];
+    assert_eq!(Origin::read(&mut files, head).unwrap().starts, [Mark::of(&kept(FORK + 1)).unwrap()]);
+}

@@ -95,7 +95,7 @@ impl Archive {
         match self.health {
             _ if self.lacks_needed => Some(
                 "lacks what a cursor needs, and so do the others: turn the archives on again, or copy the files into \
-                 archive.dir. If those are lost, remove the cursor that `ordain participant list` shows as oldest"
+                 archive.dir. If those are lost, remove the cursor that the log names"
                     .to_owned(),
             ),
             Health::Failed => Some("has failed: its log has the error".to_owned()),

@@ -21,6 +21,7 @@ impl<F: Files> Store<F> {
         known.extend(self.open_files().map(|writer| writer.name));
 
         self.forget_vanished(known.difference(&listed));
+        self.withdraw_resized();
         for spare in self.history.spares.those(|_| true) {
             self.watch_spare(spare);
         }
@@ -53,6 +54,16 @@ impl<F: Files> Store<F> {
                  they have them"
             ));
             self.history.lost = self.history.lost.with(&lost);
+        }
+    }
+
+    /// A closed file never changes, unless a copy over its name was interrupted. The archive must not claim it then.
+    fn withdraw_resized(&mut self) {
+        let closed = self.history.shelf.iter().filter(|file| file.is_closed());
+        let resized = closed.filter(|file| self.files.size(&file.name).is_ok_and(|size| size != file.size));
+        let names: Vec<Name> = resized.map(|file| file.name).collect();
+        for name in names {
+            self.withdraw(name, Standing::Damaged);
         }
     }
 

@@ -51,7 +51,7 @@ impl<F: Files> Store<F> {
             self.history.list_at = LocalTime::default();
         } else if self.view.now >= self.log.unreadable_at {
             self.log.unreadable_at = self.view.now.plus(NOTE_EVERY);
-            self.log.notes.push(format!("{name} cannot be read: {cause}. Check its owner and mode; it is tried again"));
+            self.log.notes.push(format!("{name} cannot be read or deleted: {cause}. Check its type, owner and mode"));
         }
     }
 
@@ -115,6 +115,7 @@ impl<F: Files> Store<F> {
         if shelved.is_some() {
             self.history.spares.judge_again(|standing| matches!(standing, Standing::Redundant | Standing::Rival(_)));
             self.history.hints.clear();
+            self.history.sequences.clear();
             self.restart_feed();
         }
     }

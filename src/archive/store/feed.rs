@@ -7,8 +7,9 @@
 use super::state::{Source, Store, Trouble, Unconfirmed, Writing};
 use super::write::Written;
 use crate::batch::{Batch, Record};
-use crate::chain::Fork;
+use crate::chain::{Fork, Origin};
 use crate::files::Files;
+use crate::format::CHECK_LEN;
 use crate::numbers::Numbers;
 
 impl<F: Files> Store<F> {
@@ -72,7 +73,39 @@ impl<F: Files> Store<F> {
             }
         }
         self.history.feed.through = self.history.feed.through.max(last);
+        if self.history.writing == Writing::Full {
+            let newest = records[records.len() - 1].span.clone();
+            batch.bytes[newest][CHECK_LEN..].clone_into(&mut self.history.feed.unstored);
+        }
+        self.note_start(batch, &records)
+    }
+
+    /// Has later files name the first transaction that was ordered after the load. The first that was stored may be older,
+    /// from the journal, and would then not contradict the branch that a rollback has lost.
+    fn note_start(&mut self, batch: &Batch, records: &[Record]) -> Result<(), Trouble> {
+        let Some(start) = self.history.feed.start else { return Ok(()) };
+        let Some(record) = records.iter().find(|record| record.order >= start) else { return Ok(()) };
+        self.history.feed.start = None;
+        if let Some(noted) = self.output(Source::Feed).origin.starts.last_mut().filter(|noted| noted.order < start) {
+            *noted = batch.mark(record);
+            self.close_file(Source::Feed)?;
+        }
         Ok(())
+    }
+
+    /// Has a full archive store the last transaction at a stop. A restore from it then sees a hole, and does not take the
+    /// point where the room ran out for the end of the order.
+    pub(super) fn mark_end(&mut self) -> Result<(), Trouble> {
+        if self.history.writing != Writing::Full || self.history.feed.unstored.is_empty() {
+            return Ok(());
+        }
+        let mut batch = Batch::new(0);
+        batch.push(&self.history.feed.unstored);
+        let records = batch.records();
+        // Like a spare, it takes of the room that is kept free.
+        self.output(Source::Spare).origin = Origin::default();
+        self.write(Source::Spare, &mut batch, &records, &Numbers::from(1..=u64::MAX))?;
+        self.close_file(Source::Spare)
     }
 
     /// Compares each file that has some of these records at the last of them.

@@ -149,7 +149,7 @@ impl<F: Files> Store<F> {
         if self.write(Source::Peer, batch, &records, &wanted)? == Written::NoRoom
             && let Some(fetch) = self.history.fetch.take()
         {
-            self.history.peers.postpone_hole(&fetch.question);
+            self.history.peers.postpone_hole(&fetch.question, self.view.need.map_or(0, |need| need.last.get()));
         }
         Ok(())
     }

@@ -208,11 +208,14 @@ impl Peers {
         self.peer(question.peer).postponed.insert(question.numbers.clone());
     }
 
-    /// Leaves a question and the rest of its hole to the next round, because there is no room for them.
-    pub(super) fn postpone_hole(&mut self, question: &Question) {
+    /// Leaves a question and the rest of its hole to the next round, because there is no room for them. Cursors need the
+    /// numbers up to `needed_through`. Those may find room all the same, so they get a question of their own.
+    pub(super) fn postpone_hole(&mut self, question: &Question, needed_through: u64) {
+        let last = *question.numbers.end();
+        let first = if needed_through < last { question.hole_from.max(needed_through + 1) } else { question.hole_from };
         let peer = self.peer(question.peer);
-        peer.postponed.insert(question.hole_from..=*question.numbers.end());
-        peer.round_through = question.hole_from - 1;
+        peer.postponed.insert(first..=last);
+        peer.round_through = first - 1;
     }
 }
 

@@ -3,6 +3,7 @@
 use ordain_types::OrderNo;
 use ordain_wire::archive::{ArchiveNeed, Health, Keeping};
 
+use super::faults::NOTE_EVERY;
 use super::spares::Standing;
 use super::state::{Store, Trouble, Writing};
 use crate::files::Files;
@@ -81,12 +82,18 @@ impl<F: Files> Store<F> {
     }
 
     fn keeping(&mut self, survey: &Survey) -> Result<Keeping, Trouble> {
-        let Some(need) = self.view.need else { return Ok(Keeping::Whole) };
+        let Some(need) = self.view.need else {
+            self.history.sequences.clear();
+            return Ok(Keeping::Whole);
+        };
         Ok(match survey.presence() {
             Presence::Held => Keeping::Whole,
             // A hole that all archives share is usual after they were full. It has only what no cursor needs.
             Presence::Gone if self.has_sequence(need)? => Keeping::Whole,
-            Presence::Gone => Keeping::Lost,
+            Presence::Gone => {
+                self.note_loss(need, survey);
+                Keeping::Lost
+            }
             Presence::Unknown if self.expects(&survey.unknown) => Keeping::Fetching,
             Presence::Unknown => Keeping::Partial,
         })
@@ -99,15 +106,31 @@ impl<F: Files> Store<F> {
         history.writing == Writing::Working && (is_loading || history.peers.may_yield(numbers))
     }
 
-    /// Whether the files have every transaction that the oldest cursor needs.
+    fn note_loss(&mut self, need: ArchiveNeed, survey: &Survey) {
+        if self.view.now < self.log.loss_at {
+            return;
+        }
+        self.log.loss_at = self.view.now.plus(NOTE_EVERY);
+        let whose = need.participant.map_or_else(|| "the whole order".to_owned(), |id| format!("participant {id}"));
+        let gone = &survey.gone;
+        self.log
+            .notes
+            .push(format!("the slowest cursor of {whose} needs some of the numbers {gone}, which no archive has"));
+    }
+
+    /// Whether the files have all that is needed of the sequence whose turn it is.
     fn has_sequence(&mut self, need: ArchiveNeed) -> Result<bool, Trouble> {
         let needed = Numbers::from(need.first_seq..=need.last_seq);
         let Some(participant) = need.participant else {
             return Ok(needed.without(self.history.shelf.numbers()).is_empty());
         };
-        let mut held = Numbers::default();
+        let mut held = self.history.sequences.remove(&participant).unwrap_or_default();
         let start = self.history.shelf.partition_point(|file| file.extent.last_ts < need.since);
-        for index in start..self.history.shelf.len() {
+        // What was not found before is usually in the newest files.
+        for index in (start..self.history.shelf.len()).rev() {
+            if needed.without(&held).is_empty() {
+                break;
+            }
             let run = match self.history.shelf[index].known_run {
                 Some((known, run)) if known == participant => run,
                 _ => self.look_into(index, |segment, _| segment.run(participant))?,
@@ -117,6 +140,7 @@ impl<F: Files> Store<F> {
                 held.insert(run.first..=run.end().saturating_sub(1));
             }
         }
+        self.history.sequences.insert(participant, needed.shared_with(&held));
         Ok(needed.without(&held).is_empty())
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! **Invariant** (R-ARCHIVED): no file in use is deleted that has a transaction from [`View::keep_from`] on.
 
+use std::io::ErrorKind;
+
 use ordain_types::{Span, Timestamp};
 
 use super::directory::COPY_STALL_MAX;
@@ -152,8 +154,17 @@ impl<F: Files> Store<F> {
     }
 
     pub(super) fn delete_spare(&mut self, name: &Name) -> Result<(), Trouble> {
-        self.files.remove(name)?;
-        self.history.spares.remove(name);
+        match self.files.remove(name) {
+            Ok(()) => {
+                self.history.spares.remove(name);
+            }
+            // Only this entry is at fault, so the archive goes on.
+            Err(cause) if matches!(cause.kind(), ErrorKind::IsADirectory | ErrorKind::PermissionDenied) => {
+                self.note_unreadable(*name, &cause);
+                self.withdraw(*name, Standing::Unreadable);
+            }
+            Err(cause) => return Err(cause.into()),
+        }
         Ok(())
     }
 

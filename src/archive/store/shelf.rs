@@ -29,7 +29,7 @@ pub(super) struct Shelved {
     /// 0 if it is borrowed, since the spare counts.
     pub(super) size: u64,
     pub(super) index: Index,
-    /// What it has of the oldest cursor's participant, once that was looked up.
+    /// What it has of the participant whose sequence was checked last.
     pub(super) known_run: Option<(NodeId, Option<Run>)>,
 }
 

@@ -1,8 +1,9 @@
 //! The state of one archive, and what follows from it without a change.
 
+use std::collections::BTreeMap;
 use std::io;
 
-use ordain_types::{LocalTime, Span, Timestamp};
+use ordain_types::{LocalTime, NodeId, Span, Timestamp};
 
 use super::hints::Hints;
 use super::peers::{PATIENCE, Peers, Question};
@@ -101,6 +102,10 @@ pub(super) struct Feed {
     pub(super) stores_from: u64,
     /// The last number that it has passed on. Files are not read beyond it, since a rollback may have taken that back.
     pub(super) through: u64,
+    /// The first number that is ordered after the load, until the feed has passed it.
+    pub(super) start: Option<u64>,
+    /// The last transaction that has found no room.
+    pub(super) unstored: Vec<u8>,
 }
 
 /// The ledger has skipped the newest of the files that were here before. They are not read until the peers were asked
@@ -137,6 +142,8 @@ pub(super) struct History {
     pub(super) expired_through: u64,
     /// The file that was deleted last. Its timestamp shows that cursors need nothing before it.
     pub(super) deleted: Option<Extent>,
+    /// The numbers of each participant that cursors need, and that were found in the files in use.
+    pub(super) sequences: BTreeMap<NodeId, Numbers>,
     /// What was deleted unasked.
     pub(super) lost: Numbers,
     pub(super) hints: Hints,
@@ -153,6 +160,8 @@ pub(super) struct Log {
     /// When a file that cannot be read, and one deleted for the disk's sake, may be noted again.
     pub(super) unreadable_at: LocalTime,
     pub(super) shortened_at: LocalTime,
+    /// When a cursor's loss may be noted again.
+    pub(super) loss_at: LocalTime,
 }
 
 pub(crate) struct Store<F> {

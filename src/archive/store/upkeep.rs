@@ -22,6 +22,7 @@ impl<F: Files> Store<F> {
         if view.instance != self.view.instance || view.generation != self.view.generation {
             self.close();
             self.history = History::default();
+            self.history.feed.start = Some(view.last.get() + 1);
             self.revision += 1;
         }
         self.view = *view;
@@ -60,6 +61,7 @@ impl<F: Files> Store<F> {
     pub(crate) fn close(&mut self) {
         self.attempt(|store| store.close_file(Source::Feed));
         self.attempt(|store| store.close_file(Source::Peer));
+        self.attempt(Self::mark_end);
     }
 
     fn tend_head(&mut self) -> Result<(), Trouble> {

@@ -34,7 +34,7 @@ use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::{Now, Sender};
 use ordain_protocol::restore::Roster;
 use ordain_types::{Incarnation, Instance, LocalTime, OrderNo, Reading, SERVERS_MAX, ServerId, Span};
-use ordain_wire::archive::{ArchiveMessage, ArchiveNeed, Health};
+use ordain_wire::archive::{ArchiveMessage, ArchiveNeed, Health, Keeping};
 use ordain_wire::transaction::TRANSACTION_MAX;
 
 use self::backfill::Backfill;
@@ -71,6 +71,8 @@ pub(super) struct Archive {
     /// A backlog can be freed as soon as this archive has synced.
     is_sync_awaited: bool,
     status: Status,
+    /// Says which of the sequences that cursors need the thread checks next.
+    sequence_turn: usize,
     /// Whose ledger is archived, and how often that has changed.
     instance: Instance,
     incarnation: Incarnation,
@@ -96,6 +98,7 @@ impl Archive {
             sync_at: LocalTime::default(),
             is_sync_awaited: false,
             status: Status::default(),
+            sequence_turn: 0,
             instance: Instance::default(),
             incarnation: Incarnation::default(),
             generation: 0,
@@ -291,6 +294,10 @@ impl Order {
         if syncs {
             archive.sync_at = now.local.plus(SYNC_EVERY);
         }
+        // A sequence with a gap keeps its turn, so that the alarm stays on.
+        if archive.status.keeping == Keeping::Whole {
+            archive.sequence_turn = archive.sequence_turn.wrapping_add(1);
+        }
         exchange.view = View {
             instance: self.replica.instance(),
             ancestry: *ledger.ancestry(),
@@ -299,7 +306,7 @@ impl Order {
             retained_from: ledger.retained_from(),
             last: ledger.last_order(),
             anchors: [ledger.retained_from(), ledger.last_order()].map(|order| mark_of(ledger, order)),
-            need: need_of(ledger),
+            need: need_of(ledger, archive.sequence_turn),
             keep_from: ledger.keep_from(),
             is_current: self.replica.is_past_predecessor(),
             now: now.local,
@@ -326,9 +333,13 @@ fn mark_of(ledger: &Ledger, order: OrderNo) -> Option<Mark> {
     Mark::of(ledger.record(order)?.encode(&mut [0; TRANSACTION_MAX]))
 }
 
-/// What cursors need of the archives. What has left its backlog may still be retained, and is then not needed yet.
-fn need_of(ledger: &Ledger) -> Option<ArchiveNeed> {
+/// What cursors need of the archives, with the sequence whose turn it is.
+fn need_of(ledger: &Ledger, turn: usize) -> Option<ArchiveNeed> {
     let need = ledger.archive_need()?;
-    let in_ledger = Position { participant: need.participant, number: need.first_seq }.first_in(ledger);
-    Some(ArchiveNeed { last_seq: need.last_seq.min(in_ledger.saturating_sub(1)), ..need })
+    let index = turn.checked_rem(ledger.sequences_in_archives().count())?;
+    let (participant, numbers) = ledger.sequences_in_archives().nth(index)?;
+    let (first_seq, last_seq) = numbers.into_inner();
+    // What has left its backlog may still be retained, and is then not needed yet.
+    let in_ledger = Position { participant, number: first_seq }.first_in(ledger);
+    Some(ArchiveNeed { participant, first_seq, last_seq: last_seq.min(in_ledger.saturating_sub(1)), ..need })
 }

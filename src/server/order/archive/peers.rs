@@ -190,12 +190,16 @@ impl Peers {
             // There is nothing to compare it with.
             return if report.from == report.oldest { Keeping::Whole } else { Keeping::Unknown };
         };
-        // If it reaches as far as this one, or as far as cursors need, it is as good.
-        let has_oldest = report.oldest <= self.needed_from.max(own.report.oldest);
-        if has_oldest && report.from <= self.needed_from.max(own.report.from) {
-            own.holding.map_or(Keeping::Unknown, |holding| holding.keeping)
-        } else {
-            Keeping::Partial
+        let own_keeping = own.holding.map_or(Keeping::Unknown, |holding| holding.keeping);
+        let reaches_as_far = report.oldest <= self.needed_from.max(own.report.oldest)
+            && report.from <= self.needed_from.max(own.report.from);
+        let has_no_hole = report.health == Health::Working && report.from <= self.needed_from.max(report.oldest);
+        match own_keeping {
+            Keeping::Lost => Keeping::Lost,
+            _ if !reaches_as_far => Keeping::Partial,
+            // That this archive is too small says nothing against one that stores everything.
+            _ if has_no_hole => Keeping::Whole,
+            _ => own_keeping,
         }
     }
 }
