@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use ordain_wire::transaction::TransactionView;
+
 use crate::chain::Mark;
 use crate::format::{self, CHECK_LEN, RECORD_MAX};
 
@@ -67,6 +69,12 @@ impl Batch {
             start += len;
         }
         records
+    }
+
+    pub(crate) fn transaction(&self, record: &Record) -> TransactionView<'_> {
+        let split = TransactionView::split(&self.bytes[record.span.clone()][CHECK_LEN..]);
+        let (transaction, _) = split.ok().flatten().expect("only valid transactions are pushed");
+        transaction
     }
 
     pub(crate) fn mark(&self, record: &Record) -> Mark {

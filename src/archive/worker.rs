@@ -185,6 +185,6 @@ impl<F: Files> Worker<F> {
 
 impl<F> fmt::Debug for Worker<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Worker").field("reads", &self.reads.len()).finish_non_exhaustive()
+        write!(f, "an archive with {} reads {:?}", self.reads.len(), self.store)
     }
 }

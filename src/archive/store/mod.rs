@@ -14,7 +14,7 @@
 //! | `feed`, `patch`, `write` | transactions from the ledger; from peers; writing either |
 //! | `roster` | which files get the list of cursors |
 //! | `room`, `faults` | deleting files; what follows an error |
-//! | `read` | lookups |
+//! | `read`, `inquiries` | lookups; those that need what only peers have |
 //!
 //! **Invariants**: a status claims only what is synced, and what the ledger of the view has delivered. A number that a
 //! spare may hold is never called gone.
@@ -25,6 +25,7 @@ mod directory;
 mod faults;
 mod feed;
 mod hints;
+mod inquiries;
 mod patch;
 mod peers;
 mod read;

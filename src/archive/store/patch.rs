@@ -10,7 +10,7 @@ use std::slice;
 use ordain_types::Span;
 
 use super::spares::Standing;
-use super::state::{Fetch, Source, Store, Trouble, Unconfirmed, Writing};
+use super::state::{Fetch, Purpose, Source, Store, Trouble, Unconfirmed, Writing};
 use super::write::Written;
 use crate::batch::Batch;
 use crate::chain::{Fit, Fork, Mark, Origin, Piece};
@@ -106,7 +106,14 @@ impl<F: Files> Store<F> {
         // A little less than a file, so that a fetch rarely leaves a second, tiny one.
         let most = (self.file_size() / average_len * 7 / 8).clamp(1, FETCH_MAX);
         let missing = self.worth_asking();
-        let Some(question) = self.history.peers.next_question(&missing, most) else { return };
+        let to_search = self.history.inquiries.wanted(self.view.now).without(self.history.shelf.numbers());
+        let (purpose, question) = if let Some(question) = self.history.peers.next_question(&missing, most) {
+            (Purpose::Store, question)
+        } else if let Some(question) = self.history.peers.any_question(&to_search, &mut self.random) {
+            (Purpose::Search, question)
+        } else {
+            return;
+        };
         let (first, last) = question.numbers.clone().into_inner();
         let has_next = self.history.shelf.numbers().contains(last + 1);
         let wanted = Wanted {
@@ -116,17 +123,21 @@ impl<F: Files> Store<F> {
             last: if has_next { last + 1 } else { last },
         };
         self.output(Source::Peer).origin = Origin::default();
-        self.history.fetch = Some(Fetch { question, wanted, received: Numbers::default() });
+        self.history.fetch = Some(Fetch { purpose, question, wanted, received: Numbers::default() });
     }
 
     /// The peer has answered for all numbers before `next`.
     fn end_fetch(&mut self, next: u64) -> Result<(), Trouble> {
         self.close_file(Source::Peer)?;
-        let Some(Fetch { question, received, .. }) = self.history.fetch.take() else { return Ok(()) };
-        if next > *question.numbers.end() {
-            self.history.peers.note_answer(&question, &Numbers::from(question.numbers.clone()).without(&received));
-        } else {
-            self.history.peers.postpone(&question);
+        let history = &mut self.history;
+        let Some(Fetch { purpose, question, received, .. }) = history.fetch.take() else { return Ok(()) };
+        let is_answered = next > *question.numbers.end();
+        let lacked = Numbers::from(question.numbers.clone()).without(&received);
+        match purpose {
+            Purpose::Store if is_answered => history.peers.note_answer(&question, &lacked),
+            Purpose::Store => history.peers.postpone(&question),
+            Purpose::Search if is_answered => history.peers.note_lack(&question, &lacked),
+            Purpose::Search => history.inquiries.pause(self.view.now),
         }
         Ok(())
     }
@@ -146,6 +157,12 @@ impl<F: Files> Store<F> {
         let Some(fetch) = &mut self.history.fetch else { return Ok(()) };
         let wanted = received.within(fetch.question.numbers.clone()).without(&fetch.received);
         fetch.received = fetch.received.with(&received);
+        if fetch.purpose == Purpose::Search {
+            for record in &records {
+                self.history.inquiries.search(&batch.transaction(record), self.view.now);
+            }
+            return Ok(());
+        }
         if self.write(Source::Peer, batch, &records, &wanted)? == Written::NoRoom
             && let Some(fetch) = self.history.fetch.take()
         {

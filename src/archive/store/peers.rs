@@ -13,8 +13,12 @@ use crate::numbers::Numbers;
 
 /// How long readers without a cursor wait for an archive that is silent.
 pub(super) const PATIENCE: Span = Span::secs(600);
+/// How long they wait for it if this server's own settings have deleted what they ask for. It may be a longer archive.
+const PATIENCE_IF_EXPIRED: Span = Span::secs(2);
 /// The pause after a round that has left something to ask again.
 const REPEAT_AFTER: Span = Span::millis(500);
+/// About how many numbers are asked for at once, if they are only searched.
+const SEARCH_AT_ONCE: u64 = 4_096;
 const ALL: RangeInclusive<u64> = 1..=u64::MAX;
 
 #[derive(Debug)]
@@ -133,8 +137,8 @@ impl Peers {
     pub(super) fn gone(&self, asker: Asker, expired_through: u64, patience: Span) -> Numbers {
         let mut gone = Numbers::from(ALL);
         for peer in &self.all {
-            let is_given_up =
-                self.now.since(peer.heard_at) >= patience && self.is_majority_without(PeerArchive::Silent);
+            let is_given_up_after =
+                |patience| self.now.since(peer.heard_at) >= patience && self.is_majority_without(PeerArchive::Silent);
             let lacks = match (asker, peer.archive) {
                 (Asker::Peer, _) | (Asker::Reader, PeerArchive::Off) => continue,
                 (_, PeerArchive::Readable(_)) => peer.lacked(),
@@ -142,8 +146,11 @@ impl Peers {
                 (Asker::Cursor, PeerArchive::Off) if self.is_majority_without(PeerArchive::Off) => continue,
                 (Asker::Cursor, _) => Numbers::default(),
                 // A host that is dead must not hold readers up for ever.
-                (Asker::Reader, PeerArchive::Silent) if is_given_up => continue,
-                (Asker::Reader, PeerArchive::Silent) => peer.lacked().with(&(1..=expired_through).into()),
+                (Asker::Reader, PeerArchive::Silent) if is_given_up_after(patience) => continue,
+                (Asker::Reader, PeerArchive::Silent) if is_given_up_after(PATIENCE_IF_EXPIRED) => {
+                    peer.lacked().with(&(1..=expired_through).into())
+                }
+                (Asker::Reader, PeerArchive::Silent) => peer.lacked(),
             };
             gone = gone.shared_with(&lacks);
         }
@@ -193,10 +200,29 @@ impl Peers {
         Some(Question { peer: peer.id, numbers: first..=last, hole_from, revision })
     }
 
+    /// A question outside the rounds, for the newest of these numbers that some peer may have.
+    pub(super) fn any_question(&self, numbers: &Numbers, random: &mut fastrand::Rng) -> Option<Question> {
+        let question_to = |peer: &Peer| {
+            let revision = Some(peer.claim()?.holding.revision);
+            let (hole_from, last) = numbers.without(&peer.lacked()).ranges().next_back()?.into_inner();
+            let is_likely_lacked = peer.denied.contains(last + 1);
+            let first = if is_likely_lacked { hole_from } else { hole_from.max(last.saturating_sub(SEARCH_AT_ONCE)) };
+            Some(Question { peer: peer.id, numbers: first..=last, hole_from, revision })
+        };
+        // A peer that cannot answer must not keep the others from being asked.
+        random.choice(self.all.iter().filter_map(question_to).collect::<Vec<_>>())
+    }
+
     /// The peer has answered all of a question, and lacks these numbers.
     pub(super) fn note_answer(&mut self, question: &Question, lacked: &Numbers) {
         let peer = self.peer(question.peer);
         peer.postponed = peer.postponed.without(&(question.hole_from..=*question.numbers.end()).into());
+        self.note_lack(question, lacked);
+    }
+
+    /// The same for a question outside the rounds.
+    pub(super) fn note_lack(&mut self, question: &Question, lacked: &Numbers) {
+        let peer = self.peer(question.peer);
         // It may have got them since it has answered.
         if peer.last_claim.map(|claim| claim.holding.revision) == question.revision {
             peer.denied = peer.denied.with(lacked);
@@ -249,7 +275,9 @@ mod tests {
         for (before, now, seconds, for_reader, for_cursor) in [
             ([long, short], [long, short], 1, "1 to 10, 91 to 99", "1 to 10, 91 to 99"),
             ([long, short], [Silent, short], 1, "1 to 10", ""),
-            ([Silent, short], [Silent, short], 1, "1 to 5", ""),
+            ([Silent, short], [Silent, short], 1, "", ""),
+            ([Silent, short], [Silent, short], 2, "1 to 5", ""),
+            ([Silent, Silent], [Silent, Silent], 2, "", ""),
             ([long, short], [Silent, short], 600, "1 to 30, 81 to 99", ""),
             ([long, short], [Silent, Silent], 600, "1 to 10", ""),
             ([long, short], [Off, short], 1, "1 to 30, 81 to 99", "1 to 30, 81 to 99"),

@@ -15,9 +15,12 @@ use super::hints::Hint;
 use super::state::{Store, Trouble};
 use crate::files::Files;
 use crate::holdings::{Presence, Survey};
-use crate::jobs::{Chunk, Found};
+use crate::jobs::{Asker, Chunk, Found};
+use crate::numbers::Numbers;
 
 const SLICE_FILES: usize = 32;
+/// So many numbers of a hole are asked of the peers for a read that goes forwards.
+const INQUIRE_AHEAD: u64 = 1 << 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Direction {
@@ -278,7 +281,7 @@ impl<F: Files> Store<F> {
     }
 
     /// Says what has become of the transactions that a read has not found (R-GONE).
-    fn conclude(&self, chunk: &mut Chunk, walk: &Walk) {
+    fn conclude(&mut self, chunk: &mut Chunk, walk: &Walk) {
         let asked = asked_by(chunk.ask.lookup);
         let found = &mut chunk.found;
         found.peers_seen = self.history.peers.seen();
@@ -287,9 +290,12 @@ impl<F: Files> Store<F> {
             return;
         }
         let before_ledger = walk.before.saturating_sub(1);
+        let lookup = chunk.ask.lookup;
+        let cleared = self.history.inquiries.cleared(lookup);
         let skipped = if chunk.ask.after.is_some() {
             // Only the number at which the search has stopped matters: if that is gone, no server can search further.
-            found.through = OrderNo::new(walk.position - 1);
+            found.through =
+                OrderNo::new(cleared.range_of(walk.position).map_or(walk.position - 1, |range| *range.end()));
             walk.position..=walk.position.min(before_ledger)
         } else {
             walk.after + 1..=before_ledger
@@ -299,7 +305,11 @@ impl<F: Files> Store<F> {
             found.presence = Presence::Unknown;
             return;
         }
-        let searched = self.history.shelf.numbers().within(walk.readable.clone());
+        let mut searched = self.history.shelf.numbers().within(walk.readable.clone());
+        if !matches!(lookup, Lookup::Order(_)) {
+            // A reader of the whole order may skip no transaction that a peer has.
+            searched = searched.with(&cleared);
+        }
         let survey = Survey::of(&skipped.into(), &searched, &self.gone(chunk.ask.asker));
         found.presence = match (chunk.ask.lookup, survey.presence()) {
             (Lookup::Order(_), Presence::Unknown) if let Some(gone) = survey.gone.range_of(asked) => {
@@ -313,5 +323,17 @@ impl<F: Files> Store<F> {
             (Lookup::Participant(..), Presence::Held) => Presence::Gone,
             (_, presence) => presence,
         };
+        if found.presence == Presence::Unknown && chunk.ask.asker != Asker::Peer {
+            let unknown = match (lookup, chunk.ask.after) {
+                // These go forwards, so they get on if the start of the next hole is known.
+                (Lookup::Order(_), _) | (_, Some(_)) => {
+                    let first = survey.unknown.first().unwrap_or(asked);
+                    let ahead = Numbers::from(first..=before_ledger.min(first.saturating_add(INQUIRE_AHEAD)));
+                    ahead.without(&searched).range_of(first).map(Numbers::from).unwrap_or_default()
+                }
+                _ => survey.unknown,
+            };
+            self.history.inquiries.note(lookup, unknown, self.view.now);
+        }
     }
 }

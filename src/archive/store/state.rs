@@ -6,6 +6,7 @@ use std::io;
 use ordain_types::{LocalTime, NodeId, Span, Timestamp};
 
 use super::hints::Hints;
+use super::inquiries::Inquiries;
 use super::peers::{PATIENCE, Peers, Question};
 use super::roster::Roster;
 use super::shelf::{Index, Shelf};
@@ -116,9 +117,18 @@ pub(super) struct Unconfirmed {
     pub(super) since: LocalTime,
 }
 
+/// What becomes of the transactions that a peer sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Store,
+    /// They are only shown to the inquiries.
+    Search,
+}
+
 /// A question that a peer is answering.
 #[derive(Debug)]
 pub(super) struct Fetch {
+    pub(super) purpose: Purpose,
     pub(super) question: Question,
     pub(super) wanted: Wanted,
     pub(super) received: Numbers,
@@ -148,6 +158,7 @@ pub(super) struct History {
     pub(super) lost: Numbers,
     pub(super) hints: Hints,
     pub(super) roster: Roster,
+    pub(super) inquiries: Inquiries,
     pub(super) list_at: LocalTime,
 }
 
@@ -183,6 +194,21 @@ pub(crate) struct Store<F> {
     pub(super) counters: Counters,
     pub(super) log: Log,
     buffer: Vec<u8>,
+}
+
+/// What it holds and waits for, in two lines.
+impl<F> std::fmt::Debug for Store<F> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let History { shelf, writing, feed, unconfirmed, expired_through, spares, peers, fetch, inquiries, .. } =
+            &self.history;
+        let View { retained_from, last, need, .. } = self.view;
+        writeln!(
+            f,
+            "holds {}; ledger {retained_from} to {last}; {writing:?}, {feed:?}, {unconfirmed:?}, expired {expired_through}, {need:?}",
+            shelf.numbers()
+        )?;
+        write!(f, "{peers:?}, {fetch:?}, {spares:?}, {inquiries:?}")
+    }
 }
 
 impl<F: Files> Store<F> {
