@@ -48,12 +48,16 @@ The values of --faults:
   long   Like all, but longer. Memory fills up repeatedly, and several servers
          are killed at once.
   far    Like all, but always with round trips of 0.02 to 200 ms.
+  production
+         Every schedule has journals, data, archives and cursors. Besides
+         losses, crashes and power cuts, archives are short, full, unreadable or
+         damaged, retries come late, and an operator replaces the hosts.
 
 With any value, some schedules have data, registered participants and subscribers.
 
 Exit status 1: an invariant did not hold; the seed and the command that replays it are printed. The status is also 1 \
 if a run of 1000 schedules or more, with --mode deadline and --faults all, had too few provisional answers, or too few \
-wrong ones, to test them.";
+wrong ones, to test them; or with --faults production, too few of any of its faults.";
 
 /// What `ordain sim` takes.
 #[derive(Debug, clap::Args)]
@@ -100,6 +104,8 @@ enum Faults {
     Long,
     // All, always with distances.
     Far,
+    // Always journals, data, archives and cursors.
+    Production,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -117,8 +123,12 @@ const PROVISIONAL_MIN: u64 = 10_000;
 const CORRECTED_MIN: u64 = 100;
 const SCHEDULES_SIGNIFICANT: u64 = 1_000;
 
-/// A message if the run had too few provisional or corrected answers to prove anything.
+/// A message if the run had too few of the events that it is meant to test.
 fn lacks(campaign: &Campaign, tally: &Tally) -> Option<String> {
+    // A single server has no host to spare, and a replay of one schedule is no campaign.
+    if campaign.faults == sim::Faults::Production && campaign.servers != Some(1) && campaign.schedules > 1 {
+        return sim::too_rare(tally);
+    }
     if campaign.mode != sim::Mode::Deadline || campaign.faults != sim::Faults::All {
         return None;
     }
@@ -150,6 +160,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Faults::All => sim::Faults::All,
         Faults::Long => sim::Faults::Long,
         Faults::Far => sim::Faults::Far,
+        Faults::Production => sim::Faults::Production,
     };
     let seed = match args.seed {
         Some(seed) => seed,
@@ -287,6 +298,13 @@ struct Summary {
     cursors_dropped: u64,
     with_archives: u64,
     archive_faults: u64,
+    archive_holes: u64,
+    archives_unreadable: u64,
+    archives_full: u64,
+    archives_short: u64,
+    gone_checked: u64,
+    hosts_replaced: u64,
+    hosts_replaced_in_need: u64,
     left_to_archives: u64,
     late_retries: u64,
     backlogged: u64,
@@ -409,6 +427,13 @@ fn summary(report: &Report, seed: u64, ms: u64) -> Summary {
         cursors_dropped: tally.cursors_dropped,
         with_archives: tally.with_archives,
         archive_faults: tally.archive_faults,
+        archive_holes: tally.archive_holes,
+        archives_unreadable: tally.archives_unreadable,
+        archives_full: tally.archives_full,
+        archives_short: tally.archives_short,
+        gone_checked: tally.gone_checked,
+        hosts_replaced: tally.hosts_replaced,
+        hosts_replaced_in_need: tally.hosts_replaced_in_need,
         left_to_archives: tally.left_to_archives,
         late_retries: tally.late_retries,
         backlogged: tally.backlogged,
@@ -464,6 +489,7 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
     let Summary { cursors, cursor_acks, cursors_dropped, with_archives, archive_faults, late_retries, .. } = summary;
     let Summary { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = summary;
     let Summary { calls, places, without_place, undecided, failovers, client_restarts, operator_calls, .. } = summary;
+    let Summary { archive_holes, archives_unreadable, archives_full, archives_short, hosts_replaced, .. } = summary;
     let early = match campaign.mode {
         sim::Mode::Quorum => String::new(),
         sim::Mode::Deadline => {
@@ -487,6 +513,8 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
          with data     {entries_with_data:>12}   {registrations} changes of participants, {acks} acks, {backlogged} backlogged\n\
          cursors       {cursors:>12}   with names; {cursor_acks} acks, {cursors_dropped} dropped by their rules\n\
          archives      {with_archives:>12}   schedules; {archive_faults} faults, {late_retries} late retries answered\n\
+         with holes    {archive_holes:>12}   archives; {archives_unreadable} unreadable, {archives_full} full, {archives_short} short, \
+         {hosts_replaced} on replaced hosts\n\
          read          {read:>12}   by subscribers; {read_past_retention} past retention\n\
          datagrams     {losses:>12}   lost; {duplicated} duplicated, {reordered} reordered\n\
          replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\

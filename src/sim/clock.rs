@@ -36,6 +36,11 @@ impl Resolution {
         self.unit_ns * self.step >= 10_000
     }
 
+    /// Draws clocks that count nanoseconds. Few are synchronized, since that doubles the steps of an idle cluster.
+    pub(super) fn draw_exact(rng: &mut fastrand::Rng) -> Self {
+        Self { unit_ns: 1, step: 1, is_synchronized: rng.u32(0..8) == 0 }
+    }
+
     /// Draws how clocks count.
     pub(super) fn draw(rng: &mut fastrand::Rng) -> Self {
         let drawn = rng.u32(0..8);

@@ -49,6 +49,8 @@
 //! | I37 | no majority has its turn for a checkpoint at once |
 //! | I38 | a majority of the archives has synced what a cursor needs and no backlog holds, unless their disks have lost it |
 //! | I39 | an archive holds only transactions of the order, also after a restore or a rollback, and fills its holes |
+//! | I40 | no reader is told that a transaction is gone while an archive has it, even an unreadable one or that of a server that is down |
+//! | I41 | when all servers say that one may be stopped, a majority of the archives has what I38 asks, however many hosts were replaced |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
@@ -230,6 +232,7 @@ mod timed;
 pub use check::Broken;
 use ordain_protocol::mutations::Mutation;
 pub use runs::{Campaign, Report, playing, recovery_times, run_all, schedule_seed, servers_of};
+pub use world::production::too_rare;
 
 /// How many servers a cluster may have.
 pub const SERVERS: [usize; 4] = [1, 3, 5, 7];
@@ -260,6 +263,9 @@ pub enum Faults {
     Long,
     /// [`Faults::All`], always with distances: round trips of 0.02 to 200 ms, equal or unequal.
     Far,
+    /// Always the production setting: journals, data, archives and cursors. Besides losses, crashes and power cuts,
+    /// archives are short, full, unreadable or damaged, retries come late, and an operator replaces hosts.
+    Production,
 }
 
 impl Faults {
@@ -273,11 +279,17 @@ impl Faults {
             Self::All => "all",
             Self::Long => "long",
             Self::Far => "far",
+            Self::Production => "production",
         }
     }
 
     /// Whether servers that were killed come back.
     const fn come_back(self) -> bool {
+        self.is_general() || matches!(self, Self::Production)
+    }
+
+    /// Whether schedules draw from all settings, builds and kinds of faults.
+    const fn is_general(self) -> bool {
         matches!(self, Self::All | Self::Long | Self::Far)
     }
 }
@@ -476,6 +488,20 @@ pub struct Tally {
     pub late_retries: u64,
     /// Archives that were wiped or damaged, or whose disks failed or froze.
     pub archive_faults: u64,
+    /// Archives that were seen to lack a number between two that they had.
+    pub archive_holes: u64,
+    /// Times that an archive was made unreadable.
+    pub archives_unreadable: u64,
+    /// Times that an archive's disk was filled.
+    pub archives_full: u64,
+    /// Archives whose size is a few dozen transactions.
+    pub archives_short: u64,
+    /// Answers that something is gone, which were compared with all archives.
+    pub gone_checked: u64,
+    /// Servers that an operator moved to a host with empty disks.
+    pub hosts_replaced: u64,
+    /// Those that were moved while a cursor needed what only archives had.
+    pub hosts_replaced_in_need: u64,
     /// Entries that were told to retry, because a full backlog was about to get room.
     pub backlogs_waited: u64,
     /// Entries refused because a backlog was full.
@@ -548,7 +574,8 @@ impl Tally {
             places_in_order out_of_turn resumes
             distances marathons sessions_evicted with_lasting_faults with_releases with_high_numbers settings
             cursors cursor_acks cursors_dropped with_archives left_to_archives late_retries archive_faults
-            backlogs_waited
+            backlogs_waited archive_holes archives_unreadable archives_full archives_short gone_checked
+            hosts_replaced hosts_replaced_in_need
             with_data entries_with_data data_limits registrations acks backlogged read read_past_retention kept_out
             different_memory memory_refused refusals calls places without_place undecided failovers client_restarts
             outcomes lost_tickets

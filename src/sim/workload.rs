@@ -4,6 +4,7 @@
 //! transaction with other participants or data.
 //! **Not here**: sending them (`world::users`), and whether answers are right (`check`).
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 
 use ordain_client::RetryToken;
@@ -133,6 +134,26 @@ impl Workload {
         (self.open, self.unsent) = (self.open + count, self.unsent + count);
     }
 
+    /// Lets any clients repeat the earliest transactions that have a saved token, at times within `late_ns`.
+    pub(super) fn add_retries(&mut self, rng: &mut fastrand::Rng, count: usize, late_ns: Range<u64>) {
+        let mut earliest: Vec<&Ask> = self.asks.iter().filter(|ask| saves_token(ask.body.tx)).collect();
+        earliest.sort_by_key(|ask| ask.start_ns);
+        let bodies: Vec<Body> = earliest.iter().take(count).map(|ask| ask.body.clone()).collect();
+        for body in bodies {
+            let client = rng.usize(0..self.clients);
+            self.asks.push(Ask {
+                client,
+                body,
+                depth: 0,
+                start_ns: rng.u64(late_ns.clone()),
+                tries: 0,
+                is_done: false,
+            });
+            self.open += 1;
+            self.unsent += 1;
+        }
+    }
+
     /// Gives requests data, and makes many name a participant below `watched`. Some repeat an earlier transaction,
     /// with the same data or with other data.
     pub(super) fn add_data(&mut self, rng: &mut fastrand::Rng, watched: u32) {
@@ -163,7 +184,7 @@ impl Workload {
 
     /// The token to submit a transaction with: half of them have one saved. `None` while `get` has none to save.
     pub(super) fn token(&mut self, tx: TxId, get: impl FnOnce() -> Option<RetryToken>) -> Option<Option<RetryToken>> {
-        if tx.bytes()[8].is_multiple_of(2) && !self.tokens.contains_key(&tx) {
+        if saves_token(tx) && !self.tokens.contains_key(&tx) {
             self.tokens.insert(tx, Token::Saved(get()?));
         }
         Some(if let Some(Token::Saved(token)) = self.tokens.get(&tx) { Some(*token) } else { None })
@@ -226,6 +247,11 @@ impl Workload {
         self.asks[ask].is_done = true;
         self.open -= 1;
     }
+}
+
+/// Whether the hosts of a transaction save its retry token.
+fn saves_token(tx: TxId) -> bool {
+    tx.bytes()[8].is_multiple_of(2)
 }
 
 fn tx(rng: &mut fastrand::Rng, at: usize) -> TxId {

@@ -88,6 +88,14 @@ fn assert_enough_data(tally: &Tally) {
     assert!(some >= tally.with_data / 4 && tally.left_to_archives >= some, "{tally:?}");
 }
 
+#[test]
+fn schedules_with_the_production_setting_violate_nothing() {
+    let seed = seed("schedules_with_the_production_setting_violate_nothing");
+    let tally = play(&seed, 40, Faults::Production);
+    assert_eq!([tally.with_disks, tally.with_data, tally.with_archives], [tally.schedules; 3]);
+    assert_eq!(ordain_sim::too_rare(&tally), None);
+}
+
 #[ignore = "long"]
 #[test]
 fn schedules_with_losses_violate_nothing() {

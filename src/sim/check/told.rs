@@ -29,7 +29,7 @@ impl Model {
     }
 
     /// The order number at a position of that sequence.
-    fn order_at(&self, id: Option<u32>, seq: u64) -> Option<u64> {
+    pub(crate) fn order_at(&self, id: Option<u32>, seq: u64) -> Option<u64> {
         id.map_or(Some(seq), |id| self.sequence(id, u64::MAX).get(index(seq)).copied())
     }
 }

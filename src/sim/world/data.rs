@@ -36,7 +36,8 @@ pub(super) struct DataUse {
 
 /// Whether a schedule has data. One that may lose its instance has none.
 pub(super) fn is_drawn(schedule: &Schedule) -> bool {
-    schedule.restarts == 0 && fastrand::Rng::with_seed(schedule.seed ^ SALT).u32(0..4) == 0
+    let is_lucky = fastrand::Rng::with_seed(schedule.seed ^ SALT).u32(0..4) == 0;
+    schedule.restarts == 0 && (is_lucky || schedule.faults == Faults::Production)
 }
 
 fn is_older(replica: &Replica<Waiter>) -> bool {
@@ -50,8 +51,10 @@ impl DataUse {
         settings.frames = settings.frames / settings.body_max * 2 * settings.body_max.max(LONG_FRAME_MAX);
         // Every build with data can send fragments.
         settings.speaks = Features::ALL;
-        let span_ns = workload.asks.iter().map(|ask| ask.start_ns).max().unwrap_or(0).max(8_000_000);
-        if workload.clients <= 5 && random.u32(0..4) == 0 {
+        // Archives tell each other what they have only every 100 ms.
+        let least_ns = if schedule.faults == Faults::Production { 60_000_000 } else { 8_000_000 };
+        let span_ns = workload.asks.iter().map(|ask| ask.start_ns).max().unwrap_or(0).max(least_ns);
+        if workload.clients <= 5 && random.u32(0..if schedule.faults == Faults::Production { 16 } else { 4 }) == 0 {
             // Enough to fill a backlog several times.
             *workload = Workload::draw(&mut random, Faults::Long);
             workload.asks.iter_mut().for_each(|ask| ask.start_ns = random.u64(0..2 * span_ns));
@@ -63,7 +66,7 @@ impl DataUse {
 
     /// The servers that begin as a build without data, a bit each.
     pub(super) fn first_older(&mut self, schedule: &Schedule) -> u32 {
-        let can_be = schedule.faults.come_back() && schedule.servers > 1;
+        let can_be = schedule.faults.is_general() && schedule.servers > 1;
         if can_be && self.random.u32(0..16) == 0 { self.random.u32(..) } else { 0 }
     }
 }

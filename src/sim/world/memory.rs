@@ -54,7 +54,10 @@ impl World {
     pub(super) fn reserve_data(&mut self, server: usize) {
         let Some(data) = &mut self.data else { return };
         let retain_data = [4, 6, 16, 64][data.random.usize(0..4)] * KIB;
-        let offer = DataLimits::new(retain_data, [20, 40, 64, 64, 64, 300][data.random.usize(0..6)] * KIB);
+        // With the production setting, every cursor finds room.
+        let backlog_kib =
+            if self.production.is_some() { 128 } else { [20, 40, 64, 64, 64, 300][data.random.usize(0..6)] };
+        let offer = DataLimits::new(retain_data, backlog_kib * KIB);
         let Memory { offers, most, .. } = &mut data.memory;
         (offers[server], most[server]) = (offer, most[server].with(offer, usize::max));
         self.tally.different_memory |= u64::from(offer != offers[0]);

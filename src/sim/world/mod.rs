@@ -25,6 +25,7 @@ use self::disks::{DiskEvent, Disks};
 use self::distances::Distances;
 use self::faults::lasting::Lasting;
 use self::faults::swarm::Swarm;
+use self::production::Production;
 use self::replays::Replays;
 use self::rights::Rights;
 use self::servers::Server;
@@ -48,6 +49,7 @@ mod disks;
 mod distances;
 pub(crate) mod faults;
 mod memory;
+pub(crate) mod production;
 mod replays;
 pub(crate) mod rights;
 pub(crate) mod servers;
@@ -123,6 +125,8 @@ enum Event {
     Slow(slow::Slowdown),
     Disk(DiskEvent),
     Archive(ArchiveEvent),
+    /// An operator replaces a host.
+    Operate,
     Upgrade,
     Rights,
     /// An operator changes settings.
@@ -176,7 +180,7 @@ pub struct World {
     /// Whether R-FRESH runs.
     checks_replays: bool,
     healed_at: Option<u64>,
-    /// When the operator last stopped or killed a server for a rolling restart, which outlasts the other faults.
+    /// When the operator took the last step of a rolling restart or replacement, which outlasts the other faults.
     rolled_at: u64,
     /// The server that is paused repeatedly.
     flapping: Option<usize>,
@@ -196,6 +200,7 @@ pub struct World {
     disks: Option<Disks>,
     data: Option<DataUse>,
     archives: Option<Archives>,
+    production: Option<Production>,
     splits: Option<bursts::Splits>,
     consent_to_runs: Consent,
 }
@@ -218,6 +223,7 @@ impl World {
         settings.speaks = holes.features().without(Features::PROFILES);
         let mut network = Network::draw(&mut rng, schedule.faults);
         let mut workload = Workload::draw(&mut rng, schedule.faults);
+        let production = Production::draw(schedule, &mut settings, &mut workload);
         let storm = storms::draw(schedule, &mut settings, &mut workload);
         let slowdowns = slow::Slowdowns::draw(schedule, &mut workload);
         let conditions = Conditions::draw(schedule, &mut settings);
@@ -273,6 +279,7 @@ impl World {
             slow_disks: None,
             data,
             archives: None,
+            production,
             consent_to_runs: Consent::Never,
             splits: None,
             flapping: None,
@@ -316,7 +323,8 @@ impl World {
         self.slow_disks = SlowDisks::draw(&self.schedule).filter(|_| self.disks.is_some());
         // Senders then have a timeout, which the servers must be able to meet.
         self.rights = Rights::draw(&self.schedule).filter(|_| self.slow_disks.is_none() && !self.distances.are_drawn());
-        let resolution = Resolution::draw(&mut self.rng);
+        let resolution =
+            if self.is_production() { Resolution::draw_exact(&mut self.rng) } else { Resolution::draw(&mut self.rng) };
         self.consent_to_runs = bursts::draw_consent(self.schedule.seed, resolution.has_ties() && self.disks.is_some());
         self.draw_marathon(&mut servers, resolution);
         self.draw_bursts();
@@ -336,6 +344,9 @@ impl World {
             self.flapping = Some(self.rng.usize(0..self.servers.len()));
         }
         self.begin_data();
+        self.begin_production();
+        // Only now are all requests and their times known.
+        self.hand_out(0);
         for server in 0..self.servers.len() {
             let at = self.rng.u64(0..2_000_000);
             self.wake(server, at);
@@ -426,6 +437,7 @@ impl World {
             && self.is_settled()
             && self.is_data_settled()
             && self.are_archives_filled()
+            && self.are_hosts_replaced()
         {
             return self.check_archives().map(|()| true);
         }
@@ -506,6 +518,7 @@ impl World {
             Event::Restart { server } => self.restart(server)?,
             Event::Disk(what) => self.on_disk_event(what)?,
             Event::Archive(what) => self.on_archive_event(what)?,
+            Event::Operate => self.operate()?,
             Event::Upgrade => self.upgrade(),
             Event::Rights => self.change_rights(),
             Event::Lasting => self.prolong_faults()?,
@@ -550,7 +563,9 @@ pub(crate) fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Set
         insurance: match schedule.faults {
             _ if is_early => DEADLINES[rng.usize(0..DEADLINES.len())],
             Faults::Crash => FAILURE_TIMEOUTS[rng.usize(2..FAILURE_TIMEOUTS.len())],
-            Faults::All | Faults::Long | Faults::Far => FAILURE_TIMEOUTS[rng.usize(0..FAILURE_TIMEOUTS.len())],
+            Faults::All | Faults::Long | Faults::Far | Faults::Production => {
+                FAILURE_TIMEOUTS[rng.usize(0..FAILURE_TIMEOUTS.len())]
+            }
             Faults::None | Faults::Loss => Insurance::Off,
         },
         provisional_max: if is_early { [4, 64][rng.usize(0..2)] } else { 0 },

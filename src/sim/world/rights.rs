@@ -21,7 +21,7 @@ pub(crate) struct Rights {
 impl Rights {
     pub(crate) fn draw(schedule: &Schedule) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x7269_6768_7473);
-        let is_drawn = schedule.faults.come_back() && schedule.restarts == 0 && random.u32(0..10) == 0;
+        let is_drawn = schedule.faults.is_general() && schedule.restarts == 0 && random.u32(0..10) == 0;
         is_drawn.then(|| Self { random, revoked: BTreeSet::new() })
     }
 }

@@ -30,7 +30,7 @@ impl Slowdowns {
     /// Whether a schedule has slow servers. If so, spreads its requests over a longer time.
     pub(super) fn draw(schedule: &Schedule, workload: &mut Workload) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x736c_6f77);
-        if !schedule.faults.come_back() || schedule.restarts > 0 || schedule.servers == 1 || random.u32(0..8) > 0 {
+        if !schedule.faults.is_general() || schedule.restarts > 0 || schedule.servers == 1 || random.u32(0..8) > 0 {
             return None;
         }
         workload.asks.iter_mut().for_each(|ask| ask.start_ns = ask.start_ns.max(random.u64(0..250_000_000)));

@@ -41,6 +41,7 @@ impl World {
             (must_return && !self.all_back()).then(|| format!("the servers {unsafe_at:?} do not see all as healthy")),
             (must_return && self.is_any_aside()).then(|| self.why_aside()),
             (!self.are_archives_filled()).then(|| "an archive has holes".to_owned()),
+            (!self.are_hosts_replaced()).then(|| "the operator may stop no server".to_owned()),
             (!self.is_settled()).then(|| "the new settings are not in force".to_owned()),
             (!self.are_data_limits_settled()).then(|| self.data_limits_and_offers()),
         ]

@@ -25,9 +25,9 @@ use super::faults::swarm::Fault;
 use super::servers::Server;
 use super::slow_disks::SlowDisks;
 use super::{Event, World};
-use crate::Schedule;
 use crate::check::{Broken, hold};
 use crate::outbox::StepOutput;
+use crate::{Faults, Schedule};
 
 /// Files are small, so that they are filled, released and reused.
 const SPACE: Space = Space { reserved: 8_192, file_bytes: 4_096 };
@@ -142,7 +142,9 @@ impl Disks {
     /// Whether a schedule has disks. Few upgrades from before the journal do, since they spare most faults of disks.
     pub(super) fn draw(schedule: &Schedule, is_upgrade: bool, is_far: bool) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ SALT);
-        if !schedule.faults.come_back() || schedule.restarts > 0 || random.u32(0..if is_upgrade { 8 } else { 3 }) > 0 {
+        let is_production = schedule.faults == Faults::Production;
+        let is_drawn = is_production || random.u32(0..if is_upgrade { 8 } else { 3 }) == 0;
+        if !schedule.faults.come_back() || schedule.restarts > 0 || !is_drawn {
             return None;
         }
         let usual = [50_000, 500_000, 3_000_000][random.usize(0..3)];
@@ -151,15 +153,15 @@ impl Disks {
         let is_slow = SlowDisks::draw(schedule).is_some();
         Some(Self {
             of: (0..schedule.servers).map(disk).collect(),
-            on_of_four: [4, 4, 4, 4, 3, 2, 0][random.usize(0..7)],
+            on_of_four: if is_production { 4 } else { [4, 4, 4, 4, 3, 2, 0][random.usize(0..7)] },
             room: [3_000, 10_000, 1 << 20][if is_slow { 2 } else { random.usize(0..3) }],
             checkpoint_bytes: [500, 4_000, 1 << 20][random.usize(0..3)],
             patience: Span::millis([5, 50, 300][random.usize(0..3)]),
-            has_lies: random.u32(0..2) == 0 && !is_slow,
-            has_mounts: fastrand::Rng::with_seed(schedule.seed ^ !SALT).bool() && !is_slow,
+            has_lies: random.u32(0..2) == 0 && !is_slow && !is_production,
+            has_mounts: fastrand::Rng::with_seed(schedule.seed ^ !SALT).bool() && !is_slow && !is_production,
             is_far,
             was_lost_until: 0,
-            faults: [2, 4, 4, 8, 8, 8, 16, 200][random.usize(0..8)],
+            faults: [2, 4, 4, 8, 8, 8, 16, 200][random.usize(0..if is_production { 4 } else { 8 })],
             random,
         })
     }
@@ -232,6 +234,15 @@ impl World {
     /// A disk syncs nothing before `until`.
     pub(super) fn freeze_disk(&mut self, server: usize, until: u64) {
         self.disks.iter_mut().for_each(|disks| disks.of[server].frozen_until = until);
+    }
+
+    /// Gives a server that is down an empty journal and an empty state directory.
+    pub(super) fn replace_disk(&mut self, server: usize) {
+        let Some(disks) = &mut self.disks else { return };
+        let disk = &mut disks.of[server];
+        disk.files = Memory::default();
+        disk.state = StateDir { is_empty: true, ..StateDir::default() };
+        disk.holds_vote = false;
     }
 
     /// Whether every disk is in its place, and none is set back.

@@ -29,7 +29,7 @@ impl World {
     pub(crate) fn draw_marathon(&mut self, first: &mut [Settings], resolution: Resolution) {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ 0x6c6f_6e67);
         let is_slow = self.distances.are_drawn() || self.slow_disks.is_some() || self.storm.is_some();
-        let can_be = self.schedule.faults.come_back() && self.schedule.restarts == 0 && resolution.is_true();
+        let can_be = self.schedule.faults.is_general() && self.schedule.restarts == 0 && resolution.is_true();
         // Few schedules have disks, and they need their share.
         if random.u32(0..ONE_IN) > u32::from(self.disks.is_some())
             || !can_be

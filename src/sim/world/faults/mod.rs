@@ -64,7 +64,7 @@ impl World {
             _ => {}
         }
         // The others must get on, or nobody falls behind in a storm, and no slow server can be spared.
-        let is_sparse = self.storm.is_some() || self.slowdowns.is_some() || self.is_marathon();
+        let is_sparse = self.storm.is_some() || self.slowdowns.is_some() || self.is_marathon() || self.is_production();
         let pause = self.rng.u64(500_000..8_000_000) * if is_sparse { 16 } else { 1 };
         self.enqueue(self.now + self.distances.stretch(pause), Event::Fault);
     }

@@ -34,6 +34,7 @@ use ordain_wire::data::backlog::Action;
 use ordain_wire::encryption::is_encrypted;
 use ordain_wire::{ClientEnvelope, Opened, PAYLOAD_DEFAULT, PAYLOAD_MIN};
 
+pub(super) use self::operators::Call;
 use self::operators::Operator;
 pub(super) use self::replicas::load_replicas;
 use self::senders::Sender;

@@ -18,7 +18,7 @@ use crate::world::data::WATCHED;
 const KIB: u64 = 1 << 10;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Call {
+pub(in crate::world) enum Call {
     Add(CursorId, CursorOptions),
     Remove(CursorId),
     Ack(NodeId, ParticipantSeq),
@@ -96,7 +96,7 @@ impl World {
         self.add_user("operator", Program::Operator(Box::new(Operator { number, ..Operator::default() })), at);
     }
 
-    pub(super) fn add_call(&mut self, call: Call, at: u64) {
+    pub(in crate::world) fn add_call(&mut self, call: Call, at: u64) {
         self.add_user(
             "operator",
             Program::Operator(Box::new(Operator { call: Some(call), ..Operator::default() })),
@@ -155,16 +155,29 @@ impl World {
         Ok(if it.is_done { u64::MAX } else { self.now + self.retry_pause(it.tries) })
     }
 
+    /// Checks what a page skips as gone.
+    fn check_skipped(&mut self, lookup: Lookup, page: Page) -> Result<(), Broken> {
+        match lookup {
+            Lookup::Order(from) if page.gone_below => self.check_gone(None, from.get()..page.from),
+            Lookup::Participant(id, from) if page.gone_below => self.check_gone(Some(id.get()), from.get()..page.from),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks how a call has ended. Returns false if it is to be repeated.
-    fn on_outcome(&self, call: Call, began: u64, result: Result<Returned, RegistryError>) -> Result<bool, Broken> {
+    fn on_outcome(&mut self, call: Call, began: u64, result: Result<Returned, RegistryError>) -> Result<bool, Broken> {
         match (result, call) {
             (Ok(Returned::Registered(id, states)), _) => {
                 hold!(states.iter().all(|state| call.is_met_by(state)), "I22", "{call:?} returns {states:?}");
                 self.checks.told_registered(began, id, &states)?;
             }
-            (Ok(Returned::Records(lookup, page, records)), _) => self.checks.told_records(lookup, page, &records)?,
+            (Ok(Returned::Records(lookup, page, records)), _) => {
+                self.checks.told_records(lookup, page, &records)?;
+                self.check_skipped(lookup, page)?;
+            }
             (Ok(Returned::Transactions(lookup, page, batch)), _) => {
-                self.checks.told_transactions(lookup, page, &batch)?
+                self.checks.told_transactions(lookup, page, &batch)?;
+                self.check_skipped(lookup, page)?;
             }
             (Err(RegistryError::NotRegistered(id)), _) => {
                 self.checks.told_registered(began, Asked::One(id.into()), &[])?

@@ -52,6 +52,8 @@ struct Call {
     handle: Handle,
     /// The largest number answered anywhere before the call.
     floor: u64,
+    /// The oldest number that the ledger retained then.
+    retained_from: u64,
     /// The sessions and numbers under which it was sent.
     keys: Vec<Key>,
     provisional: Option<Place>,
@@ -92,7 +94,6 @@ impl World {
             let at = self.rng.u64(0..4_000_000);
             self.add_user(&name_of(client), Program::Sender(Box::default()), at);
         }
-        self.hand_out(0);
     }
 
     pub(crate) fn has_senders_in_order(&self) -> bool {
@@ -233,6 +234,7 @@ impl World {
                             ask: at,
                             handle,
                             floor: self.checks.answered,
+                            retained_from: self.checks.model.retained_from(),
                             keys: Vec::new(),
                             provisional: None,
                             turn: *turn,
@@ -324,9 +326,8 @@ impl World {
             Ok(place) => {
                 self.checks.told_place(&self.workload.asks[call.ask], &call.keys, place)?;
                 self.tally.places += 1;
-                self.tally.late_retries += u64::from(
-                    !call.keys.iter().any(|key| self.checks.model.answer(key).is_some()) && self.checks.has_archives,
-                );
+                self.tally.late_retries +=
+                    u64::from(self.checks.has_archives && place.order.get() < call.retained_from);
                 self.tally.places_in_order += u64::from(call.turn.is_some());
                 true
             }

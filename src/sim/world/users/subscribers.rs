@@ -61,19 +61,22 @@ impl std::fmt::Debug for Subscriber {
 
 impl World {
     pub(in crate::world) fn add_subscriber(&mut self, cursor: CursorId) {
-        let (feed, acknowledged, confirmed, may_be_unregistered, server) = Default::default();
+        let at = self.rng.u64(0..self.span_ns());
+        self.add_subscriber_at(cursor, at);
+    }
+
+    pub(in crate::world) fn add_subscriber_at(&mut self, cursor: CursorId, at: u64) {
         let subscriber = Subscriber {
             id: owner(&cursor),
             cursor,
             began: 0,
-            feed,
+            feed: None,
             saved: Bookmark::START,
-            acknowledged,
-            confirmed,
-            may_be_unregistered,
-            server,
+            acknowledged: 0,
+            confirmed: 0,
+            may_be_unregistered: false,
+            server: None,
         };
-        let at = self.rng.u64(0..self.span_ns());
         self.add_user("subscriber", Program::Subscriber(Box::new(subscriber)), at);
     }
 
@@ -107,6 +110,7 @@ impl World {
             Ok(batch) => self.apply(process, it, &batch)?,
             Err(SubscriptionError::Gone { next, oldest }) => {
                 self.checks.told_gone(it.id, it.saved.position().seq.get(), next.get()..oldest.get())?;
+                self.check_gone(it.id, next.get()..oldest.get())?;
                 it.saved = Position::new(feed.position().instance, ParticipantSeq::new(oldest.get() - 1)).into();
                 self.tally.gaps_reported += 1;
                 ends = true;

@@ -1,0 +1,143 @@
+//! Checks the archives' files against the reference ledger, and against what readers and operators are told (I38 to
+//! I41).
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use ordain_archive::Memory;
+use ordain_archive::offline::Copy;
+
+use super::{Archive, ArchiveEvent, Filling, Loss, SHORT_PATIENCE};
+use crate::check::{Broken, hold};
+use crate::world::{Event, World};
+
+fn has_hole(numbers: &BTreeSet<u64>) -> bool {
+    numbers.first().zip(numbers.last()).is_some_and(|(first, last)| last - first >= numbers.len() as u64)
+}
+
+impl World {
+    /// I39: the order numbers on a disk, whose transactions must be those of the order.
+    fn archived(&self, files: Memory) -> Result<BTreeSet<u64>, Broken> {
+        let mut copy = Copy::of(files).expect("reading does not fail");
+        let mut numbers = BTreeSet::new();
+        for name in copy.names.clone() {
+            let mut checked = Ok(());
+            let read = copy.read(name, &mut |transaction| {
+                checked = self.checks.is_recorded(transaction);
+                numbers.insert(transaction.order.get());
+                checked.is_ok()
+            });
+            read.expect("reading does not fail");
+            checked.map_err(|broken| Broken { rule: "I39", ..broken })?;
+        }
+        Ok(numbers)
+    }
+
+    /// Reads the disks that have changed, and notes holes and numbers that have come back.
+    pub(super) fn read_archives(&mut self) -> Result<(), Broken> {
+        for server in 0..self.servers.len() {
+            let has_changed = |archive: &&Archive| archive.disk.files.bytes() != archive.read_bytes;
+            let Some(archive) = self.each_archive().nth(server).filter(has_changed) else { continue };
+            let held = self.archived(archive.disk.files.clone())?;
+            let Some(archives) = &mut self.archives else { continue };
+            for order in held.range(..self.checks.model.retained_from()) {
+                if archives.of.iter().all(|archive| !archive.held.contains(order)) {
+                    archives.revived.insert(*order);
+                }
+            }
+            let archive = &mut archives.of[server];
+            if !archive.had_hole && has_hole(&held) {
+                archive.had_hole = true;
+                self.tally.archive_holes += 1;
+            }
+            archive.held = held;
+            archive.read_bytes = archive.disk.files.bytes();
+        }
+        Ok(())
+    }
+
+    /// Looks again and again, until all archives that are on are alike.
+    pub(super) fn look_for_holes(&mut self) -> Result<(), Broken> {
+        if self.are_archives_filled() {
+            return Ok(());
+        }
+        self.read_archives()?;
+        let on = self.each_archive().filter(|archive| archive.worker.is_some());
+        let are_alike = on.map(|archive| &archive.held).collect::<BTreeSet<_>>().len() <= 1;
+        let is_at_rest = self.workload.open == 0 && self.all_back() && self.are_hosts_replaced();
+        match &mut self.archives {
+            Some(archives) if are_alike && is_at_rest => archives.filling = Filling::Done,
+            _ => self.enqueue(self.now + 50_000_000, Event::Archive(ArchiveEvent::Look)),
+        }
+        Ok(())
+    }
+
+    /// I38 and I39.
+    pub(in crate::world) fn check_archives(&self) -> Result<(), Broken> {
+        self.check_needed("I38")
+    }
+
+    /// I41: all servers say that one may be stopped, so an archive on a new host has no excuse any more.
+    pub(in crate::world) fn check_may_stop(&mut self) -> Result<(), Broken> {
+        for archive in self.archives.iter_mut().flat_map(|archives| &mut archives.of) {
+            if archive.loss == Some(Loss::Replaced) {
+                archive.loss = None;
+            }
+        }
+        self.check_needed("I41")
+    }
+
+    /// Checks that a majority has synced what cursors need and no backlog holds.
+    fn check_needed(&self, rule: &'static str) -> Result<(), Broken> {
+        let Some(archives) = &self.archives else { return Ok(()) };
+        let synced =
+            self.each_archive().map(|it| self.archived(it.disk.files.synced())).collect::<Result<Vec<_>, _>>()?;
+        let model = &self.checks.model;
+        for id in model.data.registered.keys() {
+            for order in model.data.left_to_archives(*id).map(|seq| model.order_of(*id, seq)) {
+                let each = archives.of.iter().zip(&synced);
+                let count =
+                    each.filter(|(archive, numbers)| archive.loss.is_some() || numbers.contains(&order)).count();
+                hold!(
+                    2 * count > synced.len(),
+                    rule,
+                    "{count} archives have number {order} for {id:?}\n{archives:?}\n{synced:?}\n{:?}",
+                    model.data
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// I40: no archive has what a reader is told is gone, of a participant's sequence or of the whole order. The word
+    /// takes time to reach the reader, so a number that really was in no archive for a while does not count.
+    pub(in crate::world) fn check_gone(&mut self, of: Option<u32>, gone: Range<u64>) -> Result<(), Broken> {
+        if !self.is_production() && self.now >= SHORT_PATIENCE.get() {
+            // A server may have been given up by now (R-GONE).
+            return Ok(());
+        }
+        self.read_archives()?;
+        let model = &self.checks.model;
+        // Older releases make no such promise, and a sequence that has begun again has each position twice.
+        if self.tally.with_releases > 0 || of.is_some_and(|id| model.was_forgotten(id)) {
+            return Ok(());
+        }
+        let Some(archives) = &self.archives else { return Ok(()) };
+        // A server knows nothing of the files of an archive that is turned off.
+        for (archive, server) in archives.of.iter().zip(1..).filter(|(archive, _)| !archive.was_hidden) {
+            let held = &self.archived(archive.disk.files.clone())? - &archives.revived;
+            let found = match of {
+                None => held.iter().copied().find(|order| gone.contains(order)),
+                Some(_) => gone.clone().filter_map(|seq| model.order_at(of, seq)).find(|order| held.contains(order)),
+            };
+            if let Some(order) = found {
+                let what = format!(
+                    "{gone:?} of {of:?} are said to be gone, but server {server} has number {order}\n{archives:?}\n{held:?}"
+                );
+                return Err(Broken { rule: "I40", what });
+            }
+        }
+        self.tally.gone_checked += 1;
+        Ok(())
+    }
+}

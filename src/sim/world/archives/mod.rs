@@ -1,0 +1,318 @@
+//! Archives (S261 to S263): the real files and the real worker, on disks in memory. A third of the schedules with data
+//! have them, and all with the production setting.
+//!
+//! **Sizes.** None, a minority or all of the archives are so short that files are deleted. Some servers get an archive
+//! only when they restart.
+//! **Files**: what goes wrong (`faults`, `disk`), and what must hold all the same (`checks`).
+
+mod checks;
+mod disk;
+mod faults;
+
+use std::collections::BTreeSet;
+
+use ordain_archive::{Files, Limits, Worker};
+use ordain_server::order::archive::Buffers;
+use ordain_server::order::simulated::Roles;
+use ordain_types::{DATA_MAX, Span};
+use ordain_wire::Features;
+
+use self::disk::Disk;
+use super::data::WATCHED;
+use super::{Event, World};
+use crate::Faults;
+use crate::check::Broken;
+use crate::clock::Resolution;
+
+const SALT: u64 = 0x6172_6368_6976;
+/// A full backlog waits for this long before it refuses.
+const GRACE_NS: u64 = 2_000_000_000;
+/// A disk that has failed is tried again after this time.
+const DISK_RETRY_NS: u64 = 1_000_000_000;
+/// A fetch that no peer has answered is repeated after this time.
+const FETCH_RETRY_NS: u64 = 2_000_000_000;
+pub(super) const LIVENESS_MORE_NS: u64 = GRACE_NS + DISK_RETRY_NS + FETCH_RETRY_NS;
+/// How long readers wait for an archive that is silent, in schedules whose servers may stay away.
+const SHORT_PATIENCE: Span = Span::secs(1);
+/// The size of an archive that never has to delete.
+const AMPLE: u64 = 8 << 20;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ArchiveEvent {
+    Work(usize),
+    Fault,
+    /// Looks whether the holes are filled.
+    Look,
+}
+
+/// Why an archive may lack what it has reported as synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Loss {
+    /// It was wiped, damaged or turned off. Its server may never notice.
+    Spoilt,
+    /// Its host was replaced, and the servers have not yet said that the next may be stopped.
+    Replaced,
+}
+
+#[derive(Debug, Default)]
+struct Archive {
+    disk: Disk,
+    worker: Option<Worker<Disk>>,
+    size: u64,
+    /// The longest time that a step of its worker takes.
+    slowest_ns: u64,
+    frozen_until: u64,
+    is_busy: bool,
+    /// Its next process has no archive.
+    is_off: bool,
+    /// A process has run without it, although it had files.
+    was_hidden: bool,
+    loss: Option<Loss>,
+    /// It was seen to lack a number between two that it had.
+    had_hole: bool,
+    /// The numbers in its files, and the size of those when they were last read.
+    held: BTreeSet<u64>,
+    read_bytes: u64,
+}
+
+/// Whether a schedule goes on until all archives have the same transactions. That takes seconds, so few do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Filling {
+    NotAwaited,
+    Awaited,
+    Done,
+}
+
+/// The archives of a schedule that has some.
+pub(super) struct Archives {
+    random: fastrand::Rng,
+    of: Vec<Archive>,
+    /// How many faults are still to come.
+    faults: u32,
+    filling: Filling,
+    /// A disk has been made to return errors.
+    has_failed: bool,
+    /// How many transactions had left the backlogs at the last check.
+    checked: u64,
+    /// The numbers that were neither retained nor in any archive, and then came back from a backlog, a journal or a
+    /// server that lagged.
+    revived: BTreeSet<u64>,
+}
+
+impl std::fmt::Debug for Archives {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let each = self
+            .of
+            .iter()
+            .map(|it| (it.worker.is_some(), it.loss, it.disk.condition.get(), it.disk.files.bytes(), it.size));
+        write!(f, "archives (on, loss, disk, bytes, size) {:?}", each.collect::<Vec<_>>())?;
+        for worker in self.of.iter().filter_map(|archive| archive.worker.as_ref()) {
+            write!(f, "\n{worker:?}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Gives a process an archive of this size, with few and small buffers.
+pub(crate) fn start<F: Files>(roles: &mut Roles, files: F, size: u64, random: &mut fastrand::Rng) -> Worker<F> {
+    let buffers = Buffers { count: [4, 8][random.usize(0..2)], bytes: [4 << 10, 16 << 10][random.usize(0..2)] };
+    let limits = Limits { size, age: Some(Span::secs(3_600)) };
+    let (link, mut worker) = ordain_archive::link(files, limits, random.u64(..), buffers.jobs());
+    worker.set_patience(SHORT_PATIENCE);
+    roles.start_archive(link, buffers);
+    worker
+}
+
+impl World {
+    #[cfg(test)]
+    pub(crate) const fn has_archives(&self) -> bool {
+        self.archives.is_some()
+    }
+
+    fn each_archive(&self) -> impl Iterator<Item = &Archive> {
+        self.archives.iter().flat_map(|archives| &archives.of)
+    }
+
+    pub(super) fn has_spoilt_archives(&self) -> bool {
+        self.each_archive().any(|archive| archive.loss == Some(Loss::Spoilt))
+    }
+
+    /// What a schedule may take longer, for each of the servers' timers that it has to wait for.
+    pub(super) fn time_for_backlogs(&self) -> u64 {
+        let model = &self.checks.model;
+        let has_waited = model.data.is_extended && model.tally.backlogs_waited > 0;
+        let mut more_ns = if has_waited { GRACE_NS } else { 0 };
+        let Some(archives) = &self.archives else { return more_ns };
+        if archives.has_failed {
+            more_ns += DISK_RETRY_NS;
+        }
+        if has_waited || archives.filling != Filling::NotAwaited || self.replaces_hosts() {
+            more_ns += FETCH_RETRY_NS;
+        }
+        more_ns
+    }
+
+    pub(super) fn draw_archives(&mut self, resolution: Resolution) {
+        let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ SALT);
+        let is_drawn = self.data.is_some() && random.u32(0..3) == 0;
+        if !is_drawn && !self.is_production() {
+            return;
+        }
+        let servers = self.schedule.servers;
+        let short = match random.u32(0..6) {
+            // By such clocks, a backlog that full archives cannot relieve would wait for hours.
+            _ if resolution.has_ties() => 0,
+            0..3 => 0,
+            // No host may be replaced while a majority has no room for what a cursor needs.
+            _ if self.replaces_hosts() => servers / 2,
+            3 => servers / 2,
+            _ => servers,
+        };
+        let come_back = self.schedule.faults.come_back();
+        let is_new = come_back && !self.is_production() && random.u32(0..8) == 0;
+        let awaits_filling = short == 0 && come_back && random.u32(0..4) == 0;
+        let archive = |index| Archive {
+            size: if index < short { random.u64(24..64) << 10 } else { AMPLE },
+            slowest_ns: [50_000, 500_000, 500_000, 10_000_000][random.usize(0..4)],
+            is_off: is_new && random.bool(),
+            ..Archive::default()
+        };
+        let mut of: Vec<_> = (0..servers).map(archive).collect();
+        random.shuffle(&mut of);
+        let filling = if awaits_filling { Filling::Awaited } else { Filling::NotAwaited };
+        self.archives = Some(Archives {
+            of,
+            faults: random.u32(0..8),
+            filling,
+            has_failed: false,
+            checked: 0,
+            revived: BTreeSet::new(),
+            random,
+        });
+        self.checks.has_archives = true;
+        self.tally.with_archives = 1;
+        self.tally.archives_short = short as u64;
+    }
+
+    /// Registers participants early, and lets their transactions fill the backlogs.
+    pub(super) fn begin_archives(&mut self) {
+        let Some(mut random) = self.archives.as_mut().map(|archives| archives.random.fork()) else { return };
+        let span_ns = self.span_ns();
+        let long_asks = if self.is_production() { 64 } else { random.usize(0..64) };
+        for ask in self.workload.asks.iter_mut().take(long_asks) {
+            ask.body.data = ask.body.data.iter().copied().chain([0; DATA_MAX]).take(DATA_MAX).collect();
+            ask.start_ns = random.u64(0..4 * span_ns);
+        }
+        for _ in 0..WATCHED {
+            self.add_operator(0, random.u64(0..4_000_000));
+        }
+        if self.schedule.faults != Faults::None {
+            let at = self.now + self.distances.trips(6) + random.u64(0..span_ns);
+            self.enqueue(at, Event::Archive(ArchiveEvent::Fault));
+        }
+    }
+
+    pub(super) fn start_archive(&mut self, roles: &mut Roles, speaks: Features) {
+        let Some(Archives { of, random, .. }) = &mut self.archives else { return };
+        let archive = &mut of[roles.sender().server.index()];
+        if archive.is_off || !speaks.has(Features::AFTER_8CEFF1D) {
+            archive.worker = None;
+            archive.was_hidden |= archive.disk.files.bytes() > 0;
+        } else {
+            let mut worker = start(roles, archive.disk.clone(), archive.size, random);
+            if self.production.is_some() {
+                worker.set_patience(Span::secs(600));
+            }
+            archive.worker = Some(worker);
+        }
+        archive.is_off = false;
+    }
+
+    pub(super) fn close_archive(&mut self, server: usize, is_clean: bool) {
+        let Some(Archives { of, random, .. }) = &mut self.archives else { return };
+        let Archive { disk, worker, .. } = &mut of[server];
+        if let Some(mut worker) = worker.take() {
+            // A process that is killed may end at any point of its work.
+            disk.files.fail_after(if is_clean { None } else { Some(random.u32(0..8)) });
+            worker.step(&|| {});
+            if is_clean {
+                worker.close();
+            }
+            disk.files.fail_after(None);
+        }
+        if !is_clean && random.bool() {
+            disk.files.cut_power(random);
+        }
+    }
+
+    /// Gives a server that is down an empty disk for its archive.
+    pub(super) fn replace_archive(&mut self, server: usize) {
+        let Some(archives) = &mut self.archives else { return };
+        archives.of[server].disk = Disk::default();
+        archives.of[server].loss = Some(Loss::Replaced);
+    }
+
+    /// After a step of a server: lets its worker do the new jobs.
+    pub(super) fn feed_archive(&mut self, server: usize) -> Result<(), Broken> {
+        let Some(Archives { of, random, checked, .. }) = &mut self.archives else { return Ok(()) };
+        let left = self.checks.model.tally.left_to_archives;
+        let has_news = *checked != left;
+        *checked = left;
+        let archive = &mut of[server];
+        if !archive.is_busy && archive.worker.as_ref().is_some_and(Worker::has_work) {
+            archive.is_busy = true;
+            let at = self.now + random.u64(1..archive.slowest_ns);
+            self.enqueue(at, Event::Archive(ArchiveEvent::Work(server)));
+        }
+        if has_news { self.check_archives() } else { Ok(()) }
+    }
+
+    pub(super) fn heal_archives(&mut self) {
+        let Some(archives) = &mut self.archives else { return };
+        for archive in &mut archives.of {
+            archive.disk.repair();
+            archive.frozen_until = 0;
+            archive.is_off = false;
+        }
+        self.enqueue(self.now, Event::Archive(ArchiveEvent::Look));
+    }
+
+    pub(super) fn are_archives_filled(&self) -> bool {
+        self.archives.as_ref().is_none_or(|archives| archives.filling != Filling::Awaited)
+    }
+
+    pub(super) fn on_archive_event(&mut self, event: ArchiveEvent) -> Result<(), Broken> {
+        match event {
+            ArchiveEvent::Work(server) => self.step_archive(server)?,
+            ArchiveEvent::Fault => self.archive_fault(),
+            ArchiveEvent::Look => self.look_for_holes()?,
+        }
+        Ok(())
+    }
+
+    fn step_archive(&mut self, server: usize) -> Result<(), Broken> {
+        // A fault may have changed the files since the last step.
+        self.read_archives()?;
+        let Some(archives) = &mut self.archives else { return Ok(()) };
+        let archive = &mut archives.of[server];
+        if self.now < archive.frozen_until {
+            self.enqueue(self.now + 5_000_000, Event::Archive(ArchiveEvent::Work(server)));
+            return Ok(());
+        }
+        archive.is_busy = false;
+        let bytes_before = archive.disk.files.bytes();
+        if let Some(worker) = &mut archive.worker {
+            worker.step(&|| {});
+            // There is no log here.
+            drop(worker.take_notes());
+        }
+        if archive.disk.files.bytes() < bytes_before {
+            self.check_archives()?;
+        }
+        self.read_archives()?;
+        if self.servers[server].wake_at > self.now + 2_000 {
+            self.wake(server, self.now + 2_000);
+        }
+        Ok(())
+    }
+}
