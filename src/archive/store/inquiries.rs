@@ -1,20 +1,21 @@
 //! Settles the reads that no archive can settle alone, by searching what only the peers have without storing it.
 //!
-//! **Why.** Archives that are short or full hold different numbers. Each then has to say "unknown" of a participant or
-//! an id, and a reader would go from one to the next for ever.
-//! **Limits**: [`INQUIRIES_MAX`] at once; further readers are refused as before, and ask again. An inquiry fetches only
-//! while its reader keeps coming back, and no longer once a peer is seen to have something for it.
+//! **Why.** Archives that are short or full hold different numbers. Most or all of them then have to say "unknown" of a
+//! participant or an id. A subscriber believes "gone" only from a majority, and would go from one to the next for ever.
+//! **Limits**: [`INQUIRIES_MAX`] at once; further readers are sent elsewhere, and ask again. An inquiry fetches only
+//! while its reader keeps coming back, and only up to the first transaction that is of use to it.
 
 use ordain_types::{LocalTime, Span};
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::TransactionView;
 
+use super::hints::Hint;
 use crate::numbers::Numbers;
 
 const INQUIRIES_MAX: usize = 64;
 /// A reader that is back after this time has got no answer elsewhere.
 const BEGIN_AFTER: Span = Span::millis(100);
-/// One that stays away for this long has.
+/// An inquiry ends when its reader has stayed away for this long.
 const END_AFTER: Span = Span::secs(2);
 /// The pause after a fetch has failed, or has found something that the peer may yet delete.
 const PAUSE: Span = Span::millis(300);
@@ -26,6 +27,8 @@ struct Inquiry {
     unknown: Numbers,
     /// The numbers that are known to be of no use to it.
     cleared: Numbers,
+    /// The first later transaction of its participant that a peer has.
+    later: Option<Hint>,
     asked_at: LocalTime,
     /// It fetches once its reader has asked at this time or later.
     due_at: LocalTime,
@@ -34,19 +37,24 @@ struct Inquiry {
 impl Inquiry {
     fn search(&mut self, transaction: &TransactionView<'_>, now: LocalTime) {
         let order = transaction.order.get();
-        let is_wanted = match self.lookup {
-            Lookup::Order(asked) => transaction.order == asked,
-            Lookup::Tx(tx) => transaction.tx == tx,
-            Lookup::Participant(participant, asked) => {
-                transaction.parts().any(|(id, seq)| id == participant && seq >= asked)
-            }
-        };
-        if is_wanted {
-            // That peer is nearer to an answer than this server.
-            self.due_at = now.plus(PAUSE);
-        } else {
-            self.cleared.insert(order..=order);
+        match self.lookup {
+            Lookup::Order(asked) if transaction.order == asked => self.leave_to_peer(now),
+            Lookup::Tx(tx) if transaction.tx == tx => self.leave_to_peer(now),
+            Lookup::Order(_) | Lookup::Tx(_) => self.cleared.insert(order..=order),
+            Lookup::Participant(participant, asked) => match transaction.parts().find(|(id, _)| *id == participant) {
+                Some((_, seq)) if seq == asked => self.leave_to_peer(now),
+                Some((_, seq)) if seq > asked => {
+                    self.later = Some(Hint { participant, seq: seq.get(), order });
+                    self.unknown = self.unknown.within(1..=order.saturating_sub(1));
+                }
+                _ => self.cleared.insert(order..=order),
+            },
         }
+    }
+
+    /// A peer has the very transaction, and gives it to the reader.
+    fn leave_to_peer(&mut self, now: LocalTime) {
+        self.due_at = now.plus(PAUSE);
     }
 }
 
@@ -64,6 +72,7 @@ impl Inquiries {
                 lookup,
                 unknown,
                 cleared: Numbers::default(),
+                later: None,
                 asked_at: now,
                 due_at: now.plus(BEGIN_AFTER),
             });
@@ -77,6 +86,11 @@ impl Inquiries {
             .find(|inquiry| inquiry.lookup == lookup)
             .map(|inquiry| inquiry.cleared.clone())
             .unwrap_or_default()
+    }
+
+    /// The first transaction of a participant that a peer has after the one that is asked for.
+    pub(super) fn later(&self, lookup: Lookup) -> Option<Hint> {
+        self.0.iter().find(|inquiry| inquiry.lookup == lookup)?.later
     }
 
     /// Ends the inquiries whose readers have gone, and returns the numbers that the others want searched.

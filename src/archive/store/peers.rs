@@ -200,14 +200,16 @@ impl Peers {
         Some(Question { peer: peer.id, numbers: first..=last, hole_from, revision })
     }
 
-    /// A question outside the rounds, for the newest of these numbers that some peer may have.
+    /// A question outside the rounds, for the oldest of these numbers that some peer may have.
     pub(super) fn any_question(&self, numbers: &Numbers, random: &mut fastrand::Rng) -> Option<Question> {
+        let numbers = numbers.within(ALL);
         let question_to = |peer: &Peer| {
             let revision = Some(peer.claim()?.holding.revision);
-            let (hole_from, last) = numbers.without(&peer.lacked()).ranges().next_back()?.into_inner();
-            let is_likely_lacked = peer.denied.contains(last + 1);
-            let first = if is_likely_lacked { hole_from } else { hole_from.max(last.saturating_sub(SEARCH_AT_ONCE)) };
-            Some(Question { peer: peer.id, numbers: first..=last, hole_from, revision })
+            let (first, hole_last) = numbers.without(&peer.lacked()).ranges().next()?.into_inner();
+            // Across a hole that the peer has too, each question is twice as long as the one before.
+            let lacked_before = peer.denied.range_of(first - 1).map_or(0, |lacked| first - lacked.start());
+            let last = hole_last.min(first.saturating_add(lacked_before.max(SEARCH_AT_ONCE)));
+            Some(Question { peer: peer.id, numbers: first..=last, hole_from: first, revision })
         };
         // A peer that cannot answer must not keep the others from being asked.
         random.choice(self.all.iter().filter_map(question_to).collect::<Vec<_>>())

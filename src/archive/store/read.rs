@@ -289,16 +289,23 @@ impl<F: Files> Store<F> {
             found.presence = Presence::Held;
             return;
         }
-        let before_ledger = walk.before.saturating_sub(1);
+        let mut last_skipped = walk.before.saturating_sub(1);
         let lookup = chunk.ask.lookup;
+        if let Some(later) = self.history.inquiries.later(lookup).filter(|later| later.order < walk.before) {
+            // The sequence goes on at a peer. The reader learns here what is gone before that.
+            last_skipped = later.order - 1;
+            chunk.bytes.clear();
+            found.from = later.seq;
+            found.next = later.seq;
+        }
         let cleared = self.history.inquiries.cleared(lookup);
         let skipped = if chunk.ask.after.is_some() {
             // Only the number at which the search has stopped matters: if that is gone, no server can search further.
             found.through =
                 OrderNo::new(cleared.range_of(walk.position).map_or(walk.position - 1, |range| *range.end()));
-            walk.position..=walk.position.min(before_ledger)
+            walk.position..=walk.position.min(last_skipped)
         } else {
-            walk.after + 1..=before_ledger
+            walk.after + 1..=last_skipped
         };
         if walk.revision != self.revision && !skipped.is_empty() {
             // A hole may have been filled after the walk had passed it.
@@ -319,7 +326,7 @@ impl<F: Files> Store<F> {
                 found.next = found.from;
                 Presence::Gone
             }
-            // No file is missing, so these numbers are from before the sequence began again.
+            // All was searched, so these numbers are from before the sequence began again.
             (Lookup::Participant(..), Presence::Held) => Presence::Gone,
             (_, presence) => presence,
         };
@@ -328,7 +335,7 @@ impl<F: Files> Store<F> {
                 // These go forwards, so they get on if the start of the next hole is known.
                 (Lookup::Order(_), _) | (_, Some(_)) => {
                     let first = survey.unknown.first().unwrap_or(asked);
-                    let ahead = Numbers::from(first..=before_ledger.min(first.saturating_add(INQUIRE_AHEAD)));
+                    let ahead = Numbers::from(first..=last_skipped.min(first.saturating_add(INQUIRE_AHEAD)));
                     ahead.without(&searched).range_of(first).map(Numbers::from).unwrap_or_default()
                 }
                 _ => survey.unknown,

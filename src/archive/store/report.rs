@@ -23,7 +23,11 @@ impl<F: Files> Store<F> {
         let history = &self.history;
         let held = history.shelf.numbers();
         let span = held.first().zip(held.last()).map_or(0, |(first, last)| last + 1 - first);
-        let may_hold = held.with(&history.spares.undecided());
+        let mut may_hold = held.with(&history.spares.undecided());
+        // The peer that these come from may be gone before their file is closed.
+        for writer in self.open_files() {
+            may_hold.insert(writer.name.first..=writer.last);
+        }
         let is_storing = history.writing == Writing::Working;
         let needed = survey.held.with(&survey.gone).with(&survey.unknown);
         // The survey may begin up to a file early.

@@ -60,15 +60,15 @@ impl Production {
 #[must_use]
 pub fn too_rare(tally: &Tally) -> Option<String> {
     let least_in_100 = [
-        ("archives with holes", tally.archive_holes, 10),
-        ("late retries", tally.late_retries, 100),
+        ("archives with holes", tally.archive_holes, 80),
+        ("late retries", tally.late_retries, 250),
         ("replaced hosts", tally.hosts_replaced, 75),
-        ("hosts replaced while a cursor needed the archives", tally.hosts_replaced_in_need, 25),
+        ("hosts replaced while a cursor needed the archives", tally.hosts_replaced_in_need, 30),
         ("unreadable archives", tally.archives_unreadable, 20),
         ("full disks", tally.archives_full, 20),
         ("short archives", tally.archives_short, 30),
-        ("transactions left to the archives", tally.left_to_archives, 400),
-        ("answers that something is gone", tally.gone_checked, 5),
+        ("transactions left to the archives", tally.left_to_archives, 1_000),
+        ("answers that something is gone", tally.gone_checked, 40),
     ];
     least_in_100.into_iter().find_map(|(what, count, in_100)| {
         let least = tally.schedules * in_100 / 100;

@@ -7,7 +7,7 @@ use ordain_archive::holdings::Presence;
 use ordain_archive::{Ask, Asker, Chunk, Job};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::Replica;
-use ordain_types::{LocalTime, OrderNo, TxId};
+use ordain_types::{LocalTime, OrderNo, Span, TxId};
 use ordain_wire::records::{Lookup, Page};
 
 use super::buffers::Buffers;
@@ -20,6 +20,8 @@ use crate::order::Waiter;
 const FIRST_READ: usize = 16 << 10;
 /// How many chunks are read ahead of a reader.
 const AHEAD: usize = 2;
+/// After a peer has found no chunk, the next free one is kept for it for this long.
+const KEPT_FOR_PEER: Span = Span::millis(20);
 
 /// Why there is no page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +56,7 @@ pub(crate) struct Cache {
     slots: Vec<Slot>,
     chunk_bytes: usize,
     has_queued_reads: bool,
+    kept_for_peer_until: LocalTime,
     pub(crate) now: LocalTime,
     access: Access,
     suspicions: Suspicions,
@@ -296,8 +299,16 @@ impl Cache {
     }
 
     fn queue_read(&mut self, ask: Ask, purpose: Purpose) {
+        // Readers that keep asking for unknown numbers must not crowd out the fetches that would settle those.
+        let is_awaited_by_peer = ask.asker == Asker::Peer && purpose == Purpose::Awaited;
+        let has_turn = is_awaited_by_peer || self.now >= self.kept_for_peer_until;
         let reusable = self.slots.iter_mut().filter_map(|slot| Some((slot.cost_of_reuse(purpose, self.now)?, slot)));
-        if let Some((_, slot)) = reusable.min_by_key(|(cost, _)| *cost) {
+        let cheapest = if has_turn { reusable.min_by_key(|(cost, _)| *cost) } else { None };
+        if is_awaited_by_peer {
+            self.kept_for_peer_until =
+                if cheapest.is_some() { LocalTime::default() } else { self.now.plus(KEPT_FOR_PEER) };
+        }
+        if let Some((_, slot)) = cheapest {
             slot.begin_read(ask, purpose);
             self.has_queued_reads = true;
         } else if purpose == Purpose::Awaited {

@@ -11,6 +11,9 @@ use super::{Archive, ArchiveEvent, Filling, Loss, SHORT_PATIENCE};
 use crate::check::{Broken, hold};
 use crate::world::{Event, World};
 
+/// An archive reports within 100 ms, and the archives of its peers hear of that within another 100 ms.
+const REPORT_NS: u64 = 200_000_000;
+
 fn has_hole(numbers: &BTreeSet<u64>) -> bool {
     numbers.first().zip(numbers.last()).is_some_and(|(first, last)| last - first >= numbers.len() as u64)
 }
@@ -41,8 +44,8 @@ impl World {
             let held = self.archived(archive.disk.files.clone())?;
             let Some(archives) = &mut self.archives else { continue };
             for order in held.range(..self.checks.model.retained_from()) {
-                if archives.of.iter().all(|archive| !archive.held.contains(order)) {
-                    archives.revived.insert(*order);
+                if archives.of.iter().all(|archive| !archive.held.contains_key(order)) {
+                    archives.in_transit.insert(*order);
                 }
             }
             let archive = &mut archives.of[server];
@@ -50,8 +53,23 @@ impl World {
                 archive.had_hole = true;
                 self.tally.archive_holes += 1;
             }
-            archive.held = held;
+            let before = std::mem::take(&mut archive.held);
+            let newest = before.keys().next_back().copied();
+            // Peers expect an archive to get the next numbers of the order. Of others they learn only with its report.
+            let known_from = |order: &u64| match before.get(order) {
+                Some(known_from) => *known_from,
+                None if newest.is_none_or(|newest| *order > newest) => self.now,
+                None => self.now + REPORT_NS,
+            };
+            archive.held = held.iter().map(|order| (*order, known_from(order))).collect();
             archive.read_bytes = archive.disk.files.bytes();
+            for lost in before.keys().filter(|order| !held.contains(order)) {
+                let is_reported =
+                    |archive: &Archive| archive.held.get(lost).is_some_and(|known_from| *known_from <= self.now);
+                if !archives.of.iter().any(is_reported) {
+                    archives.in_transit.insert(*lost);
+                }
+            }
         }
         Ok(())
     }
@@ -63,7 +81,7 @@ impl World {
         }
         self.read_archives()?;
         let on = self.each_archive().filter(|archive| archive.worker.is_some());
-        let are_alike = on.map(|archive| &archive.held).collect::<BTreeSet<_>>().len() <= 1;
+        let are_alike = on.map(|archive| Vec::from_iter(archive.held.keys())).collect::<BTreeSet<_>>().len() <= 1;
         let is_at_rest = self.workload.open == 0 && self.all_back() && self.are_hosts_replaced();
         match &mut self.archives {
             Some(archives) if are_alike && is_at_rest => archives.filling = Filling::Done,
@@ -110,7 +128,7 @@ impl World {
     }
 
     /// I40: no archive has what a reader is told is gone, of a participant's sequence or of the whole order. The word
-    /// takes time to reach the reader, so a number that really was in no archive for a while does not count.
+    /// takes time to reach the reader, so a number that was in transit does not count.
     pub(in crate::world) fn check_gone(&mut self, of: Option<u32>, gone: Range<u64>) -> Result<(), Broken> {
         if !self.is_production() && self.now >= SHORT_PATIENCE.get() {
             // A server may have been given up by now (R-GONE).
@@ -125,7 +143,7 @@ impl World {
         let Some(archives) = &self.archives else { return Ok(()) };
         // A server knows nothing of the files of an archive that is turned off.
         for (archive, server) in archives.of.iter().zip(1..).filter(|(archive, _)| !archive.was_hidden) {
-            let held = &self.archived(archive.disk.files.clone())? - &archives.revived;
+            let held = &self.archived(archive.disk.files.clone())? - &archives.in_transit;
             let found = match of {
                 None => held.iter().copied().find(|order| gone.contains(order)),
                 Some(_) => gone.clone().filter_map(|seq| model.order_at(of, seq)).find(|order| held.contains(order)),

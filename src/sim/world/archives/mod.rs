@@ -9,7 +9,7 @@ mod checks;
 mod disk;
 mod faults;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_archive::{Files, Limits, Worker};
 use ordain_server::order::archive::Buffers;
@@ -70,8 +70,9 @@ struct Archive {
     loss: Option<Loss>,
     /// It was seen to lack a number between two that it had.
     had_hole: bool,
-    /// The numbers in its files, and the size of those when they were last read.
-    held: BTreeSet<u64>,
+    /// The numbers in its files, each with the time from which its peers can know of it.
+    held: BTreeMap<u64, u64>,
+    /// The size of the files when they were last read.
     read_bytes: u64,
 }
 
@@ -94,9 +95,9 @@ pub(super) struct Archives {
     has_failed: bool,
     /// How many transactions had left the backlogs at the last check.
     checked: u64,
-    /// The numbers that were neither retained nor in any archive, and then came back from a backlog, a journal or a
-    /// server that lagged.
-    revived: BTreeSet<u64>,
+    /// The numbers that no archive could report for a while after they had left retention. They were on their way from
+    /// a backlog, a journal, a server that lagged, or an archive that then lost them.
+    in_transit: BTreeSet<u64>,
 }
 
 impl std::fmt::Debug for Archives {
@@ -186,7 +187,7 @@ impl World {
             filling,
             has_failed: false,
             checked: 0,
-            revived: BTreeSet::new(),
+            in_transit: BTreeSet::new(),
             random,
         });
         self.checks.has_archives = true;
