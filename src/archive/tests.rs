@@ -387,6 +387,34 @@ fn what_a_full_disk_has_cost_is_told_is_not_gone_and_is_fetched_back() {
 }
 
 #[test]
+fn a_short_archive_searches_its_peers_for_a_reader_that_comes_back() {
+    let files = Memory::default();
+    let mut server = Server::start(&files, 32 << 10, None, 0);
+    for last in (50..=600).step_by(50) {
+        server.append(last);
+    }
+    server.meet(kept, 31..=600, Keeping::Whole);
+    let oldest = server.status().oldest;
+    assert!(oldest.get() > 300, "{oldest}");
+
+    let of = |lookup| Ask::new(lookup, Asker::Reader, 8_000);
+    let sequence = |seq| of(Lookup::Participant(NodeId::new(0), ParticipantSeq::new(seq)));
+    let retry = |order| Ask { after: Some(OrderNo::new(40)), ..of(Lookup::Tx(tx(order))) };
+    let mut settled = |ask| {
+        for _ in 0..2 {
+            assert_eq!(server.chunk(ask).found.presence, Presence::Unknown, "{ask:?}");
+            assert_eq!(server.status().oldest, oldest, "nothing is stored");
+        }
+        let found = server.chunk(ask).found;
+        (found.presence, found.from, found.through.get())
+    };
+    assert_eq!(settled(sequence(1)), (Presence::Gone, 11, 0), "the peers begin with number 11 of the sequence");
+    assert_eq!(settled(sequence(20)).0, Presence::Unknown, "the peers have it");
+    assert_eq!(settled(retry(9_999)), (Presence::Held, 0, oldest.get() - 1), "the peers do not have the id");
+    assert_eq!(settled(retry(50)), (Presence::Held, 0, 49), "the search does not pass the id's place");
+}
+
+#[test]
 fn a_deleted_file_is_gone_only_once_the_peers_lack_it_too() {
     let files = Memory::default();
     let [_, middle, _] = [1..=20, 21..=40, 41..=60].map(|numbers| put_file(&files, kept, numbers));

@@ -91,7 +91,11 @@ fn assert_enough_data(tally: &Tally) {
 #[test]
 fn schedules_with_the_production_setting_violate_nothing() {
     let seed = seed("schedules_with_the_production_setting_violate_nothing");
-    let tally = play(&seed, 40, Faults::Production);
+    let mut tally = Tally::default();
+    for at in 0..48 {
+        let schedule = Schedule::new(schedule_seed(seed.seed, at), 3, Faults::Production);
+        tally.add(&run(&schedule).unwrap_or_else(|violation| panic!("{violation}")));
+    }
     assert_eq!([tally.with_disks, tally.with_data, tally.with_archives], [tally.schedules; 3]);
     assert_eq!(ordain_sim::too_rare(&tally), None);
 }
