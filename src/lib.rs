@@ -41,34 +41,9 @@
 //! it also survives a power cut of all. Clock errors can delay answers, but cannot change the order. New requests are
 //! answered while a majority of the servers run and have their state. `docs/internals/protocol.md` says why.
 
-// The map of the code. Each folder is a crate, `ordain-NAME`, and this one only re-exports a list of their items.
+// Each folder is a crate, `ordain-NAME`, and this one only re-exports a list of their items. The map of the code is in
+// `docs/internals/architecture.md`.
 // What a release has shown in modules is in the files `frozen_*.rs`. Tests and benchmarks use the crates for the rest.
-//
-// | folder | contents | depends on |
-// |---|---|---|
-// | `types` | times, numbers, ids, sets of servers, limits and refusals | |
-// | `wire` | byte layout, in-place parsing and authentication of datagrams | `types` |
-// | `flow` | flow control: the window of requests in flight, and each principal's share | `types`, `wire` |
-// | `protocol` | the replica: replication, repair, failure detection, epoch change, state transfer, journal records, the ledger | `flow`, `types`, `wire` |
-// | `clock` | clock synchronization: cluster time, and the bound on its error | `types`, `wire` |
-// | `keys` | key files, key rotation, the AES MAC | `types`, `wire` |
-// | `os` | clocks, UDP sockets, waiting and name resolution | `types` |
-// | `stats` | the metrics, and the mapped file that they live in | `protocol`, `types`, `wire` |
-// | `hist` | interval logs of latencies: write, read, merge, compare, plot | `types` |
-// | `engine` | pinned workers, rings, io_uring, plain sockets and AF_XDP | `os`, `stats`, `types` |
-// | `disk` | writes past the page cache | `os` |
-// | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `disk`, `hist`, `os`, `protocol`, `types`, `wire` |
-// | `archive` | the archive on disk: its files, their indices, and the thread that writes and reads them | `disk`, `hist`, `os`, `types`, `wire` |
-// | `sim` | deterministic simulation of servers and clients, with checkers | `archive`, `client`, `clock`, `flow`, `journal`, `keys`, `os`, `protocol`, `server`, `types`, `wire` |
-// | `client` | the client library: sessions, retries, failover, queries, the participant's gate | `keys`, `os`, `types`, `wire` |
-// | `workload` | the load generator, and the verifier of traces | `client`, `engine`, `hist`, `os`, `types`, `wire` |
-// | `server` | configuration, start-up, and the roles of a running server | `archive`, `clock`, `engine`, `flow`, `hist`, `journal`, `keys`, `os`, `protocol`, `stats`, `types`, `wire` |
-// | `tune` | host tuning: inspect, apply and revert profiles | |
-// | `cli` | the commands | all |
-// | `bindings` | the clients for C, Python and Java: a workspace of their own | the public library |
-//
-// `protocol`, `flow`, `wire` and `clock` compile without std, so they cannot use a socket, clock,
-// thread or random source. `docs/internals/contributing.md` follows a transaction through these folders.
 
 #[cfg(all(feature = "server", not(target_os = "linux")))]
 compile_error!("servers need Linux; for the client alone, depend on ordain with `default-features = false`");

@@ -206,13 +206,13 @@ fn a_circle_is_found_in_every_form_of_import() {
 
 /// The compiler holds each crate to its manifest, and this test holds the manifests to the map.
 #[test]
-fn the_map_in_lib_rs_shows_the_layers() {
-    let map = fs::read_to_string(root().join("src/lib.rs")).unwrap();
+fn the_architecture_page_shows_the_layers() {
+    let map = fs::read_to_string(root().join("docs/internals/architecture.md")).unwrap();
     let crates: BTreeSet<_> = sources().iter().filter_map(|(path, _)| top_folder(path)).collect();
     for name in crates.iter().filter(|name| !["cli", "bindings"].contains(&name.as_str())) {
-        let row = map.lines().find(|line| line.starts_with(&format!("// | `{name}` |"))).expect(name);
+        let row = map.lines().find(|line| line.starts_with(&format!("| `{name}` |"))).expect(name);
         let uses = row.trim_end_matches('|').rsplit('|').next().unwrap();
-        let shown: BTreeSet<_> = uses.split('`').skip(1).step_by(2).collect();
+        let shown: BTreeSet<_> = uses.split([',', ' ']).filter(|name| !name.is_empty()).collect();
         let manifest = fs::read_to_string(root().join("src").join(name).join("Cargo.toml")).unwrap();
         let lines = manifest.lines().take_while(|line| *line != "[dev-dependencies]");
         let used = lines.filter_map(|line| line.strip_prefix("ordain-")?.split(['.', ' ']).next()).collect();
