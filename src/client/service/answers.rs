@@ -1,10 +1,12 @@
 //! Gives a replica's results and verdicts, and asks for those of others.
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
 
 use ordain_types::{NodeId, OrderNo, Span};
 
 use super::error::ServeError;
 use super::store::{Record, Store};
+use crate::io_thread::lock;
 use crate::outcomes::blocking::Outcomes;
 use crate::outcomes::error::OutcomeError;
 use crate::outcomes::ticket::Ticket;
@@ -19,6 +21,9 @@ const LOOKUPS_MAX: usize = 1_000;
 /// An outcome, or the reason of the failure in its place.
 type Outcome = Result<Vec<u8>, String>;
 
+/// The records that were given, but are not yet settled, oldest first. Another thread gives them during a long call.
+pub(super) type Unsettled = Arc<Mutex<VecDeque<Record>>>;
+
 #[derive(Debug)]
 enum Question {
     Open(u32),
@@ -30,6 +35,7 @@ pub(super) struct Answers {
     pub(super) outcomes: Outcomes,
     /// Committed records that are yet to be given, oldest first.
     pub(super) committed: VecDeque<Record>,
+    pub(super) unsettled: Unsettled,
     /// The questions about the current call, by participant and number.
     questions: BTreeMap<(NodeId, u8), Question>,
     /// The current call's verdict, if that has left. It is stored only with the result.
@@ -37,8 +43,14 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    pub(super) const fn new(outcomes: Outcomes) -> Self {
-        Self { outcomes, committed: VecDeque::new(), questions: BTreeMap::new(), sent_verdict: None }
+    pub(super) fn new(outcomes: Outcomes) -> Self {
+        Self {
+            outcomes,
+            committed: VecDeque::new(),
+            unsettled: Unsettled::default(),
+            questions: BTreeMap::new(),
+            sent_verdict: None,
+        }
     }
 
     /// An outcome of the current call, once it has come. The first use asks for it.
@@ -77,6 +89,19 @@ impl Answers {
         self.sent_verdict.as_ref().map(|(_, verdict)| verdict)
     }
 
+    pub(super) fn note_settled(&self, through: OrderNo) {
+        let mut unsettled = lock(&self.unsettled);
+        let count = unsettled.partition_point(|record| record.order() <= through);
+        unsettled.drain(..count);
+    }
+
+    /// Forgets all that a restore may have changed.
+    pub(super) fn reset(&mut self) {
+        self.end_call();
+        self.committed.clear();
+        lock(&self.unsettled).clear();
+    }
+
     /// Forgets the current call.
     pub(super) fn end_call(&mut self) {
         self.sent_verdict = None;
@@ -101,6 +126,7 @@ impl Answers {
             && let Some(record) = self.committed.pop_front()
         {
             self.give(&record)?;
+            lock(&self.unsettled).push_back(record);
         }
         for _ in 0..LOOKUPS_MAX {
             let Some(question) = self.outcomes.next_question()? else { break };

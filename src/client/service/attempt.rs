@@ -17,9 +17,10 @@ use super::audit::{Audit, Effect, digest};
 use super::batch::{OpenBatch, id_of};
 use super::call::{Call, Received, Verdicts, check_length};
 use super::error::{Difference, ServeError};
+use super::peers::Peer;
 use super::settings::Settings;
 use super::store::{Failure, Record, Store, StoredId};
-use super::tally::{Decision, Source};
+use super::tally::{Decision, Source, Vote};
 use super::together::{ADVICE, Together, manner, mismatch};
 use super::vote::{Body, CallNo, Rejection, shortened};
 use super::voter::Voter;
@@ -27,6 +28,8 @@ use crate::subscription::batch::Transaction;
 
 /// How long a replica waits for a process that may be dead.
 const PATIENCE: Span = Span::secs(3);
+/// The same, once a second replica has failed too. A healthy one may have answered the call already.
+const SHORT_PATIENCE: Span = Span::secs(1);
 /// After this long without a shard's vote, the replica asks whether that shard has committed alone.
 const ASK_SHARD_AFTER: Span = Span::secs(1);
 /// After a wait this long for a verdict, the calls in hand are read again.
@@ -72,7 +75,7 @@ enum Stance {
 /// The wait for peers after a doubt.
 #[derive(Clone, Copy, Debug)]
 struct Patience {
-    until: LocalTime,
+    since: LocalTime,
     /// How far the peers had come half-way through the wait, when their last acknowledgements were surely in.
     progress: Option<u64>,
 }
@@ -335,7 +338,8 @@ impl Turn<'_> {
             return Ok(());
         };
         if let Some(vote) = voter.tally.basis(number) {
-            self.batch.rest_on(vote);
+            let is_together = voter.tally.own_vote(number).is_some_and(|(_, own)| !own.shards.is_empty());
+            self.batch.rest_on(vote, is_together.then_some(self.call.ts));
         }
         self.audit.push(number, effect);
         self.audit.settle(&voter.tally, self.settings.trust_through)
@@ -406,14 +410,18 @@ impl Turn<'_> {
     fn reject_repeat(&mut self, original: StoredId) -> Result<Option<Next>, ServeError> {
         let seq = self.call.seq;
         let Some(peers) = self.voter().peers.refresh()? else { return Ok(Some(Next::Pause)) };
-        // A cursor without votes may be a plain subscriber's. That shows when it passes the call, and gives no result.
-        if peers.without_votes().is_some() && self.answers.ask(&self.call, self.settings.service, RESULT)?.is_none() {
+        // A cursor without votes may also be a plain subscriber's, or wait for its replica's first start. Those give no result.
+        let may_answer = peers.responsive().any(|peer| !peer.votes && peer.acked.get() > 0);
+        let is_applied = may_answer && self.answers.ask(&self.call, self.settings.service, RESULT)?.is_some();
+        if may_answer && !is_applied {
             if clock::monotonic().since(self.attempt.begun_at) < PATIENCE {
                 return Ok(Some(Next::Pause));
             }
-            self.voter().peers.note_readers(seq);
+            self.voter().peers.note_silence(seq, |peer| !peer.votes);
         }
-        let Some(cursor) = self.voter().peers.without_votes() else {
+        // Only in a service that has run without votes is a silent cursor taken for an older replica that is down.
+        let was_upgraded = self.voter().ids_after() > OrderNo::default();
+        let Some(cursor) = self.voter().peers.without_votes().filter(|_| is_applied || was_upgraded) else {
             return Ok(Some(self.adopt(Stance::No(self.rejection_of_repeat(original)))));
         };
         self.settings.warn(format_args!(
@@ -474,10 +482,7 @@ impl Turn<'_> {
                 None => {}
             }
         }
-        let number = self.attempt.number;
-        let own_name = self.settings.cursor.name();
-        let has_peer_raised = self.voter().tally.doubters(number).any(|name| name != own_name);
-        if has_peer_raised || !self.waits_for_peers()? {
+        if !self.waits_for_peers()? {
             return Ok(self.adopt(Stance::No(Rejection::Failed { reason, verdict })));
         }
         Ok(Next::AwaitVotes)
@@ -488,19 +493,26 @@ impl Turn<'_> {
         let Some(voter) = self.voter.as_deref_mut() else { return Ok(false) };
         let call = self.attempt.number;
         let now = clock::monotonic();
-        let anew = Patience { until: now.plus(PATIENCE), progress: None };
-        if self.attempt.patience.is_none() && voter.peers.is_alone(now)? {
+        let anew = Patience { since: now, progress: None };
+        let doubters: Vec<_> = voter.tally.doubters(call).collect();
+        if voter.peers.has_none_but(&doubters, now)? {
             return Ok(false);
         }
         let patience = self.attempt.patience.get_or_insert(anew);
         // The time counts only while the peers can know of the doubt, and can vote.
-        if voter.tally.doubters(call).next().is_none() || !voter.is_in_touch() {
+        if !doubters.contains(&self.settings.cursor.name()) || !voter.is_in_touch() {
             *patience = anew;
             voter.send(Body::Doubt { call }, &[])?;
             return Ok(true);
         }
-        let is_half_way = patience.progress.is_none() && patience.until.since(now).get() <= PATIENCE.get() / 2;
-        if (now < patience.until && !is_half_way) || Fix::EndDoubt.is_undone() {
+        let waited = now.since(patience.since);
+        let is_silent = |peer: &Peer| !doubters.contains(&peer.cursor.name());
+        if doubters.len() > 1 && waited >= SHORT_PATIENCE && !Fix::EndDoubt.is_undone() {
+            voter.peers.note_silence(call.seq, is_silent);
+            return Ok(false);
+        }
+        let is_half_way = patience.progress.is_none() && waited.get() >= PATIENCE.get() / 2;
+        if (waited < PATIENCE && !is_half_way) || Fix::EndDoubt.is_undone() {
             return Ok(true);
         }
         let Some(peers) = voter.peers.refresh()? else { return Ok(true) };
@@ -510,7 +522,7 @@ impl Turn<'_> {
             // A peer is catching up.
             Some(earlier) if progress > earlier => *patience = Patience { progress: Some(progress), ..anew },
             Some(_) => {
-                peers.note_silence(call.seq);
+                peers.note_silence(call.seq, is_silent);
                 return Ok(false);
             }
         }
@@ -567,7 +579,7 @@ impl Turn<'_> {
         false
     }
 
-    /// Stops if a wrong declaration may have split the call. After a restart, the replica follows the votes.
+    /// Stops if a wrong declaration may have split the call. Unless it has, the replica follows the votes after a restart.
     fn check_declaration(&self, decision: &Decision) -> Result<(), ServeError> {
         let Some(voter) = &self.voter else { return Ok(()) };
         let Attempt { number, shards, has_voted, has_witnessed, .. } = &*self.attempt;
@@ -581,6 +593,17 @@ impl Turn<'_> {
         };
         if *decision == Decision::Unvoted && !shards.is_empty() {
             return split("another replica has applied it without a vote".to_owned());
+        }
+        let has_committed_alone = |vote: &&Vote| vote.source == Source::Witness && vote.says.is_ok();
+        if matches!(decision, Decision::No(_))
+            && number.order > self.settings.trust_through
+            && let Some(vote) = voter.tally.other_votes(*number).iter().find(has_committed_alone)
+        {
+            return Err(ServeError::Together(format!(
+                "transaction {0} has failed here, but participant {1} has committed it alone; {ADVICE}. Then start this \
+                 replica with `trust_through` set to {0}, and undo the effects at participant {1} by a call",
+                number.order, vote.service
+            )));
         }
         if *has_witnessed
             && let Some(vote) = voter.tally.other_votes(*number).iter().find(|vote| vote.source == Source::Witness)

@@ -73,15 +73,14 @@ impl OpenBatch {
         &self.records
     }
 
-    /// Notes that the next call's commit rests on this vote.
-    pub(super) fn rest_on(&mut self, vote: Bookmark) {
-        if let Some(position) = &mut self.progress.votes
-            && position.basis.position().seq < vote.position().seq
-            && !Fix::StoreVotePosition.is_undone()
-        {
+    /// Notes that the next call's commit rests on this vote, and its timestamp if shards commit it together.
+    pub(super) fn rest_on(&mut self, vote: Bookmark, together_at: Option<Timestamp>) {
+        let Some(position) = &mut self.progress.votes else { return };
+        if position.basis.position().seq < vote.position().seq && !Fix::StoreVotePosition.is_undone() {
             position.basis = vote;
-            self.votes = position.to_string();
         }
+        position.together_at = together_at.unwrap_or(position.together_at);
+        self.votes = position.to_string();
     }
 
     /// Finishes a call that has no effects.

@@ -100,7 +100,7 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
             f,
             "its results up to transaction {order} are not those of the replica that voted first; make the function \
              deterministic, and {REBUILD}. If this replica is the right one, stop the others, start it with \
-             `trust_through` set to the last order number, and rebuild them from it"
+             `trust_through` set to the last order number, and rebuild them from it, with the same setting"
         ),
     }
 }

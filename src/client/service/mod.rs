@@ -88,7 +88,7 @@ impl Connector {
             trust_through: OrderNo::default(),
         };
         let replica = Box::new(Replica::open(settings, Progress::read(&mut store)?)?);
-        let presence = Presence::start(&replica.settings)?;
+        let presence = Presence::start(&replica.settings, replica.answers.unsettled.clone())?;
         Ok(Service { store, replica, presence })
     }
 }

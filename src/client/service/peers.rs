@@ -1,5 +1,5 @@
 //! What the cursors tell of a service's other replicas, and the cursor by which this one reports its stop.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_os::clock;
 use ordain_types::{LocalTime, NodeId, ParticipantSeq, Span};
@@ -13,7 +13,7 @@ use crate::query::registry::{CursorOptions, Registry, RegistryError};
 
 /// How often a replica that has work lists the cursors.
 const LIST_EVERY: Span = Span::secs(1);
-/// How long a replica whose calls keep failing relies on having found no peer.
+/// How long a replica whose calls keep failing relies on having found no further peer.
 const ALONE_FOR: Span = Span::millis(100);
 /// How long a replica that stops tries to report that.
 const REPORT_WAIT: Span = Span::secs(5);
@@ -40,8 +40,8 @@ pub(super) struct Peers {
     pub(super) is_reported: bool,
     /// Cursors that have passed a call without giving its result. They belong to plain subscribers.
     readers: BTreeSet<CursorId>,
-    /// The call for which the replica has last waited in vain, unless a peer has been heard since.
-    pub(super) silent_since: Option<ParticipantSeq>,
+    /// The peers for which the replica has waited in vain, and at which call.
+    silent: BTreeMap<CursorId, ParticipantSeq>,
 }
 
 /// `None` for a failure that may pass. One that lasts shows in the subscriptions too.
@@ -64,7 +64,7 @@ impl Peers {
             last_call: ParticipantSeq::default(),
             is_reported: false,
             readers: BTreeSet::new(),
-            silent_since: None,
+            silent: BTreeMap::new(),
         };
         peers.list()?;
         Ok(peers)
@@ -103,20 +103,26 @@ impl Peers {
         self.listed.iter().filter(|peer| peer.votes || !self.readers.contains(&peer.cursor))
     }
 
-    /// Whether it is certain that no peer would answer a doubt.
-    pub(super) fn is_alone(&mut self, now: LocalTime) -> Result<bool, ServeError> {
+    /// Whether it is certain that no peer but these would answer a doubt.
+    pub(super) fn has_none_but(&mut self, doubters: &[&str], now: LocalTime) -> Result<bool, ServeError> {
+        let all_doubt = |peers: &Self| peers.responsive().all(|peer| doubters.contains(&peer.cursor.name()));
         // One may have started since the last listing.
-        if !self.may_answer() && now >= self.alone_until {
+        if all_doubt(self) && now >= self.alone_until {
             if self.refresh()?.is_none() {
                 return Ok(false);
             }
             self.alone_until = now.plus(ALONE_FOR);
         }
-        Ok(!self.may_answer())
+        Ok(all_doubt(self))
     }
 
-    fn may_answer(&self) -> bool {
-        self.iter().any(|peer| self.silent_since.is_none_or(|call| peer.acked >= call))
+    /// The peers that are worth a wait: all but the silent ones that have not caught up.
+    pub(super) fn responsive(&self) -> impl Iterator<Item = &Peer> {
+        self.iter().filter(|peer| self.silent.get(&peer.cursor).is_none_or(|call| peer.acked >= *call))
+    }
+
+    pub(super) fn note_heard(&mut self, replica: &str) {
+        self.silent.retain(|cursor, _| cursor.name() != replica);
     }
 
     /// A number that grows whenever a peer comes nearer to `call`.
@@ -124,9 +130,9 @@ impl Peers {
         self.iter().map(|peer| peer.acked.min(call).get()).fold(0, u64::saturating_add)
     }
 
-    /// Notes that no peer has answered a doubt about `call`.
-    pub(super) fn note_silence(&mut self, call: ParticipantSeq) {
-        self.silent_since = Some(call);
+    /// Notes that these peers have not answered about `call`.
+    pub(super) fn note_silence(&mut self, call: ParticipantSeq, is_silent: impl Fn(&Peer) -> bool) {
+        self.silent = self.listed.iter().filter(|peer| is_silent(peer)).map(|peer| (peer.cursor, call)).collect();
         self.note_readers(call);
     }
 
@@ -136,7 +142,7 @@ impl Peers {
     }
 
     /// Notes that nobody has given the result of `call`, so the cursors that have passed it are no replicas.
-    pub(super) fn note_readers(&mut self, call: ParticipantSeq) {
+    fn note_readers(&mut self, call: ParticipantSeq) {
         self.readers =
             self.listed.iter().filter(|peer| !peer.votes && peer.acked >= call).map(|peer| peer.cursor).collect();
     }

@@ -1,7 +1,8 @@
 //! Keeps a replica known to the servers while its function or its store takes long, and names a call that hangs.
 //!
 //! **Why a thread.** The servers forget a responder after 3 s, and would then tell callers that no replica runs. This
-//! thread listens in its place. It gives no result and casts no vote, so the simulator does without it.
+//! thread listens in its place. It also repeats the results whose yes the long call holds up, so that no doubting
+//! peer and no operator fails those calls. It decides nothing, so the simulator does without it.
 use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
@@ -11,8 +12,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ordain_os::{clock, poll, simulated};
 use ordain_types::{LocalTime, ParticipantSeq, Span};
 
+use super::answers::{RESULT, Unsettled};
 use super::settings::Settings;
-use crate::io_thread::{IoThread, must_end};
+use crate::io_thread::{IoThread, lock, must_end};
+use crate::outcomes::blocking::Outcomes;
+use crate::outcomes::error::OutcomeError;
 use crate::warnings::Warnings;
 
 const LOOK_EVERY: Span = Span::millis(250);
@@ -32,7 +36,7 @@ pub(super) struct Presence {
 }
 
 impl Presence {
-    pub(super) fn start(settings: &Settings) -> io::Result<Self> {
+    pub(super) fn start(settings: &Settings, unsettled: Unsettled) -> io::Result<Self> {
         let activity = Arc::new(Activity::default());
         if !settings.connector.has_threads || simulated::is_running() {
             return Ok(Self { activity, _thread: None });
@@ -40,7 +44,7 @@ impl Presence {
         let watched = Arc::clone(&activity);
         let settings = settings.clone();
         let thread = IoThread::start("ordain-presence", move |woken| {
-            if let Err(error) = watch(&settings, &watched, woken) {
+            if let Err(error) = watch(&settings, &watched, &unsettled, woken) {
                 settings.warn(format_args!("callers may take it for absent during long calls: {error}"));
             }
         })?;
@@ -58,7 +62,19 @@ impl Presence {
     }
 }
 
-fn watch(settings: &Settings, activity: &Activity, woken: &UnixStream) -> io::Result<()> {
+fn answer(responder: &mut Outcomes, unsettled: &Unsettled) -> Result<(), OutcomeError> {
+    responder.poll(Span::default())?;
+    while let Some(question) = responder.next_question()? {
+        let records = lock(unsettled);
+        if let Ok(index) = records.binary_search_by_key(&question.order, |record| record.order()) {
+            responder.queue(&records[index].ticket, RESULT, records[index].result())?;
+        }
+    }
+    responder.flush();
+    Ok(())
+}
+
+fn watch(settings: &Settings, activity: &Activity, unsettled: &Unsettled, woken: &UnixStream) -> io::Result<()> {
     let mut stand_in = None;
     let mut warnings = Warnings::default();
     while !must_end(woken) {
@@ -83,7 +99,7 @@ fn watch(settings: &Settings, activity: &Activity, woken: &UnixStream) -> io::Re
         }
         let until = now.plus(LOOK_EVERY);
         if let Some(responder) = &mut stand_in {
-            responder.poll(Span::default())?;
+            answer(responder, unsettled).map_err(io::Error::other)?;
             poll::any_readable([woken.as_fd(), responder.as_fd()], until.min(responder.due()))?;
         } else {
             poll::readable(woken.as_fd(), until)?;

@@ -52,7 +52,7 @@ struct Hand {
 pub(super) struct Replica {
     pub(super) settings: Settings,
     calls: Subscription,
-    answers: Answers,
+    pub(super) answers: Answers,
     /// Until the replica has started. That sets the fields below.
     start: Option<Start>,
     instance: Instance,
@@ -134,8 +134,7 @@ impl Replica {
         self.start = Some(Start::new(progress));
         self.voter = None;
         self.attempt = None;
-        self.answers.end_call();
-        self.answers.committed.clear();
+        self.answers.reset();
         self.read_again()
     }
 
@@ -253,6 +252,7 @@ impl Replica {
             _ if committed.order == OrderNo::default() => OrderNo::new(u64::MAX),
             _ => committed.order,
         };
+        self.answers.note_settled(self.audit.settled().order);
         self.answers.answer(store, through)
     }
 

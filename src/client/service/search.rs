@@ -63,8 +63,8 @@ impl Search {
                 return Ok(Some(Checkpoint::default()));
             }
             let is_own = |message: &Message| votes::sequence_of(message.service) == Some(self.sequence);
-            let Some(Message { checkpoint, .. }) = Message::of(&transaction).filter(is_own) else { continue };
-            self.has_seen_vote = true;
+            let Some(Message { checkpoint, author, .. }) = Message::of(&transaction).filter(is_own) else { continue };
+            self.has_seen_vote |= !author.replica.is_empty();
             if (retained_after..transaction.seq).contains(&checkpoint.read) && checkpoint.suffices_after(self.applied) {
                 return Ok(Some(checkpoint));
             }

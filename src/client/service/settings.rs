@@ -1,7 +1,7 @@
 //! What a replica was told, and what it stores beside its bookmark.
 use std::fmt;
 
-use ordain_types::{Instance, NodeId, OrderNo, Span};
+use ordain_types::{Instance, NodeId, OrderNo, Span, Timestamp};
 use ordain_wire::data::cursor::CursorId;
 
 use super::store::{Store, StoreError};
@@ -30,25 +30,32 @@ impl Settings {
     }
 }
 
-/// A store's position among the votes. Its text is `v1 IDS_AFTER BASIS`.
+/// A store's position among the votes. Its text is `v1 IDS_AFTER TOGETHER_AT BASIS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct VotePosition {
     /// The store has the ids of the calls after this one.
     pub(super) ids_after: OrderNo,
+    /// The timestamp of the last call that was decided together with other shards; 0 if there is none.
+    pub(super) together_at: Timestamp,
     /// The last vote on which a commit rests. If a restore loses it, that call may be decided differently.
     pub(super) basis: Bookmark,
 }
 
 impl VotePosition {
     fn parse(text: &str) -> Option<Self> {
-        let (ids_after, basis) = text.strip_prefix("v1 ")?.split_once(' ')?;
-        Some(Self { ids_after: OrderNo::new(ids_after.parse().ok()?), basis: basis.parse().ok()? })
+        let (ids_after, rest) = text.strip_prefix("v1 ")?.split_once(' ')?;
+        let (together_at, basis) = rest.split_once(' ')?;
+        Some(Self {
+            ids_after: OrderNo::new(ids_after.parse().ok()?),
+            together_at: Timestamp::new(together_at.parse().ok()?),
+            basis: basis.parse().ok()?,
+        })
     }
 }
 
 impl fmt::Display for VotePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "v1 {} {}", self.ids_after, self.basis)
+        write!(f, "v1 {} {} {}", self.ids_after, self.together_at.get(), self.basis)
     }
 }
 

@@ -2,7 +2,7 @@
 use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
-use ordain_types::{Instance, LocalTime, ParticipantSeq, Span};
+use ordain_types::{Instance, LocalTime, ParticipantSeq, Span, Timestamp};
 use ordain_wire::data::votes;
 
 use super::audit::{Audit, Effect, UNSETTLED_MAX, digest};
@@ -125,6 +125,9 @@ impl Start {
     }
 
     fn after_bookmark(&self, settings: &Settings) -> Result<Next, ServeError> {
+        if let Some(position) = self.progress.votes {
+            settings.together.check_continues(position.together_at).map_err(ServeError::Together)?;
+        }
         let basis = self.progress.votes.map_or(Bookmark::START, |position| position.basis);
         if basis == Bookmark::START {
             return Ok(Next::Now(Step::Join(LocalTime::default())));
@@ -192,8 +195,11 @@ impl Start {
             Joined::No(why) => return Ok(Err(why)),
         };
         let peers = Peers::open(registry, settings)?;
-        let position =
-            self.progress.votes.get_or_insert(VotePosition { ids_after: applied.order, basis: Bookmark::START });
+        let position = self.progress.votes.get_or_insert(VotePosition {
+            ids_after: applied.order,
+            together_at: Timestamp::default(),
+            basis: Bookmark::START,
+        });
         Ok(Ok(Membership { instance: self.instance, cursor, joined_at, peers, ids_after: position.ids_after }))
     }
 

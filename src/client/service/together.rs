@@ -33,6 +33,17 @@ impl Together {
         Ok(Self { shards, since })
     }
 
+    /// Refuses a starting time that would interrupt shards which have committed together at `together_at`, unless that is 0.
+    pub(super) fn check_continues(&self, together_at: Timestamp) -> Result<(), String> {
+        if self.shards.is_empty() || together_at == Timestamp::default() || self.since <= together_at {
+            return Ok(());
+        }
+        Err(format!(
+            "this shard already commits together with others, but would commit alone until the new starting time; to add a \
+             shard, extend `together`, and keep the starting time, which must be at most {together_at}"
+        ))
+    }
+
     /// The shards that commit this call together, ascending. Empty unless there are several.
     pub(super) fn shards_of(&self, call: &Transaction<'_>) -> Vec<NodeId> {
         let named = call.parts().map(|(id, _)| id);

@@ -7,10 +7,11 @@ use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::votes;
 
+use super::answers::RESULT;
 use super::error::ServeError;
 use super::search::{Search, read_retained};
 use super::tally::{Decision, Tally};
-use super::vote::{Author, Body, CallNo, Message, YES_MAX};
+use super::vote::{Author, Body, CallNo, Checkpoint, Message, YES_MAX};
 use super::voter::random_id;
 use crate::connector::Connector;
 use crate::query::registry::{Registry, RegistryError};
@@ -19,6 +20,9 @@ use crate::subscription::blocking::Subscription;
 use crate::subscription::bookmark::Position;
 use crate::tx_host::options::Options;
 
+/// How long the replicas are asked whether one has answered the call.
+const RESULT_WAIT: Span = Span::millis(300);
+
 /// Why [`Connector::fail_call`] has not failed a call.
 #[doc(hidden)]
 pub enum FailCallError {
@@ -26,7 +30,7 @@ pub enum FailCallError {
     NoSuchCall,
     /// A replica has applied the call.
     Succeeded,
-    /// The service has voted yes, and waits for this shard.
+    /// The service has voted, and waits for this shard.
     Awaits(NodeId),
     /// No replica of the service votes.
     NoVotes,
@@ -49,7 +53,7 @@ impl fmt::Display for FailCallError {
             ),
             Self::Awaits(shard) => write!(
                 f,
-                "this service has voted for that call, and waits for participant {shard}; fail it there, by its number \
+                "this service has voted on that call, and waits for participant {shard}; fail it there, by its number \
                  in that sequence"
             ),
             Self::NoVotes => f.write_str(
@@ -159,6 +163,11 @@ impl Connector {
         let mut observer = Observer::open(&connector, service, &cursor, call, deadline)?;
         let mut decision = observer.decision(call, cursor.last)?;
         if decision == Decision::Open {
+            // A replica that hangs in a later call may have answered this one, without a vote so far.
+            let mut asker = connector.outcomes(None).map_err(ServeError::from)?;
+            if asker.wait(&transaction.ticket(), service, RESULT, RESULT_WAIT).is_ok() {
+                return Err(FailCallError::Succeeded);
+            }
             let message = Message {
                 service,
                 shards: audience(&transaction),
@@ -166,13 +175,27 @@ impl Connector {
                 checkpoint: observer.tally.checkpoint(),
                 body: Body::Veto { call, reason: reason.to_owned() },
             };
-            let number = send(&connector, &message, time_left(deadline)?)?;
+            let number = send(&connector, &message, sequence, time_left(deadline)?)?;
             decision = observer.decision(call, number)?;
         }
-        let has_voted_no = observer.tally.own_vote(call).is_some_and(|(_, vote)| vote.says.is_err());
+        // A shard that has never run, or is retired, would be awaited for ever. So the call is failed in its name.
+        for (shard, seq) in transaction.parts() {
+            let is_awaited = matches!(decision, Decision::Awaits(_))
+                && observer.tally.own_vote(call).is_some_and(|(_, own)| own.shards.contains(&shard));
+            if is_awaited && registry.cursors_of(shard).is_ok_and(|cursors| cursors.is_empty()) {
+                let message = Message {
+                    service: shard,
+                    shards: audience(&transaction),
+                    author: Author::default(),
+                    checkpoint: Checkpoint::default(),
+                    body: Body::Veto { call: CallNo { seq, ..call }, reason: reason.to_owned() },
+                };
+                let number = send(&connector, &message, sequence, time_left(deadline)?)?;
+                decision = observer.decision(call, number)?;
+            }
+        }
         match decision {
             Decision::No(_) => Ok(()),
-            Decision::Awaits(_) if has_voted_no => Ok(()),
             Decision::Awaits(shard) => Err(FailCallError::Awaits(shard)),
             Decision::Yes(_) | Decision::Unvoted => Err(FailCallError::Succeeded),
             // A restore has lost the veto.
@@ -186,10 +209,15 @@ fn audience(call: &Transaction<'_>) -> Vec<NodeId> {
     call.parts().map(|(id, _)| id).collect()
 }
 
-/// Returns the message's number in its service's vote sequence.
-fn send(connector: &Connector, message: &Message, timeout: Span) -> Result<ParticipantSeq, ServeError> {
+/// Returns the message's number in `sequence`.
+fn send(
+    connector: &Connector,
+    message: &Message,
+    sequence: NodeId,
+    timeout: Span,
+) -> Result<ParticipantSeq, ServeError> {
     let options = Options { timeout: timeout.clamp(Span::millis(1), Span::secs(3_600)), ..Options::default() };
     let mut client = connector.connect(options).map_err(|error| ServeError::Vote(error.into()))?;
     let place = client.send(random_id(), &message.participants(), &message.encode()).map_err(ServeError::Vote)?;
-    Ok(place.parts().next().map(|part| part.seq).unwrap_or_default())
+    Ok(place.parts().find(|part| part.id == sequence).map(|part| part.seq).unwrap_or_default())
 }

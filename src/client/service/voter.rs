@@ -237,8 +237,8 @@ impl Voter {
         if has_own_name {
             return self.on_namesake(settings, &message);
         }
-        if is_of_service && !message.author.replica.is_empty() {
-            self.peers.silent_since = None;
+        if is_of_service {
+            self.peers.note_heard(&message.author.replica);
         }
         if let Body::Hello { since } = message.body
             && !message.shards.is_empty()

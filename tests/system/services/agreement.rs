@@ -189,7 +189,7 @@ fn an_id_that_the_servers_have_forgotten_is_applied_once() {
 #[ignore = "long"]
 #[test]
 fn a_repeat_is_applied_again_beside_a_replica_without_votes_but_not_beside_a_subscriber() {
-    for (gives_results, balance) in [(true, 10), (false, 5)] {
+    for (gives_results, acked, balance) in [(true, 2, 10), (false, 2, 5), (false, 1, 5)] {
         let cluster = start_cluster();
         let other = CursorId::new(Some(ONE), "other").unwrap();
         let responder = Connector::from(servers(&cluster, "local")).outcomes(Some(ONE)).unwrap().into_async().unwrap();
@@ -204,7 +204,7 @@ fn a_repeat_is_applied_again_beside_a_replica_without_votes_but_not_beside_a_sub
         if gives_results {
             responder.give(&repeat.ticket(), 0, b"10").unwrap();
         }
-        registry_at(&cluster, None).ack_cursor(other, ParticipantSeq::new(2)).unwrap();
+        registry_at(&cluster, None).ack_cursor(other, ParticipantSeq::new(acked)).unwrap();
         assert_eq!(disk.balance_after(2), balance);
     }
 }
@@ -263,4 +263,39 @@ fn a_replica_in_a_long_call_is_not_called_absent_and_follows_a_no_from_meanwhile
     fail(&cluster, 1).unwrap();
     release.send(()).unwrap();
     assert_eq!(disk.balance_after(1), 0);
+}
+
+#[test]
+fn an_answered_call_is_failed_by_nobody_while_the_next_one_hangs() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    let (release, released) = mpsc::channel();
+    let _a = run(open(&cluster, ONE, "a", &Disk::default()), move |account, call| {
+        if call.data == b"0" {
+            // This ends when the sender is dropped.
+            released.recv().unwrap_or(());
+        }
+        deposit(account, call)
+    });
+    wait_for("the start", || cursor(&cluster, "votes.a"));
+    assert_eq!(client.call(tx_id(1), &[ONE], b"5").unwrap(), b"5");
+    client.send(tx_id(2), &[ONE], b"0").unwrap();
+    let stopped = run(open(&cluster, ONE, "b", &Disk::default()), lacks_table).stopped();
+    assert!(matches!(difference(stopped), Difference::Raised(_)));
+    assert!(matches!(fail(&cluster, 1), Err(FailCallError::Succeeded)));
+    drop(release);
+}
+
+#[test]
+fn two_faulty_replicas_do_not_overrule_a_healthy_one() {
+    let cluster = start_cluster();
+    let _a = run(open(&cluster, ONE, "a", &Disk::default()), deposit);
+    let faulty = ["b", "c"].map(|name| run(open(&cluster, ONE, name, &Disk::default()), lacks_table));
+    for name in ["votes.a", "votes.b", "votes.c"] {
+        wait_for(name, || cursor(&cluster, name));
+    }
+    assert_eq!(connect(&cluster, "alice").call(tx_id(1), &[ONE], b"5").unwrap(), b"5");
+    for replica in faulty {
+        assert!(matches!(difference(replica.stopped()), Difference::Raised(_)));
+    }
 }

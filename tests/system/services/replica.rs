@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 
 use ordain::{
-    Bookmark, Call, CallError, Commit, Connector, CursorId, Failure, NodeId, OrderNo, OutcomeError, Record, ServeError,
-    Service, Span, Store, StoreError, StoredId,
+    Ask, Bookmark, Call, CallError, Commit, Connector, CursorId, Failure, NodeId, OrderNo, OutcomeError, Record,
+    ServeError, Service, Span, Store, StoreError, StoredId,
 };
 
-use crate::support::data::{registry_at, servers};
-use crate::support::{Cluster, STEADY, wait_for};
+use crate::support::data::{connect, registry_at, servers};
+use crate::support::{Cluster, STEADY, tx_id, wait_for};
 
 pub(super) const ONE: NodeId = NodeId::new(1);
 pub(super) const TWO: NodeId = NodeId::new(2);
@@ -166,9 +166,22 @@ pub(super) fn await_cursor(cluster: &Cluster, name: &str, expected: Option<u64>)
 
 /// Pushes all ids, and all that no cursor keeps, out of the servers' memory.
 pub(super) fn pass_retention(cluster: &Cluster) {
-    let mut client = crate::support::data::connect(cluster, "others");
-    for number in 0..2_100 {
-        client.send(crate::support::tx_id(1_000_000 + number), &[NodeId::new(99)], b"").unwrap();
+    let mut client = connect(cluster, "others");
+    let ask = |number: u64| Ask {
+        tx: tx_id(1_000_000 + number),
+        participants: const { &[NodeId::new(99)] },
+        depth: 0,
+        user: 0,
+    };
+    let mut submitted = 0;
+    while submitted < 2_100 || client.in_flight() > 0 {
+        while submitted < 2_100 && client.in_flight() < 64 && client.try_send(&ask(submitted), b"").is_ok() {
+            submitted += 1;
+        }
+        client.poll(Span::millis(100)).unwrap();
+        while let Some(sent) = client.next_sent() {
+            sent.result.unwrap();
+        }
     }
 }
 

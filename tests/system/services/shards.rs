@@ -6,7 +6,7 @@ use super::replica::{
     start_cluster,
 };
 use crate::support::data::{connect, servers};
-use crate::support::{Cluster, tx_id};
+use crate::support::{Cluster, tx_id, wait_for};
 
 const BOTH: [NodeId; 2] = [ONE, TWO];
 
@@ -100,4 +100,48 @@ fn a_verdict_outlives_a_failure_only_if_it_was_sent() {
     assert_eq!(failure(outcome(0, 1)), "x".repeat(1_024));
     assert_eq!(failure(outcome(1, 0)), "x".repeat(1_024));
     assert_eq!(outcome(1, 1).unwrap(), [7; 1_024]);
+}
+
+#[test]
+fn a_split_call_stops_the_shard_at_every_start_until_it_is_trusted() {
+    let cluster = start_cluster();
+    let _two = start(&cluster, TWO, "two", &Disk::default(), &[]);
+    let place = connect(&cluster, "alice").send(tx_id(1), &BOTH, b"1").unwrap();
+    await_cursor(&cluster, "two", Some(1));
+    let disk = Disk::default();
+    for _ in 0..2 {
+        let stopped = start(&cluster, ONE, "one", &disk, &BOTH).stopped();
+        assert!(stopped.to_string().contains("has committed it alone"), "{stopped}");
+    }
+    let _one = run(open(&cluster, ONE, "one", &disk).trust_through(place.order), deposit);
+    assert_eq!(disk.balance_after(1), 0);
+}
+
+#[test]
+fn shards_that_commit_together_refuse_a_later_starting_time() {
+    let cluster = start_cluster();
+    let disk = Disk::default();
+    let one = start(&cluster, ONE, "one", &disk, &BOTH);
+    let _two = start(&cluster, TWO, "two", &Disk::default(), &BOTH);
+    connect(&cluster, "alice").call(tx_id(1), &BOTH, b"pay").unwrap();
+    drop(one);
+    let later = open(&cluster, ONE, "one", &disk).together(&BOTH, Timestamp::new(u64::MAX)).unwrap();
+    assert!(run(later, deposit).stopped().to_string().contains("keep the starting time"));
+}
+
+#[test]
+fn the_operator_ends_the_wait_for_a_shard_that_has_never_run() {
+    let cluster = start_cluster();
+    let connector = Connector::from(servers(&cluster, "local"));
+    let disks = [Disk::default(), Disk::default()];
+    let _one = start(&cluster, ONE, "one", &disks[0], &BOTH);
+    connect(&cluster, "alice").send(tx_id(1), &BOTH, b"pay").unwrap();
+    let mut votes = connector.subscribe(Some(NodeId::new(4_250_000_002)), ordain::Bookmark::START).unwrap();
+    wait_for("the hello and the yes", || {
+        (votes.next_batch(2, Span::millis(20)).unwrap().position().seq.get() >= 2).then_some(())
+    });
+    connector.fail_call(ONE, ParticipantSeq::new(1), "no such shard", Span::secs(60)).unwrap();
+    assert_eq!(disks[0].balance_after(1), 0);
+    let _two = start(&cluster, TWO, "two", &disks[1], &BOTH);
+    assert_eq!(disks[1].balance_after(1), 0);
 }
