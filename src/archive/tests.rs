@@ -332,6 +332,7 @@ fn a_failed_write_stops_no_read_also_after_a_restart() {
     for changes in 0..12 {
         let files = Memory::default();
         let mut server = Server::start(&files, 256 << 10, None, 0);
+        server.store.note_roster(&[1; 24]);
         server.append(100);
         files.fail_after(Some(changes));
         assert_eq!(server.append(300).health, Health::Failed);

@@ -8,7 +8,7 @@ use super::error::{Damage, JournalError};
 use super::format::{FileHeader, Position};
 use super::reader::{Cursor, Found, Journal, Stop, read_header};
 use super::storage::Storage;
-use super::writer::Tail;
+use super::writer::{FILE_BYTES_MAX, Tail};
 
 /// Files whose numbers lie further apart than this are not of one journal.
 const FILES_MAX: u64 = 1 << 20;
@@ -101,7 +101,8 @@ impl<S: Storage> Journal<S> {
             if header.is_none_or(|header| (header.journal, header.len) != (files.journal, len)) {
                 last_unsound = Some(file);
             }
-            files.lens.push_back(u32::try_from(len).unwrap_or(u32::MAX) / S::SECTOR * S::SECTOR);
+            // No server writes a longer file, and searching junk of any length could take minutes.
+            files.lens.push_back(u32::try_from(len).unwrap_or(u32::MAX).min(FILE_BYTES_MAX) / S::SECTOR * S::SECTOR);
         }
         Ok(last_unsound)
     }

@@ -16,7 +16,7 @@ use super::storage::Storage;
 
 const FILE_BYTES_MIN: u32 = 64 << 10;
 /// A start reads up to two files beyond the journal's end.
-const FILE_BYTES_MAX: u32 = 16 << 20;
+pub(super) const FILE_BYTES_MAX: u32 = 16 << 20;
 /// The longest file that is allocated while records wait. On tmpfs, each MiB takes about a millisecond.
 const GROWTH_MAX: u32 = 2 << 20;
 /// The first and the last file are partly unused, and one is spare.

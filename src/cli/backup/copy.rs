@@ -18,7 +18,7 @@ use super::{file, mirror};
 use crate::error::Error;
 use crate::out;
 use crate::restore::archives::{Archives, dirs_under, is_same_path};
-use crate::restore::bequest::Bequest;
+use crate::restore::bequest::{Bequest, Transfer};
 use crate::restore::sources::replay;
 
 pub(crate) const HELP: &str = "Examples:
@@ -109,7 +109,7 @@ fn copy_needed_files(own: Held, state_dir: &Path, to: &Path) -> Result<(), Error
     if let Some(lack) = bequest.lack() {
         out::warning(format_args!("ordain: warning: {lack}. Copy archive.dir too, and give it to `ordain restore`"));
     }
-    bequest.copy_needed(to)
+    bequest.copy_needed(to, Transfer::Copy)
 }
 
 /// Copies all but archive files and old journals. `root` is the whole copy, which may lie within the source.

@@ -311,6 +311,14 @@ pub fn tx_id(text: &str) -> Result<TxId, String> {
 pub(crate) const DATE: &str = "a date and a time, such as 2026-12-26T14:03:20 in UTC or 2026-12-26T15:03:20+01:00";
 
 pub(crate) fn date(text: &str) -> Option<Timestamp> {
+    // A transaction's timestamp is printed in nanoseconds. No order number and no age has so many digits.
+    let number = text.trim().trim_end_matches("ns").trim_end();
+    if number.len() == 19
+        && !number.starts_with('0')
+        && let Ok(nanoseconds) = number.parse()
+    {
+        return Some(Timestamp::new(nanoseconds));
+    }
     if let Time::At(time) = Time::of_clock(text.trim())? { Some(time) } else { None }
 }
 
@@ -333,6 +341,13 @@ mod tests {
             let message = ids(text, &(0..=u32::MAX), 64).unwrap_err();
             assert!(message.contains(part), "{text}: {message}");
         }
+    }
+
+    #[test]
+    fn a_printed_timestamp_is_a_time_and_the_number_in_a_files_name_is_none() {
+        let ts = Timestamp::new(1_798_490_128_200_145_052);
+        assert_eq!([date(&ts.to_string()), date(&ts.get().to_string())], [Some(ts); 2]);
+        assert_eq!(date("0000000000000093140"), None);
     }
 
     #[test]

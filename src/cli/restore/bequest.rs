@@ -34,6 +34,15 @@ const NAMED_MAX: usize = 3;
 /// Numbers in the sequence of each participant, or with `None` in the whole order.
 type Sequences = BTreeMap<Option<NodeId>, Numbers>;
 
+/// How a file gets into a directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transfer {
+    /// For a file that is kept. As a link, one bad sector would take both it and its original.
+    Copy,
+    /// For one that only passes through. A link takes neither time nor room.
+    LinkIfPossible,
+}
+
 /// What some archives hold of a ledger's history.
 pub(crate) struct Bequest {
     archives: Archives,
@@ -173,9 +182,9 @@ impl Bequest {
     }
 
     /// Gives a directory the needed files that it lacks.
-    pub(crate) fn copy_needed(&self, dir: &Path) -> Result<(), Error> {
+    pub(crate) fn copy_needed(&self, dir: &Path, transfer: Transfer) -> Result<(), Error> {
         let pieces = self.needed_in(dir);
-        self.copy(&pieces, dir).map_err(|cause| {
+        self.copy(&pieces, dir, transfer).map_err(|cause| {
             let bytes = size(bytes_of(&pieces));
             Error::io(format!("copying {bytes} of archive files that cursors need to {}", dir.display()), &cause)
         })
@@ -185,7 +194,7 @@ impl Bequest {
     pub(super) fn give_to(&mut self, config: &Config, servers: ServerSet) -> Result<(), Error> {
         // They may share a disk, so each gets what it needs before any gets more.
         for id in servers {
-            self.copy_needed(&config.archive_dir(id))?;
+            self.copy_needed(&config.archive_dir(id), Transfer::Copy)?;
         }
         for id in servers {
             self.give_history(config, id)?;
@@ -231,7 +240,7 @@ impl Bequest {
             left = left.without(&numbers_in(&sound));
             chosen.push(piece);
         }
-        self.copy(&chosen, &dir).map_err(failed)?;
+        self.copy(&chosen, &dir, Transfer::Copy).map_err(failed)?;
         if !left.is_empty() {
             out::note(format_args!(
                 "ordain: numbers {left} are left behind: server {id} gets only what is sound, and fits into archive.size and its disk. No cursor needs them"
@@ -240,7 +249,7 @@ impl Bequest {
         Ok(())
     }
 
-    fn copy(&self, pieces: &[&Piece], dir: &Path) -> io::Result<()> {
+    fn copy(&self, pieces: &[&Piece], dir: &Path, transfer: Transfer) -> io::Result<()> {
         if pieces.is_empty() {
             return Ok(());
         }
@@ -248,8 +257,8 @@ impl Bequest {
         for piece in pieces {
             let name = piece.name.to_string();
             let from = self.archives.dir_of(piece).join(&name);
-            // A link takes neither time nor room, but keeps the file's owner.
-            let may_link = piece.name.has_index() && from.metadata()?.uid() == dir.metadata()?.uid();
+            // An open file may still change.
+            let may_link = transfer == Transfer::LinkIfPossible && piece.name.has_index();
             if may_link && fs::hard_link(from.canonicalize()?, dir.join(&name)).is_ok() {
                 continue;
             }

@@ -21,7 +21,7 @@ use ordain_server::startup::permissions;
 use ordain_types::{Instance, OrderNo, ServerSet, majority_of};
 
 use self::archives::{dirs_under, is_same_path};
-use self::bequest::{Bequest, dir_beside};
+use self::bequest::{Bequest, Transfer, dir_beside};
 use self::install::Install;
 use self::outlook::Outlook;
 use self::parent::{Parent, Request, successor_in};
@@ -279,7 +279,7 @@ impl Restore<'_> {
             ));
         } else if !needed.is_empty() {
             // These come first: once the file exists, a repeat says that the restore is done.
-            bequest.copy_needed(&dir_beside(out))?;
+            bequest.copy_needed(&dir_beside(out), Transfer::LinkIfPossible)?;
             what += &format!(" and the archive files in {}", dir_beside(out).display());
         }
         let left = bequest.held().without(needed);

@@ -27,10 +27,10 @@ pub(super) enum Point {
 
 impl Point {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        match text.trim().parse() {
-            Ok(number) => Ok(Self::Number(number)),
-            Err(_) => date(text).map(Self::Time).ok_or_else(|| format!("give an order number, or {DATE}")),
+        if let Some(time) = date(text) {
+            return Ok(Self::Time(time));
         }
+        text.trim().parse().map(Self::Number).map_err(|_| format!("give an order number, or {DATE}"))
     }
 
     pub(super) fn is_before(self, order: u64, ts: Timestamp) -> bool {

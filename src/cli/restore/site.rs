@@ -83,9 +83,10 @@ impl Site {
     /// The header of a file that is begun now.
     pub(crate) fn header(&self, instance: Instance, parent: Instance, revoked: &Revoked) -> Header {
         let hosts = self.config.servers().iter().map(|server| server.host.clone());
-        let is_named = |(host, at): (String, &SocketAddr)| host.trim_matches(['[', ']']).parse() != Ok(at.ip());
+        let is_named = |host: &str, at: &SocketAddr| host.trim_matches(['[', ']']).parse() != Ok(at.ip());
         // A backup is installed nowhere, so it needs no names to tell its servers by.
-        let has_names = parent != Instance::NONE && hosts.clone().zip(&self.addresses).any(is_named);
+        let has_names =
+            parent != Instance::NONE && hosts.clone().zip(&self.addresses).any(|(host, at)| is_named(&host, at));
         Header {
             instance,
             parent,

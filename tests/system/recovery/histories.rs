@@ -183,6 +183,11 @@ fn no_command_succeeds_with_a_file_that_is_damaged_or_none_at_all() {
     fs::remove_file(&files[1]).unwrap();
     site.expect(&format!("journal copy {archive} with-hole"), 1, "are missing");
 
+    fs::create_dir_all(site.path("sparse/segments")).unwrap();
+    for number in 1..=4 {
+        File::create(site.path(&format!("sparse/segments/{number:012}.journal"))).unwrap().set_len(1 << 40).unwrap();
+    }
+    site.expect("journal check sparse", 1, "DAMAGED");
     make_pipe(&site.path("pipe"), &[]);
     site.expect("journal check pipe", 2, "it is empty");
     let open = format!("{:019}-{:019}-{:019}-{:016}-{:08}.open", 1, 0, 0, 1, 1);
