@@ -83,6 +83,27 @@ impl<F: Files> Copies<F> {
         Ok(matches!(fit, Fit::Forked(_)))
     }
 
+    /// These instances, and all whose files provably share a transaction with theirs: ancestors, successors and their kin.
+    pub fn kin_of(&mut self, mut kin: Vec<Instance>) -> Result<Vec<Instance>, Fault> {
+        let pieces: Vec<&Piece> = self.files.iter().filter_map(|file| file.piece.as_ref()).collect();
+        let mut waiting = kin.clone();
+        while let Some(instance) = waiting.pop() {
+            let mut chain = Chain::default();
+            let own = pieces.iter().filter(|piece| piece.name.instance == instance);
+            chain.admit(&mut self.sources, own.map(|piece| (*piece).clone()).collect())?;
+            for piece in &pieces {
+                if kin.contains(&piece.name.instance) {
+                    continue;
+                }
+                if let Fit::Proven | Fit::Forked(Fork { shared: 1.., .. }) = chain.judge(&mut self.sources, piece)? {
+                    kin.push(piece.name.instance);
+                    waiting.push(piece.name.instance);
+                }
+            }
+        }
+        Ok(kin)
+    }
+
     /// Whether a transaction cannot be of a history.
     pub fn rules_out(&mut self, history: &History, mark: Mark) -> Result<bool, Fault> {
         Ok(matches!(history.chain.judge_mark(&mut self.sources, mark)?, Fit::Forked(_)))

@@ -116,3 +116,13 @@ fn whatever_is_damaged_each_sound_transaction_is_followed_once_and_covered() {
         assert!(followed.into_iter().eq(sound.ranges().flatten()), "seed {seed}");
     }
 }
+
+#[test]
+fn instances_are_kin_only_if_their_files_share_a_transaction() {
+    for (other, count) in [(Kept.linked(11..=20), 2), (Kept.bare(5..=20), 2), (Kept.linked(15..=20), 1)] {
+        let mut copies = copies_of(disk_with(&[Lost.linked(1..=50), of_successor(other)]), Depth::Ends);
+        for instance in [PARENT, SUCCESSOR] {
+            assert_eq!(copies.kin_of(vec![instance]).unwrap().len(), count);
+        }
+    }
+}

@@ -26,7 +26,8 @@ pub(crate) const HELP: &str = "Examples:
   ordain journal copy d/state-1 /mnt/copies/state-1
 
 Of an archive, it checks and copies the files that DIR lacks or has only a part of. The server may run. Repeat it as often as you \
-like. With --size, DIR ends up with the newest archive files that fit, and its older ones are deleted. It refuses to mix \
+like. With --size, DIR ends up with the newest archive files that fit, and its older ones are deleted, but none of another \
+cluster, and none in a server's archive. It refuses to mix \
 the histories from before and after a rollback.
 
 Of a state directory, it copies the journal for `ordain restore --lossless`, and of an archive in it the files that cursors \
@@ -42,6 +43,13 @@ pub(crate) fn run(from: &Path, to: &Path, most: Option<u64>) -> Result<(), Error
     let is_empty = fs::read_dir(from).map_err(unreadable)?.next().is_none();
     if is_same_path(from, to) {
         return Err(Error::usage(format!("{}: this is the source; give another directory", to.display())));
+    }
+    if is_empty && matches!(Copy::open(to), Ok(Some(_))) {
+        return Err(Error::no(format!(
+            "{} is empty, though {} has archive files; is its disk mounted?",
+            from.display(),
+            to.display()
+        )));
     }
     // The archive of a new cluster is empty, and its schedule should not fail for that.
     if is_empty || Copy::open(from).map_err(unreadable)?.is_some() {
@@ -105,7 +113,7 @@ fn copy_needed_files(own: Held, state_dir: &Path, to: &Path) -> Result<(), Error
     for dir in dirs_under(state_dir) {
         archives.add_found(&dir);
     }
-    let bequest = Bequest::of(archives, &remains, &[])?;
+    let bequest = Bequest::of(archives, &remains)?;
     if let Some(lack) = bequest.lack() {
         out::warning(format_args!("ordain: warning: {lack}. Copy archive.dir too, and give it to `ordain restore`"));
     }

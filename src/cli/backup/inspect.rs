@@ -179,7 +179,7 @@ pub(crate) fn check(mut archives: Archives, json: bool) -> Result<Status, Error>
     } else if flaws.iter().any(|flaw| matches!(flaw, Flaw::Forked { .. } | Flaw::Spliced { .. })) {
         "NOT WHOLE: the files are of two histories. Move those of one to another place"
     } else {
-        "NOT WHOLE: a file is damaged, or numbers are missing. Another server's archive may have them"
+        "NOT WHOLE: a file is damaged, or numbers are missing. Another server's archive may have them. In a copy, move a damaged file away, and copy again"
     };
     out::line(format_args!("result    {verdict}"))?;
     Ok(status_of(&flaws))

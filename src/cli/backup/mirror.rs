@@ -1,7 +1,8 @@
 //! Brings a copy of an archive up to date.
 //!
 //! **Invariants**: it never puts two branches of an instance into one directory, and never replaces a file by one with fewer
-//! transactions. It succeeds only if each file that it has written is sound, and the copy has no hole.
+//! transactions. It succeeds only if each file that it has written is sound, and the copy has no hole. It deletes nothing
+//! in a server's archive, and nothing of another cluster.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,18 +11,22 @@ use std::{fs, io};
 
 use ordain_archive::offline::{Copy, Depth, File, numbers_in};
 use ordain_archive::{Fault, Kind, Name};
+use ordain_os::clock;
 use ordain_server::startup::permissions;
 use ordain_stats::backlogs::size;
-use ordain_types::Timestamp;
+use ordain_types::{SERVERS_MAX, ServerSet, Timestamp};
 
 use super::file;
 use super::inspect::{Flaw, flaws_of};
 use crate::error::{Error, Status, unchanged};
+use crate::flags::config::{load, locate};
 use crate::out;
-use crate::restore::archives::Archives;
+use crate::restore::archives::{Archives, is_same_path, list_of};
 
 /// A server closes its open file now and then, and so gives it another name.
 const ATTEMPTS: u32 = 3;
+/// Each run checks about so many bytes of the files that were copied before.
+const RECHECK_BYTES: u64 = 256 << 20;
 
 /// What the plan needs to know of a file.
 #[derive(Clone, Copy, Debug)]
@@ -112,6 +117,8 @@ enum Pass {
 struct Mirror<'a> {
     from: &'a Path,
     to: &'a Path,
+    /// Only that server knows which of its files cursors need.
+    is_for_server: bool,
     copied: usize,
     deleted: usize,
     /// The files that were damaged when they arrived.
@@ -119,7 +126,10 @@ struct Mirror<'a> {
 }
 
 pub(super) fn run(from: &Path, to: &Path, most: u64) -> Result<(), Error> {
-    let mut mirror = Mirror { from, to, copied: 0, deleted: 0, damaged: Vec::new() };
+    let mut mirror = Mirror { from, to, is_for_server: is_a_servers(to), copied: 0, deleted: 0, damaged: Vec::new() };
+    if !mirror.is_for_server {
+        mirror.recheck_some().map_err(|cause| mirror.failed(&cause))?;
+    }
     for _ in 0..ATTEMPTS {
         let plan = mirror.prepare(most)?;
         if mirror.carry_out(&plan).map_err(|cause| mirror.failed(&cause))? == Pass::Complete {
@@ -127,6 +137,18 @@ pub(super) fn run(from: &Path, to: &Path, most: u64) -> Result<(), Error> {
         }
     }
     Err(mirror.failed(&io::Error::other("the server deletes files faster than they are copied; raise archive.size")))
+}
+
+/// Whether a directory is a server's archive: one has locked it, it lies in a state directory, or the configuration names it.
+fn is_a_servers(dir: &Path) -> bool {
+    let is_locked = fs::File::open(dir.join("."))
+        .is_ok_and(|dir| matches!(dir.try_lock_shared(), Err(fs::TryLockError::WouldBlock)));
+    if is_locked || dir.join("../instance").is_file() {
+        return true;
+    }
+    let Ok(path) = locate(None) else { return false };
+    let Ok(config) = load(&path, &[]) else { return false };
+    ServerSet::all(SERVERS_MAX).into_iter().any(|id| is_same_path(&config.archive_dir(id), dir))
 }
 
 impl Mirror<'_> {
@@ -138,14 +160,83 @@ impl Mirror<'_> {
         // The source is read last, so that its server has little time to change it.
         let (mut both, _) = Archives::among(&[self.to.to_owned(), self.from.to_owned()], Depth::Ends)?;
         let branches = both.read(|copies| copies.branches())?;
-        if let Some(fork) = flaws_of(&both, &branches).iter().find(|flaw| matches!(flaw, Flaw::Forked { .. })) {
-            let fix = "Move those files to another place, or copy into a new directory; then take a new backup";
-            return Err(unchanged(
-                Status::No,
-                format!("{} would hold two histories, since {fork}. {fix}", self.to.display()),
+        let mut source = listing(&both, self.from);
+        let mut held = listing(&both, self.to);
+        for flaw in flaws_of(&both, &branches) {
+            self.refuse_fork(&flaw, &source, &held)?;
+        }
+
+        let mut instances: Vec<_> = source.keys().map(|name| name.instance).collect();
+        instances.sort_unstable();
+        instances.dedup();
+        let kin = both.read(|copies| copies.kin_of(instances))?;
+        let count = held.len();
+        held.retain(|name, _| kin.contains(&name.instance));
+        if held.len() < count && most < u64::MAX {
+            let others = count - held.len();
+            out::note(format_args!(
+                "ordain: --size leaves out {others} files of instances that nothing joins to the source"
             ));
         }
-        Ok(plan(&listing(&both, self.from), &listing(&both, self.to), most))
+
+        // What a restore has cut off because its clock ran ahead would otherwise count as the newest.
+        let written_at =
+            |name: &&Name| self.from.join(name.to_string()).metadata().and_then(|found| found.modified()).ok();
+        let current = source.keys().max_by_key(written_at).map(|name| name.instance);
+        for (name, contents) in source.iter_mut().chain(&mut held) {
+            if Some(name.instance) != current && contents.end > clock::realtime() {
+                contents.end = Timestamp::default();
+            }
+        }
+        let mut plan = plan(&source, &held, most);
+        if self.is_for_server {
+            plan.delete.clear();
+        }
+        Ok(plan)
+    }
+
+    fn refuse_fork(&self, flaw: &Flaw, source: &Listing, held: &Listing) -> Result<(), Error> {
+        let Flaw::Forked { instance, fork, files } = flaw else { return Ok(()) };
+        let to = self.to.display();
+        let why = if files.iter().any(|name| !source.contains_key(name)) {
+            format!("{flaw}. Move those files")
+        } else {
+            // The source has the earlier times, which need not make it the branch that was lost.
+            let differs = |name: &Name| {
+                name.instance == *instance && name.most() >= fork.ours.order && !source.contains_key(name)
+            };
+            match list_of(held.keys().copied().filter(differs)).as_str() {
+                "" => format!("{flaw}. Move the files of the history that you do not want"),
+                own => format!(
+                    "instance {instance} was rolled back: {fork}. The latter is the source's. If that is the one that you want, move {own}"
+                ),
+            }
+        };
+        let rest = "to another place, or copy into a new directory; then take a new backup";
+        Err(unchanged(Status::No, format!("{to} would hold two histories, since {why} {rest}")))
+    }
+
+    /// Checks files of the copy at random. A damaged one is set aside, so that it is copied again, or else missed.
+    fn recheck_some(&self) -> io::Result<()> {
+        let Some(mut copy) = Copy::open(self.to)? else { return Ok(()) };
+        let mut names: Vec<Name> = copy.names.iter().copied().filter(|name| name.kind == Kind::Closed).collect();
+        fastrand::Rng::with_seed(ordain_client::seed()).shuffle(&mut names);
+        let mut bytes = 0;
+        while bytes < RECHECK_BYTES
+            && let Some(name) = names.pop()
+        {
+            let path = self.to.join(name.to_string());
+            bytes += path.metadata()?.len();
+            match copy.check(name) {
+                Ok(()) => {}
+                Err(Fault::Io(cause)) => return Err(cause),
+                Err(Fault::Damaged(_)) => {
+                    out::warning(format_args!("ordain: warning: {} is damaged; check that disk", path.display()));
+                    fs::rename(&path, self.to.join(Name { kind: Kind::Damaged, ..name }.to_string()))?;
+                }
+            }
+        }
+        Ok(())
     }
 
     fn carry_out(&mut self, plan: &Plan) -> io::Result<Pass> {

@@ -90,6 +90,13 @@ impl Archives {
         self.sources[piece.source].is_given
     }
 
+    /// The directory that has a file, unless the operator has given that file.
+    pub(super) fn found_in(&self, name: &Name) -> Option<&Path> {
+        // The given sources come first.
+        let source = &self.sources[self.files().iter().find(|file| file.name == *name)?.source];
+        (!source.is_given).then_some(&source.path)
+    }
+
     pub(crate) fn dir_of(&self, piece: &Piece) -> PathBuf {
         let path = &self.sources[piece.source].path;
         if path.is_dir() { path.clone() } else { path.with_file_name(".") }

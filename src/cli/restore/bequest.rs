@@ -12,7 +12,7 @@ use std::{fs, io};
 
 use ordain_archive::chain::Piece;
 use ordain_archive::holdings::{Extent, Numbers, Survey, survey};
-use ordain_archive::offline::{cover, numbers_in};
+use ordain_archive::offline::{History, Rival, cover, numbers_in};
 use ordain_archive::{Dir, Files as _};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::Remains;
@@ -23,7 +23,7 @@ use ordain_types::{NodeId, OrderNo, ServerId, ServerSet};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::transaction::TransactionView;
 
-use super::archives::{Archives, lineage_of};
+use super::archives::{Archives, lineage_of, list_of};
 use crate::backup::file;
 use crate::error::Error;
 use crate::out;
@@ -55,22 +55,33 @@ pub(crate) struct Bequest {
     lacking: Sequences,
     /// The piece that goes furthest beyond the cut.
     furthest: Option<Piece>,
+    /// A newer branch that contradicts the ledger.
+    rival: Option<Rival>,
 }
 
 impl Bequest {
-    /// `live` are the archives of servers, which check their files daily. Needed files from elsewhere are checked here.
-    pub(crate) fn of(mut archives: Archives, remains: &Remains, live: &[PathBuf]) -> Result<Self, Error> {
+    /// Checks every byte of the needed files, also in a server's own archive: the others may be wiped afterwards.
+    pub(crate) fn of(mut archives: Archives, remains: &Remains) -> Result<Self, Error> {
         let ledger = remains.ledger();
         let cut = ledger.last_order().get();
-        let mut pieces = archives.read(|copies| copies.history(&lineage_of(remains)))?.pieces;
+        let History { mut pieces, rival, abandoned, .. } =
+            archives.read(|copies| copies.history(&lineage_of(remains)))?;
+        if let Some(dir) = abandoned.iter().find_map(|name| archives.found_in(name)) {
+            out::warning(format_args!(
+                "ordain: warning: the archive in {} has files of another history, with earlier times; they are left behind",
+                dir.display()
+            ));
+        }
+        // Two branches that part after the cut both agree with the ledger.
+        let rival = rival.filter(|rival| rival.fork.ours.order.min(rival.fork.theirs.order) <= cut);
         let furthest =
             pieces.iter().filter(|piece| piece.last.order > cut).max_by_key(|piece| piece.last.order).cloned();
         pieces.retain(|piece| piece.first.order <= cut);
         let mut bequest =
-            Self { archives, pieces, cut, needed: Numbers::default(), lacking: Sequences::new(), furthest };
+            Self { archives, pieces, cut, needed: Numbers::default(), lacking: Sequences::new(), furthest, rival };
 
         let Some(first_needed) = bequest.first_needed(ledger) else { return Ok(bequest) };
-        bequest.verify_from(first_needed, live)?;
+        bequest.verify_from(first_needed)?;
         bequest.needed = bequest.held().within(first_needed..=cut);
         // A hole need not matter: it may have had only other participants' transactions.
         if !bequest.survey(ledger).unknown.is_empty() {
@@ -102,10 +113,9 @@ impl Bequest {
         survey.held.with(&survey.unknown).first()
     }
 
-    fn verify_from(&mut self, first: u64, live: &[PathBuf]) -> Result<(), Error> {
-        let live: Vec<usize> = live.iter().filter_map(|dir| self.archives.source_at(dir)).collect();
+    fn verify_from(&mut self, first: u64) -> Result<(), Error> {
         for piece in std::mem::take(&mut self.pieces) {
-            if piece.last.order < first || live.contains(&piece.source) {
+            if piece.last.order < first {
                 self.pieces.push(piece);
             } else if let Some(sound) = self.archives.read(|copies| copies.verify(&piece))? {
                 self.pieces.push(sound);
@@ -153,6 +163,21 @@ impl Bequest {
     /// An archive that goes beyond the cut, and its last number.
     pub(super) fn beyond(&self) -> Option<(PathBuf, u64)> {
         self.furthest.as_ref().map(|piece| (self.archives.dir_of(piece), piece.last.order))
+    }
+
+    /// A newer branch that contradicts the ledger, in words.
+    pub(super) fn dispute(&self) -> Option<String> {
+        let Rival { fork, files, .. } = self.rival.as_ref()?;
+        let place = self.overlooked_rival().map(|dir| format!(" in {}", dir.display())).unwrap_or_default();
+        let files = list_of(files.iter().copied());
+        Some(format!(
+            "the archive{place} shows that the instance was rolled back: {fork}. The latter is newer, and is in {files}"
+        ))
+    }
+
+    /// Where that branch is, if the operator has not given it.
+    pub(super) fn overlooked_rival(&self) -> Option<&Path> {
+        self.rival.as_ref()?.files.iter().find_map(|name| self.archives.found_in(name))
     }
 
     /// What cursors need and would not get, in words.

@@ -95,6 +95,7 @@ pub(super) fn choose(
         );
     }
     let newest = newest_of(&own).clone();
+    check_branches(&own, &newest)?;
     let base = match to {
         Some(to) => base_for(to, own, &newest, archives)?,
         None => newest.clone(),
@@ -134,6 +135,36 @@ fn meant_among(clusters: &[Vec<Backup>], clues: &[&Clue<'_>]) -> Option<usize> {
 fn newest_of(cluster: &[Backup]) -> &Backup {
     let is_continued = |backup: &Backup| cluster.iter().any(|other| other.lineage.ancestry.has(backup.header.instance));
     cluster.iter().max_by_key(|backup| (!is_continued(backup), backup.time, &backup.path)).expect("it has a backup")
+}
+
+/// After a rollback, the branch with the later timestamps is the newer one, unless its clock ran ahead.
+fn check_branches(cluster: &[Backup], newest: &Backup) -> Result<(), Error> {
+    for other in cluster.iter().filter(|other| other.header.instance == newest.header.instance) {
+        let is_written_later = other.header.written > newest.header.written;
+        let found = format!(
+            "{} ends with {}, and {} with {}",
+            newest.path.display(),
+            newest.last,
+            other.path.display(),
+            other.last
+        );
+        if newest.lineage.anchors.iter().any(|anchor| anchor.contradicts(other.last)) {
+            if is_written_later {
+                let why = format!(
+                    "the backups are of two histories: {found}, but was written later. Give the file that you want"
+                );
+                return Err(unchanged(Status::No, why));
+            }
+            out::warning(format_args!(
+                "ordain: warning: the backups are of two histories: {found}. The first is taken"
+            ));
+        } else if is_written_later && other.last.order < newest.last.order {
+            out::warning(format_args!(
+                "ordain: warning: {found}, but was written later. The first is taken; after a rollback, give the second"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn describe(clusters: &[Vec<Backup>]) -> String {
@@ -205,6 +236,14 @@ mod tests {
             let meant = meant_among(&clusters, &[&|header| header.cluster == 7]);
             assert_eq!(meant.map(|index| newest_of(&clusters[index]).last.order), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn two_branches_are_refused_if_the_one_with_the_earlier_timestamps_was_backed_up_later() {
+        let mut both = [backup(1, 7, 6, 900), backup(1, 7, 9, 100)];
+        assert!(check_branches(&both, newest_of(&both)).is_ok());
+        both[1].header.written = Timestamp::new(100);
+        assert!(check_branches(&both, newest_of(&both)).is_err());
     }
 
     #[test]

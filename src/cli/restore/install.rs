@@ -148,15 +148,19 @@ impl<'a> Install<'a> {
 
     /// Gives these servers what cursors need of the archives. A server that comes later fetches it from them.
     fn give_archive_files(&self, own: &Remains, servers: ServerSet) -> Result<(), Error> {
-        if servers.is_empty() || own.ledger().archive_need().is_none() {
+        if servers.is_empty() {
             return Ok(());
         }
-        let live = self.site.archive_dirs();
         let mut archives = Archives::default();
-        for dir in live.iter().chain([&dir_beside(self.file)]) {
+        for dir in self.site.archive_dirs().iter().chain([&dir_beside(self.file)]) {
             archives.add_found(dir);
         }
-        let mut bequest = Bequest::of(archives, own, &live)?;
+        let mut bequest = Bequest::of(archives, own)?;
+        if let Some(dispute) = bequest.dispute() {
+            out::warning(format_args!(
+                "ordain: warning: {dispute}. The successor gives it up; copy those files if you want them"
+            ));
+        }
         if let Some(lack) = bequest.lack() {
             out::warning(format_args!(
                 "ordain: warning: {lack}. Unless another server of the successor has them, copy them into archive.dir: from \

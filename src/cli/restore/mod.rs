@@ -235,13 +235,12 @@ impl Restore<'_> {
         let instance = Instance::new(ordain_client::seed().max(1));
         let header = site.header(instance, remains.instance(), &site.revoked(&sources.state_dirs, &sources.headers)?);
 
-        let live = site.archive_dirs();
         let in_sources = sources.state_dirs.iter().flat_map(|dir| dirs_under(dir));
         let beside_sources = self.args.sources.iter().map(|source| dir_beside(source));
-        for dir in live.iter().cloned().chain(in_sources).chain(beside_sources) {
+        for dir in site.archive_dirs().into_iter().chain(in_sources).chain(beside_sources) {
             archives.add_found(&dir);
         }
-        let mut bequest = Bequest::of(archives, &remains, &live)?;
+        let mut bequest = Bequest::of(archives, &remains)?;
 
         let in_use = holdings.iter().find(|holding| holding.is_in_use()).map(|holding| holding.state_dir.clone());
         let beyond = Beyond::of(holdings, &header, remains.ledger());
@@ -249,6 +248,7 @@ impl Restore<'_> {
         let stopped = self.check_is_stopped(&sources.headers, sources.in_use.or(in_use));
         if stopped.is_ok() {
             outlook::judge(&beyond, is_lossless)?;
+            outlook::judge_branch(&bequest, is_lossless)?;
             outlook::judge_need(&bequest, is_lossless)?;
             // Otherwise the operator has chosen to lose what follows.
             if next_time.is_none() {

@@ -160,3 +160,14 @@ pub(super) fn judge_need(bequest: &Bequest, is_lossless: bool) -> Result<(), Err
     ));
     Ok(())
 }
+
+/// No restore takes the lost branch of a rollback unawares. With the archives that were given, the replay has seen to that.
+pub(super) fn judge_branch(bequest: &Bequest, is_lossless: bool) -> Result<(), Error> {
+    let Some(dispute) = bequest.dispute() else { return Ok(()) };
+    if is_lossless || bequest.overlooked_rival().is_some() {
+        let fix = "Restore from that archive and a backup of its history; or to give it up, move those files away";
+        return Err(unchanged(Status::No, format!("{dispute}. {fix}")));
+    }
+    out::warning(format_args!("ordain: warning: {dispute}. This restore gives it up"));
+    Ok(())
+}

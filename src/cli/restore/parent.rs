@@ -73,6 +73,9 @@ impl Parent {
     fn continue_with_archives(&mut self, request: Request<'_>, choice: Option<&Choice>) -> Result<(), Error> {
         let remains = &mut self.sources.remains;
         let start = remains.ledger().last_order();
+        // Cluster time may have run ahead of the clock that has dated a backup.
+        let start_time =
+            self.sources.headers.iter().map(|header| header.written).fold(remains.ledger().time(), Ord::min);
         let mut lineage = lineage_of(remains);
         // A later backup shows which way the history has gone from here.
         let later = choice.filter(|choice| choice.newest.path != choice.base.path).map(|choice| &choice.newest);
@@ -93,15 +96,24 @@ impl Parent {
             remains.pass_to(lineage.instance, later.header.servers.len(), &lineage.ancestry);
             self.sources.headers.push(later.header.clone());
         }
-        self.check_newer_instances(request, choice)
+        self.check_newer_instances(request, choice, start_time)
     }
 
     /// Archive files may be all that shows a successor which has had no backup yet.
-    fn check_newer_instances(&mut self, request: Request<'_>, choice: Option<&Choice>) -> Result<(), Error> {
+    fn check_newer_instances(
+        &mut self,
+        request: Request<'_>,
+        choice: Option<&Choice>,
+        start_time: Timestamp,
+    ) -> Result<(), Error> {
         let lineage = lineage_of(&self.sources.remains);
         let ledger = self.sources.remains.ledger();
-        let is_newer =
-            |piece: &&Piece| lineage.shared_with(piece.name.instance).is_none() && piece.last.ts > ledger.time();
+        let kin = self.archives.read(|copies| copies.kin_of(vec![lineage.instance]))?;
+        let is_newer = |piece: &&Piece| {
+            // A successor may have earlier times than what it has cut off, if that was ordered by a clock that ran ahead.
+            let since = if kin.contains(&piece.name.instance) { start_time } else { ledger.time() };
+            lineage.shared_with(piece.name.instance).is_none() && piece.last.ts > since
+        };
         let pieces = self.archives.files().iter().filter_map(|file| file.piece.as_ref());
         let mut newer: Vec<Piece> = pieces.filter(is_newer).cloned().collect();
         // The earliest file of each is the one that would contradict the ledger.

@@ -36,6 +36,8 @@ fn every_command_refuses_two_branches_until_a_backup_shows_which_is_meant() {
     let both = "and the other has number 11 at";
     stop_and_copy(&mut site, 1, both);
     site.expect("journal check copies/archive", 0, "numbers 1 to 30");
+    // The other branch is only in this host's archive.
+    site.expect("restore copies", 1, both);
 
     site.copy_blindly(1);
     for command in ["journal check copies/archive", "journal export copies/archive", "restore copies"] {
@@ -193,6 +195,40 @@ fn no_command_succeeds_with_a_file_that_is_damaged_or_none_at_all() {
     let open = format!("{:019}-{:019}-{:019}-{:016}-{:08}.open", 1, 0, 0, 1, 1);
     fs::write(site.path(&open), "junk").unwrap();
     site.expect(&format!("journal check {open}"), 1, "DAMAGED");
+}
+
+fn rot(file: &Path) {
+    let mut bytes = fs::read(file).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(file, bytes).unwrap();
+}
+
+#[test]
+fn damage_within_a_file_is_repaired_in_a_copy_and_stops_a_lossless_restore_that_has_no_other() {
+    let mut site = backed_up();
+    site.send(4_000);
+    stop_and_copy(&mut site, 0, "");
+    rot(&files_in(site.path("copies/archive"))[0]);
+    stop_and_copy(&mut site, 0, "1 files copied");
+
+    rot(&files_in(site.archive(1))[0]);
+    let sources = "site/host-1/state-1 --lossless";
+    site.expect(&format!("restore {sources}"), 1, "no archive here has");
+    site.restore(&format!("{sources} copies/archive"));
+}
+
+#[test]
+fn a_copy_deletes_nothing_of_another_cluster_or_of_a_servers_archive() {
+    let mut site = backed_up();
+    site.send(6_000);
+    stop_and_copy(&mut site, 0, "");
+    site.expect(&format!("journal copy copies/archive {} --size 1MiB", site.archive(1)), 0, " 0 deleted");
+    let mut other = Archivist::new(0, 1, false);
+    other.stop();
+    site.expect(&format!("journal copy {} copies/archive --size 1MiB", other.archive(1)), 0, " 0 deleted");
+    fs::create_dir(site.path("unmounted")).unwrap();
+    site.expect("journal copy unmounted copies/archive", 1, "is empty");
 }
 
 #[ignore = "long"]
