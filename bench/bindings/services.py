@@ -57,7 +57,10 @@ def trial(
             yield uuid.uuid4(), shards, b"x"
 
     with contextlib.ExitStack() as stack:
+        registry = stack.enter_context(ordain.Registry(*cluster, timeout=60))
         for shard in shards:
+            # The servers have room for only so many services.
+            stack.callback(registry.remove_cursor, shard, "a")
             server.create(f"shard{shard}")
             words = ["replica", *cluster, server.url(f"shard{shard}"), shard, *shards]
             process = stack.enter_context(subprocess.Popen([python, __file__, *map(str, words)]))

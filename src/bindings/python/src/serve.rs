@@ -3,11 +3,13 @@ use std::path::PathBuf;
 
 use ordain_binding::Result;
 use ordain_binding::ordain::{self, NodeId, OrderNo, Timestamp};
-use ordain_binding::serve::{Cause, Effects, Exception, Host, Options, Row, Sql, give_verdict, serve, verdict_of};
+use ordain_binding::serve::{
+    Cause, Effects, Exception, Host, Options, Row, Sql, Statement, Value, give_verdict, serve, verdict_of,
+};
 use pyo3::exceptions::PyException;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyInt, PyString, PyTuple};
 
 use crate::calls::{blocking, check, connector, returned};
 use crate::convert::{number, wait};
@@ -76,6 +78,14 @@ fn describe(host: &Bound<'_, PyAny>, raised: PyErr) -> PyResult<Exception> {
     Ok(Exception::new(text, causes.into_iter().map(Cause::from).collect()))
 }
 
+fn parameters<'py>(py: Python<'py>, statement: &Statement) -> PyResult<Bound<'py, PyTuple>> {
+    let values = statement.values.iter().map(|value| match value {
+        Value::Number(number) => PyInt::new(py, *number).into_any(),
+        Value::Text(text) => PyString::new(py, text).into_any(),
+    });
+    PyTuple::new(py, values)
+}
+
 impl Host for PyHost {
     fn execute(&mut self, sql: &str) -> Sql<i64> {
         self.call(|host| host.call_method1(intern!(host.py(), "execute"), (sql,))?.extract())
@@ -83,6 +93,20 @@ impl Host for PyHost {
 
     fn query(&mut self, sql: &str) -> Sql<Vec<Row>> {
         self.call(|host| host.call_method1(intern!(host.py(), "query"), (sql,))?.extract())
+    }
+
+    fn execute_bound(&mut self, statement: &Statement) -> Sql<i64> {
+        self.call(|host| {
+            let values = parameters(host.py(), statement)?;
+            host.call_method1(intern!(host.py(), "execute"), (&statement.text, values))?.extract()
+        })
+    }
+
+    fn query_bound(&mut self, statement: &Statement) -> Sql<Vec<Row>> {
+        self.call(|host| {
+            let values = parameters(host.py(), statement)?;
+            host.call_method1(intern!(host.py(), "query"), (&statement.text, values))?.extract()
+        })
     }
 
     fn commit(&mut self) -> Sql<()> {

@@ -87,6 +87,27 @@ def test_a_conflict_that_rolls_back_fails_only_its_own_call(batch):
     batch(conflict, (ONE, ""), (ONE, ""), conflict, conflict, (ONE, ""), conflict, (COUNT, "3"))
 
 
+@on_sqlite
+@pytest.mark.parametrize("conflict", ["ABORT", "ROLLBACK"])
+def test_a_failure_after_many_successes_loses_no_other_call(cluster, connect, conflict):
+    def function(db, call):
+        assert db.execute("SELECT last_insert_rowid()").fetchone() == (0,)
+        db.execute(ONE)
+        try:
+            db.execute("INSERT INTO once VALUES (?)", (call.data,))
+        except sqlite3.IntegrityError:
+            if conflict == "ABORT":
+                raise
+        return b"%d" % db.execute(COUNT).fetchone()
+
+    connect(autocommit=True).execute(f"CREATE TABLE once (data UNIQUE ON CONFLICT {conflict})")
+    numbers = [*range(1, 400), 1, *range(400, 1100), 1, *range(1100, 1200)]
+    with ordain.Client(*cluster.address, timeout=60, in_order=True) as client, replica(cluster, connect(), function):
+        replies = list(client.call_many((uuid.uuid4(), [1], b"%d" % number) for number in numbers))
+    assert [type(reply.error) for reply in replies if reply.error] == [ordain.FailedError] * 2
+    assert all(int(reply.result()) == numbers[reply.user] for reply in replies if not reply.error)
+
+
 @on_postgres
 def test_no_state_of_postgres_reaches_the_next_call(batch):
     work = ("CREATE TEMP TABLE work ON COMMIT DROP AS SELECT 1", "")

@@ -1,6 +1,6 @@
 //! What differs between databases. The default methods are standard SQL, for a database that is not known.
 use super::faults::Exception;
-use super::host::{Host, Row, Sql};
+use super::host::{Host, Row, Sql, Statement};
 use super::statements::Effects;
 
 pub(super) const SAVEPOINT: &str = "SAVEPOINT ordain_call";
@@ -15,6 +15,12 @@ pub(super) enum Kept {
     Last,
     /// Only a commit can check its constraints. It can still be undone if that fails.
     IfItCommits,
+}
+
+pub(super) enum Undo {
+    Done,
+    /// The call had no savepoint, so the whole transaction must be rolled back.
+    NeedsRollback,
 }
 
 /// The steps of a transaction are `begin`, then for each call `savepoint` and `keep` or `undo`, then `commit`.
@@ -32,18 +38,20 @@ pub(super) trait Dialect {
     /// Warnings about what cannot be deterministic, or cannot be undone.
     fn hazards(&mut self, host: &mut dyn Host) -> Sql<Vec<String>>;
 
+    /// Returns the number of changed rows.
+    fn write(&self, host: &mut dyn Host, statement: &Statement) -> Sql<i64> {
+        host.execute(&statement.inlined())
+    }
+
     /// Begins a transaction with `lock`, an `UPDATE` that must change one row.
-    fn begin(&mut self, host: &mut dyn Host, lock: &str) -> Sql<()> {
-        let changed = host.execute(lock)?;
+    fn begin(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
+        let changed = self.write(host, lock)?;
         require_lock(changed == 1)
     }
 
     /// Reads the library's tables by an index, between two transactions.
-    fn look_up(&mut self, host: &mut dyn Host, query: &str) -> Sql<Vec<Row>> {
-        let rows = host.query(query)?;
-        // SQLite does not wait for its write lock in a transaction that has read.
-        host.commit()?;
-        Ok(rows)
+    fn look_up(&mut self, host: &mut dyn Host, query: &Statement) -> Sql<Vec<Row>> {
+        host.query(&query.inlined())
     }
 
     /// Whether a constraint or trigger can roll back a whole transaction.
@@ -66,9 +74,10 @@ pub(super) trait Dialect {
         Ok(Kept::Shared)
     }
 
-    fn undo(&mut self, host: &mut dyn Host) -> Sql<()> {
+    fn undo(&mut self, host: &mut dyn Host) -> Sql<Undo> {
         host.run(ROLL_BACK)?;
-        host.run(RELEASE)
+        host.run(RELEASE)?;
+        Ok(Undo::Done)
     }
 
     /// Rolls back the whole transaction, which may have ended already.
@@ -77,15 +86,15 @@ pub(super) trait Dialect {
     }
 
     /// Runs `writes`, and makes this and all earlier transactions durable.
-    fn commit(&mut self, host: &mut dyn Host, writes: Vec<String>) -> Sql<()> {
+    fn commit(&mut self, host: &mut dyn Host, writes: Vec<Statement>) -> Sql<()> {
         for write in &writes {
-            host.run(write)?;
+            self.write(host, write)?;
         }
         host.commit()
     }
 
     /// Both steps amid a batch, where the commit need not be durable yet.
-    fn commit_and_begin(&mut self, host: &mut dyn Host, writes: Vec<String>, lock: &str) -> Sql<()> {
+    fn commit_and_begin(&mut self, host: &mut dyn Host, writes: Vec<Statement>, lock: &Statement) -> Sql<()> {
         self.commit(host, writes)?;
         self.begin(host, lock)
     }
@@ -96,6 +105,10 @@ pub(super) fn require_lock(is_locked: bool) -> Sql<()> {
         return Ok(());
     }
     Err(Exception::found("another process has moved the bookmark in this database; give each replica its own"))
+}
+
+pub(super) fn rolled_back() -> Exception {
+    Exception::found("the function went on after its transaction was rolled back")
 }
 
 /// The warning for a part of the schema that uses `source`.

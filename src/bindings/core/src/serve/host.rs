@@ -12,12 +12,55 @@ pub type Sql<T> = std::result::Result<T, Exception>;
 /// Each column as text. `NULL` is empty.
 pub type Row = Vec<String>;
 
+/// A parameter.
+#[derive(Clone, Debug)]
+pub enum Value {
+    /// Below 2^63.
+    Number(u64),
+    /// ASCII without quotes.
+    Text(String),
+}
+
+/// A statement of the library's own.
+#[non_exhaustive]
+pub struct Statement {
+    /// It has a `?` for each value.
+    pub text: String,
+    /// The parameters.
+    pub values: Vec<Value>,
+}
+
+impl Statement {
+    /// The text with its values in place. That suits every driver, however it marks parameters.
+    pub(super) fn inlined(&self) -> String {
+        let mut text = String::new();
+        let mut values = self.values.iter();
+        for piece in self.text.split('?') {
+            text.push_str(piece);
+            match values.next() {
+                Some(Value::Number(number)) => text.push_str(&number.to_string()),
+                Some(Value::Text(value)) => text.extend(["'", value, "'"]),
+                None => {}
+            }
+        }
+        text
+    }
+}
+
 /// A connection without autocommit, and a function. PostgreSQL may be given several statements in one text.
 pub trait Host {
     /// Runs a statement, and returns the number of rows that it has changed.
     fn execute(&mut self, sql: &str) -> Sql<i64>;
     /// The rows of a query, which is the last statement.
     fn query(&mut self, sql: &str) -> Sql<Vec<Row>>;
+    /// Only for SQLite, which then need not compile the statement again.
+    fn execute_bound(&mut self, statement: &Statement) -> Sql<i64> {
+        self.execute(&statement.inlined())
+    }
+    /// The same for a query.
+    fn query_bound(&mut self, query: &Statement) -> Sql<Vec<Row>> {
+        self.query(&query.inlined())
+    }
     /// Commits.
     fn commit(&mut self) -> Sql<()>;
     /// Rolls back.

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use ordain::{Connector, CursorId, NodeId, OrderNo, Span, Timestamp};
 
 pub use self::faults::{Cause, Exception};
-pub use self::host::{Host, Row, Sql, give_verdict, verdict_of};
+pub use self::host::{Host, Row, Sql, Statement, Value, give_verdict, verdict_of};
 pub use self::statements::Effects;
 use self::store::SqlStore;
 use crate::error::{Error, Result};

@@ -4,9 +4,9 @@
 //! So calls share a transaction only while their [statements](super::statements) and the schema can leave nothing but
 //! rows. Otherwise each is committed before the next runs, and the batch's last commit syncs them all.
 //! Round trips take most of the time, so a step sends its statements together.
-use super::dialect::{Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, not_deterministic, require_lock};
+use super::dialect::{Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, Undo, not_deterministic, require_lock};
 use super::faults::Exception;
-use super::host::{Host, Row, Sql};
+use super::host::{Host, Row, Sql, Statement};
 use super::sequences::Sequences;
 use super::statements::{Effects, stateful_pattern};
 use super::tables::OPEN;
@@ -100,9 +100,9 @@ impl Postgres {
     }
 
     /// Runs `statements`, takes the lock, and sets the first call's savepoint.
-    fn lock_after(&mut self, host: &mut dyn Host, mut statements: Vec<String>, lock: &str) -> Sql<()> {
+    fn lock_after(&mut self, host: &mut dyn Host, mut statements: Vec<String>, lock: &Statement) -> Sql<()> {
         // Some drivers give only the last statement's result, so a query tells whether the lock has changed its row.
-        statements.push(format!("{lock}; {SAVEPOINT}; SELECT {BOOKMARK}"));
+        statements.push(format!("{}; {SAVEPOINT}; SELECT {BOOKMARK}", lock.inlined()));
         let bookmark = host.value(&statements.join("; "))?;
         require_lock(bookmark.is_some_and(|bookmark| bookmark.starts_with(OPEN)))
     }
@@ -151,7 +151,7 @@ impl Dialect for Postgres {
         Ok(hazards)
     }
 
-    fn begin(&mut self, host: &mut dyn Host, lock: &str) -> Sql<()> {
+    fn begin(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
         // A lookup may have left a transaction open. Ending it here saves two round trips.
         self.lock_after(host, vec!["COMMIT AND CHAIN".into()], lock)?;
         let found = host.query(&self.survey)?.concat();
@@ -167,9 +167,9 @@ impl Dialect for Postgres {
         Ok(())
     }
 
-    fn look_up(&mut self, host: &mut dyn Host, query: &str) -> Sql<Vec<Row>> {
+    fn look_up(&mut self, host: &mut dyn Host, query: &Statement) -> Sql<Vec<Row>> {
         // For a batch's ids the planner would read the whole table. `begin` ends this setting.
-        host.query(&format!("SET LOCAL enable_seqscan = off; {query}"))
+        host.query(&format!("SET LOCAL enable_seqscan = off; {}", query.inlined()))
     }
 
     /// Every other step leaves a savepoint for the next call.
@@ -192,22 +192,24 @@ impl Dialect for Postgres {
         Ok(Kept::Last)
     }
 
-    fn undo(&mut self, host: &mut dyn Host) -> Sql<()> {
+    fn undo(&mut self, host: &mut dyn Host) -> Sql<Undo> {
         host.run(ROLL_BACK)?;
-        if self.sequences.is_empty() {
-            return Ok(());
+        if !self.sequences.is_empty() {
+            self.sequences.rewind(host).map_err(Exception::fatal)?;
+            host.run(FORGET_NUMBERS)?;
         }
-        self.sequences.rewind(host)?;
-        host.run(FORGET_NUMBERS)
+        Ok(Undo::Done)
     }
 
-    fn commit(&mut self, host: &mut dyn Host, mut writes: Vec<String>) -> Sql<()> {
+    fn commit(&mut self, host: &mut dyn Host, writes: Vec<Statement>) -> Sql<()> {
+        let mut writes: Vec<_> = writes.iter().map(Statement::inlined).collect();
         writes.extend(self.store_sequences());
         host.run(&writes.join("; "))?;
         host.commit()
     }
 
-    fn commit_and_begin(&mut self, host: &mut dyn Host, mut writes: Vec<String>, lock: &str) -> Sql<()> {
+    fn commit_and_begin(&mut self, host: &mut dyn Host, writes: Vec<Statement>, lock: &Statement) -> Sql<()> {
+        let mut writes: Vec<_> = writes.iter().map(Statement::inlined).collect();
         writes.extend(self.store_sequences());
         writes.push("SET LOCAL synchronous_commit = off; COMMIT AND CHAIN".into());
         self.lock_after(host, writes, lock)

@@ -2,16 +2,25 @@
 //!
 //! The exception is a deferred foreign key, which SQLite checks only at a commit. A call that may have broken one is
 //! committed at once.
+//!
+//! A savepoint costs a fifth of a short call. So while no call fails there are none, and a failure then rolls back the
+//! batch, which runs again with savepoints.
 use std::collections::BTreeSet;
 
-use super::dialect::{Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, not_deterministic};
+use super::dialect::{
+    Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, Undo, not_deterministic, require_lock, rolled_back,
+};
 use super::faults::Exception;
-use super::host::{Host, Row, Sql};
+use super::host::{Host, Row, Sql, Statement};
 use super::statements::Effects;
 
 /// Sets `last_insert_rowid()` to 0 and `changes()` to 1. They would otherwise tell of an undone call, a restart, or the
 /// library's own rows. The row does not change, so no page is written.
-const RESET_COUNTERS: &str = "REPLACE INTO ordain_counters VALUES (0)";
+/// It changes no row if the transaction was rolled back, since the bookmark is then not marked as open.
+const RESET_COUNTERS: &str = "REPLACE INTO ordain_counters SELECT 0 FROM ordain_progress WHERE bookmark GLOB 'open *'";
+/// After this many calls in a row were kept at once, the next get no savepoint. Each lost batch doubles the number.
+const STREAK_MIN: u64 = 256;
+const DOUBLINGS_MAX: u32 = 8;
 const DEFERRING_TABLES: &str = "SELECT name FROM sqlite_master WHERE sql LIKE '%INITIALLY%DEFERRED%'";
 const BROKEN_KEYS: &str = "SELECT name, broken.rowid, fkid FROM sqlite_master, pragma_foreign_key_check(name) AS broken \
      WHERE type = 'table' AND (sql LIKE '%INITIALLY%DEFERRED%' OR (SELECT * FROM pragma_defer_foreign_keys))";
@@ -38,9 +47,20 @@ pub(super) struct Sqlite {
     has_deferred_key: bool,
     /// Rows whose keys were broken before the replica started. They fail no commit.
     broken_before: BTreeSet<Row>,
+    /// The calls since one was undone, or had to wait for a vote.
+    streak: u64,
+    lost_batches: u32,
+    /// Whether the running call has one.
+    has_savepoint: bool,
+    are_counters_reset: bool,
 }
 
 impl Sqlite {
+    fn reset_counters(&mut self, host: &mut dyn Host) -> Sql<()> {
+        self.are_counters_reset = host.execute(RESET_COUNTERS)? == 1;
+        if self.are_counters_reset { Ok(()) } else { Err(rolled_back()) }
+    }
+
     fn defers_keys(&mut self, host: &mut dyn Host) -> Sql<bool> {
         if !self.enforces_keys {
             return Ok(false);
@@ -103,17 +123,42 @@ impl Dialect for Sqlite {
         Ok(hazards)
     }
 
+    fn write(&self, host: &mut dyn Host, statement: &Statement) -> Sql<i64> {
+        host.execute_bound(statement)
+    }
+
+    fn begin(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
+        self.are_counters_reset = false;
+        let changed = host.execute_bound(lock)?;
+        require_lock(changed == 1)
+    }
+
+    fn look_up(&mut self, host: &mut dyn Host, query: &Statement) -> Sql<Vec<Row>> {
+        let rows = host.query_bound(query)?;
+        // SQLite does not wait for its write lock in a transaction that has read.
+        host.commit()?;
+        Ok(rows)
+    }
+
     fn schema_rolls_back(&mut self, host: &mut dyn Host) -> Sql<bool> {
         let definitions = host.query("SELECT upper(sql) FROM sqlite_master")?.concat();
         Ok(definitions.iter().any(|definition| rolls_back(definition)))
     }
 
     fn savepoint(&mut self, host: &mut dyn Host) -> Sql<()> {
-        host.run(RESET_COUNTERS)?;
-        host.run(SAVEPOINT)
+        if !self.are_counters_reset {
+            self.reset_counters(host)?;
+        }
+        self.are_counters_reset = false;
+        self.has_savepoint = self.streak < STREAK_MIN << self.lost_batches.min(DOUBLINGS_MAX);
+        if self.has_savepoint {
+            host.run(SAVEPOINT)?;
+        }
+        Ok(())
     }
 
     fn check(&mut self, host: &mut dyn Host) -> Sql<()> {
+        self.streak = 0;
         // This fails if the function has left a statement running, as a commit would.
         host.run("SAVEPOINT ordain_check")?;
         if !self.defers_keys(host)? {
@@ -129,11 +174,22 @@ impl Dialect for Sqlite {
         if self.defers_keys(host)? {
             return Ok(Kept::IfItCommits);
         }
-        host.run(RELEASE)?;
+        if self.has_savepoint {
+            host.run(RELEASE)?;
+        } else {
+            // Like the release, this notices a rollback whose error the function has caught.
+            self.reset_counters(host)?;
+        }
+        self.streak += 1;
         Ok(Kept::Shared)
     }
 
-    fn undo(&mut self, host: &mut dyn Host) -> Sql<()> {
+    fn undo(&mut self, host: &mut dyn Host) -> Sql<Undo> {
+        self.streak = 0;
+        if !self.has_savepoint {
+            self.lost_batches = self.lost_batches.saturating_add(1);
+            return Ok(Undo::NeedsRollback);
+        }
         host.run(ROLL_BACK)?;
         host.run(RELEASE)?;
         // Another migration may get the version of one that was undone.
@@ -141,7 +197,7 @@ impl Dialect for Sqlite {
         if self.enforces_keys && is_on(host, "PRAGMA defer_foreign_keys")? {
             host.run("PRAGMA defer_foreign_keys = OFF")?;
         }
-        Ok(())
+        Ok(Undo::Done)
     }
 
     fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {

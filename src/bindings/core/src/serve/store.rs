@@ -2,17 +2,15 @@
 //!
 //! **Invariants.** Every commit has the bookmark and records of exactly the calls whose effects it has. A call shares its
 //! transaction with earlier ones only if the [`Dialect`] says that it cannot tell.
-use std::collections::BTreeMap;
-
 use ordain::{BatchLost, Bookmark, Call, Commit, Failure, OrderNo, Record, Store, StoreError, StoredId, Timestamp};
 
-use super::dialect::{Dialect, Kept, Unknown};
+use super::dialect::{Dialect, Kept, Undo, Unknown, rolled_back};
 use super::faults::Exception;
-use super::host::{Host, Sql, columns, parse};
+use super::host::{Host, Sql, Statement, columns, parse};
 use super::postgres::Postgres;
 use super::sqlite::Sqlite;
 use super::statements::Effects;
-use super::tables::{Expiry, OPEN, Tables};
+use super::tables::{Expiry, KEYS_MAX, OPEN, Tables, ids_query};
 
 /// The state of the connection's transaction.
 enum State {
@@ -22,7 +20,7 @@ enum State {
     /// It has locked the bookmark, and takes further calls.
     Open,
     /// It must be committed, with these statements, before another call runs. If none does, the batch's commit will do.
-    Full(Vec<String>),
+    Full(Vec<Statement>),
 }
 
 pub(super) struct SqlStore<'h> {
@@ -39,6 +37,10 @@ pub(super) struct SqlStore<'h> {
     last_kept: Option<OrderNo>,
     /// The call after this one has rolled back the transaction, so next time this one must be committed first.
     commit_after: Option<OrderNo>,
+}
+
+fn misuse(symptom: impl std::fmt::Display) -> StoreError {
+    format!("{symptom}; the function must not commit, roll back, or leave a query open").into()
 }
 
 /// Asks the database what it is. Each refuses the other's question.
@@ -135,19 +137,15 @@ impl<'h> SqlStore<'h> {
         if self.tables.read_bookmark(self.host)?.is_some_and(|bookmark| bookmark.starts_with(OPEN)) {
             return Ok(());
         }
-        Err(Exception::found("the function went on after its transaction was rolled back"))
+        Err(rolled_back())
     }
 
-    /// A call's savepoint is gone. SQLite's `ON CONFLICT ROLLBACK` does that, and is the caller's mistake.
-    fn survive_rollback(&mut self, error: &Exception) -> Result<(), StoreError> {
-        let misuse = || format!("{error}; the function must not commit, roll back, or leave a query open");
-        if !self.has_sqlite_error && !self.dialect.schema_rolls_back(self.host)? {
-            return Err(misuse().into());
-        }
-        self.dialect.abandon(self.host).map_err(|_| misuse())?;
+    /// Undoes a call with its whole transaction. The calls that were kept in it run again.
+    fn roll_back(&mut self) -> Result<(), StoreError> {
+        self.dialect.abandon(self.host).map_err(misuse)?;
         self.state = State::Reading;
         if self.tables.read_bookmark(self.host)?.as_ref() != Some(&self.tables.bookmark) {
-            return Err(misuse().into());
+            return Err(misuse("a call cannot be undone"));
         }
         self.end_reading()?;
         if let Some(last_kept) = self.last_kept.take() {
@@ -197,9 +195,12 @@ impl Store for SqlStore<'_> {
 
     fn undo(&mut self) -> Result<(), StoreError> {
         match self.dialect.undo(self.host) {
-            Ok(()) => Ok(()),
+            Ok(Undo::Done) => Ok(()),
+            Ok(Undo::NeedsRollback) => self.roll_back(),
             Err(error) if error.is_local() => Err(error.into()),
-            Err(error) => self.survive_rollback(&error),
+            // The savepoint is gone. SQLite's `ON CONFLICT ROLLBACK` does that for a caller's mistake.
+            Err(_) if self.has_sqlite_error || self.dialect.schema_rolls_back(self.host)? => self.roll_back(),
+            Err(error) => Err(misuse(error)),
         }
     }
 
@@ -234,23 +235,15 @@ impl Store for SqlStore<'_> {
     }
 
     fn find_ids(&mut self, keys: &[i64]) -> Result<Vec<StoredId>, StoreError> {
-        if keys.is_empty() {
-            return Ok(Vec::new());
-        }
         self.note_reading();
-        let keys = keys.iter().map(i64::to_string).collect::<Vec<_>>().join(",");
-        let query = format!("SELECT id_hash, request_hash, order_no, ts_ns FROM ordain_ids WHERE id_hash IN ({keys})");
-        // An id that has expired may be stored again before its old row is deleted.
-        let mut latest = BTreeMap::new();
-        for row in self.dialect.look_up(self.host, &query)? {
-            let [key, request, order, ts] = columns(row)?;
-            let order = OrderNo::new(parse(&order)?);
-            let id = StoredId::new(parse(&key)?, parse(&request)?, order, Timestamp::new(parse(&ts)?));
-            let known = latest.entry(id.key).or_insert(id);
-            if known.order < id.order {
-                *known = id;
+        let mut found = Vec::new();
+        for keys in keys.chunks(KEYS_MAX) {
+            for row in self.dialect.look_up(self.host, &ids_query(keys))? {
+                let [key, request, order, ts] = columns(row)?;
+                let order = OrderNo::new(parse(&order)?);
+                found.push(StoredId::new(parse(&key)?, parse(&request)?, order, Timestamp::new(parse(&ts)?)));
             }
         }
-        Ok(latest.into_values().collect())
+        Ok(found)
     }
 }

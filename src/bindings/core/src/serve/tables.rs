@@ -8,16 +8,19 @@
 //! | `ordain_state` | one: the position among the votes, and the positions of PostgreSQL's sequences |
 //!
 //! Release 0.1.2 knows only the first two. They keep their shape, so that it can still open the database.
-//! **Why no parameters.** Drivers mark them in different ways. All values are numbers, or ASCII without quotes.
 use ordain::{Bookmark, Commit, Timestamp};
 
-use super::host::{Host, Sql, parse};
+use super::host::{Host, Sql, Statement, Value, parse};
 use crate::error::{Code, Error, Result};
 
 /// Stands before the bookmark while a transaction is open, so that it is stored only if the function commits.
 pub(super) const OPEN: &str = "open ";
-/// So that no statement exceeds SQLite's limit on its length.
-const ROWS_MAX: usize = 100;
+/// How many rows an `INSERT` may have. With few sizes, the driver can keep all these statements compiled.
+const INSERT_SIZES: [usize; 4] = [128, 16, 4, 1];
+/// Those of `ordain_results`, and of `ordain_ids`.
+const COLUMNS: usize = 4;
+/// How many ids one query looks up. Older versions of SQLite take at most 999 parameters.
+pub(super) const KEYS_MAX: usize = 512;
 /// How many results one commit deletes. It is more than a batch adds, so expiry catches up.
 const EXPIRE_MAX: usize = 2_000;
 
@@ -73,12 +76,12 @@ impl Tables {
     }
 
     /// The first statement of a transaction. It locks out any other replica on this database.
-    pub(super) fn lock(&self) -> String {
+    pub(super) fn lock(&self) -> Statement {
         let Self { participant, bookmark, .. } = self;
-        format!(
-            "UPDATE ordain_progress SET bookmark = '{OPEN}{bookmark}' \
-             WHERE participant = {participant} AND bookmark = '{bookmark}'"
-        )
+        Statement {
+            text: format!("UPDATE ordain_progress SET bookmark = ? WHERE participant = {participant} AND bookmark = ?"),
+            values: vec![Value::Text(format!("{OPEN}{bookmark}")), Value::Text(bookmark.clone())],
+        }
     }
 
     /// Writes a result and deletes it. No call has order number 0.
@@ -89,25 +92,31 @@ impl Tables {
     }
 
     /// The statements that store `commit`, without those of its calls that are committed already.
-    pub(super) fn writes(&self, commit: &Commit<'_>) -> Vec<String> {
+    pub(super) fn writes(&self, commit: &Commit<'_>) -> Vec<Statement> {
         let participant = self.participant;
-        let mut writes = Vec::new();
+        let mut results = Vec::new();
         let written = commit.records.partition_point(|(_, record)| record.order().get() <= self.written_through);
-        for records in commit.records[written..].chunks(ROWS_MAX) {
-            let rows =
-                records.iter().map(|(ts, it)| format!("({participant},{},{},'{it}')", it.order().get(), ts.get()));
-            writes.push(insert("ordain_results", rows));
+        for (ts, record) in &commit.records[written..] {
+            results.extend([participant.into(), record.order().get(), ts.get()].map(Value::Number));
+            results.push(Value::Text(record.to_string()));
         }
+        let mut ids = Vec::new();
         let written = commit.ids.partition_point(|id| id.order.get() <= self.written_through);
-        for ids in commit.ids[written..].chunks(ROWS_MAX) {
-            let rows = ids.iter().map(|id| format!("({},{},{},{})", id.order.get(), id.ts.get(), id.key, id.request));
-            writes.push(insert("ordain_ids", rows));
+        for id in &commit.ids[written..] {
+            ids.extend(
+                [id.order.get(), id.ts.get(), id.key.cast_unsigned(), id.request.cast_unsigned()].map(Value::Number),
+            );
         }
+        let mut writes = inserts("ordain_results", results);
+        writes.extend(inserts("ordain_ids", ids));
         if commit.votes != self.votes {
-            writes.push(format!("UPDATE ordain_state SET votes = '{}'", commit.votes));
+            let values = vec![Value::Text(commit.votes.into())];
+            writes.push(Statement { text: "UPDATE ordain_state SET votes = ?".into(), values });
         }
-        let bookmark = commit.bookmark;
-        writes.push(format!("UPDATE ordain_progress SET bookmark = '{bookmark}' WHERE participant = {participant}"));
+        writes.push(Statement {
+            text: format!("UPDATE ordain_progress SET bookmark = ? WHERE participant = {participant}"),
+            values: vec![Value::Text(commit.bookmark.to_string())],
+        });
         writes
     }
 
@@ -134,8 +143,25 @@ impl Tables {
         Ok(if deleted < EXPIRE_MAX as i64 { Expiry::Done } else { Expiry::Before(Timestamp::new(time)) })
     }
 
-    pub(super) fn record_query(&self, order: u64) -> String {
-        format!("SELECT record FROM ordain_results WHERE participant = {} AND order_no = {order}", self.participant)
+    pub(super) fn record_query(&self, order: u64) -> Statement {
+        Statement {
+            text: format!(
+                "SELECT record FROM ordain_results WHERE participant = {} AND order_no = ?",
+                self.participant
+            ),
+            // Anybody may ask for any number.
+            values: vec![Value::Number(order.min(i64::MAX.cast_unsigned()))],
+        }
+    }
+}
+
+pub(super) fn ids_query(keys: &[i64]) -> Statement {
+    // Some keys are repeated, so that there are only a few such statements to compile.
+    let count = keys.len().next_power_of_two();
+    let marks = vec!["?"; count].join(",");
+    Statement {
+        text: format!("SELECT id_hash, request_hash, order_no, ts_ns FROM ordain_ids WHERE id_hash IN ({marks})"),
+        values: keys.iter().cycle().take(count).map(|key| Value::Number(key.cast_unsigned())).collect(),
     }
 }
 
@@ -146,8 +172,17 @@ pub(super) enum Expiry {
     Before(Timestamp),
 }
 
-fn insert(table: &str, rows: impl Iterator<Item = String>) -> String {
-    format!("INSERT INTO {table} VALUES {}", rows.collect::<Vec<_>>().join(","))
+fn inserts(table: &str, values: Vec<Value>) -> Vec<Statement> {
+    let mut statements = Vec::new();
+    let mut left = values.into_iter();
+    for rows in INSERT_SIZES {
+        while left.len() >= rows * COLUMNS {
+            let text = format!("INSERT INTO {table} VALUES {}", vec!["(?,?,?,?)"; rows].join(","));
+            statements.push(Statement { text, values: left.by_ref().take(rows * COLUMNS).collect() });
+        }
+    }
+    assert_eq!(left.len(), 0, "the values make whole rows");
+    statements
 }
 
 fn create(host: &mut dyn Host, key_type: &str) -> Sql<()> {

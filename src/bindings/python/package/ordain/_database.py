@@ -73,12 +73,12 @@ class Database:
         self.statements: list[str] | None = None
         """All statements of the function's last run, if they are known."""
 
-    def execute(self, sql: str) -> int:
-        self.own.execute(sql)
+    def execute(self, sql: str, *parameters: object) -> int:
+        self.own.execute(sql, *parameters)
         return int(self.own.rowcount)
 
-    def query(self, sql: str) -> list[list[str]]:
-        self.execute(sql)
+    def query(self, sql: str, *parameters: object) -> list[list[str]]:
+        self.execute(sql, *parameters)
         # Of several statements, psycopg 3 shows the first one's result, and other drivers the last one's.
         while hasattr(self.own, "pgresult") and self.own.nextset():
             pass
@@ -141,9 +141,9 @@ class Psycopg(Database):
             self.statements = None
         return self.plain_wait(*args, **kwargs)
 
-    def execute(self, sql: str) -> int:
+    def execute(self, sql: str, *parameters: object) -> int:
         # Several statements cannot be prepared, even if the connection is set to prepare all.
-        self.own.execute(sql, prepare=False if ";" in sql else None)
+        self.own.execute(sql, *parameters, prepare=False if ";" in sql else None)
         return int(self.own.rowcount)
 
     def lend_cursor(self) -> Any:

@@ -97,6 +97,8 @@ class _Host:
         cursor = self.database.lend_cursor()
         try:
             result = self.function(cursor, Call(transaction, verdicts))
+            if type(result) is bytes:
+                return result, self.database.statements
             if not isinstance(result, (bytes, bytearray, memoryview, type(None))):
                 raise TypeError(f"the function must return bytes or None, not {type(result).__name__}")
             return bytes(result or b""), self.database.statements
