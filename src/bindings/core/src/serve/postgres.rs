@@ -63,7 +63,7 @@ pub(super) struct Postgres {
     stored_sequences: String,
     /// What the schema's own code may leave. Each batch asks anew, since another connection may have changed it.
     schema: Effects,
-    /// The query that gives `schema`, and says whether there are sequences.
+    /// The query that gives `schema` and the bookmark, and says whether there are sequences.
     survey: String,
     has_seen_setting: bool,
 }
@@ -78,7 +78,7 @@ impl Postgres {
             stored_sequences: String::new(),
             schema: Effects::Any,
             has_seen_setting: false,
-            survey: format!("SELECT 'state' WHERE EXISTS ({stateful}) UNION ALL {ANY_SEQUENCE}"),
+            survey: format!("SELECT 'state' WHERE EXISTS ({stateful}) UNION ALL {ANY_SEQUENCE} UNION ALL {BOOKMARK}"),
         })
     }
 
@@ -152,9 +152,9 @@ impl Dialect for Postgres {
     }
 
     fn begin(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
-        // A lookup may have left a transaction open. Ending it here saves two round trips.
-        self.lock_after(host, vec!["COMMIT AND CHAIN".into()], lock)?;
+        host.run(&format!("{}; {SAVEPOINT}", lock.inlined()))?;
         let found = host.query(&self.survey)?.concat();
+        require_lock(found.iter().any(|bookmark| bookmark.starts_with(OPEN)))?;
         self.schema = if found.iter().any(|word| word == "state") { Effects::Any } else { Effects::Rows };
         self.read_sequences(host, &found)?;
         if self.sequences.text() != self.stored_sequences
@@ -168,8 +168,14 @@ impl Dialect for Postgres {
     }
 
     fn look_up(&mut self, host: &mut dyn Host, query: &Statement) -> Sql<Vec<Row>> {
-        // For a batch's ids the planner would read the whole table. `begin` ends this setting.
-        host.query(&format!("SET LOCAL enable_seqscan = off; {}", query.inlined()))
+        if query.values.len() == 1 {
+            // The next call goes on in this transaction, which saves it two round trips.
+            return host.query(&query.inlined());
+        }
+        // For many ids the planner would read the whole table. The commit ends the setting.
+        let rows = host.query(&format!("SET LOCAL enable_seqscan = off; {}", query.inlined()))?;
+        host.run("COMMIT AND CHAIN")?;
+        Ok(rows)
     }
 
     /// Every other step leaves a savepoint for the next call.
