@@ -108,6 +108,35 @@ def test_a_failure_after_many_successes_loses_no_other_call(cluster, connect, co
     assert all(int(reply.result()) == numbers[reply.user] for reply in replies if not reply.error)
 
 
+@on_sqlite
+def test_a_commit_of_the_function_is_found_after_many_successes(cluster, connect):
+    with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), run_sql) as served:
+        for reply in client.call_many((uuid.uuid4(), [1], ONE.encode()) for _ in range(400)):
+            reply.result()
+        client.send(uuid.uuid4(), [1], b"COMMIT")
+        assert "must not commit" in str(served.exception(60))
+
+
+@on_sqlite
+def test_the_largest_id_is_not_taken_for_a_full_disk(batch):
+    table = ("CREATE TABLE numbered (id INTEGER PRIMARY KEY AUTOINCREMENT)", "")
+    batch(table, (f"INSERT INTO numbered VALUES ({2**63 - 1})", ""), (DRAW, "failed.*full"), (ONE, ""), (COUNT, "1"))
+
+
+@on_sqlite
+def test_a_shard_with_a_broken_deferred_key_cannot_commit_together(cluster, connect):
+    connect().executescript(f"PRAGMA foreign_keys = OFF; {CHILDREN % 'DEFERRED'}; INSERT INTO child VALUES (5, 6)")
+    with pytest.raises(ordain.StoreError, match="`child` has rows"):
+        ordain.serve(*cluster.address, 1, connect(), run_sql, replica="a", together=[1, 2])
+
+
+@on_postgres
+def test_neither_a_stale_plan_nor_a_held_cursor_stops_a_replica(batch):
+    read = ("SELECT * FROM seen", "1")
+    held = ("DECLARE held CURSOR WITH HOLD FOR SELECT 1 / (one - 1) FROM seen", "")
+    batch((ONE, ""), *[read] * 7, ("DO 'BEGIN ALTER TABLE seen ADD two INTEGER; END'", ""), read, held, read)
+
+
 @on_postgres
 def test_no_state_of_postgres_reaches_the_next_call(batch):
     work = ("CREATE TEMP TABLE work ON COMMIT DROP AS SELECT 1", "")

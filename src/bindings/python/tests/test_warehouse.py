@@ -80,7 +80,7 @@ class Site:
             self.cluster.pids[server - 1] = self.start(os.environ["ORDAIN"], *serve).pid
 
     def cursors(self):
-        return {cursor.name: cursor for cursor in self.registry.cursors()}
+        return {cursor.name: cursor for cursor in self.registry.cursors() if cursor.participant == ID}
 
     def until(self, holds):
         deadline = time.monotonic() + 180
@@ -164,7 +164,7 @@ def test_replicas_and_callers_agree_with_a_serial_execution(cluster, tmp_path):
         site.kill(site.replicas["a"])
         site.kill(site.replicas["b"])
         asker = stack.enter_context(ordain.Outcomes(*cluster.address))
-        assert asker.wait(ordered[1].ticket, ID, timeout=60).decode() == outcomes[1]
+        assert asker.wait(ordered[min(ordered)].ticket, ID, timeout=60).decode() == outcomes[min(ordered)]
 
 
 @pytest.mark.parametrize("cluster", [SETTINGS], indirect=True)
@@ -187,10 +187,14 @@ def test_after_a_restore_a_replica_stops_with_the_cut_and_goes_on_from_an_earlie
             shutil.rmtree(state)
         cluster.run("restore", tmp_path / "backup", "--yes", instance)
         site.start_servers([1, 2, 3])
-        assert b"the cut at order number 4" in site.replicas.pop("a").communicate()[1]
+        cut = int(re.search(rb"the cut at order number (\d+)", site.replicas.pop("a").communicate()[1])[1])
+        # Votes have order numbers too.
+        with contextlib.closing(site.open("a")) as db:
+            orders = [order for (order,) in db.execute("SELECT order_no FROM ordain_results ORDER BY order_no")]
+        assert orders[3] <= cut < orders[4]
         with contextlib.closing(site.open("a")) as db, pytest.raises(ordain.HistoryLostError) as stopped:
             ordain.serve(*cluster.address, ID, db, lambda *_: b"", replica="a")
-        assert stopped.value.cut == 4
+        assert stopped.value.cut == cut
         site.replica("a", "earlier")
         assert call("take x 1") == ["done: now 11"]
 

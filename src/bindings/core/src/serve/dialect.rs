@@ -68,6 +68,11 @@ pub(super) trait Dialect {
         Ok(())
     }
 
+    /// Fails if a commit could fail after `check` has passed. Shards that commit together cannot risk that.
+    fn require_exact_checks(&self) -> Sql<()> {
+        Ok(())
+    }
+
     /// If this fails, so does the call.
     fn keep(&mut self, host: &mut dyn Host, _effects: Effects) -> Sql<Kept> {
         host.run(RELEASE)?;
@@ -85,8 +90,14 @@ pub(super) trait Dialect {
         host.rollback()
     }
 
+    /// The last step before the library writes its rows.
+    fn end_calls(&mut self, _host: &mut dyn Host) -> Sql<()> {
+        Ok(())
+    }
+
     /// Runs `writes`, and makes this and all earlier transactions durable.
     fn commit(&mut self, host: &mut dyn Host, writes: Vec<Statement>) -> Sql<()> {
+        self.end_calls(host)?;
         for write in &writes {
             self.write(host, write)?;
         }
@@ -105,6 +116,10 @@ pub(super) fn require_lock(is_locked: bool) -> Sql<()> {
         return Ok(());
     }
     Err(Exception::found("another process has moved the bookmark in this database; give each replica its own"))
+}
+
+pub(super) fn misuse(symptom: impl std::fmt::Display) -> Exception {
+    Exception::found(format_args!("{symptom}; the function must not commit, roll back, or leave a query open"))
 }
 
 pub(super) fn rolled_back() -> Exception {

@@ -6,17 +6,18 @@ use std::fmt;
 
 use ordain::Failure;
 
-/// A conflict with another connection, a deadlock, a full disk, no memory, a lock timeout, an I/O error, and damage to
+/// A conflict with another connection, a deadlock, a full disk, a lock timeout, an I/O error, and damage to
 /// a table or an index. A lost connection needs no entry, since it fails the test write.
-const SQL_STATES: [&str; 8] = ["40001", "40P01", "53100", "53200", "55P03", "58030", "XX001", "XX002"];
+const SQL_STATES: [&str; 7] = ["40001", "40P01", "53100", "55P03", "58030", "XX001", "XX002"];
 /// SQLite's primary codes with their texts, since Python 3.10 gives only the text.
 const SQLITE_ERRORS: [(i32, &str); 5] = [
     (5, "database is locked"),
     (10, "disk I/O error"),
     (11, "database disk image is malformed"),
-    (13, "database or disk is full"),
+    (13, SQLITE_FULL),
     (14, "unable to open database file"),
 ];
+const SQLITE_FULL: &str = "database or disk is full";
 /// The system's errors by their texts, since Java gives no number.
 const SYSTEM_ERRORS: [&str; 4] =
     ["No space left on device", "Disk quota exceeded", "Input/output error", "Too many open files"];
@@ -88,6 +89,19 @@ impl Exception {
 
     pub(super) fn is_of_sqlite(&self) -> bool {
         self.causes.iter().any(|cause| matches!(cause, Cause::Sqlite { .. }))
+    }
+
+    /// SQLite also says that when `AUTOINCREMENT` has no number left.
+    pub(super) fn says_sqlite_is_full(&self) -> bool {
+        let is_full = |cause: &Cause| matches!(cause, Cause::Sqlite { message, .. } if message.contains(SQLITE_FULL));
+        self.is_local() && self.causes.iter().any(is_full)
+    }
+
+    /// The driver has prepared a query before a migration changed its columns.
+    pub(super) fn is_stale_plan(&self) -> bool {
+        self.causes
+            .iter()
+            .any(|cause| matches!(cause, Cause::Sql { routine, .. } if routine == "RevalidateCachedQuery"))
     }
 
     pub(super) fn is_local(&self) -> bool {

@@ -96,6 +96,9 @@ pub fn serve(connector: &Connector, options: &Options, host: &mut dyn Host) -> R
 
 fn run(connector: &Connector, cursor: CursorId, options: &Options, host: &mut dyn Host) -> Result<()> {
     let store = SqlStore::open(host, options.participant)?;
+    if !options.together.is_empty() {
+        store.require_exact_checks()?;
+    }
     let mut service = connector
         .service(cursor, store)?
         .keep_results(options.keep_results.unwrap_or(ordain::KEEP_RESULTS))

@@ -4,14 +4,18 @@
 //! So calls share a transaction only while their [statements](super::statements) and the schema can leave nothing but
 //! rows. Otherwise each is committed before the next runs, and the batch's last commit syncs them all.
 //! Round trips take most of the time, so a step sends its statements together.
+use std::collections::BTreeSet;
+
 use super::dialect::{Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, Undo, not_deterministic, require_lock};
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement};
 use super::sequences::Sequences;
-use super::statements::{Effects, stateful_pattern};
+use super::statements::{Effects, READS_UNSET_SETTING, reads_unset_setting, stateful_pattern};
 use super::tables::OPEN;
 
 const CHECK_CONSTRAINTS: &str = "SET CONSTRAINTS ALL IMMEDIATE";
+/// A cursor `WITH HOLD` would run its query at the commit, and outlast the call.
+const CLOSE_CURSORS: &str = "CLOSE ALL";
 const BOOKMARK: &str = "(SELECT bookmark FROM ordain_progress WHERE participant >= 0)";
 const ANY_SEQUENCE: &str = "(SELECT 'sequences' FROM pg_sequence LIMIT 1)";
 /// Forgets `currval`, `lastval` and cached numbers, which a restart would lose.
@@ -19,17 +23,18 @@ const FORGET_NUMBERS: &str = "DISCARD SEQUENCES";
 /// Gives expressions that bring back the present settings. `RESET ALL` would lose those that the program has made.
 const SETTINGS: &str = "SELECT format('set_config(%L, %L, false) AS %I', name, current_setting(name), name) \
      FROM unnest(ARRAY['role', 'search_path', 'statement_timeout', 'synchronous_commit', 'timezone']) AS name";
-/// Oids below 16384 are PostgreSQL's own.
-const CLOCKS_AND_DICE: &str = "SELECT * FROM (SELECT place, substring(code FROM '(?i)[[:<:]](current_(?:timestamp|time|date)[[:>:]]\
-       |localtime(?:stamp)?[[:>:]]|(?:now|(?:clock|statement|transaction)_timestamp|timeofday|random|gen_random_[a-z]+\
-       |uuid_generate_v[14][a-z]*|uuidv[47]|txid_current|pg_current_xact_id)(?= *[(]))') AS source FROM ( \
+const CLOCKS_AND_DICE: &str = "(?i)[[:<:]](current_(?:timestamp|time|date)[[:>:]]|localtime(?:stamp)?[[:>:]]\
+     |(?:now|(?:clock|statement|transaction)_timestamp|timeofday|random|gen_random_[a-z]+\
+     |uuid_generate_v[14][a-z]*|uuidv[47]|txid_current|pg_current_xact_id)(?= *[(]))";
+/// The schema's expressions and functions. Oids below 16384 are PostgreSQL's own.
+const SCHEMA_CODE: &str = "( \
        SELECT format('the default of `%s.%I`', adrelid::regclass, attname), pg_get_expr(adbin, adrelid) \
          FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) \
        UNION ALL SELECT format('function `%I`', proname), prosrc FROM pg_proc WHERE oid >= 16384 \
        UNION ALL SELECT format('domain `%I`', typname), typdefault FROM pg_type WHERE oid >= 16384 \
        UNION ALL SELECT format('constraint `%I`', conname), pg_get_constraintdef(oid) FROM pg_constraint \
          WHERE oid >= 16384 AND contype = 'c' \
-     ) AS parts (place, code)) AS found WHERE source IS NOT NULL";
+     ) AS parts (place, code)";
 const NOT_UNDONE: &str = "SELECT format(warning, oid::regclass) FROM (SELECT oid, CASE \
        WHEN relkind = 'r' AND relpersistence = 'u' \
          THEN 'a crash empties the unlogged table `%s` at one replica only, so use ALTER TABLE ... SET LOGGED' \
@@ -65,7 +70,7 @@ pub(super) struct Postgres {
     schema: Effects,
     /// The query that gives `schema` and the bookmark, and says whether there are sequences.
     survey: String,
-    has_seen_setting: bool,
+    hazards_of_calls: BTreeSet<&'static str>,
 }
 
 impl Postgres {
@@ -77,7 +82,7 @@ impl Postgres {
             sequences: Sequences::default(),
             stored_sequences: String::new(),
             schema: Effects::Any,
-            has_seen_setting: false,
+            hazards_of_calls: BTreeSet::new(),
             survey: format!("SELECT 'state' WHERE EXISTS ({stateful}) UNION ALL {ANY_SEQUENCE} UNION ALL {BOOKMARK}"),
         })
     }
@@ -118,7 +123,15 @@ impl Postgres {
 
     fn keep_anything(&mut self, host: &mut dyn Host) -> Sql<()> {
         // Deferred triggers come first: they may need the call's settings, and may draw numbers.
-        let steps = [CHECK_CONSTRAINTS, &self.restore_settings, RELEASE, SAVEPOINT, FORGET_NUMBERS, ANY_SEQUENCE];
+        let steps = [
+            CHECK_CONSTRAINTS,
+            &self.restore_settings,
+            CLOSE_CURSORS,
+            RELEASE,
+            SAVEPOINT,
+            FORGET_NUMBERS,
+            ANY_SEQUENCE,
+        ];
         let found = host.query(&steps.join("; "))?.concat();
         // It may have been a migration.
         self.schema = Effects::Any;
@@ -142,12 +155,16 @@ impl Dialect for Postgres {
 
     fn hazards(&mut self, host: &mut dyn Host) -> Sql<Vec<String>> {
         let mut hazards = host.query(NOT_UNDONE)?.concat();
-        for [place, source] in host.rows(CLOCKS_AND_DICE)? {
+        let sources = format!("SELECT place, substring(code FROM '{CLOCKS_AND_DICE}') AS source FROM {SCHEMA_CODE}");
+        for [place, source] in host.rows(&format!("SELECT * FROM ({sources}) AS found WHERE source IS NOT NULL"))? {
             hazards.push(not_deterministic(&place, &source));
         }
-        if self.has_seen_setting {
-            hazards.push("the function uses SET, which may last until this replica restarts; use SET LOCAL".into());
+        for [place, code] in host.rows(&format!("SELECT * FROM {SCHEMA_CODE} WHERE code ~* 'current_setting'"))? {
+            if reads_unset_setting(&code) {
+                hazards.push(format!("in {place}, {READS_UNSET_SETTING}"));
+            }
         }
+        hazards.extend(self.hazards_of_calls.iter().map(|warning| warning.to_string()));
         Ok(hazards)
     }
 
@@ -193,7 +210,9 @@ impl Dialect for Postgres {
             self.keep_rows(host)?;
             return Ok(Kept::Shared);
         }
-        self.has_seen_setting |= effects == Effects::Setting;
+        if let Effects::Session(warning) = effects {
+            self.hazards_of_calls.insert(warning);
+        }
         self.keep_anything(host)?;
         Ok(Kept::Last)
     }

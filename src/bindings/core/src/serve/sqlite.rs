@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::dialect::{
-    Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, Undo, not_deterministic, require_lock, rolled_back,
+    Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, Undo, misuse, not_deterministic, require_lock, rolled_back,
 };
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement};
@@ -52,6 +52,8 @@ pub(super) struct Sqlite {
     lost_batches: u32,
     /// Whether the running call has one.
     has_savepoint: bool,
+    /// The calls without one share a savepoint, only so that its loss shows if the function has committed.
+    has_shared_savepoint: bool,
     are_counters_reset: bool,
 }
 
@@ -72,6 +74,14 @@ impl Sqlite {
         }
         Ok(self.has_deferred_key || is_on(host, "PRAGMA defer_foreign_keys")?)
     }
+}
+
+/// Whether a table with `AUTOINCREMENT` has used the largest id, which a caller may have chosen.
+pub(super) fn has_run_out_of_ids(host: &mut dyn Host) -> Sql<bool> {
+    if host.value("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'")?.is_none() {
+        return Ok(false);
+    }
+    Ok(host.value(&format!("SELECT 1 FROM sqlite_sequence WHERE seq = {}", i64::MAX))?.is_some())
 }
 
 fn is_on(host: &mut dyn Host, pragma: &str) -> Sql<bool> {
@@ -129,6 +139,7 @@ impl Dialect for Sqlite {
 
     fn begin(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
         self.are_counters_reset = false;
+        self.has_shared_savepoint = false;
         let changed = host.execute_bound(lock)?;
         require_lock(changed == 1)
     }
@@ -152,7 +163,11 @@ impl Dialect for Sqlite {
         self.are_counters_reset = false;
         self.has_savepoint = self.streak < STREAK_MIN << self.lost_batches.min(DOUBLINGS_MAX);
         if self.has_savepoint {
+            self.end_calls(host)?;
             host.run(SAVEPOINT)?;
+        } else if !self.has_shared_savepoint {
+            host.run(SAVEPOINT)?;
+            self.has_shared_savepoint = true;
         }
         Ok(())
     }
@@ -166,6 +181,23 @@ impl Dialect for Sqlite {
         }
         if host.query(BROKEN_KEYS)?.iter().any(|row| !self.broken_before.contains(row)) {
             return Err(Exception::found("FOREIGN KEY constraint failed"));
+        }
+        Ok(())
+    }
+
+    fn require_exact_checks(&self) -> Sql<()> {
+        // `check` cannot tell whether a call has broken the key of such a row again.
+        let Some(table) = self.broken_before.iter().flatten().next() else { return Ok(()) };
+        Err(Exception::found(format_args!(
+            "table `{table}` has rows that break a foreign key, so this shard cannot commit together with others; \
+             repair what `PRAGMA foreign_key_check` lists"
+        )))
+    }
+
+    fn end_calls(&mut self, host: &mut dyn Host) -> Sql<()> {
+        if self.has_shared_savepoint {
+            self.has_shared_savepoint = false;
+            host.run(RELEASE).map_err(|error| misuse(error).fatal())?;
         }
         Ok(())
     }
@@ -202,6 +234,7 @@ impl Dialect for Sqlite {
 
     fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {
         self.schema_version = None;
+        self.streak = 0;
         // Some drivers fail unless there is a transaction to roll back. This begins one if there is none.
         host.run(SAVEPOINT)?;
         host.rollback()

@@ -30,6 +30,10 @@ const STATEFUL_WORDS: [&str; 19] = [
 /// The same for the server's own functions: locks, large objects and transaction ids.
 const STATEFUL_PREFIXES: [&str; 3] = ["pg_", "lo_", "txid_"];
 
+const SETS_FOR_SESSION: &str = "the function uses SET, which may last until this replica restarts; use SET LOCAL";
+pub(super) const READS_UNSET_SETTING: &str = "current_setting(NAME, true) is not deterministic: it gives '' once a call \
+     has set NAME, but NULL after a restart; write nullif(current_setting(NAME, true), '')";
+
 /// What a call may have left in its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -38,15 +42,18 @@ pub enum Effects {
     Rows,
     /// Anything, such as a setting or a migration. A language says this if it has not seen all statements.
     Any,
-    /// The same, and a setting that even outlasts the commit.
-    Setting,
+    /// The same, and it depends on how long the connection has lived, as this warning says.
+    Session(&'static str),
 }
 
 impl Effects {
     /// The effects of a call that has run these statements and no others.
     pub fn of(statements: &[String]) -> Self {
         if statements.iter().any(|statement| sets_for_session(statement)) {
-            return Self::Setting;
+            return Self::Session(SETS_FOR_SESSION);
+        }
+        if statements.iter().any(|statement| reads_unset_setting(statement)) {
+            return Self::Session(READS_UNSET_SETTING);
         }
         if statements.iter().all(|statement| is_about_rows(statement)) { Self::Rows } else { Self::Any }
     }
@@ -57,6 +64,11 @@ fn sets_for_session(statement: &str) -> bool {
     let (Some(verb), Some(scope)) = (words.next(), words.next()) else { return false };
     let ends_with_call = ["local", "transaction", "constraints"].iter().any(|it| scope.eq_ignore_ascii_case(it));
     verb.eq_ignore_ascii_case("set") && !ends_with_call
+}
+
+pub(super) fn reads_unset_setting(code: &str) -> bool {
+    let code = code.to_ascii_lowercase();
+    code.contains("current_setting") && code.contains("true") && !code.contains("nullif")
 }
 
 fn is_about_rows(statement: &str) -> bool {
@@ -94,7 +106,9 @@ mod tests {
             ("/* select */ SET work_mem = 100", Effects::Any),
             ("SELECT 1 INTO TEMP work", Effects::Any),
             ("SELECT pg_advisory_xact_lock(1)", Effects::Any),
-            ("SET app.tenant = 1", Effects::Setting),
+            ("SET app.tenant = 1", Effects::Session(SETS_FOR_SESSION)),
+            ("SELECT current_setting('app.tenant', TRUE)", Effects::Session(READS_UNSET_SETTING)),
+            ("SELECT nullif(current_setting('app.tenant', true), '')", Effects::Rows),
             ("CALL close_the_day()", Effects::Any),
         ];
         for (statement, effects) in cases {

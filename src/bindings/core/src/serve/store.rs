@@ -4,11 +4,11 @@
 //! transaction with earlier ones only if the [`Dialect`] says that it cannot tell.
 use ordain::{BatchLost, Bookmark, Call, Commit, Failure, OrderNo, Record, Store, StoreError, StoredId, Timestamp};
 
-use super::dialect::{Dialect, Kept, Undo, Unknown, rolled_back};
+use super::dialect::{Dialect, Kept, Undo, Unknown, misuse, rolled_back};
 use super::faults::Exception;
 use super::host::{Host, Sql, Statement, columns, parse};
 use super::postgres::Postgres;
-use super::sqlite::Sqlite;
+use super::sqlite::{Sqlite, has_run_out_of_ids};
 use super::statements::Effects;
 use super::tables::{Expiry, KEYS_MAX, OPEN, Tables, ids_query};
 
@@ -37,10 +37,6 @@ pub(super) struct SqlStore<'h> {
     last_kept: Option<OrderNo>,
     /// The call after this one has rolled back the transaction, so next time this one must be committed first.
     commit_after: Option<OrderNo>,
-}
-
-fn misuse(symptom: impl std::fmt::Display) -> StoreError {
-    format!("{symptom}; the function must not commit, roll back, or leave a query open").into()
 }
 
 /// Asks the database what it is. Each refuses the other's question.
@@ -93,12 +89,32 @@ impl<'h> SqlStore<'h> {
     /// Runs the user's function.
     pub(super) fn apply(&mut self, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
         let mut verdicts = std::mem::take(call.verdicts_mut());
-        let applied = self.host.apply(call, &mut verdicts);
+        let mut applied = self.host.apply(call, &mut verdicts);
+        if applied.as_ref().is_err_and(Exception::is_stale_plan) {
+            // A replica that was restarted since the migration would not have raised this.
+            self.dialect.undo(self.host).map_err(Exception::fatal)?;
+            self.host.run("DEALLOCATE ALL").map_err(Exception::fatal)?;
+            applied = self.host.apply(call, &mut verdicts);
+        }
+        if let Err(exception) = &mut applied
+            && exception.says_sqlite_is_full()
+        {
+            // That error may have taken earlier calls with it, and one of them may have used the last id.
+            self.roll_back().map_err(Failure::Store)?;
+            self.savepoint().map_err(Failure::Store)?;
+            if has_run_out_of_ids(self.host).map_err(Exception::fatal)? {
+                exception.causes.clear();
+            }
+        }
         *call.verdicts_mut() = verdicts;
         self.has_sqlite_error = applied.as_ref().is_err_and(Exception::is_of_sqlite);
         let (result, effects) = applied?;
         self.effects = effects;
         Ok(result)
+    }
+
+    pub(super) fn require_exact_checks(&self) -> Sql<()> {
+        self.dialect.require_exact_checks()
     }
 
     pub(super) fn hazards(&mut self) -> Sql<Vec<String>> {
@@ -145,7 +161,7 @@ impl<'h> SqlStore<'h> {
         self.dialect.abandon(self.host).map_err(misuse)?;
         self.state = State::Reading;
         if self.tables.read_bookmark(self.host)?.as_ref() != Some(&self.tables.bookmark) {
-            return Err(misuse("a call cannot be undone"));
+            return Err(misuse("a call cannot be undone").into());
         }
         self.end_reading()?;
         if let Some(last_kept) = self.last_kept.take() {
@@ -200,7 +216,7 @@ impl Store for SqlStore<'_> {
             Err(error) if error.is_local() => Err(error.into()),
             // The savepoint is gone. SQLite's `ON CONFLICT ROLLBACK` does that for a caller's mistake.
             Err(_) if self.has_sqlite_error || self.dialect.schema_rolls_back(self.host)? => self.roll_back(),
-            Err(error) => Err(misuse(error)),
+            Err(error) => Err(misuse(error).into()),
         }
     }
 
