@@ -21,8 +21,9 @@ mod store;
 mod tables;
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
+use ordain::engine::clock;
+use ordain::types::LocalTime;
 use ordain::{Connector, CursorId, NodeId, OrderNo, Span, Timestamp};
 
 pub use self::faults::{Cause, Exception};
@@ -35,9 +36,9 @@ use crate::shared::warnings;
 /// How often an idle replica asks whether it goes on.
 const CHECK_EVERY: Span = Span::millis(50);
 /// The shortest pause between two inspections of the schema.
-const INSPECT_EVERY: Duration = Duration::from_secs(1);
+const INSPECT_EVERY: Span = Span::secs(1);
 /// The pause is also this many times as long as an inspection, so that a large schema does not slow the replica.
-const PAUSE_FACTOR: u32 = 200;
+const PAUSE_FACTOR: u64 = 200;
 
 /// The arguments of `serve`. See [`ordain::Service`] for their meaning.
 pub struct Options {
@@ -59,12 +60,12 @@ pub struct Options {
 struct Inspector {
     reported: BTreeSet<String>,
     may_have_changed: bool,
-    not_before: Instant,
+    not_before: LocalTime,
 }
 
 impl Inspector {
     fn inspect_if_due(&mut self, store: &mut SqlStore<'_>) -> Sql<()> {
-        let begun = Instant::now();
+        let begun = clock::monotonic();
         if !self.may_have_changed || begun < self.not_before {
             return Ok(());
         }
@@ -74,7 +75,8 @@ impl Inspector {
         }
         self.reported = hazards;
         self.may_have_changed = false;
-        self.not_before = begun + INSPECT_EVERY.max(begun.elapsed() * PAUSE_FACTOR);
+        let pause = Span::new(clock::monotonic().since(begun).get().saturating_mul(PAUSE_FACTOR));
+ self.not_before = begun.plus(pause.max(INSPECT_EVERY));
         Ok(())
     }
 }
@@ -104,7 +106,7 @@ fn run(connector: &Connector, cursor: CursorId, options: &Options, host: &mut dy
         .keep_results(options.keep_results.unwrap_or(ordain::KEEP_RESULTS))
         .trust_through(options.trust_through)
         .together(&options.together, options.together_since)?;
-    let mut inspector = Inspector { reported: BTreeSet::new(), may_have_changed: true, not_before: Instant::now() };
+    let mut inspector = Inspector { reported: BTreeSet::new(), may_have_changed: true, not_before: clock::monotonic() };
     loop {
         let store = service.store();
         inspector.inspect_if_due(store)?;
