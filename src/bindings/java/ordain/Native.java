@@ -66,7 +66,7 @@ final class Native {
 
     static native void wake(int waker);
 
-    static native byte[] replicate(Host host, byte[] input, int length);
+    static native byte[] replicate(Service.Host host, byte[] input, int length);
 
     static native byte[] verdict(long verdicts, byte[] input, int length);
 

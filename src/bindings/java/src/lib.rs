@@ -51,7 +51,7 @@ pub unsafe extern "system" fn Java_ordain_Native_invoke(
 /// Runs a replica until it stops, and returns why. Returns null if an exception is pending.
 ///
 /// # Safety
-/// The JVM calls it, with an `ordain.Host`.
+/// The JVM calls it, with an `ordain.Service.Host`.
 #[unsafe(no_mangle)]
 pub unsafe extern "system" fn Java_ordain_Native_replicate(
     env: *mut JNIEnv,

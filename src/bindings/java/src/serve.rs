@@ -1,4 +1,4 @@
-//! Runs a replica for `ordain.Host`, whose method `step` runs statements and the user's function.
+//! Runs a replica for `ordain.Service.Host`, whose method `step` runs statements and the user's function.
 //!
 //! A step's input is a reply as `codec` has it, with the step's number first. It returns 0 and a result, or 1 and an
 //! exception: its text, then its causes. What it throws ends the program's call.
@@ -13,7 +13,7 @@ use ordain_binding::shared::connector;
 use crate::arrays::{bytes_of, new_array};
 use crate::codec::{Input, Output};
 
-/// The steps, as `ordain.Host` numbers them.
+/// The steps, as `ordain.Service.Host` numbers them.
 const EXECUTE: u32 = 1;
 const QUERY: u32 = 2;
 const COMMIT: u32 = 3;

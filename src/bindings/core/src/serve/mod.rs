@@ -76,7 +76,7 @@ impl Inspector {
         self.reported = hazards;
         self.may_have_changed = false;
         let pause = Span::new(clock::monotonic().since(begun).get().saturating_mul(PAUSE_FACTOR));
- self.not_before = begun.plus(pause.max(INSPECT_EVERY));
+        self.not_before = begun.plus(pause.max(INSPECT_EVERY));
         Ok(())
     }
 }

@@ -163,5 +163,5 @@ class Psycopg(Database):
 
 
 def database_of(db: Connection) -> Database:
-    psycopg = sys.modules.get("psycopg")
-    return Psycopg(db) if psycopg and isinstance(db, psycopg.Connection) else Database(db)
+    is_psycopg = any(kind.__module__.partition(".")[0] == "psycopg" for kind in type(db).__mro__)
+    return Psycopg(db) if is_psycopg else Database(db)
