@@ -91,7 +91,7 @@ impl Start {
             let next = match std::mem::replace(&mut self.step, Step::CheckBookmark) {
                 Step::CheckBookmark if is_accepted => self.after_bookmark(settings)?,
                 Step::CheckBookmark => Next::Later(Step::CheckBookmark),
-                Step::CheckBasis(votes) => self.check_basis(votes)?,
+                Step::CheckBasis(votes) => self.check_basis(settings, votes)?,
                 Step::Join(at) if clock::monotonic() < at => Next::Later(Step::Join(at)),
                 Step::Join(_) => self.join(settings)?,
                 Step::Search(membership, search) => or_begin_again(self.search(settings, membership, search))?,
@@ -136,11 +136,18 @@ impl Start {
         Ok(Next::Now(Step::CheckBasis(Box::new(votes))))
     }
 
-    fn check_basis(&mut self, mut votes: Box<Subscription>) -> Result<Next, ServeError> {
+    fn check_basis(&mut self, settings: &Settings, mut votes: Box<Subscription>) -> Result<Next, ServeError> {
         match votes.is_accepted() {
             Ok(false) => return Ok(Next::Later(Step::CheckBasis(votes))),
             // An old vote may be past retention. It is in this history all the same.
             Ok(true) | Err(SubscriptionError::Gone { .. }) => {}
+            Err(error @ (SubscriptionError::BeyondCut { .. } | SubscriptionError::RolledBack { .. })) => {
+                settings.warn(format_args!(
+                    "the cluster has all calls of this store, but has lost transaction {}, a vote that decided one of them; \
+                     start the replica from an older copy",
+votes.bookmark().landmark.order));
+                return Err(error.into());
+            }
             Err(error) => return Err(error.into()),
         }
         if let Some(position) = &mut self.progress.votes {
