@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-use ordain_client::{CursorOptions, Registry, RegistryError};
+use ordain_client::{CursorOptions, FailCallError, Registry, RegistryError, SendError, ServeError, SubscriptionError};
 use ordain_os::clock;
 use ordain_server::config::units::{self, Measure};
 use ordain_stats::backlogs::{Lag, size};
@@ -50,6 +50,16 @@ const ACK: &str = "Example:
 
 A participant normally acknowledges for itself. If you acknowledge what it has not applied, it loses those transactions \
 once they are past retention.";
+
+const FAIL: &str = "Example:
+  ordain participant fail 7 341 --reason 'the report is too large' --config d/ordain.toml
+
+The call then has no effect at any replica, nor at the shards that commit it together with this service. Its caller \
+gets the reason. Restart the replicas that hang, and they skip it.
+
+A replica logs the number of a call that hangs. After a few restarts, a call that kills the replicas is the one after \
+`acknowledged` in `ordain participant list`. A call that has succeeded cannot be failed. The key must be allowed to \
+read the service, and to act for it.";
 
 const LIST: &str = "Example:
   ordain participant list --config d/ordain.toml --json
@@ -109,6 +119,21 @@ enum Command {
         /// The last sequence number that it has applied
         #[arg(value_parser = |text: &str| number(text, 0..=u64::MAX))]
         seq: u64,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Fail a call that kills or hangs every replica of a service
+    #[command(after_help = FAIL)]
+    Fail {
+        /// The service's id
+        #[arg(value_parser = |text: &str| number(text, 0..=u32::MAX))]
+        id: u32,
+        /// The call's number in the service's own sequence
+        #[arg(value_parser = |text: &str| number(text, 1..=u64::MAX))]
+        seq: u64,
+        /// What its caller is told
+        #[arg(long, value_name = "TEXT", default_value = "an operator has failed this call")]
+        reason: String,
         #[command(flatten)]
         at: At,
     },
@@ -217,6 +242,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             require_name(&mut registry, id)?;
             show(&registry.ack_cursor(id, ParticipantSeq::new(*seq))?)?;
         }
+        Command::Fail { id, seq, reason, at } => fail(NodeId::new(*id), ParticipantSeq::new(*seq), reason, at)?,
         Command::List { json, at } => list(&at.registry()?.cursors()?, *json)?,
         Command::Remove { which, at } => {
             let (id, mut registry) = (which.get()?, at.registry()?);
@@ -232,6 +258,15 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         }
     }
     Ok(Status::Done.into())
+}
+
+fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(), Error> {
+    // This checks the instance as the other commands do. In another, the number may be that of another call.
+    let mut registry = at.registry()?;
+    registry.cursors_of(service)?;
+    let (cluster, _) = at.target.connector()?;
+    cluster.with_instance(registry.instance()).fail_call(service, seq, reason, at.timeout)?;
+    Ok(out::line(format_args!("call {seq} of participant {service} has failed; restart the replicas that hang"))?)
 }
 
 /// Fails if no cursor is named, although the participant has only named ones.
@@ -296,6 +331,22 @@ impl From<RegistryError> for Error {
             | RegistryError::MayNotAdminister(_)
             | RegistryError::OrderForbidden => Self::permission(error),
             RegistryError::Undecided => Self::unreachable(error),
+            _ => Self::no(error),
+        }
+    }
+}
+
+impl From<FailCallError> for Error {
+    fn from(error: FailCallError) -> Self {
+        match error {
+            FailCallError::Other(ServeError::Cursor(error)) => error.into(),
+            FailCallError::Other(ServeError::Vote(SendError::Order(error))) => error.into(),
+            FailCallError::Other(
+                ServeError::Vote(SendError::Forbidden) | ServeError::Subscription(SubscriptionError::Forbidden),
+            ) => Self::permission(
+                "to fail a call, a key needs its service in `read.allowed` and `act.allowed`; use a replica's key, or the cluster key",
+            ),
+            FailCallError::Timeout => Self::unreachable(error),
             _ => Self::no(error),
         }
     }
