@@ -10,6 +10,7 @@
 //! **Map.** `net`, `clock` and `workload` simulate the environment, and `outbox` collects a replica's output. `check`
 //! checks the invariants; `model` is its reference ledger. `runs` plays many schedules. The tests are in `mutations`
 //! (removed rules), `scenarios` (scripts for the harness in `script`) and `timed` (scripts that depend on timing).
+//! `services` has schedules and invariants of its own. `journaled` and `coroutine` run servers and blocking programs.
 //! **Invariants**: all randomness comes from one seed; nothing on the host (time, hash order, floating point) affects a
 //! run.
 //! **Limits**: the cluster sizes in [`SERVERS`], and the faults in [`Faults`].
@@ -221,6 +222,7 @@ mod outbox;
 mod runs;
 #[cfg(test)]
 mod script;
+pub mod services;
 mod workload;
 pub mod world;
 

@@ -4,6 +4,8 @@
 //! **Invariants**: a violation, or an assertion of a replica, exits with 1 and prints the command that replays it.
 //! **Not here**: the simulator ([`ordain_sim`]).
 
+mod services;
+
 use std::process::ExitCode;
 
 use clap::ValueEnum;
@@ -52,6 +54,11 @@ The values of --faults:
          Every schedule has journals, data, archives and cursors. Besides
          losses, crashes and power cuts, archives are short, full, unreadable or
          damaged, retries come late, and an operator replaces the hosts.
+  services
+         Replicas of a sharded bank crash, raise and differ, while callers make
+         mistakes, servers fail, and an operator fails calls and restores. All
+         is compared with a serial execution. From 1000 schedules on, the run
+         also fails if it has tried any of this too rarely.
 
 With any value, some schedules have data, registered participants and subscribers.
 
@@ -106,6 +113,8 @@ enum Faults {
     Far,
     // Always journals, data, archives and cursors.
     Production,
+    // Replicas of services, and their callers.
+    Services,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -153,15 +162,6 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Mode::Deadline => (sim::Mode::Deadline, Faults::All, SCHEDULES_FULL),
     };
     let schedules = args.schedules.unwrap_or(schedules);
-    let faults = match args.faults.unwrap_or(faults) {
-        Faults::None => sim::Faults::None,
-        Faults::Loss => sim::Faults::Loss,
-        Faults::Crash => sim::Faults::Crash,
-        Faults::All => sim::Faults::All,
-        Faults::Long => sim::Faults::Long,
-        Faults::Far => sim::Faults::Far,
-        Faults::Production => sim::Faults::Production,
-    };
     let seed = match args.seed {
         Some(seed) => seed,
         None => seed_of_environment()?.unwrap_or_else(|| {
@@ -171,9 +171,19 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             seed
         }),
     };
+    let faults = match args.faults.unwrap_or(faults) {
+        Faults::Services => return services::run(args, seed, schedules),
+        Faults::None => sim::Faults::None,
+        Faults::Loss => sim::Faults::Loss,
+        Faults::Crash => sim::Faults::Crash,
+        Faults::All => sim::Faults::All,
+        Faults::Long => sim::Faults::Long,
+        Faults::Far => sim::Faults::Far,
+        Faults::Production => sim::Faults::Production,
+    };
     let campaign =
         Campaign { seed, schedules, servers: Some(args.servers), faults, mode, restarts: 0, plant: Mutation::NONE };
-    report_assertions(args.json);
+    report_assertions(args.json, sim::replay);
     let started = clock::monotonic();
     let bar = ProgressBar::new(schedules);
     let report = sim::run_all(&campaign, |done| {
@@ -214,7 +224,7 @@ fn seed_of_environment() -> Result<Option<u64>, Error> {
 }
 
 /// A failed assertion in a replica is a violation. It ends the process at once, so the panic hook prints the report.
-fn report_assertions(as_json: bool) {
+fn report_assertions(as_json: bool, replay: fn(&sim::Schedule) -> String) {
     std::panic::set_hook(Box::new(move |panic| {
         if as_json {
             let tally = Tally { schedules: 1, ..Tally::default() };
@@ -224,7 +234,7 @@ fn report_assertions(as_json: bool) {
         }
         out::notes(format_args!("ordain: an assertion of a replica failed: {panic}"));
         if let Some(schedule) = sim::playing() {
-            out::note(format_args!("replay: {}", sim::replay(&schedule)));
+            out::note(format_args!("replay: {}", replay(&schedule)));
         }
         #[expect(clippy::disallowed_methods, reason = "nothing unwinds from here, and 1 is the status of a violation")]
         std::process::exit(i32::from(Status::No as u8));

@@ -1,0 +1,112 @@
+//! The programs of callers, and of the operator who fails a call.
+use std::error::Error;
+
+use ordain_client::{Ask, CallError, Client, Connector, FailCallError, Options, OutcomeError};
+use ordain_os::poll;
+use ordain_types::{NodeId, ParticipantSeq, Span, TxId};
+
+use super::bank::{Kind, Transfer};
+use super::coverage::Tried;
+use super::log::{CallId, Heard, SharedLog};
+use super::plan::{Coupling, Plan, Trouble, pick};
+
+/// An error here is one that the program should never get.
+pub(super) type Exit = Result<(), Box<dyn Error>>;
+
+pub(super) fn deposit(rng: &mut fastrand::Rng, shard: NodeId) -> Transfer {
+    Transfer { tx: TxId::new(rng.u128(..).to_le_bytes()), shards: vec![shard], kind: Kind::Sound, amount: -1 }
+}
+
+pub(super) fn draw_transfers(plan: &Plan, rng: &mut fastrand::Rng) -> Vec<Transfer> {
+    let mut transfers = Vec::new();
+    for _ in 0..rng.usize(2..8) {
+        let mut shards = plan.shard_ids();
+        rng.shuffle(&mut shards);
+        shards.truncate(rng.usize(1..=shards.len()));
+        let kind = match rng.u32(0..20) {
+            0 => Kind::Malformed,
+            1 => Kind::ClosedAccount,
+            2 => Kind::BreaksConstraint,
+            3 | 4 if plan.trouble == Trouble::Poison => Kind::Poison,
+            _ => Kind::Sound,
+        };
+        transfers.push(Transfer { tx: TxId::new(rng.u128(..).to_le_bytes()), shards, kind, amount: rng.i8(-50..80) });
+    }
+    // Shards that commit separately need a token for a repeat.
+    if transfers[0].shards.len() == 1 || plan.coupling == Coupling::Together {
+        transfers.push(transfers[0].clone());
+    }
+    transfers
+}
+
+pub(super) struct Caller {
+    pub(super) connector: Connector,
+    pub(super) log: SharedLog,
+    pub(super) rng: fastrand::Rng,
+}
+
+impl Caller {
+    pub(super) fn call_all(&mut self, transfers: &[Transfer]) -> Exit {
+        let mut client = self.connect()?;
+        for (index, transfer) in transfers.iter().enumerate() {
+            let most = pick(&mut self.rng, &[1, 30, 600]);
+            poll::pause(Span::millis(self.rng.u64(0..most)))?;
+            // A repeat comes from a process that has only the id, as after a retry of an HTTP request.
+            if transfers[..index].contains(transfer) {
+                client = self.connect()?;
+            }
+            self.call(&mut client, transfer)?;
+        }
+        Ok(())
+    }
+
+    fn connect(&self) -> Result<Client, Box<dyn Error>> {
+        let options = Options { in_flight_max: 2, participants_max: 4, ..Options::default() };
+        Ok(self.connector.client(options)?)
+    }
+
+    /// Calls until there is an outcome, or until the servers cannot tell what has become of the transaction.
+    fn call(&self, client: &mut Client, transfer: &Transfer) -> Exit {
+        let ask = Ask { tx: transfer.tx, participants: &transfer.shards, depth: 0, user: 0 };
+        loop {
+            // This is `Client::call`, which does not show the place.
+            let sent = client.call_ask(&ask, &transfer.data(), None);
+            let place = sent.as_ref().ok().and_then(|sent| sent.result.as_ref().ok());
+            let call = place.map(|place| (place.order, place.ts));
+            let outcome = match sent.map_err(CallError::Send).and_then(|sent| sent.into_result()) {
+                Ok(result) => Ok(String::from_utf8(result)?),
+                Err(CallError::Outcome(OutcomeError::Failed(reason))) => Err(reason),
+                Err(CallError::Outcome(OutcomeError::Timeout | OutcomeError::Unattended(_))) => continue,
+                // What a sender is told is judged by I20 and I30.
+                Err(CallError::Send(_) | CallError::Outcome(OutcomeError::Lost)) => {
+                    *client = self.connect()?;
+                    return Ok(());
+                }
+                Err(error) => return Err(error.into()),
+            };
+            let call = call.ok_or("an outcome without a place")?;
+            let shard = transfer.shards[0];
+            let mut log = self.log.borrow_mut();
+            let was_durable = log.durable.contains(&(shard, call, outcome.clone()));
+            let at = log.now;
+            log.heard.push(Heard { shard, call, outcome, was_durable, at });
+            log.coverage.count(Tried::Answer);
+            return Ok(());
+        }
+    }
+
+    /// What `ordain participant fail` does. If it fails and the call is deadly, a replica's next death repeats it.
+    pub(super) fn fail(&self, shard: NodeId, seq: ParticipantSeq, call: CallId) -> Exit {
+        self.log.borrow_mut().vetoed.insert((shard, call));
+        match self.connector.fail_call(shard, seq, "failed by the operator", Span::secs(5)) {
+            Ok(()) => {
+                let mut log = self.log.borrow_mut();
+                log.failed_by_veto.insert((shard, call));
+                log.coverage.count(Tried::Veto);
+                Ok(())
+            }
+            Err(error @ FailCallError::NoSuchCall) => Err(error.into()),
+            Err(_) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Counts what schedules of services have tried, so that a run which tries too little does not pass for a proof.
+
+/// Something that a run must have tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tried {
+    Answer,
+    SuccessTogether,
+    FailureTogether,
+    Verdict,
+    Mistake,
+    Repeat,
+    ForcedFailure,
+    Crash,
+    LostCalls,
+    LostBatch,
+    Copy,
+    ServerFault,
+    Restore,
+    Veto,
+    StopAfterRaising,
+    StopAfterRace,
+    StopForResults,
+    StopForName,
+    StopForStore,
+    StopBeyondCut,
+}
+
+/// Each with its name, and the least count in 1,000 schedules, which is at most a third of the usual one.
+const ROWS: [(Tried, &str, u64); 20] = [
+    (Tried::Answer, "answers", 6_000),
+    (Tried::SuccessTogether, "successes_together", 600),
+    (Tried::FailureTogether, "failures_together", 300),
+    (Tried::Verdict, "calls_with_verdicts", 200),
+    (Tried::Mistake, "failures_by_callers", 1_400),
+    (Tried::Repeat, "ids_ordered_again", 250),
+    (Tried::ForcedFailure, "failures_by_faults", 200),
+    (Tried::Crash, "crashes", 600),
+    (Tried::LostCalls, "crashes_before_a_sync", 30),
+    (Tried::LostBatch, "batches_rolled_back", 10),
+    (Tried::Copy, "starts_from_a_copy", 150),
+    (Tried::ServerFault, "server_faults", 250),
+    (Tried::Restore, "restores", 50),
+    (Tried::Veto, "failed_by_the_operator", 90),
+    (Tried::StopAfterRaising, "stops_after_raising", 250),
+    (Tried::StopAfterRace, "stops_after_a_race", 5),
+    (Tried::StopForResults, "stops_for_other_results", 15),
+    (Tried::StopForName, "stops_for_a_name_in_use", 10),
+    (Tried::StopForStore, "stops_for_the_store", 40),
+    (Tried::StopBeyondCut, "stops_beyond_a_cut", 60),
+];
+
+/// What has happened in schedules of services.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Coverage {
+    /// The schedules that have passed.
+    pub schedules: u64,
+    counts: [u64; ROWS.len()],
+}
+
+impl Coverage {
+    /// In a shorter run, a low count may be chance.
+    const SIGNIFICANT: u64 = 1_000;
+
+    pub(super) const fn count(&mut self, tried: Tried) {
+        self.counts[tried as usize] += 1;
+    }
+
+    pub(super) const fn has(&self, tried: Tried) -> bool {
+        self.counts[tried as usize] > 0
+    }
+
+    pub(super) fn add(&mut self, other: &Self) {
+        self.schedules += other.schedules;
+        for (count, more) in self.counts.iter_mut().zip(other.counts) {
+            *count += more;
+        }
+    }
+
+    /// All counts, with their names.
+    pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        ROWS.iter().map(|(tried, name, _)| (*name, self.counts[*tried as usize]))
+    }
+
+    /// Says what so many schedules should have tried more often, if anything.
+    #[must_use]
+    pub fn shortfall(&self) -> Option<String> {
+        for (tried, name, least) in ROWS {
+            let least = least * (self.schedules / Self::SIGNIFICANT);
+            let count = self.counts[tried as usize];
+            if count < least {
+                return Some(format!(
+                    "{name} is {count}, but {} schedules should have at least {least}",
+                    self.schedules
+                ));
+            }
+        }
+        None
+    }
+}

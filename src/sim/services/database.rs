@@ -1,0 +1,171 @@
+//! A replica's database, which takes time, may crash at any step, and then loses what it has not synced.
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use ordain_client::{BatchLost, Bookmark, Commit, Failure, Record, Store, StoreError, StoredId};
+use ordain_os::poll;
+use ordain_types::{NodeId, OrderNo, Span};
+
+use super::bank::{Account, Outcome};
+use super::coverage::Tried;
+use super::log::{CallId, Kept, SharedLog};
+use super::process::Crashed;
+
+#[derive(Debug)]
+pub(super) struct Row {
+    pub(super) call: CallId,
+    pub(super) outcome: Outcome,
+    /// As a database has it: as text.
+    pub(super) record: String,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tables {
+    pub(super) account: Account,
+    pub(super) rows: Vec<Rc<Row>>,
+    ids: Vec<StoredId>,
+    bookmark: String,
+    votes: String,
+}
+
+impl Tables {
+    /// Adds what it does not have yet.
+    fn write(&mut self, commit: &Commit<'_>) {
+        let last = self.rows.last().map(|row| row.call.0).unwrap_or_default();
+        for (ts, record) in commit.records.iter().filter(|(_, record)| record.order() > last) {
+            let outcome = record.result().map(|bytes| String::from_utf8_lossy(bytes).into()).map_err(str::to_owned);
+            self.rows.push(Rc::new(Row { call: (record.order(), *ts), outcome, record: record.to_string() }));
+        }
+        self.ids.extend(commit.ids.iter().filter(|id| id.order > last));
+        self.bookmark = commit.bookmark.to_string();
+        commit.votes.clone_into(&mut self.votes);
+    }
+}
+
+/// What survives a crash.
+pub(super) type Disk = Rc<RefCell<Tables>>;
+
+/// What a replica's process is given at its start.
+pub(super) struct Surroundings {
+    pub(super) shard: NodeId,
+    pub(super) disk: Disk,
+    pub(super) log: SharedLog,
+    pub(super) rng: fastrand::Rng,
+    pub(super) may_crash: bool,
+    pub(super) ordered_at_start: usize,
+}
+
+pub(super) struct Connection {
+    pub(super) host: Surroundings,
+    pub(super) crashed: Crashed,
+    pub(super) open: Tables,
+    savepoint: Option<Account>,
+    /// It commits each call without a sync, as PostgreSQL does. Otherwise it has batches, as SQLite does.
+    commits_each: bool,
+    /// The function's writes fail, and so does a test.
+    pub(super) is_full: bool,
+}
+
+impl Connection {
+    pub(super) fn open(mut host: Surroundings, crashed: Crashed) -> Self {
+        let open = host.disk.borrow().clone();
+        Self { commits_each: host.rng.bool(), host, crashed, open, savepoint: None, is_full: false }
+    }
+
+    fn is_unlucky(&mut self, one_in: u32) -> bool {
+        self.host.may_crash && !self.host.log.borrow().is_healed && self.host.rng.u32(0..one_in) == 0
+    }
+
+    /// Takes some time, in which what was sent before leaves the host, and may end in a crash.
+    pub(super) fn work(&mut self) -> Result<(), StoreError> {
+        let most = if self.is_unlucky(16) { 200_000 } else { 4_000 };
+        poll::pause(Span::micros(self.host.rng.u64(0..most)))?;
+        if self.is_unlucky(60) {
+            self.crashed.set(true);
+        }
+        if self.crashed.get() { Err("crashed".into()) } else { Ok(()) }
+    }
+
+    fn sync(&self) {
+        let mut disk = self.host.disk.borrow_mut();
+        for row in &self.open.rows[disk.rows.len()..] {
+            self.host.log.borrow_mut().durable.insert((self.host.shard, row.call, row.outcome.clone()));
+        }
+        disk.clone_from(&self.open);
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if self.crashed.get() && self.open.rows.len() > self.host.disk.borrow().rows.len() {
+            self.host.log.borrow_mut().coverage.count(Tried::LostCalls);
+        }
+    }
+}
+
+impl Store for Connection {
+    fn bookmark(&mut self) -> Result<Bookmark, StoreError> {
+        Ok(self.open.bookmark.parse()?)
+    }
+
+    fn votes(&mut self) -> Result<String, StoreError> {
+        Ok(self.open.votes.clone())
+    }
+
+    fn savepoint(&mut self) -> Result<(), StoreError> {
+        assert!(self.savepoint.is_none(), "a call is kept or undone before the next");
+        self.savepoint = Some(self.open.account);
+        Ok(())
+    }
+
+    fn check(&mut self) -> Result<(), Failure> {
+        if self.open.account.breaks_constraint { Err("constraint".into()) } else { Ok(()) }
+    }
+
+    fn keep_call(&mut self, so_far: &Commit<'_>) -> Result<(), Failure> {
+        self.check()?;
+        self.work().map_err(Failure::Store)?;
+        self.savepoint.take().expect("a call has begun");
+        self.open.write(so_far);
+        // What is committed may reach the disk before anybody asks for that.
+        if self.commits_each && self.host.rng.bool() {
+            self.sync();
+        }
+        let Surroundings { shard, ordered_at_start, .. } = self.host;
+        let call = self.open.rows.last().expect("it was just written").call;
+        let mut log = self.host.log.borrow_mut();
+        let kept = Kept { shard, call, ordered_at_start, ordered: log.ordered, at: log.now };
+        log.kept.push(kept);
+        Ok(())
+    }
+
+    fn undo(&mut self) -> Result<(), StoreError> {
+        self.open.account = self.savepoint.take().expect("a call has begun");
+        if !self.commits_each && self.is_unlucky(40) {
+            self.open.clone_from(&self.host.disk.borrow());
+            self.host.log.borrow_mut().coverage.count(Tried::LostBatch);
+            return Err(Box::new(BatchLost));
+        }
+        Ok(())
+    }
+
+    fn test_write(&mut self) -> Result<(), StoreError> {
+        if self.is_full { Err("the disk is full".into()) } else { Ok(()) }
+    }
+
+    fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
+        assert!(self.savepoint.is_none(), "no effects are committed that wait for a decision");
+        self.open.write(commit);
+        self.work()?;
+        self.sync();
+        self.work()
+    }
+
+    fn find(&mut self, order: OrderNo) -> Result<Option<Record>, StoreError> {
+        self.host.disk.borrow().rows.iter().find(|row| row.call.0 == order).map(|row| row.record.parse()).transpose()
+    }
+
+    fn find_ids(&mut self, keys: &[i64]) -> Result<Vec<StoredId>, StoreError> {
+        Ok(self.host.disk.borrow().ids.iter().filter(|id| keys.contains(&id.key)).copied().collect())
+    }
+}

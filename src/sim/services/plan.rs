@@ -1,0 +1,133 @@
+//! What a schedule of services consists of, and what goes wrong in it.
+//!
+//! **Why one trouble each.** Most guarantees have exceptions, such as a faulty replica whose peers are dead. If every
+//! schedule had every fault, every outcome would be allowed.
+use ordain_types::NodeId;
+
+/// How shards treat a call that names several of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Coupling {
+    Alone,
+    /// The payees wait for the payer's verdict.
+    Verdicts,
+    Together,
+}
+
+/// What goes wrong at the replicas, apart from crashes and callers' mistakes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trouble {
+    None,
+    /// The first replica of each shard raises where a healthy one would not.
+    Raises,
+    /// The same, and its only peer is of a release that does not vote.
+    RaisesBesideReleased,
+    /// The first replica gives one wrong result.
+    WrongResult,
+    /// No database takes writes.
+    Outage,
+    /// Some calls kill every replica, until the operator fails them.
+    Poison,
+    /// The operator fails calls that would have succeeded.
+    HastyOperator,
+    /// The first replica of each shard starts, and then stays away until all callers have their answers.
+    DeadPeer,
+    /// Two processes run under one name.
+    Namesake,
+}
+
+/// What the servers keep of transactions that no cursor needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retention {
+    All,
+    /// Few in memory, so that a repeated id gets a second place, and the rest in archives.
+    Archives,
+    /// Few in memory, and nothing else.
+    Few,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Plan {
+    pub(super) shards: u32,
+    pub(super) replicas: usize,
+    pub(super) coupling: Coupling,
+    pub(super) trouble: Trouble,
+    /// The number in a shard's sequence at which the trouble begins.
+    pub(super) trouble_from: u64,
+    pub(super) retention: Retention,
+    /// Replicas crash, pause and come late.
+    pub(super) has_crashes: bool,
+    /// Servers lose their power, and the network loses, repeats and delays datagrams.
+    pub(super) has_server_faults: bool,
+    pub(super) has_restore: bool,
+}
+
+pub(super) fn pick<T: Copy>(rng: &mut fastrand::Rng, choices: &[T]) -> T {
+    choices[rng.usize(..choices.len())]
+}
+
+impl Plan {
+    pub(super) fn draw(rng: &mut fastrand::Rng) -> Self {
+        let trouble = match rng.u32(0..25) {
+            0..6 => Trouble::None,
+            6..14 => Trouble::Raises,
+            14..17 => Trouble::HastyOperator,
+            17..19 => Trouble::Poison,
+            19..21 => Trouble::WrongResult,
+            21 => Trouble::Outage,
+            22 => Trouble::RaisesBesideReleased,
+            23 => Trouble::DeadPeer,
+            _ => Trouble::Namesake,
+        };
+        let mut plan = Self {
+            shards: pick(rng, &[1, 2, 2, 3]),
+            replicas: pick(rng, &[1, 2, 2, 3]),
+            coupling: pick(rng, &[Coupling::Alone, Coupling::Together, Coupling::Together]),
+            trouble,
+            trouble_from: rng.u64(1..6),
+            retention: pick(rng, &[Retention::All, Retention::Archives]),
+            has_crashes: rng.u32(0..3) > 0,
+            has_server_faults: rng.bool(),
+            has_restore: false,
+        };
+        match trouble {
+            Trouble::None => {
+                // Here no replica needs an old copy of its database, or gives a verdict that is then overruled.
+                plan.retention = pick(rng, &[Retention::All, Retention::All, Retention::Archives, Retention::Few]);
+                plan.coupling = pick(rng, &[plan.coupling, Coupling::Verdicts]);
+            }
+            Trouble::RaisesBesideReleased | Trouble::Namesake => {
+                plan.shards = 1;
+                plan.replicas = 2;
+                plan.retention = Retention::All;
+                plan.has_crashes = false;
+                plan.has_server_faults = false;
+            }
+            Trouble::WrongResult => plan.replicas = plan.replicas.max(2),
+            Trouble::DeadPeer => {
+                plan.replicas = 2;
+                plan.has_crashes = false;
+            }
+            _ => {}
+        }
+        if plan.shards == 1 {
+            plan.coupling = Coupling::Alone;
+        }
+        // R-LANDMARK promises less about records that are no longer retained.
+        plan.has_restore = plan.retention == Retention::All && !plan.is_calm() && rng.bool();
+        plan
+    }
+
+    /// Whether every healthy replica answers in time.
+    pub(super) const fn is_calm(&self) -> bool {
+        !self.has_crashes && !self.has_server_faults
+    }
+
+    /// Whether a no may overtake the yes for a call that a replica has committed.
+    pub(super) fn allows_races(&self) -> bool {
+        self.trouble == Trouble::HastyOperator || (self.trouble == Trouble::Raises && !self.is_calm())
+    }
+
+    pub(super) fn shard_ids(&self) -> Vec<NodeId> {
+        (1..=self.shards).map(NodeId::new).collect()
+    }
+}

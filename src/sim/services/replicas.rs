@@ -1,0 +1,262 @@
+//! The replicas' programs, and what an operator does when one stops.
+use std::convert::Infallible;
+use std::rc::Rc;
+
+use ordain_client::{
+    Bookmark, Call, Connector, CursorOptions, Difference, Failure, Registry, ServeError, SubscriptionError, Transaction,
+};
+use ordain_os::poll;
+use ordain_types::{NodeId, OrderNo, Span, Timestamp};
+use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::votes;
+
+use super::bank::{Kind, Transfer};
+use super::coverage::Tried;
+use super::database::{Connection, Disk, Row, Surroundings, Tables};
+use super::plan::{Coupling, Plan, Retention, Trouble, pick};
+use super::process::{Process, Step};
+use super::world::World;
+use crate::check::{Broken, hold};
+use crate::journaled::MS;
+
+/// What a wrong result has at its end.
+pub(super) const WRONG: char = '!';
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Health {
+    Sound,
+    Raises,
+    GivesWrongResult,
+    /// It does not vote.
+    Released,
+}
+
+pub(super) struct Replica {
+    pub(super) process: Process<ServeError>,
+    pub(super) shard: NodeId,
+    pub(super) cursor: CursorId,
+    pub(super) disk: Disk,
+    pub(super) health: Health,
+    trust_through: OrderNo,
+    pub(super) last_stop: Option<String>,
+}
+
+impl Replica {
+    /// The replica of a shard that has this index among its peers.
+    pub(super) fn new(plan: &Plan, shard: NodeId, index: usize, process: Process<ServeError>) -> Self {
+        let health = match (plan.trouble, index) {
+            (Trouble::Raises | Trouble::RaisesBesideReleased, 0) => Health::Raises,
+            (Trouble::RaisesBesideReleased, _) => Health::Released,
+            (Trouble::WrongResult, 0) if shard.get() == 1 => Health::GivesWrongResult,
+            _ => Health::Sound,
+        };
+        let name = if plan.trouble == Trouble::Namesake { "a" } else { ["a", "b", "c"][index] };
+        let cursor = CursorId::new(Some(shard), name).expect("the name is valid");
+        Self {
+            process,
+            shard,
+            cursor,
+            disk: Disk::default(),
+            health,
+            trust_through: OrderNo::default(),
+            last_stop: None,
+        }
+    }
+}
+
+fn transfer_of(call: &Transaction<'_>) -> Transfer {
+    Transfer::read(call.tx, call.parts().map(|(id, _)| id), call.data)
+}
+
+/// A replica's command line.
+struct Program {
+    connector: Connector,
+    cursor: CursorId,
+    plan: Plan,
+    health: Health,
+    trust_through: OrderNo,
+}
+
+impl Program {
+    fn serve(&self, database: Connection) -> Result<Infallible, ServeError> {
+        if self.health == Health::Released {
+            return self.serve_without_votes(&database.host);
+        }
+        let mut service = self.connector.service(self.cursor, database)?.trust_through(self.trust_through);
+        if self.plan.coupling == Coupling::Together {
+            service = service.together(&self.plan.shard_ids(), Timestamp::default())?;
+        }
+        service.serve(|database, call| self.function(database, call))
+    }
+
+    fn function(&self, database: &mut Connection, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
+        database.work().map_err(Failure::Store)?;
+        let shard = database.host.shard;
+        let transfer = transfer_of(call);
+        let outcome = database.open.account.apply(shard, &transfer);
+
+        let mut log = database.host.log.borrow_mut();
+        let is_troubled = call.seq.get() >= self.plan.trouble_from;
+        if transfer.kind_at(shard) == Kind::Poison {
+            log.deadly.insert((shard, call.seq));
+            database.crashed.set(true);
+            return Err(Failure::Store("crashed".into()));
+        }
+        database.is_full |= self.plan.trouble == Trouble::Outage && is_troubled && !log.is_healed;
+        if database.is_full {
+            return Err("cannot write".into());
+        }
+        // Only some calls need the table, so that others succeed in between.
+        if self.health == Health::Raises && is_troubled && transfer.amount % 2 == 0 {
+            log.raised.insert((shard, (call.order, call.ts)));
+            return Err("no such table".into());
+        }
+        if self.plan.coupling == Coupling::Verdicts && transfer.shards[0] != shard {
+            call.verdict_of(transfer.shards[0])?;
+        }
+        let mut result = outcome?;
+        if self.health == Health::GivesWrongResult && call.seq.get() == self.plan.trouble_from {
+            result.push(WRONG);
+        }
+        Ok(result.into())
+    }
+
+    /// What peers see of a replica of 0.1.2: a cursor and results.
+    fn serve_without_votes(&self, host: &Surroundings) -> Result<Infallible, ServeError> {
+        let reader = self.connector.reader(Span::secs(60)).map_err(|error| ServeError::Cursor(error.into()))?;
+        Registry::from(reader).add_cursor(self.cursor, CursorOptions::default()).map_err(ServeError::Cursor)?;
+        let mut calls = self.connector.subscribe_at(self.cursor, Bookmark::START)?;
+        let mut outcomes = self.connector.outcomes(Some(host.shard))?;
+        loop {
+            poll::pause(Span::millis(20))?;
+            outcomes.poll(Span::default())?;
+            let batch = calls.next_batch(100, Span::default())?;
+            for transaction in batch.iter() {
+                let mut tables = host.disk.borrow_mut();
+                let call = (transaction.order, transaction.ts);
+                let outcome = tables.account.transact(host.shard, &transfer_of(&transaction));
+                match &outcome {
+                    Ok(result) => outcomes.give(&transaction.ticket(), 0, result.as_bytes())?,
+                    Err(reason) => outcomes.fail(&transaction.ticket(), 0, reason)?,
+                }
+                host.log.borrow_mut().durable.insert((host.shard, call, outcome.clone()));
+                tables.rows.push(Rc::new(Row { call, outcome, record: String::new() }));
+            }
+            calls.acknowledge(batch.bookmark())?;
+        }
+    }
+}
+
+impl World {
+    pub(super) fn step_replica(&mut self, index: usize) -> Result<(), Broken> {
+        if !self.replicas[index].process.is_running() {
+            self.start_replica(index);
+        }
+        match self.replicas[index].process.step(&mut self.cluster) {
+            Step::Waits => return Ok(()),
+            Step::Crashed => self.count(Tried::Crash),
+            Step::Returned(error) => self.on_stop(index, &error)?,
+        }
+        self.plan_restart(index);
+        Ok(())
+    }
+
+    fn start_replica(&mut self, index: usize) {
+        let Replica { shard, cursor, health, trust_through, .. } = self.replicas[index];
+        let connector = self.cluster.connector("responder");
+        let program = Program { connector, cursor, plan: self.plan, health, trust_through };
+        let host = Surroundings {
+            shard,
+            disk: Rc::clone(&self.replicas[index].disk),
+            log: Rc::clone(&self.log),
+            rng: self.rng.fork(),
+            may_crash: self.plan.has_crashes,
+            ordered_at_start: self.cluster.order.len(),
+        };
+        self.replicas[index].process.start(move |crashed| {
+            let Err(stop) = program.serve(Connection::open(host, crashed));
+            stop
+        });
+    }
+
+    /// Some replicas stay away for longer than their peers wait for them.
+    fn absence(&mut self) -> u64 {
+        let may_be_long = self.plan.has_crashes && !self.log.borrow().is_healed;
+        let most = if may_be_long { pick(&mut self.rng, &[5, 20, 20, 400]) } else { 20 };
+        self.rng.u64(MS..most * MS)
+    }
+
+    fn plan_restart(&mut self, index: usize) {
+        self.replicas[index].process.wake_at = self.cluster.now + self.absence();
+    }
+
+    /// Pauses, cuts off or kills a replica, wherever it waits.
+    pub(super) fn strike_replica(&mut self) {
+        let index = self.rng.usize(..self.replicas.len());
+        let until = self.cluster.now + self.absence();
+        let long = self.cluster.now + self.rng.u64(0..400 * MS);
+        match self.rng.u32(0..3) {
+            0 => self.replicas[index].process.pause(until),
+            1 => self.replicas[index].process.block_socket(&mut self.rng, long),
+            _ => self.kill_replica(index),
+        }
+    }
+
+    fn kill_replica(&mut self, index: usize) {
+        self.replicas[index].process.kill();
+        self.count(Tried::Crash);
+        if self.plan.retention != Retention::Few && self.rng.u32(0..4) == 0 {
+            self.rebuild(index);
+        }
+        self.plan_restart(index);
+    }
+
+    /// Gives a replica a copy of a peer's database, or an empty one.
+    fn rebuild(&mut self, index: usize) {
+        let first_peer = index - index % self.plan.replicas;
+        let source = first_peer + self.rng.usize(..self.plan.replicas);
+        let copy = if source == index { Tables::default() } else { self.replicas[source].disk.borrow().clone() };
+        *self.replicas[index].disk.borrow_mut() = copy;
+        self.count(Tried::Copy);
+    }
+
+    /// I53: checks that the replica had a reason to stop, and does what its message says.
+    fn on_stop(&mut self, index: usize, error: &ServeError) -> Result<(), Broken> {
+        let trouble = self.plan.trouble;
+        let replica = &mut self.replicas[index];
+        let cursor = replica.cursor;
+        replica.last_stop = Some(error.to_string());
+        let tried = match error {
+            ServeError::Differs { how: Difference::Raised(_), .. } if replica.health == Health::Raises => {
+                if self.rng.bool() {
+                    replica.health = Health::Sound;
+                }
+                Tried::StopAfterRaising
+            }
+            ServeError::Differs { how: Difference::AppliedFailedCall, .. } if self.plan.allows_races() => {
+                self.rebuild(index);
+                Tried::StopAfterRace
+            }
+            ServeError::Differs { how: Difference::OtherResults, order } if trouble == Trouble::WrongResult => {
+                replica.trust_through = *order;
+                Tried::StopForResults
+            }
+            ServeError::NameInUse(_) if trouble == Trouble::Namesake => {
+                replica.cursor = CursorId::new(Some(replica.shard), "b").expect("the name is valid");
+                Tried::StopForName
+            }
+            ServeError::Store(_) if trouble == Trouble::Outage => Tried::StopForStore,
+            ServeError::Subscription(SubscriptionError::BeyondCut { .. }) if self.plan.has_restore => {
+                self.rebuild(index);
+                Tried::StopBeyondCut
+            }
+            _ => return Err(Broken { rule: "I53", what: format!("{cursor} stops without cause: {error}") }),
+        };
+        self.count(tried);
+        if matches!(error, ServeError::Differs { .. }) && self.plan.is_calm() {
+            let report = self.cluster.ledger().and_then(|ledger| ledger.backlog(votes::stopped_cursor(cursor)));
+            hold!(report.is_some(), "I53", "{cursor} has not reported its stop: {error}");
+        }
+        Ok(())
+    }
+}

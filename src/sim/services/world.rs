@@ -1,0 +1,223 @@
+//! One schedule of services: its phases, and whose turn it is.
+use std::rc::Rc;
+
+use ordain_types::{NodeId, ParticipantSeq};
+use ordain_wire::data::votes;
+
+use super::bank::Transfer;
+use super::callers::{Caller, Exit, deposit, draw_transfers};
+use super::cluster::Cluster;
+use super::coverage::Tried;
+use super::log::SharedLog;
+use super::plan::{Plan, Retention, Trouble, pick};
+use super::process::{Process, Step};
+use super::replicas::{Health, Replica};
+use crate::Schedule;
+use crate::check::{Broken, hold};
+use crate::journaled::MS;
+use crate::world::datagrams::Endpoint;
+
+/// The longest wait for anything.
+const LIVENESS_NS: u64 = 10_000 * MS;
+/// The index of the operator among the callers.
+const OPERATOR: usize = 0;
+
+pub(super) struct World {
+    pub(super) plan: Plan,
+    pub(super) rng: fastrand::Rng,
+    pub(super) cluster: Cluster,
+    pub(super) log: SharedLog,
+    /// By shard. In the network they come before the callers.
+    pub(super) replicas: Vec<Replica>,
+    pub(super) callers: Vec<Process<Exit>>,
+}
+
+impl World {
+    pub(super) fn new(schedule: &Schedule) -> Self {
+        let mut rng = fastrand::Rng::with_seed(schedule.seed);
+        let plan = Plan::draw(&mut rng);
+        let mut replicas = Vec::new();
+        for shard in plan.shard_ids() {
+            for index in 0..plan.replicas {
+                let process = Process::new(replicas.len(), rng.u64(..));
+                replicas.push(Replica::new(&plan, shard, index, process));
+            }
+        }
+        let operator = Process::new(replicas.len() + OPERATOR, rng.u64(..));
+        let cluster = Cluster::new(schedule, &plan, rng.fork());
+        Self { plan, rng, cluster, log: SharedLog::default(), replicas, callers: vec![operator] }
+    }
+
+    pub(super) fn count(&self, tried: Tried) {
+        self.log.borrow_mut().coverage.count(tried);
+    }
+
+    pub(super) fn play(&mut self) -> Result<(), Broken> {
+        self.run_until("the servers", |world| world.cluster.is_durable())?;
+        self.start_replicas()?;
+        if self.plan.trouble == Trouble::DeadPeer {
+            for replica in self.replicas.iter_mut().step_by(self.plan.replicas) {
+                replica.process.kill();
+            }
+        }
+        for _ in 0..self.rng.usize(2..5) {
+            let transfers = draw_transfers(&self.plan, &mut self.rng);
+            self.add_caller(transfers);
+        }
+        self.strike_for_a_while()?;
+        if self.plan.has_restore {
+            self.restore()?;
+            self.strike_for_a_while()?;
+        }
+        self.cluster.heal();
+        self.log.borrow_mut().is_healed = true;
+        self.run_until("all calls to end", |world| !world.callers.iter().any(Process::is_running))?;
+        for replica in self.replicas.iter_mut().filter(|replica| !replica.process.is_running()) {
+            replica.process.wake_at = self.cluster.now;
+        }
+        self.run_until("all replicas to catch up", Self::have_calls_ended)?;
+
+        // Every service must still work, and a replica that has stopped must get further.
+        let deposits = self.plan.shard_ids().into_iter().map(|shard| deposit(&mut self.rng, shard)).collect();
+        self.add_caller(deposits);
+        self.run_until("all replicas to settle all calls", |world| world.have_calls_ended() && world.is_settled())?;
+        self.check()
+    }
+
+    fn start_replicas(&mut self) -> Result<(), Broken> {
+        let may_be_late = self.plan.has_crashes && self.plan.retention != Retention::Few;
+        for replica in &mut self.replicas {
+            let most = if may_be_late { pick(&mut self.rng, &[1, 1, 1, 300]) } else { 1 };
+            replica.process.wake_at = self.cluster.now + self.rng.u64(0..most * MS);
+        }
+        self.run_until("the replicas to start", |world| {
+            let has_started = |replica: &Replica| {
+                let cursor = votes::vote_cursor(replica.cursor).filter(|_| replica.health != Health::Released);
+                world.cluster.ledger().is_some_and(|ledger| ledger.backlog(cursor.unwrap_or(replica.cursor)).is_some())
+            };
+            may_be_late || world.replicas.iter().all(has_started)
+        })
+    }
+
+    fn caller(&mut self, principal: &str) -> Caller {
+        Caller { connector: self.cluster.connector(principal), log: Rc::clone(&self.log), rng: self.rng.fork() }
+    }
+
+    fn add_caller(&mut self, transfers: Vec<Transfer>) {
+        // Callers with a key of their own get their results without asking.
+        let principal = pick(&mut self.rng, &["shop", "till", "web"]);
+        let mut caller = self.caller(principal);
+        let mut process = Process::new(self.replicas.len() + self.callers.len(), self.rng.u64(..));
+        process.start(move |_| caller.call_all(&transfers));
+        self.callers.push(process);
+    }
+
+    /// Lets the operator fail a call, unless it is busy.
+    fn veto(&mut self, shard: NodeId, seq: ParticipantSeq) {
+        let found = (1..).zip(self.cluster.sequence(shard)).find(|(number, _)| *number == seq.get());
+        let Some(call) = found.map(|(_, call)| (call.order, call.ts)) else { return };
+        if !self.callers[OPERATOR].is_running() {
+            let operator = self.caller("responder");
+            self.callers[OPERATOR].start(move |_| operator.fail(shard, seq, call));
+        }
+    }
+
+    fn strike_for_a_while(&mut self) -> Result<(), Broken> {
+        for _ in 0..self.rng.u32(1..12) {
+            let most = pick(&mut self.rng, &[10, 10, 60]);
+            self.pause(most * MS)?;
+            if self.plan.has_crashes && self.rng.u32(0..4) > 0 {
+                self.strike_replica();
+            }
+            if self.plan.has_server_faults && self.rng.u32(0..4) == 0 {
+                self.cluster.strike();
+                self.count(Tried::ServerFault);
+            }
+            if self.plan.trouble == Trouble::HastyOperator {
+                let shard = pick(&mut self.rng, &self.plan.shard_ids());
+                self.veto(shard, ParticipantSeq::new(self.cluster.sequence(shard).count() as u64));
+            }
+        }
+        Ok(())
+    }
+
+    fn restore(&mut self) -> Result<(), Broken> {
+        self.run_until("the servers", |world| world.cluster.is_durable())?;
+        let backup = self.cluster.backup();
+        let most = pick(&mut self.rng, &[2, 20, 200]);
+        self.pause(most * MS)?;
+        // The numbers that the operator knows may come to mean other calls.
+        self.callers[OPERATOR].kill();
+        self.log.borrow_mut().failed_by_veto.clear();
+        self.log.borrow_mut().restored_at = Some(self.cluster.restore(backup)?);
+        self.count(Tried::Restore);
+        self.run_until("the restored servers", |world| world.cluster.is_durable())
+    }
+
+    fn have_calls_ended(&self) -> bool {
+        let has_all =
+            |replica: &Replica| replica.disk.borrow().rows.len() >= self.cluster.sequence(replica.shard).count();
+        !self.callers.iter().any(Process::is_running) && self.replicas.iter().all(has_all)
+    }
+
+    /// Whether `ordain status` shows no replica as stopped or behind.
+    fn is_settled(&self) -> bool {
+        let Some(ledger) = self.cluster.ledger() else { return false };
+        self.replicas.iter().all(|replica| {
+            replica.process.is_running()
+                && ledger.backlog(replica.cursor).is_some_and(|state| state.acked == state.last)
+                && ledger.backlog(votes::stopped_cursor(replica.cursor)).is_none()
+        })
+    }
+
+    fn pause(&mut self, most_ns: u64) -> Result<(), Broken> {
+        let until = self.cluster.now + self.rng.u64(0..most_ns);
+        self.advance_to(until)
+    }
+
+    fn run_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), Broken> {
+        let until = self.cluster.now + LIVENESS_NS;
+        while !holds(self) {
+            hold!((self.cluster.now < until), "stuck", "waited for {what}");
+            self.advance_to(self.cluster.now + MS)?;
+        }
+        Ok(())
+    }
+
+    fn advance_to(&mut self, until: u64) -> Result<(), Broken> {
+        while self.cluster.now < until {
+            let of_replicas = self.replicas.iter().map(|replica| replica.process.wake_at);
+            let next = of_replicas.chain(self.callers.iter().map(|caller| caller.wake_at)).fold(until, u64::min);
+            for datagram in self.cluster.advance(next)? {
+                let Endpoint::User(user, port) = datagram.to else { continue };
+                match user.checked_sub(self.replicas.len()) {
+                    None => self.replicas[user].process.receive(self.cluster.now, port, datagram),
+                    Some(caller) => self.callers[caller].receive(self.cluster.now, port, datagram),
+                }
+            }
+            self.step_users()?;
+        }
+        Ok(())
+    }
+
+    fn step_users(&mut self) -> Result<(), Broken> {
+        let now = self.cluster.now;
+        self.log.borrow_mut().now = now;
+        self.log.borrow_mut().ordered = self.cluster.order.len();
+        for index in 0..self.replicas.len() {
+            if self.replicas[index].process.wake_at <= now {
+                self.step_replica(index)?;
+            }
+        }
+        for caller in self.callers.iter_mut().filter(|caller| caller.wake_at <= now) {
+            if let Step::Returned(Err(error)) = caller.step(&mut self.cluster) {
+                return Err(Broken { rule: "I52", what: format!("a caller or the operator is told: {error}") });
+            }
+        }
+        let deadly = self.log.borrow_mut().deadly.pop_first();
+        if let Some((shard, seq)) = deadly {
+            self.veto(shard, seq);
+        }
+        Ok(())
+    }
+}
