@@ -237,11 +237,14 @@ impl Order {
                 Some(Declined::NoMemory)
             }
             Action::Change(change) => {
-                let declined = self
-                    .replica
-                    .change_cursor(now, cursor, change, next.map(|(order, ts)| self.in_archive(order, ts)))
-                    .err();
-                declined.filter(|why| *why != Declined::NotRegistered || !pending.is_routine())
+                let archived = next.map(|(order, ts)| self.in_archive(order, ts));
+                match self.replica.change_cursor(now, cursor, change, archived) {
+                    Err(Declined::NotRegistered) if pending.is_routine() => None,
+                    Err(Declined::Gone) if next.is_some_and(|(order, _)| self.awaits_archives(order)) => {
+                        Some(Declined::NotNow)
+                    }
+                    changed => changed.err(),
+                }
             }
             _ => Some(Declined::Unsupported),
         };

@@ -102,4 +102,9 @@ impl Order {
         let peers = &self.archive.peers;
         InArchive { ts, through: peers.synced(Reliance { first: order, backlog: None, seen: 0 }, peers.majority()) }
     }
+
+    /// Whether a cursor that cannot begin at this archived transaction now may be able to in a moment.
+    pub(in crate::order) fn awaits_archives(&self, order: OrderNo) -> bool {
+        self.replica.ledger().is_archiving() && self.archive.peers.may_soon_have(order)
+    }
 }

@@ -139,6 +139,14 @@ impl Peers {
         synced[SERVERS_MAX - archives]
     }
 
+    /// Whether a majority may have all from this number on, once the archives have synced and reported.
+    pub(super) fn may_soon_have(&self, first: OrderNo) -> bool {
+        let will_have = |report: Report| report.health == Health::Working && report.from <= first;
+        let is_lacking =
+            |report: Report| report.health == Health::Off || (report.health.is_readable() && !will_have(report));
+        self.is_majority(will_have) || self.those(is_lacking).is_empty()
+    }
+
     /// How safely the archives keep what cursors need, if they need anything.
     pub(super) fn custody(&self) -> Custody {
         let mut keepings = [Keeping::Unknown; SERVERS_MAX];
