@@ -144,9 +144,10 @@ impl Connector {
         let deadline = clock::monotonic().plus(timeout);
         let sequence = votes::sequence_of(service).ok_or(FailCallError::NoVotes)?;
         let mut registry = Registry::from(self.reader(timeout).map_err(RegistryError::Query)?);
-        let replicas = registry.cursors_of(service)?;
         let voters = registry.cursors_of(sequence)?.into_iter().filter(|state| votes::is_vote_cursor(state.cursor));
         let cursor = voters.max_by_key(|state| state.acked).ok_or(FailCallError::NoVotes)?;
+        // Only now: a replica adds its own cursor first, so this listing has at least one.
+        let replicas = registry.cursors_of(service)?;
         if seq.get() == 0 || replicas.iter().all(|state| state.last < seq) {
             return Err(FailCallError::NoSuchCall);
         }

@@ -1,7 +1,9 @@
 //! `ordain order` with data: where it reads it from, and what it says when a transaction is refused.
 
+use std::ffi::OsStr;
 use std::io::Write as _;
-use std::process::Stdio;
+use std::os::unix::ffi::OsStrExt as _;
+use std::process::{Command, Stdio};
 
 use crate::support::{Cluster, STEADY, UNLIMITED, ordain, releases, wait_for};
 
@@ -33,6 +35,21 @@ fn text_file_and_standard_input_give_the_same_bytes() {
     assert_says(order(&cluster, &["--tx", TX, "--data-file", "-"], b"move 5\n"), 0, "number      1\n");
     assert_says(order(&cluster, &["--tx", TX, "--data", "move 5"], b""), 1, "with other participants or data");
     assert_says(order(&cluster, &["--data-file", "-"], &[0xff; 1_024]), 0, "number      2\n");
+}
+
+#[test]
+fn a_pasted_retry_has_the_same_bytes() {
+    let cluster = Cluster::start_with(1, &[STEADY, UNLIMITED]);
+    let data = b"-{\n\t'\xff' $HOME\n}";
+    // No replica runs, so each call is ordered and then times out.
+    let call = |command: &mut Command| String::from_utf8(command.output().unwrap().stderr).unwrap();
+    let mut first = ordain();
+    first.args(["call", "--participants", "12,30", "--tx", TX, "--timeout", "500ms", "--config"]).arg(cluster.config());
+    first.arg("--data").arg(OsStr::from_bytes(data));
+    let said = wait_for("a place", || Some(call(&mut first)).filter(|said| said.contains("keeps its place")));
+    let pasted = &said[said.rfind(first.get_program().to_str().unwrap()).unwrap()..];
+    wait_for("the retry to get that place", || call(Command::new("sh").args(["-c", pasted])).find("keeps its place"));
+    assert_says(order(&cluster, &["--tx", TX, "--data-file", "-"], data), 0, "number      1\n");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use ordain_client::{Ask, Connector};
 use ordain_wire::data::votes::{self, MAGIC};
 
 use crate::support::data::{connect, servers};
+use crate::support::keys::expect;
 use crate::support::probes::wait_check;
 use crate::support::{Cluster, STEADY};
 
@@ -82,4 +83,17 @@ fn a_stopped_replica_fails_the_check_until_it_is_retired() {
     operator.remove_cursor(replica).unwrap();
     assert_eq!(operator.cursors().unwrap(), []);
     wait_check(&cluster, false, 0, &["orders"]);
+}
+
+#[test]
+fn the_operator_fails_only_a_call_that_replicas_can_vote_on() {
+    let cluster = Cluster::start_with(1, &RIGHTS);
+    let replica = add_replica(&cluster);
+    assert_eq!(forbidden(&mut connect(&cluster, "caller"), &[&[7]], b"poison"), 0);
+    expect(&cluster, "participant fail 7 1", 1, "no replica of that participant votes");
+    registry(&cluster, "seven").join_votes(replica).unwrap();
+    expect(&cluster, "participant fail 7 2", 1, "no call of that number");
+    for _ in 0..2 {
+        expect(&cluster, "participant fail 7 1 --reason poison", 0, "call 1 of participant 7 has failed");
+    }
 }
