@@ -53,6 +53,14 @@
 //! | I40 | no reader is told that a transaction is gone while an archive has it, even an unreadable one or that of a server that is down |
 //! | I41 | when all servers say that one may be stopped, a majority of the archives has what I38 asks, however many hosts were replaced |
 //!
+//! | | checked in the schedules of `services` |
+//! |---|---|
+//! | I50 | in the end every replica holds what a serial execution gives, in which an id counts once, shards that commit together fail together, and a sound call fails only by the operator, or by a faulty replica whose peers may be away |
+//! | I51 | no replica applies a failed call that shards commit together, none applies without a yes what was doubted before its start, and none applies a call that a restore has lost |
+//! | I52 | a caller hears only what is synced, and what that execution gives, unless a yes has lost the race or a restore has lost the decision |
+//! | I53 | a replica stops only for a fault that it had, and reports it; a second process under its name stops |
+//! | I54 | a replica votes on a call only when all earlier ones have a vote |
+//!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
 //! rule removed (`protocol::replica::mutations`). A script shows this, or random schedules do within a stated number of

@@ -172,7 +172,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         }),
     };
     let faults = match args.faults.unwrap_or(faults) {
-        Faults::Services => return services::run(args, seed, schedules),
+        Faults::Services if args.mode == Mode::Deadline => {
+            return Err(Error::usage("services act only on final answers; leave out --mode deadline"));
+        }
+        Faults::Services => {
+            report_assertions(args.json, sim::services::replay);
+            return services::run(seed, schedules, args.servers, args.json);
+        }
         Faults::None => sim::Faults::None,
         Faults::Loss => sim::Faults::Loss,
         Faults::Crash => sim::Faults::Crash,

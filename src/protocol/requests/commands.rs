@@ -12,7 +12,7 @@ use ordain_types::{LocalTime, Span};
 
 use super::barriers::Barriers;
 use crate::ledger::DataLimits;
-use crate::ledger::data::votes::CURSOR_SLOTS;
+use crate::ledger::data::cursors::CURSOR_SLOTS;
 use crate::membership::features::Consent;
 
 const ACK_EVERY: Span = Span::millis(200);

@@ -28,12 +28,12 @@ pub(super) struct Transfer {
 
 impl Transfer {
     pub(super) const fn data(&self) -> [u8; 2] {
-        [self.kind as u8, self.amount.cast_unsigned()]
+        [self.kind as u8, self.amount.to_le_bytes()[0]]
     }
 
     pub(super) fn read(tx: TxId, shards: impl Iterator<Item = NodeId>, data: &[u8]) -> Self {
         let kinds = [Kind::Sound, Kind::Malformed, Kind::ClosedAccount, Kind::BreaksConstraint, Kind::Poison];
-        Self { tx, shards: shards.collect(), kind: kinds[usize::from(data[0])], amount: data[1].cast_signed() }
+        Self { tx, shards: shards.collect(), kind: kinds[usize::from(data[0])], amount: i8::from_le_bytes([data[1]]) }
     }
 
     pub(super) fn kind_at(&self, shard: NodeId) -> Kind {

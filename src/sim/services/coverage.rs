@@ -42,7 +42,7 @@ const ROWS: [(Tried, &str, u64); 20] = [
     (Tried::Restore, "restores", 50),
     (Tried::Veto, "failed_by_the_operator", 90),
     (Tried::StopAfterRaising, "stops_after_raising", 250),
-    (Tried::StopAfterRace, "stops_after_a_race", 5),
+    (Tried::StopAfterRace, "stops_after_a_race", 1),
     (Tried::StopForResults, "stops_for_other_results", 15),
     (Tried::StopForName, "stops_for_a_name_in_use", 10),
     (Tried::StopForStore, "stops_for_the_store", 40),

@@ -8,14 +8,7 @@
 //! | `replicas`, `callers` | the programs, and the operator |
 //! | `log`, `check`, `coverage` | what they did; whether that was right; whether it was enough |
 //!
-//! | | invariant |
-//! |---|---|
-//! | I50 | in the end every replica holds what a serial execution gives, in which an id counts once, shards that commit together fail together, and a sound call fails only by the operator, or by a faulty replica whose peers may be away |
-//! | I51 | no replica applies a failed call that shards commit together, none applies without a yes what was doubted before its start, and none applies a call that a restore has lost |
-//! | I52 | a caller hears only what is synced, and what that execution gives, unless a yes has lost the race or a restore has lost the decision |
-//! | I53 | a replica stops only for a fault that it had, and reports it; a second process under its name stops |
-//! | I54 | a replica votes on a call only when all earlier ones have a vote |
-//!
+//! The crate's head lists the invariants I50 to I54.
 //! Once the faults end, every call must end, and every replica must catch up and withdraw its report.
 //! **Not here**: SQL, wrong declarations, expiry of results, and upgrades of servers.
 mod bank;

@@ -13,12 +13,14 @@ use core::ops::Range;
 
 use ordain_types::prefetch::prefetch_item;
 use ordain_types::{NodeId, OrderNo, Timestamp};
+use ordain_wire::command::REGISTERED_MAX;
 use ordain_wire::snapshot::{BacklogRow, CELL, Cap, CursorRow, Mark};
 use ordain_wire::transaction::{TRANSACTION_MAX, len_of};
 
-use super::votes::BACKLOG_SLOTS;
 use crate::mutations::Mutation;
 
+/// The most backlogs, with those of vote sequences.
+pub(super) const BACKLOG_SLOTS: usize = 2 * REGISTERED_MAX;
 const TAG_LEN: usize = 4;
 /// The bytes of a transaction in one cell.
 const CELL_PAYLOAD: usize = CELL - TAG_LEN;

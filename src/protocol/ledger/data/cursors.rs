@@ -10,10 +10,11 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use ordain_types::NodeId;
-use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::snapshot::{Cap, CursorRow};
 
-use super::votes::CURSOR_SLOTS;
+/// The most cursors, with those of vote sequences.
+pub(crate) const CURSOR_SLOTS: usize = 2 * CURSORS_MAX;
 
 /// What cursors are sorted by first: the whole order comes last.
 fn rank(participant: Option<NodeId>) -> u64 {

@@ -22,7 +22,7 @@ pub(super) mod archived;
 pub mod backlog;
 mod changes;
 pub(super) mod commands;
-mod cursors;
+pub(crate) mod cursors;
 mod dropping;
 mod in_force;
 mod keeping;
@@ -33,4 +33,4 @@ pub(super) mod rows;
 pub(super) mod state;
 #[cfg(test)]
 mod tests;
-pub(crate) mod votes;
+mod votes;

@@ -11,11 +11,11 @@ use ordain_wire::snapshot::{
     BacklogRow, CELL, Cap, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row, ServiceRow,
 };
 
-use super::backlog::{Backlog, Backlogs, KeptBacklog, narrow};
+use super::backlog::{BACKLOG_SLOTS, Backlog, Backlogs, KeptBacklog, narrow};
 use super::changes::FIRST_CELL;
 use super::limits::{DataLimits, smallest};
 use super::state::DataState;
-use super::votes::{BACKLOG_SLOTS, CURSOR_SLOTS};
+use super::cursors::CURSOR_SLOTS;
 use crate::ledger::records::Record;
 use crate::ledger::state::Ledger;
 use crate::mutations::RemovedRule;
