@@ -38,6 +38,8 @@ pub(super) struct Peers {
     pub(super) last_call: ParticipantSeq,
     /// Whether this replica was then reported as stopped.
     pub(super) is_reported: bool,
+    /// The last call that it had settled when a listing showed no such report.
+    unreported_at: Option<ParticipantSeq>,
     /// Cursors that have passed a call without giving its result. They belong to plain subscribers.
     readers: BTreeSet<CursorId>,
     /// The peers for which the replica has waited in vain, and at which call.
@@ -63,6 +65,7 @@ impl Peers {
             alone_until: LocalTime::default(),
             last_call: ParticipantSeq::default(),
             is_reported: false,
+            unreported_at: None,
             readers: BTreeSet::new(),
             silent: BTreeMap::new(),
         };
@@ -145,6 +148,19 @@ impl Peers {
     fn note_readers(&mut self, call: ParticipantSeq) {
         self.readers =
             self.listed.iter().filter(|peer| !peer.votes && peer.acked >= call).map(|peer| peer.cursor).collect();
+    }
+
+    /// Lists the cursors once more after the replica's last call. A predecessor or a namesake may have reported a stop
+    /// under its name since the last listing, and an idle service would show that for ever.
+    pub(super) fn look_for_report(&mut self, settled: ParticipantSeq) -> Result<(), ServeError> {
+        if self.unreported_at == Some(settled) || !self.is_stale(clock::monotonic()) {
+            return Ok(());
+        }
+        let is_listed = self.refresh()?.is_some();
+        if is_listed && !self.is_reported {
+            self.unreported_at = Some(settled);
+        }
+        Ok(())
     }
 
     pub(super) fn withdraw_report(&mut self) -> Result<(), ServeError> {

@@ -266,6 +266,7 @@ impl Replica {
         self.calls.acknowledge(Position::new(self.instance, settled.seq).into())?;
         let Some(voter) = self.voter.as_mut().filter(|voter| voter.is_served()) else { return Ok(()) };
         voter.acknowledge(settled)?;
+        voter.peers.look_for_report(settled.seq)?;
         let has_got_further = settled.seq > self.started_after || settled.seq >= voter.peers.last_call;
         if voter.peers.is_reported && has_got_further {
             voter.peers.withdraw_report()?;

@@ -35,6 +35,15 @@ fn a_late_replica_starts_from_the_archives() {
     }
 }
 
+/// The second process reports its stop under the name of the first, which may then become idle.
+#[ignore = "long"]
+#[test]
+fn the_report_of_a_namesake_is_withdrawn() {
+    for seed in seeds(|plan| plan.trouble == Trouble::Namesake).take(300) {
+        run(seed, 3).unwrap();
+    }
+}
+
 #[test]
 fn a_seed_gives_the_same_schedule_again() {
     for seed in 0..5 {
