@@ -17,7 +17,9 @@ fn latest(servers: &[Report]) -> Option<&Report> {
 /// The warning, if a server lacks memory or a backlog is near its quota.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
     let shortage = servers.iter().filter(|server| is_member(server)).find_map(shortage);
-    shortage.or_else(|| Lag::warning(&fullest(servers).filter(|lag| !stops_all(lag)).collect::<Vec<_>>()))
+    shortage.or_else(|| {
+        Lag::warning(&fullest(servers).filter(|lag| !stops_all(lag) && !stops_service(lag)).collect::<Vec<_>>())
+    })
 }
 
 /// The trouble, if the whole order's backlog is full. It is no proof of an outage: a small transaction may still fit,
@@ -25,6 +27,13 @@ pub(super) fn warning(servers: &[Report]) -> Option<String> {
 pub(super) fn trouble(servers: &[Report]) -> Option<String> {
     let why = Lag::warning(&[fullest(servers).find(stops_all)?])?;
     Some(format!("any transaction may be refused, because {why}"))
+}
+
+/// The trouble, if a vote sequence is full. Unlike with a participant's backlog, no sender is told.
+pub(super) fn stalled_service(servers: &[Report]) -> Option<String> {
+    let lag = fullest(servers).find(stops_service)?;
+    let service = votes::service_of_companion(lag.cursor)?;
+    Some(format!("service {service} may stand still for lack of room for its votes: {}", Lag::warning(&[lag])?))
 }
 
 /// The trouble, if replicas of services have stopped.
@@ -51,6 +60,10 @@ fn fullest(servers: &[Report]) -> impl Iterator<Item = Lag> {
 
 const fn stops_all(lag: &Lag) -> bool {
     lag.full && lag.participant.is_none()
+}
+
+fn stops_service(lag: &Lag) -> bool {
+    lag.full && votes::is_vote_cursor(lag.cursor)
 }
 
 fn shortage(server: &Report) -> Option<String> {

@@ -97,3 +97,13 @@ fn the_operator_fails_only_a_call_that_replicas_can_vote_on() {
         expect(&cluster, "participant fail 7 1 --reason poison", 0, "call 1 of participant 7 has failed");
     }
 }
+
+#[test]
+fn a_full_vote_sequence_fails_the_check() {
+    let cluster = Cluster::start_with(1, &RIGHTS);
+    registry(&cluster, "seven").join_votes(add_replica(&cluster)).unwrap();
+    expect(&cluster, "participant add 4250000007 --cursor votes.a --quota 16KiB", 0, "of 16 KiB");
+    let vote = [&MAGIC[..], &[0; 1_016]].concat();
+    assert_eq!(forbidden(&mut connect(&cluster, "seven"), &[&[SEQUENCE][..]; 14], &vote), 0);
+    wait_check(&cluster, false, 1, &["service 7 may stand still", "--cursor votes.a --quota"]);
+}

@@ -115,6 +115,7 @@ impl Verdict {
         let mut troubles: Vec<_> = backlogs::trouble(servers).into_iter().chain(trouble::all(servers)).collect();
         let denial = absence::denial(servers.iter().filter(|server| server.not_told == Some("no_key")));
         let status = if denial.is_some() { Status::Permission } else { Status::No };
+        troubles.extend(backlogs::stalled_service(servers));
         troubles.extend(backlogs::stopped_replicas(servers));
         troubles.extend(archive::trouble(servers));
         troubles.extend(denial);
