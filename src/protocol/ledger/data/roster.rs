@@ -11,7 +11,8 @@ use ordain_wire::command::QUOTA_MIN;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::{CELL, CursorRow};
 
-use super::votes::{BACKLOG_SLOTS, CURSOR_SLOTS};
+use super::backlog::BACKLOG_SLOTS;
+use super::cursors::CURSOR_SLOTS;
 use crate::ledger::state::Ledger;
 
 const HEAD_LEN: usize = 3 * 8;
