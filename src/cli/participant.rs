@@ -11,6 +11,7 @@ use ordain_stats::backlogs::{Lag, size};
 use ordain_types::{NodeId, ParticipantSeq, Span, updated};
 use ordain_wire::command::{BacklogState, QUOTA_MIN};
 use ordain_wire::data::cursor::CursorId;
+use ordain_wire::records::Lookup;
 
 use crate::error::{Error, Status};
 use crate::flags::expected::Expected;
@@ -261,11 +262,17 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
 }
 
 fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(), Error> {
-    // This checks the instance as the other commands do. In another, the number may be that of another call.
-    let mut registry = at.registry()?;
-    registry.cursors_of(service)?;
-    let (cluster, _) = at.target.connector()?;
-    cluster.with_instance(registry.instance()).fail_call(service, seq, reason, at.timeout)?;
+    let (cluster, config) = at.target.connector()?;
+    // This read checks the key's right, and the instance. In another instance, the number may be that of another call.
+    let mut reader = at.expected.reader((&cluster, config.as_ref()), None, at.timeout)?;
+    let (batch, _) = reader.read(Lookup::Participant(service, seq), 1)?;
+    cluster.with_instance(reader.instance()).fail_call(service, seq, reason, at.timeout)?;
+    if let Some(call) = batch.iter().find(|call| call.seq == seq) {
+        let mut line = Vec::new();
+        let as_json = false;
+        out::transaction::write_line(&call.view, as_json, &mut line);
+        out::text(String::from_utf8_lossy(&line))?;
+    }
     Ok(out::line(format_args!("call {seq} of participant {service} has failed; restart the replicas that hang"))?)
 }
 

@@ -17,7 +17,7 @@ pub(super) enum Coupling {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trouble {
     None,
-    /// The first replica of each shard raises where a healthy one would not.
+    /// The first replica of each shard raises where a healthy one would not. Of three, the second may too.
     Raises,
     /// The same, and its only peer is of a release that does not vote.
     RaisesBesideReleased,

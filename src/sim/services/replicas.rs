@@ -46,6 +46,7 @@ impl Replica {
     pub(super) fn new(plan: &Plan, shard: NodeId, index: usize, process: Process<ServeError>) -> Self {
         let health = match (plan.trouble, index) {
             (Trouble::Raises | Trouble::RaisesBesideReleased, 0) => Health::Raises,
+            (Trouble::Raises, 1) if plan.replicas == 3 && plan.trouble_from.is_multiple_of(2) => Health::Raises,
             (Trouble::RaisesBesideReleased, _) => Health::Released,
             (Trouble::WrongResult, 0) if shard.get() == 1 => Health::GivesWrongResult,
             _ => Health::Sound,

@@ -13,9 +13,9 @@ use ordain_wire::snapshot::{
 
 use super::backlog::{BACKLOG_SLOTS, Backlog, Backlogs, KeptBacklog, narrow};
 use super::changes::FIRST_CELL;
+use super::cursors::CURSOR_SLOTS;
 use super::limits::{DataLimits, smallest};
 use super::state::DataState;
-use super::cursors::CURSOR_SLOTS;
 use crate::ledger::records::Record;
 use crate::ledger::state::Ledger;
 use crate::mutations::RemovedRule;
