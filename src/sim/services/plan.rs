@@ -104,6 +104,7 @@ impl Plan {
             }
             Trouble::WrongResult => plan.replicas = plan.replicas.max(2),
             Trouble::DeadPeer => {
+                plan.retention = pick(rng, &[plan.retention, Retention::Few]);
                 plan.replicas = 2;
                 plan.has_crashes = false;
             }

@@ -203,7 +203,7 @@ impl World {
         }
     }
 
-    fn kill_replica(&mut self, index: usize) {
+    pub(super) fn kill_replica(&mut self, index: usize) {
         self.replicas[index].process.kill();
         self.count(Tried::Crash);
         if self.plan.retention != Retention::Few && self.rng.u32(0..4) == 0 {

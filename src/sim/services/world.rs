@@ -75,6 +75,11 @@ impl World {
         for replica in self.replicas.iter_mut().filter(|replica| !replica.process.is_running()) {
             replica.process.wake_at = self.cluster.now;
         }
+        if self.plan.trouble == Trouble::DeadPeer {
+            // While it catches up, it has read more votes than it has followed, and needs them again after a crash.
+            self.pause(30 * MS)?;
+            self.kill_replica(0);
+        }
         self.run_until("all replicas to catch up", Self::have_calls_ended)?;
 
         // Every service must still work, and a replica that has stopped must get further.
