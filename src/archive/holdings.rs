@@ -1,4 +1,4 @@
-//! Says which order numbers cursors need, and which of those some files hold. It reads no disk and no clock.
+//! Says which order numbers cursors need, and which of those some files hold (R-HELD). It is pure.
 //!
 //! A server surveys its own archive, and a restore the files that it is given.
 //!

@@ -548,7 +548,7 @@ fn a_full_archive_fetches_the_needed_part_of_a_hole_and_marks_the_end_at_a_stop(
     server.store.close();
     let mut server = Server::new(&files, 64 << 10, None, 1_000);
     server.need(1..=450);
-    server.meet(kept, 1..=700, Keeping::Partial);
+    server.meet(kept, 1..=1_000, Keeping::Partial);
     assert_eq!(server.status().keeping, Keeping::Whole);
     assert_eq!(server.all().to_string(), "1 to 450, 1000");
 }
@@ -574,4 +574,17 @@ fn later_files_name_the_first_transaction_that_was_ordered_after_a_start() {
     server.append(30);
     let head = names(&files, Kind::Open)[0];
     assert_eq!(Origin::read(&mut files, head).unwrap().starts, [Mark::of(&kept(FORK + 1)).unwrap()]);
+}
+
+#[test]
+fn an_open_file_that_is_emptied_is_fetched_again_without_a_reader() {
+    let mut files = Memory::default();
+    let mut server = Server::start(&files, AMPLE, None, 0);
+    server.append(50);
+    server.meet(kept, 1..=50, Keeping::Whole);
+    let head = names(&files, Kind::Open)[0];
+    files.remove(&head).unwrap();
+    files.create(&head).unwrap();
+    assert_eq!(server.status().counters.damaged_files, 1);
+    assert_eq!(server.all(), (1..=50).into());
 }

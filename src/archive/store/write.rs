@@ -120,7 +120,19 @@ impl<F: Files> Store<F> {
         Origin::read(&mut self.files, name).map_err(|fault| Trouble::of_read(name, fault))
     }
 
+    /// Reads back the head's last synced transaction. If somebody has cut the file short, writing has gone on behind a run
+    /// of zeros, and its size does not show that.
+    fn verify_head(&mut self) -> Result<(), Trouble> {
+        let Some(head) = self.head() else { return Ok(()) };
+        match self.mark_at(head.writer.synced.max(head.writer.name.first)) {
+            Err(damage @ Trouble::Damaged(_)) => Err(damage),
+            // Other errors of a read are no reason to stop writing.
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn sync_head(&mut self) -> Result<(), Trouble> {
+        self.verify_head()?;
         if let Some(head) = &mut self.history.outputs[Source::Feed as usize].file {
             head.writer.sync(&mut self.files)?;
         }
@@ -129,6 +141,9 @@ impl<F: Files> Store<F> {
 
     /// Closes the file of a source, if one is open, and takes it into use.
     pub(super) fn close_file(&mut self, source: Source) -> Result<(), Trouble> {
+        if source == Source::Feed {
+            self.verify_head()?;
+        }
         let Some(OpenFile { writer, first_ts, .. }) = self.output(source).file.take() else { return Ok(()) };
         let open_name = writer.name;
         let closed = writer.close(&mut self.files);

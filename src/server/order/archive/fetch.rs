@@ -19,7 +19,7 @@ const PACE: Span = Span::micros(500);
 const TIMEOUT: Span = Span::millis(20);
 const ATTEMPTS: u32 = 5;
 
-/// The fetch that is under way.
+/// The fetch that is in flight.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     wanted: Wanted,

@@ -146,7 +146,7 @@ impl Slot {
         self.ask().is_some_and(|own| Ask { bytes: wanted.bytes, ..own } == wanted)
     }
 
-    /// Whether the read that is under way is likely to answer this one too.
+    /// Whether the read that is in flight is likely to answer this one too.
     pub(super) fn will_answer(&self, wanted: Ask) -> bool {
         let (State::Queued(own) | State::Reading(own)) = self.state else { return false };
         match Position::of(own.lookup).zip(Position::of(wanted.lookup)) {
