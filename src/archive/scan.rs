@@ -6,7 +6,8 @@ use std::ops::ControlFlow;
 
 use ordain_wire::transaction::TransactionView;
 
-use crate::chain::{Origin, roster};
+use crate::chain::origin::Origin;
+use crate::chain::roster;
 use crate::files::{Fault, Files};
 use crate::format::{self, CHECK_LEN, FILE_MAX, HEADER_LEN, RECORD_MAX};
 use crate::name::Name;

@@ -5,7 +5,7 @@
 use ordain_types::{NodeId, TxId};
 use ordain_wire::transaction::TransactionView;
 
-use crate::chain::Mark;
+use crate::chain::origin::Mark;
 use crate::files::{Fault, Files};
 use crate::format::{
     self, FILE_MAX, HEADER_LEN, Layout, MARK_EVERY, PAGE_LEN, PAGE_WORDS, RECORD_MAX, RUN_WORDS, TRAILER_LEN,

@@ -8,7 +8,8 @@ use hashbrown::HashMap;
 use ordain_types::{NodeId, Timestamp};
 use ordain_wire::transaction::TransactionView;
 
-use crate::chain::{Origin, roster};
+use crate::chain::origin::Origin;
+use crate::chain::roster;
 use crate::files::Files;
 use crate::format::{self, CHECK_LEN, Layout, MARK_EVERY, PAGE_LEN, PAGE_WORDS, RUN_WORDS, narrow};
 use crate::name::{Kind, Name};

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use ordain_wire::transaction::TransactionView;
 
-use super::Copy;
+use super::copy::Copy;
 use crate::chain::{Piece, roster};
 use crate::dir::Dir;
 use crate::files::{Fault, Files};
@@ -161,7 +161,7 @@ fn read_file(files: &mut impl Files, source: usize, name: Name, depth: Depth) ->
     };
     let piece = if is_damaged { Piece::scan(files, name, u64::MAX)? } else { Piece::read(files, name, u64::MAX)? };
     // Nothing reads or copies more of it, so junk cannot pass for a full directory.
-    let size = size.min(super::FILE_MAX.into());
+    let size = size.min(crate::format::FILE_MAX.into());
     Ok(File { source, name, size, is_damaged, piece: piece.map(|piece| Piece { source, ..piece }) })
 }
 

@@ -1,85 +1,17 @@
 //! Reads copies of an archive's files, for the commands. It changes nothing, and works while a server runs.
 //!
-//! - `copies` reads several directories as one.
+//! - `copy` reads one directory, and `copies` several as one.
 //! - `branches` sorts their files into histories, and `lineage` finds those that a restore may use.
 
 mod branches;
 mod copies;
+mod copy;
 mod lineage;
 #[cfg(test)]
 mod tests;
 
-use std::io;
-use std::ops::ControlFlow;
-use std::path::Path;
-
-use ordain_wire::transaction::TransactionView;
-
 pub use self::branches::{Branch, Standing};
 pub use self::copies::{Copies, Depth, File, cover, numbers_in};
+pub use self::copy::Copy;
 pub use self::lineage::{History, Lineage, Rival};
-use crate::dir::Dir;
-use crate::files::{Fault, Files};
 pub use crate::format::FILE_MAX;
-use crate::name::Name;
-use crate::scan;
-
-/// Some files of one directory, sorted by their first numbers.
-#[derive(Debug)]
-pub struct Copy<F = Dir> {
-    files: F,
-    pub names: Vec<Name>,
-}
-
-impl Copy {
-    /// One file, or those in a directory. `None` if there is no file of an archive.
-    pub fn open(path: &Path) -> io::Result<Option<Self>> {
-        if path.is_dir() {
-            let copy = Self::of(Dir::read_only(path))?;
-            return Ok(if copy.names.is_empty() { None } else { Some(copy) });
-        }
-        let Some(name) = path.file_name().and_then(|name| Name::parse(name.to_str()?)) else { return Ok(None) };
-        // Later, a missing file would pass for one that a running server has deleted.
-        path.metadata()?;
-        Ok(Some(Self { files: Dir::read_only(&path.with_file_name(".")), names: vec![name] }))
-    }
-}
-
-impl<F: Files> Copy<F> {
-    pub fn of(mut files: F) -> io::Result<Self> {
-        Ok(Self { names: files.list()?, files })
-    }
-
-    /// Checks every byte of a closed file, and the beginning of an open one.
-    pub fn check(&mut self, name: Name) -> Result<(), Fault> {
-        scan::check(&mut self.files, name)
-    }
-
-    /// Passes the sound transactions of any file to `wants_more`.
-    pub fn read(&mut self, name: Name, wants_more: &mut dyn FnMut(&TransactionView<'_>) -> bool) -> Result<(), Fault> {
-        let size = self.files.size(&name)?;
-        scan::for_each(&mut self.files, name, size, &mut |_, transaction| {
-            if wants_more(transaction) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })
-    }
-
-    /// Looks a transaction of a closed file up as a server does: by its number, its id and its participants. Returns whether
-    /// the first two lead to it; the index omits a sequence that has begun again.
-    pub fn looks_up(&mut self, name: Name, transaction: &TransactionView<'_>) -> Result<bool, Fault> {
-        let size = self.files.size(&name)?;
-        let mut segment = crate::segment::Segment::open(&mut self.files, name, size)?;
-        for (participant, seq) in transaction.parts() {
-            if let Some(run) = segment.run(participant)?.filter(|run| (run.first..run.end()).contains(&seq.get())) {
-                let offsets = segment.offsets(run, seq.get(), 4)?;
-                segment.at(&offsets, &mut Vec::new(), &mut |_, _| true)?;
-            }
-        }
-        let mut is_found = false;
-        let offsets = segment.candidates(transaction.tx)?;
-        segment.at(&offsets, &mut Vec::new(), &mut |_, found| {
-            is_found = found == transaction;
-            !is_found
-        })?;
-        Ok(is_found && segment.mark_at(transaction.order.get())?.ts == transaction.ts)
-    }
-}

@@ -1,6 +1,9 @@
 //! Copies of histories that part after number 10.
+use std::ops::ControlFlow;
+
 use ordain_types::{Cut, Instance, OrderNo};
 use ordain_wire::history::Ancestry;
+use ordain_wire::transaction::TransactionView;
 
 use super::*;
 use crate::chain::tests::History::{Kept, Lost};
