@@ -404,6 +404,7 @@ fn a_short_archive_searches_its_peers_for_a_reader_that_comes_back() {
     let mut settled = |ask| {
         // The inquiry before ends. Its fetches would let this search advance in several steps.
         server.view.now = server.view.now.plus(Span::secs(2));
+        server.status();
         for _ in 0..2 {
             assert_eq!(server.chunk(ask).found.presence, Presence::Unknown, "{ask:?}");
             assert_eq!(server.status().oldest, oldest, "nothing is stored");
