@@ -236,3 +236,21 @@ def test_results_expire_in_bounded_steps(cluster, connect):
     with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), run_sql, keep_results=1e-6):
         left = [int(client.call(uuid.uuid4(), [1], b"SELECT count(*) FROM ordain_results")) for _ in range(4)]
     assert left == [4500, 2501, 502, 1]
+
+
+@on_postgres
+def test_a_new_schema_cannot_hide_the_bookmark(cluster, connect, batch):
+    batch((ONE, ""))
+    db = connect()
+    db.execute("CREATE SCHEMA earlier; SET search_path = earlier, public")
+    with pytest.raises(ordain.StoreError, match="`public` has this participant's bookmark"):
+        ordain.serve(*cluster.address, 1, db, run_sql, replica="a")
+
+
+@on_sqlite
+def test_a_cursor_that_only_a_cycle_holds_stops_no_replica(batch):
+    def function(db, call):
+        cycle = [db.connection.execute("INSERT INTO seen VALUES (1), (2), (3) RETURNING one")]
+        cycle.append(cycle)
+
+    batch(("x", ""), function=function)

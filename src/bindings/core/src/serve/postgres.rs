@@ -60,6 +60,20 @@ fn stateful_schema_query() -> String {
     )
 }
 
+/// New tables in an earlier schema of the path would hide the bookmark, and every call would be applied again.
+fn refuse_hidden_bookmark(host: &mut dyn Host, participant: u32) -> Sql<()> {
+    let elsewhere = "SELECT nspname FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
+         WHERE pg_class.oid = to_regclass('ordain_progress') AND nspname <> current_schema()";
+    let Some(schema) = host.value(elsewhere)? else { return Ok(()) };
+    if host.value(&format!("SELECT 1 FROM ordain_progress WHERE participant = {participant}"))?.is_none() {
+        return Ok(());
+    }
+    Err(Exception::found(format_args!(
+        "schema `{schema}` has this participant's bookmark, but is not first in the search_path; put it first, or take \
+         it out if it is another replica's"
+    )))
+}
+
 pub(super) struct Postgres {
     /// A query that takes back a call's changes to the settings on which the library's statements depend.
     restore_settings: String,
@@ -74,7 +88,8 @@ pub(super) struct Postgres {
 }
 
 impl Postgres {
-    pub(super) fn open(host: &mut dyn Host) -> Sql<Self> {
+    pub(super) fn open(host: &mut dyn Host, participant: u32) -> Sql<Self> {
+        refuse_hidden_bookmark(host, participant)?;
         let settings = host.query(SETTINGS)?.concat();
         let stateful = stateful_schema_query();
         Ok(Self {
@@ -163,6 +178,9 @@ impl Dialect for Postgres {
             if reads_unset_setting(&code) {
                 hazards.push(format!("in {place}, {READS_UNSET_SETTING}"));
             }
+        }
+        if let Some(zone) = host.value("SHOW timezone")?.filter(|zone| !zone.ends_with("UTC") && zone != "GMT") {
+            hazards.push(format!("this connection's time zone is {zone}; give all replicas the same one, best UTC"));
         }
         hazards.extend(self.hazards_of_calls.iter().map(|warning| warning.to_string()));
         Ok(hazards)

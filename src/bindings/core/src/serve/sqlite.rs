@@ -114,6 +114,9 @@ impl Dialect for Sqlite {
             if let Some(source) = CLOCKS_AND_DICE.iter().find(|source| definition.contains(*source)) {
                 hazards.push(not_deterministic(&format!("{kind} `{name}`"), source));
             }
+            if !self.enforces_keys && (definition.contains("ONDELETE") || definition.contains("ONUPDATE")) {
+                hazards.push(format!("this connection ignores the foreign keys of `{name}`; give all replicas the same PRAGMA foreign_keys"));
+            }
             if rolls_back(&definition) {
                 hazards.push(format!(
                     "{kind} `{name}` can roll back a transaction, and what a function writes after that may not be \

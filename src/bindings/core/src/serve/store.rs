@@ -40,13 +40,13 @@ pub(super) struct SqlStore<'h> {
 }
 
 /// Asks the database what it is. Each refuses the other's question.
-fn dialect_of(host: &mut dyn Host) -> Sql<Box<dyn Dialect>> {
+fn dialect_of(host: &mut dyn Host, participant: u32) -> Sql<Box<dyn Dialect>> {
     let version = ask(host, "SELECT version()")?.unwrap_or_default();
     let number = version.strip_prefix("PostgreSQL ").unwrap_or_default();
     let major: String = number.chars().take_while(char::is_ascii_digit).collect();
     // `COMMIT AND CHAIN` came with version 12.
     if major.parse().is_ok_and(|major: u32| major >= 12) {
-        return Ok(Box::new(Postgres::open(host)?));
+        return Ok(Box::new(Postgres::open(host, participant)?));
     }
     if ask(host, "SELECT sqlite_version()")?.is_some() {
         return Ok(Box::new(Sqlite::default()));
@@ -69,7 +69,7 @@ impl<'h> SqlStore<'h> {
         // The program may have made its tables without a commit. The query reports it if that has failed.
         host.query("SELECT 1")?;
         host.commit()?;
-        let mut dialect = dialect_of(host)?;
+        let mut dialect = dialect_of(host, participant)?;
         let tables = Tables::open(host, participant, dialect.key_type())?;
         dialect.recover(host)?;
         host.commit()?;

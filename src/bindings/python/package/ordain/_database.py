@@ -1,5 +1,6 @@
 """What differs between the drivers of databases. What to make of it is decided in the native library."""
 
+import gc
 import sys
 import traceback
 from collections.abc import Iterator, Mapping
@@ -74,7 +75,14 @@ class Database:
         """All statements of the function's last run, if they are known."""
 
     def execute(self, sql: str, *parameters: object) -> int:
-        self.own.execute(sql, *parameters)
+        try:
+            self.own.execute(sql, *parameters)
+        except Exception as error:
+            if "SQL statements in progress" not in str(error):
+                raise
+            # SQLite has done nothing. A cycle of references may hold a cursor that the function has dropped.
+            gc.collect()
+            self.own.execute(sql, *parameters)
         return int(self.own.rowcount)
 
     def query(self, sql: str, *parameters: object) -> list[list[str]]:
