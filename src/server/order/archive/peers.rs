@@ -6,6 +6,17 @@ use ordain_wire::archive::{Custody, Health, Holding, Keeping, Report};
 
 /// An older report does not count.
 const CURRENT: Span = Span::secs(1);
+/// For so long after a process was replaced, backlogs may still be freed on the word of its archive.
+const SETTLING: Span = Span::millis(100);
+
+/// Which reports know of all that was left to the archives of former members.
+#[derive(Clone, Copy, Debug)]
+enum Informed {
+    /// None yet, since a member was replaced at this time.
+    NotSince(LocalTime),
+    /// Those that have seen so many entries.
+    After(u64),
+}
 
 /// Where archived transactions can be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +54,8 @@ pub(super) struct Peers {
     me: ServerId,
     servers: usize,
     heard: [Option<Heard>; SERVERS_MAX],
+    members: [Incarnation; SERVERS_MAX],
+    informed: Informed,
     now: LocalTime,
     /// About the first number that cursors need, as far as this server's archive can tell.
     needed_from: OrderNo,
@@ -50,11 +63,20 @@ pub(super) struct Peers {
 
 impl Peers {
     pub(super) fn new(me: ServerId, servers: usize) -> Self {
-        Self { me, servers, heard: [None; SERVERS_MAX], now: LocalTime::default(), needed_from: OrderNo::default() }
+        Self {
+            me,
+            servers,
+            heard: [None; SERVERS_MAX],
+            members: Default::default(),
+            informed: Informed::After(0),
+            now: LocalTime::default(),
+            needed_from: OrderNo::default(),
+        }
     }
 
     pub(super) const fn forget(&mut self) {
         self.heard = [None; SERVERS_MAX];
+        self.informed = Informed::NotSince(self.now);
     }
 
     pub(super) fn note(&mut self, server: ServerId, heard: Heard) {
@@ -63,6 +85,10 @@ impl Peers {
 
     /// Forgets what earlier processes of a server have said. This one may be on another host, or have no archive.
     pub(super) fn note_member(&mut self, server: ServerId, member: Incarnation) {
+        if self.members[server.index()] != member {
+            self.members[server.index()] = member;
+            self.informed = Informed::NotSince(self.now);
+        }
         let heard = &mut self.heard[server.index()];
         if member.get() != 0 && heard.is_some_and(|heard| heard.incarnation != member) {
             *heard = None;
@@ -73,6 +99,12 @@ impl Peers {
         self.now = own.at;
         self.needed_from = needed_from;
         self.note(self.me, own);
+    }
+
+    pub(super) fn note_delivered(&mut self, entries: u64) {
+        if matches!(self.informed, Informed::NotSince(at) if self.now.since(at) >= SETTLING) {
+            self.informed = Informed::After(entries);
+        }
     }
 
     fn current(&self, server: ServerId) -> Option<Heard> {
@@ -152,7 +184,12 @@ impl Peers {
         let mut keepings = [Keeping::Unknown; SERVERS_MAX];
         for server in ServerSet::all(self.servers) {
             if let Some(heard) = self.current(server) {
-                keepings[server.index()] = self.holding(heard).keeping;
+                let is_informed = matches!(self.informed, Informed::After(entries) if heard.report.seen >= entries);
+                keepings[server.index()] = match self.holding(heard).keeping {
+                    // Cursors may need more by now, of which the replaced host had one of the copies.
+                    Keeping::Whole if !is_informed => Keeping::Fetching,
+                    keeping => keeping,
+                };
             }
         }
         Custody::of(&keepings[..self.servers])

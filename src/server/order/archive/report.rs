@@ -82,6 +82,7 @@ impl Order {
                 archive.peers.note(peer, Heard { report: OFF, holding: None, incarnation, at: now });
             }
         }
+        archive.peers.note_delivered(self.replica.ledger().delivered());
         own
     }
 

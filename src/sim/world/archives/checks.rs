@@ -100,6 +100,7 @@ impl World {
         for archive in self.archives.iter_mut().flat_map(|archives| &mut archives.of) {
             if archive.loss == Some(Loss::Replaced) {
                 archive.loss = None;
+                archive.inherited = self.checks.model.retained_from()..self.checks.model.last() + 1;
             }
         }
         self.check_needed("I41")
@@ -114,8 +115,11 @@ impl World {
         for id in model.data.registered.keys() {
             for order in model.data.left_to_archives(*id).map(|seq| model.order_of(*id, seq)) {
                 let each = archives.of.iter().zip(&synced);
-                let count =
-                    each.filter(|(archive, numbers)| archive.loss.is_some() || numbers.contains(&order)).count();
+                let count = each
+                    .filter(|(archive, numbers)| {
+                        archive.loss.is_some() || archive.inherited.contains(&order) || numbers.contains(&order)
+                    })
+                    .count();
                 hold!(
                     2 * count > synced.len(),
                     rule,

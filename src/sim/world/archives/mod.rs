@@ -10,6 +10,7 @@ mod disk;
 mod faults;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use ordain_archive::{Files, Limits, Worker};
 use ordain_server::order::archive::Buffers;
@@ -68,6 +69,8 @@ struct Archive {
     /// A process has run without it, although it had files.
     was_hidden: bool,
     loss: Option<Loss>,
+    /// The numbers that its new host had in its ledger when the next was allowed to stop. R-HELD counts those as held.
+    inherited: Range<u64>,
     /// It was seen to lack a number between two that it had.
     had_hole: bool,
     /// The numbers in its files, each with the time from which its peers can know of it.
