@@ -378,6 +378,7 @@ impl Recovery {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one line for each field")]
 fn summary(report: &Report, seed: u64, ms: u64) -> Summary {
     let Report { tally, recovery_ns, violation } = report;
     let violation = violation.as_deref();
