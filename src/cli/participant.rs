@@ -244,7 +244,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             show(&registry.ack_cursor(id, ParticipantSeq::new(*seq))?)?;
         }
         Command::Fail { id, seq, reason, at } => fail(NodeId::new(*id), ParticipantSeq::new(*seq), reason, at)?,
-        Command::List { json, at } => list(&at.registry()?.cursors()?, *json)?,
+        Command::List { json, at } => list(&at.registry()?.cursors_with_votes()?, *json)?,
         Command::Remove { which, at } => {
             let (id, mut registry) = (which.get()?, at.registry()?);
             require_name(&mut registry, id)?;

@@ -13,6 +13,7 @@ use ordain_types::{Instance, NodeId, ParticipantSeq, ServerSet, Span, majority_o
 use ordain_wire::command::{BacklogState, Change, Declined, NO_QUOTA, QUOTA_MIN, REGISTERED_MAX};
 use ordain_wire::data::backlog::{Action, Backlog};
 use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
+use ordain_wire::data::votes::is_vote_cursor;
 use ordain_wire::snapshot::CELL;
 
 use super::error::QueryError;
@@ -351,13 +352,22 @@ impl Registry {
         Ok(all)
     }
 
-    /// Like [`Registry::list`], with all cursors. Those of the whole order come last.
+    /// Like [`Registry::list`], with all cursors. Those of the whole order come last. The cursors that keep a service's
+    /// votes are left out: they come and go with its replicas' cursors, and never catch up.
     ///
     /// Both read page by page, so later cursors may show a later moment of the call.
     ///
     /// # Errors
     /// If no server answers.
     pub fn cursors(&mut self) -> Result<Vec<BacklogState>, RegistryError> {
+        let mut cursors = self.cursors_with_votes()?;
+        cursors.retain(|state| !is_vote_cursor(state.cursor));
+        Ok(cursors)
+    }
+
+    /// Like [`Registry::cursors`], with those that keep votes.
+    #[doc(hidden)]
+    pub fn cursors_with_votes(&mut self) -> Result<Vec<BacklogState>, RegistryError> {
         let mut all: Vec<BacklogState> = Vec::new();
         loop {
             // Each page begins with the last cursor of the one before.

@@ -81,7 +81,7 @@ fn a_stopped_replica_fails_the_check_until_it_is_retired() {
 
     let mut operator = registry(&cluster, "local");
     operator.remove_cursor(replica).unwrap();
-    assert_eq!(operator.cursors().unwrap(), []);
+    assert_eq!(operator.cursors_with_votes().unwrap(), []);
     wait_check(&cluster, false, 0, &["orders"]);
 }
 

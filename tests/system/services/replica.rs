@@ -156,7 +156,7 @@ impl Drop for Running {
 
 /// How far the first cursor of this name has come.
 pub(super) fn cursor(cluster: &Cluster, name: &str) -> Option<u64> {
-    let cursors = registry_at(cluster, None).cursors().unwrap();
+    let cursors = registry_at(cluster, None).cursors_with_votes().unwrap();
     cursors.iter().find(|state| state.cursor.name() == name).map(|state| state.acked.get())
 }
 

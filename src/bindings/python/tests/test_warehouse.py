@@ -80,7 +80,7 @@ class Site:
             self.cluster.pids[server - 1] = self.start(os.environ["ORDAIN"], *serve).pid
 
     def cursors(self):
-        return {cursor.name: cursor for cursor in self.registry.cursors() if cursor.participant == ID}
+        return {cursor.name: cursor for cursor in self.registry.cursors()}
 
     def until(self, holds):
         deadline = time.monotonic() + 180
