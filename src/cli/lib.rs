@@ -194,6 +194,7 @@ answer in time, or another temporary failure; 77 permission denied.";
 /// Like [`main`], for a program that was built from the commit with this hash. Any other text means that it is unknown.
 #[must_use]
 pub fn main_at(commit: &str) -> ExitCode {
+    signals::survive_file_size_limit();
     Commit::set(commit);
     main()
 }

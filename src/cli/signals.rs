@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 
 use crate::error::Error;
 
@@ -26,6 +26,12 @@ pub(crate) fn count(signals: &[i32]) -> Result<Arc<AtomicUsize>, Error> {
         register(signal, Arc::clone(&count)).map_err(|cause| Error::io("signal handlers", &cause))?;
     }
     Ok(count)
+}
+
+/// Makes a write beyond `ulimit -f` fail like any other. Its signal would end the process without a word.
+pub(crate) fn survive_file_size_limit() {
+    // If a sandbox refuses the handler, only that message is lost.
+    _ = count(&[SIGXFSZ]);
 }
 
 /// Whether this process was started with the signal ignored.

@@ -105,6 +105,7 @@ fn fix(cause: &io::Error) -> &'static str {
         io::ErrorKind::ReadOnlyFilesystem => {
             "mount the file system read-write; under systemd, add the directory to the unit's ReadWritePaths="
         }
+        io::ErrorKind::FileTooLarge => "raise `ulimit -f`, or under systemd the unit's LimitFSIZE=",
         io::ErrorKind::NotADirectory => "the path must be a directory, and the journal follows no link inside it",
         io::ErrorKind::NotFound => "keep cleaners of old files away from journal.dir",
         _ => "check the disk and the kernel's log",

@@ -53,6 +53,16 @@ fn without_direct_writes_the_journal_goes_through_the_page_cache() {
     assert_holds(&cluster, 1, &[500]);
 }
 
+#[test]
+fn a_limit_on_the_size_of_files_is_reported() {
+    let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop", "journal.on=true"]);
+    let mut limited = Command::new("prlimit");
+    limited.arg("--fsize=2000000").arg(ordain().get_program());
+    cluster.spawn_by(limited, 1, &[]);
+    assert!(cluster.ended(1).code().is_some_and(|code| code != 0));
+    assert!(cluster.log(1).contains("File too large"), "{}", cluster.log(1));
+}
+
 #[ignore = "long"]
 #[test]
 fn without_io_uring_auto_falls_back_and_says_so() {
