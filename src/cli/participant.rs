@@ -194,16 +194,19 @@ impl At {
 }
 
 fn sequence(text: &str) -> Result<CursorId, String> {
-    (text != "all").then(|| number(text, 0..=u32::MAX).map(NodeId::new)).transpose().map(CursorId::unnamed)
+    if text == "all" {
+        return Ok(CursorId::unnamed(None));
+    }
+    let id = number(text, 0..=u32::MAX)?;
+    Ok(CursorId::unnamed(Some(NodeId::new(id))))
 }
 
 fn drop_after(text: &str) -> Result<Span, String> {
     if text == "never" {
         return Ok(Span::default());
     }
-    Some(crate::flags::span_like(text, "1h")?)
-        .filter(|span| span.get() > 0)
-        .ok_or_else(|| "give a time above 0, or never".to_owned())
+    let time = crate::flags::span_like(text, "1h")?;
+    if time.get() > 0 { Ok(time) } else { Err("give a time above 0, or never".to_owned()) }
 }
 
 fn quota(text: &str) -> Result<u64, String> {
@@ -212,7 +215,7 @@ fn quota(text: &str) -> Result<u64, String> {
     }
     let allowed = format!("allowed: {} or more (bytes, or with KiB, MiB, GiB), or none", size(QUOTA_MIN as u64));
     let bytes = units::read(text, Measure::Size).map_err(|flaw| format!("{flaw}; {allowed}"))?;
-    Some(bytes).filter(|bytes| *bytes >= QUOTA_MIN as u64).ok_or(allowed)
+    if bytes >= QUOTA_MIN as u64 { Ok(bytes) } else { Err(allowed) }
 }
 
 /// A line of `list --json`.
@@ -227,7 +230,9 @@ struct Listed {
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     match &args.command {
         Command::Add { which, quota, after, drop_after, at } => {
-            let (id, after, mut registry) = (which.get()?, after.map(ParticipantSeq::new), at.registry()?);
+            let id = which.get()?;
+            let after = after.map(ParticipantSeq::new);
+            let mut registry = at.registry()?;
             let options = updated!(CursorOptions::default(), after, quota = *quota, drop_after = *drop_after);
             if quota.is_some() {
                 require_name(&mut registry, id)?;
@@ -239,14 +244,17 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             show(&state)?;
         }
         Command::Ack { which, seq, at } => {
-            let (id, mut registry) = (which.get()?, at.registry()?);
+            let id = which.get()?;
+            let mut registry = at.registry()?;
             require_name(&mut registry, id)?;
-            show(&registry.ack_cursor(id, ParticipantSeq::new(*seq))?)?;
+            let state = registry.ack_cursor(id, ParticipantSeq::new(*seq))?;
+            show(&state)?;
         }
         Command::Fail { id, seq, reason, at } => fail(NodeId::new(*id), ParticipantSeq::new(*seq), reason, at)?,
         Command::List { json, at } => list(&at.registry()?.cursors_with_votes()?, *json)?,
         Command::Remove { which, at } => {
-            let (id, mut registry) = (which.get()?, at.registry()?);
+            let id = which.get()?;
+            let mut registry = at.registry()?;
             require_name(&mut registry, id)?;
             registry.remove_cursor(id)?;
             let names = sibling_names(&mut registry, id).unwrap_or_default();
@@ -301,7 +309,9 @@ fn sibling_names(registry: &mut Registry, id: CursorId) -> Result<Vec<String>, R
 
 fn show(state: &BacklogState) -> Result<(), Error> {
     let BacklogState { cursor, acked, bytes, quota, .. } = *state;
-    let (from, bytes, quota) = (acked.get() + 1, size(bytes), size(quota));
+    let from = acked.get() + 1;
+    let bytes = size(bytes);
+    let quota = size(quota);
     let usage = if state.is_archived {
         ", in memory and in the archives".to_owned()
     } else {
@@ -316,11 +326,10 @@ pub(super) fn list(states: &[BacklogState], json: bool) -> Result<(), Error> {
     let now = clock::realtime();
     let lags: Vec<Lag> = states.iter().map(|state| Lag::of(state, now)).collect();
     if json {
-        let line = |(lag, state): (Lag, &BacklogState)| {
+        for (lag, state) in lags.into_iter().zip(states) {
             let drop_after_s = state.drop_after.map(|span| std::time::Duration::from_nanos(span.get()).as_secs_f64());
-            serde_json::json!(Listed { lag, last: state.last.get(), drop_after_s })
-        };
-        lags.into_iter().zip(states).map(line).try_for_each(out::line)?;
+            out::line(serde_json::json!(Listed { lag, last: state.last.get(), drop_after_s }))?;
+        }
     } else if lags.is_empty() {
         out::note("ordain: no participant that this key may read is registered; see `ordain participant add --help`");
     } else {
