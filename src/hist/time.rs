@@ -22,6 +22,7 @@ pub enum Time {
 impl Time {
     /// Reads `14:03`, `14:03:20.5`, `2026-12-26`, or a time by RFC 3339, such as `2026-12-26T15:03:20+01:00`. It also
     /// takes what `date` and databases print: a space for the `T`, a comma for the point, and offsets like `+01` or `-0500`.
+    #[must_use]
     pub fn of_clock(text: &str) -> Option<Self> {
         let text = text.trim().to_ascii_uppercase();
         let (date, clock) = text.split_once(['T', ' ']).unwrap_or((&text, "00:00"));

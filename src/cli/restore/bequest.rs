@@ -230,7 +230,7 @@ impl Bequest {
     fn give_history(&mut self, config: &Config, id: ServerId) -> Result<(), Error> {
         let dir = config.archive_dir(id);
         let failed = |cause| Error::file("archive.dir", &dir, &cause);
-        let limit = config.settings().archive.size as u64;
+        let limit = config.settings().archive.size;
         let given: Vec<Piece> = self.pieces.iter().filter(|piece| self.archives.is_given(piece)).cloned().collect();
         if given.is_empty() && self.needed.is_empty() {
             return Ok(());
