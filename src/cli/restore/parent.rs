@@ -116,12 +116,10 @@ impl Parent {
         };
         let pieces = self.archives.files().iter().filter_map(|file| file.piece.as_ref());
         let mut newer: Vec<Piece> = pieces.filter(is_newer).cloned().collect();
-        // The earliest file of each is the one that would contradict the ledger.
-        newer.sort_by_key(|piece| (piece.name.instance, piece.first.order));
-        newer.dedup_by_key(|piece| piece.name.instance);
+        newer.sort_by_key(|piece| piece.name.instance);
 
-        for piece in newer {
-            let other = piece.name.instance;
+        for pieces in newer.chunk_by(|one, next| one.name.instance == next.name.instance) {
+            let other = pieces[0].name.instance;
             let found = format!(
                 "the archive has newer files of instance {other}. If that is a successor of {}, give a backup of it, or its successor's file",
                 lineage.instance
@@ -133,7 +131,12 @@ impl Parent {
             }
             // Whoever names a backup has chosen its history. A directory stands for the newest.
             let is_chosen = choice.is_none() || request.confirmed.contains(&other);
-            if !is_chosen && self.archives.read(|copies| copies.contradicts(&lineage.anchors, &piece))? {
+            // Its first files may hold only what it has inherited.
+            let mut differs = false;
+            for piece in pieces {
+                differs |= self.archives.read(|copies| copies.contradicts(&lineage.anchors, piece))?;
+            }
+            if differs && !is_chosen {
                 let why = format!("{found}. It has other transactions before --to. {give_up}, add --yes {other}");
                 return Err(unchanged(Status::No, why));
             }
