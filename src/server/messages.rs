@@ -194,6 +194,13 @@ impl RequestSlot {
         self.has_landmark.then_some(&self.landmark)
     }
 
+    /// The last number that a request may be told, if it was first sent before a restore that may have lost it.
+    #[inline(always)]
+    pub(crate) fn cut(&self) -> Option<OrderNo> {
+        let landmark = *self.landmark()?;
+        (landmark == Landmark::only_through(landmark.order)).then_some(landmark.order)
+    }
+
     #[inline(always)]
     pub(crate) fn set_landmark(&mut self, landmark: Option<Landmark>) {
         self.has_landmark = landmark.is_some();

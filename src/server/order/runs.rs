@@ -2,10 +2,9 @@
 
 use ordain_protocol::replica::{Consent, Now, Replica, Request, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{Participants, RequestNo};
+use ordain_types::{OrderNo, Participants, RequestNo};
 use ordain_wire::data::votes;
 use ordain_wire::frame::Tail;
-use ordain_wire::history::Landmark;
 
 use super::access::{self, Access};
 use super::{Order, Out, Waiter};
@@ -63,12 +62,19 @@ fn submit_part(
         return 0;
     }
     if let Some(&landmark) = slot.landmark() {
-        if !replica.check_landmark(now, &{ *head }, landmark, waiter, out) {
-            return 0;
-        }
-        if landmark == Landmark::only_through(landmark.order) {
+        if let Some(cut) = slot.cut() {
             // This kind is judged for each transaction.
             tail.limit(0);
+            if let Some(after) = search_before_cut(replica, &{ *head }, cut, out) {
+                // Unless the archive has its place, it comes here again, and its landmark is checked then.
+                if access::judge(replica, now.local, &{ *head }, slot, waiter, out) == Access::Submit {
+                    out.hold_late_retry(replica, slot, &{ *head }, after, waiter);
+                }
+                return 0;
+            }
+        }
+        if !replica.check_landmark(now, &{ *head }, landmark, waiter, out) {
+            return 0;
         }
     }
     let writers = out.guard.rights.to(Right::Write);
@@ -93,4 +99,13 @@ fn submit_part(
         tail.limit(tail.clone().take_while(|it| replica.ledger().is_unknown_since(it.tx, since)).count());
     }
     replica.submit(now, head, tail, waiter, out)
+}
+
+/// R-LATE: if only an archive can tell whether a request has survived a restore, the number after which to look.
+#[cold]
+fn search_before_cut(replica: &mut Replica<Waiter>, head: &Submission<'_>, cut: OrderNo, out: &Out) -> Option<OrderNo> {
+    if out.late.is_none() || replica.turns_requests_away() {
+        return None;
+    }
+    replica.late_retry_after(head).filter(|token| *token < cut)
 }

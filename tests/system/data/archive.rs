@@ -191,6 +191,7 @@ fn all_hosts_are_lost_and_an_old_backup_with_a_copied_archive_restores_to_a_chos
     wait_all_durable(&cluster);
     expect(&cluster, "add 7", 0, "is registered");
     let mut client = connect(&cluster, "local");
+    let token = client.retry_token().unwrap();
     let mut places = send(&mut client, 1..=100);
     run(&cluster, "backup old.backup --config ordain.toml --timeout 60s", 0, "");
     places.extend(send(&mut client, 101..=8_000));
@@ -218,6 +219,15 @@ fn all_hosts_are_lost_and_an_old_backup_with_a_copied_archive_restores_to_a_chos
     places.extend(send(&mut connect(&cluster, "local"), 9_001..=9_001));
     assert_eq!(places[5_000].order.get(), 5_001);
     assert_brings(&mut subscribe(&cluster), &places);
+
+    // Memory has forgotten the ids that follow the parent's token, so only the archives know what has survived.
+    let retry = |number| connect(&cluster, "local").send_with(token, tx_id(number), &[AWAY], &data_of(number, LEN));
+    assert_eq!(retry(10).unwrap().order, places[9].order);
+    let lost = retry(7_000);
+    assert!(matches!(lost, Err(SendError::BeyondCut { .. })), "{lost:?}");
+    send(&mut connect(&cluster, "local"), 6_000..=9_000);
+    let sent_anew = retry(6_000);
+    assert!(matches!(sent_anew, Err(SendError::Order(ordain::OrderError::WindowExceeded))), "{sent_anew:?}");
 }
 
 #[test]

@@ -169,6 +169,8 @@ enum Finding {
     Other(OrderNo),
     /// None up to this number.
     Absent(OrderNo),
+    /// A transaction of the successor, while the retry asks for its place in the parent.
+    BeyondCut,
     Gone,
 }
 
@@ -204,7 +206,7 @@ enum Action {
 
 fn judge_retry(finding: Finding, ledger: InLedger, is_id_taken: bool) -> Action {
     match finding {
-        Finding::Gone => Action::Submit,
+        Finding::Gone | Finding::BeyondCut => Action::Submit,
         // Another attempt has been numbered meanwhile. The ledger's answer has the histories too.
         Finding::Same | Finding::Other(_) if ledger.has_record => Action::Submit,
         Finding::Same => Action::Answer,
@@ -275,7 +277,9 @@ impl Order {
                 let Ok(Some((found, _))) = TransactionView::split(bytes) else {
                     return send_elsewhere(replica, retry, out);
                 };
-                if retry.is(found.tx, found.parts().map(|(id, _)| id), found.data) {
+                if retry.slot.cut().is_some_and(|cut| found.order > cut) {
+                    Finding::BeyondCut
+                } else if retry.is(found.tx, found.parts().map(|(id, _)| id), found.data) {
                     place = Some(found);
                     Finding::Same
                 } else {
@@ -361,6 +365,7 @@ mod tests {
             (Finding::Absent(early), unknown, Action::SearchAfter(early), Action::SearchAfter(early)),
             (Finding::Absent(least), unknown, Action::SubmitWithToken(least), Action::Refuse),
             (Finding::Absent(least), retained, Action::SubmitWithToken(least), Action::Submit),
+            (Finding::BeyondCut, unknown, Action::Submit, Action::Submit),
             (Finding::Gone, unknown, Action::Submit, Action::Submit),
         ] {
             let actions = [false, true].map(|is_id_taken| judge_retry(finding, ledger, is_id_taken));
