@@ -12,7 +12,7 @@
 //! | `numbers`, `holdings` | sets of order numbers; which of them cursors need, and which are held |
 //! | `store` | all files: loading, appending, deleting, filling holes and reading |
 //! | `batch`, `jobs`, `worker` | what passes between the threads; the archive's thread |
-//! | `offline` | reading a copy of the files, for the commands |
+//! | `offline`, `loose` | for the commands: reading a copy of the files; writing what no file has |
 //!
 //! **Not here**: when a backlog may rely on the archives (`protocol::ledger`), and all that servers say to each other
 //! (`server::order::archive`).
@@ -25,6 +25,7 @@ mod files;
 mod format;
 pub mod holdings;
 mod jobs;
+mod loose;
 mod memory;
 mod name;
 mod numbers;
@@ -41,6 +42,7 @@ pub use batch::Batch;
 pub use dir::Dir;
 pub use files::{Fault, Files};
 pub use jobs::{Ask, Asker, Chunk, Claim, Counters, Exchange, FetchEnd, Found, Job, PeerArchive, Status, View, Wanted};
+pub use loose::Loose;
 pub use memory::Memory;
 pub use name::{Kind, Name};
 pub use store::Limits;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use ordain_archive::chain::{Mark, Piece};
 use ordain_archive::offline::{Copies, Copy, Depth, Lineage};
-use ordain_archive::{Fault, Name};
+use ordain_archive::{Fault, Loose, Name};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::Remains;
 use ordain_types::{Instance, OrderNo};
@@ -33,6 +33,8 @@ pub(crate) struct Archives {
     copies: Copies,
     /// In the order of [`Piece::source`].
     sources: Vec<Source>,
+    /// What cursors need, and only the ledger had before a replay.
+    pub(super) unarchived: Loose,
 }
 
 impl Archives {

@@ -13,13 +13,13 @@ use std::{fs, io};
 use ordain_archive::chain::Piece;
 use ordain_archive::holdings::{Extent, Numbers, Survey, survey};
 use ordain_archive::offline::{History, Rival, cover, numbers_in};
-use ordain_archive::{Dir, Files as _};
+use ordain_archive::{Dir, Files as _, Loose};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::Remains;
 use ordain_server::config::Config;
 use ordain_server::startup::permissions;
 use ordain_stats::backlogs::size;
-use ordain_types::{NodeId, OrderNo, ServerId, ServerSet};
+use ordain_types::{Instance, NodeId, OrderNo, ServerId, ServerSet};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::transaction::TransactionView;
 
@@ -48,6 +48,7 @@ pub(crate) struct Bequest {
     archives: Archives,
     /// Those that begin at or before the cut.
     pieces: Vec<Piece>,
+    instance: Instance,
     cut: u64,
     /// The order numbers that the successor must get.
     needed: Numbers,
@@ -77,12 +78,24 @@ impl Bequest {
         let furthest =
             pieces.iter().filter(|piece| piece.last.order > cut).max_by_key(|piece| piece.last.order).cloned();
         pieces.retain(|piece| piece.first.order <= cut);
-        let mut bequest =
-            Self { archives, pieces, cut, needed: Numbers::default(), lacking: Sequences::new(), furthest, rival };
+        let mut bequest = Self {
+            archives,
+            pieces,
+            instance: remains.instance(),
+            cut,
+            needed: Numbers::default(),
+            lacking: Sequences::new(),
+            furthest,
+            rival,
+        };
 
-        let Some(first_needed) = bequest.first_needed(ledger) else { return Ok(bequest) };
+        let Some(first_needed) = bequest.first_needed(ledger) else {
+            bequest.archives.unarchived = Loose::default();
+            return Ok(bequest);
+        };
         bequest.verify_from(first_needed)?;
-        bequest.needed = bequest.held().within(first_needed..=cut);
+        bequest.trim_unarchived(ledger);
+        bequest.needed = bequest.held().within(first_needed..=cut).with(&bequest.archives.unarchived.numbers());
         // A hole need not matter: it may have had only other participants' transactions.
         if !bequest.survey(ledger).unknown.is_empty() {
             bequest.lacking = bequest.find_lacking(ledger, first_needed)?;
@@ -124,6 +137,18 @@ impl Bequest {
         Ok(())
     }
 
+    /// Keeps of the unarchived transactions those that have left a backlog, and that no other archive has brought.
+    fn trim_unarchived(&mut self, ledger: &Ledger) {
+        let held = self.held();
+        let needed: BTreeMap<_, _> = ledger.sequences_in_archives().collect();
+        let is_needed = |sequence, number| needed.get(&sequence).is_some_and(|numbers| numbers.contains(&number));
+        self.archives.unarchived.retain(|transaction| {
+            let order = transaction.order.get();
+            let has_needed_part = transaction.parts().any(|(id, seq)| is_needed(Some(id), seq.get()));
+            !held.contains(order) && (is_needed(None, order) || has_needed_part)
+        });
+    }
+
     /// Looks for each transaction that a cursor needs.
     fn find_lacking(&mut self, ledger: &Ledger, first: u64) -> Result<Sequences, Error> {
         let mut found: Sequences = ledger.sequences_in_archives().map(|(of, _)| (of, Numbers::default())).collect();
@@ -132,11 +157,17 @@ impl Bequest {
                 numbers.insert(number..=number);
             }
         };
-        let mut visit = |transaction: &TransactionView<'_>| {
+        let mut note_all = |transaction: &TransactionView<'_>| {
             note(None, transaction.order.get());
             for (participant, seq) in transaction.parts() {
                 note(Some(participant), seq.get());
             }
+        };
+        for transaction in self.archives.unarchived.transactions() {
+            note_all(&transaction);
+        }
+        let mut visit = |transaction: &TransactionView<'_>| {
+            note_all(transaction);
             ControlFlow::Continue(())
         };
         self.archives.read(|copies| copies.follow(&self.pieces, first, &mut visit))?;
@@ -208,11 +239,24 @@ impl Bequest {
 
     /// Gives a directory the needed files that it lacks.
     pub(crate) fn copy_needed(&self, dir: &Path, transfer: Transfer) -> Result<(), Error> {
+        self.write_unarchived(dir).map_err(|cause| {
+            Error::io(format!("writing transactions that cursors need to {}", dir.display()), &cause)
+        })?;
         let pieces = self.needed_in(dir);
         self.copy(&pieces, dir, transfer).map_err(|cause| {
             let bytes = size(bytes_of(&pieces));
             Error::io(format!("copying {bytes} of archive files that cursors need to {}", dir.display()), &cause)
         })
+    }
+
+    fn write_unarchived(&self, dir: &Path) -> io::Result<()> {
+        let unarchived = &self.archives.unarchived;
+        if unarchived.numbers().is_empty() {
+            return Ok(());
+        }
+        permissions::make_dir(dir)?;
+        unarchived.write(&mut Dir::new(dir), self.instance, ordain_client::seed())?;
+        fs::File::open(dir)?.sync_all()
     }
 
     /// Fills the archives of some servers of the successor, and says what they do not get.

@@ -5,12 +5,15 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use ordain_archive::Kind;
-use ordain_archive::offline::{History, Lineage, Rival};
+use ordain_archive::holdings::Numbers;
+use ordain_archive::offline::{History, Lineage, Rival, numbers_in};
+use ordain_archive::{Kind, Loose};
 use ordain_hist::time::rfc3339;
+use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::{Remains, Roster};
-use ordain_types::{OrderNo, Timestamp};
-use ordain_wire::transaction::TransactionView;
+use ordain_types::{OrderNo, ParticipantSeq, Timestamp};
+use ordain_wire::records::Lookup;
+use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView};
 
 use super::archives::{Archives, list_of, mark_at};
 use crate::backup::file::has_memory;
@@ -162,6 +165,11 @@ fn check_start(archives: &Archives, remains: &Remains, lineage: &Lineage, to: Op
 fn replay(archives: &mut Archives, history: &History, remains: &mut Remains, to: Option<Point>) -> Result<Stop, Error> {
     let first = remains.ledger().last_order().get() + 1;
     let rosters = later_rosters(archives, history, remains)?;
+    let in_files = numbers_in(&history.pieces);
+    if in_files.contains(first) {
+        // Acknowledgements are not replayed, so backlogs overflow, and leave their older part to the archive.
+        archives.unarchived = unarchived(remains.ledger(), &in_files);
+    }
     let mut stop = Stop::End;
     let mut visit = |transaction: &TransactionView<'_>| {
         let last = remains.ledger().last_order();
@@ -182,6 +190,38 @@ fn replay(archives: &mut Archives, history: &History, remains: &mut Remains, to:
     };
     archives.read(|copies| copies.follow(&history.pieces, first, &mut visit))?;
     Ok(stop)
+}
+
+/// What cursors need of a ledger, and no file has: the archives were full, say, or their copy begins later.
+fn unarchived(ledger: &Ledger, in_files: &Numbers) -> Loose {
+    let mut loose = Loose::default();
+    for (participant, numbers) in ledger.sequences_in_backlogs() {
+        let mut next = *numbers.start();
+        while next <= *numbers.end() {
+            let lookup = match participant {
+                Some(id) => Lookup::Participant(id, ParticipantSeq::new(next)),
+                None => Lookup::Order(OrderNo::new(next)),
+            };
+            let page = ledger.read(lookup, usize::MAX, |transaction| {
+                loose.add(transaction, in_files);
+                true
+            });
+            if page.next <= next {
+                break;
+            }
+            next = page.next;
+        }
+    }
+    // A backlog lacks what was acknowledged while its backup was written. Those records may still be retained.
+    let retained = Numbers::from(ledger.retained_from().get()..=ledger.last_order().get());
+    for record in retained.without(in_files).ranges().flatten().filter_map(|order| ledger.record(OrderNo::new(order))) {
+        let is_needed = ledger.is_needed(None, record.order().get())
+            || record.parts().any(|part| ledger.is_needed(Some(part.id), part.seq.get()));
+        if is_needed {
+            loose.add(record.encode(&mut [0; TRANSACTION_MAX]), in_files);
+        }
+    }
+    loose
 }
 
 /// The rosters that are newer than the ledger: the last one after each order number.

@@ -231,6 +231,45 @@ fn all_hosts_are_lost_and_an_old_backup_with_a_copied_archive_restores_to_a_chos
 }
 
 #[test]
+fn a_restore_keeps_what_only_a_backlog_in_the_backup_has() {
+    for has_file in [false, true] {
+        let mut cluster = Cluster::start_with(1, &[&SMALL[..], &[JOURNAL, "archive.size=32MiB"]].concat());
+        expect(&cluster, "add 7", 0, "is registered");
+        let mut client = connect(&cluster, "local");
+        let mut places = Vec::new();
+        for first in [1, 101, 201] {
+            places.extend(send(&mut client, first..=first + 49));
+            client.send(tx_id(first + 50), &[NodeId::new(8)], b"").unwrap();
+        }
+        run(&cluster, "backup old.backup --config ordain.toml --timeout 60s", 0, "up to number 153");
+        // A stop closes the open file, so these files end where the backup does.
+        assert!(cluster.terminate(1).success());
+        let early: Vec<_> = fs::read_dir(dir(&cluster, 1)).unwrap().map(|file| file.unwrap().path()).collect();
+        cluster.spawn_all();
+        places.extend(send(&mut connect(&cluster, "local"), 1_001..=4_000));
+        wait_archived(&cluster, 1, 3_153);
+        assert!(cluster.terminate(1).success());
+        for file in early {
+            fs::remove_file(file).unwrap();
+        }
+        fs::rename(dir(&cluster, 1), cluster.config().with_file_name("copy")).unwrap();
+        fs::remove_dir_all(cluster.config().with_file_name("state-1")).unwrap();
+        run(&cluster, "journal check copy", 0, "numbers 154 to 3153");
+
+        let out = if has_file { " --out successor" } else { "" };
+        let restore = format!("restore old.backup copy --config ordain.toml --yes {}{out}", places[0].instance);
+        let mut said = run(&cluster, &restore, 0, "after number 3153");
+        if has_file {
+            said += &run(&cluster, "install-successor successor --config ordain.toml --id 1", 0, "");
+        }
+        assert!(!said.contains("no archive here has"), "{said}");
+        cluster.spawn_all();
+        assert_brings(&mut subscribe(&cluster), &places);
+        wait_check(&cluster, 0, "");
+    }
+}
+
+#[test]
 fn a_late_retry_gets_its_place_or_a_new_one_and_a_reader_starts_at_a_time() {
     let cluster = Cluster::start_with(3, &SMALL);
     let mut client = connect(&cluster, "local");

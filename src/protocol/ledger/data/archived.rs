@@ -252,6 +252,13 @@ impl Ledger {
         })
     }
 
+    /// For a restore: the numbers that each backlog holds, in its sequence.
+    #[doc(hidden)]
+    pub fn sequences_in_backlogs(&self) -> impl Iterator<Item = (Option<NodeId>, core::ops::RangeInclusive<u64>)> {
+        let rows = self.data.backlogs.all().iter().map(|backlog| backlog.row);
+        rows.map(|row| (row.participant(), row.gone.seq.saturating_add(1)..=row.end.seq))
+    }
+
     /// For a restore: leaves the older half of each backlog to the archive, if it has no room for a transaction.
     pub(crate) fn relieve(&mut self, participants: Participants<'_>, data_len: usize) {
         let cells = cells_of(transaction_len(participants.len(), data_len));
