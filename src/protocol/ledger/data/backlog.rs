@@ -7,7 +7,7 @@
 //! transaction ([`ordain_wire::transaction`]) takes whole cells. Each cell begins with the low half of its sequence
 //! number, so a binary search finds any transaction. Cells are numbered as they are written, the same at all servers.
 //! **Invariants**: a backlog has every number after `gone.seq`, up to its participant's last.
-//! **Limits**: [`BACKLOG_SLOTS`] backlogs. Adding, resizing or removing one moves the used cells of those after it.
+//! **Limits**: `BACKLOG_SLOTS` backlogs. Adding, resizing or removing one moves the used cells of those after it.
 use alloc::vec::Vec;
 use core::ops::Range;
 

@@ -67,7 +67,7 @@ impl Operator {
             is_one_host: rng.bool(),
             has_journal: rng.u32(0..5) > 0,
             has_own_disk: rng.bool(),
-            has_archive: seed % 4 > 0,
+            has_archive: !seed.is_multiple_of(4),
         };
         let size = [1, HOSTS][rng.usize(..2)];
         let sites = ["a", "b"].map(|name| Site::new(dir.path().join(name), layout, size));
