@@ -171,7 +171,8 @@ fn hosts_that_cannot_work_are_refused_with_cause_and_fix() {
         };
         assert_eq!(run("init DIR/d --hosts fe80::1%lan0,[fe80::2%lan0],fe80::3%lan0").0, Some(0));
         assert!(std::fs::read_to_string(dir.path().join("d/ordain.toml")).unwrap().contains("\npayload = 1452"));
-        assert_eq!(run("config check DIR/d/ordain.toml"), (Some(0), String::new()));
+        // The disk of this host may be too small for the default archive, which would be warned of.
+        assert_eq!(run("config check DIR/d/ordain.toml --set archive.size=1MiB"), (Some(0), String::new()));
         let (check, serve) = ("config check DIR/d/ordain.toml --set", "serve --id 1 --config DIR/d/ordain.toml --set");
         for (args, cause) in [
             ("init DIR/e --hosts fe80::1,fe80::2,fe80::3", "as a zone, like fe80::1%eth0"),
