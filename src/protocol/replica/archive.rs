@@ -71,8 +71,11 @@ impl<W: Copy> Replica<W> {
 
     /// Whether a sequence may have begun again, so that an archive can hold one of its numbers twice.
     #[must_use]
-    pub const fn may_renumber(&self) -> bool {
-        self.settings.participant_ttl.is_some() || self.counters.ids_forgotten > 0
+    pub fn may_renumber(&self) -> bool {
+        // Only such a refusal makes ids expire. A restore from an archive does not count refusals.
+        let refusals = self.ledger.counters().refused[usize::from(Refusal::ParticipantsFull.code()) - 1];
+        let may_have_run_short = refusals > 0 || !self.ledger.ancestry().cuts().is_empty();
+        (self.settings.participant_ttl.is_some() && may_have_run_short) || self.counters.ids_forgotten > 0
     }
 
     /// Whether a test has removed this rule.
