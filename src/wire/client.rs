@@ -180,6 +180,8 @@ impl Refused {
     /// `detail` of `not_member`: the state of the instance that the envelope names is lost, and an operator must
     /// decide.
     pub const LOST: u8 = 1;
+    /// The detail of `not_member` from a server without an archive, for a read that only an archive can answer.
+    pub const NO_ARCHIVE: u8 = 2;
     /// `detail` of `malformed`, beside the codes of [`Fault`]: this principal may not read what it asks for.
     pub const FORBIDDEN: u8 = 9;
     /// `detail` of `window_exceeded`: the request may only have a place up to a cut, and has none.

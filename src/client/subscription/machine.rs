@@ -592,6 +592,9 @@ impl Machine {
     }
 
     fn on_refusal(&mut self, server: ServerId, refused: &Refused) {
+        if refused.reason == Refusal::NotMember && refused.detail == Refused::NO_ARCHIVE {
+            self.search.note_no_archive(server);
+        }
         match refused.reason {
             _ if is_unreadable(refused) => self.on_obstacle(server, Obstacle::Unsupported),
             Refusal::Malformed => self.on_obstacle(server, Obstacle::Forbidden),

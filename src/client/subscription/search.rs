@@ -56,6 +56,8 @@ pub(super) struct Search {
     pending: ServerSet,
     last: ServerId,
     obstacles: [Option<Obstacle>; SERVERS_MAX],
+    /// The servers that lack the next transaction, and leave it to those with archives to say whether it is gone.
+    without_archive: ServerSet,
     avoided_until: [LocalTime; SERVERS_MAX],
 }
 
@@ -72,6 +74,7 @@ impl Search {
             pending: ServerSet::EMPTY,
             last,
             obstacles,
+            without_archive: ServerSet::EMPTY,
             avoided_until,
         }
     }
@@ -125,7 +128,13 @@ impl Search {
 
     /// Ends the search, and forgets what the servers said.
     pub(super) fn end(&mut self) {
-        (self.rounds, self.rounds_behind, self.obstacles) = Default::default();
+        self.rounds = 0;
+        self.rounds_behind = 0;
+        self.forget_verdict();
+    }
+
+    pub(super) fn note_no_archive(&mut self, server: ServerId) {
+        self.without_archive.insert(server);
     }
 
     pub(super) const fn record(&mut self, server: ServerId, obstacle: Option<Obstacle>) {
@@ -146,8 +155,16 @@ impl Search {
     pub(super) fn verdict(&self, next: u64) -> Option<Obstacle> {
         let is_current = |said: &Obstacle| !matches!(said, Obstacle::Gone(from) if *from <= next);
         let said = || self.obstacles.iter().flatten().copied().filter(is_current);
-        let is_agreed =
-            |one: &Obstacle| said().filter(|other| one.agrees(*other)).count() >= majority_of(self.servers.len());
+        let abstaining = self.without_archive.filter(|server| self.obstacles[server.index()].is_none());
+        // The word may be from a release that asks no peer, so a silent server's archive gets more time.
+        let has_waited = said().count() + abstaining.len() == self.servers.len() || self.rounds >= ROUNDS_TO_CATCH_UP;
+        let is_agreed = |one: &Obstacle| {
+            let mut voices = said().filter(|other| one.agrees(*other)).count();
+            if has_waited && matches!(one, Obstacle::Gone(_)) {
+                voices += abstaining.len();
+            }
+            voices >= majority_of(self.servers.len())
+        };
         // What one server still has is not gone.
         let least_gone = said().filter(|said| matches!(said, Obstacle::Gone(_))).min();
         let agreed = said().filter(is_agreed).max();
@@ -161,6 +178,7 @@ impl Search {
     /// Forgets a verdict that was reported, so that the next takes another round.
     pub(super) fn forget_verdict(&mut self) {
         self.obstacles = Default::default();
+        self.without_archive = ServerSet::EMPTY;
     }
 }
 
@@ -175,6 +193,23 @@ mod tests {
         (0..ROUNDS_FOR_SILENT).for_each(|_| search.probe(now, all, true));
         all.into_iter().zip([17, 20]).for_each(|(server, from)| search.record(server, Some(Obstacle::Gone(from))));
         assert_eq!([16, 17, 52].map(|next| search.verdict(next)), [Some(Obstacle::Gone(17)), None, None]);
+    }
+
+    #[test]
+    fn servers_without_archives_leave_the_word_on_what_is_gone_to_the_others() {
+        let all = ServerSet::all(3);
+        let archiving = ServerId::default();
+        let now = LocalTime::default();
+        let mut search = Search::new(all, archiving, now);
+        (0..ROUNDS_FOR_SILENT).for_each(|_| search.probe(now, all, true));
+        for server in all.without(archiving) {
+            search.note_no_archive(server);
+        }
+        assert_eq!(search.verdict(3), None);
+        search.record(archiving, Some(Obstacle::Forbidden));
+        assert_eq!(search.verdict(3), None);
+        search.record(archiving, Some(Obstacle::Gone(17)));
+        assert_eq!(search.verdict(3), Some(Obstacle::Gone(17)));
     }
 
     #[test]

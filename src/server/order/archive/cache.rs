@@ -81,6 +81,10 @@ impl Cache {
         }
     }
 
+    pub(crate) const fn has_archive(&self) -> bool {
+        !self.slots.is_empty()
+    }
+
     pub(super) fn clear(&mut self) {
         self.slots.iter_mut().for_each(Slot::forget);
     }
@@ -119,7 +123,8 @@ impl Cache {
     /// Whether only an archive can have the first transaction of a lookup.
     #[inline]
     pub(crate) fn is_concerned(&self, ledger: &Ledger, lookup: Lookup) -> bool {
-        (self.access != Access::AllOff || ledger.has_archive_format()) && ledger.is_past_retention(lookup)
+        let is_any_on = matches!(self.access, Access::Here | Access::NotHere);
+        (is_any_on || ledger.has_archive_format()) && ledger.is_past_retention(lookup)
     }
 
     /// Like [`Ledger::read`], but goes on into the archive. What the page skips is gone.
@@ -191,7 +196,7 @@ impl Cache {
             Access::Here => {}
             // What a cursor needs comes back when the archives are turned on again.
             Access::AllOff if !ledger.is_needed(participant, position.first_in(ledger) - 1) => return Ok(None),
-            Access::AllOff | Access::NotHere => return Err(self.elsewhere()),
+            Access::AllOff | Access::NotHere | Access::Unheard => return Err(self.elsewhere()),
         }
         let index = match self.slots.iter().position(|slot| slot.has(position)) {
             Some(index) => index,
@@ -244,7 +249,7 @@ impl Cache {
     pub(super) fn find(&mut self, tx: TxId, after: Option<OrderNo>) -> Result<Search<'_>, Unread> {
         match self.access {
             Access::Here => {}
-            Access::NotHere => return Err(self.elsewhere()),
+            Access::NotHere | Access::Unheard => return Err(self.elsewhere()),
             Access::AllOff => return Ok(Search::Gone),
         }
         let index = self.answer_to(Ask { after, ..Ask::new(Lookup::Tx(tx), Asker::Reader, 0) })?;

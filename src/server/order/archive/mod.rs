@@ -183,6 +183,9 @@ impl Order {
     /// After the readers, whose reads it passes on. Returns when to call it again.
     #[inline]
     pub(super) fn poll_archive(&mut self, now: Now, oscillator: Reading) -> LocalTime {
+        if !self.archive.peers.has_joined() && self.replica.is_member() {
+            self.note_access(now.local);
+        }
         let archive = &mut self.archive;
         let is_on = self.out.feed.is_some();
         if is_on && (archive.polled_entries != self.replica.ledger().delivered() || self.out.has_late_retries()) {
@@ -202,13 +205,8 @@ impl Order {
         self.archive.polled_at = now.local;
         self.archive.polled_entries = self.replica.ledger().delivered();
         let own = self.note_reports(now.local);
-        let peers = &self.archive.peers;
-        self.replica.wait_for_archives(peers.are_too_slow());
-        let access = peers.access(self.replica.ledger().is_archiving());
-        self.readers.cache().note(access, &self.replica);
-        if self.out.feed.is_none() {
-            self.out.late = (access == Access::NotHere).then(LateRetries::without_archive);
-        }
+        self.replica.wait_for_archives(self.archive.peers.are_too_slow());
+        self.note_access(now.local);
 
         let mut due = now.local.plus(REPORT_EVERY);
         if self.replica.is_member() {
@@ -231,6 +229,20 @@ impl Order {
         // Only the next turn sends what this has queued.
         let has_queued = stamped != self.replica.counters().stamped || queued != self.out.waiting.len();
         if has_queued { LocalTime::default() } else { due }
+    }
+
+    /// Tells readers and late retries where archived transactions can be read.
+    #[inline(never)]
+    fn note_access(&mut self, now: LocalTime) {
+        let peers = &mut self.archive.peers;
+        if !peers.has_joined() && self.replica.is_member() {
+            peers.note_joined(now, self.replica.is_founded_with_archive_format());
+        }
+        let access = peers.access(self.replica.ledger().is_archiving());
+        self.readers.cache().note(access, &self.replica);
+        if self.out.feed.is_none() {
+            self.out.late = (access == Access::NotHere).then(LateRetries::without_archive);
+        }
     }
 
     /// Whether the archive has been given all that the ledger retains, or cannot take it.

@@ -8,6 +8,9 @@ use ordain_wire::archive::{Custody, Health, Holding, Keeping, Report};
 const CURRENT: Span = Span::secs(1);
 /// For so long after a process was replaced, backlogs may still be freed on the word of its archive.
 const SETTLING: Span = Span::millis(100);
+/// A server that joins waits so long for a report before it concludes that no peer has an archive. Those without one
+/// say nothing.
+const LISTENING: Span = Span::millis(200);
 
 /// Which reports know of all that was left to the archives of former members.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +30,8 @@ pub(super) enum Access {
     Here,
     /// At another server, or here once the disk can be read.
     NotHere,
+    /// Not here, and the peers have had no time yet to report theirs.
+    Unheard,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +61,8 @@ pub(super) struct Peers {
     heard: [Option<Heard>; SERVERS_MAX],
     members: [Incarnation; SERVERS_MAX],
     informed: Informed,
+    /// When the peers' archives have had time to report; `None` while this server is no member.
+    listens_until: Option<LocalTime>,
     now: LocalTime,
     /// About the first number that cursors need, as far as this server's archive can tell.
     needed_from: OrderNo,
@@ -69,6 +76,7 @@ impl Peers {
             heard: [None; SERVERS_MAX],
             members: Default::default(),
             informed: Informed::After(0),
+            listens_until: None,
             now: LocalTime::default(),
             needed_from: OrderNo::default(),
         }
@@ -76,7 +84,19 @@ impl Peers {
 
     pub(super) const fn forget(&mut self) {
         self.heard = [None; SERVERS_MAX];
+        self.listens_until = None;
         self.informed = Informed::NotSince(self.now);
+    }
+
+    #[inline]
+    pub(super) const fn has_joined(&self) -> bool {
+        self.listens_until.is_some()
+    }
+
+    /// A founder need not wait: nothing was archived before it was there.
+    pub(super) const fn note_joined(&mut self, now: LocalTime, is_founder: bool) {
+        let waits = !is_founder && self.servers > 1;
+        self.listens_until = Some(if waits { now.plus(LISTENING) } else { self.now });
     }
 
     pub(super) fn note(&mut self, server: ServerId, heard: Heard) {
@@ -145,6 +165,8 @@ impl Peers {
         } else if is_archiving && !self.is_majority(|it| it.health == Health::Off) {
             // This server has only just started.
             Access::NotHere
+        } else if self.listens_until.is_none_or(|until| self.now < until) {
+            Access::Unheard
         } else {
             Access::AllOff
         }

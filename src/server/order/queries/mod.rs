@@ -72,6 +72,8 @@ const PERIOD: Span = Span::millis(100);
 const FORBIDDEN: Refused = Refused { detail: Refused::FORBIDDEN, ..refused(Refusal::Malformed, None) };
 /// The answer of a server that cannot tell, while another may.
 const ELSEWHERE: Refused = refused(Refusal::NotMember, Some(50_000));
+/// The same from a server that never will, so that subscribers do not wait for its word.
+const NO_ARCHIVE: Refused = Refused { detail: Refused::NO_ARCHIVE, ..ELSEWHERE };
 /// The answer to a subscriber for which there is no slot.
 const FULL: Refused = refused(Refusal::Overloaded, Some(1_000_000));
 
@@ -317,7 +319,8 @@ impl Readers {
         let archived = match self.consult_archive(source, link, slot, lookup) {
             Ok(archived) if archived.is_forbidden => return Some(FORBIDDEN),
             Ok(archived) => archived,
-            Err(Unread::Elsewhere) => return Some(ELSEWHERE),
+            Err(Unread::Elsewhere) if self.pager.cache.has_archive() => return Some(ELSEWHERE),
+            Err(Unread::Elsewhere) => return Some(NO_ARCHIVE),
             Err(Unread::Pending) => {
                 if self.parked.push(link, slot, now).is_err() {
                     self.counters.refused += 1;
