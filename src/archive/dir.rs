@@ -34,6 +34,9 @@ pub struct Dir {
 }
 
 impl Dir {
+    /// The buffers of the two files that a server writes at once: the newest, and one that fills a hole.
+    pub const MEMORY: usize = 2 * ordain_disk::BUFFER_BYTES;
+
     /// A server's own. It is created and locked at its first use, and again if it vanishes.
     #[must_use]
     pub fn new(path: &Path) -> Self {

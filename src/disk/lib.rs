@@ -24,7 +24,7 @@ const SECTOR: usize = 4096;
 /// The most bytes that are gathered for one write.
 const GATHERED_MAX: usize = 1 << 20;
 /// The buffer is one huge page, which the kernel pins and hands to the disk in one piece.
-const HUGE_PAGE: usize = 2 << 20;
+pub const BUFFER_BYTES: usize = 2 << 20;
 /// Bytes that begin or end within a sector need the cache anyway. Fewer than these are not worth a direct write besides.
 const UNALIGNED_DIRECT_MIN: usize = 64 << 10;
 
@@ -219,7 +219,7 @@ impl DirectFile {
 }
 
 fn map_buffer() -> io::Result<MmapMut> {
-    let buffer = MmapMut::map_anon(HUGE_PAGE)?;
+    let buffer = MmapMut::map_anon(BUFFER_BYTES)?;
     // Small pages work too, only more slowly.
     _ = buffer.advise(Advice::HugePage);
     Ok(buffer)

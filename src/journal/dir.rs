@@ -101,6 +101,9 @@ impl Current {
 }
 
 impl Dir {
+    /// The buffer of the file that is being written.
+    pub const MEMORY: usize = ordain_disk::BUFFER_BYTES;
+
     /// Opens the journal in `path` for writing, and locks out other writers until it is dropped. Creates nothing.
     pub fn open(path: &Path) -> Result<Self, JournalError> {
         let failed = |cause: io::Error| match cause.kind() {

@@ -394,13 +394,15 @@ impl<'a> Plan<'a> {
             + ClientKeys::BYTES;
         let sockets = |worker: &WorkerPlan| worker.roles.len() * self.own.len();
         let workers: usize = self.map.cores().map(|worker| self.uring().bytes(sockets(worker))).sum();
+        let journal_buffer = if self.journal().on { ordain_journal::Dir::MEMORY } else { 0 };
         let order = Replica::<Waiter>::memory(protocol)
             + order::out_bytes(self.payload())
             + self.journal_ring()
+            + journal_buffer
             + queries::READERS_BYTES
             + order::relay::Relays::BYTES
             + self.egress().map_or(0, |_| order::egress::BYTES)
-            + self.archive_buffers().map_or(0, |it| it.memory());
+            + self.archive_buffers().map_or(0, |it| it.memory() + ordain_archive::Dir::MEMORY);
         let stats = self.stats_file().memory();
         let data = self.data_limits().memory(protocol.servers);
         order + data + self.map.ingresses() * per_ingress + workers + EVENTS * size_of::<Option<Event>>() + stats
