@@ -187,6 +187,13 @@ impl<F: Files> Store<F> {
         Ok(Step::Done)
     }
 
+    /// Whether the holes after a file have room for all of the sequence that a walk back has not found yet.
+    fn may_begin_after(&self, stop: &Stop, walk: &Walk) -> bool {
+        let Some(oldest) = walk.oldest else { return true };
+        let holes = Numbers::from(stop.last..=oldest.order).without(self.history.shelf.numbers());
+        oldest.seq <= holes.count() + 1
+    }
+
     /// Looks for the file that has the wanted number, or else for the first that has a later one.
     fn seek_sequence(
         &mut self,
@@ -195,7 +202,7 @@ impl<F: Files> Store<F> {
         chunk: &Chunk,
         walk: &mut Walk,
     ) -> Result<Step, Trouble> {
-        if stop.is_behind_hole && chunk.ask.stops_at_holes {
+        if stop.is_behind_hole && chunk.ask.stops_at_holes && self.may_begin_after(stop, walk) {
             walk.after = stop.last;
             return Ok(walk.turn());
         }
