@@ -219,6 +219,7 @@ fn send(
 ) -> Result<ParticipantSeq, ServeError> {
     let options = Options { timeout: timeout.clamp(Span::millis(1), Span::secs(3_600)), ..Options::default() };
     let mut client = connector.connect(options).map_err(|error| ServeError::Vote(error.into()))?;
+    client.tie_to_history();
     let place = client.send(random_id(), &message.participants(), &message.encode()).map_err(ServeError::Vote)?;
     Ok(place.parts().find(|part| part.id == sequence).map(|part| part.seq).unwrap_or_default())
 }

@@ -107,13 +107,16 @@ impl Voter {
             options.choice = Choice::Server(server);
             subscription.begin_at(server);
         }
+        let mut client = connector.client(options).map_err(|error| ServeError::Vote(OrderError::from(error).into()))?;
+        // A vote names its call by number, which a restore may give to another call.
+        client.tie_to_history();
         let has_news = !settings.together.shards.is_empty() || ids_after > start.ids_after;
         Ok(Self {
             tally: Tally::new(settings.service, start),
             peers,
             declarations: BTreeMap::new(),
             subscription,
-            client: connector.client(options).map_err(|error| ServeError::Vote(OrderError::from(error).into()))?,
+            client,
             instance,
             service: settings.service,
             author: Author { replica: settings.cursor.name().to_owned(), process: seed(), ..Author::default() },

@@ -83,6 +83,11 @@ impl Client {
         self.machine.stop();
     }
 
+    /// Lets nothing that is queued be ordered after a restore that may have lost transactions.
+    pub(crate) const fn tie_to_history(&mut self) {
+        self.machine.tie_to_history();
+    }
+
     pub(super) fn check_turn(&self, tx: TxId) -> Result<(), SendError> {
         if self.machine.is_stopped() { Err(self.in_context(tx, SendError::OutOfTurn)) } else { Ok(()) }
     }

@@ -21,6 +21,12 @@ impl Machine {
         self.before_loss = None;
     }
 
+    /// For transactions that speak of others by their numbers. After a restore those numbers may mean other transactions,
+    /// so even a request that was still waiting for its first attempt must not be ordered there.
+    pub(crate) const fn tie_to_history(&mut self) {
+        self.ties_unsent = true;
+    }
+
     /// Whether this is the client's instance, or one that it continues.
     pub(crate) fn continues(&self, instance: Instance) -> bool {
         instance == self.instance || self.ancestry.has(instance)
@@ -86,7 +92,12 @@ impl Machine {
             if flight.queue == Queue::Nowhere {
                 continue;
             }
-            let Some(since) = flight.since else { continue };
+            let since = match flight.since {
+                Some(since) => since,
+                None if self.ties_unsent => self.latest.last,
+                // It cannot have a place yet, so it may begin anew in the next history.
+                None => continue,
+            };
             if let Some(assembly) = flight.assembly.take() {
                 self.answers.release(assembly);
             }
@@ -188,6 +199,25 @@ mod tests {
             client.pool.set_token(0, RetryToken::new(parent, OrderNo::new(12)));
             assert_eq!(client.refuses_answer(0, OrderNo::new(15), Timestamp::new(ts)), loss.is_some());
             assert_eq!(client.loss_of(0, client.pool.token(0).unwrap()), loss);
+        }
+    }
+
+    #[test]
+    fn an_unsent_request_gets_no_place_beyond_a_cut_if_it_is_tied_to_its_history() {
+        let parent = Instance::new(7);
+        let cut = Cut::new(parent, OrderNo::new(15), false);
+        for is_tied in [false, true] {
+            let mut client = Machine::new(Config::new(3, "user".into(), PrincipalKey::from_bytes([1; 32]), 1)).unwrap();
+            client.instance = parent;
+            client.latest.has_opened = true;
+            if is_tied {
+                client.tie_to_history();
+            }
+            client.pool.get_mut(0).queue = Queue::Ready;
+            let ancestry = Ancestry::default().then(cut);
+            client.on_successor(&ancestry);
+            client.ancestry = ancestry;
+            assert_eq!(client.landmark_for(0) == Landmark::only_through(cut.order), is_tied);
         }
     }
 

@@ -91,6 +91,8 @@ pub struct Machine {
     ancestry: Ancestry,
     /// The last token from before a loss that the program has not accepted yet.
     before_loss: Option<RetryToken>,
+    /// Whether requests that were never sent also end with the history in which they were submitted.
+    ties_unsent: bool,
     sessions: Sessions,
     pool: Pool,
     /// Requests that are still to be sent, by server.
@@ -177,6 +179,7 @@ impl Machine {
             retired: VecDeque::with_capacity(RETIRED_MAX),
             ancestry: Ancestry::default(),
             before_loss: None,
+            ties_unsent: false,
             sessions: Sessions::new(homes),
             pool: Pool::new(requests, config.participants_max),
             out: [List::EMPTY; SERVERS_MAX],
