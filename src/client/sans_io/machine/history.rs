@@ -213,7 +213,7 @@ mod tests {
             if is_tied {
                 client.tie_to_history();
             }
-            client.pool.get_mut(0).queue = Queue::Ready;
+            client.pool.get_mut(0).queue = Queue::Out;
             let ancestry = Ancestry::default().then(cut);
             client.on_successor(&ancestry);
             client.ancestry = ancestry;
