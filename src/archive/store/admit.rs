@@ -113,6 +113,7 @@ impl<F: Files> Store<F> {
 
         let mut anchors: Vec<Mark> = self.view.anchors.into_iter().flatten().collect();
         anchors.extend(self.history.outputs[Source::Feed as usize].origin.marks());
+        anchors.extend(&self.history.feed.contradictions);
         // The head has no index on disk, and would have to be scanned. Its origin speaks for it.
         anchors.extend(self.head().and_then(|head| head.before));
         let mut chain = Chain::new(anchors);

@@ -12,6 +12,8 @@ use crate::files::Files;
 use crate::format::CHECK_LEN;
 use crate::numbers::Numbers;
 
+const CONTRADICTIONS_KEPT: usize = 64;
+
 impl<F: Files> Store<F> {
     pub(crate) fn append(&mut self, batch: &mut Batch) {
         if batch.id == self.feed_id && self.history.is_listed {
@@ -142,6 +144,9 @@ impl<F: Files> Store<F> {
             self.feed_id += 1;
             return;
         }
+        // The file may have been saved from a spare, which must not bring it back.
+        feed.contradictions.insert(0, fork.ours);
+        feed.contradictions.truncate(CONTRADICTIONS_KEPT);
         // Files before a hole do not lead to this branch. The peers are asked about them.
         let branch = self.history.shelf.numbers().range_of(fork.theirs.order).expect("it was read from a file in use");
         let lost_from = (fork.shared + 1).max(*branch.start());

@@ -107,6 +107,8 @@ pub(super) struct Feed {
     pub(super) start: Option<u64>,
     /// The last transaction that has found no room.
     pub(super) unstored: Vec<u8>,
+    /// The ledger's transactions that have contradicted a file, the latest first.
+    pub(super) contradictions: Vec<Mark>,
 }
 
 /// The ledger has skipped the newest of the files that were here before. They are not read until the peers were asked
