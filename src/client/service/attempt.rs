@@ -33,7 +33,7 @@ const SHORT_PATIENCE: Span = Span::secs(1);
 /// After this long without a shard's vote, the replica asks whether that shard has committed alone.
 const ASK_SHARD_AFTER: Span = Span::secs(1);
 /// After a wait this long for a verdict, the calls in hand are read again.
-const LONG_WAIT: Span = Span::millis(100);
+pub(super) const LONG_WAIT: Span = Span::millis(100);
 
 /// The user's store and function.
 pub(super) trait Program {

@@ -9,7 +9,7 @@ use ordain_os::{clock, poll};
 use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span};
 
 use super::answers::Answers;
-use super::attempt::{Attempt, Next, Program, Turn};
+use super::attempt::{Attempt, LONG_WAIT, Next, Program, Turn};
 use super::audit::{Audit, UNSETTLED_MAX};
 use super::batch::{OpenBatch, find_ids};
 use super::error::ServeError;
@@ -410,6 +410,11 @@ impl Replica {
         }
         let mut hold_until = LocalTime::NEVER;
         loop {
+            // A listing blocks. It may have outlasted a restore, of which the subscription has not heard yet.
+            let waited = self.voter.as_mut().map(|voter| voter.peers.take_longest_wait()).unwrap_or_default();
+            if waited >= LONG_WAIT && !Fix::CheckHeldCalls.is_undone() {
+                return Ok(Next::ReadAgain);
+            }
             let mut turn = Turn {
                 call,
                 attempt: self.attempt.get_or_insert_with(|| Attempt::new(&call, &self.settings.together, now)),
