@@ -209,10 +209,12 @@ impl Tally {
             return Decision::Awaits(*shard);
         }
         // The first no gives the reason. But a repeat goes before a failure, since its original may have succeeded.
+        // A veto goes before both: the vetoed shard waits for no other vote, and all must give the same result.
         let rank = |vote: &&Vote| match vote.says {
-            Err(Rejection::Repeats(_)) => (0, vote.position.position().seq),
-            Err(Rejection::Failed { .. }) => (1, vote.position.position().seq),
-            Ok(_) => (2, ParticipantSeq::default()),
+            Err(_) if vote.source == Source::Operator => (0, vote.position.position().seq),
+            Err(Rejection::Repeats(_)) => (1, vote.position.position().seq),
+            Err(Rejection::Failed { .. }) => (2, vote.position.position().seq),
+            Ok(_) => (3, ParticipantSeq::default()),
         };
         if let Some(Vote { says: Err(rejection), .. }) = votes.clone().min_by_key(rank) {
             return Decision::No(rejection.clone());

@@ -74,6 +74,10 @@ fn the_first_vote_of_each_named_shard_decides() {
     assert_eq!(decide(&[own()]), Decision::Awaits(NodeId::new(2)));
     assert_eq!(decide(&[vote(2, yes(1, 1, 8)), vote(2, no(1, &declined)), own()]), success(1, 1, 7));
     assert_eq!(decide(&[own(), vote(2, no(1, &declined)), vote(2, yes(1, 1, 8))]), Decision::No(declined.clone()));
+    for (repeating, vetoed) in [(1, 2), (2, 1)] {
+        let decided = decide(&[vote(repeating, no(1, &repeat)), vote(vetoed, veto(1))]);
+        assert_eq!(decided, Decision::No(Rejection::because("veto")));
+    }
     assert_eq!(decide(&[vote(1, no(1, &declined)), vote(2, no(1, &repeat))]), Decision::No(repeat));
     assert_eq!(decide(&[message(3, &[1, 3], veto(1)), own(), vote(2, yes(1, 1, 8))]), success(1, 1, 7));
     assert!(matches!(decide(&[own(), message(2, &[1, 2, 3], yes(1, 1, 8))]), Decision::No(_)));
