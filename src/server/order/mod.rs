@@ -763,7 +763,8 @@ impl Role for Order {
         let has_backlogs = read > 0 || !self.waiting_reads.is_empty();
         let wake = if has_backlogs && self.serve_backlogs(now) { LocalTime::default() } else { wake };
         let wake_archive = self.poll_archive(now, began.oscillator);
-        let wake = wake.min(wake_archive).min(self.poll_clock(began)).min(self.publish_when_due(began, now));
+        let wake_clock = self.poll_clock(began);
+        let wake = wake.min(wake_archive).min(wake_clock).min(self.publish_when_due(began, now));
         if self.is_done(now) {
             return self.finish(began, now);
         }
@@ -771,9 +772,9 @@ impl Role for Order {
         self.out.metrics.turns.add(1);
         let wake = wake.min(wake_readers).min(now.local.plus(TURN_EVERY));
         let delivered = delivered.map_or(0, |(_, count)| usize::try_from(count).unwrap_or(0));
-        // It asks for the next turn at once only after it has queued something.
-        let archived = usize::from(wake_archive == LocalTime::default());
-        Turn::new(taken + sent + read + delivered + archived, if more { LocalTime::default() } else { wake })
+        // These two ask for the next turn at once only after they have queued something.
+        let queued = usize::from(wake_archive.min(wake_clock) == LocalTime::default());
+        Turn::new(taken + sent + read + delivered + queued, if more { LocalTime::default() } else { wake })
     }
 }
 
