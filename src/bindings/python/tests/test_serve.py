@@ -201,3 +201,18 @@ def test_the_rights_for_a_service_cover_its_votes(cluster, connect, caplog):
     with ordain.Client(*cluster.address, timeout=30) as client, replica(cluster, connect(), count):
         assert client.call(uuid.uuid4(), [1], b"x") == b"1"
     assert "without votes" not in caplog.text
+
+
+def test_a_call_that_hangs_is_named_on_standard_error(cluster, capfd):
+    def hang(db, call):
+        printed = ""
+        deadline = time.monotonic() + 60
+        while "ordain participant fail 7 1" not in printed and time.monotonic() < deadline:
+            time.sleep(0.1)
+            printed += capfd.readouterr().err
+        raise SystemExit(printed)
+
+    with ordain.Client(*cluster.address) as client:
+        client.send(uuid.uuid4(), [7], b"")
+    with contextlib.closing(sqlite3.connect(":memory:")) as db, pytest.raises(SystemExit, match="participant fail 7 1"):
+        ordain.serve(*cluster.address, 7, db, hang, replica="a")

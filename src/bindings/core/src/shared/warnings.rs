@@ -1,17 +1,25 @@
 //! Warnings wait here until a caller is outside every lock, since a log handler may do anything.
 use std::collections::VecDeque;
+use std::io::Write as _;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::waiting::lock;
 
 const WAITING_MAX: usize = 64;
+/// The library's thread that watches a service during long calls.
+const PRESENCE_THREAD: &str = "ordain-presence";
 
 /// The warnings, and how many more were dropped.
 static WAITING: Mutex<(VecDeque<String>, u64)> = Mutex::new((VecDeque::new(), 0));
 static HAS_ANY: AtomicBool = AtomicBool::new(false);
 
 pub(crate) fn push(text: &str) {
+    if std::thread::current().name() == Some(PRESENCE_THREAD) {
+        // It warns of a call that hangs, so the thread that would log this may never come back.
+        _ = std::io::stderr().write_all(format!("ordain: warning: {text}\n").as_bytes());
+        return;
+    }
     let (texts, dropped) = &mut *lock(&WAITING);
     if texts.len() == WAITING_MAX {
         texts.pop_front();
