@@ -150,9 +150,12 @@ def test_old_results_expire(cluster, connect):
     with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), count, keep_results=0.05):
         for _ in range(3):
             time.sleep(0.1)
-            client.call(uuid.uuid4(), [1], b"x")
-    assert connect().execute("SELECT count(*) FROM ordain_results").fetchone() == (1,)
-    assert connect().execute("SELECT count(*) FROM ordain_ids").fetchone() == (1,)
+            tx = uuid.uuid4()
+            client.call(tx, [1], b"x")
+        # Votes take order numbers too. A retry gets that of the last call.
+        last = client.send(tx, [1], b"x").order
+    assert connect().execute("SELECT order_no FROM ordain_results").fetchall() == [(last,)]
+    assert connect().execute("SELECT order_no FROM ordain_ids").fetchall() == [(last,)]
 
 
 def test_many_calls_in_flight_and_a_cancelled_one_keeps_its_turn(cluster, connect):
