@@ -112,7 +112,7 @@ mod readme_participants {}
 
 /// The programs of the page on forwards compile.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/develop/forwards.md")]
+#[doc = include_str!("../docs/reference/forwards.md")]
 mod readme_forwards {}
 
 /// The programs of the page on outcomes compile.

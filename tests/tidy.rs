@@ -434,13 +434,13 @@ fn the_code_of_the_postgres_tutorial_is_that_of_the_example() {
     let unindented = |text: &str| text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let bank = fs::read_dir(root().join("tests/examples/postgres/bank")).unwrap();
     let bank: String = bank.map(|file| unindented(&fs::read_to_string(file.unwrap().path()).unwrap())).collect();
-    let page = fs::read_to_string(root().join("docs/start/postgres.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/develop/postgres.md")).unwrap();
     let blocks = page.split("```").skip(1).step_by(2);
     let code: Vec<_> =
         blocks.filter_map(|block| block.strip_prefix("rust\n").or(block.strip_prefix("sql\n"))).collect();
     assert!(code.len() > 4, "only {} blocks found", code.len());
     for block in code {
-        assert!(bank.contains(&unindented(block)), "docs/start/postgres.md has code that the example lacks:\n{block}");
+        assert!(bank.contains(&unindented(block)), "the tutorial has code that the example lacks:\n{block}");
     }
 }
 

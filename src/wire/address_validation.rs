@@ -1,7 +1,7 @@
 //! Address validation with CHALLENGE and PROOF: a client shows a server that it receives at its address.
 //!
-//! `docs/reference/wire.md` specifies the exchange, and `docs/operate/security.md` the limits on clients that do not
-//! take part.
+//! `docs/reference/wire.md` specifies the exchange, and `docs/internals/cryptography.md` the limits on clients that
+//! do not take part.
 //!
 //! **Compatibility**: a server without CHALLENGE ignores the bit, and so never gets a PROOF.
 

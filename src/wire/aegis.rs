@@ -5,8 +5,8 @@
 //! ```
 //!
 //! **Why such a nonce.** AEGIS must not use one nonce for two different texts, and a restored virtual machine repeats
-//! counters and random numbers. The MAC of the text differs whenever the text does. `docs/operate/security.md` has the
-//! argument.
+//! counters and random numbers. The MAC of the text differs whenever the text does. `docs/internals/cryptography.md`
+//! has the argument.
 //! **Not here**: who reads it, and the envelope (`encryption`).
 #[cfg(feature = "aegis")]
 use aegis::aegis128l::{Aegis128L, Aegis128LMac};

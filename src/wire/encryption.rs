@@ -5,7 +5,8 @@
 //! from and to a client, kinds 9, 10   | envelope | encrypted messages | nonce | tag |
 //! ```
 //!
-//! `docs/reference/wire.md` specifies keys, nonces and negotiation, and `docs/operate/security.md` has the argument.
+//! `docs/reference/wire.md` specifies keys, nonces and negotiation, and `docs/internals/cryptography.md` has the
+//! argument.
 //! Every release that encrypts reads this cipher. Those that can also use a cheaper one, [`super::aegis`].
 //!
 //! **Why servers send no nonce.** Their envelope is unique already, and frames that were built before encryption was

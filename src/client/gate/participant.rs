@@ -27,7 +27,7 @@ struct Slot {
 /// [`Participant::offer`], and apply what [`Participant::next`] returns. The gate releases a place once it has released
 /// the previous one and knows which transaction has it. It learns that from the place's own response, from the history
 /// in a later response, or from the servers. So a history of depth h bridges a gap of h places.
-/// `docs/develop/forwards.md` is the guide.
+/// `docs/reference/forwards.md` is the guide.
 ///
 /// ```
 /// use ordain::{Cluster, Forward, NodeId, Participant, Response, TxId};

@@ -5,7 +5,7 @@
 //! cargo run --release --example postgres -- --quick
 //! ```
 //!
-//! - [`bank`] is the part to copy. `docs/start/postgres.md` explains it.
+//! - [`bank`] is the part to copy. `docs/develop/postgres.md` explains it.
 //! - [`two_phase`] is what it is compared with.
 //! - [`harness`] starts the processes, measures, kills them, and checks the balances.
 

@@ -22,8 +22,8 @@ import pytest
 from test_serve import replica
 
 ROOT = Path(__file__).parents[4]
-README, CONCEPTS = "README.md", "docs/README.md"
-QUICKSTART, WAREHOUSE, BANK = (f"docs/start/{name}.md" for name in ("quickstart", "replicated-service", "postgres"))
+README, CONCEPTS, BANK = "README.md", "docs/README.md", "docs/develop/postgres.md"
+QUICKSTART, WAREHOUSE = (f"docs/start/{name}.md" for name in ("quickstart", "replicated-service"))
 TIMEOUT = 120
 
 SHIM = f"""#!/bin/sh -e
@@ -87,7 +87,7 @@ def is_tested_elsewhere(page, text):
 
 
 def test_all_code_of_the_pages_has_a_test():
-    pages = [README, CONCEPTS, *(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/start/*.md"))]
+    pages = [README, CONCEPTS, BANK, *(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/start/*.md"))]
     left = {(page, it) for page in pages for it in code_of(page)} - {(it[0], find(*it)) for it in CLAIMS}
     assert not [it for it in left if not is_tested_elsewhere(*it)], "claim it for a test, or add it to ELSEWHERE"
     assert not [(file, words) for *_, file, words in ELSEWHERE if words not in (ROOT / file).read_text()]
