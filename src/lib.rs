@@ -95,11 +95,6 @@ pub use ordain_wire::forward::{Forward, ForwardError};
 #[doc(inline)]
 pub use ordain_wire::records::Lookup;
 
-/// The programs of the README compile.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-mod readme {}
-
 /// The programs of the page on clients compile.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/develop/clients.md")]

@@ -57,8 +57,8 @@ impl Sent {
 /// `docs/develop/services.md` is the guide.
 impl Client {
     /// Orders a transaction, and returns the result that its first participant gives, all within
-    /// [`Options::timeout`](crate::Options::timeout). A repeat with the same id is not applied again, and returns the
-    /// same result.
+    /// [`Options::timeout`](crate::Options::timeout). A service applies an id once for as long as it keeps results, and
+    /// a repeat returns the first result. The guide lists the cases in which a repeat also needs its retry token.
     ///
     /// # Errors
     /// If the transaction got no place, if the participant failed to apply it, or if its result did not come in time.

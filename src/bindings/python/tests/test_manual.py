@@ -123,6 +123,8 @@ class Shell:
             assert status == 0, f"{line}\n{output}"
             if "# prints:" in line:
                 assert output.strip() == line.partition("# prints:")[2].strip()
+            if "paste the export line" in line:
+                self.run(until(lambda: re.search(r"^export .*\n", self.output.read_text(), re.MULTILINE))[0])
             # A reader types the next command later than a killed process frees its ports.
             if line.startswith("kill -9 "):
                 self.enter(line.replace("kill -9", "wait"))
@@ -133,8 +135,7 @@ class Shell:
         self.run("cargo build --release && python3 -m venv venv && PATH=$PWD/target/release:$PWD/venv/bin:$PATH")
 
     def paste_export_of(self, dev):
-        self.run(f"{dev} &")
-        self.run(until(lambda: re.search(r"^export .*\n", self.output.read_text(), re.MULTILINE))[0])
+        self.run(f"{dev} &  # paste the export line")
 
 
 @pytest.fixture
@@ -164,24 +165,14 @@ def test_the_demo_verifies_its_order(shell, code):
     assert shell.run("\n".join(demo)).endswith("order verified\n")
 
 
-@claims(README, "ordain dev", "pip install", "import os", "use ordain")
-def test_the_rust_caller_gets_the_first_visit_from_the_python_service(shell, code):
-    dev, install, service, caller = code
-    crate, target = shell.folder / "caller", ROOT / "target/readme"
-    (crate / "src").mkdir(parents=True)
-    (crate / "src/main.rs").write_text(caller)
-    (crate / "Cargo.toml").write_text(
-        'package = { name = "caller", edition = "2024" }\nprofile.dev.debug = false\n[workspace]\n'
-        f'[dependencies]\nordain = {{ path = "{ROOT}", default-features = false }}\n'
-    )
-    shutil.copy(ROOT / "Cargo.lock", crate)
-    subprocess.run(["cargo", "build", "--quiet", "--target-dir", target], cwd=crate, check=True)
-    (shell.folder / "visits.py").write_text(service)
-    shell.install()
-    shell.paste_export_of(dev)
-    shell.run(f"{install}\npython visits.py a &\npython visits.py b &")
-    printed = re.search(r"This caller prints `(.*?)`", (ROOT / README).read_text())[1]
-    assert shell.run(shlex.quote(f"{target}/debug/caller")) == f"{printed}\n"
+@claims(README, "import os", "cargo build")
+def test_the_service_of_the_readme_runs_as_it_is_typed(shell, code):
+    service, commands = code
+    name = re.search(r"Save this in the checkout as `(.*?)`", (ROOT / README).read_text())[1]
+    (shell.folder / name).write_text(service)
+    assert commands.count("# prints:") == 2
+    shell.run(commands)
+    until(lambda: not shell.run("jobs -r"))
 
 
 @claims(README, "mdbook serve")
