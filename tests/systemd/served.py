@@ -1,6 +1,6 @@
 """Runs the `ordain load --json` command in the arguments, and fails unless every request is ordered.
 
-Like tests/shared/again.rs, it repeats a miss only if the host stalled meanwhile, and says so.
+Like tests/support/retry.rs, it repeats a miss only if the host stalled meanwhile, and says so.
 """
 import json
 import os

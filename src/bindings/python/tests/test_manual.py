@@ -44,10 +44,10 @@ ELSEWHERE = [
     (WAREHOUSE, r"(def tables|import os\n).*", "src/bindings/python/tests/test_warehouse.py", WAREHOUSE),
     (BANK, r"(///?|let|CREATE) .*", "tests/tidy.rs", "fn the_code_of_the_postgres_tutorial_is_that_of_the_example"),
     # These take minutes, or need a browser, so CI runs them with other options.
-    (README, r"cargo test", ".ci/run", "cargo test --workspace"),
-    (README, r"cargo doc --open", ".ci/run", "cargo doc -p ordain"),
+    (README, r"cargo test", ".ci/steps.sh", "cargo test --workspace"),
+    (README, r"cargo doc --open", ".ci/steps.sh", "cargo doc -p ordain"),
     (README, r"cargo bench -p ordain-bench -- figures", ".ci/run", "ordain-bench -- figures --quick"),
-    (BANK, r"sudo apt-get install postgresql", ".ci/run", "apt-get install -y -qq postgresql"),
+    (BANK, r"sudo apt-get install postgresql", ".ci/install", "apt-get install -y -qq postgresql"),
     (BANK, r"cargo run --release --example postgres|kill -9", ".ci/run", "examples/postgres --quick"),
 ]
 CLAIMS = []
