@@ -2,6 +2,7 @@
 
 Like tests/support/retry.rs, it repeats a miss only if the host stalled meanwhile, and says so.
 """
+
 import json
 import os
 import subprocess

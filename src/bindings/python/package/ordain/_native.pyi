@@ -14,6 +14,8 @@ def principal(name: str) -> int:
 class Place:
     """A transaction's place in the order."""
 
+    def __new__(cls, tx: bytes, instance: int, order: int, ts_ns: int, parts: Any) -> Self:
+        """Only for unpickling."""
     @property
     def tx(self) -> UUID: ...
     @property
@@ -32,6 +34,8 @@ class Place:
 class Outcome:
     """How a submitted request has ended."""
 
+    def __new__(cls, tx: bytes, user: object, place: Place | None, error: Any) -> Self:
+        """Only for unpickling."""
     @property
     def tx(self) -> UUID: ...
     @property
@@ -61,6 +65,8 @@ class Reply:
 class Transaction:
     """An ordered transaction, with its data."""
 
+    def __new__(cls, fields: Any, bookmark: str) -> Self:
+        """Only for unpickling."""
     @property
     def tx(self) -> UUID: ...
     @property
@@ -88,6 +94,8 @@ class Transaction:
 class Batch:
     """Consecutive transactions of a participant."""
 
+    def __new__(cls, transactions: tuple[Transaction, ...], bookmark: str) -> Self:
+        """Only for unpickling."""
     @property
     def transactions(self) -> tuple[Transaction, ...]: ...
     @property
@@ -106,22 +114,25 @@ class Client:
         key: KeyFile,
         *,
         timeout: float = 5.0,
-        in_flight_max: int = 1024,
+        in_flight_max: int | None = None,
         wait: bool = True,
         instance: int | None = None,
         in_order: bool = False,
-    ) -> Self: ...
+    ) -> Self:
+        """`in_flight_max` is 1,024 by default."""
     def send(
         self,
         tx: UUID,
         participants: Iterable[int],
-        data: Data = b"",
+        data: Data | None = None,
         *,
-        history: int = 0,
+        history: int | None = None,
         retry_token: str | None = None,
     ) -> Place:
         """Orders a transaction with up to 1,024 bytes of data, and waits for its place."""
-    def call(self, tx: UUID, participants: Iterable[int], data: Data = b"", *, retry_token: str | None = None) -> bytes:
+    def call(
+        self, tx: UUID, participants: Iterable[int], data: Data | None = None, *, retry_token: str | None = None
+    ) -> bytes:
         """Orders a transaction, and waits for the result that its first participant gives, all within the timeout.
 
         A repeat with the same id is not applied again, and returns the same result.
@@ -130,15 +141,15 @@ class Client:
         self,
         tx: UUID,
         participants: Iterable[int],
-        data: Data = b"",
+        data: Data | None = None,
         *,
-        history: int = 0,
+        history: int | None = None,
         retry_token: str | None = None,
         user: object = None,
     ) -> bool:
         """Queues a transaction, whose outcome `poll` returns. False is backpressure: poll, and try again."""
-    def poll(self, timeout: float | None = 0.0) -> list[Outcome]:
-        """Sends, retries and receives. Waits at most `timeout` for an outcome or for the end of backpressure."""
+    def poll(self, timeout: float | None = ...) -> list[Outcome]:
+        """Sends, retries and receives. Waits up to `timeout`, by default 0, for an outcome or for room to submit."""
     def resume(self) -> bool:
         """With `in_order`, goes on after a failure. Collect all outcomes first. Returns whether it had stopped."""
     def _stop(self) -> None: ...
@@ -181,7 +192,7 @@ class Subscription:
         servers: Servers,
         key: KeyFile,
         participant: int | None,
-        position: Position | str = ...,
+        position: Position | str | None = None,
         *,
         instance: int | None = None,
         silence_limit: float | None = None,
@@ -236,9 +247,12 @@ class Reader:
     def __new__(cls, servers: Servers, key: KeyFile, *, timeout: float = 5.0, instance: int | None = None) -> Self: ...
     def tx(self, tx: UUID) -> Transaction | None:
         """A transaction; None if it is unknown or past retention."""
-    def participant(self, participant: int, first: int = 0, limit: int = 1000) -> list[Transaction]:
-        """A page of a sequence, from `first` or the oldest on. Ask again after its last, until one is empty."""
-    def order(self, first: int = 0, limit: int = 1000) -> list[Transaction]:
+    def participant(self, participant: int, first: int | None = None, limit: int | None = None) -> list[Transaction]:
+        """A page of a sequence, from `first` or the oldest on. Ask again after its last, until one is empty.
+
+        `limit` is 1,000 by default.
+        """
+    def order(self, first: int | None = None, limit: int | None = None) -> list[Transaction]:
         """The same for the whole order."""
     def bookmark_before(self, time_ns: int, participant: int | None = None) -> str:
         """The bookmark before the first transaction at this time or later. Subscribe with it to start there."""
@@ -246,9 +260,9 @@ class Reader:
 
 class Outcomes:
     def __new__(cls, servers: Servers, key: KeyFile, participant: int | None = None) -> Self: ...
-    def wait(self, ticket: str, participant: int, *, number: int = 0, timeout: float | None = None) -> bytes:
-        """A participant's outcome of a transaction. It outlasts failures of servers and of that participant."""
-    def give(self, ticket: str, outcome: Data, *, number: int = 0) -> None:
+    def wait(self, ticket: str, participant: int, *, number: int | None = None, timeout: float | None = None) -> bytes:
+        """A participant's outcome, by default number 0. The wait outlasts failures of servers and of that participant."""
+    def give(self, ticket: str, outcome: Data, *, number: int | None = None) -> None:
         """Gives an outcome of up to 1,024 bytes. Store it with its ticket, to give it again for a later question."""
     def next_question(self, *, timeout: float | None = None) -> Question | None:
         """A question that only your storage can answer; None if none came within `timeout` seconds."""
@@ -261,6 +275,7 @@ class Outcomes:
     def _attach(self) -> int: ...
     def _turn(self) -> tuple[list[tuple[int, bytes, OrdainError | None]], bool, float | None]: ...
 
+@final
 class _Verdicts:
     def give(self, verdict: bytes) -> None: ...
     def of(self, participant: int) -> bytes | None: ...
