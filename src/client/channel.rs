@@ -35,7 +35,8 @@ impl Channel {
     /// A channel that has heard no server.
     #[must_use]
     pub fn new(principal: Principal, key: PrincipalKey) -> Self {
-        let (cipher, nonces) = (Box::new(Cipher::of_principal(&key)), ordain_keys::nonces());
+        let cipher = Box::new(Cipher::of_principal(&key));
+        let nonces = ordain_keys::nonces();
         let allows_clear = std::env::var_os(ALLOW_CLEAR).is_some_and(|value| value == "1");
         Self { principal, key, cipher, nonces, asked: Encryption::Off, declined: ServerSet::EMPTY, allows_clear }
     }
@@ -55,7 +56,8 @@ impl Channel {
     /// Returns the datagram's length.
     pub(crate) fn seal(
         &mut self,
-        (to, offered): (ServerId, Extras),
+        to: ServerId,
+        offered: Extras,
         buf: &mut [u8],
         envelope: &ClientEnvelope,
         head: ClientHead,
@@ -73,15 +75,21 @@ impl Channel {
     pub(crate) fn seal_short(
         &mut self,
         datagram: &mut [u8],
-        (server, offered): (ServerId, Extras),
-        (envelope, reply_max): (&ClientEnvelope, u16),
+        server: ServerId,
+        offered: Extras,
+        envelope: &ClientEnvelope,
+        reply_max: u16,
         write: impl FnOnce(&mut BodyWriter<'_>, usize),
     ) -> usize {
         let full = body_max(PAYLOAD_MIN - offered.with(Encryption::On).nonce_len());
         let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..][..full]);
         write(&mut body, full);
-        let (len, head) = (body.len(), ClientHead { reply_max, proves: true, offer: Extras::of_reader(), serial: 0 });
-        if len == 0 { 0 } else { self.seal((server, offered), datagram, envelope, head, len) }
+        let len = body.len();
+        if len == 0 {
+            return 0;
+        }
+        let head = ClientHead { reply_max, proves: true, offer: Extras::of_reader(), serial: 0 };
+        self.seal(server, offered, datagram, envelope, head, len)
     }
 
     /// Opens a server's datagram. If it is encrypted, its messages are written to `plain`.
@@ -111,7 +119,7 @@ impl Channel {
 
 /// Whether a server could not read a datagram, as one of an older release cannot read newer messages.
 pub(crate) fn is_unreadable(refused: &Refused) -> bool {
-    (refused.reason, refused.detail) == (Refusal::Malformed, Fault::Unreadable.code())
+    refused.reason == Refusal::Malformed && refused.detail == Fault::Unreadable.code()
 }
 
 #[cfg(test)]
@@ -123,7 +131,9 @@ mod tests {
         let servers = [0, 1, 2].map(|index| ServerId::from_index(index).unwrap());
         let mut channel = Channel::new(Principal::new(1), PrincipalKey::from_bytes([1; 32]));
         channel.note(servers[0], Encryption::On);
-        servers.into_iter().for_each(|from| channel.note(from, Encryption::Off));
+        for from in servers {
+            channel.note(from, Encryption::Off);
+        }
         assert_eq!(servers.map(|to| channel.encrypts(to)), [true; 3]);
     }
 

@@ -48,7 +48,7 @@ impl SessionRefusals {
     #[doc(hidden)]
     #[must_use]
     pub fn lacks_majority(&self) -> bool {
-        self.0.iter().any(|(_, said)| matches!(said, Reply::Instance(_)))
+        self.0.iter().any(|(_, reply)| matches!(reply, Reply::Instance(_)))
     }
 }
 
@@ -57,17 +57,17 @@ impl fmt::Display for SessionRefusals {
         if self.lacks_majority() {
             write!(f, "no quorum, since no majority names one instance: ")?;
         }
-        for (index, (address, said)) in self.0.iter().enumerate() {
+        for (index, (address, reply)) in self.0.iter().enumerate() {
             let comma = if index > 0 { ", " } else { "" };
             write!(f, "{comma}server {} ({address}) says ", index + 1)?;
-            match said {
+            match reply {
                 Reply::Nothing => write!(f, "nothing")?,
                 Reply::Refusal(refusal) => write!(f, "{refusal}")?,
                 Reply::Lost(instance) => write!(f, "that instance {instance} is lost")?,
                 Reply::Instance(instance) => write!(f, "that it is of instance {instance}")?,
             }
         }
-        if self.0.iter().any(|(_, said)| *said == Reply::Nothing) {
+        if self.0.iter().any(|(_, reply)| *reply == Reply::Nothing) {
             write!(f, " (a silent server is down, unreachable, or has another key)")?;
         }
         if self.lacks_majority() {

@@ -95,7 +95,8 @@ impl Connector {
     }
 
     fn resolve(servers: &str, identity: &Identity, has_threads: bool) -> Result<Self, ConnectorError> {
-        let (mut hosts, mut missing) = (parse(servers).map_err(ConnectorError::Invalid)?, Vec::new());
+        let mut hosts = parse(servers).map_err(ConnectorError::Invalid)?;
+        let mut missing = Vec::new();
         for (found, host) in names::look_up(&hosts, has_threads)?.into_iter().zip(&mut hosts) {
             match found {
                 Ok(addresses) => host.addresses = addresses,
@@ -113,8 +114,15 @@ impl Connector {
     #[doc(hidden)]
     pub fn of_hosts(cluster: Cluster, hosts: Vec<Host>) -> Self {
         let hosts = if hosts.iter().any(Host::is_name) { hosts } else { Vec::new() };
-        let (missing, warnings) = Default::default();
-        Self { cluster, hosts, has_threads: true, missing, instance: Instance::NONE, warnings, is_in_order: false }
+        Self {
+            cluster,
+            hosts,
+            has_threads: true,
+            missing: Vec::new(),
+            instance: Instance::NONE,
+            warnings: Warnings::default(),
+            is_in_order: false,
+        }
     }
 
     /// Hands warnings to `handler`: that no server has answered for 10 s, and what closing gave up. It is called within
@@ -161,7 +169,9 @@ impl Connector {
     #[doc(hidden)]
     #[must_use]
     pub fn names(&self) -> Names {
-        self.missing.iter().for_each(|missing| self.warnings.say(format_args!("{missing}; the others are asked")));
+        for missing in &self.missing {
+            self.warnings.say(format_args!("{missing}; the others are asked"));
+        }
         Names::new(self.hosts.iter().cloned(), self.has_threads)
     }
 }
@@ -171,26 +181,40 @@ fn parse(servers: &str) -> Result<Vec<Host>, String> {
     if !(1..=SERVERS_MAX).contains(&count) {
         return Err(format!("{count} servers: give the 1 to {SERVERS_MAX} addresses of a cluster"));
     }
-    let host = |server: &str| {
-        let (name, port) = server.rsplit_once(':')?;
-        let name = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
-        let is_valid = !name.is_empty() && !name.contains([' ', '/', ';', '[', ']']);
-        port.parse().ok().filter(|port| is_valid && *port > 0).map(|port| Host::new(name.to_owned(), port))
-    };
     let invalid = |server| format!("server {server:?} is invalid; give HOST:PORT, and commas between servers");
-    typed::list(servers).map(|server| host(server).ok_or_else(|| invalid(server))).collect()
+    typed::list(servers).map(|server| parse_host(server).ok_or_else(|| invalid(server))).collect()
 }
 
-pub(crate) fn in_family(hosts: &[Host], is_ipv4: bool) -> Option<Vec<SocketAddr>> {
-    let nobody = |host: &Host| host.addresses.is_empty().then_some(names::unspecified(is_ipv4));
-    hosts.iter().map(|host| host.in_family(is_ipv4).or_else(|| nobody(host))).collect()
-}
-
-fn first_addresses(hosts: &[Host]) -> Result<Vec<SocketAddr>, String> {
-    let all = in_family(hosts, true).or_else(|| in_family(hosts, false));
-    let all = all.ok_or_else(|| OpenError::Families.to_string())?;
-    match (1..all.len()).find(|at| all[*at].port() > 0 && all[..*at].contains(&all[*at])) {
-        Some(at) => Err(format!("server {} is given twice; give each once", all[at])),
-        None => Ok(all),
+/// Parses `HOST:PORT`. An IPv6 address may be in brackets.
+fn parse_host(server: &str) -> Option<Host> {
+    let (name, port) = server.rsplit_once(':')?;
+    let name = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
+    let port = port.parse().ok()?;
+    if port == 0 || name.is_empty() || name.contains([' ', '/', ';', '[', ']']) {
+        return None;
     }
+    Some(Host::new(name.to_owned(), port))
+}
+
+/// One address of this family for each host, with a placeholder for a name that did not resolve. `None` if a host has
+/// addresses only in the other family.
+pub(crate) fn in_family(hosts: &[Host], is_ipv4: bool) -> Option<Vec<SocketAddr>> {
+    let placeholder = names::unspecified(is_ipv4);
+    hosts
+        .iter()
+        .map(|host| if host.addresses.is_empty() { Some(placeholder) } else { host.in_family(is_ipv4) })
+        .collect()
+}
+
+/// The addresses to try first: all in IPv4 if possible, and otherwise all in IPv6.
+fn first_addresses(hosts: &[Host]) -> Result<Vec<SocketAddr>, String> {
+    let addresses = in_family(hosts, true).or_else(|| in_family(hosts, false));
+    let addresses = addresses.ok_or_else(|| OpenError::Families.to_string())?;
+    for (index, address) in addresses.iter().enumerate() {
+        let is_placeholder = address.port() == 0;
+        if !is_placeholder && addresses[..index].contains(address) {
+            return Err(format!("server {address} is given twice; give each once"));
+        }
+    }
+    Ok(addresses)
 }

@@ -45,7 +45,11 @@ impl InstanceVotes {
 
     /// Forgets who named an instance that is over.
     pub(crate) fn forget(&mut self, over: Instance) {
-        self.named.iter_mut().for_each(|named| *named = named.filter(|named| *named != over));
+        for named in &mut self.named {
+            if *named == Some(over) {
+                *named = None;
+            }
+        }
     }
 
     /// The servers that were heard.

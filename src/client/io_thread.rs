@@ -38,8 +38,11 @@ pub(super) fn must_end(mut woken: &UnixStream) -> bool {
 impl Drop for IoThread {
     fn drop(&mut self) {
         drop(self.alarm.shutdown(Shutdown::Write));
-        // Waking a task may drop it, and so the owner, on the thread itself.
-        drop(self.thread.take().filter(|it| it.thread().id() != thread::current().id()).map(JoinHandle::join));
+        let Some(handle) = self.thread.take() else { return };
+        // Waking a task may drop it, and so the owner, on the thread itself, which cannot wait for its own end.
+        if handle.thread().id() != thread::current().id() {
+            drop(handle.join());
+        }
     }
 }
 

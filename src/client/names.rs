@@ -18,8 +18,10 @@ use crate::cluster::Cluster;
 /// A server is silent once two datagrams to it have had no reply, the first for this long.
 const SILENT_AFTER: Span = Span::millis(200);
 const LOOK_UP_EVERY: Span = Span::secs(2);
-/// How long the first lookups are waited for: if a majority has resolved, and if not.
-const FIRST_WAIT: (Span, Span) = (Span::secs(1), Span::secs(30));
+/// How long the first lookups are waited for, if a majority has resolved.
+const WAIT_FOR_ALL: Span = Span::secs(1);
+/// How long they are waited for otherwise.
+const WAIT_FOR_MAJORITY: Span = Span::secs(30);
 /// How long closing waits for lookups, which cannot be cancelled.
 const CLOSE_WAIT: Span = Span::millis(500);
 const CHECK_EVERY: Span = Span::millis(1);
@@ -60,17 +62,28 @@ enum Lookup {
 
 impl Lookup {
     fn start(host: &Host, has_threads: bool) -> Self {
-        let (name, port) = (host.name.clone(), host.port);
+        let name = host.name.clone();
+        let port = host.port;
         let look_up = move || resolve_all(&name, port);
         if !has_threads || !host.is_name() {
             return Self::Done(look_up());
         }
-        let thread = thread::Builder::new().name("ordain-names".to_owned()).spawn(look_up);
-        thread.map_or_else(|cause| Self::Done(Err(cause)), Self::Running)
+        match thread::Builder::new().name("ordain-names".to_owned()).spawn(look_up) {
+            Ok(thread) => Self::Running(thread),
+            Err(cause) => Self::Done(Err(cause)),
+        }
     }
 
     fn is_done(&self) -> bool {
-        !matches!(self, Self::Running(thread) if !thread.is_finished())
+        match self {
+            Self::Running(thread) => thread.is_finished(),
+            Self::Done(_) => true,
+        }
+    }
+
+    /// Takes the result out of its thread, if that has finished.
+    fn updated(self) -> Self {
+        if self.is_done() { Self::Done(self.result()) } else { self }
     }
 
     /// Does not wait.
@@ -90,9 +103,9 @@ pub(super) fn look_up(hosts: &[Host], has_threads: bool) -> io::Result<Vec<Found
     let begun = clock::monotonic();
     let mut lookups: Vec<_> = hosts.iter().map(|host| Lookup::start(host, has_threads)).collect();
     loop {
-        lookups = lookups.into_iter().map(|one| if one.is_done() { Lookup::Done(one.result()) } else { one }).collect();
-        let resolved = lookups.iter().filter(|one| matches!(one, Lookup::Done(Ok(_)))).count();
-        let wait = if resolved >= majority_of(hosts.len()) { FIRST_WAIT.0 } else { FIRST_WAIT.1 };
+        lookups = lookups.into_iter().map(Lookup::updated).collect();
+        let resolved = lookups.iter().filter(|lookup| matches!(lookup, Lookup::Done(Ok(_)))).count();
+        let wait = if resolved >= majority_of(hosts.len()) { WAIT_FOR_ALL } else { WAIT_FOR_MAJORITY };
         if lookups.iter().all(Lookup::is_done) || clock::monotonic() >= begun.plus(wait) {
             return Ok(lookups.into_iter().map(Lookup::result).collect());
         }
@@ -176,32 +189,41 @@ impl Names {
         }
     }
 
-    fn on_send(&mut self, address: &mut SocketAddr, at: usize, now: LocalTime) {
-        if self.servers[at].unanswered >= 2 && now.since(self.servers[at].since) >= SILENT_AFTER {
-            self.on_silence(address, at, now);
+    fn on_send(&mut self, address: &mut SocketAddr, index: usize, now: LocalTime) {
+        let server = &self.servers[index];
+        let is_silent = server.unanswered >= 2 && now.since(server.since) >= SILENT_AFTER;
+        if is_silent {
+            self.on_silence(address, index, now);
         }
-        let server = &mut self.servers[at];
-        server.since = if server.unanswered == 0 { now } else { server.since };
+        let server = &mut self.servers[index];
+        if server.unanswered == 0 {
+            server.since = now;
+        }
         server.unanswered = server.unanswered.saturating_add(1);
     }
 
-    fn on_silence(&mut self, address: &mut SocketAddr, at: usize, now: LocalTime) {
-        self.try_next(address, at);
+    fn on_silence(&mut self, address: &mut SocketAddr, index: usize, now: LocalTime) {
+        self.try_next(address, index);
         if now >= self.look_up_at {
             self.look_up_at = now.plus(LOOK_UP_EVERY);
             for Server { host, lookup, .. } in &mut self.servers {
-                lookup.get_or_insert_with(|| Lookup::start(host, true));
+                if lookup.is_none() {
+                    **lookup = Some(Lookup::start(host, true));
+                }
             }
         }
     }
 
     /// Goes round the addresses by value, because a name service may rotate its list with every lookup.
-    fn try_next(&mut self, address: &mut SocketAddr, at: usize) {
-        let server = &mut self.servers[at];
+    fn try_next(&mut self, address: &mut SocketAddr, index: usize) {
+        let server = &mut self.servers[index];
         let all = server.host.addresses.iter().copied();
         let reachable = all.filter(|next| self.is_dual_stack || next.is_ipv4() == address.is_ipv4());
-        if let Some(next) = reachable.min_by_key(|next| (*next <= *address, *next)).filter(|next| next != address) {
-            (*address, server.unanswered) = (next, 0);
+        // This is the next higher address, or after the highest the lowest.
+        let Some(next) = reachable.min_by_key(|next| (*next <= *address, *next)) else { return };
+        if next != *address {
+            *address = next;
+            server.unanswered = 0;
         }
     }
 
@@ -210,14 +232,18 @@ impl Names {
     fn collect(&mut self, cluster: &mut Cluster) {
         let mut has_news = false;
         for Server { host, lookup, .. } in &mut self.servers {
-            if let Some(Ok(found)) = lookup.take_if(|lookup| lookup.is_done()).map(Lookup::result) {
-                (host.addresses, has_news) = (found, true);
+            let Some(finished) = lookup.take_if(|lookup| lookup.is_done()) else { continue };
+            if let Ok(found) = finished.result() {
+                host.addresses = found;
+                has_news = true;
             }
         }
-        for (at, address) in cluster.servers.iter_mut().enumerate().take(if has_news { self.servers.len() } else { 0 })
-        {
-            if !self.servers[at].host.addresses.contains(address) && self.owner(*address).is_some() {
-                self.try_next(address, at);
+        if !has_news {
+            return;
+        }
+        for (index, address) in cluster.servers.iter_mut().enumerate().take(self.servers.len()) {
+            if !self.servers[index].host.addresses.contains(address) && self.owner(*address).is_some() {
+                self.try_next(address, index);
             }
         }
     }
@@ -232,19 +258,25 @@ impl Names {
         if self.is_dual_stack {
             from.set_ip(from.ip().to_canonical());
         }
-        cluster.server_at(from).or_else(|| {
-            let at = self.owner(from).filter(|at| self.servers[*at].unanswered > 0)?;
-            *cluster.servers.get_mut(at)? = from;
-            ServerId::from_index(at)
-        })
+        if let Some(server) = cluster.server_at(from) {
+            return Some(server);
+        }
+        let index = self.owner(from)?;
+        // A server that answers at its present address keeps it.
+        if self.servers[index].unanswered == 0 {
+            return None;
+        }
+        let address = cluster.servers.get_mut(index)?;
+        *address = from;
+        ServerId::from_index(index)
     }
 
     /// For a caller that asks all servers with sockets and retries of its own: notes which of them have replied.
     #[doc(hidden)]
     pub fn on_round(&mut self, cluster: &mut Cluster, replied: impl Iterator<Item = bool>) {
         self.collect(cluster);
-        for (at, _) in replied.enumerate().take(self.servers.len()).filter(|(_, has_replied)| !has_replied) {
-            self.on_silence(&mut cluster.servers[at], at, clock::monotonic());
+        for (index, _) in replied.enumerate().take(self.servers.len()).filter(|(_, has_replied)| !has_replied) {
+            self.on_silence(&mut cluster.servers[index], index, clock::monotonic());
         }
     }
 
@@ -262,7 +294,11 @@ impl Drop for Names {
     fn drop(&mut self) {
         let until = clock::monotonic().plus(CLOSE_WAIT);
         for lookup in self.servers.iter_mut().filter_map(|server| server.lookup.take()) {
-            while !lookup.is_done() && clock::monotonic() < until && poll::pause(CHECK_EVERY).is_ok() {}
+            while !lookup.is_done() && clock::monotonic() < until {
+                if poll::pause(CHECK_EVERY).is_err() {
+                    break;
+                }
+            }
             drop(lookup.result());
         }
     }
@@ -288,7 +324,8 @@ mod tests {
 
     #[test]
     fn silent_server_is_tried_at_all_addresses_and_kept_where_it_replies() {
-        let ((mut names, mut cluster), server) = (knowing(&[&[2, 1, 3]]), ServerId::default());
+        let (mut names, mut cluster) = knowing(&[&[2, 1, 3]]);
+        let server = ServerId::default();
         let time = |step: u64| LocalTime::default().plus(Span::millis(100 * step));
         let tried = [0, 1, 2, 3, 4, 5, 6].map(|step| names.route(&mut cluster, server, time(step)));
         assert_eq!(tried, [2, 2, 3, 3, 1, 1, 2].map(at));

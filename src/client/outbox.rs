@@ -17,8 +17,21 @@ use crate::channel::Channel;
 const NARROW_FOR: Span = Span::millis(250);
 const QUEUED_MAX: usize = 1 << 17;
 
-/// The range is in [`Outbox::bytes`].
-type Message = (Verb, Subject, Asker, Range<usize>);
+/// A queued RELAY.
+#[derive(Debug)]
+struct Message {
+    verb: Verb,
+    subject: Subject,
+    asker: Asker,
+    /// Where its bytes are in [`Outbox::bytes`].
+    range: Range<usize>,
+}
+
+impl Message {
+    fn relay<'a>(&self, bytes: &'a [u8]) -> Relay<'a> {
+        Relay { verb: self.verb, subject: self.subject, asker: self.asker, bytes: &bytes[self.range.clone()] }
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
@@ -43,7 +56,7 @@ impl Outbox {
         if self.messages[to.index()].len() < QUEUED_MAX {
             let start = self.bytes.len();
             self.bytes.extend_from_slice(bytes);
-            self.messages[to.index()].push_back((verb, subject, asker, start..self.bytes.len()));
+            self.messages[to.index()].push_back(Message { verb, subject, asker, range: start..self.bytes.len() });
         }
     }
 
@@ -58,8 +71,8 @@ impl Outbox {
 
     #[cfg(test)]
     pub(crate) fn take_all(&mut self, mut each: impl FnMut(Relay<'_>)) {
-        for (verb, subject, asker, range) in self.messages.iter_mut().flat_map(|messages| messages.drain(..)) {
-            each(Relay { verb, subject, asker, bytes: &self.bytes[range] });
+        for message in self.messages.iter_mut().flat_map(|messages| messages.drain(..)) {
+            each(message.relay(&self.bytes));
         }
     }
 
@@ -70,18 +83,25 @@ impl Outbox {
 
     /// Writes one datagram, and returns its length. It drops the messages that the server could not read.
     pub(crate) fn fill(&mut self, now: LocalTime, path: &Path, channel: &mut Channel, datagram: &mut [u8]) -> usize {
-        let (is_bulk, is_extended) = (self.is_bulk(now, path.offered), path.offered.is_after_8ceff1d());
+        let is_bulk = self.is_bulk(now, path.offered);
+        let is_extended = path.offered.is_after_8ceff1d();
         let offered = if now < self.narrow_until { Extras::default() } else { path.offered };
         let reply_max = if is_bulk { path.payload_max.clamp(PAYLOAD_MIN, PAYLOAD_MAX) } else { PAYLOAD_MIN };
-        let (head, left) =
-            ((&path.envelope, u16::try_from(reply_max).unwrap_or(0)), &mut self.messages[path.server.index()]);
-        let len = channel.seal_short(datagram, (path.server, offered), head, |body, full| {
-            let mut put = |&mut (verb, subject, asker, ref range): &mut Message| {
-                (verb.is_extended() && !is_extended)
-                    || Relay { verb, subject, asker, bytes: &self.bytes[range.clone()] }.put(body).is_ok()
-            };
-            while left.pop_front_if(&mut put).is_some() {}
-            if !left.is_empty() && is_bulk {
+        let reply_max = u16::try_from(reply_max).unwrap_or(0);
+        let queue = &mut self.messages[path.server.index()];
+        let len = channel.seal_short(datagram, path.server, offered, &path.envelope, reply_max, |body, full| {
+            while let Some(message) = queue.front() {
+                let is_readable = is_extended || !message.verb.is_extended();
+                if is_readable {
+                    let written = message.relay(&self.bytes).put(body);
+                    if written.is_err() {
+                        break;
+                    }
+                }
+                queue.pop_front();
+            }
+            // All datagrams of a batch but the last must have the same length.
+            if !queue.is_empty() && is_bulk {
                 pad(body, full);
             }
         });

@@ -77,7 +77,10 @@ impl FromStr for RetryToken {
 
     fn from_str(text: &str) -> Result<Self, RetryTokenError> {
         let number = |digits: &str, radix| {
-            u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+')).ok_or(RetryTokenError)
+            if digits.starts_with('+') {
+                return Err(RetryTokenError);
+            }
+            u64::from_str_radix(digits, radix).map_err(|_| RetryTokenError)
         };
         let (instance, order) = ordain_types::typed::value(text)
             .split_once('-')
@@ -87,7 +90,9 @@ impl FromStr for RetryToken {
             Some((order, landmark)) => (order, Landmark::parse(landmark).ok_or(RetryTokenError)?),
             None => (order, Landmark::NONE),
         };
-        Ok(Self::new(Instance::new(number(instance, 16)?), OrderNo::new(number(order, 10)?)).knowing(landmark))
+        let instance = Instance::new(number(instance, 16)?);
+        let order = OrderNo::new(number(order, 10)?);
+        Ok(Self { instance, order, landmark })
     }
 }
 

@@ -48,9 +48,12 @@ pub enum Outcome {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct StopReplies {
+    /// The token that a STOP to this server must carry.
     word: Option<u64>,
-    ends: bool,
+    /// It has said that it is stopping.
+    is_stopping: bool,
     heard: LocalTime,
+    /// It may belong to another cluster, and is sent nothing.
     is_spared: bool,
 }
 
@@ -62,10 +65,9 @@ struct StopReplies {
 /// nothing is stopped then.
 pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
     let mut votes = InstanceVotes::new(cluster.servers.len());
-    let reader = Reader::new(cluster.clone(), None, REPLY_TIMEOUT);
-    reader
-        .and_then(|mut reader| reader.ask_all(&mut votes, REPLY_TIMEOUT, InstanceVotes::is_complete))
-        .map_err(io::Error::other)?;
+    let mut reader = Reader::new(cluster.clone(), None, REPLY_TIMEOUT).map_err(io::Error::other)?;
+    reader.ask_all(&mut votes, REPLY_TIMEOUT, InstanceVotes::is_complete).map_err(io::Error::other)?;
+    drop(reader);
     let own = votes.majority().unwrap_or(Instance::NONE);
     if own == Instance::NONE && votes.other_instances(own).next().is_some() {
         return Err(io::Error::other(cluster.heard(&[None; SERVERS_MAX], &votes, own).to_string()));
@@ -85,16 +87,20 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
     for (index, server) in replies.iter_mut().enumerate() {
         server.is_spared = !ServerId::from_index(index).is_some_and(&is_own);
     }
-    let (begun, mut ask_at, mut buffer) = (clock::monotonic(), LocalTime::default(), vec![0; PAYLOAD_MAX]);
-    let (channel, mut plain) = (Channel::new(principal, cluster.key), vec![0; PAYLOAD_MAX]);
+    let begun = clock::monotonic();
+    let mut ask_at = LocalTime::default();
+    let mut buffer = vec![0; PAYLOAD_MAX];
+    let channel = Channel::new(principal, cluster.key);
+    let mut plain = vec![0; PAYLOAD_MAX];
     // Servers echo the session, so a recorded STOP_WORD of another run is not accepted.
     let session = SessionId { nonce: crate::random::seed(), ..SessionId::default() };
+    let envelope = ClientEnvelope { instance: Instance::NONE, principal, session };
     loop {
         let now = clock::monotonic();
         let waited = now.since(begun);
         // Send the first stop only when all servers have sent their tokens, or have had time to.
         let may_stop = waited >= REPLY_TIMEOUT
-            || replies.iter().all(|server| server.word.is_some() || server.ends || server.is_spared);
+            || replies.iter().all(|server| server.word.is_some() || server.is_stopping || server.is_spared);
         let is_over = |server: &StopReplies| match outcome(server, now) {
             Outcome::Stopped => true,
             Outcome::Silent => waited >= REPLY_TIMEOUT || server.is_spared,
@@ -106,35 +112,40 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
         if now >= ask_at {
             ask_at = now.plus(ASK_EVERY);
             for (server, address) in replies.iter().zip(&cluster.servers).filter(|(server, _)| !server.is_spared) {
-                let word = server.word.filter(|_| may_stop && !server.ends).unwrap_or(0);
+                // Without its token, a STOP only asks for the token, or whether the server is still there.
+                let word = if may_stop && !server.is_stopping { server.word.unwrap_or(0) } else { 0 };
                 let mut datagram = [0; PAYLOAD_MIN];
-                let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN)]);
-                let fits = Stop { word }.put(&mut body);
-                debug_assert!(fits.is_ok(), "a STOP fits every datagram");
-                let len = body.len();
-                let envelope = ClientEnvelope { instance: Instance::NONE, principal, session };
-                let len = ClientHead::default().seal_in_clear(&mut datagram, &envelope, len, &cluster.key);
+                let len = write_stop(&mut datagram, word, &envelope, cluster);
                 // A failed send makes the server appear silent.
-                let _lost = socket.send_to(&datagram[..len], address);
+                drop(socket.send_to(&datagram[..len], address));
             }
         }
         let Ok((len, from)) = socket.recv_from(&mut buffer) else { continue };
         let Some(server) = cluster.server_at(from).and_then(|server| replies.get_mut(server.index())) else { continue };
         let Ok(Opened::Body(envelope, body)) = channel.open(&buffer[..len], &mut plain) else { continue };
-        for (of, message) in parse_to_client(body, envelope.session).into_iter().flatten() {
-            if let ToClient::StopWord(got) = message
-                && of == session
+        for (addressee, message) in parse_to_client(body, envelope.session).into_iter().flatten() {
+            if let ToClient::StopWord(reply) = message
+                && addressee == session
             {
                 server.heard = clock::monotonic();
-                server.ends |= got.word == 0;
-                server.word = Some(got.word).filter(|word| *word != 0);
+                server.is_stopping |= reply.word == 0;
+                server.word = Some(reply.word).filter(|word| *word != 0);
             }
         }
     }
 }
 
+/// Writes a datagram with one STOP, and returns its length.
+fn write_stop(datagram: &mut [u8; PAYLOAD_MIN], word: u64, envelope: &ClientEnvelope, cluster: &Cluster) -> usize {
+    let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN)]);
+    let fits = Stop { word }.put(&mut body);
+    debug_assert!(fits.is_ok(), "a STOP fits every datagram");
+    let len = body.len();
+    ClientHead::default().seal_in_clear(datagram, envelope, len, &cluster.key)
+}
+
 fn outcome(server: &StopReplies, now: LocalTime) -> Outcome {
-    match (server.ends, server.word) {
+    match (server.is_stopping, server.word) {
         (true, _) if now.since(server.heard) >= ENDED_AFTER => Outcome::Stopped,
         (false, None) => Outcome::Silent,
         // It has ended for another reason, or its last replies were lost.

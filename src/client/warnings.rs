@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use ordain_types::Span;
 
-/// Silence is reported after the first of these times, and again after each second one.
-pub(crate) const SILENCE: (Span, Span) = (Span::secs(10), Span::secs(60));
+/// Silence is first reported after this long.
+pub(crate) const WARN_AFTER: Span = Span::secs(10);
+/// It is reported again at this interval.
+pub(crate) const WARN_EVERY: Span = Span::secs(60);
 
 type Handler = AssertUnwindSafe<Box<dyn Fn(&str) + Send + Sync>>;
 
@@ -38,7 +40,11 @@ impl Warnings {
 
     /// Warns once if the cluster has another number of servers than are `listed`. An `actual` of 0 is unknown.
     pub(super) fn check_list(&mut self, listed: usize, actual: u8) {
-        if actual != 0 && std::mem::replace(&mut self.servers, actual) != actual && usize::from(actual) != listed {
+        if actual == 0 || actual == self.servers {
+            return;
+        }
+        self.servers = actual;
+        if usize::from(actual) != listed {
             self.say(format_args!(
                 "the cluster has {actual} servers, but this client was given {listed}, so it may not outlast the \
                  failure of one; give it the addresses of all, server 1 first"
@@ -48,8 +54,13 @@ impl Warnings {
 
     /// Whether a silence of this length is to be reported now.
     pub(super) fn is_due(&mut self, silence: Span) -> bool {
-        let due = silence.get().checked_sub(SILENCE.0.get()).map_or(0, |beyond| 1 + beyond / SILENCE.1.get());
-        std::mem::replace(&mut self.reported, due) < due
+        let reports = match silence.get().checked_sub(WARN_AFTER.get()) {
+            Some(beyond) => 1 + beyond / WARN_EVERY.get(),
+            None => 0,
+        };
+        let is_due = reports > self.reported;
+        self.reported = reports;
+        is_due
     }
 }
 

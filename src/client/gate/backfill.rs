@@ -109,13 +109,14 @@ impl Participant {
     }
 
     fn fetch_by(&mut self, ask: FetchPage<'_>) -> Result<Fetched, FetchError> {
-        let (mut fetched, mut done) = (Fetched::default(), self.released());
+        let mut fetched = Fetched::default();
+        let mut done = self.released();
         // Query each range only once, so that a range which the server lacks does not cause an endless loop.
         loop {
             let range = self.missing().find(|range| *range.end() > done);
             let Some(range) = range else { return Ok(fetched) };
             let from = (*range.start()).max(done.next());
-            fetched.records += self.pages(ask, from, *range.end())?.records;
+            fetched.records += self.fetch_range(ask, from, *range.end())?.records;
             done = *range.end();
         }
     }
@@ -125,23 +126,31 @@ impl Participant {
         while self.knows(from) {
             from = from.next();
         }
-        self.pages(ask, from, ParticipantSeq::new(u64::MAX))
+        self.fetch_range(ask, from, ParticipantSeq::new(u64::MAX))
     }
 
     /// Feeds the records of places `from..=to` to the gate.
-    fn pages(&mut self, ask: FetchPage<'_>, from: ParticipantSeq, to: ParticipantSeq) -> Result<Fetched, FetchError> {
+    fn fetch_range(
+        &mut self,
+        ask: FetchPage<'_>,
+        from: ParticipantSeq,
+        to: ParticipantSeq,
+    ) -> Result<Fetched, FetchError> {
         let me = self.me();
         let window = u64::try_from(self.window()).unwrap_or(u64::MAX);
         let last = to.get().min(self.released().get().saturating_add(window));
-        let (mut fetched, mut records, mut at) = (Fetched::default(), Vec::new(), from.get());
-        while at <= last {
+        let mut fetched = Fetched::default();
+        let mut records = Vec::new();
+        let mut next = from.get();
+        while next <= last {
             records.clear();
-            let limit = u16::try_from(last - at + 1).unwrap_or(u16::MAX);
-            let (page, instance) = ask(Lookup::Participant(me, ParticipantSeq::new(at)), limit, &mut records)?;
+            let limit = u16::try_from(last - next + 1).unwrap_or(u16::MAX);
+            let (page, instance) = ask(Lookup::Participant(me, ParticipantSeq::new(next)), limit, &mut records)?;
             // Check the instance even if the page is empty: it may be empty because a new instance began.
             self.heard_from(instance)?;
-            if page.gone_below && page.from > at {
-                let (needed, from) = (ParticipantSeq::new(at), ParticipantSeq::new(page.from));
+            if page.gone_below && page.from > next {
+                let needed = ParticipantSeq::new(next);
+                let from = ParticipantSeq::new(page.from);
                 return Err(GateError::PastRetention { me, needed, from }.into());
             }
             for Record { order, tx, parts, .. } in &records {
@@ -149,10 +158,10 @@ impl Participant {
                 self.record(instance, Place { seq: *seq, order: *order, tx: *tx })?;
                 fetched.records += 1;
             }
-            if !page.more || page.next <= at {
+            if !page.more || page.next <= next {
                 return Ok(fetched);
             }
-            at = page.next;
+            next = page.next;
         }
         fetched.more = last < to.get();
         Ok(fetched)
@@ -232,7 +241,8 @@ mod tests {
 
     #[test]
     fn only_missing_places_are_fetched() {
-        let (mut gate, mut service) = (Participant::new(ME, WINDOW), Service::has(1, 100));
+        let mut gate = Participant::new(ME, WINDOW);
+        let mut service = Service::has(1, 100);
         for number in [3, 4, 12, 14] {
             learn(&mut gate, number);
         }
@@ -245,7 +255,8 @@ mod tests {
 
     #[test]
     fn what_the_server_does_not_have_yet_stays_missing() {
-        let (mut gate, mut service) = (Participant::new(ME, WINDOW), Service::has(1, 2));
+        let mut gate = Participant::new(ME, WINDOW);
+        let mut service = Service::has(1, 2);
         learn(&mut gate, 4);
         learn(&mut gate, 6);
         assert_eq!(service.fetch(&mut gate).unwrap().records, 2);
@@ -311,7 +322,8 @@ mod tests {
 
     #[test]
     fn record_that_contradicts_a_response_stops_the_gate() {
-        let (mut gate, mut service) = (Participant::new(ME, WINDOW), Service::has(1, 9));
+        let mut gate = Participant::new(ME, WINDOW);
+        let mut service = Service::has(1, 9);
         gate.record(INSTANCE, Place { tx: TxId::new([1; 16]), ..place(3) }).unwrap();
         assert!(matches!(service.catch_up(&mut gate), Err(FetchError::Gate(error)) if error.stops()));
         assert!(gate.stopped().is_some() && gate.next().is_none());

@@ -14,41 +14,46 @@ impl Known {
     }
 
     pub(super) fn set(&mut self, seq: ParticipantSeq, known: bool) {
-        let (word, bit) = self.at(seq.get());
-        self.words[word] = self.words[word] & !(1 << bit) | u64::from(known) << bit;
+        let (word, bit) = self.locate(seq.get());
+        if known {
+            self.words[word] |= 1 << bit;
+        } else {
+            self.words[word] &= !(1 << bit);
+        }
     }
 
     /// The lowest known place in `from..=to`. The range must be shorter than the ring.
     pub(super) fn first(&self, from: ParticipantSeq, to: ParticipantSeq) -> Option<ParticipantSeq> {
-        let mut at = from.get();
-        while at <= to.get() {
-            let (word, bit) = self.at(at);
-            let found = at + u64::from((self.words[word] >> bit).trailing_zeros());
-            let next = at + 64 - u64::from(bit);
+        let mut seq = from.get();
+        while seq <= to.get() {
+            let (word, bit) = self.locate(seq);
+            let found = seq + u64::from((self.words[word] >> bit).trailing_zeros());
+            let next = seq + 64 - u64::from(bit);
             if found < next {
                 return (found <= to.get()).then_some(ParticipantSeq::new(found));
             }
-            at = next;
+            seq = next;
         }
         None
     }
 
     /// The highest known place in `from..=to`. The range must be shorter than the ring.
     pub(super) fn last(&self, from: ParticipantSeq, to: ParticipantSeq) -> Option<ParticipantSeq> {
-        let mut at = to.get();
-        while at >= from.get() {
-            let (word, bit) = self.at(at);
+        let mut seq = to.get();
+        while seq >= from.get() {
+            let (word, bit) = self.locate(seq);
             let below = u64::from((self.words[word] << (63 - bit)).leading_zeros());
             if below <= u64::from(bit) {
-                let found = at - below;
+                let found = seq - below;
                 return (found >= from.get()).then_some(ParticipantSeq::new(found));
             }
-            at = at.checked_sub(u64::from(bit) + 1)?;
+            seq = seq.checked_sub(u64::from(bit) + 1)?;
         }
         None
     }
 
-    fn at(&self, seq: u64) -> (usize, u32) {
+    /// The index of a place's word, and of its bit there.
+    fn locate(&self, seq: u64) -> (usize, u32) {
         let word = usize::try_from(seq / 64).unwrap_or(usize::MAX) & (self.words.len() - 1);
         (word, u32::try_from(seq % 64).unwrap_or(0))
     }
@@ -67,14 +72,17 @@ mod tests {
         #[test]
         fn finds_the_nearest(base in 1_u64..1_000_000, places in prop::collection::vec((0_u64..256, any::<bool>()), 0..40),
                              (from, to) in (0_u64..256, 0_u64..256)) {
-            let (mut known, mut set) = (Known::new(256), BTreeSet::new());
+            let mut known = Known::new(256);
+            let mut set = BTreeSet::new();
             for (place, is_known) in places {
                 known.set(ParticipantSeq::new(base + place), is_known);
                 if is_known { set.insert(base + place); } else { set.remove(&(base + place)); }
             }
-            let (from, to) = (base + from, base + to);
+            let from = base + from;
+            let to = base + to;
             let range = || set.iter().copied().filter(|place| (from..=to).contains(place)).map(ParticipantSeq::new);
-            let (from, to) = (ParticipantSeq::new(from), ParticipantSeq::new(to));
+            let from = ParticipantSeq::new(from);
+            let to = ParticipantSeq::new(to);
             prop_assert_eq!(known.first(from, to), range().next());
             prop_assert_eq!(known.last(from, to), range().next_back());
         }

@@ -126,8 +126,8 @@ impl Participant {
     #[must_use]
     pub fn resume_after(me: NodeId, window: usize, instance: Instance, applied: Place) -> Self {
         let mut gate = Self::resume(me, window, instance, applied.seq);
-        let at = gate.index(applied.seq);
-        gate.ring[at].place = applied;
+        let index = gate.index(applied.seq);
+        gate.ring[index].place = applied;
         gate
     }
 
@@ -222,13 +222,19 @@ impl Participant {
             return Err(malformed("places and order numbers begin at 1"));
         }
         self.check_window(place.seq)?;
+        self.accept(instance, reported, provisional)
+    }
+
+    /// Stores the places of a well-formed response, its own first: all of them, or none if one is contradicted.
+    fn accept(&mut self, instance: Instance, reported: &[Place], provisional: bool) -> Result<(), GateError> {
+        let me = self.me;
         // Every history repeats places that are already known. Skip those: they need no check and no storing.
         let mut new = [Slot::default(); HISTORY_MAX + 1];
         let mut count = 0;
-        for (at, place) in reported.iter().enumerate() {
+        for (index, place) in reported.iter().enumerate() {
+            let source = if index == 0 { Source::Response } else { Source::History };
             // A provisional response may lack a transaction that arrived late, so its history is provisional too.
-            let slot =
-                Slot { place: *place, source: if at == 0 { Source::Response } else { Source::History }, provisional };
+            let slot = Slot { place: *place, source, provisional };
             if self.is_known(&slot) {
                 continue;
             }
@@ -246,7 +252,9 @@ impl Participant {
             count += 1;
         }
         self.instance = instance;
-        new[..count].iter().for_each(|slot| self.insert(*slot));
+        for slot in &new[..count] {
+            self.insert(*slot);
+        }
         Ok(())
     }
 
@@ -297,19 +305,19 @@ impl Participant {
     /// The gaps that block known places, as ascending ranges: unknown places between the last released one and the
     /// highest known one.
     pub fn missing(&self) -> impl Iterator<Item = RangeInclusive<ParticipantSeq>> + '_ {
-        let mut at = self.released.next();
+        let mut seq = self.released.next();
         std::iter::from_fn(move || {
-            while at < self.highest && self.slot(at).is_some() {
-                at = at.next();
+            while seq < self.highest && self.slot(seq).is_some() {
+                seq = seq.next();
             }
-            if at >= self.highest {
+            if seq >= self.highest {
                 return None;
             }
-            let first = at;
-            while at < self.highest && self.slot(at).is_none() {
-                at = at.next();
+            let first = seq;
+            while seq < self.highest && self.slot(seq).is_none() {
+                seq = seq.next();
             }
-            Some(first..=ParticipantSeq::new(at.get() - 1))
+            Some(first..=ParticipantSeq::new(seq.get() - 1))
         })
     }
 
@@ -340,7 +348,7 @@ impl Participant {
     /// Whether the gate already holds this exact place, with at least the same certainty.
     fn is_known(&self, reported: &Slot) -> bool {
         self.slot(reported.place.seq)
-            .is_some_and(|held| held.place == reported.place && held.provisional <= reported.provisional)
+            .is_some_and(|held| held.place == reported.place && (reported.provisional || !held.provisional))
     }
 
     /// Whether the place is provisional and not released yet, so that a correction may replace it.
@@ -350,7 +358,8 @@ impl Participant {
 
     /// The contradiction between `reported` and the known places, if there is one.
     fn conflict(&self, reported: &Place) -> Option<GateError> {
-        let (me, reported) = (self.me, *reported);
+        let me = self.me;
+        let reported = *reported;
         if let Some(&Slot { place: held, provisional, .. }) = self.slot(reported.seq) {
             if held == reported && !provisional {
                 return None;
@@ -380,7 +389,8 @@ impl Participant {
     /// finds every contradiction.
     fn neighbours(&self, seq: ParticipantSeq) -> [Option<Place>; 2] {
         let place = |seq| self.slot(seq).map(|slot| slot.place);
-        let (before, after) = (ParticipantSeq::new(seq.get() - 1), seq.next());
+        let before = ParticipantSeq::new(seq.get() - 1);
+        let after = seq.next();
         // The remembered released places have no gaps.
         let past = before.min(self.released);
         let before = self.known.last(self.released.next(), before).unwrap_or(past);
@@ -394,22 +404,23 @@ impl Participant {
         if seq <= self.released || self.conflict(&new.place).is_some() {
             return;
         }
-        let at = self.index(seq);
-        let held = self.ring[at];
+        let index = self.index(seq);
+        let held = self.ring[index];
         if held.place == new.place {
-            self.ring[at].provisional &= new.provisional;
-            self.known.set(seq, !self.ring[at].provisional);
+            self.ring[index].provisional &= new.provisional;
+            self.known.set(seq, !self.ring[index].provisional);
             return;
         }
         // The slot's old place was either released more than a window ago or provisional.
         self.forget(held.place);
+        // A correction has moved the transaction here, so its provisional place is unknown again.
         if let Some(elsewhere) = self.places.get(&tx).copied() {
             let other = self.index(elsewhere);
             self.ring[other] = Slot::default();
             self.known.set(elsewhere, false);
         }
         self.places.insert(tx, seq);
-        self.ring[at] = new;
+        self.ring[index] = new;
         self.known.set(seq, !new.provisional);
         self.highest = self.highest.max(seq);
     }

@@ -13,12 +13,12 @@ use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 
 use super::error::OutcomeError;
 use super::id_map::IdMap;
-use super::limits::{BACKOFF, OPEN_MAX};
+use super::limits::{OPEN_MAX, PAUSE_MIN};
 use super::pieces::Pieces;
 use super::ticket::Ticket;
 use super::watch::Watches;
 use crate::outbox::Outbox;
-use crate::warnings::SILENCE;
+use crate::warnings::{WARN_AFTER, WARN_EVERY};
 
 const BURST: usize = 1_024;
 const EARLY_MAX: usize = 16_384;
@@ -42,9 +42,11 @@ struct Open {
     pause: Span,
     /// The index of the server that is asked next.
     server: usize,
+    /// The servers that have said that this principal may not ask.
     forbidden: ServerSet,
+    /// Those that have said that the order does not have the transaction.
     lost: ServerSet,
-    /// The servers that said so when they were last asked.
+    /// Those that knew no responder when they were last asked.
     unattended: ServerSet,
 }
 
@@ -80,7 +82,8 @@ pub(crate) struct Questions {
     /// How long outcomes have lately taken.
     usual: Span,
     /// When this millisecond ends, and how many questions have left in it.
-    burst: (LocalTime, usize),
+    burst_ends: LocalTime,
+    sent_in_burst: usize,
     pub(super) watches: Watches,
     /// The open questions of calls, by order number.
     calls: IdMap<OrderNo, u32>,
@@ -106,31 +109,46 @@ impl Questions {
         if self.open.len() + self.ended.len() == OPEN_MAX {
             return Err(OutcomeError::Full);
         }
-        let mut ids = (1..).map(|step| self.last_id.wrapping_add(step));
-        let is_free = |id: &u32| *id != 0 && !self.open.contains_key(id) && !self.ended.contains_key(id);
-        let id = ids.find(is_free).unwrap_or_default();
+        let id = self.unused_id();
         let subject = Subject { participant, landmark: ticket.landmark, number };
         let participants = ticket.participants;
-        let (pause, server) = (self.first_pause(), self.preferred);
+        let pause = self.first_pause();
+        let server = self.preferred;
         self.open.insert(id, Box::new(Open { subject, participants, deadline, pause, server, ..Open::default() }));
         self.new.push_back(id);
         self.last_id = id;
         Ok(id)
     }
 
+    /// The id 0 marks a result that comes unasked, so no question gets it.
+    fn unused_id(&self) -> u32 {
+        let mut id = self.last_id.wrapping_add(1);
+        while id == 0 || self.open.contains_key(&id) || self.ended.contains_key(&id) {
+            id = id.wrapping_add(1);
+        }
+        id
+    }
+
     /// Asks for the result of a transaction that this client has just sent. Only one with data names its sender.
     pub(crate) fn ask_for_call(
         &mut self,
-        (now, deadline): (LocalTime, LocalTime),
-        (ticket, has_data): (Ticket, bool),
+        now: LocalTime,
+        deadline: LocalTime,
+        ticket: Ticket,
+        has_data: bool,
         outbox: &mut Outbox,
     ) -> Result<u32, OutcomeError> {
-        let (participant, order) = (ticket.participants.first().copied().unwrap_or_default(), ticket.order());
+        let participant = ticket.participants.first().copied().unwrap_or_default();
+        let order = ticket.order();
         let id = self.ask(ticket, participant, 0, deadline)?;
         let server = ServerId::from_index(self.preferred).unwrap_or_default();
-        let is_watched = has_data && self.watches.on_call(now, participant, server, outbox);
+        let is_watched = if has_data { self.watches.on_call(now, participant, server, outbox) } else { false };
         let Some(open) = self.open.get_mut(&id) else { return Ok(id) };
-        if let Some((_, pieces)) = self.early.remove(&order).filter(|(subject, _)| *subject == open.subject) {
+        // The result may have overtaken the place.
+        let early = self.early.remove(&order);
+        if let Some((subject, pieces)) = early
+            && subject == open.subject
+        {
             open.pieces = pieces;
         }
         if let Some(result) = open.pieces.take() {
@@ -139,20 +157,24 @@ impl Questions {
         }
         self.calls.insert(order, id);
         if is_watched {
+            // The question leaves only if the result has not come unasked within one pause.
             self.new.pop_back();
-            (open.asked, open.is_watched, open.due) = (Some(now), true, now.plus(open.pause).min(deadline));
+            open.asked = Some(now);
+            open.is_watched = true;
+            open.due = now.plus(open.pause).min(deadline);
             self.timers.insert((open.due, id));
         }
         Ok(id)
     }
 
     fn first_pause(&self) -> Span {
-        Span::new(4 * self.usual.get()).clamp(BACKOFF.0, FIRST_PAUSE_MAX)
+        Span::new(4 * self.usual.get()).clamp(PAUSE_MIN, FIRST_PAUSE_MAX)
     }
 
     /// A late outcome may be due to a loss or an outage, so the estimate rises slowly and falls fast.
     fn note_wait(&mut self, took: Span) {
-        let (usual, took) = (self.usual.get(), took.min(self.first_pause()).get());
+        let usual = self.usual.get();
+        let took = took.min(self.first_pause()).get();
         self.usual = Span::new(if took > usual { usual + (took - usual) / 8 } else { usual.midpoint(took) });
     }
 
@@ -170,8 +192,8 @@ impl Questions {
         }
         if open.asked.is_some() {
             self.timers.remove(&(open.due, id));
-        } else if let Some(at) = self.new.iter().rposition(|new| *new == id) {
-            self.new.remove(at);
+        } else if let Some(index) = self.new.iter().rposition(|new| *new == id) {
+            self.new.remove(index);
         }
     }
 
@@ -191,40 +213,54 @@ impl Questions {
         self.timers.clear();
         self.new.clear();
         self.calls.clear();
-        self.ended.extend(std::mem::take(&mut self.open).into_keys().map(|id| (id, Err(error()))));
+        for id in std::mem::take(&mut self.open).into_keys() {
+            self.ended.insert(id, Err(error()));
+        }
     }
 
     pub(super) fn on_reply(&mut self, now: LocalTime, from: ServerId, reply: &Relay<'_>) {
-        let (order, is_outcome) = (reply.subject.landmark.order, matches!(reply.verb, Verb::Outcome | Verb::Piece));
-        let id = match (reply.asker.id, is_outcome) {
-            (0, true) if let Some(id) = self.calls.get(&order) => *id,
-            (0, true) => return self.keep_early(reply),
-            (id, _) => id,
+        let order = reply.subject.landmark.order;
+        let is_outcome = matches!(reply.verb, Verb::Outcome | Verb::Piece);
+        let is_unasked = is_outcome && reply.asker.id == 0;
+        let id = if is_unasked { self.calls.get(&order).copied() } else { Some(reply.asker.id) };
+        let Some(id) = id else {
+            self.keep_early(reply);
+            return;
         };
         let Some(open) = self.open.get_mut(&id).filter(|open| open.subject == reply.subject) else { return };
-        let (servers, error) = match reply.verb {
+        let majority = majority_of(self.servers);
+        match reply.verb {
             Verb::Outcome | Verb::Piece => {
                 open.pieces.add(reply);
                 let Some(result) = open.pieces.take() else { return };
                 let took = now.since(open.asked.unwrap_or(now));
                 self.note_wait(took);
                 self.preferred = from.index();
-                return self.end(id, result);
+                self.end(id, result);
             }
-            Verb::Forbidden => (&mut open.forbidden, Some(OutcomeError::Forbidden)),
-            Verb::Lost => (&mut open.lost, Some(OutcomeError::Lost)),
-            _ => (&mut open.unattended, None),
-        };
-        servers.insert(from);
-        if let Some(error) = error.filter(|_| servers.len() >= majority_of(self.servers)) {
-            self.end(id, Err(error));
+            Verb::Forbidden => {
+                open.forbidden.insert(from);
+                if open.forbidden.len() >= majority {
+                    self.end(id, Err(OutcomeError::Forbidden));
+                }
+            }
+            Verb::Lost => {
+                open.lost.insert(from);
+                if open.lost.len() >= majority {
+                    self.end(id, Err(OutcomeError::Lost));
+                }
+            }
+            // A responder may still come, so the question stays open.
+            _ => open.unattended.insert(from),
         }
     }
 
-    /// Further replicas' copies of a result end up here too. They have the lowest numbers, and so make room.
+    /// Keeps a result whose call has no place yet. Late copies from further replicas end up here too. They have the
+    /// lowest numbers, so they are dropped first.
     fn keep_early(&mut self, reply: &Relay<'_>) {
         let (subject, pieces) = self.early.entry(reply.subject.landmark.order).or_default();
-        if std::mem::replace(subject, reply.subject) != reply.subject {
+        if *subject != reply.subject {
+            *subject = reply.subject;
             *pieces = Pieces::default();
         }
         pieces.add(reply);
@@ -236,23 +272,34 @@ impl Questions {
     pub(crate) fn due(&self) -> LocalTime {
         let repeat_at = self.timers.first().map_or(LocalTime::NEVER, |(due, _)| *due);
         let due = if self.new.is_empty() { repeat_at } else { LocalTime::default() };
-        if self.burst.1 == BURST { due.max(self.burst.0) } else { due }
+        if self.sent_in_burst == BURST { due.max(self.burst_ends) } else { due }
     }
 
+    /// Takes the next question off its queue. New questions go before repeats.
+    fn pop_next(&mut self) -> Option<u32> {
+        if let Some(id) = self.new.pop_front() {
+            return Some(id);
+        }
+        let (_, id) = self.timers.pop_first()?;
+        Some(id)
+    }
+
+    /// Queues the questions that are due, and ends those whose time is up.
     pub(crate) fn poll(&mut self, now: LocalTime, outbox: &mut Outbox) {
-        if now >= self.burst.0 {
-            self.burst = (now.plus(Span::millis(1)), 0);
+        if now >= self.burst_ends {
+            self.burst_ends = now.plus(Span::millis(1));
+            self.sent_in_burst = 0;
         }
         let longest = Span::new((ROUND_NS / self.servers as u64).max(self.open.len() as u64 * PAUSE_EACH_NS));
-        while self.due() <= now
-            && let Some(id) = self.new.pop_front().or_else(|| self.timers.pop_first().map(|(_, id)| id))
-            && let Some(open) = self.open.get_mut(&id)
-        {
-            let (subject, to) = (open.subject, ServerId::from_index(open.server).unwrap_or_default());
+        while self.due() <= now {
+            let Some(id) = self.pop_next() else { break };
+            let Some(open) = self.open.get_mut(&id) else { break };
+            let subject = open.subject;
+            let to = ServerId::from_index(open.server).unwrap_or_default();
             if now >= open.deadline {
                 // With timeouts shorter than a pause, no question would ever leave a dead server.
                 self.preferred = open.server;
-                // It has left its queue already.
+                // It is off its queue already, so `close` need not search the new questions for it.
                 open.asked.get_or_insert(now);
                 self.expire(id);
                 continue;
@@ -260,23 +307,25 @@ impl Questions {
             let asker = Asker { id, ..Asker::EXTENDED };
             let named = Vec::from_iter(open.participants.iter().flat_map(|id| id.get().to_le_bytes()));
             outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &named });
-            if std::mem::take(&mut open.is_watched) {
+            if open.is_watched {
+                open.is_watched = false;
                 self.watches.doubt(subject.participant);
             } else if open.asked.is_some() {
                 outbox.note_repeat(now);
             }
-            let waited = now.since(*open.asked.get_or_insert(now));
-            if waited >= SILENCE.0 && now >= self.warn_at {
+            let first_asked = *open.asked.get_or_insert(now);
+            let waited = now.since(first_asked);
+            if waited >= WARN_AFTER && now >= self.warn_at {
                 self.overdue = Some(Overdue { subject, waited, is_unattended: !open.unattended.is_empty() });
-                self.warn_at = now.plus(SILENCE.1);
+                self.warn_at = now.plus(WARN_EVERY);
             }
             open.pieces.is_stale = true;
             open.unattended.remove(to);
             open.due = if Fix::AskAgain.is_undone() { open.deadline } else { now.plus(open.pause).min(open.deadline) };
-            (open.pause, open.server) =
-                (Span::new(2 * open.pause.get()).min(longest), (open.server + 1) % self.servers);
+            open.pause = Span::new(2 * open.pause.get()).min(longest);
+            open.server = (open.server + 1) % self.servers;
             self.timers.insert((open.due, id));
-            self.burst.1 += 1;
+            self.sent_in_burst += 1;
         }
     }
 }
@@ -287,20 +336,22 @@ mod tests {
 
     #[test]
     fn questions_to_a_slow_participant_are_not_repeated_and_a_fast_one_gets_short_pauses_back() {
-        let (mut questions, mut now) = (Questions::new(3, 0), LocalTime::default());
+        let mut questions = Questions::new(3, 0);
+        let mut now = LocalTime::default();
         let mut pause_if_it_takes = |ms| {
             let ticket = Ticket::new(Default::default(), 0, [1]);
             let id = questions.ask(ticket, NodeId::new(1), 0, LocalTime::NEVER).unwrap();
             questions.poll(now, &mut Outbox::default());
-            let (pause, subject) = (questions.due().since(now), questions.open[&id].subject);
+            let pause = questions.due().since(now);
+            let subject = questions.open[&id].subject;
             now = now.plus(Span::millis(ms));
             let reply = Relay { verb: Verb::Outcome, subject, asker: Asker { id, ..Asker::default() }, bytes: &[] };
             questions.on_reply(now, ServerId::default(), &reply);
             pause
         };
-        assert_eq!([1, 60_000, 1].map(&mut pause_if_it_takes), [BACKOFF.0; 3], "one outage changes nothing");
+        assert_eq!([1, 60_000, 1].map(&mut pause_if_it_takes), [PAUSE_MIN; 3], "one outage changes nothing");
         assert!([40; 20].map(&mut pause_if_it_takes)[5..].iter().all(|pause| *pause > Span::millis(40)));
         assert_eq!([60_000; 20].map(&mut pause_if_it_takes)[19], FIRST_PAUSE_MAX);
-        assert_eq!([1; 6].map(&mut pause_if_it_takes)[5], BACKOFF.0);
+        assert_eq!([1; 6].map(&mut pause_if_it_takes)[5], PAUSE_MIN);
     }
 }

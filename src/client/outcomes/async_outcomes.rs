@@ -16,7 +16,7 @@ use ordain_types::{LocalTime, NodeId, Span};
 
 use super::blocking::Outcomes;
 use super::error::OutcomeError;
-use super::limits::BACKOFF;
+use super::limits::PAUSE_MIN;
 use super::responder::Question;
 use super::ticket::Ticket;
 use crate::io_thread::{IoThread, lock, must_end};
@@ -44,43 +44,73 @@ struct Shared {
 
 impl Shared {
     fn check(&self) -> Result<(), OutcomeError> {
-        self.failure.as_ref().map_or(Ok(()), |error| Err(io::Error::new(error.kind(), error.to_string()).into()))
+        match &self.failure {
+            Some(error) => Err(io::Error::new(error.kind(), error.to_string()).into()),
+            None => Ok(()),
+        }
     }
 
+    /// Takes the tasks for which there is something to collect.
     fn ready_tasks(&mut self) -> Vec<Waker> {
-        let ended = self.outcomes.sides.questions.ended.keys().filter_map(|id| self.askers.remove(id));
-        let listeners = if self.outcomes.has_question() { self.listeners.len() } else { 0 };
-        ended.chain(self.listeners.drain(..listeners)).collect()
+        let mut tasks = Vec::new();
+        for id in self.outcomes.sides.questions.ended.keys() {
+            if let Some(task) = self.askers.remove(id) {
+                tasks.push(task);
+            }
+        }
+        if self.outcomes.has_question() {
+            tasks.append(&mut self.listeners);
+        }
+        tasks
     }
 }
 
 /// Cancels a question when its future is dropped.
-struct Asked<'a>(&'a Mutex<Shared>, u32);
+struct Asked<'a> {
+    shared: &'a Mutex<Shared>,
+    id: u32,
+}
 
 impl Drop for Asked<'_> {
     fn drop(&mut self) {
-        let mut shared = lock(self.0);
-        shared.outcomes.cancel(self.1);
-        shared.askers.remove(&self.1);
+        let mut shared = lock(self.shared);
+        shared.outcomes.cancel(self.id);
+        shared.askers.remove(&self.id);
     }
 }
 
 impl AsyncOutcomes {
     fn start(outcomes: Outcomes) -> io::Result<Self> {
-        let (socket, (askers, listeners, sleeps_until, given_at)) =
-            (outcomes.as_fd().try_clone_to_owned()?, Default::default());
-        let shared =
-            Arc::new(Mutex::new(Shared { outcomes, askers, listeners, sleeps_until, given_at, failure: None }));
+        let socket = outcomes.as_fd().try_clone_to_owned()?;
+        let shared = Arc::new(Mutex::new(Shared {
+            outcomes,
+            askers: BTreeMap::new(),
+            listeners: Vec::new(),
+            sleeps_until: LocalTime::default(),
+            given_at: LocalTime::default(),
+            failure: None,
+        }));
         let driven = Arc::clone(&shared);
         let thread = IoThread::start("ordain-outcomes", move |woken| {
             let failure = drive(&driven, &socket, woken).err();
             let mut shared = lock(&driven);
             shared.failure = failure;
-            let tasks = std::mem::take(&mut shared.askers).into_values().chain(std::mem::take(&mut shared.listeners));
+            let askers = std::mem::take(&mut shared.askers);
+            let listeners = std::mem::take(&mut shared.listeners);
             drop(shared);
-            tasks.for_each(Waker::wake);
+            for task in askers.into_values().chain(listeners) {
+                task.wake();
+            }
         })?;
         Ok(Self { shared, thread })
+    }
+
+    /// Wakes the thread if it would sleep past what is due now.
+    fn wake_if_needed(&self, shared: &mut Shared) {
+        if shared.outcomes.due() < shared.sleeps_until {
+            shared.sleeps_until = LocalTime::default();
+            self.thread.wake();
+        }
     }
 
     /// Like [`Outcomes::wait`], however long it takes. Use your runtime's timeout to limit that.
@@ -90,10 +120,12 @@ impl AsyncOutcomes {
     pub async fn wait(&self, ticket: &Ticket, participant: NodeId, number: u8) -> Result<Vec<u8>, OutcomeError> {
         let id =
             lock(&self.shared).outcomes.sides.questions.ask(ticket.clone(), participant, number, LocalTime::NEVER)?;
-        let (_asked, mut has_yielded) = (Asked(&self.shared, id), false);
+        let _asked = Asked { shared: &self.shared, id };
+        let mut has_yielded = false;
         poll_fn(|context| {
-            if !std::mem::replace(&mut has_yielded, true) {
-                // The questions of all tasks that are ready then share datagrams.
+            if !has_yielded {
+                // Let the other tasks that are ready run first, so that their questions share datagrams with this one.
+                has_yielded = true;
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -105,10 +137,7 @@ impl AsyncOutcomes {
             shared.askers.insert(id, context.waker().clone());
             shared.outcomes.sides.questions.poll(clock::monotonic(), &mut shared.outcomes.sides.outbox);
             shared.outcomes.flush();
-            if shared.outcomes.due() < shared.sleeps_until {
-                shared.sleeps_until = LocalTime::default();
-                self.thread.wake();
-            }
+            self.wake_if_needed(shared);
             Poll::Pending
         })
         .await
@@ -124,9 +153,8 @@ impl AsyncOutcomes {
         shared.outcomes.queue(ticket, number, Ok(outcome))?;
         if clock::monotonic().since(shared.given_at) >= BURST_GAP {
             shared.outcomes.flush();
-        } else if shared.outcomes.due() < shared.sleeps_until {
-            shared.sleeps_until = LocalTime::default();
-            self.thread.wake();
+        } else {
+            self.wake_if_needed(shared);
         }
         shared.given_at = clock::monotonic();
         shared.outcomes.check()
@@ -139,7 +167,8 @@ impl AsyncOutcomes {
     pub fn give_all<'a>(&self, all: impl IntoIterator<Item = (&'a Ticket, u8, &'a [u8])>) -> Result<(), OutcomeError> {
         let all = Vec::from_iter(all);
         let mut shared = lock(&self.shared);
-        shared.check().and_then(|()| shared.outcomes.give_all(all))
+        shared.check()?;
+        shared.outcomes.give_all(all)
     }
 
     /// Waits for a question that only the program's storage can answer.
@@ -156,10 +185,12 @@ impl AsyncOutcomes {
             if !shared.listeners.iter().any(|task| task.will_wake(context.waker())) {
                 shared.listeners.push(context.waker().clone());
             }
-            // Those of dropped futures must not pile up. A task that still waits comes back.
-            let stale = (shared.listeners.len() > LISTENERS_MAX).then(|| shared.listeners.remove(0));
-            drop(shared);
-            stale.into_iter().for_each(Waker::wake);
+            // The wakers of dropped futures must not pile up. A task that still waits registers again when it is woken.
+            if shared.listeners.len() > LISTENERS_MAX {
+                let oldest = shared.listeners.remove(0);
+                drop(shared);
+                oldest.wake();
+            }
             Poll::Pending
         })
         .await
@@ -177,11 +208,13 @@ fn drive(shared: &Mutex<Shared>, socket: &OwnedFd, woken: &UnixStream) -> io::Re
         shared.outcomes.poll(Span::default())?;
         let tasks = shared.ready_tasks();
         // These tasks may ask again. If the thread is back before that must be repeated, they need not wake it.
-        let soon = if tasks.is_empty() { LocalTime::NEVER } else { clock::monotonic().plus(BACKOFF.0) };
+        let soon = if tasks.is_empty() { LocalTime::NEVER } else { clock::monotonic().plus(PAUSE_MIN) };
         let until = shared.outcomes.due().min(soon);
         shared.sleeps_until = until;
         drop(shared);
-        tasks.into_iter().for_each(Waker::wake);
+        for task in tasks {
+            task.wake();
+        }
         poll::any_readable([socket.as_fd(), woken.as_fd()], until)?;
     }
     Ok(())

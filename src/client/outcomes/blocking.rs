@@ -46,7 +46,8 @@ impl Connector {
             return Err(OutcomeError::Servers(servers.len()));
         }
         let link = Link::open::<OutcomeError>(self, servers[0])?;
-        let (sides, warnings) = (Sides::new(servers.len(), participant), self.warnings.clone());
+        let sides = Sides::new(servers.len(), participant);
+        let warnings = self.warnings.clone();
         Ok(Outcomes { buffers: link.buffers(), out: link.gather(), link, sides, warnings, heard: None })
     }
 }
@@ -64,9 +65,11 @@ impl Outcomes {
         timeout: Span,
     ) -> Result<Vec<u8>, OutcomeError> {
         let id = self.ask(ticket, participant, number, timeout)?;
-        let ended = self.drive_until(LocalTime::NEVER, |it| it.take(id));
+        let waited = self.drive_until(LocalTime::NEVER, |outcomes| outcomes.has_ended(id));
+        let result = self.take(id);
         self.cancel(id);
-        ended?.unwrap_or(Err(OutcomeError::Timeout))
+        waited?;
+        result.unwrap_or(Err(OutcomeError::Timeout))
     }
 
     /// Queues a question, and returns an id for it. [`Outcomes::poll`] sends it, and [`Outcomes::next_outcome`] returns
@@ -131,7 +134,7 @@ impl Outcomes {
     #[doc(hidden)]
     pub fn queue(&mut self, ticket: &Ticket, number: u8, outcome: Result<&[u8], &str>) -> Result<(), OutcomeError> {
         let responder = self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?;
-        responder.give(clock::monotonic(), (ticket, number), outcome, &mut self.sides.outbox)
+        responder.give(clock::monotonic(), ticket, number, outcome, &mut self.sides.outbox)
     }
 
     /// Fails for as long as a majority of the servers refuses this responder.
@@ -146,7 +149,8 @@ impl Outcomes {
     /// If this is no responder, or for as long as a majority of the servers refuses it.
     pub fn next_question(&mut self) -> Result<Option<Question>, OutcomeError> {
         self.check()?;
-        Ok(self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?.questions.pop_first())
+        let responder = self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?;
+        Ok(responder.questions.pop_first())
     }
 
     /// Sends, receives and answers. Waits at most `wait` until there is an outcome or a question to collect.
@@ -154,8 +158,8 @@ impl Outcomes {
     /// # Errors
     /// If the socket failed, or the wait was interrupted.
     pub fn poll(&mut self, wait: Span) -> io::Result<()> {
-        let is_ready = |it: &mut Self| (!it.sides.questions.ended.is_empty() || it.has_question()).then_some(());
-        self.drive_until(clock::monotonic().plus(wait), is_ready).map(drop)
+        let is_ready = |outcomes: &Self| !outcomes.sides.questions.ended.is_empty() || outcomes.has_question();
+        self.drive_until(clock::monotonic().plus(wait), is_ready)
     }
 
     /// For event loops: how long to wait for [the descriptor](AsFd) before the next [`Outcomes::poll`], once all is
@@ -185,7 +189,8 @@ impl Outcomes {
         if self.sides.outbox.has_news {
             return LocalTime::default();
         }
-        self.sides.questions.due().min(self.sides.responder.as_ref().map_or(LocalTime::NEVER, |it| it.renew_at))
+        let renew_at = self.sides.responder.as_ref().map_or(LocalTime::NEVER, |responder| responder.renew_at);
+        self.sides.questions.due().min(renew_at)
     }
 
     /// Whether [`Outcomes::next_question`] has a question or a refusal.
@@ -195,13 +200,12 @@ impl Outcomes {
         self.sides.responder.as_ref().is_some_and(|it| !it.questions.is_empty()) || self.sides.refusal().is_some()
     }
 
-    fn drive_until<T>(&mut self, until: LocalTime, find: impl Fn(&mut Self) -> Option<T>) -> io::Result<Option<T>> {
+    fn drive_until(&mut self, until: LocalTime, is_done: impl Fn(&Self) -> bool) -> io::Result<()> {
         loop {
             let now = self.receive()?;
             self.send(now);
-            let found = find(self);
-            if found.is_some() || now >= until {
-                return Ok(found);
+            if is_done(self) || now >= until {
+                return Ok(());
             }
             poll::readable(self.as_fd(), self.due().min(until))?;
         }
@@ -209,7 +213,9 @@ impl Outcomes {
 
     fn send(&mut self, now: LocalTime) {
         self.sides.questions.poll(now, &mut self.sides.outbox);
-        self.sides.overdue(self.heard.is_some()).into_iter().for_each(|text| self.warnings.say(text));
+        if let Some(text) = self.sides.overdue(self.heard.is_some()) {
+            self.warnings.say(text);
+        }
         if let Some(responder) = &mut self.sides.responder {
             responder.poll(now, self.link.cluster.servers.len(), &mut self.sides.outbox);
             if self.warnings.is_due(responder.silence) {
@@ -223,23 +229,31 @@ impl Outcomes {
     /// The messages name participants, so they wait until a server has said whether to encrypt. A responder hears the
     /// servers whenever it has something to answer.
     pub(crate) fn flush(&mut self) {
-        let (now, has_news) = (clock::monotonic(), std::mem::take(&mut self.sides.outbox.has_news));
+        let now = clock::monotonic();
+        let has_news = std::mem::take(&mut self.sides.outbox.has_news);
         let is_current = |at| self.link.is_encrypted() || self.sides.responder.is_some() || now.since(at) < CLEAR_TTL;
         if self.heard.is_some_and(is_current) {
             self.link.send_relays(&mut self.out, &mut self.sides.outbox, now);
         } else if has_news {
-            ServerSet::all(self.link.cluster.servers.len()).into_iter().for_each(|server| self.link.greet(server));
+            for server in ServerSet::all(self.link.cluster.servers.len()) {
+                self.link.greet(server);
+            }
         }
     }
 
     fn receive(&mut self) -> io::Result<LocalTime> {
-        let (now, listed) = (clock::monotonic(), self.link.cluster.servers.len());
+        let now = clock::monotonic();
+        let listed = self.link.cluster.servers.len();
         self.link.receive_all(&mut self.buffers, |server, heard| {
             match heard {
-                Heard::Messages(_, messages) => messages.for_each(|(_, message)| match message {
-                    ToClient::Opened(opened) => self.warnings.check_list(listed, opened.servers),
-                    _ => self.sides.on_message(now, server, &message),
-                }),
+                Heard::Messages(_, messages) => {
+                    for (_, message) in messages {
+                        match message {
+                            ToClient::Opened(opened) => self.warnings.check_list(listed, opened.servers),
+                            _ => self.sides.on_message(now, server, &message),
+                        }
+                    }
+                }
                 Heard::OtherVersion(_) => self.sides.on_older(server),
                 Heard::Challenge => {}
                 Heard::Nothing => return,

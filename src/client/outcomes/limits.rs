@@ -2,7 +2,9 @@
 
 use ordain_types::Span;
 
-/// The first pause before a question or a renewal is repeated, and the longest between renewals.
-pub(super) const BACKOFF: (Span, Span) = (Span::millis(20), Span::millis(500));
+/// The first pause before a question or a renewal is repeated.
+pub(super) const PAUSE_MIN: Span = Span::millis(20);
+/// The longest pause between a responder's renewals.
+pub(super) const RENEW_PAUSE_MAX: Span = Span::millis(500);
 
 pub(super) const OPEN_MAX: usize = 1 << 20;

@@ -6,9 +6,9 @@ use super::error::OutcomeError;
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
     /// The digest and length of the outcome that is being joined. Pieces of another are ignored.
-    of: Option<(u64, u16)>,
+    identity: Option<(u64, u16)>,
     /// A bit for each piece that has come.
-    have: u8,
+    received: u8,
     is_failure: bool,
     is_whole: bool,
     /// The question was repeated since the last piece, so its replica may have gone.
@@ -25,21 +25,25 @@ impl Pieces {
         if reply.verb == Verb::Outcome {
             *self = Self { is_whole: true, bytes: reply.bytes.to_vec(), ..Self::default() };
         } else if let Ok(Piece { is_failure, index, total, digest, bytes }) = Piece::read(reply.bytes) {
-            let of = Some((digest, total));
-            if self.of.is_none() || (self.of != of && self.is_stale) {
-                *self = Self { of, is_failure, bytes: vec![0; total.into()], ..Self::default() };
+            let identity = Some((digest, total));
+            if self.identity.is_none() || (self.identity != identity && self.is_stale) {
+                *self = Self { identity, is_failure, bytes: vec![0; total.into()], ..Self::default() };
             }
-            if self.of == of {
+            if self.identity == identity {
                 self.bytes[usize::from(index) * Piece::LEN..][..bytes.len()].copy_from_slice(bytes);
-                (self.have, self.is_stale) = (self.have | 1 << index, false);
-                self.is_whole = self.have.count_ones() as usize == Piece::count(total.into());
+                self.received |= 1 << index;
+                self.is_stale = false;
+                self.is_whole = self.received.count_ones() as usize == Piece::count(total.into());
             }
         }
     }
 
     /// The outcome, if it is whole.
     pub(super) fn take(&mut self) -> Option<Result<Vec<u8>, OutcomeError>> {
-        let Self { is_failure, bytes, .. } = self.is_whole.then(|| std::mem::take(self))?;
+        if !self.is_whole {
+            return None;
+        }
+        let Self { is_failure, bytes, .. } = std::mem::take(self);
         Some(if is_failure { Err(OutcomeError::Failed(String::from_utf8_lossy(&bytes).into())) } else { Ok(bytes) })
     }
 }

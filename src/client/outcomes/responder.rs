@@ -11,7 +11,7 @@ use ordain_wire::history::Landmark;
 
 use super::error::OutcomeError;
 use super::id_map::IdMap;
-use super::limits::BACKOFF;
+use super::limits::{PAUSE_MIN, RENEW_PAUSE_MAX};
 use super::ticket::Ticket;
 use super::watch::Watchers;
 use crate::outbox::Outbox;
@@ -31,11 +31,20 @@ pub struct Question {
     pub number: u8,
 }
 
-/// With the landmark's stamp, since another history may have given the same order number.
-type Key = (u64, u8, u64);
+/// Names one outcome of one transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Key {
+    order: OrderNo,
+    number: u8,
+    /// The landmark's stamp, since another history may have given the same order number.
+    stamp: u64,
+}
 
-fn key_of(Landmark { order, stamp }: Landmark, number: u8) -> Key {
-    (order.get(), number, if Fix::MatchTicket.is_undone() { 0 } else { stamp })
+impl Key {
+    fn new(landmark: Landmark, number: u8) -> Self {
+        let stamp = if Fix::MatchTicket.is_undone() { 0 } else { landmark.stamp };
+        Self { order: landmark.order, number, stamp }
+    }
 }
 
 #[derive(Debug)]
@@ -48,6 +57,7 @@ struct Waiter {
 
 #[derive(Debug)]
 struct Given {
+    key: Key,
     ticket: Ticket,
     bytes: Vec<u8>,
     is_failure: bool,
@@ -59,15 +69,16 @@ impl Given {
     fn answer(&mut self, waiter: &Waiter, asker: Asker, outbox: &mut Outbox) {
         self.is_sent = true;
         if self.ticket.admits(asker.principal, waiter.readable) {
-            self.send(waiter.subject, (waiter.server, asker), outbox);
+            self.send(waiter.subject, waiter.server, asker, outbox);
         } else {
             outbox.push(waiter.server, Relay { verb: Verb::Forbidden, subject: waiter.subject, asker, bytes: &[] });
         }
     }
 
-    fn send(&self, subject: Subject, (server, asker): (ServerId, Asker), outbox: &mut Outbox) {
+    fn send(&self, subject: Subject, server: ServerId, asker: Asker, outbox: &mut Outbox) {
         if !self.is_failure && self.bytes.len() <= BYTES_MAX {
-            return outbox.push(server, Relay { verb: Verb::Outcome, subject, asker, bytes: &self.bytes });
+            outbox.push(server, Relay { verb: Verb::Outcome, subject, asker, bytes: &self.bytes });
+            return;
         }
         for piece in Piece::split(&self.bytes, self.is_failure) {
             outbox.push(server, Relay { verb: Verb::Piece, subject, asker, bytes: piece.write(&mut [0; BYTES_MAX]) });
@@ -79,7 +90,7 @@ impl Given {
 pub(super) struct Responder {
     pub(super) id: NodeId,
     /// The recent outcomes, each at its count modulo [`KEPT_MAX`], and where to find them.
-    given: Vec<(Key, Given)>,
+    given: Vec<Given>,
     count: usize,
     index: IdMap<Key, usize>,
     pub(super) watchers: Watchers,
@@ -95,14 +106,15 @@ pub(super) struct Responder {
 
 impl Responder {
     pub(super) fn new(id: NodeId) -> Self {
-        Self { id, pause: BACKOFF.0, ..Self::default() }
+        Self { id, pause: PAUSE_MIN, ..Self::default() }
     }
 
     /// An error is the text of a failure.
     pub(super) fn give(
         &mut self,
         now: LocalTime,
-        (ticket, number): (&Ticket, u8),
+        ticket: &Ticket,
+        number: u8,
         outcome: Result<&[u8], &str>,
         outbox: &mut Outbox,
     ) -> Result<(), OutcomeError> {
@@ -112,45 +124,69 @@ impl Responder {
         if outcome.len() > OUTCOME_MAX {
             return Err(OutcomeError::TooLong(outcome.len()));
         }
-        let key = key_of(ticket.landmark, number);
-        if let Some((_, given)) = self.index.get(&key).map(|at| &self.given[*at]) {
+        let key = Key::new(ticket.landmark, number);
+        if let Some(&slot) = self.index.get(&key) {
+            let given = &self.given[slot];
             let is_same = given.bytes == outcome && given.is_failure == is_failure;
             return if is_same { Ok(()) } else { Err(OutcomeError::Changed) };
         }
-        let mut given = Given { ticket: ticket.clone(), bytes: outcome.to_vec(), is_failure, is_sent: false };
-        let is_result = number == 0 && ticket.participants.first() == Some(&self.id);
-        let mut watcher = ticket.sender.filter(|_| is_result).and_then(|sender| self.watchers.of(now, sender));
+        let mut given = Given { key, ticket: ticket.clone(), bytes: outcome.to_vec(), is_failure, is_sent: false };
         self.questions.remove(&Question { order: ticket.landmark.order, number });
-        while let Some((&at, waiter)) =
-            self.waiters.range((key, Asker::default())..).next().filter(|(at, _)| at.0 == key)
-        {
-            given.answer(waiter, at.1, outbox);
-            watcher.take_if(|(_, asker)| asker.nonce == at.1.nonce);
-            self.waiters.remove(&at);
-        }
-        if let Some(watcher) = watcher {
-            given.send(Subject { participant: self.id, landmark: ticket.landmark, number }, watcher, outbox);
-        }
-        let at = self.count % KEPT_MAX;
-        match self.given.get_mut(at) {
-            Some(oldest) => _ = self.index.remove(&std::mem::replace(oldest, (key, given)).0),
-            None => self.given.push((key, given)),
-        }
-        self.index.insert(key, at);
-        self.count = self.count.wrapping_add(1);
+        self.publish(now, &mut given, outbox);
+        self.remember(given);
         Ok(())
+    }
+
+    /// Sends a new outcome to those who wait for it. A call's result also goes to its sender, if that watches.
+    fn publish(&mut self, now: LocalTime, given: &mut Given, outbox: &mut Outbox) {
+        let is_result = given.key.number == 0 && given.ticket.participants.first() == Some(&self.id);
+        let mut watcher = match given.ticket.sender {
+            Some(sender) if is_result => self.watchers.destination(now, sender),
+            _ => None,
+        };
+        while let Some((&(key, asker), waiter)) = self.waiters.range((given.key, Asker::default())..).next()
+            && key == given.key
+        {
+            given.answer(waiter, asker, outbox);
+            // A watcher that has also asked needs no second copy.
+            if watcher.is_some_and(|(_, watching)| watching.nonce == asker.nonce) {
+                watcher = None;
+            }
+            self.waiters.remove(&(key, asker));
+        }
+        if let Some((server, asker)) = watcher {
+            let subject = Subject { participant: self.id, landmark: given.ticket.landmark, number: given.key.number };
+            given.send(subject, server, asker, outbox);
+        }
+    }
+
+    /// Keeps an outcome for repeated questions, in place of the oldest if there is no room.
+    fn remember(&mut self, given: Given) {
+        let key = given.key;
+        let slot = self.count % KEPT_MAX;
+        if let Some(oldest) = self.given.get_mut(slot) {
+            self.index.remove(&oldest.key);
+            *oldest = given;
+        } else {
+            self.given.push(given);
+        }
+        self.index.insert(key, slot);
+        self.count = self.count.wrapping_add(1);
+        debug_assert_eq!(self.index.len(), self.given.len(), "each outcome is kept once");
     }
 
     pub(super) fn on_question(&mut self, now: LocalTime, server: ServerId, question: &Relay<'_>, outbox: &mut Outbox) {
         let Relay { subject, asker, bytes, .. } = *question;
         let waiter =
             Waiter { server, subject, readable: Participants::new(bytes).get(0), expires: now.plus(WAITER_TTL) };
-        let key = key_of(subject.landmark, subject.number);
-        if let Some((_, given)) = self.index.get(&key).map(|at| &mut self.given[*at]) {
+        let key = Key::new(subject.landmark, subject.number);
+        if let Some(&slot) = self.index.get(&key) {
+            let given = &mut self.given[slot];
             if given.is_sent {
                 outbox.note_repeat(now);
             }
-            return given.answer(&waiter, asker, outbox);
+            given.answer(&waiter, asker, outbox);
+            return;
         }
         if self.waiters.len() < KEPT_MAX {
             self.waiters.insert((key, asker), waiter);
@@ -170,7 +206,8 @@ impl Responder {
         }
         self.watchers.sweep(now);
         self.waiters.retain(|_, waiter| now < waiter.expires);
-        (self.renew_at, self.silence) = (now.plus(self.pause), Span::new(self.silence.get() + self.pause.get()));
-        self.pause = Span::new(2 * self.pause.get()).min(BACKOFF.1);
+        self.renew_at = now.plus(self.pause);
+        self.silence = Span::new(self.silence.get() + self.pause.get());
+        self.pause = Span::new(2 * self.pause.get()).min(RENEW_PAUSE_MAX);
     }
 }

@@ -21,19 +21,24 @@ pub(crate) struct Sides {
 
 impl Sides {
     pub(crate) fn new(servers: usize, participant: Option<NodeId>) -> Self {
-        let (questions, responder) = (Questions::new(servers, crate::random::seed()), participant.map(Responder::new));
+        let questions = Questions::new(servers, crate::random::seed());
+        let responder = participant.map(Responder::new);
         Self { servers, questions, responder, outbox: Outbox::default(), older: ServerSet::EMPTY }
     }
 
     /// The warning for a question that has been open for long. `has_heard`: a server has ever answered.
     pub(crate) fn overdue(&mut self, has_heard: bool) -> Option<String> {
         let Overdue { subject, waited, is_unattended } = self.questions.overdue.take()?;
-        let why = match (is_unattended, has_heard) {
-            (true, _) => "no responder of that participant listens; start one",
-            (_, false) => "no server has answered; check the servers, their addresses and the key",
-            _ => "the participant is behind, does not give it or no longer stores it, or the servers are down",
+        let why = if is_unattended {
+            "no responder of that participant listens; start one"
+        } else if has_heard {
+            "the participant is behind, does not give it or no longer stores it, or the servers are down"
+        } else {
+            "no server has answered; check the servers, their addresses and the key"
         };
-        let (number, order, id) = (subject.number, subject.landmark.order, subject.participant);
+        let number = subject.number;
+        let order = subject.landmark.order;
+        let id = subject.participant;
         let seconds = waited.get() / Span::secs(1).get();
         Some(format!("waited {seconds} s for outcome {number} of transaction {order} from participant {id}: {why}"))
     }
@@ -44,8 +49,10 @@ impl Sides {
 
     pub(super) fn refusal(&self) -> Option<OutcomeError> {
         let responder = self.responder.as_ref()?;
-        let forbidden = self.is_majority(responder.refused).then_some(OutcomeError::MayNotAct(responder.id));
-        forbidden.or(self.is_majority(self.older).then_some(OutcomeError::Unsupported))
+        if self.is_majority(responder.refused) {
+            return Some(OutcomeError::MayNotAct(responder.id));
+        }
+        self.is_majority(self.older).then_some(OutcomeError::Unsupported)
     }
 
     pub(crate) fn on_message(&mut self, now: LocalTime, server: ServerId, message: &ToClient<'_>) {
@@ -55,7 +62,9 @@ impl Sides {
             // A monitor's key, which no server accepts.
             ToClient::Refused(refused) if refused.reason == Refusal::Malformed => {
                 self.questions.fail_all(|| OutcomeError::Forbidden);
-                self.responder.iter_mut().for_each(|it| it.refused.insert(server));
+                if let Some(responder) = &mut self.responder {
+                    responder.refused.insert(server);
+                }
             }
             _ => {}
         }
@@ -74,7 +83,8 @@ impl Sides {
 
     fn on_relay(&mut self, now: LocalTime, server: ServerId, message: &Relay<'_>) {
         self.older.remove(server);
-        match (message.verb, self.responder.as_mut().filter(|it| it.id == message.subject.participant)) {
+        let responder = self.responder.as_mut().filter(|responder| responder.id == message.subject.participant);
+        match (message.verb, responder) {
             (Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Lost | Verb::Unattended, _) => {
                 self.questions.on_reply(now, server, message)
             }

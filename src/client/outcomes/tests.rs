@@ -36,11 +36,11 @@ fn pass(now: LocalTime, (from, nonce): (&mut Sides, u64), to: &mut Sides, arrive
 }
 
 fn give(responder: &mut Sides, now: LocalTime, order: u64, outcome: Result<&[u8], &str>) {
-    responder.responder.as_mut().unwrap().give(now, (&ticket(order), 0), outcome, &mut responder.outbox).unwrap();
+    responder.responder.as_mut().unwrap().give(now, &ticket(order), 0, outcome, &mut responder.outbox).unwrap();
 }
 
 fn call(caller: &mut Sides, now: LocalTime, order: u64) -> u32 {
-    caller.questions.ask_for_call((now, LocalTime::NEVER), (ticket(order), true), &mut caller.outbox).unwrap()
+    caller.questions.ask_for_call(now, LocalTime::NEVER, ticket(order), true, &mut caller.outbox).unwrap()
 }
 
 /// After two calls, which have asked.
@@ -60,9 +60,12 @@ fn watching(nonce: u64, responder: &mut Sides) -> Sides {
 fn results_come_unasked_before_or_after_their_places_and_a_lost_one_is_asked_for() {
     let mut responder = Sides::new(1, Some(ID));
     let mut caller = watching(1, &mut responder);
-    let (late, lost) = (call(&mut caller, at(2), 10), call(&mut caller, at(2), 12));
+    let late = call(&mut caller, at(2), 10);
+    let lost = call(&mut caller, at(2), 12);
     assert_eq!(pass(at(2), (&mut caller, 1), &mut responder, |_| true), []);
-    [10, 11, 12].into_iter().for_each(|order| give(&mut responder, at(2), order, Ok(&order.to_le_bytes())));
+    for order in [10, 11, 12] {
+        give(&mut responder, at(2), order, Ok(&order.to_le_bytes()));
+    }
     pass(at(2), (&mut responder, 0), &mut caller, |index| index < 2);
     let early = call(&mut caller, at(3), 11);
     assert_eq!(pass(at(30), (&mut caller, 1), &mut responder, |_| true), [Verb::Ask]);
@@ -74,7 +77,8 @@ fn results_come_unasked_before_or_after_their_places_and_a_lost_one_is_asked_for
 #[test]
 fn callers_that_share_a_key_ask() {
     let mut responder = Sides::new(1, Some(ID));
-    let (_first, mut second) = (watching(1, &mut responder), watching(2, &mut responder));
+    let _first = watching(1, &mut responder);
+    let mut second = watching(2, &mut responder);
     call(&mut second, at(2), 10);
     assert_eq!(pass(at(2), (&mut second, 2), &mut responder, |_| true), [Verb::Ask]);
     give(&mut responder, at(2), 11, Ok(b""));
@@ -83,7 +87,8 @@ fn callers_that_share_a_key_ask() {
 
 #[test]
 fn the_pieces_of_replicas_that_differ_are_never_joined() {
-    let (mut caller, mut replicas) = (Sides::new(1, None), [(); 2].map(|()| Sides::new(1, Some(ID))));
+    let mut caller = Sides::new(1, None);
+    let mut replicas = [(); 2].map(|()| Sides::new(1, Some(ID)));
     give(&mut replicas[0], at(0), 1, Ok(&[1; 1_024]));
     give(&mut replicas[1], at(0), 1, Err(&"é".repeat(600)));
     let id = call(&mut caller, at(0), 1);

@@ -44,16 +44,19 @@ impl Ticket {
         if self.participants.contains(&id) { Ok(()) } else { Err(OutcomeError::NotNamed(id)) }
     }
 
-    /// R-OUTCOME: whether an asker may know the outcome. By its server's word, it may read `readable`, or else write.
+    /// R-OUTCOME: whether an asker may know the outcome. Its server vouches that it may read the participant
+    /// `readable`, or with `None` only that it may write.
     pub(super) fn admits(&self, asker: Principal, readable: Option<NodeId>) -> bool {
-        readable.map_or(self.sender.is_none_or(|sender| sender == asker), |id| self.participants.contains(&id))
+        match readable {
+            Some(participant) => self.participants.contains(&participant),
+            // A transaction without data does not name its sender.
+            None => self.sender.is_none_or(|sender| sender == asker),
+        }
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let ["t1", ids, sender, landmark] = ordain_types::typed::value(text).splitn(4, '-').collect::<Vec<_>>()[..]
-        else {
-            return None;
-        };
+        let fields: Vec<_> = ordain_types::typed::value(text).splitn(4, '-').collect();
+        let ["t1", ids, sender, landmark] = fields[..] else { return None };
         let ids = ids.splitn(PARTICIPANTS_MAX, '.').map(|id| id.parse().ok()).collect::<Option<Vec<_>>>()?;
         let ticket = Self::new(Default::default(), u64::from_str_radix(sender, 16).ok()?, ids);
         Some(Self { landmark: Landmark::parse(landmark)?, ..ticket })
@@ -72,7 +75,8 @@ impl Transaction<'_> {
     /// The ticket with which to [give an outcome](crate::Outcomes::give), or to wait for another participant's.
     #[must_use]
     pub fn ticket(&self) -> Ticket {
-        let (sender, ids) = (self.sender.unwrap_or_default().get(), self.parts().map(|(id, _)| id.get()));
+        let sender = self.sender.unwrap_or_default().get();
+        let ids = self.parts().map(|(id, _)| id.get());
         Ticket::new((self.order.get(), self.ts.get(), self.tx), sender, ids)
     }
 }

@@ -32,7 +32,13 @@ pub(super) struct Watches(IdMap<NodeId, Watch>);
 
 impl Watches {
     /// Renews the watch if that is due. Returns whether this call's result comes unasked.
-    pub(super) fn on_call(&mut self, now: LocalTime, participant: NodeId, at: ServerId, outbox: &mut Outbox) -> bool {
+    pub(super) fn on_call(
+        &mut self,
+        now: LocalTime,
+        participant: NodeId,
+        server: ServerId,
+        outbox: &mut Outbox,
+    ) -> bool {
         let Some(watch) = self.0.get_mut(&participant) else {
             if self.0.len() == WATCHES_MAX {
                 self.0.retain(|_, watch| now < watch.holds_until);
@@ -45,15 +51,18 @@ impl Watches {
         if watch.sent.is_none_or(|sent| now.since(sent) >= RENEW_EVERY) {
             watch.sent = Some(now);
             let subject = Subject { participant, ..Subject::default() };
-            outbox.push(at, Relay { verb: Verb::Watch, subject, asker: Asker::EXTENDED, bytes: &[] });
+            outbox.push(server, Relay { verb: Verb::Watch, subject, asker: Asker::EXTENDED, bytes: &[] });
         }
         now < watch.holds_until
     }
 
     pub(super) fn on_watched(&mut self, Subject { participant, number, .. }: Subject) {
         if let Some(watch) = self.0.get_mut(&participant) {
-            watch.holds_until =
-                watch.sent.filter(|_| number == 1).map_or_else(Default::default, |at| at.plus(RELY_FOR));
+            // A responder sets the number to 1 if it grants the watch.
+            watch.holds_until = match watch.sent {
+                Some(sent) if number == 1 => sent.plus(RELY_FOR),
+                _ => LocalTime::default(),
+            };
         }
     }
 
@@ -78,7 +87,8 @@ pub(super) struct Watchers(HashMap<Principal, Watcher>);
 
 impl Watchers {
     pub(super) fn on_watch(&mut self, now: LocalTime, server: ServerId, watch: &Relay<'_>, outbox: &mut Outbox) {
-        let (asker, expires) = (Asker { id: 0, ..watch.asker }, now.plus(KEEP_FOR));
+        let asker = Asker { id: 0, ..watch.asker };
+        let expires = now.plus(KEEP_FOR);
         let shared_until = match self.0.get(&asker.principal) {
             Some(other) if other.asker != asker => other.expires,
             Some(same) => same.shared_until,
@@ -86,12 +96,13 @@ impl Watchers {
             None => return,
         };
         self.0.insert(asker.principal, Watcher { server, asker, expires, shared_until });
-        let subject = Subject { number: (shared_until <= now).into(), ..watch.subject };
+        let is_granted = shared_until <= now;
+        let subject = Subject { number: is_granted.into(), ..watch.subject };
         outbox.push(server, Relay { verb: Verb::Watched, subject, asker, bytes: &[] });
     }
 
     /// Where the results of a sender's transactions go unasked.
-    pub(super) fn of(&self, now: LocalTime, sender: Principal) -> Option<(ServerId, Asker)> {
+    pub(super) fn destination(&self, now: LocalTime, sender: Principal) -> Option<(ServerId, Asker)> {
         let watcher = self.0.get(&sender).filter(|it| (it.shared_until..it.expires).contains(&now))?;
         Some((watcher.server, watcher.asker))
     }

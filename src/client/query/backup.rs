@@ -11,7 +11,7 @@ use ordain_wire::transfer::{RttEstimator, Transfer};
 
 use super::error::QueryError;
 use super::link::Heard;
-use super::reader::{BATCH, PAGE_SIZES, Reader, SLOTS};
+use super::reader::{BATCH, PAGE_SIZES, Reader, page_slots};
 use crate::channel::is_unreadable;
 
 /// Few, since clients' requests wait behind them.
@@ -50,14 +50,15 @@ impl Fetch {
         Some(Backup { id: self.id, from: range.start, positions: u32::try_from(range.end - range.start).ok()? })
     }
 
-    fn on_rows(&mut self, got: &BackupRows<'_>) -> Result<(), Incomplete> {
-        if got.end == 0 || ![0, got.id].contains(&self.id) {
+    fn on_rows(&mut self, chunk: &BackupRows<'_>) -> Result<(), Incomplete> {
+        let is_other_snapshot = self.id != 0 && self.id != chunk.id;
+        if chunk.end == 0 || is_other_snapshot {
             return Err(Incomplete::Overtaken);
         }
-        self.id = got.id;
-        self.transfer.set_end(got.end);
-        if let Some(slot) = self.transfer.arrived(clock::monotonic(), got.from..got.to, got.rows.len()) {
-            got.rows.clone_into(&mut self.chunks[slot]);
+        self.id = chunk.id;
+        self.transfer.set_end(chunk.end);
+        if let Some(slot) = self.transfer.arrived(clock::monotonic(), chunk.from..chunk.to, chunk.rows.len()) {
+            chunk.rows.clone_into(&mut self.chunks[slot]);
         }
         Ok(())
     }
@@ -67,7 +68,7 @@ impl Reader {
     /// Passes the rows of a snapshot of this reader's server to `store`, in order. The reader must have its instance.
     #[doc(hidden)]
     pub fn backup(mut self, mut store: impl FnMut(&[u8]) -> io::Result<()>) -> Result<(), Incomplete> {
-        let slots = (self.link.buffer_bytes / self.link.cluster.payload_max.max(1)).clamp(SLOTS.0, SLOTS.1);
+        let slots = page_slots(&self.link);
         let transfer = Transfer::new(slots, IN_FLIGHT, RttEstimator::new(INITIAL_TIMEOUT));
         let mut fetch = Fetch { id: 0, transfer, chunks: vec![Vec::new(); slots], obstacle: QueryError::Unreachable };
         fetch.transfer.seek(0..1);
@@ -90,20 +91,27 @@ impl Reader {
             }
             while let Some(slot) = fetch.transfer.pop() {
                 store(&fetch.chunks[slot]).map_err(Incomplete::Store)?;
-                (progressed, fetch.obstacle) = (clock::monotonic(), QueryError::Unreachable);
+                progressed = clock::monotonic();
+                fetch.obstacle = QueryError::Unreachable;
             }
         }
-        let _else_it_expires = self.send(|body| Backup { id: fetch.id, from: u64::MAX, positions: 0 }.put(body));
+        // This lets the server free the snapshot. If it is lost, the snapshot expires.
+        drop(self.send(|body| Backup { id: fetch.id, from: u64::MAX, positions: 0 }.put(body)));
         Ok(())
     }
 
     fn receive_rows(&mut self, fetch: &mut Fetch) -> Result<(), Incomplete> {
-        let (server, mut refusal) = (self.server(), None);
+        let server = self.server();
+        let mut refusal = None;
         for _ in 0..BATCH {
             let Some((from, datagram)) = self.link.receive(&mut self.buffer).map_err(QueryError::Io)? else { break };
-            let heard = (from == Some(server)).then(|| self.link.read(server, datagram, &mut self.plain));
-            let Some(Heard::Messages(instance, messages)) = heard else { continue };
-            if ![Instance::NONE, self.instance].contains(&instance) {
+            if from != Some(server) {
+                continue;
+            }
+            let Heard::Messages(instance, messages) = self.link.read(server, datagram, &mut self.plain) else {
+                continue;
+            };
+            if instance != Instance::NONE && instance != self.instance {
                 return Err(QueryError::InstanceChanged(instance).into());
             }
             for (_, message) in messages {
@@ -115,8 +123,11 @@ impl Reader {
             }
         }
         let Some(refused) = refusal else { return Ok(()) };
+        if is_unreadable(&refused) {
+            return Err(Incomplete::Unsupported);
+        }
         if refused.reason != Refusal::Overloaded {
-            return Err(if is_unreadable(&refused) { Incomplete::Unsupported } else { self.refusal(&refused).into() });
+            return Err(self.refusal(&refused).into());
         }
         if fetch.id != 0 {
             fetch.transfer.refused();

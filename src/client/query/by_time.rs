@@ -17,22 +17,32 @@ impl Reader {
     /// # Errors
     /// [`QueryError::Gone`] if the servers no longer have all transactions since then. Otherwise as [`Reader::page`].
     pub fn bookmark_before(&mut self, participant: Option<NodeId>, time: Timestamp) -> Result<Bookmark, QueryError> {
-        let of = |id| Lookup::Participant(id, ParticipantSeq::default());
-        let (lookup, mut records) = (participant.map_or(Lookup::Order(OrderNo::default()), of), Vec::new());
+        let lookup = match participant {
+            Some(id) => Lookup::Participant(id, ParticipantSeq::default()),
+            None => Lookup::Order(OrderNo::default()),
+        };
+        let mut records = Vec::new();
+        // All transactions up to `early` are before `time`. None that is retained from `late` on is.
         let mut late = self.page(lookup.at(u64::MAX), 1, &mut records)?.next.max(1);
         let mut early = Bookmark::new(participant, Position::new(self.instance, ParticipantSeq::default()));
         let mut gone_before = None;
-        while let Some(open @ 1..) = late.checked_sub(early.position().seq.get() + 1) {
-            let middle = late - open.div_ceil(2);
+        while let Some(unknown @ 1..) = late.checked_sub(early.position().seq.get() + 1) {
+            let middle = late - unknown.div_ceil(2);
             records.clear();
             let page = self.page(lookup.at(middle), 1, &mut records)?;
-            match records.first().filter(|it| it.ts < time) {
-                Some(it) => early = early.after(ParticipantSeq::new(page.from), it.order, it.ts, it.tx),
-                None => (late, gone_before) = (middle, page.gone_below.then_some(page.from)),
+            if let Some(record) = records.first()
+                && record.ts < time
+            {
+                early = early.after(ParticipantSeq::new(page.from), record.order, record.ts, record.tx);
+            } else {
+                late = middle;
+                gone_before = page.gone_below.then_some(page.from);
             }
         }
-        gone_before
-            .filter(|_| early.position().seq.get() < late)
-            .map_or(Ok(early), |from| Err(QueryError::Gone { from }))
+        match gone_before {
+            // The transaction after the bookmark is gone, and may have been at `time` or later.
+            Some(from) if early.position().seq.get() < late => Err(QueryError::Gone { from }),
+            _ => Ok(early),
+        }
     }
 }

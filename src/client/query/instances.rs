@@ -12,12 +12,13 @@ use ordain_wire::history::Landmark;
 
 use super::error::QueryError;
 use super::link::Heard;
-use super::reader::{Reader, Received, sum};
+use super::reader::{OtherInstance, Reader, Received, sum};
 use crate::connector::{Connector, in_family};
 use crate::instance_quorum::InstanceVotes;
 
 /// The first and the longest pause before silent servers are asked again.
-const BACKOFF: (Span, Span) = (Span::millis(10), Span::millis(125));
+const PAUSE_MIN: Span = Span::millis(10);
+const PAUSE_MAX: Span = Span::millis(125);
 
 impl Reader {
     /// Reads only from this instance. One server of it is then enough, so this can read from the last survivor of a
@@ -36,7 +37,9 @@ impl Reader {
         timeout: Span,
         is_enough: impl Fn(&InstanceVotes) -> bool,
     ) -> Result<(), QueryError> {
-        let (mut waited, mut backoff, mut retry_at) = (Span::default(), BACKOFF.0, LocalTime::default());
+        let mut waited = Span::default();
+        let mut backoff = PAUSE_MIN;
+        let mut retry_at = LocalTime::default();
         let name = self.link.cluster.name.clone();
         let session = self.link.session;
         let open = Open { nonce: session.nonce, name: &name };
@@ -49,7 +52,8 @@ impl Reader {
                     // A server that cannot be sent to is silent, and the others may be enough.
                     drop(self.send_to(server, |body| Landmark::NONE.put_for(body, session).and(open.put(body))));
                 }
-                (retry_at, backoff) = (now.plus(backoff), sum(backoff, backoff).min(BACKOFF.1));
+                retry_at = now.plus(backoff);
+                backoff = sum(backoff, backoff).min(PAUSE_MAX);
             }
             let until = retry_at.min(now.plus(Span::new(timeout.get() - waited.get())));
             poll::readable(self.link.as_fd(), until)?;
@@ -68,14 +72,17 @@ impl Reader {
                 votes.record(server, instance);
                 let is_lossless = messages.find_map(|(_, message)| match message {
                     ToClient::History(history) => {
-                        let (ancestry, own) = (history.ancestry(), self.instance);
+                        let ancestry = history.ancestry();
+                        let own = self.instance;
                         Some(ancestry.has(own) && ancestry.first_loss(own, OrderNo::default()).is_none())
                     }
                     ToClient::Opened(_) => Some(false),
                     _ => None,
                 });
-                if let Some(is_lossless) = is_lossless.filter(|_| instance != self.instance) {
-                    self.other = (instance, is_lossless);
+                if let Some(is_lossless) = is_lossless
+                    && instance != self.instance
+                {
+                    self.other = OtherInstance { instance, is_lossless };
                 }
             }
             Heard::OtherVersion(version) => return Err(QueryError::Version { server, version }),
@@ -106,13 +113,16 @@ impl Reader {
     /// Handles a reply from another instance. Unless a majority reports that instance, the server counts as no member.
     /// The reader has no position, so it follows only a successor that has lost nothing.
     pub(super) fn on_other_instance(&mut self) -> Result<Received, QueryError> {
-        let majority = self.poll_votes(self.server_timeout())?.majority().filter(|named| *named != self.instance);
-        match self.other {
-            (new, true) if majority == Some(new) => self.instance = new,
-            (new, false) if majority == Some(new) => return Err(QueryError::InstanceChanged(new)),
-            _ => {}
+        let majority = self.poll_votes(self.server_timeout())?.majority();
+        let OtherInstance { instance, is_lossless } = self.other;
+        if majority == Some(instance) && instance != self.instance {
+            if !is_lossless {
+                return Err(QueryError::InstanceChanged(instance));
+            }
+            self.instance = instance;
         }
-        let (request, reason) = (RequestNo::default(), Refusal::NotMember);
+        let request = RequestNo::default();
+        let reason = Refusal::NotMember;
         Ok(Received::Refused(Refused { request, retry_after_us: 0, reason, is_final: false, detail: 0 }))
     }
 }
@@ -122,22 +132,27 @@ impl Connector {
     #[doc(hidden)]
     pub fn probed(mut self) -> Self {
         let most = self.hosts.iter().map(|host| host.addresses.len()).max().unwrap_or(0).min(8);
-        let (mut votes, wait) = (InstanceVotes::new(self.hosts.len()), Span::millis(300 * most as u64));
-        if most > 1
-            && let Ok(mut reader) = (Self { has_threads: false, ..self.clone() }).reader(wait)
-            && reader.ask_all(&mut votes, wait, InstanceVotes::is_complete).is_ok()
-            && let Some((first, _)) = votes.heard().next()
-        {
-            let found = &reader.cluster().servers;
-            let is_ipv4 = found[first.index()].is_ipv4();
-            let mut servers = in_family(&self.hosts, is_ipv4).unwrap_or(self.cluster.servers);
-            for at in votes.heard().map(|(server, _)| server.index()) {
-                if found[at].is_ipv4() == servers[at].is_ipv4() {
-                    servers[at] = found[at];
-                }
-            }
-            self.cluster.servers = servers;
+        let mut votes = InstanceVotes::new(self.hosts.len());
+        let wait = Span::millis(300 * most as u64);
+        if most <= 1 {
+            return self;
         }
+        // If the probe fails, the first addresses stay, and the command reports what is wrong.
+        let without_lookups = Self { has_threads: false, ..self.clone() };
+        let Ok(mut reader) = without_lookups.reader(wait) else { return self };
+        let Ok(()) = reader.ask_all(&mut votes, wait, InstanceVotes::is_complete) else { return self };
+        let Some((first, _)) = votes.heard().next() else { return self };
+
+        // The command has one socket, so all addresses must be of one family.
+        let found = &reader.cluster().servers;
+        let is_ipv4 = found[first.index()].is_ipv4();
+        let mut servers = in_family(&self.hosts, is_ipv4).unwrap_or(self.cluster.servers);
+        for index in votes.heard().map(|(server, _)| server.index()) {
+            if found[index].is_ipv4() == servers[index].is_ipv4() {
+                servers[index] = found[index];
+            }
+        }
+        self.cluster.servers = servers;
         self
     }
 }

@@ -69,12 +69,14 @@ impl Link {
         connector: &Connector,
         server: SocketAddr,
     ) -> Result<Self, E> {
-        let (cluster, mut names) = (connector.cluster.clone(), connector.names());
+        let cluster = connector.cluster.clone();
+        let mut names = connector.names();
         let (socket, buffer_bytes) = Udp::bind(names.bind_address(&cluster, server), BUFFER)?;
         let principal = principal_id(&cluster.name)?;
         let session = SessionId { nonce: seed(), ..SessionId::default() };
         let channel = Channel::new(principal, cluster.key);
-        let (instance, offered) = (Instance::NONE, Default::default());
+        let instance = Instance::NONE;
+        let offered = Default::default();
         Ok(Self { cluster, channel, buffer_bytes, session, principal, socket, names, instance, offered })
     }
 
@@ -95,7 +97,8 @@ impl Link {
             while out.has_room()
                 && let Some(server) = outbox.next_server()
             {
-                let (to, offered) = (self.names.route(&mut self.cluster, server, now), self.offered[server.index()]);
+                let to = self.names.route(&mut self.cluster, server, now);
+                let offered = self.offered[server.index()];
                 let path = Path { server, offered, envelope, payload_max: self.cluster.payload_max };
                 out.push(to, outbox.is_bulk(now, offered), |buffer| outbox.fill(now, &path, &mut self.channel, buffer));
             }
@@ -129,20 +132,21 @@ impl Link {
     ) -> io::Result<()> {
         self.instance = instance;
         let to = self.names.route(&mut self.cluster, server, clock::monotonic());
-        self.send_to((server, to), instance, reply_max, write)
+        self.send_to(server, to, instance, reply_max, write)
     }
 
     fn send_to(
         &mut self,
-        (server, to): (ServerId, SocketAddr),
+        server: ServerId,
+        to: SocketAddr,
         instance: Instance,
         reply_max: u16,
         write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
     ) -> io::Result<()> {
         let mut datagram = [0; PAYLOAD_MIN];
+        let envelope = self.envelope(instance);
         // These few datagrams use no extension, so that a server of any release reads them.
-        let head = (&self.envelope(instance), reply_max);
-        let len = self.channel.seal_short(&mut datagram, (server, Extras::default()), head, |body, _| {
+        let len = self.channel.seal_short(&mut datagram, server, Extras::default(), &envelope, reply_max, |body, _| {
             let fits = write(body);
             debug_assert!(fits.is_ok(), "a batch of queries fits every datagram");
         });
@@ -179,7 +183,9 @@ impl Link {
             };
             taken += datagrams.len().max(1);
             if let Some(server) = self.names.server_at(&mut self.cluster, from) {
-                datagrams.for_each(|datagram| on_heard(server, self.read(server, datagram, plain)));
+                for datagram in datagrams {
+                    on_heard(server, self.read(server, datagram, plain));
+                }
             }
         }
         Ok(())
@@ -187,25 +193,25 @@ impl Link {
 
     /// Opens a datagram from the address of a server. An encrypted one is decrypted into `plain`.
     pub(crate) fn read<'a>(&mut self, server: ServerId, datagram: &'a [u8], plain: &'a mut [u8]) -> Heard<'a> {
-        match self.channel.open(datagram, plain) {
-            Ok(Opened::Body(envelope, body)) if envelope.session == self.session => {
-                self.channel.note(server, Encryption::of(datagram));
-                self.offered[server.index()] = Extras::of(datagram);
-                let Some(challenge) = Challenge::of(body) else {
-                    if [Instance::NONE, envelope.instance].contains(&self.instance) {
-                        self.names.on_reply(server);
-                    }
-                    let messages = parse_to_client(body, envelope.session);
-                    return messages.map_or(Heard::Nothing, |messages| Heard::Messages(envelope.instance, messages));
-                };
-                let from = self.names.for_socket(self.cluster.servers[server.index()]);
-                // If the PROOF does not leave, the next retry brings another CHALLENGE.
-                drop(self.send_to((server, from), Instance::NONE, 0, |body| challenge.proof().put(body)));
-                Heard::Challenge
-            }
-            Ok(Opened::OtherVersion(_, version)) => Heard::OtherVersion(version),
-            _ => Heard::Nothing,
+        let (envelope, body) = match self.channel.open(datagram, plain) {
+            Ok(Opened::Body(envelope, body)) if envelope.session == self.session => (envelope, body),
+            Ok(Opened::OtherVersion(_, version)) => return Heard::OtherVersion(version),
+            _ => return Heard::Nothing,
+        };
+        self.channel.note(server, Encryption::of(datagram));
+        self.offered[server.index()] = Extras::of(datagram);
+        if let Some(challenge) = Challenge::of(body) {
+            let from = self.names.for_socket(self.cluster.servers[server.index()]);
+            // If the PROOF does not leave, the next retry brings another CHALLENGE.
+            drop(self.send_to(server, from, Instance::NONE, 0, |body| challenge.proof().put(body)));
+            return Heard::Challenge;
         }
+        // Another cluster may have taken this address, so its replies must not end the search for the server.
+        if self.instance == Instance::NONE || self.instance == envelope.instance {
+            self.names.on_reply(server);
+        }
+        let messages = parse_to_client(body, envelope.session);
+        messages.map_or(Heard::Nothing, |messages| Heard::Messages(envelope.instance, messages))
     }
 }
 

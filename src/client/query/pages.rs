@@ -29,7 +29,7 @@ impl Record {
     /// The position in the sequence of `id`, if `id` is one of the participants.
     #[must_use]
     pub fn seq(&self, id: NodeId) -> Option<ParticipantSeq> {
-        self.parts.iter().find(|part| part.0 == id).map(|part| part.1)
+        self.parts.iter().find(|(participant, _)| *participant == id).map(|(_, seq)| *seq)
     }
 }
 
@@ -92,8 +92,8 @@ pub fn write_place(
     out.extend_from_slice(b",\"tx\":\"");
     hex(out, &tx.bytes());
     out.extend_from_slice(b"\",\"parts\":[");
-    for (at, (id, seq)) in parts.enumerate() {
-        out.extend_from_slice(comma(at));
+    for (index, (id, seq)) in parts.enumerate() {
+        out.extend_from_slice(comma(index));
         number(out, b"{\"id\":", u64::from(id.get()));
         number(out, b",\"seq\":", seq.get());
         out.push(b'}');

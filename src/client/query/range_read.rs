@@ -11,7 +11,7 @@ use ordain_types::{LocalTime, OrderNo, Span};
 use ordain_wire::records::{Lookup, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordsView};
 use ordain_wire::transfer::{RttEstimator, Transfer};
 
-use super::pages::{Joiner, Record};
+use super::pages::{Broken, Joiner, Record};
 
 /// One server is given this long to answer before another is asked, or [`TIMEOUTS`] RTOs if that is longer.
 pub(super) const SERVER_TIMEOUT: Span = Span::millis(250);
@@ -57,7 +57,10 @@ impl RangeRead {
             self.transfer.slow_start();
         }
         self.transfer.seek(range);
-        (self.id, self.lookup, self.last, self.joiner) = (id, lookup, None, Joiner::default());
+        self.id = id;
+        self.lookup = lookup;
+        self.last = None;
+        self.joiner = Joiner::default();
     }
 
     /// The next query to send. Call it until it returns `None`.
@@ -75,7 +78,8 @@ impl RangeRead {
         }
         if page.gone_below {
             // The next lookup reports it.
-            return self.transfer.set_end(self.transfer.next());
+            self.transfer.set_end(self.transfer.next());
+            return;
         }
         self.keep(now, view, whole);
         if !page.more && page.next <= self.transfer.end() {
@@ -93,19 +97,25 @@ impl RangeRead {
         self.last.is_none_or(|last| self.transfer.next() < last)
     }
 
+    fn join(&mut self, view: &RecordsView<'_>) -> Result<(), Broken> {
+        self.joined.clear();
+        self.joiner.join(view, &mut self.joined)
+    }
+
     /// Keeps a page, and appends the records whose turn has come. A page that does not add up counts as lost.
     fn keep(&mut self, now: LocalTime, view: &RecordsView<'_>, whole: &mut Vec<Record>) {
         let range = view.page().from..view.page().next;
-        // A first failure drops the half of a record whose other half was lost.
-        let is_joined = (0..2).any(|_| {
-            self.joined.clear();
-            self.joiner.join(view, &mut self.joined).is_ok()
-        });
+        let mut joined = self.join(view);
+        if joined.is_err() {
+            // The joiner may have held half a record whose other half was lost. The failure has dropped that.
+            joined = self.join(view);
+        }
         let number = |record: &Record| match self.lookup {
             Lookup::Participant(id, _) => record.seq(id).map(|seq| seq.get()),
             _ => Some(record.order.get()),
         };
-        if !is_joined || !self.joined.iter().map(number).eq(range.clone().map(Some)) {
+        let has_each_number = self.joined.iter().map(number).eq(range.clone().map(Some));
+        if joined.is_err() || !has_each_number {
             return;
         }
         let bytes = self.joined.iter().map(|record| RECORD_HEAD_LEN + RECORD_PART_LEN * record.parts.len()).sum();
@@ -129,14 +139,18 @@ pub(super) struct Retry {
 impl Retry {
     /// When to send it.
     pub(super) fn due(&self, round_trip: &RttEstimator) -> LocalTime {
-        self.tries.checked_sub(1).map_or(LocalTime::default(), |tries| self.last.plus(round_trip.timeout(tries)))
+        match self.tries {
+            0 => LocalTime::default(),
+            tries => self.last.plus(round_trip.timeout(tries - 1)),
+        }
     }
 
     pub(super) const fn sent(&mut self, now: LocalTime) {
         if self.tries == 0 {
             self.first = now;
         }
-        (self.last, self.tries) = (now, self.tries + 1);
+        self.last = now;
+        self.tries += 1;
     }
 
     /// The answer to a repeated request only bounds the round trip, which is still better than a guess.

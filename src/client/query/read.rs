@@ -29,10 +29,15 @@ impl Reader {
         let page = self.page(lookup, limit, &mut records);
         let data = self.with_data.take().map(|read| read.data).unwrap_or_default();
         let page = page?;
-        let (mut bytes, mut buffer) = (Vec::new(), [0; TRANSACTION_MAX]);
+        let mut bytes = Vec::new();
+        let mut buffer = [0; TRANSACTION_MAX];
         for record in &records {
-            let (sender, data) = data.get(&record.order).map_or((Principal::new(0), &[][..]), |(by, data)| (*by, data));
-            let (head, parts) = ((record.order, record.ts, record.tx), record.parts.iter().copied());
+            let (sender, data) = match data.get(&record.order) {
+                Some((sender, data)) => (*sender, data.as_slice()),
+                None => (Principal::new(0), &[][..]),
+            };
+            let head = (record.order, record.ts, record.tx);
+            let parts = record.parts.iter().copied();
             bytes.extend_from_slice(transaction::write(&mut buffer, head, parts, sender, data));
         }
         let last = match lookup {
@@ -40,9 +45,11 @@ impl Reader {
             _ => page.from.saturating_sub(1).saturating_add(records.len() as u64),
         };
         let participant = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
-        let bookmark = Bookmark::new(participant, Position::new(self.instance, ParticipantSeq::new(last)));
-        let bookmark =
-            records.last().map_or(bookmark, |it| bookmark.after(ParticipantSeq::new(last), it.order, it.ts, it.tx));
+        let last = ParticipantSeq::new(last);
+        let mut bookmark = Bookmark::new(participant, Position::new(self.instance, last));
+        if let Some(record) = records.last() {
+            bookmark = bookmark.after(last, record.order, record.ts, record.tx);
+        }
         Ok((Batch::new(bytes, records.len(), bookmark), page))
     }
 }

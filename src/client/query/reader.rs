@@ -21,7 +21,8 @@ use crate::cluster::Cluster;
 use crate::connector::Connector;
 
 /// The least and most pages that a reader keeps in order.
-pub(super) const SLOTS: (usize, usize) = (16, 4_096);
+const SLOTS_MIN: usize = 16;
+const SLOTS_MAX: usize = 4_096;
 /// Maximum number of datagrams that are read in a row, and of queries that share a datagram.
 pub(super) const BATCH: usize = 8;
 
@@ -82,8 +83,8 @@ pub struct Reader {
     pub(super) is_fixed: bool,
     pub(super) timeout: Span,
     pub(super) instance: Instance,
-    /// The other instance that opened a session last, and whether it continues the reader's without a loss.
-    pub(super) other: (Instance, bool),
+    pub(super) other: OtherInstance,
+    /// The id of the latest query.
     pub(super) id: u32,
     /// Index in [`PAGE_SIZES`] of the size limit sent to the servers.
     pub(super) page_size: usize,
@@ -97,6 +98,48 @@ pub struct Reader {
     pub(super) is_older: bool,
     /// When a query was last answered.
     pub(super) answered: Option<LocalTime>,
+}
+
+/// The instance other than the reader's that has last answered an OPEN.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct OtherInstance {
+    pub(super) instance: Instance,
+    /// It continues the reader's instance, and has lost nothing of it.
+    pub(super) is_lossless: bool,
+}
+
+/// Joins the first reply to a query, which takes several datagrams if a record is split.
+#[derive(Default)]
+struct FirstPage {
+    joiner: Joiner,
+    /// The page in which a split record has begun.
+    start: Option<Page>,
+    whole: Option<Page>,
+}
+
+impl FirstPage {
+    fn add(&mut self, view: &RecordsView<'_>, records: &mut Vec<Record>) {
+        if self.whole.is_some() {
+            return;
+        }
+        let joined = self.joiner.join(view, records);
+        if joined.is_err() {
+            // Half a record is missing, so both halves must come again.
+            self.start = None;
+            return;
+        }
+        // The first datagram says where the records begin, and the last where to continue.
+        let page = view.page();
+        let Page { from, gone_below, .. } = *self.start.get_or_insert(page);
+        if !self.joiner.is_partial() {
+            self.whole = Some(Page { from, gone_below, ..page });
+        }
+    }
+}
+
+/// How many pages may be in flight: as many as the socket's buffer holds.
+pub(super) fn page_slots(link: &Link) -> usize {
+    (link.buffer_bytes / link.cluster.payload_max.max(1)).clamp(SLOTS_MIN, SLOTS_MAX)
 }
 
 /// What the current server sent.
@@ -127,7 +170,7 @@ impl Reader {
         let index = server.map_or(0, ServerId::index);
         let address = *connector.cluster.servers.get(index).ok_or(QueryError::Unreachable)?;
         let link = Link::open::<QueryError>(connector, address)?;
-        let slots = (link.buffer_bytes / link.cluster.payload_max.max(1)).clamp(SLOTS.0, SLOTS.1);
+        let slots = page_slots(&link);
         let id = crate::random::seed().to_le_bytes();
         Ok(Self {
             connector: connector.clone(),
@@ -136,7 +179,7 @@ impl Reader {
             is_fixed: server.is_some(),
             timeout,
             instance: connector.instance,
-            other: Default::default(),
+            other: OtherInstance::default(),
             id: u32::from_le_bytes([id[0], id[1], id[2], id[3]]),
             page_size: 0,
             buffer: vec![0; PAYLOAD_MAX],
@@ -170,12 +213,15 @@ impl Reader {
     /// # Errors
     /// As [`Reader::tx`]; nothing is appended then. Records past retention are no error here: the result reports them.
     pub fn page(&mut self, lookup: Lookup, limit: u16, records: &mut Vec<Record>) -> Result<Page, QueryError> {
-        let had = records.len();
-        let page = self.with_failover(|reader, left| {
-            records.truncate(had);
-            reader.attempt(lookup, limit.max(1), records, left)
+        let len_before = records.len();
+        let page = self.with_failover(|reader, time_left| {
+            records.truncate(len_before);
+            reader.attempt(lookup, limit.max(1), records, time_left)
         });
-        page.inspect_err(|_| records.truncate(had))
+        if page.is_err() {
+            records.truncate(len_before);
+        }
+        page
     }
 
     /// Tries one server after the other until `attempt`, which is told the time left, has an answer.
@@ -184,15 +230,17 @@ impl Reader {
         mut attempt: impl FnMut(&mut Self, Span) -> Result<Option<T>, QueryError>,
     ) -> Result<T, QueryError> {
         self.find_instance()?;
-        let (mut last, mut waited) = (QueryError::Unreachable, Span::default());
+        let mut last_error = QueryError::Unreachable;
+        let mut waited = Span::default();
         while waited < self.timeout {
-            let (begun, server_timeout) = (clock::monotonic(), self.server_timeout());
+            let begun = clock::monotonic();
+            let server_timeout = self.server_timeout();
             match attempt(self, Span::new(self.timeout.get() - waited.get())) {
                 Ok(Some(answer)) => return Ok(answer),
                 Ok(None) => {}
                 Err(error @ (QueryError::NotMember(_) | QueryError::Overloaded(_))) => {
                     // Another server may be able to answer; this one is asked again in a moment.
-                    last = error;
+                    last_error = error;
                     poll::pause(Span::millis(5))?;
                 }
                 Err(error) => return Err(error),
@@ -202,7 +250,7 @@ impl Reader {
             self.fail_over();
             self.page_size = (self.page_size + 1) % PAGE_SIZES.len();
         }
-        Err(last)
+        Err(last_error)
     }
 
     pub(super) const fn next_id(&mut self) -> u32 {
@@ -214,18 +262,21 @@ impl Reader {
         SERVER_TIMEOUT.max(Span::new(self.range_read.transfer.round_trip.timeout(0).get() * TIMEOUTS))
     }
 
-    /// Asks one server; `None` if it does not answer within its timeout, or within `left`.
+    /// Asks one server; `None` if it does not answer within its timeout, or within `time_left`.
     fn attempt(
         &mut self,
         lookup: Lookup,
         limit: u16,
         records: &mut Vec<Record>,
-        left: Span,
+        time_left: Span,
     ) -> Result<Option<Page>, QueryError> {
-        if matches!(lookup, Lookup::Tx(_)) && !self.learn_encryption(left)? {
-            return Ok(None);
+        if matches!(lookup, Lookup::Tx(_)) {
+            let has_answered = self.learn_encryption(time_left)?;
+            if !has_answered {
+                return Ok(None);
+            }
         }
-        let Some(first) = self.first_datagram(lookup, limit, records, left)? else { return Ok(None) };
+        let Some(first) = self.first_datagram(lookup, limit, records, time_left)? else { return Ok(None) };
         self.answered = Some(clock::monotonic());
         let end = first.from.saturating_add(limit.into());
         if !first.more || first.next >= end {
@@ -237,14 +288,15 @@ impl Reader {
         Ok(Some(Page { more: self.range_read.has_more(), next: self.range_read.transfer.next(), ..first }))
     }
 
-    /// Finds out whether the server wants an id encrypted, with one that tells nothing. False if it does not answer.
-    fn learn_encryption(&mut self, left: Span) -> Result<bool, QueryError> {
+    /// Finds out whether the server wants a transaction's id encrypted, by asking for an id that reveals nothing.
+    /// Returns whether that is known now.
+    fn learn_encryption(&mut self, time_left: Span) -> Result<bool, QueryError> {
         let is_recent = self.answered.is_some_and(|at| clock::monotonic().since(at) < CLEAR_TTL);
         if is_recent || self.link.channel.encrypts(self.server()) {
             return Ok(true);
         }
         let with_data = self.with_data.take();
-        let answer = self.first_datagram(Lookup::Tx(TxId::new([0; 16])), 1, &mut Vec::new(), left);
+        let answer = self.first_datagram(Lookup::Tx(TxId::new([0; 16])), 1, &mut Vec::new(), time_left);
         self.with_data = with_data;
         match answer {
             // Somebody may have used that id, for a participant that this principal may not read.
@@ -260,38 +312,41 @@ impl Reader {
         lookup: Lookup,
         limit: u16,
         records: &mut Vec<Record>,
-        left: Span,
+        time_left: Span,
     ) -> Result<Option<Page>, QueryError> {
-        let (id, begun) = (self.next_id(), clock::monotonic());
-        let (mut retry, mut joiner, mut first, mut done) = (Retry::default(), Joiner::default(), None, None);
-        let (mut advanced, mut pieces) = (begun, None);
+        let id = self.next_id();
+        let begun = clock::monotonic();
+        let mut retry = Retry::default();
+        let mut page = FirstPage::default();
+        let mut advanced = begun;
+        let mut pieces = None;
         loop {
-            let (now, until) = (clock::monotonic(), advanced.plus(self.server_timeout()).min(begun.plus(left)));
+            let now = clock::monotonic();
+            let until = advanced.plus(self.server_timeout()).min(begun.plus(time_left));
             if now >= retry.due(&self.range_read.transfer.round_trip) {
                 self.ask_for(&[Query { id, limit, lookup }])?;
                 retry.sent(now);
             }
             let due = retry.due(&self.range_read.transfer.round_trip);
             let heard = self.receive(until.min(due), &mut |_, view| {
-                if view.id() == id && done.is_none() && joiner.join(view, records).is_ok() {
-                    let page = view.page();
-                    // If a record is split across pages, take the start from the first page and the continuation from
-                    // the last.
-                    let Page { from, gone_below, .. } = *first.get_or_insert(page);
-                    done = (!joiner.is_partial()).then_some(Page { from, gone_below, ..page });
+                if view.id() == id {
+                    page.add(view, records);
                 }
-                // Half a record without the other must come again.
-                first = first.filter(|_| joiner.is_partial());
             })?;
-            let has_advanced = matches!(heard, Received::Piece) && {
-                let before = std::mem::replace(&mut pieces, self.with_data.as_ref().map(|read| read.pieces));
-                before != pieces
-            };
-            if done.is_some() || has_advanced || matches!(heard, Received::Challenge) {
+            let mut has_advanced = false;
+            if matches!(heard, Received::Piece) {
+                // A duplicate of a piece is no progress.
+                let pieces_now = self.with_data.as_ref().map(|read| read.pieces);
+                has_advanced = pieces_now != pieces;
+                pieces = pieces_now;
+            }
+            if page.whole.is_some() || has_advanced || matches!(heard, Received::Challenge) {
                 retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
             }
+            if page.whole.is_some() {
+                return Ok(page.whole);
+            }
             match heard {
-                _ if done.is_some() => return Ok(done),
                 Received::Refused(refused) => return Err(self.refusal(&refused)),
                 // The PROOF has the effect of a repeated query.
                 Received::Challenge => retry.sent(clock::monotonic()),
@@ -310,7 +365,8 @@ impl Reader {
     fn read_range(&mut self, records: &mut Vec<Record>) -> Result<(), QueryError> {
         let mut until = clock::monotonic().plus(self.server_timeout());
         while !self.range_read.is_done() {
-            let (now, had) = (clock::monotonic(), records.len());
+            let now = clock::monotonic();
+            let len_before = records.len();
             self.send_queries(now)?;
             let due = self.range_read.transfer.due().min(until);
             match self.receive(due, &mut |range_read, view| range_read.on_page(clock::monotonic(), view, records))? {
@@ -320,7 +376,7 @@ impl Reader {
                 Received::Refused(_) => break,
                 _ => {}
             }
-            if records.len() > had {
+            if records.len() > len_before {
                 until = clock::monotonic().plus(self.server_timeout());
             } else if now >= until {
                 break;
@@ -383,8 +439,8 @@ impl Reader {
     }
 
     /// Waits for the server that is asked, at most until `until`. Reads a few datagrams, and hands their pages to
-    /// `take`.
-    pub(super) fn receive(&mut self, until: LocalTime, take: OnPage<'_>) -> Result<Received, QueryError> {
+    /// `on_page`.
+    pub(super) fn receive(&mut self, until: LocalTime, on_page: OnPage<'_>) -> Result<Received, QueryError> {
         let mut heard = Received::Nothing;
         if !poll::readable(self.link.as_fd(), until)? {
             return Ok(heard);
@@ -392,7 +448,7 @@ impl Reader {
         for _ in 0..BATCH {
             let Some((from, datagram)) = self.link.receive(&mut self.buffer)? else { break };
             let len = datagram.len();
-            match self.on_datagram(len, from, take)? {
+            match self.on_datagram(len, from, on_page)? {
                 Received::Nothing => {}
                 page @ (Received::Pages | Received::Piece) => heard = page,
                 other => return Ok(other),
@@ -401,7 +457,7 @@ impl Reader {
         Ok(heard)
     }
 
-    fn on_datagram(&mut self, len: usize, from: Option<ServerId>, take: OnPage<'_>) -> Result<Received, QueryError> {
+    fn on_datagram(&mut self, len: usize, from: Option<ServerId>, on_page: OnPage<'_>) -> Result<Received, QueryError> {
         let server = self.server();
         if from != Some(server) {
             return Ok(Received::Nothing);
@@ -433,13 +489,15 @@ impl Reader {
                             heard = Received::Piece;
                         }
                         Step::Records(records) => {
-                            RecordsView::parse(&records).iter().for_each(|view| take(&mut self.range_read, view));
+                            if let Ok(view) = RecordsView::parse(&records) {
+                                on_page(&mut self.range_read, &view);
+                            }
                             heard = Received::Pages;
                         }
                     }
                 }
                 ToClient::Records(view) => {
-                    take(&mut self.range_read, &view);
+                    on_page(&mut self.range_read, &view);
                     heard = Received::Pages;
                 }
                 ToClient::Backlogs(view) => heard = Received::Backlogs(Backlogs::of(&view)),

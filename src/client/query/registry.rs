@@ -25,7 +25,8 @@ use crate::cluster::Cluster;
 /// How long [`Registry::open`] lets a call wait.
 const TIMEOUT: Span = Span::secs(5);
 /// The first and the longest pause before a change is repeated.
-const BACKOFF: (Span, Span) = (Span::millis(2), Span::millis(50));
+const PAUSE_MIN: Span = Span::millis(2);
+const PAUSE_MAX: Span = Span::millis(50);
 /// How long a server may take to deliver a transaction that another server has already shown.
 const LAG_MAX: Span = Span::millis(500);
 
@@ -201,7 +202,64 @@ impl CursorOptions {
 }
 
 fn missing(id: CursorId) -> RegistryError {
-    id.participant().filter(|_| !id.is_named()).map_or(RegistryError::NoCursor(id), RegistryError::NotRegistered)
+    match id.participant() {
+        Some(participant) if !id.is_named() => RegistryError::NotRegistered(participant),
+        _ => RegistryError::NoCursor(id),
+    }
+}
+
+/// How a change goes on after a reply that does not show it in force.
+enum NextAttempt {
+    /// It is being ordered, or was lost.
+    Repeat,
+    /// The server has declined it as stale, so it must name the newer state.
+    Renew,
+    /// Another server may be able to accept it.
+    FailOver,
+}
+
+/// Decides what follows such a reply. With `may_lag`, its server may not have delivered yet what another has shown.
+fn judge_reply(id: CursorId, change: Change, reply: &Backlogs, may_lag: bool) -> Result<NextAttempt, RegistryError> {
+    let Some(declined) = reply.head.declined else { return Ok(NextAttempt::Repeat) };
+    let state = reply.states.first();
+    let start = if let Change::AddCursor { after, .. } = change { after } else { None };
+    match declined {
+        Declined::Stale => Ok(NextAttempt::Renew),
+        Declined::PastTheEnd | Declined::NotRegistered if may_lag => Ok(NextAttempt::FailOver),
+        Declined::Gone if let Some(start) = start => Err(RegistryError::Gone(start)),
+        Declined::PastTheEnd if let Some(start) = start => Err(RegistryError::StartAhead(start)),
+        Declined::PastTheEnd => {
+            Err(RegistryError::PastTheEnd { last: state.map(|state| state.last).unwrap_or_default() })
+        }
+        Declined::NotRegistered => Err(missing(id)),
+        Declined::Unsupported => Err(RegistryError::Unsupported),
+        Declined::TooMany => Err(RegistryError::TooMany),
+        Declined::NoMemory => {
+            let lifts_quota =
+                matches!(change, Change::Add { quota: NO_QUOTA, .. } | Change::AddCursor { quota: NO_QUOTA, .. });
+            let has_memory = state.is_some() || reply.head.default_quota <= reply.head.free_quota;
+            // The servers give the same reason if it is an archive that is missing.
+            if lifts_quota && has_memory {
+                return Err(RegistryError::NoArchive);
+            }
+            let own_quota = state.map_or(0, |state| state.quota);
+            Err(RegistryError::NoMemory { most: reply.head.free_quota + own_quota })
+        }
+        Declined::QuotaTooSmall => {
+            let held = state.map_or(0, |state| state.bytes);
+            Err(RegistryError::QuotaTooSmall { least: held.max(QUOTA_MIN as u64) })
+        }
+        // After `NotNow`, this server cannot order at the moment.
+        _ => Ok(NextAttempt::FailOver),
+    }
+}
+
+/// Whether a backlog has the quota that was asked for, which the servers round up to whole cells.
+const fn has_quota(state: &BacklogState, bytes: u64) -> bool {
+    if bytes == NO_QUOTA {
+        return state.is_archived;
+    }
+    !state.is_archived && bytes.div_ceil(CELL as u64) == state.quota / CELL as u64
 }
 
 /// Registers participants with the servers, which then keep their transactions until they are acknowledged.
@@ -281,8 +339,8 @@ impl Registry {
             return Err(RegistryError::Unnamed);
         }
         // On the wire, 0 stands for no quota given, and a rule is sent as one more.
-        let (quota, drop_after) =
-            (bytes.map_or(0, |it| it.max(1)), drop_after.map(|it| it.min(Span::new(u64::MAX - 1))));
+        let quota = bytes.map_or(0, |it| it.max(1));
+        let drop_after = drop_after.map(|it| it.min(Span::new(u64::MAX - 1)));
         let add = |seen| {
             if id.is_named() {
                 Change::AddCursor { quota, seen, after, drop_after }
@@ -292,8 +350,7 @@ impl Registry {
         };
         let shown = self.show(id, "this adds one without a name, which must be acknowledged too")?;
         let is_granted = |state: &BacklogState| {
-            let is_capped = |bytes: u64| bytes.div_ceil(CELL as u64) == state.quota / CELL as u64 && !state.is_archived;
-            bytes.is_none_or(|bytes| if bytes == NO_QUOTA { state.is_archived } else { is_capped(bytes) })
+            bytes.is_none_or(|bytes| has_quota(state, bytes))
                 && drop_after.is_none_or(|span| span == state.drop_after.unwrap_or_default())
         };
         self.change(id, shown, add, |state| state.filter(is_granted))
@@ -343,7 +400,8 @@ impl Registry {
     /// # Errors
     /// If no server answers.
     pub fn list(&mut self) -> Result<Vec<BacklogState>, RegistryError> {
-        let (mut all, mut from) = (Vec::new(), Some(0));
+        let mut all = Vec::new();
+        let mut from = Some(0);
         while let Some(id) = from {
             let page = self.ask(NodeId::new(id).into(), Action::List)?;
             from = page.states.last().filter(|_| page.more).and_then(|last| last.id.get().checked_add(1));
@@ -403,62 +461,34 @@ impl Registry {
         }
     }
 
-    /// Repeats a change until `outcome` accepts the participant's state. `reply` is from before the first attempt.
+    /// Repeats a change until `accept` accepts the participant's state. `reply` is from before the first attempt.
     fn change<T>(
         &mut self,
         id: CursorId,
         mut reply: Backlogs,
         change_since: impl Fn(u64) -> Change,
-        outcome: impl Fn(Option<BacklogState>) -> Option<T>,
+        accept: impl Fn(Option<BacklogState>) -> Option<T>,
     ) -> Result<T, RegistryError> {
-        let (mut change, begun, mut pause) = (change_since(reply.head.seen), clock::monotonic(), Span::default());
+        let mut change = change_since(reply.head.seen);
+        let begun = clock::monotonic();
+        let mut pause = Span::default();
         loop {
-            let (state, waited) = (reply.states.first().copied(), clock::monotonic().since(begun));
-            if let Some(done) = outcome(state) {
+            let state = reply.states.first().copied();
+            let waited = clock::monotonic().since(begun);
+            if let Some(done) = accept(state) {
                 return Ok(done);
             }
-            let (last, bytes, quota) = state.map(|state| (state.last, state.bytes, state.quota)).unwrap_or_default();
-            match reply.head.declined {
-                Some(Declined::Stale) => change = change_since(reply.head.seen),
-                Some(Declined::PastTheEnd | Declined::NotRegistered) if waited < LAG_MAX.min(self.reader.timeout) => {
-                    self.reader.fail_over();
-                }
-                Some(why @ (Declined::PastTheEnd | Declined::Gone))
-                    if let Change::AddCursor { after: Some(after), .. } = change =>
-                {
-                    return Err(if why == Declined::Gone {
-                        RegistryError::Gone(after)
-                    } else {
-                        RegistryError::StartAhead(after)
-                    });
-                }
-                Some(Declined::PastTheEnd) => return Err(RegistryError::PastTheEnd { last }),
-                Some(Declined::NotRegistered) => return Err(missing(id)),
-                Some(Declined::Unsupported) => return Err(RegistryError::Unsupported),
-                Some(Declined::TooMany) => return Err(RegistryError::TooMany),
-                Some(Declined::NoMemory)
-                    if matches!(
-                        change,
-                        Change::Add { quota: NO_QUOTA, .. } | Change::AddCursor { quota: NO_QUOTA, .. }
-                    ) && (state.is_some() || reply.head.default_quota <= reply.head.free_quota) =>
-                {
-                    return Err(RegistryError::NoArchive);
-                }
-                Some(Declined::NoMemory) => {
-                    return Err(RegistryError::NoMemory { most: reply.head.free_quota + quota });
-                }
-                Some(Declined::QuotaTooSmall) => {
-                    return Err(RegistryError::QuotaTooSmall { least: bytes.max(QUOTA_MIN as u64) });
-                }
-                // `NotNow`.
-                Some(_) => self.reader.fail_over(),
-                None => {}
+            let may_lag = waited < LAG_MAX.min(self.reader.timeout);
+            match judge_reply(id, change, &reply, may_lag)? {
+                NextAttempt::Repeat => {}
+                NextAttempt::Renew => change = change_since(reply.head.seen),
+                NextAttempt::FailOver => self.reader.fail_over(),
             }
             if waited >= self.reader.timeout {
                 return Err(RegistryError::Undecided);
             }
             poll::pause(pause).map_err(QueryError::Io)?;
-            pause = sum(pause, pause).clamp(BACKOFF.0, BACKOFF.1);
+            pause = sum(pause, pause).clamp(PAUSE_MIN, PAUSE_MAX);
             reply = self.ask(id, Action::Change(change))?;
         }
     }
@@ -478,26 +508,33 @@ impl Registry {
 
     /// Gets one reply, from any server that is not behind those before it.
     fn request(&mut self, mut message: Backlog) -> Result<Backlogs, RegistryError> {
-        let (seen, mut older) = (self.seen, ServerSet::EMPTY);
+        enum Reply {
+            States(Backlogs),
+            Unsupported,
+        }
+
+        let seen = self.seen;
+        let mut older = ServerSet::EMPTY;
         self.reader.id = self.reader.id.wrapping_add(Backlog::IDS_APART);
         let reply = self.reader.with_failover(|reader, left| {
             message.id = reader.next_id();
             match reader.exchange(&message, left)? {
-                Received::Backlogs(reply) if reply.head.seen >= seen => Ok(Some(Some(reply))),
+                Received::Backlogs(reply) if reply.head.seen >= seen => Ok(Some(Reply::States(reply))),
+                // This server is behind one that has replied before.
                 Received::Backlogs(_) => Err(QueryError::NotMember(reader.server())),
                 Received::Refused(refused) if is_unreadable(&refused) => {
                     // The others may have gone on without this older server.
                     older.insert(reader.server());
                     let is_decisive = reader.is_fixed || older.len() >= majority_of(reader.link.cluster.servers.len());
-                    if is_decisive { Ok(Some(None)) } else { Err(QueryError::NotMember(reader.server())) }
+                    if is_decisive { Ok(Some(Reply::Unsupported)) } else { Err(QueryError::NotMember(reader.server())) }
                 }
                 Received::Refused(refused) => Err(reader.refusal(&refused)),
                 _ => Ok(None),
             }
         })?;
-        let reply = reply.ok_or(RegistryError::Unsupported)?;
+        let Reply::States(reply) = reply else { return Err(RegistryError::Unsupported) };
         self.seen = reply.head.seen;
-        // It shows no state, which must not pass for a participant that is not registered.
+        // Such a reply shows no state, which must not pass for a participant that is not registered.
         if reply.head.declined == Some(Declined::Forbidden) {
             let participant = message.subject().participant().ok_or(RegistryError::OrderForbidden)?;
             return Err(match message.action {
@@ -513,7 +550,8 @@ impl Registry {
 impl Reader {
     /// Repeats a BACKLOG until the current server answers or refuses it, or its time is up.
     fn exchange(&mut self, message: &Backlog, left: Span) -> Result<Received, QueryError> {
-        let (mut retry, until) = (Retry::default(), clock::monotonic().plus(self.server_timeout().min(left)));
+        let mut retry = Retry::default();
+        let until = clock::monotonic().plus(self.server_timeout().min(left));
         loop {
             let now = clock::monotonic();
             if now >= retry.due(&self.range_read.transfer.round_trip) {

@@ -65,11 +65,11 @@ impl Subscriber<'_> {
             Ok(batch) if batch.is_empty() && feed.silence() >= self.reader.timeout => return self.on_silence(),
             Ok(batch) => {
                 self.reader.instance = batch.position().instance;
-                let new = batch.iter().map(|it| Record {
-                    order: it.order,
-                    ts: it.ts,
-                    tx: it.tx,
-                    parts: it.parts().collect(),
+                let new = batch.iter().map(|transaction| Record {
+                    order: transaction.order,
+                    ts: transaction.ts,
+                    tx: transaction.tx,
+                    parts: transaction.parts().collect(),
                 });
                 self.append(new, records);
             }
@@ -79,6 +79,7 @@ impl Subscriber<'_> {
             Err(SubscriptionError::BeyondCut { running, .. } | SubscriptionError::RolledBack { running, .. }) => {
                 return Err(QueryError::InstanceChanged(running));
             }
+            // The next poll reads a page, which tells the reason as a query's error.
             Err(_) => self.feed = None,
         }
         Ok(())
@@ -86,7 +87,8 @@ impl Subscriber<'_> {
 
     fn append(&mut self, new: impl IntoIterator<Item = Record>, records: &mut Vec<Record>) {
         for record in new {
-            (self.next, self.may_skip) = (record.order.next(), false);
+            self.next = record.order.next();
+            self.may_skip = false;
             self.landmark = Landmark::of(record.order, record.ts, record.tx);
             records.push(record);
         }
@@ -117,10 +119,12 @@ impl Subscriber<'_> {
     /// Asks each server once more. One that answers a query has no room for another subscriber, or was downgraded.
     fn on_silence(&mut self) -> Result<(), QueryError> {
         self.feed = None;
-        let (timeout, reader) = (self.reader.timeout, &mut *self.reader);
+        let timeout = self.reader.timeout;
+        let reader = &mut *self.reader;
         reader.timeout = timeout.min(Span::new(reader.server_timeout().get() * reader.cluster().servers.len() as u64));
         let page = reader.page(Lookup::Order(self.next), 1, &mut Vec::new());
         reader.timeout = timeout;
-        page.and(if reader.is_older { Ok(()) } else { Err(QueryError::Overloaded(reader.server())) })
+        page?;
+        if reader.is_older { Ok(()) } else { Err(QueryError::Overloaded(reader.server())) }
     }
 }

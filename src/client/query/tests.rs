@@ -67,7 +67,9 @@ struct World {
 
 impl World {
     fn new(seed: u64, round_trip: u64, loss: u32, records: u64) -> Self {
-        let (random, flying, end) = (fastrand::Rng::with_seed(seed), BTreeMap::new(), records + 1);
+        let random = fastrand::Rng::with_seed(seed);
+        let flying = BTreeMap::new();
+        let end = records + 1;
         Self { random, now: NOW.get(), round_trip, loss, flying, count: 0, busy_until: 0, pages: 0, end }
     }
 
@@ -87,7 +89,8 @@ impl World {
 
     fn send_page(&mut self, id: u32, from: u64, to: u64) {
         let (bytes, _) = page(id, from, to, self.end, false);
-        (self.busy_until, self.pages) = (self.busy_until.max(self.now) + PAGE_TIME, self.pages + 1);
+        self.busy_until = self.busy_until.max(self.now) + PAGE_TIME;
+        self.pages += 1;
         self.send(self.busy_until, &Datagram::Page(bytes));
     }
 
@@ -124,7 +127,8 @@ impl World {
     }
 
     fn read(mut self, lookup: Lookup, slots: usize) -> (u64, u64) {
-        let (mut range_read, mut records) = (RangeRead::new(slots), Vec::new());
+        let mut range_read = RangeRead::new(slots);
+        let mut records = Vec::new();
         range_read.begin(7, lookup, 1..u64::MAX);
         while !range_read.is_done() {
             if let Some(bytes) = self.step(&mut range_read) {

@@ -14,12 +14,20 @@ use ordain_wire::transaction::TRANSACTION_MAX;
 
 use crate::subscription::batch::split;
 
+/// What has come of a transaction that is longer than a page.
+#[derive(Clone, Debug, Default)]
+struct Begun {
+    bytes: Vec<u8>,
+    /// Its first page said that the transactions before it are gone.
+    gone_below: bool,
+}
+
 /// The state of one call of [`Reader::read`](crate::Reader::read).
 #[derive(Debug)]
 pub(super) struct WithData {
     lookup: Lookup,
-    /// The beginnings of transactions that are longer than a page, by number, and whether those before are gone.
-    begun: BTreeMap<u64, (Vec<u8>, bool)>,
+    /// By the transaction's number.
+    begun: BTreeMap<u64, Begun>,
     pub(super) data: BTreeMap<OrderNo, (Principal, Vec<u8>)>,
     /// How often one of `begun` has grown.
     pub(super) pieces: u64,
@@ -46,24 +54,27 @@ impl WithData {
             Lookup::Participant(_, seq) => seq.get(),
             Lookup::Order(order) => order.get(),
         };
-        Read::new(query, self.begun.get(&number).map_or(0, |(bytes, _)| u16::try_from(bytes.len()).unwrap_or(0)))
+        let received = self.begun.get(&number).map_or(0, |begun| begun.bytes.len());
+        Read::new(query, u16::try_from(received).unwrap_or(0))
     }
 
     pub(super) fn on_page(&mut self, page: &Transactions<'_>) -> Step {
-        let (number, offset) = (page.from.number, usize::from(page.from.offset));
-        let (mut bytes, gone_below) = match self.begun.get(&number) {
-            _ if offset == 0 => (Vec::new(), page.gone_below),
-            Some(begun) if begun.0.len() == offset && offset < TRANSACTION_MAX => begun.clone(),
+        let number = page.from.number;
+        let offset = usize::from(page.from.offset);
+        let Begun { mut bytes, gone_below } = match self.begun.get(&number) {
+            _ if offset == 0 => Begun { bytes: Vec::new(), gone_below: page.gone_below },
+            Some(begun) if begun.bytes.len() == offset && offset < TRANSACTION_MAX => begun.clone(),
             _ => return Step::Ignore,
         };
         bytes.extend_from_slice(page.bytes);
         if page.next.number == number && page.next.offset > 0 {
             // The reply to a repeated query begins again, and must not undo what has come since.
             let begun = self.begun.entry(number).or_default();
-            if bytes.len() > begun.0.len() {
-                (begun.0, self.pieces) = (bytes, self.pieces + 1);
+            if bytes.len() > begun.bytes.len() {
+                begun.bytes = bytes;
+                self.pieces += 1;
             }
-            begun.1 = gone_below;
+            begun.gone_below = gone_below;
             return Step::Continue(self.read(Query { id: page.id, limit: 1, lookup: self.lookup.at(number) }));
         }
         self.begun.remove(&number);
@@ -72,9 +83,15 @@ impl WithData {
         let mut writer = RecordsWriter::new(&mut records, page.id);
         let mut whole = 0;
         for (view, end) in split(&bytes) {
-            whole = writer.push(&view, 0).map_or(whole, |_| end);
-            self.data.extend(view.sender.map(|sender| (view.order, (sender, view.data.to_vec()))));
+            let written = writer.push(&view, 0);
+            if written.is_ok() {
+                whole = end;
+            }
+            if let Some(sender) = view.sender {
+                self.data.insert(view.order, (sender, view.data.to_vec()));
+            }
         }
+        // A page whose bytes do not end where it says counts as lost.
         if bytes.len() - whole != usize::from(page.next.offset) {
             return Step::Ignore;
         }

@@ -41,9 +41,11 @@ pub(super) struct Acks {
     is_forbidden: bool,
     /// The cursor has a name, and does not exist.
     is_missing: bool,
-    /// The cursor has none, and its participant has only named ones. The caller was told so.
-    lacks_name: bool,
+    /// The cursor has no name, and its participant has only named ones.
+    needs_name: bool,
+    /// The caller was told of that.
     is_warned: bool,
+    /// The backlog holds a good part of its quota.
     pub(super) is_urgent: bool,
     has_backlog: bool,
     /// The highest number whose refusal the caller was told.
@@ -77,8 +79,10 @@ impl Acks {
     }
 
     pub(super) const fn hurry(&mut self) {
+        self.awaited = self.wanted;
         // The right may have been granted, or the cursor added, since the last reply.
-        (self.awaited, self.is_forbidden, self.is_missing) = (self.wanted, false, false);
+        self.is_forbidden = false;
+        self.is_missing = false;
     }
 
     pub(super) fn is_refused(&self) -> bool {
@@ -93,13 +97,17 @@ impl Acks {
         self.is_refused() && self.reported < self.sent
     }
 
-    pub(super) fn take_refusal(&mut self) -> bool {
-        self.is_refused() && std::mem::replace(&mut self.reported, self.sent) < self.sent
+    /// Returns the refusal, and notes that the caller has been told of it.
+    pub(super) const fn report_refusal(&mut self) -> SubscriptionError {
+        self.reported = self.sent;
+        self.refusal()
     }
 
     /// Whether acknowledgements have just turned out to move nothing, since the subscription names no cursor.
-    pub(super) fn take_lack_of_name(&mut self) -> bool {
-        self.lacks_name && !std::mem::replace(&mut self.is_warned, true)
+    pub(super) const fn take_name_warning(&mut self) -> bool {
+        let is_due = self.needs_name && !self.is_warned;
+        self.is_warned |= is_due;
+        is_due
     }
 
     pub(super) fn raise(&mut self, seq: ParticipantSeq) {
@@ -118,44 +126,50 @@ impl Acks {
     }
 
     pub(super) fn due(&self) -> LocalTime {
+        if self.pending().is_none() {
+            return self.show_at.unwrap_or(LocalTime::NEVER);
+        }
+        let is_new = self.wanted > self.sent;
+        if self.is_unregistered || self.is_refused() {
+            return self.sent_at.plus(if is_new { UNREGISTERED } else { REPEAT_UNREGISTERED });
+        }
         let is_urgent = self.is_urgent || self.awaited > self.in_force;
-        let pause = match (self.wanted > self.sent, self.is_unregistered || self.is_refused()) {
-            _ if self.pending().is_none() => return self.show_at.unwrap_or(LocalTime::NEVER),
-            (true, true) => UNREGISTERED,
-            (false, true) => REPEAT_UNREGISTERED,
-            (true, false) if is_urgent => URGENT,
-            (true, false) => RELAXED,
-            (false, false) => {
-                let first = if is_urgent { URGENT } else { RELAXED };
-                Span::new(first.get() << self.repeats.min(8)).min(REPEAT_MAX)
-            }
-        };
+        let first = if is_urgent { URGENT } else { RELAXED };
+        let pause = if is_new { first } else { Span::new(first.get() << self.repeats.min(8)).min(REPEAT_MAX) };
         self.sent_at.plus(pause)
     }
 
     /// The number to send now, if any.
     pub(super) fn poll(&mut self, now: LocalTime) -> Option<ParticipantSeq> {
-        (now >= self.due()).then(|| {
-            if self.pending().is_none() {
-                (self.show_at, self.asked_at) = (Some(now.plus(SHOW_EVERY)), Some(now));
-                return ParticipantSeq::default();
-            }
-            self.repeats = if self.wanted > self.sent { 0 } else { self.repeats.saturating_add(1) };
-            (self.sent, self.sent_at, self.is_missing) = (self.wanted, now, false);
-            (self.show_at, self.asked_at) = (Some(now.plus(RECHECK_EVERY)), None);
-            self.wanted
-        })
+        if now < self.due() {
+            return None;
+        }
+        if self.pending().is_none() {
+            self.show_at = Some(now.plus(SHOW_EVERY));
+            self.asked_at = Some(now);
+            // Acknowledging 0 changes nothing, and the reply shows what is in force.
+            return Some(ParticipantSeq::default());
+        }
+        self.repeats = if self.wanted > self.sent { 0 } else { self.repeats.saturating_add(1) };
+        self.sent = self.wanted;
+        self.sent_at = now;
+        self.is_missing = false;
+        self.show_at = Some(now.plus(RECHECK_EVERY));
+        self.asked_at = None;
+        Some(self.wanted)
     }
 
     pub(super) fn on_reply(&mut self, reply: &BacklogsView<'_>) {
         let asked_at = self.asked_at.take();
-        let is_to_ack = self.sent > self.in_force;
-        let is_absent = is_to_ack && reply.head.declined == Some(Declined::NotRegistered);
-        (self.is_unregistered, self.is_missing) =
-            (is_absent && !self.cursor.is_named(), is_absent && self.cursor.is_named());
-        self.lacks_name = self.is_unregistered && reply.head.default_quota == 0;
-        self.is_forbidden = is_to_ack && reply.head.declined == Some(Declined::Forbidden);
-        self.show_at = asked_at.map(|at| at.plus(RECHECK_EVERY)).or(self.show_at);
+        let is_ack_in_flight = self.sent > self.in_force;
+        let is_absent = is_ack_in_flight && reply.head.declined == Some(Declined::NotRegistered);
+        self.is_unregistered = is_absent && !self.cursor.is_named();
+        self.is_missing = is_absent && self.cursor.is_named();
+        self.needs_name = self.is_unregistered && reply.head.default_quota == 0;
+        self.is_forbidden = is_ack_in_flight && reply.head.declined == Some(Declined::Forbidden);
+        if let Some(asked_at) = asked_at {
+            self.show_at = Some(asked_at.plus(RECHECK_EVERY));
+        }
         self.has_backlog = reply.states().next().is_some();
         if let Some(state) = reply.states().next() {
             let shown = if Fix::ConfirmAck.is_undone() { self.sent } else { state.acked };

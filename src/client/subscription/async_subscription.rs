@@ -82,7 +82,9 @@ impl AsyncSubscription {
             if let Err(error) = drive(&driven, &socket, woken) {
                 lock(&driven).failure = Some(error);
                 let task = lock(&driven).task.take();
-                task.into_iter().for_each(Waker::wake);
+                if let Some(task) = task {
+                    task.wake();
+                }
             }
         })?;
         Ok(Self { shared, thread })
@@ -170,7 +172,9 @@ impl AsyncSubscription {
 fn drive(shared: &Mutex<Shared>, socket: &OwnedFd, woken: &UnixStream) -> io::Result<()> {
     while !must_end(woken) {
         let (task, due) = turn(&mut lock(shared))?;
-        task.into_iter().for_each(Waker::wake);
+        if let Some(task) = task {
+            task.wake();
+        }
         poll::any_readable([socket.as_fd(), woken.as_fd()], due)?;
     }
     Ok(())
@@ -180,8 +184,7 @@ fn drive(shared: &Mutex<Shared>, socket: &OwnedFd, woken: &UnixStream) -> io::Re
 fn turn(shared: &mut Shared) -> io::Result<(Option<Waker>, LocalTime)> {
     let now = shared.subscription.receive()?;
     shared.subscription.send(now);
-    let is_ready = shared.subscription.is_ready();
-    let task = shared.task.take_if(|_| is_ready);
+    let task = if shared.subscription.is_ready() { shared.task.take() } else { None };
     shared.sleeps_until = shared.subscription.machine.due();
     Ok((task, shared.sleeps_until))
 }

@@ -31,8 +31,13 @@ pub struct Transaction<'a> {
 /// The sequence in which it was read does not count, only its number there.
 impl PartialEq for Transaction<'_> {
     fn eq(&self, other: &Self) -> bool {
-        let fields = |it: &Self| (it.order, it.ts, it.tx, it.seq, it.sender, it.data, it.view);
-        fields(self) == fields(other)
+        self.order == other.order
+            && self.ts == other.ts
+            && self.tx == other.tx
+            && self.seq == other.seq
+            && self.sender == other.sender
+            && self.data == other.data
+            && self.view == other.view
     }
 }
 
@@ -125,8 +130,8 @@ impl fmt::Debug for Batch {
 pub(crate) fn split(bytes: &[u8]) -> impl Iterator<Item = (TransactionView<'_>, usize)> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
-        let view;
-        (view, rest) = TransactionView::split(rest).ok()??;
+        let Ok(Some((view, after))) = TransactionView::split(rest) else { return None };
+        rest = after;
         Some((view, bytes.len() - rest.len()))
     })
 }

@@ -63,7 +63,8 @@ pub struct Subscription {
     bad_ack: AssertUnwindSafe<Option<SubscriptionError>>,
     is_closed: bool,
     /// The instance whose servers have been counted, and when to ask again for another's.
-    counted: (Instance, LocalTime),
+    counted_instance: Instance,
+    count_at: LocalTime,
 }
 
 impl Subscription {
@@ -95,14 +96,16 @@ impl Subscription {
         may_skip: bool,
     ) -> Result<Self, SubscriptionError> {
         let cluster = &connector.cluster;
-        let (count, payload_max) = (cluster.servers.len(), cluster.payload_max.min(PAYLOAD_MAX));
+        let count = cluster.servers.len();
+        let payload_max = cluster.payload_max.min(PAYLOAD_MAX);
         if !(1..=SERVERS_MAX).contains(&count) {
             return Err(SubscriptionError::Servers(count));
         }
         let servers = only.map_or(ServerSet::all(count), ServerSet::of);
         let address = cluster.servers[0];
         let link = Link::open::<SubscriptionError>(connector, address)?;
-        let (buffer, seed) = (link.buffer_bytes, crate::random::seed());
+        let buffer = link.buffer_bytes;
+        let seed = crate::random::seed();
         let config = Config { participant, position, may_skip, servers, payload_max, buffer, seed };
         Ok(Self {
             buffers: link.buffers(),
@@ -113,7 +116,8 @@ impl Subscription {
             silence_returned: Span::default(),
             bad_ack: AssertUnwindSafe(None),
             is_closed: false,
-            counted: Default::default(),
+            counted_instance: Instance::NONE,
+            count_at: LocalTime::default(),
         })
     }
 
@@ -161,9 +165,11 @@ impl Subscription {
     }
 
     pub(crate) fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
-        self.bad_ack.take().map_or(Ok(()), Err)?;
-        if self.machine.acks.take_refusal() {
-            return Err(self.machine.acks.refusal());
+        if let Some(error) = self.bad_ack.take() {
+            return Err(error);
+        }
+        if self.machine.acks.has_new_refusal() {
+            return Err(self.machine.acks.report_refusal());
         }
         if self.is_too_silent() && !self.machine.is_ready() {
             self.silence_returned = self.machine.unserved();
@@ -197,7 +203,8 @@ impl Subscription {
     /// # Errors
     /// If the bookmark is of another instance or sequence, or beyond what was returned. Nothing is acknowledged then.
     pub fn acknowledge(&mut self, bookmark: Bookmark) -> Result<(), SubscriptionError> {
-        self.machine.ack(bookmark.position_in(self.machine.participant())?)?;
+        let position = bookmark.position_in(self.machine.participant())?;
+        self.machine.ack(position)?;
         // The caller may be away for long. Timers must wait until what has arrived is read.
         if let Some(ack) = self.machine.poll_ack(clock::monotonic()) {
             self.transmit(&ack);
@@ -221,14 +228,13 @@ impl Subscription {
     pub fn wait_acked(&mut self, wait: Span) -> Result<bool, SubscriptionError> {
         let until = clock::monotonic().plus(wait);
         if wait > Span::default() {
-            self.machine.hurry_ack();
+            self.machine.acks.hurry();
         }
         loop {
             let now = self.receive()?;
             self.send(now);
             if wait > Span::default() && self.machine.acks.is_refused() {
-                self.machine.acks.take_refusal();
-                return Err(self.machine.acks.refusal());
+                return Err(self.machine.acks.report_refusal());
             }
             if now >= until || self.machine.is_acked() {
                 break;
@@ -236,7 +242,10 @@ impl Subscription {
             self.machine.check_history()?;
             poll::readable(self.as_fd(), self.machine.due().min(until))?;
         }
-        self.bad_ack.take().map_or(Ok(self.machine.is_acked()), Err)
+        if let Some(error) = self.bad_ack.take() {
+            return Err(error);
+        }
+        Ok(self.machine.is_acked())
     }
 
     /// Whether no transaction follows the position that it was opened at, and the servers still wait for that position's
@@ -298,20 +307,24 @@ impl Subscription {
     }
 
     fn finish(&mut self, wait: Span) -> Result<(), SubscriptionError> {
-        if std::mem::replace(&mut self.is_closed, true) {
+        if self.is_closed {
             return Ok(());
         }
+        self.is_closed = true;
         let waited = self.wait_acked(wait).map(drop);
-        self.machine.close().for_each(|outgoing| self.transmit(&outgoing));
+        self.abandon();
         if self.machine.acks.is_refused() {
             return Err(self.machine.acks.refusal());
         }
         let Some(seq) = self.machine.unconfirmed() else { return waited };
-        self.machine.check_history().and(Err(SubscriptionError::Unconfirmed { seq }))
+        // A lost position is the better reason, since it explains why nothing was confirmed.
+        self.machine.check_history()?;
+        Err(SubscriptionError::Unconfirmed { seq })
     }
 
     fn warn(&self, error: impl std::fmt::Display) {
-        let (sequence, Cluster { name, servers, .. }) = (self.machine.acks.cursor, &self.link.cluster);
+        let sequence = self.machine.acks.cursor;
+        let Cluster { name, servers, .. } = &self.link.cluster;
         self.warnings.say(format_args!("{error} ({sequence}, principal {name}, servers {servers:?})"));
     }
 
@@ -367,20 +380,27 @@ impl Subscription {
         self.machine.advance(now);
         let listed = self.link.cluster.servers.len();
         self.link.receive_all(&mut self.buffers, |server, heard| match heard {
-            Heard::Messages(instance, messages) => messages.for_each(|(_, message)| match message {
-                ToClient::Opened(opened) => {
-                    self.counted.0 = instance;
-                    self.warnings.check_list(listed, opened.servers);
+            Heard::Messages(instance, messages) => {
+                for (_, message) in messages {
+                    match message {
+                        ToClient::Opened(opened) => {
+                            self.counted_instance = instance;
+                            self.warnings.check_list(listed, opened.servers);
+                        }
+                        _ => self.machine.on_message(now, server, instance, &message),
+                    }
                 }
-                _ => self.machine.on_message(now, server, instance, &message),
-            }),
+            }
             Heard::OtherVersion(version) => self.machine.on_obstacle(server, Obstacle::Version(version)),
             Heard::Challenge => self.machine.on_challenge(server),
             Heard::Nothing => {}
         })?;
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
-        if self.machine.acks.take_lack_of_name() {
-            self.warn("acknowledgements move nothing, since the participant has only named cursors: subscribe with the name of this replica's cursor");
+        if self.machine.acks.take_name_warning() {
+            self.warn(
+                "acknowledgements move nothing, since the participant has only named cursors: subscribe with the name \
+                 of this replica's cursor",
+            );
         }
         if self.warnings.is_due(self.machine.unserved()) {
             self.warn(self.machine.why_unserved());
@@ -393,17 +413,17 @@ impl Subscription {
             self.transmit(&outgoing);
         }
         // Only a new instance can have another number of servers.
-        if let Some(server) =
-            self.server().filter(|_| self.counted.0 != self.position().instance && now >= self.counted.1)
-        {
-            self.counted.1 = now.plus(COUNT_EVERY);
+        let must_count = self.counted_instance != self.position().instance && now >= self.count_at;
+        if must_count && let Some(server) = self.server() {
+            self.count_at = now.plus(COUNT_EVERY);
             self.link.greet(server);
         }
     }
 
     fn transmit(&mut self, outgoing: &Outgoing) {
         let reply_max = u16::try_from(outgoing.reply_max).unwrap_or(u16::MAX);
-        let (machine, session) = (&self.machine, self.link.session);
+        let machine = &self.machine;
+        let session = self.link.session;
         // A route that is down or a firewall's veto is a loss like any other.
         drop(self.link.send(outgoing.server, machine.position().instance, reply_max, |body| {
             machine.put(&outgoing.message, session, body)
@@ -447,7 +467,7 @@ impl Connector {
         let mut position = after.position_in(participant)?;
         if position.instance == Instance::NONE {
             position.instance = self.instance;
-        } else if ![Instance::NONE, position.instance].contains(&self.instance) {
+        } else if self.instance != Instance::NONE && self.instance != position.instance {
             return Err(SubscriptionError::OtherInstance { expected: position.instance, running: self.instance });
         }
         Ok(Subscription::open_with(self, participant, position, None, false)?.knowing(cursor, after.landmark))

@@ -111,7 +111,9 @@ impl Bookmark {
 
     fn of_fields(fields: &str) -> Option<Self> {
         let mut fields = fields.splitn(4, '-');
-        let (instance, sequence, seq) = (fields.next()?, fields.next()?, fields.next()?);
+        let instance = fields.next()?;
+        let sequence = fields.next()?;
+        let seq = fields.next()?;
         let landmark = fields.next().map_or(Some(Landmark::NONE), Landmark::parse)?;
         let sequence = match sequence {
             "any" => Sequence::Any,
@@ -156,8 +158,11 @@ impl FromStr for Bookmark {
         if text.is_empty() {
             return Ok(Self::START);
         }
-        let checked = text.rsplit_once('-').filter(|(body, sum)| checksum(body) == *sum);
-        let fields = checked.ok_or(BookmarkError::Invalid)?.0.strip_prefix("b1-").ok_or(BookmarkError::Newer)?;
+        let (body, sum) = text.rsplit_once('-').ok_or(BookmarkError::Invalid)?;
+        if checksum(body) != sum {
+            return Err(BookmarkError::Invalid);
+        }
+        let fields = body.strip_prefix("b1-").ok_or(BookmarkError::Newer)?;
         Self::of_fields(fields).ok_or(BookmarkError::Invalid)
     }
 }

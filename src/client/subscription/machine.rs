@@ -113,7 +113,7 @@ fn is_wrong_instance(message: &ToClient<'_>) -> bool {
 
 /// How well the current server serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Service {
+enum Health {
     /// It was just chosen.
     Unknown,
     Good,
@@ -136,7 +136,7 @@ struct Lead {
 #[derive(Debug)]
 struct Attachment {
     server: ServerId,
-    service: Service,
+    health: Health,
     /// A SUBSCRIBE is to be sent at once.
     must_ask: bool,
     /// When the last SUBSCRIBE left, how many no page has followed, and how long they were waited for.
@@ -160,10 +160,10 @@ struct Attachment {
 }
 
 impl Attachment {
-    fn to(server: ServerId, service: Service) -> Self {
+    fn to(server: ServerId, health: Health) -> Self {
         Self {
             server,
-            service,
+            health,
             must_ask: true,
             asked: LocalTime::default(),
             tries: 0,
@@ -180,6 +180,38 @@ impl Attachment {
             lead: None,
         }
     }
+
+    /// Notes that the server has sent a page, and measures the round trip by it if possible.
+    fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
+        // A page with bytes may have been pushed before the SUBSCRIBE arrived. The answer to a repeated one only bounds
+        // the round trip. It counts if the subscriber is idle, or renewals would flood a slow server.
+        let is_sample = page.bytes.is_empty() && (self.tries == 1 || (self.tries > 1 && !page.more));
+        if is_sample && self.tries == 1 && self.has_timed_outage {
+            self.has_timed_outage = false;
+            self.round_trip = RttEstimator::new(INITIAL_TIMEOUT);
+        }
+        if is_sample || !self.round_trip.is_measured() {
+            self.has_timed_outage |= self.tries > 1 && self.waited >= ROUND_TRIP_MAX;
+            self.round_trip.sample(self.waited.min(ROUND_TRIP_MAX));
+        }
+        self.tries = 0;
+        self.waited = Span::default();
+        self.heard = now;
+        self.end = page.end;
+        self.more = page.more;
+        let has_caught_up = self.lead.is_some_and(|lead| page.end >= lead.end);
+        if has_caught_up {
+            self.lead = None;
+        }
+    }
+}
+
+/// The cluster no longer has a transaction that the caller has taken.
+#[derive(Clone, Copy, Debug)]
+struct Loss {
+    running: Instance,
+    /// Where a restore has cut the order. `None` after a rollback.
+    cut: Option<Cut>,
 }
 
 #[derive(Debug)]
@@ -188,13 +220,14 @@ pub(super) struct Machine {
     /// Who has named which instance: at first, and later in a HISTORY.
     votes: InstanceVotes,
     /// The ancestors of the instance, if the subscription has come from one, and the last number handed out before.
-    inherited: (Ancestry, ParticipantSeq),
-    /// The instance that lacks what the caller has taken, and the cut if a restore is the reason.
-    lost: Option<(Instance, Option<Cut>)>,
+    ancestors: Ancestry,
+    last_inherited: ParticipantSeq,
+    lost: Option<Loss>,
+    /// The caller has been [`AWAY`] since the last poll.
     was_away: bool,
     stream: Stream,
     may_skip: bool,
-    at: Attachment,
+    current: Attachment,
     /// The id of the current run of pages.
     id: u32,
     /// The cancellation for the server that was left.
@@ -222,17 +255,18 @@ impl Machine {
         let Config { participant, position, may_skip, servers, payload_max, buffer, seed } = *config;
         let pick = |random: u8| servers.into_iter().cycle().nth(random.into()).unwrap_or_default();
         let [first, probed, ..] = seed.to_le_bytes();
-        let service = if position.instance == Instance::NONE { Service::Down } else { Service::Unknown };
+        let health = if position.instance == Instance::NONE { Health::Down } else { Health::Unknown };
         let window_max = WINDOW_MIN.max(buffer as u64);
         Self {
             instance: position.instance,
             votes: InstanceVotes::new(servers.len()),
-            inherited: Default::default(),
+            ancestors: Ancestry::default(),
+            last_inherited: ParticipantSeq::default(),
             lost: None,
             was_away: false,
             stream: Stream::after(participant, position.seq.get()),
             may_skip,
-            at: Attachment::to(pick(first), service),
+            current: Attachment::to(pick(first), health),
             id: READ_ID + 1,
             farewell: None,
             search: Search::new(servers, pick(probed), now),
@@ -259,7 +293,7 @@ impl Machine {
 
     /// Chooses the first server. Nothing must have been sent yet.
     pub(super) const fn begin_at(&mut self, server: ServerId) {
-        self.at.server = server;
+        self.current.server = server;
     }
 
     /// Names the transaction at the position that it was opened at.
@@ -277,16 +311,17 @@ impl Machine {
 
     /// Why the subscription has ended for good, if it has.
     pub(super) fn check_history(&self) -> Result<(), SubscriptionError> {
-        let (position, seen) = (self.stream.last(), self.bookmark().landmark.order);
+        let position = self.stream.last();
+        let seen = self.bookmark().landmark.order;
         match self.lost {
             None => Ok(()),
-            Some((running, Some(cut))) => Err(SubscriptionError::BeyondCut { position, cut, running }),
-            Some((running, None)) => Err(SubscriptionError::RolledBack { position, seen, running }),
+            Some(Loss { running, cut: Some(cut) }) => Err(SubscriptionError::BeyondCut { position, cut, running }),
+            Some(Loss { running, cut: None }) => Err(SubscriptionError::RolledBack { position, seen, running }),
         }
     }
 
     pub(super) const fn server(&self) -> Option<ServerId> {
-        if matches!(self.at.service, Service::Good | Service::Poor) { Some(self.at.server) } else { None }
+        if matches!(self.current.health, Health::Good | Health::Poor) { Some(self.current.server) } else { None }
     }
 
     pub(super) const fn silence(&self) -> Span {
@@ -312,9 +347,10 @@ impl Machine {
     /// Acknowledging frees transactions for good, so it never goes past what the caller was handed.
     pub(super) fn ack(&mut self, Position { instance, seq }: Position) -> Result<(), SubscriptionError> {
         self.check_history()?;
-        let is_inherited = self.inherited.0.has(instance) && seq <= self.inherited.1;
+        let is_inherited = self.ancestors.has(instance) && seq <= self.last_inherited;
         // The position that it was opened at need not name an instance.
-        if instance != self.instance && !is_inherited && (instance != Instance::NONE || seq > self.opened) {
+        let is_initial = instance == Instance::NONE && seq <= self.opened;
+        if instance != self.instance && !is_inherited && !is_initial {
             return Err(SubscriptionError::ForeignAck { given: instance, subscribed: self.instance });
         }
         if seq > self.stream.last() {
@@ -324,16 +360,12 @@ impl Machine {
         Ok(())
     }
 
-    pub(super) const fn hurry_ack(&mut self) {
-        self.acks.hurry();
-    }
-
     pub(super) fn unconfirmed(&self) -> Option<ParticipantSeq> {
-        self.acks.pending().filter(|_| !self.is_acked())
+        if self.is_acked() { None } else { self.acks.pending() }
     }
 
     pub(super) fn is_ack_due(&self) -> bool {
-        self.acks.is_owed(self.opened) && self.at.end.checked_sub(1) == Some(self.opened.get())
+        self.acks.is_owed(self.opened) && self.current.end.checked_sub(1) == Some(self.opened.get())
     }
 
     /// Whether [`Self::take`] has transactions or an error.
@@ -347,7 +379,9 @@ impl Machine {
 
     pub(super) fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
         self.check_history()?;
-        let Some(obstacle) = self.verdict().filter(|_| self.stream.waiting() == 0) else {
+        // The caller gets all transactions before it is told why no more come.
+        let verdict = if self.stream.waiting() == 0 { self.verdict() } else { None };
+        let Some(obstacle) = verdict else {
             return Ok(self.stream.take(most, self.instance));
         };
         self.search.forget_verdict();
@@ -365,11 +399,11 @@ impl Machine {
     }
 
     fn verdict(&self) -> Option<Obstacle> {
-        self.is_searching().then(|| self.search.verdict(self.stream.next()))?
+        if self.is_searching() { self.search.verdict(self.stream.next()) } else { None }
     }
 
     const fn is_searching(&self) -> bool {
-        matches!(self.at.service, Service::Poor | Service::Down)
+        matches!(self.current.health, Health::Poor | Health::Down)
     }
 
     /// Counts the time since the last call, except that by which the caller is late. Call it before anything else.
@@ -378,12 +412,12 @@ impl Machine {
             return;
         }
         self.was_away |= now.since(self.counted) >= AWAY && now.since(self.due()) >= AWAY;
-        let is_silent = self.at.tries > 0 || self.at.service == Service::Down;
+        let is_silent = self.current.tries > 0 || self.current.health == Health::Down;
         let waited = if is_silent || self.is_stalled { now.min(self.due()).since(self.counted).get() } else { 0 };
         self.unserved = Span::new(self.unserved.get() + waited);
         if is_silent {
             self.silence = Span::new(self.silence.get() + waited);
-            self.at.waited = Span::new(self.at.waited.get() + waited);
+            self.current.waited = Span::new(self.current.waited.get() + waited);
         }
         self.counted = now;
     }
@@ -393,25 +427,27 @@ impl Machine {
         if self.lost.is_some() {
             return LocalTime::NEVER;
         }
-        let lead = self.at.lead.map_or(LocalTime::NEVER, |lead| lead.until);
+        let lead = self.current.lead.map_or(LocalTime::NEVER, |lead| lead.until);
         let served = self.server().map_or(LocalTime::NEVER, |_| self.acks.due().min(self.stream.repair_due()));
         self.subscribe_due().min(self.search.due(self.is_searching())).min(served).min(lead)
     }
 
     fn subscribe_due(&self) -> LocalTime {
-        let at = &self.at;
-        if self.instance == Instance::NONE || (at.service == Service::Down && !at.must_ask) {
+        let current = &self.current;
+        if self.instance == Instance::NONE || (current.health == Health::Down && !current.must_ask) {
             return LocalTime::NEVER;
         }
-        if at.must_ask || at.spent + self.credit() >= at.granted + self.window / 2 {
+        let has_new_credit = current.spent + self.credit() >= current.granted + self.window / 2;
+        if current.must_ask || has_new_credit {
             return LocalTime::default();
         }
-        if let Some(tries) = at.tries.checked_sub(1) {
-            return at.asked.plus(at.round_trip.timeout(tries));
+        if let Some(tries) = current.tries.checked_sub(1) {
+            return current.asked.plus(current.round_trip.timeout(tries));
         }
         // Pages that the server has, and has credit for, are overdue after a round trip: the credit may be lost.
-        let pause = if at.more && at.spent < at.granted { at.round_trip.timeout(0) } else { self.quiet };
-        at.heard.plus(pause).min(at.asked.plus(RENEW_EVERY))
+        let pause =
+            if current.more && current.spent < current.granted { current.round_trip.timeout(0) } else { self.quiet };
+        current.heard.plus(pause).min(current.asked.plus(RENEW_EVERY))
     }
 
     const fn credit(&self) -> u64 {
@@ -420,22 +456,26 @@ impl Machine {
 
     /// The next datagram to send. Call it until it returns `None`, after all that has arrived was handled.
     pub(super) fn poll(&mut self, now: LocalTime) -> Option<Outgoing> {
-        self.check_history().ok()?;
-        if let Some(lead) = self.at.lead.filter(|lead| now >= lead.until) {
+        if self.lost.is_some() {
+            return None;
+        }
+        if let Some(lead) = self.current.lead.filter(|lead| now >= lead.until) {
             self.move_to(lead.server, now);
         }
-        if self.at.tries >= TRIES && self.at.service != Service::Down && now >= self.subscribe_due() {
-            self.at.service = Service::Down;
+        if self.current.tries >= TRIES && self.current.health != Health::Down && now >= self.subscribe_due() {
+            self.current.health = Health::Down;
         }
-        if std::mem::take(&mut self.was_away) || self.at.service == Service::Down {
+        // The server may have restarted with another history meanwhile, which loose bytes would not reveal.
+        if self.was_away || self.current.health == Health::Down {
+            self.was_away = false;
             self.drop_loose_bytes();
         }
         if now >= self.search.due(self.is_searching()) {
             let all = self.search.servers;
-            let among = if self.instance == Instance::NONE { all } else { all.without(self.at.server) };
+            let among = if self.instance == Instance::NONE { all } else { all.without(self.current.server) };
             self.search.probe(now, among, self.is_searching());
-            let is_overdue = now >= self.at.asked.plus(self.at.round_trip.timeout(self.at.tries));
-            self.at.must_ask |= self.at.service == Service::Down && is_overdue;
+            let is_overdue = now >= self.current.asked.plus(self.current.round_trip.timeout(self.current.tries));
+            self.current.must_ask |= self.current.health == Health::Down && is_overdue;
         }
         if now >= self.subscribe_due() {
             return Some(self.subscribe(now));
@@ -448,7 +488,7 @@ impl Machine {
 
     fn poll_repair(&mut self, now: LocalTime) -> Option<Outgoing> {
         let server = self.server()?;
-        let (start, gap) = self.stream.repair(now, &self.at.round_trip)?;
+        let (start, gap) = self.stream.repair(now, &self.current.round_trip)?;
         let count = gap.end.number - start.number + u64::from(gap.end.offset > 0);
         let message = Message::Read(self.read(start, u16::try_from(count).unwrap_or(u16::MAX)));
         Some(Outgoing { server, reply_max: self.reply_max(gap.tries), message })
@@ -461,7 +501,7 @@ impl Machine {
 
     /// Repairs that fail again and again may mean that the path drops long datagrams.
     fn reply_max(&self, failures: u8) -> usize {
-        self.at.size.below(self.payload_max, failures / 2)
+        self.current.size.below(self.payload_max, failures / 2)
     }
 
     /// The acknowledgement to send now, if any.
@@ -478,27 +518,32 @@ impl Machine {
 
     fn subscription(&self) -> Subscribe {
         let credit = u32::try_from(self.credit()).unwrap_or(u32::MAX);
-        let (participant, from) = (self.stream.participant, self.stream.frontier());
-        Subscribe::from_parts(self.id, participant, from, self.at.spent, credit, false)
+        let participant = self.stream.participant;
+        let from = self.stream.frontier();
+        Subscribe::from_parts(self.id, participant, from, self.current.spent, credit, false)
     }
 
     fn cancellation(&self) -> Outgoing {
-        Message::Subscribe(updated!(self.subscription(), cancel = true)).to(self.at.server)
+        Message::Subscribe(updated!(self.subscription(), cancel = true)).to(self.current.server)
     }
 
     const fn acknowledgement(&self, seq: ParticipantSeq) -> Outgoing {
-        Message::Ack(Backlog::about(READ_ID, self.acks.cursor, Action::Change(Change::Ack { seq }))).to(self.at.server)
+        Message::Ack(Backlog::about(READ_ID, self.acks.cursor, Action::Change(Change::Ack { seq })))
+            .to(self.current.server)
     }
 
     fn subscribe(&mut self, now: LocalTime) -> Outgoing {
-        let (subscribe, at) = (self.subscription(), &mut self.at);
-        at.granted = at.granted.max(at.spent + u64::from(subscribe.credit));
-        (at.must_ask, at.asked, at.tries) = (false, now, at.tries.saturating_add(1));
+        let subscribe = self.subscription();
+        let current = &mut self.current;
+        current.granted = current.granted.max(current.spent + u64::from(subscribe.credit));
+        current.must_ask = false;
+        current.asked = now;
+        current.tries = current.tries.saturating_add(1);
         self.quiet = Span::new(4 * self.quiet.get()).min(RENEW_EVERY);
-        at.size.expire(now);
+        current.size.expire(now);
         Outgoing {
-            server: at.server,
-            reply_max: self.reply_max(self.at.restarts),
+            server: current.server,
+            reply_max: self.reply_max(self.current.restarts),
             message: Message::Subscribe(subscribe),
         }
     }
@@ -506,13 +551,13 @@ impl Machine {
     /// Disowns the pages in flight. The next SUBSCRIBE starts a new run from the frontier.
     fn restart(&mut self) {
         self.id = self.id.wrapping_add(1).max(READ_ID + 1);
-        self.at.granted = self.at.spent;
+        self.current.granted = self.current.spent;
     }
 
     fn move_to(&mut self, server: ServerId, now: LocalTime) {
         self.farewell = Some(self.cancellation());
-        self.search.avoid(self.at.server, now);
-        self.at = Attachment::to(server, Service::Unknown);
+        self.search.avoid(self.current.server, now);
+        self.current = Attachment::to(server, Health::Unknown);
         self.stream.rewind();
         self.restart();
     }
@@ -525,29 +570,34 @@ impl Machine {
         if self.instance == Instance::NONE && instance != Instance::NONE {
             self.votes.record(server, instance);
             if let Some(agreed) = self.votes.majority() {
-                (self.instance, self.at) = (agreed, Attachment::to(self.at.server, Service::Unknown));
+                self.instance = agreed;
+                self.current = Attachment::to(self.current.server, Health::Unknown);
                 self.search.end();
             }
             return;
         }
+        let is_ancestor = self.ancestors.has(instance);
         match message {
             // Such a server does not say whether it continues the subscription's instance.
             ToClient::Refused(refused) if !is_wrong_instance(message) => self.on_refusal(server, refused),
             // An ancestor that still runs refuses the subscription, or takes it for another restore's.
-            ToClient::History(it) if self.inherited.0.has(instance) && it.ancestry().has(self.instance) => {
+            ToClient::History(history) if is_ancestor && history.ancestry().has(self.instance) => {
                 self.on_obstacle(server, Obstacle::OtherInstance(instance));
             }
             // All else from it is late.
-            _ if self.inherited.0.has(instance) && !is_wrong_instance(message) => {}
+            _ if is_ancestor && !is_wrong_instance(message) => {}
             ToClient::History(history) => self.on_history(server, instance, history),
             _ if instance != self.instance && instance != Instance::NONE => {
                 self.on_obstacle(server, Obstacle::OtherInstance(instance));
             }
             ToClient::Refused(refused) => self.on_refusal(server, refused),
             _ if instance == Instance::NONE => {}
-            ToClient::Transactions(page) if server == self.at.server && page.id == self.id => self.on_page(now, page),
+            ToClient::Transactions(page) if server == self.current.server && page.id == self.id => {
+                self.on_page(now, page)
+            }
+            // This page belongs to a run that was given up.
             ToClient::Transactions(page) if page.id != READ_ID => {}
-            ToClient::Transactions(page) if server == self.at.server => self.on_repair(now, page),
+            ToClient::Transactions(page) if server == self.current.server => self.on_repair(now, page),
             ToClient::Transactions(page) => self.on_probe_reply(now, server, page),
             ToClient::Backlogs(reply) => self.acks.on_reply(reply),
             _ => {}
@@ -556,14 +606,16 @@ impl Machine {
 
     /// Handles the reply of a successor, or of a server that lacks what the subscription has seen.
     fn on_history(&mut self, server: ServerId, running: Instance, history: &HistoryView<'_>) {
-        let (fit, ancestry, is_own) = (history.head.fit, history.ancestry(), running == self.instance);
+        let fit = history.head.fit;
+        let ancestry = history.ancestry();
+        let is_own = running == self.instance;
         let (seq, landmark) = self.stream.seen();
         let is_news = if is_own { fit == Fit::Lost } else { ancestry.has(self.instance) };
         if history.head.asked != landmark || !is_news {
             return;
         }
-        if server == self.at.server {
-            self.at.service = Service::Down;
+        if server == self.current.server {
+            self.current.health = Health::Down;
         }
         // One server may be a rehearsal of a restore, at a reused address.
         self.votes.record(server, running);
@@ -572,22 +624,28 @@ impl Machine {
         }
         match fit {
             Fit::Held | Fit::Ahead => {
-                (self.instance, self.inherited) = (running, (ancestry, self.stream.last()));
+                self.instance = running;
+                self.ancestors = ancestry;
+                self.last_inherited = self.stream.last();
                 self.acks.begin_again(seq > 0);
                 self.stream.rewind();
             }
+            // The caller has not taken the lost transaction, so ask again about the last one that it has taken.
             _ if seq > self.stream.last().get() => self.stream.reset(self.bookmark().landmark),
-            _ => self.lost = Some((running, ancestry.cut_of(self.instance).filter(|_| fit == Fit::BeyondCut))),
+            _ => {
+                let cut = if fit == Fit::BeyondCut { ancestry.cut_of(self.instance) } else { None };
+                self.lost = Some(Loss { running, cut });
+            }
         }
-        self.at = Attachment::to(server, Service::Unknown);
+        self.current = Attachment::to(server, Health::Unknown);
         self.search.end();
         self.restart();
     }
 
     pub(super) fn on_obstacle(&mut self, server: ServerId, obstacle: Obstacle) {
         self.search.record(server, Some(obstacle));
-        if server == self.at.server {
-            self.at.service = Service::Down;
+        if server == self.current.server {
+            self.current.health = Health::Down;
         }
     }
 
@@ -599,7 +657,7 @@ impl Machine {
             _ if is_unreadable(refused) => self.on_obstacle(server, Obstacle::Unsupported),
             Refusal::Malformed => self.on_obstacle(server, Obstacle::Forbidden),
             Refusal::Version => self.on_obstacle(server, Obstacle::Version(refused.detail)),
-            Refusal::NotMember if server == self.at.server => self.at.service = Service::Down,
+            Refusal::NotMember if server == self.current.server => self.current.health = Health::Down,
             // A server that stays overloaded counts as silent, and its pages show if it has no quorum.
             _ => {}
         }
@@ -607,7 +665,7 @@ impl Machine {
 
     /// A new process sends a CHALLENGE before any page, and may have another history.
     pub(super) fn on_challenge(&mut self, server: ServerId) {
-        if server == self.at.server {
+        if server == self.current.server {
             self.drop_loose_bytes();
         }
     }
@@ -616,12 +674,12 @@ impl Machine {
         if self.stream.has_loose_bytes() {
             self.stream.rewind();
             self.restart();
-            self.at.must_ask = true;
+            self.current.must_ask = true;
         }
     }
 
     /// Records what a page says about its server. `None` if that server lacks the next transaction for good.
-    fn judge(&mut self, server: ServerId, page: &Transactions<'_>) -> Option<Service> {
+    fn judge(&mut self, server: ServerId, page: &Transactions<'_>) -> Option<Health> {
         let next = self.stream.next();
         if page.gone_below && page.from.number > next && !self.may_skip {
             self.on_obstacle(server, Obstacle::Gone(page.from.number));
@@ -631,30 +689,35 @@ impl Machine {
         // A late page answers an earlier position, and says nothing of this one.
         let is_certain = is_behind && !page.stalled && page.from.number >= next;
         self.search.record(server, is_certain.then_some(Obstacle::Behind(page.end)));
-        Some(if is_behind || page.stalled || page.draining { Service::Poor } else { Service::Good })
+        Some(if is_behind || page.stalled || page.draining { Health::Poor } else { Health::Good })
     }
 
     fn on_probe_reply(&mut self, now: LocalTime, server: ServerId, page: &Transactions<'_>) {
-        let Some(service) = self.judge(server, page).filter(|_| !self.search.is_avoided(server, now)) else { return };
-        let is_last_resort = self.at.service == Service::Down && self.search.has_failed_once();
-        if (service == Service::Good && self.is_searching()) || is_last_resort {
+        let Some(health) = self.judge(server, page) else { return };
+        if self.search.is_avoided(server, now) {
+            return;
+        }
+        let is_last_resort = self.current.health == Health::Down && self.search.has_failed_once();
+        if (health == Health::Good && self.is_searching()) || is_last_resort {
             self.move_to(server, now);
-        } else if self.server().is_some() && page.end > self.at.end && self.at.lead.is_none() {
-            let until = now.plus(LAG_MAX).plus(self.at.round_trip.timeout(0));
-            (self.at.lead, self.at.must_ask) = (Some(Lead { server, end: page.end, until }), true);
+        } else if self.server().is_some() && page.end > self.current.end && self.current.lead.is_none() {
+            let until = now.plus(LAG_MAX).plus(self.current.round_trip.timeout(0));
+            self.current.lead = Some(Lead { server, end: page.end, until });
+            self.current.must_ask = true;
         }
     }
 
     fn on_repair(&mut self, now: LocalTime, page: &Transactions<'_>) {
         if !page.gone_below {
-            return self.fill(now, page);
+            self.fill(now, page);
+            return;
         }
         // The reply to a new SUBSCRIBE shows whether the first missing transaction is gone. Only its first page
         // says so, and that must not be too long for the path.
         if self.stream.repair_due() != LocalTime::NEVER {
             self.stream.rewind();
             self.on_long_gap(now);
-            self.at.restarts = self.at.restarts.max(FAILURES_FOR_SHORTEST);
+            self.current.restarts = self.current.restarts.max(FAILURES_FOR_SHORTEST);
         }
     }
 
@@ -668,54 +731,55 @@ impl Machine {
     /// Handles a page of the current run.
     fn on_page(&mut self, now: LocalTime, page: &Transactions<'_>) {
         if page.from < self.stream.frontier() {
-            return self.fill(now, page);
+            // The page is late, and may still fill a gap.
+            self.fill(now, page);
+            return;
         }
-        let Some(service) = self.judge(self.at.server, page) else { return self.restart() };
+        let Some(health) = self.judge(self.current.server, page) else {
+            self.restart();
+            return;
+        };
         if page.gone_below && self.may_skip {
             self.stream = Stream::after(self.stream.participant, page.from.number - 1);
         }
         self.on_answer(now, page);
         let cost = if page.bytes.is_empty() { 0 } else { page.bytes.len() as u64 + PAGE_CHARGE };
-        let lost = (page.from > self.stream.frontier()).then(|| page.spent.saturating_sub(self.at.spent + cost));
-        let is_long = lost.is_some_and(|lost| lost > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE));
-        if is_long || self.stream.push(page).is_err() {
-            self.on_long_gap(now);
-        } else {
+        let follows_gap = page.from > self.stream.frontier();
+        let lost = if follows_gap { page.spent.saturating_sub(self.current.spent + cost) } else { 0 };
+        let is_long_gap = lost > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE);
+        let is_taken = if is_long_gap { false } else { self.stream.push(page).is_ok() };
+        if is_taken {
             // The window grows by half in each round trip, until a fifth of the pages are lost.
-            let window = (self.window + cost / 2).saturating_sub(2 * lost.unwrap_or(0));
+            let window = (self.window + cost / 2).saturating_sub(2 * lost);
             self.window = window.clamp(WINDOW_MIN, self.window_max);
-            self.on_taken(now, page, lost.is_some());
+            self.on_taken(now, page, follows_gap);
+        } else {
+            self.on_long_gap(now);
         }
-        self.at.service = if self.at.restarts.max(self.stream.tries()) < REPAIRS_MAX { service } else { Service::Poor };
-        if self.at.service == Service::Good {
+        let repairs = self.current.restarts.max(self.stream.tries());
+        self.current.health = if repairs < REPAIRS_MAX { health } else { Health::Poor };
+        if self.current.health == Health::Good {
             self.search.end();
         }
     }
 
     fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
-        let at = &mut self.at;
-        // A page with bytes may have been pushed before the SUBSCRIBE arrived. The answer to a repeated one only bounds
-        // the round trip. It counts if the subscriber is idle, or renewals would flood a slow server.
-        let is_sample = page.bytes.is_empty() && (at.tries == 1 || (at.tries > 1 && !page.more));
-        if is_sample && at.tries == 1 && std::mem::take(&mut at.has_timed_outage) {
-            at.round_trip = Attachment::to(at.server, at.service).round_trip;
-        }
-        if is_sample || !at.round_trip.is_measured() {
-            at.has_timed_outage |= at.tries > 1 && at.waited >= ROUND_TRIP_MAX;
-            at.round_trip.sample(at.waited.min(ROUND_TRIP_MAX));
-        }
-        (at.tries, at.waited, self.silence) = Default::default();
-        (at.heard, at.end, at.more) = (now, page.end, page.more);
+        self.current.on_answer(now, page);
+        self.silence = Span::default();
         self.is_stalled = page.stalled && page.bytes.is_empty();
-        self.unserved = if self.is_stalled { self.unserved } else { Span::default() };
-        at.lead.take_if(|lead| page.end >= lead.end);
+        if !self.is_stalled {
+            self.unserved = Span::default();
+        }
     }
 
     fn on_taken(&mut self, now: LocalTime, page: &Transactions<'_>, follows_gap: bool) {
-        (self.at.spent, self.at.restarts) = (page.spent, 0);
-        self.at.size.on_delivered(OVERHEAD + HEAD_LEN + Transactions::HEAD_LEN + page.bytes.len(), self.payload_max);
+        self.current.spent = page.spent;
+        self.current.restarts = 0;
+        self.current
+            .size
+            .on_delivered(OVERHEAD + HEAD_LEN + Transactions::HEAD_LEN + page.bytes.len(), self.payload_max);
         if follows_gap {
-            self.at.size.missed(self.payload_max, now);
+            self.current.size.missed(self.payload_max, now);
         }
         if follows_gap || !page.bytes.is_empty() {
             self.quiet = QUIET_MIN;
@@ -726,7 +790,8 @@ impl Machine {
     fn on_long_gap(&mut self, now: LocalTime) {
         self.restart();
         self.window = (self.window / 2).max(WINDOW_MIN);
-        self.at.size.missed(self.payload_max, now);
-        (self.at.must_ask, self.at.restarts) = (true, self.at.restarts.saturating_add(1));
+        self.current.size.missed(self.payload_max, now);
+        self.current.must_ask = true;
+        self.current.restarts = self.current.restarts.saturating_add(1);
     }
 }

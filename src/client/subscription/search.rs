@@ -13,7 +13,8 @@ use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, 
 /// The interval between the probes of a subscriber that is served well.
 const PROBE_EVERY: Span = Span::secs(1);
 /// The first and the longest pause between the rounds of a search.
-const BACKOFF: (Span, Span) = (Span::millis(5), Span::millis(500));
+const PAUSE_MIN: Span = Span::millis(5);
+const PAUSE_MAX: Span = Span::millis(500);
 /// Rounds for which the silent servers get their chance before a majority's obstacle is reported: about 600 ms.
 const ROUNDS_FOR_SILENT: u32 = 8;
 /// Rounds for which the servers may catch up with the position, as they do after a restart: about 5 s.
@@ -64,49 +65,56 @@ pub(super) struct Search {
 impl Search {
     /// Probes go round the servers, beginning after `last`. The first to reply is chosen, so `last` should be random.
     pub(super) fn new(servers: ServerSet, last: ServerId, now: LocalTime) -> Self {
-        let (replied_in, obstacles, avoided_until) = Default::default();
         Self {
             servers,
             rounds: 0,
             rounds_behind: 0,
-            replied_in,
+            replied_in: [0; SERVERS_MAX],
             probed: now,
             pending: ServerSet::EMPTY,
             last,
-            obstacles,
+            obstacles: [None; SERVERS_MAX],
             without_archive: ServerSet::EMPTY,
-            avoided_until,
+            avoided_until: [LocalTime::default(); SERVERS_MAX],
         }
     }
 
     /// When the next round or the next single probe is due.
     pub(super) fn due(&self, is_searching: bool) -> LocalTime {
+        if !is_searching {
+            return self.probed.plus(PROBE_EVERY);
+        }
         match self.rounds.checked_sub(1) {
-            _ if !is_searching => self.probed.plus(PROBE_EVERY),
             None => LocalTime::default(),
-            Some(rounds) => self.probed.plus(Span::new(BACKOFF.0.get() << rounds.min(8)).min(BACKOFF.1)),
+            Some(rounds) => self.probed.plus(Span::new(PAUSE_MIN.get() << rounds.min(8)).min(PAUSE_MAX)),
         }
     }
 
     /// Queues the probes of a round, or a single probe, of the servers `among`.
     pub(super) fn probe(&mut self, now: LocalTime, among: ServerSet, is_searching: bool) {
         self.probed = now;
-        self.rounds = self.rounds.saturating_add(is_searching.into());
-        if is_searching && self.is_majority_behind_since(0) {
+        if !is_searching {
+            self.pending = self.after_last(among).into_iter().collect();
+            return;
+        }
+        self.rounds = self.rounds.saturating_add(1);
+        if self.is_majority_behind_since(0) {
             self.rounds_behind = self.rounds_behind.saturating_add(1);
             let recent = self.rounds_behind.saturating_sub(ROUNDS_TO_REPEAT);
+            // Servers that have fallen silent may be restarting, and then need their whole time to catch up again.
             if recent > ROUNDS_FOR_SILENT && !self.is_majority_behind_since(recent) {
                 self.obstacles = self.obstacles.map(|said| said.filter(|said| !matches!(said, Obstacle::Behind(_))));
                 self.rounds_behind = 0;
             }
         }
-        self.pending = if is_searching { among } else { self.after_last(among).into_iter().collect() };
+        self.pending = among;
     }
 
     /// Whether a majority has said that it is behind, in this round or a later one. A silent server may have caught up.
     fn is_majority_behind_since(&self, round: u32) -> bool {
-        let is_behind =
-            |at: usize| matches!(self.obstacles[at], Some(Obstacle::Behind(_))) && self.replied_in[at] >= round;
+        let is_behind = |index: usize| {
+            matches!(self.obstacles[index], Some(Obstacle::Behind(_))) && self.replied_in[index] >= round
+        };
         self.servers.filter(|server| is_behind(server.index())).len() >= majority_of(self.servers.len())
     }
 
@@ -156,7 +164,7 @@ impl Search {
         let is_current = |said: &Obstacle| !matches!(said, Obstacle::Gone(from) if *from <= next);
         let said = || self.obstacles.iter().flatten().copied().filter(is_current);
         let abstaining = self.without_archive.filter(|server| self.obstacles[server.index()].is_none());
-        // The word may be from a release that asks no peer, so a silent server's archive gets more time.
+        // A server of an older release says "gone" without asking its peers, so a silent one's archive gets more time.
         let has_waited = said().count() + abstaining.len() == self.servers.len() || self.rounds >= ROUNDS_TO_CATCH_UP;
         let is_agreed = |one: &Obstacle| {
             let mut voices = said().filter(|other| one.agrees(*other)).count();
@@ -165,14 +173,16 @@ impl Search {
             }
             voices >= majority_of(self.servers.len())
         };
-        // What one server still has is not gone.
-        let least_gone = said().filter(|said| matches!(said, Obstacle::Gone(_))).min();
-        let agreed = said().filter(is_agreed).max();
-        least_gone.filter(|gone| agreed.is_some_and(|it| it.agrees(*gone))).or(agreed).filter(|obstacle| match obstacle
-        {
+        let mut agreed = said().filter(is_agreed).max()?;
+        if matches!(agreed, Obstacle::Gone(_)) {
+            // What one server still has is not gone.
+            agreed = said().filter(|said| matches!(said, Obstacle::Gone(_))).min()?;
+        }
+        let is_final = match agreed {
             Obstacle::Behind(_) => self.is_majority_behind_since(ROUNDS_TO_CATCH_UP),
             _ => self.rounds >= ROUNDS_FOR_SILENT || said().count() == self.servers.len(),
-        })
+        };
+        is_final.then_some(agreed)
     }
 
     /// Forgets a verdict that was reported, so that the next takes another round.
@@ -188,10 +198,15 @@ mod tests {
 
     #[test]
     fn what_was_gone_is_no_obstacle_once_the_subscriber_has_passed_it() {
-        let (all, now) = (ServerSet::all(3), LocalTime::default());
+        let all = ServerSet::all(3);
+        let now = LocalTime::default();
         let mut search = Search::new(all, ServerId::default(), now);
-        (0..ROUNDS_FOR_SILENT).for_each(|_| search.probe(now, all, true));
-        all.into_iter().zip([17, 20]).for_each(|(server, from)| search.record(server, Some(Obstacle::Gone(from))));
+        for _ in 0..ROUNDS_FOR_SILENT {
+            search.probe(now, all, true);
+        }
+        for (server, from) in all.into_iter().zip([17, 20]) {
+            search.record(server, Some(Obstacle::Gone(from)));
+        }
         assert_eq!([16, 17, 52].map(|next| search.verdict(next)), [Some(Obstacle::Gone(17)), None, None]);
     }
 
@@ -201,7 +216,9 @@ mod tests {
         let archiving = ServerId::default();
         let now = LocalTime::default();
         let mut search = Search::new(all, archiving, now);
-        (0..ROUNDS_FOR_SILENT).for_each(|_| search.probe(now, all, true));
+        for _ in 0..ROUNDS_FOR_SILENT {
+            search.probe(now, all, true);
+        }
         for server in all.without(archiving) {
             search.note_no_archive(server);
         }
@@ -214,9 +231,13 @@ mod tests {
 
     #[test]
     fn an_outage_does_not_use_up_the_time_to_catch_up() {
-        let (all, only, now) = (ServerSet::all(1), ServerId::default(), LocalTime::default());
+        let all = ServerSet::all(1);
+        let only = ServerId::default();
+        let now = LocalTime::default();
         let mut search = Search::new(all, only, now);
-        (0..100).for_each(|_| search.probe(now, all, true));
+        for _ in 0..100 {
+            search.probe(now, all, true);
+        }
         search.record(only, Some(Obstacle::Behind(2)));
         for _ in 0..ROUNDS_TO_CATCH_UP {
             assert_eq!(search.verdict(3), None);

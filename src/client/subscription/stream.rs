@@ -29,6 +29,13 @@ pub(super) struct Gap {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Invalid;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Arrival {
+    InOrder,
+    /// The page has waited for a gap before it to be filled.
+    Early,
+}
+
 #[derive(Debug)]
 pub(super) struct Stream {
     /// Whose sequence; `None` for the whole order.
@@ -52,8 +59,19 @@ pub(super) struct Stream {
 impl Stream {
     pub(super) fn after(participant: Option<NodeId>, last: u64) -> Self {
         let next = Cursor::new(last.saturating_add(1), 0);
-        let (bytes, gaps, early, handed, newest) = Default::default();
-        Self { participant, bytes, taken: 0, last, handed, newest, next, frontier: next, gaps, early, early_bytes: 0 }
+        Self {
+            participant,
+            bytes: Vec::new(),
+            taken: 0,
+            last,
+            handed: Landmark::NONE,
+            newest: Landmark::NONE,
+            next,
+            frontier: next,
+            gaps: BTreeMap::new(),
+            early: BTreeMap::new(),
+            early_bytes: 0,
+        }
     }
 
     /// Drops all that was not handed out. `landmark` is that of the last transaction that was.
@@ -68,14 +86,19 @@ impl Stream {
 
     /// The number and the landmark of the last transaction whose head has come in order.
     pub(super) fn seen(&self) -> (u64, Landmark) {
-        self.incomplete().map_or((self.next.number - 1, self.newest), |landmark| (self.next.number, landmark))
+        match self.incomplete() {
+            Some(landmark) => (self.next.number, landmark),
+            None => (self.next.number - 1, self.newest),
+        }
     }
 
+    /// The landmark of the incomplete transaction at the end, if its head has come.
     fn incomplete(&self) -> Option<Landmark> {
-        let (order, rest) = self.bytes[self.bytes.len() - usize::from(self.next.offset)..].split_first_chunk()?;
+        let start = self.bytes.len() - usize::from(self.next.offset);
+        let (order, rest) = self.bytes[start..].split_first_chunk()?;
         let (ts, rest) = rest.split_first_chunk()?;
-        let [order, ts] = [*order, *ts].map(u64::from_le_bytes);
-        Some(Landmark::of(OrderNo::new(order), Timestamp::new(ts), TxId::new(*rest.first_chunk()?)))
+        let tx = TxId::new(*rest.first_chunk()?);
+        Some(Landmark::of(OrderNo::new(u64::from_le_bytes(*order)), Timestamp::new(u64::from_le_bytes(*ts)), tx))
     }
 
     /// Whether it holds bytes that [`Self::seen`] does not cover. A server cannot tell if those are of its history.
@@ -111,9 +134,12 @@ impl Stream {
     /// Drops the loose bytes, and moves the frontier back to the first missing byte.
     pub(super) fn rewind(&mut self) {
         if self.incomplete().is_none() {
-            self.bytes.truncate(self.bytes.len() - usize::from(std::mem::take(&mut self.next.offset)));
+            self.bytes.truncate(self.bytes.len() - usize::from(self.next.offset));
+            self.next.offset = 0;
         }
-        (self.gaps, self.early, self.early_bytes) = Default::default();
+        self.gaps.clear();
+        self.early.clear();
+        self.early_bytes = 0;
         self.frontier = self.next;
     }
 
@@ -128,8 +154,11 @@ impl Stream {
 
     /// Takes a page if it begins in a gap.
     pub(super) fn fill(&mut self, page: &Transactions<'_>) -> Result<(), Invalid> {
-        let around = self.gaps.range(..=page.from).next_back().filter(|(_, gap)| page.from < gap.end);
-        let Some((&start, &gap)) = around.filter(|_| page.from < page.next) else { return Ok(()) };
+        let Some((&start, &gap)) = self.gaps.range(..=page.from).next_back() else { return Ok(()) };
+        let is_empty = page.next <= page.from;
+        if is_empty || page.from >= gap.end {
+            return Ok(());
+        }
         self.gaps.remove(&start);
         if start < page.from {
             self.gaps.insert(start, Gap { end: page.from, ..gap });
@@ -143,37 +172,41 @@ impl Stream {
 
     fn keep(&mut self, page: &Transactions<'_>, until: Cursor) -> Result<(), Invalid> {
         if page.from == self.next {
-            self.append(page.bytes, until, false)?;
+            self.append(page.bytes, until, Arrival::InOrder)?;
         } else if page.from < until {
             self.early_bytes += page.bytes.len();
             self.early.insert(page.from, (until, page.bytes.to_vec()));
         }
         while let Some((until, bytes)) = self.early.remove(&self.next) {
             self.early_bytes -= bytes.len();
-            self.append(&bytes, until, true)?;
+            self.append(&bytes, until, Arrival::Early)?;
         }
         Ok(())
     }
 
     /// Appends the bytes that lie before `until`.
-    fn append(&mut self, bytes: &[u8], until: Cursor, has_waited: bool) -> Result<(), Invalid> {
-        let had = self.bytes.len();
-        let start = had - usize::from(self.next.offset);
+    fn append(&mut self, bytes: &[u8], until: Cursor, arrival: Arrival) -> Result<(), Invalid> {
+        let start = self.bytes.len() - usize::from(self.next.offset);
         self.bytes.extend_from_slice(bytes);
-        let (mut number, mut whole, mut newest) = (self.next.number, start, self.newest);
+        let mut number = self.next.number;
+        let mut whole = start;
+        let mut newest = self.newest;
         for (view, end) in split(&self.bytes[start..]) {
-            // Timestamps rise along one history, so the gap before this page was filled after a rollback.
-            let is_lost = has_waited && newest.is_after(view.ts);
+            // Timestamps rise along one history. If they fall, the gap before this page was filled after a rollback.
+            let is_lost = arrival == Arrival::Early && newest.is_after(view.ts);
             if is_lost || number == until.number || self.number_of(&view) != Some(number) {
                 break;
             }
-            (number, whole, newest) = (number + 1, start + end, Landmark::of(view.order, view.ts, view.tx));
+            number += 1;
+            whole = start + end;
+            newest = Landmark::of(view.order, view.ts, view.tx);
         }
         let end = whole + usize::from(until.offset);
         let is_incomplete = |rest: &[u8]| TransactionView::split(rest) == Ok(None);
         if until >= self.next && number == until.number && self.bytes.get(whole..end).is_some_and(is_incomplete) {
             self.bytes.truncate(end);
-            (self.next, self.newest) = (until, newest);
+            self.next = until;
+            self.newest = newest;
             return Ok(());
         }
         // The fault may be in the part of a transaction that came earlier.
@@ -196,7 +229,8 @@ impl Stream {
     pub(super) fn repair(&mut self, now: LocalTime, round_trip: &RttEstimator) -> Option<(Cursor, Gap)> {
         let (start, gap) = self.gaps.iter_mut().find(|(_, gap)| now >= gap.due)?;
         let before = *gap;
-        (gap.due, gap.tries) = (now.plus(round_trip.timeout(gap.tries.into())), gap.tries.saturating_add(1));
+        gap.due = now.plus(round_trip.timeout(gap.tries.into()));
+        gap.tries = gap.tries.saturating_add(1);
         Some((*start, before))
     }
 
@@ -208,15 +242,21 @@ impl Stream {
     /// Hands out up to `most` transactions.
     pub(super) fn take(&mut self, most: usize, instance: Instance) -> Batch {
         let waiting = &self.bytes[self.taken..][..self.waiting()];
-        let (mut count, mut len) = (0, 0);
+        let mut count = 0;
+        let mut len = 0;
         for (view, end) in split(waiting).take(most) {
-            (count, len, self.handed) = (count + 1, end, Landmark::of(view.order, view.ts, view.tx));
+            count += 1;
+            len = end;
+            self.handed = Landmark::of(view.order, view.ts, view.tx);
         }
         let bytes = waiting[..len].to_vec();
         self.last += count as u64;
         self.taken += len;
+        debug_assert!(count == 0 || self.last < self.next.number, "only what has come in order is handed out");
+        // Move the rest to the front only when it is no longer than what was taken, so that this costs linear time.
         if 2 * self.taken >= self.bytes.len() {
-            self.bytes.drain(..std::mem::take(&mut self.taken));
+            self.bytes.drain(..self.taken);
+            self.taken = 0;
         }
         Batch::new(bytes, count, self.bookmark(instance))
     }

@@ -35,8 +35,11 @@ impl Outcome {
             "unanswered" => Some(Self::Unanswered),
             _ => Refusal::ALL.into_iter().find(|refusal| refusal.name() == name).map(Self::Refused),
         };
-        let by_cause = || Cause::from_name(name).map(|cause| (Self::Refused(cause.refusal()), Some(cause)));
-        plain.map(|outcome| (outcome, None)).or_else(by_cause)
+        if let Some(outcome) = plain {
+            return Some((outcome, None));
+        }
+        let cause = Cause::from_name(name)?;
+        Some((Self::Refused(cause.refusal()), Some(cause)))
     }
 }
 
@@ -50,7 +53,12 @@ impl DataHash {
     #[doc(hidden)]
     #[must_use]
     pub fn of(data: &[u8]) -> Self {
-        if data.is_empty() { Self::default() } else { Self(blake3::hash(data).as_bytes().as_chunks().0[0]) }
+        if data.is_empty() {
+            return Self::default();
+        }
+        let hash = blake3::hash(data);
+        let (words, _) = hash.as_bytes().as_chunks();
+        Self(words[0])
     }
 }
 
@@ -185,11 +193,15 @@ impl Line {
             self.write_answer(out);
         } else {
             out.extend_from_slice(b",\"asked\":[");
-            self.asked.iter().enumerate().for_each(|(at, id)| number(out, comma(at), u64::from(id.get())));
+            for (index, id) in self.asked.iter().enumerate() {
+                number(out, comma(index), u64::from(id.get()));
+            }
             out.push(b']');
         }
         number(out, b",\"h\":", u64::from(self.h));
-        out.extend_from_slice(if self.warmup { b",\"warmup\":true" } else { b"" });
+        if self.warmup {
+            out.extend_from_slice(b",\"warmup\":true");
+        }
         if extra.data != DataHash::default() {
             out.extend_from_slice(b",\"data_hash\":\"");
             hex(out, &extra.data.0);
@@ -202,13 +214,13 @@ impl Line {
         number(out, b",\"order\":", self.order.get());
         number(out, b",\"ts\":", self.ts.get());
         out.extend_from_slice(b",\"parts\":[");
-        for (at, (part, history)) in self.parts().enumerate() {
-            out.extend_from_slice(comma(at));
+        for (index, (part, history)) in self.parts().enumerate() {
+            out.extend_from_slice(comma(index));
             number(out, b"{\"id\":", u64::from(part.id.get()));
             number(out, b",\"seq\":", part.seq.get());
             out.extend_from_slice(b",\"hist\":[");
-            for (at, earlier) in history.iter().enumerate() {
-                out.extend_from_slice(comma(at));
+            for (index, earlier) in history.iter().enumerate() {
+                out.extend_from_slice(comma(index));
                 number(out, b"[", earlier.order.get());
                 out.extend_from_slice(b",\"");
                 hex(out, &earlier.tx.bytes());
@@ -274,10 +286,11 @@ impl Writer {
     fn keep_whole_lines(&mut self) {
         // Only a regular file has a length and can be truncated.
         let Ok(len) = self.file.metadata().map(|found| found.len()) else { return };
-        let came = usize::try_from(len.saturating_sub(self.whole)).unwrap_or(0).min(self.buffer.len());
-        let lines = self.buffer[..came].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        let written = usize::try_from(len.saturating_sub(self.whole)).unwrap_or(0).min(self.buffer.len());
+        let lines = self.buffer[..written].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         self.whole += lines as u64;
-        let _only_files_can = self.file.set_len(self.whole);
+        // The caller reports the failed write, which says more than a failure here.
+        drop(self.file.set_len(self.whole));
         self.buffer.clear();
     }
 }
@@ -291,20 +304,22 @@ pub(crate) fn hex(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-pub(crate) const fn comma(at: usize) -> &'static [u8] {
-    if at == 0 { b"" } else { b"," }
+pub(crate) const fn comma(index: usize) -> &'static [u8] {
+    if index == 0 { b"" } else { b"," }
 }
 
+/// Appends `key`, and then `value` in decimal.
 pub(crate) fn number(out: &mut Vec<u8>, key: &[u8], mut value: u64) {
     out.extend_from_slice(key);
-    let (mut digits, mut at) = ([0_u8; 20], 20);
+    let mut digits = [0_u8; 20];
+    let mut start = 20;
     loop {
-        at -= 1;
-        digits[at] = DIGITS[usize::try_from(value % 10).unwrap_or(0)];
+        start -= 1;
+        digits[start] = DIGITS[usize::try_from(value % 10).unwrap_or(0)];
         value /= 10;
         if value == 0 {
             break;
         }
     }
-    out.extend_from_slice(&digits[at..]);
+    out.extend_from_slice(&digits[start..]);
 }

@@ -85,7 +85,8 @@ mod tests {
     #[test]
     fn line_looks_as_documented() {
         let tx = "ab".repeat(16);
-        let (one, two) = ("01".repeat(16), "02".repeat(16));
+        let one = "01".repeat(16);
+        let two = "02".repeat(16);
         assert_eq!(
             text(&ordered()),
             format!(

@@ -93,7 +93,8 @@ pub struct Reader<'a> {
     line: Line,
     extra: Extra,
     /// Start and end offset of the line read last.
-    span: (u64, u64),
+    start: u64,
+    end: u64,
     /// Lines of text read.
     number: u64,
     /// Nothing follows this text: its last line may have been cut short.
@@ -118,7 +119,8 @@ impl<'a> Reader<'a> {
             text: Vec::new(),
             line: Line::default(),
             extra: Extra::default(),
-            span: (0, 0),
+            start: 0,
+            end: 0,
             number: 0,
             is_last: true,
             is_cut: false,
@@ -131,7 +133,8 @@ impl<'a> Reader<'a> {
     #[must_use]
     #[doc(hidden)]
     pub const fn part(mut self, offset: u64, is_last: bool) -> Self {
-        self.span = (offset, offset);
+        self.start = offset;
+        self.end = offset;
         self.is_last = is_last;
         self
     }
@@ -152,7 +155,7 @@ impl<'a> Reader<'a> {
     /// Where in the text the line read last begins.
     #[must_use]
     pub const fn offset(&self) -> u64 {
-        self.span.0
+        self.start
     }
 
     /// Lines of text read so far.
@@ -185,42 +188,24 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`ReadError`].
     pub fn advance(&mut self) -> Result<bool, ReadError> {
-        let begin = self.span.1;
+        let begin = self.end;
         loop {
             self.text.clear();
-            self.span.0 = self.span.1;
-            if !self.more()? {
+            self.start = self.end;
+            if !self.read_text_line()? {
                 return Ok(false);
             }
             match trimmed(&self.text) {
                 // The lines of an array around the requests.
-                b"" | b"[" | b"]" if self.span.1 - begin <= BLANK_MAX => continue,
+                b"" | b"[" | b"]" if self.end - begin <= BLANK_MAX => continue,
                 b"" | b"[" | b"]" => return Err(self.error(Reason::Text("over 1 MiB of blank lines in a row"))),
                 b"{" => self.rest_of_object()?,
                 _ => {}
             }
-            let text = element(trimmed(&self.text));
-            let reason = match std::str::from_utf8(text) {
-                Ok(text) => match self.line.read(text, self.with_histories) {
-                    Ok(extra) => {
-                        self.extra = extra;
-                        return Ok(true);
-                    }
-                    Err(_) if text.contains("}\r{") => {
-                        Reason::Text("lines end with a carriage return alone: save it with line feeds")
-                    }
-                    Err(_) if text.contains("},{\"session\"") || text.contains("}, {\"session\"") => {
-                        Reason::Text(ONE_LINE)
-                    }
-                    Err(reason) => reason,
-                },
-                Err(_) if text.starts_with(&[0xff, 0xfe]) || text.starts_with(&[0xfe, 0xff]) => {
-                    Reason::Text("text in UTF-16, as some programs on Windows save it: save it as UTF-8")
-                }
-                Err(_) => Reason::Text("not text"),
-            };
+            let Err(reason) = self.parse_text() else { return Ok(true) };
+            // A writer that was killed leaves half a line at the end. A bad first line is more likely no trace at all.
             let unfinished = matches!(&reason, Reason::Json(error) if error.is_eof());
-            let is_first = self.span.0 == 0;
+            let is_first = self.start == 0;
             if unfinished && self.is_last && !is_first && self.input.fill_buf().is_ok_and(<[u8]>::is_empty) {
                 self.is_cut = true;
                 return Ok(false);
@@ -229,28 +214,50 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Parses the text that was read. If another program has mangled it in a known way, the error names the fix.
+    fn parse_text(&mut self) -> Result<(), Reason> {
+        let bytes = element(trimmed(&self.text));
+        let Ok(text) = std::str::from_utf8(bytes) else {
+            if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
+                return Err(Reason::Text("text in UTF-16, as some programs on Windows save it: save it as UTF-8"));
+            }
+            return Err(Reason::Text("not text"));
+        };
+        self.extra = self.line.read(text, self.with_histories).map_err(|reason| {
+            if text.contains("}\r{") {
+                Reason::Text("lines end with a carriage return alone: save it with line feeds")
+            } else if text.contains("},{\"session\"") || text.contains("}, {\"session\"") {
+                Reason::Text(ONE_LINE)
+            } else {
+                reason
+            }
+        })?;
+        Ok(())
+    }
+
     fn error(&self, reason: Reason) -> ReadError {
         ReadError::Line { path: self.path.clone(), line: self.number, reason }
     }
 
     /// Appends the remaining lines of a multi-line object, as `jq` prints it without -c, up to its closing brace.
     fn rest_of_object(&mut self) -> Result<(), ReadError> {
-        let (mut open, mut from) = (0_usize, 0);
+        let mut open = 0_usize;
+        let mut from = 0;
         loop {
             let braces = |which| self.text[from..].iter().filter(|byte| **byte == which).count();
             open = (open + braces(b'{')).saturating_sub(braces(b'}'));
             from = self.text.len();
-            if open == 0 || !self.more()? {
+            if open == 0 || !self.read_text_line()? {
                 return Ok(());
             }
         }
     }
 
     /// Adds the next line of text; false at the end.
-    fn more(&mut self) -> Result<bool, ReadError> {
+    fn read_text_line(&mut self) -> Result<bool, ReadError> {
         let read = Read::by_ref(&mut self.input).take(LINE_MAX).read_until(b'\n', &mut self.text);
         let read = read.map_err(|source| ReadError::File { path: self.path.clone(), source })?;
-        self.span.1 += read as u64;
+        self.end += read as u64;
         self.number += u64::from(read > 0);
         if self.text.len() as u64 >= LINE_MAX {
             let is_array = self.text.starts_with(b"[");
@@ -284,7 +291,8 @@ fn element(text: &[u8]) -> &[u8] {
 /// If the file cannot be read, or has a line that is no trace line.
 pub fn read(path: &Path) -> Result<Vec<Line>, ReadError> {
     let file = File::open(path).map_err(|source| ReadError::File { path: path.to_owned(), source })?;
-    let (mut reader, mut lines) = (Reader::new(path, file), Vec::new());
+    let mut reader = Reader::new(path, file);
+    let mut lines = Vec::new();
     while reader.advance()? {
         lines.push(reader.line().clone());
     }
@@ -298,7 +306,8 @@ impl Line {
     /// If it is no trace line; the error says what is wrong and at which column.
     pub fn parse(text: &str) -> Result<Self, Reason> {
         let mut line = Self::default();
-        line.read(text, true).map(|_| line)
+        line.read(text, true)?;
+        Ok(line)
     }
 
     /// Overwrites this line, and reuses its memory.
@@ -340,14 +349,18 @@ impl Line {
         if outcome == Outcome::Ordered && (raw.order.is_none() || raw.ts.is_none() || raw.parts.is_none()) {
             return Err(Reason::Incomplete);
         }
-        let data = raw.data_hash.map(|text| unhex("data_hash", &text)).transpose()?.map(DataHash).unwrap_or_default();
+        let data = match raw.data_hash {
+            Some(text) => DataHash(unhex("data_hash", &text)?),
+            None => DataHash::default(),
+        };
         Ok(Extra { data, cause })
     }
 }
 
 /// The value of each hexadecimal digit; 0xff: none.
 const VALUES: [u8; 256] = {
-    let (mut values, mut digit) = ([0xff; 256], 0_u8);
+    let mut values = [0xff; 256];
+    let mut digit = 0_u8;
     while digit < 16 {
         values[DIGITS[digit as usize] as usize] = digit;
         values[DIGITS[digit as usize].to_ascii_uppercase() as usize] = digit;
@@ -435,9 +448,12 @@ fn unhex<const N: usize>(field: &'static str, text: &str) -> Result<[u8; N], Rea
 /// Exactly `N` bytes from `2 * N` hexadecimal digits.
 #[must_use]
 pub fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let (mut bytes, mut wrong) = ([0; N], 0);
+    let mut bytes = [0; N];
+    // The values of all digits are joined here, so that one check at the end finds any that is invalid.
+    let mut wrong = 0;
     for (byte, [high, low]) in bytes.iter_mut().zip(text.as_bytes().as_chunks().0) {
-        let (high, low) = (VALUES[usize::from(*high)], VALUES[usize::from(*low)]);
+        let high = VALUES[usize::from(*high)];
+        let low = VALUES[usize::from(*low)];
         wrong |= high | low;
         *byte = (high << 4) | (low & 15);
     }
@@ -488,9 +504,11 @@ mod tests {
     fn data_and_cause_are_read_back() {
         let cause = ordain_types::Cause::Backlogged(0);
         let line = Line { outcome: Outcome::Refused(cause.refusal()), warmup: true, ..Line::default() };
-        let (extra, mut text) = (Extra { data: DataHash::of(b"abc"), cause: Some(cause) }, Vec::new());
+        let extra = Extra { data: DataHash::of(b"abc"), cause: Some(cause) };
+        let mut text = Vec::new();
         line.write_with(extra, &mut text);
-        let (text, mut read) = (String::from_utf8(text).unwrap(), Line::default());
+        let text = String::from_utf8(text).unwrap();
+        let mut read = Line::default();
         assert!(text.contains("\"status\":\"backlogged\"") && text.ends_with(",\"data_hash\":\"6437b3ac38465133\"}\n"));
         assert_eq!((read.read(&text, true).unwrap(), read), (extra, line));
     }

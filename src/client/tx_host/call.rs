@@ -9,7 +9,7 @@ use ordain_os::clock;
 use ordain_types::{LocalTime, NodeId, TxId};
 
 use super::client::Client;
-use super::open_calls::Call;
+use super::open_calls::{Call, Ended, WaitFor};
 use super::place::Sent;
 use super::send_error::SendError;
 use crate::outcomes::error::OutcomeError;
@@ -84,7 +84,7 @@ impl Client {
     #[doc(hidden)]
     pub fn call_ask(&mut self, ask: &Ask<'_>, data: &[u8], token: Option<RetryToken>) -> Result<Sent, SendError> {
         SendError::check(data)?;
-        self.run(ask, data, token, true)
+        self.run(ask, data, token, WaitFor::Result)
     }
 
     /// Queues a call, like [`Client::try_send`]. [`Client::next_sent`] returns it with [its result](Sent::into_result).
@@ -92,7 +92,9 @@ impl Client {
     /// # Errors
     /// As [`Client::try_send`].
     pub fn try_call(&mut self, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
-        self.try_send(ask, data).inspect(|handle| self.await_result(*handle, data))
+        let handle = self.try_send(ask, data)?;
+        self.await_result(handle, data);
+        Ok(handle)
     }
 
     /// Like [`Client::try_call`], with the token from before the transaction's first attempt.
@@ -100,45 +102,61 @@ impl Client {
     /// # Errors
     /// As [`Client::try_send_with`].
     pub fn try_call_with(&mut self, token: RetryToken, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
-        self.try_send_with(token, ask, data).inspect(|handle| self.await_result(*handle, data))
+        let handle = self.try_send_with(token, ask, data)?;
+        self.await_result(handle, data);
+        Ok(handle)
     }
 
     /// Makes a call of a request that was just submitted.
     pub(super) fn await_result(&mut self, handle: Handle, data: &[u8]) {
-        self.sides.get_or_insert_with(|| Box::new(Sides::new(self.cluster.servers.len(), None)));
+        if self.sides.is_none() {
+            self.sides = Some(Box::new(Sides::new(self.cluster.servers.len(), None)));
+        }
         let call = Call { deadline: clock::monotonic().plus(self.timeout), has_data: !data.is_empty(), question: None };
         self.results.calls.all.insert(handle, call);
     }
 
     /// Asks for the results of the calls that have got their places, and ends those that have their results.
     pub(super) fn turn_calls(&mut self, now: LocalTime) {
-        let (Some(sides), results) = (self.sides.as_deref_mut(), &mut self.results) else { return };
+        let Some(sides) = self.sides.as_deref_mut() else { return };
+        let results = &mut self.results;
         for mut ended in std::mem::take(&mut results.calls.sent) {
-            let sent = &mut ended.0;
-            if let (Ok(place), Some(call)) = (&sent.result, results.calls.all.get_mut(&sent.handle)) {
-                let subject = (place.ticket(), call.has_data);
-                match sides.questions.ask_for_call((now, call.deadline), subject, &mut sides.outbox) {
+            let sent = &mut ended.sent;
+            if let Ok(place) = &sent.result
+                && let Some(call) = results.calls.all.get_mut(&sent.handle)
+            {
+                let asked =
+                    sides.questions.ask_for_call(now, call.deadline, place.ticket(), call.has_data, &mut sides.outbox);
+                match asked {
                     Ok(id) => {
-                        results.calls.asked.insert(*call.question.insert(id), ended);
+                        call.question = Some(id);
+                        results.calls.asked.insert(id, ended);
                         continue;
                     }
                     Err(error) => sent.outcome = Some(Err(error)),
                 }
             }
+            // Without a place or a question, no result can come.
             results.calls.all.remove(&sent.handle);
-            results.finish(ended.0);
+            results.finish(ended.sent);
         }
         sides.questions.poll(now, &mut sides.outbox);
         while let Some((id, outcome)) = sides.questions.ended.pop_first() {
-            let Some((sent, token)) = results.calls.asked.remove(&id).map(|ended| *ended) else { continue };
+            let Some(ended) = results.calls.asked.remove(&id) else { continue };
+            let Ended { sent, token } = *ended;
             // The program is told to call again, and that must not get a second place.
-            if let (Err(OutcomeError::Timeout | OutcomeError::Unattended(_)), Some(token)) = (&outcome, token) {
+            let is_late = matches!(outcome, Err(OutcomeError::Timeout | OutcomeError::Unattended(_)));
+            if is_late && let Some(token) = token {
                 results.undecided.keep(sent.tx, token);
             }
             results.calls.all.remove(&sent.handle);
             results.finish(Sent { outcome: Some(outcome), ended: now, ..sent });
         }
-        sides.overdue(true).into_iter().for_each(|text| self.warnings.say(text));
+        // A call has a place before it has a question, so a server has answered.
+        let has_heard = true;
+        if let Some(text) = sides.overdue(has_heard) {
+            self.warnings.say(text);
+        }
     }
 
     /// Ends one call, or all, whose requests have ended.
@@ -147,13 +165,20 @@ impl Client {
             return;
         }
         self.turn_calls(now);
-        let (Some(sides), calls) = (&mut self.sides, &self.results.calls) else { return };
+        let Some(sides) = &mut self.sides else { return };
+        let calls = &self.results.calls;
         match only {
-            Some(handle) => calls.all.get(&handle).and_then(|call| call.question).into_iter().collect(),
-            None => Vec::from_iter(calls.asked.keys().copied()),
+            Some(handle) => {
+                if let Some(id) = calls.all.get(&handle).and_then(|call| call.question) {
+                    sides.questions.expire(id);
+                }
+            }
+            None => {
+                for id in calls.asked.keys() {
+                    sides.questions.expire(*id);
+                }
+            }
         }
-        .into_iter()
-        .for_each(|id| sides.questions.expire(id));
         self.turn_calls(now);
     }
 }

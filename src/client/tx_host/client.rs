@@ -12,9 +12,9 @@ use ordain_types::{Instance, LocalTime, Refusal, ServerId, Span};
 use ordain_wire::PAYLOAD_MAX;
 
 use super::error::{OpenError, OrderError};
-use super::open_calls::Calls;
+use super::open_calls::{Calls, WaitFor};
 use super::options::{Options, Provisional};
-use super::place::{Place, Sent};
+use super::place::Sent;
 use super::send_error::SendError;
 use super::undecided::Undecided;
 use crate::cluster::Cluster;
@@ -53,7 +53,7 @@ pub(super) struct TurnResults {
     provisional: Provisional,
     /// The request that a blocking call waits for, and how it ended.
     awaited: Option<Handle>,
-    found: Option<Sent>,
+    awaited_result: Option<Sent>,
     /// A new instance that the program has not accepted yet.
     pub(super) changed: Option<Instance>,
     other_version: Option<(ServerId, u8)>,
@@ -64,13 +64,20 @@ pub(super) struct TurnResults {
 impl TurnResults {
     #[inline]
     pub(super) fn finish(&mut self, sent: Sent) {
-        if self.awaited == Some(sent.handle) { self.found = Some(sent) } else { self.done.push_back(sent) }
+        if self.awaited == Some(sent.handle) {
+            self.awaited_result = Some(sent);
+        } else {
+            self.done.push_back(sent);
+        }
     }
 
     pub(super) fn on_event(&mut self, now: LocalTime, event: Event<'_>) {
         if let Event::Done(Completion { tx, token: Some(token), end: End::Unanswered, loss, .. }) = event {
+            // The transaction may have a place, so its retry must carry the same token.
             self.undecided.keep(tx, token);
-            self.undecided.lost.extend(loss.map(|_| tx));
+            if loss.is_some() {
+                self.undecided.lost.insert(tx);
+            }
         }
         match event {
             Event::Done(done) => {
@@ -78,7 +85,11 @@ impl TurnResults {
                 if sent.result.is_err() {
                     sent.result = sent.result.map_err(|error| self.undecided.qualify(sent.tx, error));
                 }
-                if self.calls.has(sent.handle) { self.calls.on_sent(sent, done.token) } else { self.finish(sent) }
+                if self.calls.has(sent.handle) {
+                    self.calls.on_sent(sent, done.token);
+                } else {
+                    self.finish(sent);
+                }
             }
             Event::InstanceChanged { to, .. } => {
                 self.changed = Some(to);
@@ -86,6 +97,7 @@ impl TurnResults {
             }
             Event::OtherVersion(server, version) => self.other_version = Some((server, version)),
             Event::Provisional(done) => {
+                // A blocking call returns only a certain place.
                 if self.provisional == Provisional::PassOn && self.awaited != Some(done.handle) {
                     self.done.push_back(Sent::of(now, &done));
                 }
@@ -242,7 +254,8 @@ pub struct Client {
     pub(super) names: Names,
     pub(super) warnings: Warnings,
     /// How long the client has been trying to open a session, and up to when that is counted.
-    unserved: (Span, LocalTime),
+    unserved: Span,
+    counted_until: LocalTime,
 }
 
 impl Client {
@@ -255,7 +268,8 @@ impl Client {
     }
 
     fn open_with(connector: &Connector, options: Options) -> Result<Self, OpenError> {
-        let (cluster, mut names) = (connector.cluster.clone(), connector.names());
+        let cluster = connector.cluster.clone();
+        let mut names = connector.names();
         let config = options.config(&cluster)?;
         let first = cluster.servers.first().copied().ok_or(OpenError::Servers(0))?;
         if cluster.servers.iter().any(|server| server.is_ipv4() != first.is_ipv4()) {
@@ -263,10 +277,11 @@ impl Client {
         }
         let bytes = (options.in_flight_max * ANSWER_BYTES).clamp(256 << 10, 4 << 20);
         let socket = ClientSocket::bind(names.bind_address(&cluster, first), bytes)?;
-        let new = if connector.is_in_order { Machine::in_order } else { Machine::new };
-        let mut machine = new(Config { receive_buffer: socket.receive_bytes(), ..config })?;
+        let config = Config { receive_buffer: socket.receive_bytes(), ..config };
+        let mut machine = if connector.is_in_order { Machine::in_order(config)? } else { Machine::new(config)? };
         cluster.measure_paths(&mut machine);
-        let (inbox, out) = (Inbox::new(socket.plain(), PAYLOAD_MAX), Gather::new(socket.plain(), PAYLOAD_MAX));
+        let inbox = Inbox::new(socket.plain(), PAYLOAD_MAX);
+        let out = Gather::new(socket.plain(), PAYLOAD_MAX);
         let passes_on = options.provisional == Provisional::PassOn;
         Ok(Self {
             machine,
@@ -287,7 +302,8 @@ impl Client {
             counters: Counters::default(),
             names,
             warnings: connector.warnings.clone(),
-            unserved: (Span::default(), clock::monotonic()),
+            unserved: Span::default(),
+            counted_until: clock::monotonic(),
         })
     }
 
@@ -322,39 +338,32 @@ impl Client {
         self.names.follow(names.into_iter().map(|(name, port)| Host::new(name, port)), true);
     }
 
-    pub(super) fn send_by(
-        &mut self,
-        ask: &Ask<'_>,
-        data: &[u8],
-        token: Option<RetryToken>,
-    ) -> Result<Place, SendError> {
-        self.run(ask, data, token, false)?.result
-    }
-
     /// Submits a request, and waits until it has ended, all within the timeout.
     pub(super) fn run(
         &mut self,
         ask: &Ask<'_>,
         data: &[u8],
         token: Option<RetryToken>,
-        is_call: bool,
+        wait_for: WaitFor,
     ) -> Result<Sent, SendError> {
         let deadline = clock::monotonic().plus(self.timeout);
         let handle = loop {
             self.check_turn(ask.tx)?;
-            match self.submit_by(ask, data, token, deadline).map_err(|error| self.in_context(ask.tx, error.into()))? {
-                Some(handle) => break handle,
-                None => self.turn(deadline)?,
+            match self.submit_by(ask, data, token, deadline) {
+                Ok(Some(handle)) => break handle,
+                Ok(None) => self.turn(deadline)?,
+                Err(error) => return Err(self.in_context(ask.tx, error.into())),
             }
         };
-        if is_call {
+        if wait_for == WaitFor::Result {
             self.await_result(handle, data);
         }
         self.results.awaited = Some(handle);
-        let done = self.await_found(deadline);
+        let done = self.wait_until_ended(handle, deadline);
         // After a failure of the socket, this keeps the request's token.
         self.give_up(handle);
-        (self.results.awaited, self.results.found) = (None, None);
+        self.results.awaited = None;
+        self.results.awaited_result = None;
         Ok(done?)
     }
 
@@ -378,14 +387,12 @@ impl Client {
         }
     }
 
-    fn await_found(&mut self, deadline: LocalTime) -> Result<Sent, OrderError> {
+    fn wait_until_ended(&mut self, handle: Handle, deadline: LocalTime) -> Result<Sent, OrderError> {
         loop {
-            if let Some(done) = self.results.found.take() {
+            if let Some(done) = self.results.awaited_result.take() {
                 return Ok(done);
             }
-            if clock::monotonic() >= deadline
-                && let Some(handle) = self.results.awaited
-            {
+            if clock::monotonic() >= deadline {
                 self.give_up(handle);
             } else {
                 self.turn(deadline)?;
@@ -456,7 +463,8 @@ impl Client {
         if !self.out.is_empty() {
             return self.send_at.min(timers);
         }
-        let has_output = self.machine.output().or_else(|| sides?.outbox.next_server()).is_some();
+        let has_output =
+            self.machine.output().is_some() || sides.is_some_and(|sides| sides.outbox.next_server().is_some());
         if has_output { LocalTime::default() } else { timers }
     }
 
@@ -470,8 +478,8 @@ impl Client {
     /// Ends a request as [`OrderError::Deadline`], if it is still in flight. The transaction may still be ordered. Use
     /// this to enforce your own deadlines.
     pub fn give_up(&mut self, handle: Handle) {
-        let (Self { machine, results, .. }, now) = (&mut *self, clock::monotonic());
-        machine.give_up(handle, &mut |event| results.on_event(now, event));
+        let now = clock::monotonic();
+        self.machine.give_up(handle, &mut |event| self.results.on_event(now, event));
         self.give_up_calls(now, Some(handle));
     }
 
@@ -556,30 +564,29 @@ impl Client {
         let Self { machine, cluster, socket, results, sides, inbox, counters, names, .. } = self;
         let mut taken = 0;
         while taken < RECEIVE_BATCH {
-            match inbox.receive(socket.plain()) {
-                Ok((from, datagrams)) => {
-                    let count = datagrams.len().max(1);
-                    taken += count;
-                    let Some(server) = names.server_at(cluster, from) else {
-                        counters.foreign += count as u64;
-                        continue;
-                    };
-                    let now = clock::monotonic();
-                    for datagram in datagrams {
-                        machine.receive_all(
-                            (now, server),
-                            datagram,
-                            &mut |event| results.on_event(now, event),
-                            &mut |relay| sides.iter_mut().for_each(|sides| sides.on_message(now, server, relay)),
-                        );
-                    }
-                    if names.is_following() && machine.other_instances().all(|(other, _)| other != server) {
-                        names.on_reply(server);
-                    }
-                }
+            let (from, datagrams) = match inbox.receive(socket.plain()) {
+                Ok(received) => received,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
+            };
+            let count = datagrams.len().max(1);
+            taken += count;
+            let Some(server) = names.server_at(cluster, from) else {
+                counters.foreign += count as u64;
+                continue;
+            };
+            let now = clock::monotonic();
+            for datagram in datagrams {
+                machine.receive_all(now, server, datagram, &mut |event| results.on_event(now, event), &mut |relay| {
+                    if let Some(sides) = sides {
+                        sides.on_message(now, server, relay);
+                    }
+                });
+            }
+            // Another cluster may have taken this address, so its replies must not end the search for the server.
+            if names.is_following() && machine.other_instances().all(|(other, _)| other != server) {
+                names.on_reply(server);
             }
         }
         let now = clock::monotonic();
@@ -592,11 +599,15 @@ impl Client {
 
     /// Without a session nothing is submitted, so no request would ever time out and tell why.
     fn report_silence(&mut self, now: LocalTime) {
-        let (so_far, counted) = self.unserved;
-        let unserved = if self.is_ready() { 0 } else { so_far.get() + now.since(counted).min(TURN_GAP_MAX).get() };
-        self.unserved = (Span::new(unserved), now);
-        if self.warnings.is_due(self.unserved.0) {
-            let seconds = Duration::from_nanos(unserved).as_secs();
+        if self.is_ready() {
+            self.unserved = Span::default();
+        } else {
+            let waited = now.since(self.counted_until).min(TURN_GAP_MAX);
+            self.unserved = Span::new(self.unserved.get() + waited.get());
+        }
+        self.counted_until = now;
+        if self.warnings.is_due(self.unserved) {
+            let seconds = Duration::from_nanos(self.unserved.get()).as_secs();
             self.warnings.say(format_args!("the client has had no session for {seconds} s: {}", self.no_session()));
         }
     }
@@ -610,15 +621,16 @@ impl Client {
             while out.has_room()
                 && let Some(server) = machine.output()
             {
-                let (to, may_batch) = (names.route(cluster, server, now), !machine.sends_alone(server));
+                let to = names.route(cluster, server, now);
+                let may_batch = !machine.sends_alone(server);
                 out.push(to, may_batch, |buffer| machine.fill(now, server, buffer));
             }
             while out.has_room()
                 && let Some(outbox) = sides.as_mut().map(|sides| &mut sides.outbox)
                 && let Some(server) = outbox.next_server()
             {
-                let (to, may_batch) =
-                    (names.route(cluster, server, now), outbox.is_bulk(now, machine.offered_by(server)));
+                let to = names.route(cluster, server, now);
+                let may_batch = outbox.is_bulk(now, machine.offered_by(server));
                 out.push(to, may_batch, |buffer| machine.fill_relays(now, server, outbox, buffer));
             }
             if out.is_empty() {
@@ -626,11 +638,15 @@ impl Client {
             }
             // A datagram that fails is lost, and its requests are retried.
             let is_taken = out.send(socket.plain(), |error, to, datagram| {
-                let is_too_long = portable::is_too_long(&error);
-                if is_too_long {
+                if portable::is_too_long(&error) {
+                    // The path has become narrower. Later datagrams will fit it, and this one goes in fragments.
                     cluster.measure_paths(machine);
+                    let resent = socket.send_in_fragments(to, datagram);
+                    if resent.is_ok() {
+                        return;
+                    }
                 }
-                counters.send_failed += u64::from(!is_too_long || socket.send_in_fragments(to, datagram).is_err());
+                counters.send_failed += 1;
             });
             if !is_taken {
                 *send_at = now.plus(SEND_RETRY);
@@ -690,16 +706,17 @@ mod tests {
 
     #[test]
     fn invalid_option_is_refused_with_its_name_and_range() {
-        let (it, usual) = (cluster(), Options::default());
-        assert!(Client::open(it.clone(), usual).is_ok());
+        let valid = cluster();
+        let usual = Options::default();
+        assert!(Client::open(valid.clone(), usual).is_ok());
         let other = "[::1]:7101".parse().unwrap();
         let clusters = [
-            (Cluster { servers: Vec::new(), ..it.clone() }, "0 servers; a cluster has 1 to 7"),
-            (Cluster { servers: vec![it.servers[0]; 8], ..it.clone() }, "8 servers; a cluster has 1 to 7"),
-            (Cluster { servers: vec![it.servers[0], other], ..it.clone() }, "give all in one family"),
-            (Cluster { payload_max: 10, ..it.clone() }, "payload_max = 10; allowed: "),
-            (Cluster { payload_max: 1 << 20, ..it.clone() }, "payload_max = 1048576; allowed: "),
-            (Cluster { name: String::new(), ..it.clone() }, "name"),
+            (Cluster { servers: Vec::new(), ..valid.clone() }, "0 servers; a cluster has 1 to 7"),
+            (Cluster { servers: vec![valid.servers[0]; 8], ..valid.clone() }, "8 servers; a cluster has 1 to 7"),
+            (Cluster { servers: vec![valid.servers[0], other], ..valid.clone() }, "give all in one family"),
+            (Cluster { payload_max: 10, ..valid.clone() }, "payload_max = 10; allowed: "),
+            (Cluster { payload_max: 1 << 20, ..valid.clone() }, "payload_max = 1048576; allowed: "),
+            (Cluster { name: String::new(), ..valid.clone() }, "name"),
         ];
         for (cluster, want) in clusters {
             let text = error(cluster, usual);
@@ -717,7 +734,7 @@ mod tests {
             (Options { notice: (Span::secs(2), Span::secs(61)), ..usual }, "notice.1 = 61"),
         ];
         for (options, want) in options {
-            let text = error(it.clone(), options);
+            let text = error(valid.clone(), options);
             assert!(text.contains(want), "{text}: {want}");
         }
     }

@@ -20,16 +20,22 @@ impl Client {
     #[must_use = "the results say which transactions were not ordered"]
     pub fn drain(&mut self, wait: Span) -> Vec<Sent> {
         let until = clock::monotonic().plus(wait);
-        while self.in_flight() > 0 && self.turn(until).is_ok() && clock::monotonic() < until {}
-        let (Self { machine, results, .. }, now) = (&mut *self, clock::monotonic());
-        machine.give_up_all(&mut |event| results.on_event(now, event));
+        while self.in_flight() > 0 {
+            let turned = self.turn(until);
+            if turned.is_err() || clock::monotonic() >= until {
+                break;
+            }
+        }
+        let now = clock::monotonic();
+        self.machine.give_up_all(&mut |event| self.results.on_event(now, event));
         self.give_up_calls(now, None);
         self.results.done.drain(..).collect()
     }
 
     /// Waits for no more results, because nobody is left to collect them.
     pub(super) fn forget_calls(&mut self) {
-        (self.results.calls, self.sides) = (Calls::default(), None);
+        self.results.calls = Calls::default();
+        self.sides = None;
     }
 
     /// Warns of the failures that the program will never collect.
@@ -62,7 +68,12 @@ impl Drop for Client {
         while let Some(server) = self.machine.ends_at() {
             let len = self.machine.fill_ends(&mut datagram);
             let to = self.names.for_socket(self.cluster.servers[server.index()]);
-            if len == 0 || self.socket.plain().send_to(&datagram[..len], to).is_err() {
+            if len == 0 {
+                return;
+            }
+            let sent = self.socket.plain().send_to(&datagram[..len], to);
+            if sent.is_err() {
+                // The remaining sessions expire by themselves.
                 return;
             }
         }

@@ -26,16 +26,19 @@ impl Place {
         mut send: impl FnMut(NodeId, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut buffer = [0; PAYLOAD_MIN];
-        let mut first = Ok(());
+        let mut result = Ok(());
         for part in self.parts() {
             let sent = match self.seal(&part, identity, &mut buffer) {
                 Ok(len) => send(part.id, &buffer[..len]),
                 Err(error) => Err(io::Error::new(ErrorKind::InvalidData, error)),
             };
-            let named = |error: io::Error| io::Error::new(error.kind(), format!("participant {}: {error}", part.id));
-            first = first.and(sent.map_err(named));
+            if let Err(error) = sent
+                && result.is_ok()
+            {
+                result = Err(io::Error::new(error.kind(), format!("participant {}: {error}", part.id)));
+            }
         }
-        first
+        result
     }
 
     fn seal(&self, part: &PlacePart<'_>, identity: &Identity, buffer: &mut [u8]) -> Result<usize, PutError> {

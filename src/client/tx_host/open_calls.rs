@@ -7,6 +7,14 @@ use crate::outcomes::id_map::IdMap;
 use crate::retry_token::RetryToken;
 use crate::sans_io::types::Handle;
 
+/// What ends a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WaitFor {
+    Place,
+    /// It is a call, so the first participant's result must come too.
+    Result,
+}
+
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) deadline: LocalTime,
@@ -15,16 +23,22 @@ pub(super) struct Call {
     pub(super) question: Option<u32>,
 }
 
-/// A request that has ended. It is large, and is moved several times.
-type Ended = Box<(Sent, Option<RetryToken>)>;
+/// A call's request that has ended. It is kept in a box, since it is large, and is moved several times.
+#[derive(Debug)]
+pub(super) struct Ended {
+    pub(super) sent: Sent,
+    pub(super) token: Option<RetryToken>,
+}
 
 /// The calls in flight.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     pub(super) all: IdMap<Handle, Call>,
-    /// The requests that have ended in this turn, and those that wait for their results, by question.
-    pub(super) sent: Vec<Ended>,
-    pub(super) asked: IdMap<u32, Ended>,
+    /// The requests that have ended in this turn.
+    #[expect(clippy::vec_box, reason = "the boxes move on to `asked`")]
+    pub(super) sent: Vec<Box<Ended>>,
+    /// Those that wait for their results, by question.
+    pub(super) asked: IdMap<u32, Box<Ended>>,
 }
 
 impl Calls {
@@ -34,7 +48,7 @@ impl Calls {
     }
 
     pub(super) fn on_sent(&mut self, sent: Sent, token: Option<RetryToken>) {
-        self.sent.push(Box::new((sent, token)));
+        self.sent.push(Box::new(Ended { sent, token }));
     }
 
     /// How many have a place, and wait for their result.

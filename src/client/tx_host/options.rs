@@ -1,4 +1,6 @@
 //! The settings of a client, and their ranges.
+use std::ops::RangeInclusive;
+
 use ordain_types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Span, WINDOW};
 use ordain_wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
@@ -10,11 +12,11 @@ use crate::sans_io::types::{Choice, Config};
 pub const IN_FLIGHT_MAX: usize = 1 << 16;
 
 /// The allowed range of [`Options::timeout`].
-const TIMEOUT: (Span, Span) = (Span::millis(1), Span::secs(3_600));
+const TIMEOUT: RangeInclusive<Span> = Span::millis(1)..=Span::secs(3_600);
 /// The allowed range of [`Options::notice`]: a retry sooner than a quick round trip would only double the load.
-const FAILOVER_TIMEOUT: (Span, Span) = (Span::micros(100), Span::secs(60));
+const FAILOVER_TIMEOUT: RangeInclusive<Span> = Span::micros(100)..=Span::secs(60);
 /// The allowed range of [`Options::confirm_wait`].
-const CONFIRM_WAIT: (Span, Span) = (Span::millis(1), Span::secs(60));
+const CONFIRM_WAIT: RangeInclusive<Span> = Span::millis(1)..=Span::secs(60);
 
 /// What a client does with a provisional place: one that a server sends before it is certain. Only servers with
 /// `insurance.mode = deadline` send any, and only while one of them is silent.
@@ -114,17 +116,22 @@ impl Default for Options {
     }
 }
 
-fn within_time(what: &'static str, got: Span, (least, most): (Span, Span)) -> Result<Span, OpenError> {
-    let fits = (least..=most).contains(&got);
-    if fits { Ok(got) } else { Err(OpenError::Time { what, got, least, most }) }
+fn within(what: &'static str, got: usize, allowed: RangeInclusive<usize>) -> Result<usize, OpenError> {
+    if !allowed.contains(&got) {
+        return Err(OpenError::Limit { what, got, least: *allowed.start(), most: *allowed.end() });
+    }
+    Ok(got)
+}
+
+fn within_time(what: &'static str, got: Span, allowed: RangeInclusive<Span>) -> Result<Span, OpenError> {
+    if !allowed.contains(&got) {
+        return Err(OpenError::Time { what, got, least: *allowed.start(), most: *allowed.end() });
+    }
+    Ok(got)
 }
 
 impl Options {
     pub(super) fn config(&self, cluster: &Cluster) -> Result<Config, OpenError> {
-        let within = |what, got, (least, most)| {
-            let fits = (least..=most).contains(&got);
-            if fits { Ok(got) } else { Err(OpenError::Limit { what, got, least, most }) }
-        };
         let servers = cluster.servers.len();
         if !(1..=SERVERS_MAX).contains(&servers) {
             return Err(OpenError::Servers(servers));
@@ -132,21 +139,21 @@ impl Options {
         let mut config = Config::new(servers, cluster.name.clone(), cluster.key, crate::random::seed());
         config.choice = self.choice;
         if let Choice::Server(server) = self.choice {
-            within("choice", usize::from(server.id()), (1, servers))?;
+            within("choice", usize::from(server.id()), 1..=servers)?;
         }
-        config.in_flight_max = within("in_flight_max", self.in_flight_max, (1, IN_FLIGHT_MAX))?;
+        config.in_flight_max = within("in_flight_max", self.in_flight_max, 1..=IN_FLIGHT_MAX)?;
         // A slow request blocks its session's window, so allow an eighth more sessions than needed.
         config.sessions = self.in_flight_max.div_ceil(WINDOW - WINDOW / 8).max(servers);
         config.sessions_at_once = 1;
-        config.participants_max = within("participants_max", self.participants_max, (1, PARTICIPANTS_MAX))?;
-        config.payload_max = within("payload_max", cluster.payload_max, (PAYLOAD_MIN, PAYLOAD_MAX))?;
+        config.participants_max = within("participants_max", self.participants_max, 1..=PARTICIPANTS_MAX)?;
+        config.payload_max = within("payload_max", cluster.payload_max, PAYLOAD_MIN..=PAYLOAD_MAX)?;
         config.timeout = within_time("timeout", self.timeout, TIMEOUT)?;
         config.confirm_wait = within_time("confirm_wait", self.confirm_wait, CONFIRM_WAIT)?;
         config.insist = self.insist;
         config.instance = self.instance;
         let (least, most) = self.notice;
         config.notice_max = within_time("notice.1", most, FAILOVER_TIMEOUT)?;
-        config.notice_min = within_time("notice.0", least, (FAILOVER_TIMEOUT.0, config.notice_max))?;
+        config.notice_min = within_time("notice.0", least, *FAILOVER_TIMEOUT.start()..=config.notice_max)?;
         Ok(config)
     }
 }

@@ -29,7 +29,7 @@ pub struct Place {
     /// Whether the place and its histories may still be corrected. Only ever set with
     /// [`Provisional::PassOn`](crate::Provisional::PassOn), which says what you may do with such a place.
     pub provisional: bool,
-    parts: Vec<(NodeId, ParticipantSeq, u8)>,
+    parts: Vec<Part>,
     history: Vec<(OrderNo, TxId)>,
 }
 
@@ -48,21 +48,30 @@ impl Place {
     /// Copies the place out of an answer.
     fn of(tx: TxId, view: &AnswerView<'_>) -> Self {
         let head = view.head();
-        let (mut parts, mut history) = (Vec::with_capacity(usize::from(view.total())), Vec::new());
+        let mut parts = Vec::with_capacity(usize::from(view.total()));
+        let mut history = Vec::new();
         for part in view.parts() {
             let before = history.len();
             history.extend(part.history.iter());
-            parts.push((part.id, part.seq, u8::try_from(history.len() - before).unwrap_or(u8::MAX)));
+            let depth = u8::try_from(history.len() - before).unwrap_or(u8::MAX);
+            parts.push(Part { id: part.id, seq: part.seq, depth });
         }
-        let (instance, order, ts, provisional) = (head.instance, head.order, head.ts, head.provisional);
-        Self { tx, instance, order, ts, provisional, parts, history }
+        Self {
+            tx,
+            instance: head.instance,
+            order: head.order,
+            ts: head.ts,
+            provisional: head.provisional,
+            parts,
+            history,
+        }
     }
 
     /// The place in each participant's sequence, in the order of the request.
     #[must_use]
     pub fn parts(&self) -> impl ExactSizeIterator<Item = PlacePart<'_>> {
         let mut rest = &self.history[..];
-        self.parts.iter().map(move |(id, seq, depth)| {
+        self.parts.iter().map(move |Part { id, seq, depth }| {
             let (history, others) = rest.split_at(usize::from(*depth));
             rest = others;
             PlacePart { id: *id, seq: *seq, history }
@@ -145,8 +154,10 @@ macro_rules! request_result {
                     line.asked.extend_from_slice(asked);
                     return line;
                 };
-                (line.order, line.ts, line.instance) = (place.order, place.ts, place.instance);
-                line.parts.extend(place.parts.iter().map(|(id, seq, depth)| Part { id: *id, seq: *seq, depth: *depth }));
+                line.order = place.order;
+                line.ts = place.ts;
+                line.instance = place.instance;
+                line.parts.extend_from_slice(&place.parts);
                 line.history.extend(place.history.iter().map(|(order, tx)| Earlier { order: *order, tx: *tx }));
                 line
             }

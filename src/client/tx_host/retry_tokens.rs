@@ -72,15 +72,15 @@ impl Client {
 
     /// The earlier of the token that the program passes and the one that is kept.
     pub(super) fn earliest(&self, tx: TxId, given: Option<RetryToken>) -> Option<RetryToken> {
-        match (given, self.retry_token_of(tx).filter(|_| !Fix::KeepToken.is_undone())) {
-            (Some(given), Some(kept)) if kept.instance() == given.instance() && kept.order() < given.order() => {
-                Some(kept)
-            }
+        let kept = self.retry_token_of(tx).filter(|_| !Fix::KeepToken.is_undone());
+        let Some(kept) = kept else { return given };
+        let Some(given) = given else { return Some(kept) };
+        let is_kept_earlier = if kept.instance() == given.instance() {
+            kept.order() < given.order()
+        } else {
             // A token from before a restore is earlier than any from after it.
-            (Some(given), Some(kept)) if given.instance() == self.instance() && kept.instance() != self.instance() => {
-                Some(kept)
-            }
-            (given, kept) => given.or(kept),
-        }
+            given.instance() == self.instance()
+        };
+        Some(if is_kept_earlier { kept } else { given })
     }
 }

@@ -3,6 +3,7 @@
 use ordain_types::{NodeId, TxId};
 
 use super::client::Client;
+use super::open_calls::WaitFor;
 use super::place::{Place, Sent};
 use super::send_error::SendError;
 use crate::retry_token::RetryToken;
@@ -42,7 +43,7 @@ impl Client {
     /// As these.
     pub fn send_ask(&mut self, ask: &Ask<'_>, data: &[u8], token: Option<RetryToken>) -> Result<Place, SendError> {
         SendError::check(data)?;
-        self.send_by(ask, data, token)
+        self.run(ask, data, token, WaitFor::Place)?.result
     }
 
     /// Queues a transaction with a copy of its data. The next [`Client::poll`] or [`Client::drive`] sends it, and

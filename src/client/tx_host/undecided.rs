@@ -31,12 +31,13 @@ pub(super) struct Undecided {
 impl Undecided {
     /// Keeps a token, unless the transaction has an earlier one.
     pub(super) fn keep(&mut self, tx: TxId, token: RetryToken) {
-        let kept = self.tokens.entry(tx).or_insert_with(|| {
-            self.by_age.push_back(tx);
-            token
-        });
-        if token.order() < kept.order() {
-            *kept = token;
+        match self.tokens.get_mut(&tx) {
+            Some(kept) if token.order() < kept.order() => *kept = token,
+            Some(_) => {}
+            None => {
+                self.tokens.insert(tx, token);
+                self.by_age.push_back(tx);
+            }
         }
         if self.by_age.len() > TOKENS_MAX
             && let Some(oldest) = self.by_age.pop_front()
@@ -45,6 +46,7 @@ impl Undecided {
             self.lost.remove(&oldest);
             self.dropped += 1;
         }
+        debug_assert_eq!(self.tokens.len(), self.by_age.len(), "each token has its turn to be dropped");
     }
 
     /// Keeps an error from saying "not ordered" of a transaction that has ended undecided before.
@@ -86,8 +88,12 @@ mod tests {
         let tx = |number: usize| TxId::new((number as u128).to_le_bytes());
         let token = |order| RetryToken::new(Instance::new(1), OrderNo::new(order));
         let mut undecided = Undecided::default();
-        [7, 5, 9].into_iter().for_each(|order| undecided.keep(tx(0), token(order)));
-        (1..TOKENS_MAX).for_each(|number| undecided.keep(tx(number), token(10)));
+        for order in [7, 5, 9] {
+            undecided.keep(tx(0), token(order));
+        }
+        for number in 1..TOKENS_MAX {
+            undecided.keep(tx(number), token(10));
+        }
         assert_eq!((undecided.tokens.get(&tx(0)), undecided.dropped), (Some(&token(5)), 0));
         undecided.keep(tx(TOKENS_MAX), token(11));
         assert_eq!((undecided.tokens.get(&tx(0)), undecided.tokens.len(), undecided.dropped), (None, TOKENS_MAX, 1));

@@ -24,7 +24,7 @@ impl Client {
     /// # Errors
     /// After some errors the transaction may still have been ordered: see [`OrderError::is_undecided`].
     pub fn order(&mut self, tx: TxId, participants: &[NodeId], depth: u8) -> Result<Place, OrderError> {
-        self.send_by(&Ask { tx, participants, depth, user: 0 }, &[], None).map_err(SendError::nearest)
+        self.send_ask(&Ask { tx, participants, depth, user: 0 }, &[], None).map_err(SendError::nearest)
     }
 
     /// **Older**: use [`Client::send_with`].
@@ -40,7 +40,7 @@ impl Client {
         participants: &[NodeId],
         depth: u8,
     ) -> Result<Place, OrderError> {
-        self.send_by(&Ask { tx, participants, depth, user: 0 }, &[], Some(token)).map_err(SendError::nearest)
+        self.send_ask(&Ask { tx, participants, depth, user: 0 }, &[], Some(token)).map_err(SendError::nearest)
     }
 
     /// **Older**: use [`Client::try_send`].

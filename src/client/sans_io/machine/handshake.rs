@@ -196,6 +196,6 @@ impl Machine {
         }
         let len = body.len();
         self.counters.sent += 1;
-        self.auth.channel.seal((server, Extras::default()), buf, &envelope, ClientHead::default(), len)
+        self.auth.channel.seal(server, Extras::default(), buf, &envelope, ClientHead::default(), len)
     }
 }

@@ -278,13 +278,14 @@ impl Machine {
 
     /// Handles a datagram from `server`'s address.
     pub fn receive(&mut self, now: LocalTime, server: ServerId, datagram: &[u8], sink: &mut impl FnMut(Event<'_>)) {
-        self.receive_all((now, server), datagram, sink, &mut |_| {});
+        self.receive_all(now, server, datagram, sink, &mut |_| {});
     }
 
     /// The same, and passes on the replies to [`Machine::fill_relays`].
     pub(crate) fn receive_all(
         &mut self,
-        (now, server): (LocalTime, ServerId),
+        now: LocalTime,
+        server: ServerId,
         datagram: &[u8],
         sink: &mut impl FnMut(Event<'_>),
         relays: &mut impl FnMut(&ToClient<'_>),

@@ -69,7 +69,7 @@ impl Machine {
         let serial = serial::of_count(self.counters.sent);
         if encrypts {
             let head = self.auth.head(reply_max, serial);
-            return self.auth.channel.seal((server, offered), buf, &envelope, head, len);
+            return self.auth.channel.seal(server, offered, buf, &envelope, head, len);
         }
         self.auth.seal(offered, len).with_serial(buf, &envelope, reply_max, serial, len)
     }

@@ -31,10 +31,12 @@ fn every_transaction_comes_once_and_in_order_whatever_fails() {
         world.round_trip = [50 * US, MS, 30 * MS][world.random.usize(..3)];
         world.loss = [0, 2, 10, 30][world.random.usize(..4)];
         world.path_max = [1_472, 1_472, 1_300, 600][world.random.usize(..4)];
-        (world.acked, world.batch_max) = (Some(0), world.random.usize(1..40));
+        world.acked = Some(0);
+        world.batch_max = world.random.usize(1..40);
         for _ in 0..12 {
             world.interval = [0, MS, 40 * MS][world.random.usize(..3)];
-            let (end, not_member) = (world.end, State::Refuses(Refusal::NotMember, 0));
+            let end = world.end;
+            let not_member = State::Refuses(Refusal::NotMember, 0);
             let faults =
                 [State::Dead, State::Lagging(end), State::Stalled(end), State::Draining, State::Full, not_member];
             world.states[world.random.usize(..3)] = world.random.choice(faults).unwrap();
@@ -68,7 +70,8 @@ fn loss_costs_little_at_any_distance() {
     for round_trip in [200 * US, 20 * MS, 200 * MS] {
         let [none, some, much] = [0, 2, 10].map(|loss| {
             let mut world = World::new(1, at(0), 20_000);
-            (world.round_trip, world.loss) = (round_trip, loss);
+            world.round_trip = round_trip;
+            world.loss = loss;
             (world.catch_up(), world.served)
         });
         let case = format!("{round_trip} ns: {none:?}, {some:?}, {much:?}");
@@ -82,7 +85,8 @@ fn loss_costs_little_at_any_distance() {
 fn lost_last_page_is_repaired_in_a_round_trip_after_the_tail_probe() {
     let mut world = World::new(1, at(0), 1);
     world.run(3_100 * MS);
-    (world.end, world.loss) = (3, 100);
+    world.end = 3;
+    world.loss = 100;
     world.pass(world.now + MS, false);
     world.loss = 0;
     assert!(world.catch_up() <= 2 * MS + 2 * world.round_trip);
@@ -113,7 +117,8 @@ fn server_that_fails_is_left_quickly() {
 
 #[test]
 fn subscribers_spread_over_the_servers_also_after_a_failover() {
-    let (mut first, mut second) = ([0; 3], [0; 3]);
+    let mut first = [0; 3];
+    let mut second = [0; 3];
     for seed in 0..90 {
         let mut world = World::new(seed, Position::START, 1);
         world.catch_up();
@@ -139,12 +144,15 @@ fn two_full_servers_do_not_hide_the_third() {
 fn outage_of_all_servers_is_no_error_and_causes_no_flood() {
     for fault in [State::Dead, State::Refuses(Refusal::NotMember, 0), State::Stalled(following(1).end)] {
         let mut world = following(1);
-        (world.states, world.interval, world.sent) = ([fault; 3], 0, 0);
+        world.states = [fault; 3];
+        world.interval = 0;
+        world.sent = 0;
         world.run(30_000 * MS);
         assert!(world.sent < 30 * 8, "{fault:?}: {}", world.sent);
         assert_eq!(world.machine.silence() > Span::secs(29), !matches!(fault, State::Stalled(_)));
         assert!(world.machine.unserved() > Span::secs(29), "{fault:?}");
-        (world.states[1], world.end) = (State::Up, world.end + 10);
+        world.states[1] = State::Up;
+        world.end += 10;
         assert!(world.catch_up() <= 510 * MS);
         assert_eq!([world.machine.silence(), world.machine.unserved()], [Span::default(); 2]);
     }
@@ -199,7 +207,8 @@ fn path_that_drops_long_datagrams_is_found_out() {
 fn narrow_path_does_not_hide_that_transactions_are_gone() {
     for (path_max, count) in [600, 1_195, 1_231, 1_471].into_iter().flat_map(|path| (20..60).map(move |n| (path, n))) {
         let mut world = World::new(1, at(1), count);
-        (world.path_max, world.states) = (path_max, [State::RetainsFrom(10); 3]);
+        world.path_max = path_max;
+        world.states = [State::RetainsFrom(10); 3];
         let limit = world.now + 1_000 * MS;
         let told = world.until(|world| world.now > limit);
         assert!(matches!(told, Err(SubscriptionError::Gone { .. })), "{path_max}, {count}: {told:?}");
@@ -281,7 +290,8 @@ fn acknowledgement_covers_only_what_was_handed_out_and_waits_for_the_registratio
 fn resumed_subscription_finds_a_lost_acknowledgement_but_leaves_it_to_the_caller() {
     for (seed, acked) in (0..30).zip([Some(4), Some(10), None].into_iter().cycle()) {
         let mut world = World::new(seed, at(10), 10);
-        (world.acked, world.loss) = (acked, 20);
+        world.acked = acked;
+        world.loss = 20;
         world.run(5_000 * MS);
         world.loss = 0;
         world.until(|world| world.machine.server().is_some()).unwrap();
@@ -297,7 +307,8 @@ fn resumed_subscription_finds_a_lost_acknowledgement_but_leaves_it_to_the_caller
 fn an_idle_subscription_moves_a_cursor_that_was_added_again_further_back() {
     for (seed, opened) in (0..20).zip([0, 10].into_iter().cycle()) {
         let mut world = World::new(seed, at(opened), 10);
-        (world.acked, world.loss) = (Some(opened), 20);
+        world.acked = Some(opened);
+        world.loss = 20;
         world.catch_up();
         if opened == 0 {
             world.machine.ack(at(10)).unwrap();
@@ -348,10 +359,12 @@ fn outage_before_the_first_page_does_not_slow_down_a_later_failover() {
     let first = world.machine.close().next().unwrap().server.index();
     world.states[first] = State::Up;
     world.run(3_000 * MS);
-    (world.states, world.end) = (Default::default(), 2);
+    world.states = Default::default();
+    world.end = 2;
     world.catch_up();
     assert_eq!(world.server(), first);
-    (world.states[first], world.end) = (State::Dead, 3);
+    world.states[first] = State::Dead;
+    world.end = 3;
     let took = world.catch_up();
     assert!(took <= 70 * MS, "{took} ns");
 }
@@ -363,7 +376,8 @@ fn page_behind_a_gap_is_dropped_if_its_server_sends_a_challenge() {
         let mut world = World::new(1, at(0), 1);
         world.catch_up();
         for (end, loss) in [(3, 100), (4, 0)] {
-            (world.end, world.loss) = (end, loss);
+            world.end = end;
+            world.loss = loss;
             world.pass(world.now + 1, false);
         }
         world.pass(world.now + world.round_trip, false);

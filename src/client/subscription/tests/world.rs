@@ -128,7 +128,8 @@ impl World {
     }
 
     fn machine(seed: u64, position: Position, now: u64) -> Machine {
-        let (servers, payload_max) = (ServerSet::all(3), PAYLOAD_DEFAULT);
+        let servers = ServerSet::all(3);
+        let payload_max = PAYLOAD_DEFAULT;
         let config =
             Config { participant: Some(ME), position, may_skip: false, servers, payload_max, buffer: BUFFER, seed };
         Machine::new(&config, LocalTime::new(now))
@@ -137,7 +138,9 @@ impl World {
     /// Restarts the subscriber from its position. It has another socket and session.
     pub(super) fn restart(&mut self) {
         self.machine = Self::machine(self.random.u64(..), self.machine.position(), self.now);
-        (self.flying, self.inbox, self.slots) = Default::default();
+        self.flying = Default::default();
+        self.inbox = Default::default();
+        self.slots = Default::default();
     }
 
     pub(super) fn server(&self) -> usize {
@@ -190,7 +193,8 @@ impl World {
         let batch = batch?;
         for tx in batch.iter() {
             self.last += 1;
-            let (head, sender) = ((tx.order, tx.ts, tx.tx), tx.sender.unwrap_or(Principal::new(0)));
+            let head = (tx.order, tx.ts, tx.tx);
+            let sender = tx.sender.unwrap_or(Principal::new(0));
             assert_eq!(
                 transaction::write(&mut [0; TRANSACTION_MAX], head, tx.parts(), sender, tx.data),
                 encoded(self.last)
@@ -215,7 +219,9 @@ impl World {
                     Datagram::ToClient(server, instance, body) => self.inbox.push((server, instance, body)),
                 }
             }
-            (0..3).for_each(|at| self.push(at, false));
+            for at in 0..3 {
+                self.push(at, false);
+            }
         }
     }
 
@@ -269,7 +275,8 @@ impl World {
                     BacklogsHead::default(),
                     declined = self.acked.is_none().then_some(Declined::NotRegistered)
                 );
-                let (last, oldest) = (ParticipantSeq::new(self.end - 1), None);
+                let last = ParticipantSeq::new(self.end - 1);
+                let oldest = None;
                 let acked = self.acked.map(ParticipantSeq::new);
                 let state = acked.map(|acked| BacklogState::from_parts(ME, acked, last, 0, 1 << 20, oldest));
                 self.reply(at, |body| head.put(body, state));
@@ -311,7 +318,9 @@ impl World {
         let state = self.states[at];
         let end = if let State::Lagging(end) | State::Stalled(end) = state { end } else { self.end };
         let from = asked.max(Cursor::new(if let State::RetainsFrom(oldest) = state { oldest } else { 1 }, 0));
-        let (room, mut bytes, mut next) = (body_max(reply_max) - HEAD_LEN - Transactions::HEAD_LEN, Vec::new(), from);
+        let room = body_max(reply_max) - HEAD_LEN - Transactions::HEAD_LEN;
+        let mut bytes = Vec::new();
+        let mut next = from;
         while next.number < end.min(from.number.saturating_add(limit)) && bytes.len() < room {
             let rest = &encoded(next.number)[next.offset.into()..];
             let len = rest.len().min(room - bytes.len());
@@ -320,8 +329,10 @@ impl World {
             next = if len == rest.len() { Cursor::new(next.number + 1, 0) } else { within };
         }
         self.served += bytes.len();
-        let (stalled, draining) = (matches!(state, State::Stalled(_)), state == State::Draining);
-        let (more, gone_below) = (next.number < end, from > asked);
+        let stalled = matches!(state, State::Stalled(_));
+        let draining = state == State::Draining;
+        let more = next.number < end;
+        let gone_below = from > asked;
         (updated!(Transactions::default(), more, gone_below, stalled, draining, from, next, end), bytes)
     }
 }

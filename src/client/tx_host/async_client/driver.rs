@@ -18,6 +18,7 @@ use crate::retry_token::RetryToken;
 use crate::sans_io::types::{Ask, Handle};
 use crate::tx_host::client::Client;
 use crate::tx_host::close::failure;
+use crate::tx_host::open_calls::WaitFor;
 use crate::tx_host::place::Sent;
 use crate::tx_host::send_error::SendError;
 
@@ -31,7 +32,7 @@ const CLOSE_WAIT: Span = Span::secs(2);
 pub(super) struct Shared {
     pub(super) client: Mutex<Client>,
     pub(super) timeout: Span,
-    pub(super) queue: SyncSender<Call>,
+    pub(super) queue: SyncSender<Job>,
     pub(super) queue_full: AtomicU64,
     /// Set while the thread is sure to check the queue again, so that a burst of requests writes one byte.
     pub(super) is_woken: AtomicBool,
@@ -50,7 +51,7 @@ pub(super) enum Tail {
 
 /// What a task asks for.
 #[expect(clippy::large_enum_variant, reason = "nearly all are requests, which a box would cost an allocation")]
-pub(super) enum Call {
+pub(super) enum Job {
     Order(Request),
     /// A retry token, by this deadline.
     Token(LocalTime, Reply<RetryToken>),
@@ -66,15 +67,14 @@ pub(super) struct Request {
     pub(super) deadline: LocalTime,
     /// The program has resumed just before this call.
     pub(super) resumes: bool,
-    /// It waits for the participant's result too.
-    pub(super) is_call: bool,
+    pub(super) wait_for: WaitFor,
     pub(super) reply: Reply<Sent>,
 }
 
 struct Driver {
-    queue: Receiver<Call>,
+    queue: Receiver<Job>,
     /// The oldest call, while the client is full or has no token for it.
-    held: Option<Call>,
+    held: Option<Job>,
     /// By number of submission. All have the same timeout, so the first is due first.
     in_flight: BTreeMap<u64, (Handle, Request)>,
     submitted: u64,
@@ -84,14 +84,16 @@ struct Driver {
 }
 
 /// Starts the thread. It ends when the result is dropped or the socket fails.
-pub(super) fn start(shared: Arc<Shared>, queue: Receiver<Call>) -> io::Result<IoThread> {
+pub(super) fn start(shared: Arc<Shared>, queue: Receiver<Job>) -> io::Result<IoThread> {
     let socket = lock(&shared.client).as_fd().try_clone_to_owned()?;
     let mut driver =
         Driver { queue, held: None, in_flight: BTreeMap::new(), submitted: 0, ended: Vec::new(), tokens: Vec::new() };
     let run = move |waker: &UnixStream| {
         if let Err(error) = driver.run(&shared, &socket, waker) {
             for (_, request) in driver.in_flight.into_values() {
-                drop(request.reply.with(Err(io::Error::new(error.kind(), error.to_string()).into())));
+                // Dropping the reply wakes its task.
+                let error = io::Error::new(error.kind(), error.to_string());
+                drop(request.reply.with(Err(error.into())));
             }
         }
     };
@@ -105,6 +107,7 @@ impl Driver {
             // AcqRel: pairs with the swap of each task that queued a request.
             shared.is_woken.swap(false, Ordering::AcqRel);
             let due = self.turn(&mut lock(&shared.client))?;
+            // The client is unlocked now, so the replies may wake their tasks.
             self.ended.clear();
             self.tokens.clear();
             poll::any_readable([socket.as_fd(), waker.as_fd()], due)?;
@@ -115,18 +118,22 @@ impl Driver {
 
     /// Finishes the requests that are left. No task waits for them, so failures become a warning.
     fn close(&mut self, client: &mut Client) {
-        let (until, mut lost) = (clock::monotonic().plus(CLOSE_WAIT), Vec::new());
-        for call in self.held.take().into_iter().chain(self.queue.try_iter()) {
-            let Call::Order(mut request) = call else { continue };
+        let until = clock::monotonic().plus(CLOSE_WAIT);
+        let mut lost = Vec::new();
+        for job in self.held.take().into_iter().chain(self.queue.try_iter()) {
+            let Job::Order(mut request) = job else { continue };
             request.deadline = request.deadline.min(until);
             let submitted = loop {
+                // Uncollected results take the room that this request needs.
                 lost.extend(std::iter::from_fn(|| client.next_sent()).filter_map(failure));
                 match self.submit_one(client, &request) {
                     Ok(None) => drop(client.turn(request.deadline)),
                     submitted => break submitted,
                 }
             };
-            lost.extend(submitted.err().map(|error| (request.tx, error)));
+            if let Err(error) = submitted {
+                lost.push((request.tx, error));
+            }
         }
         client.forget_calls();
         lost.extend(client.drain(until.since(clock::monotonic())).into_iter().filter_map(failure));
@@ -142,7 +149,9 @@ impl Driver {
             client.give_up(*handle);
         }
         while let Some(done) = client.next_sent() {
-            self.ended.extend(self.in_flight.remove(&done.user).map(|(_, request)| request.reply.with(Ok(done))));
+            if let Some((_, request)) = self.in_flight.remove(&done.user) {
+                self.ended.push(request.reply.with(Ok(done)));
+            }
         }
         let queue_due = self.submit(client);
         client.flush();
@@ -155,20 +164,21 @@ impl Driver {
         for _ in 0..SUBMIT_BATCH {
             match self.held.take().or_else(|| self.queue.try_recv().ok()) {
                 None => return LocalTime::NEVER,
-                Some(Call::Token(deadline, reply)) => match client.token_by(deadline).transpose() {
-                    Some(result) => self.tokens.push(reply.with(result.map_err(Into::into))),
-                    None => self.held = Some(Call::Token(deadline, reply)),
+                Some(Job::Token(deadline, reply)) => match client.token_by(deadline) {
+                    Ok(Some(token)) => self.tokens.push(reply.with(Ok(token))),
+                    Ok(None) => self.held = Some(Job::Token(deadline, reply)),
+                    Err(error) => self.tokens.push(reply.with(Err(error.into()))),
                 },
-                Some(Call::Order(request)) => match self.submit_one(client, &request) {
+                Some(Job::Order(request)) => match self.submit_one(client, &request) {
                     Ok(Some(handle)) => {
                         self.in_flight.insert(self.submitted, (handle, request));
                         self.submitted += 1;
                     }
-                    Ok(None) => self.held = Some(Call::Order(request)),
+                    Ok(None) => self.held = Some(Job::Order(request)),
                     Err(error) => self.ended.push(request.reply.with(Err(error))),
                 },
             }
-            if let Some(Call::Token(deadline, _) | Call::Order(Request { deadline, .. })) = self.held {
+            if let Some(Job::Token(deadline, _) | Job::Order(Request { deadline, .. })) = self.held {
                 return deadline;
             }
         }
@@ -180,20 +190,31 @@ impl Driver {
         if request.resumes {
             client.resume();
         }
-        let offered = client.check_turn(request.tx).and_then(|()| self.offer(client, request));
-        offered.map_err(|error| client.in_context(request.tx, error)).inspect_err(|_| client.stop())
+        let offered = self.offer(client, request).map_err(|error| client.in_context(request.tx, error));
+        if offered.is_err() {
+            // If the client keeps its order, later requests must not pass this one.
+            client.stop();
+        }
+        offered
     }
 
     fn offer(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, SendError> {
         let &Request { tx, token, ref participants, depth, ref data, deadline, .. } = request;
-        let token = client.earliest(tx, token).map_or_else(|| client.token_by(deadline), |token| Ok(Some(token)))?;
+        client.check_turn(tx)?;
+        let mut token = client.earliest(tx, token);
+        if token.is_none() {
+            token = client.token_by(deadline)?;
+        }
         let Some(token) = token else { return Ok(None) };
-        let handle =
-            client.submit_by(&Ask { tx, participants, depth, user: self.submitted }, data, Some(token), deadline)?;
-        if handle.is_some() && request.reply.submitted(token) {
+        let ask = Ask { tx, participants, depth, user: self.submitted };
+        let Some(handle) = client.submit_by(&ask, data, Some(token), deadline)? else { return Ok(None) };
+        let is_abandoned = request.reply.submitted(token);
+        if is_abandoned {
             client.keep_token(tx, token);
         }
-        handle.into_iter().filter(|_| request.is_call).for_each(|handle| client.await_result(handle, data));
-        Ok(handle)
+        if request.wait_for == WaitFor::Result {
+            client.await_result(handle, data);
+        }
+        Ok(Some(handle))
     }
 }

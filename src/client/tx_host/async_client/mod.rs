@@ -19,10 +19,11 @@ use std::sync::{Arc, Mutex};
 use ordain_os::clock;
 use ordain_types::{Instance, NodeId, TxId};
 
-use self::driver::{Call, Request, Shared, Tail};
+use self::driver::{Job, Request, Shared, Tail};
 use super::call::CallError;
 use super::client::{Client, Counters};
 use super::error::OrderError;
+use super::open_calls::WaitFor;
 use super::options::{Options, Provisional};
 use super::place::{Place, Sent};
 use super::send_error::SendError;
@@ -52,7 +53,10 @@ use crate::sans_io::types::SubmitError;
 /// }
 /// ```
 #[derive(Clone, Debug)]
-pub struct AsyncClient(Arc<Shared>, Arc<IoThread>);
+pub struct AsyncClient {
+    shared: Arc<Shared>,
+    thread: Arc<IoThread>,
+}
 
 /// Has the client keep the token of a call whose future is dropped, because nobody learns how that call ends.
 struct Abandoned<'a> {
@@ -89,7 +93,7 @@ impl AsyncClient {
             is_woken: AtomicBool::new(false),
         });
         let thread = driver::start(Arc::clone(&shared), queued)?;
-        Ok(Self(shared, Arc::new(thread)))
+        Ok(Self { shared, thread: Arc::new(thread) })
     }
 
     /// Orders a transaction together with its data, like [`Client::send`]. The future completes within
@@ -124,7 +128,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`Client::call`] and [`AsyncClient::send`].
     pub async fn call(&self, tx: TxId, participants: &[NodeId], data: &[u8]) -> Result<Vec<u8>, CallError> {
-        self.run(None, (tx, participants, data), 0, true).await?.into_result()
+        self.run(None, tx, participants, 0, data, WaitFor::Result).await?.into_result()
     }
 
     /// Like [`AsyncClient::call`], with a token from before the transaction's first attempt.
@@ -138,7 +142,7 @@ impl AsyncClient {
         participants: &[NodeId],
         data: &[u8],
     ) -> Result<Vec<u8>, CallError> {
-        self.run(Some(token), (tx, participants, data), 0, true).await?.into_result()
+        self.run(Some(token), tx, participants, 0, data, WaitFor::Result).await?.into_result()
     }
 
     /// **Older**: use [`AsyncClient::send`], unless you need a history.
@@ -176,20 +180,20 @@ impl AsyncClient {
     /// Why no server replied within the timeout, or [`SubmitError::Full`] as for [`AsyncClient::order`].
     pub async fn retry_token(&self) -> Result<RetryToken, OrderError> {
         let (reply, result) = oneshot::pair();
-        self.enqueue(Call::Token(clock::monotonic().plus(self.0.timeout), reply))?;
+        self.enqueue(Job::Token(clock::monotonic().plus(self.shared.timeout), reply))?;
         result.await.map_err(SendError::nearest)
     }
 
     /// See [`Client::retry_token_of`].
     #[must_use]
     pub fn retry_token_of(&self, tx: TxId) -> Option<RetryToken> {
-        lock(&self.0.client).retry_token_of(tx)
+        lock(&self.shared.client).retry_token_of(tx)
     }
 
     /// See [`Client::retry_tokens_dropped`].
     #[must_use]
     pub fn retry_tokens_dropped(&self) -> u64 {
-        lock(&self.0.client).retry_tokens_dropped()
+        lock(&self.shared.client).retry_tokens_dropped()
     }
 
     async fn send_by(
@@ -200,30 +204,34 @@ impl AsyncClient {
         depth: u8,
         data: &[u8],
     ) -> Result<Place, SendError> {
-        self.run(token, (tx, participants, data), depth, false).await?.result
+        self.run(token, tx, participants, depth, data, WaitFor::Place).await?.result
     }
 
     async fn run(
         &self,
         token: Option<RetryToken>,
-        (tx, participants, data): (TxId, &[NodeId], &[u8]),
+        tx: TxId,
+        participants: &[NodeId],
         depth: u8,
-        is_call: bool,
+        data: &[u8],
+        wait_for: WaitFor,
     ) -> Result<Sent, SendError> {
         let (reply, result) = oneshot::pair();
-        let (deadline, watch) = (clock::monotonic().plus(self.0.timeout), reply.watch());
+        let deadline = clock::monotonic().plus(self.shared.timeout);
+        let watch = reply.watch();
         self.in_turn(|resumes| {
             SendError::check(data)?;
-            let (participants, data) = (participants.to_vec(), data.to_vec());
-            let request = Request { tx, token, participants, depth, data, deadline, resumes, is_call, reply };
-            Ok(self.enqueue(Call::Order(request))?)
+            let participants = participants.to_vec();
+            let data = data.to_vec();
+            let request = Request { tx, token, participants, depth, data, deadline, resumes, wait_for, reply };
+            Ok(self.enqueue(Job::Order(request))?)
         })
         .map_err(|error| match error {
             // Backpressure says nothing of the transaction.
             SendError::Submit(SubmitError::Full) => error,
-            _ => lock(&self.0.client).in_context(tx, error),
+            _ => lock(&self.shared.client).in_context(tx, error),
         })?;
-        let mut abandoned = Abandoned { client: &self.0.client, tx, watch: Some(watch) };
+        let mut abandoned = Abandoned { client: &self.shared.client, tx, watch: Some(watch) };
         let result = result.await;
         abandoned.watch = None;
         result
@@ -231,7 +239,7 @@ impl AsyncClient {
 
     /// Queues a call, unless it would pass one that has failed. `queue` is told whether the program has just resumed.
     fn in_turn(&self, queue: impl FnOnce(bool) -> Result<(), SendError>) -> Result<(), SendError> {
-        let Some(mut tail) = self.0.tail.as_ref().map(lock) else { return queue(false) };
+        let Some(mut tail) = self.shared.tail.as_ref().map(lock) else { return queue(false) };
         let result = if *tail == Tail::Failed { Err(SendError::OutOfTurn) } else { queue(*tail == Tail::Resumed) };
         *tail = if result.is_ok() { Tail::Nothing } else { Tail::Failed };
         result
@@ -239,25 +247,25 @@ impl AsyncClient {
 
     /// See [`Client::resume`]. Await all earlier calls first. Here every error is a failure, also a full queue.
     pub fn resume(&self) {
-        let has_stopped = lock(&self.0.client).machine.is_stopped();
-        let Some(mut tail) = self.0.tail.as_ref().map(lock) else { return };
+        let has_stopped = lock(&self.shared.client).machine.is_stopped();
+        let Some(mut tail) = self.shared.tail.as_ref().map(lock) else { return };
         // Otherwise this would excuse a failure that is yet to come.
         if has_stopped || *tail == Tail::Failed {
             *tail = Tail::Resumed;
         }
     }
 
-    fn enqueue(&self, call: Call) -> Result<(), OrderError> {
-        let Shared { queue, queue_full, is_woken, .. } = &*self.0;
+    fn enqueue(&self, job: Job) -> Result<(), OrderError> {
+        let Shared { queue, queue_full, is_woken, .. } = &*self.shared;
         // If the thread has ended, the call is dropped here, and its reply says so.
-        if let Err(TrySendError::Full(_)) = queue.try_send(call) {
+        if let Err(TrySendError::Full(_)) = queue.try_send(job) {
             // Relaxed: only a count.
             queue_full.fetch_add(1, Ordering::Relaxed);
             return Err(SubmitError::Full.into());
         }
         // AcqRel: pairs with the thread's swap, after which the thread sees this request.
         if !is_woken.swap(true, Ordering::AcqRel) {
-            self.1.wake();
+            self.thread.wake();
         }
         Ok(())
     }
@@ -265,31 +273,31 @@ impl AsyncClient {
     /// See [`Client::instance`].
     #[must_use]
     pub fn instance(&self) -> Instance {
-        lock(&self.0.client).instance()
+        lock(&self.shared.client).instance()
     }
 
     /// See [`Client::accept_instance`].
     #[must_use]
     pub fn accept_instance(&self, instance: Instance) -> bool {
-        lock(&self.0.client).accept_instance(instance)
+        lock(&self.shared.client).accept_instance(instance)
     }
 
     /// See [`Client::follow_names`].
     pub fn follow_names(&self, names: impl IntoIterator<Item = (String, u16)>) {
-        lock(&self.0.client).follow_names(names);
+        lock(&self.shared.client).follow_names(names);
     }
 
     /// See [`Client::counters`].
     #[must_use]
     pub fn counters(&self) -> Counters {
-        lock(&self.0.client).counters()
+        lock(&self.shared.client).counters()
     }
 
     /// How many calls failed with [`SubmitError::Full`] because the queue was full.
     #[must_use]
     pub fn queue_full(&self) -> u64 {
         // Relaxed: only a count.
-        self.0.queue_full.load(Ordering::Relaxed)
+        self.shared.queue_full.load(Ordering::Relaxed)
     }
 }
 

@@ -89,7 +89,8 @@ mod tests {
     #[test]
     fn request_that_the_thread_drops_ends_as_undecided() {
         let (reply, result) = pair::<()>();
-        let (mut result, mut context) = (Box::pin(result), std::task::Context::from_waker(Waker::noop()));
+        let mut result = Box::pin(result);
+        let mut context = std::task::Context::from_waker(Waker::noop());
         assert!(result.as_mut().poll(&mut context).is_pending());
         drop(reply);
         assert!(matches!(result.as_mut().poll(&mut context), Poll::Ready(Err(error)) if error.is_undecided()));
