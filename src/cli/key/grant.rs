@@ -1,7 +1,7 @@
 //! The rights that `ordain keygen` gives with a key: it writes them into the configuration's lists.
 //!
-//! **Invariants**: no other principal gains or loses a right, so a list that is `all` or `inherit` stays as it is. The
-//! rest of the text is kept as it is, in UTF-8.
+//! **Invariants**: no other principal gains or loses a right, so `all` and `inherit` stay in their lists. The rest of
+//! the text is kept as it is, in UTF-8.
 use std::path::Path;
 
 use ordain_keys::LOCAL;
@@ -54,7 +54,9 @@ pub(crate) fn doubts(config: &Config) -> Vec<String> {
     let rows = Right::rows(config).map(|(_, row)| row).collect::<Vec<_>>();
     let is_unknown = |name: &&str| !known.is_empty() && !known.split_whitespace().chain([LOCAL]).any(|it| it == *name);
     // A file that sets neither `act` nor `admin` may be of a release without them, and may leave out any list.
-    let is_closed = rows[Right::Act as usize..].iter().any(|row| row.origin != Origin::Default);
+    // One that only adds to `inherit` restricts nobody.
+    let is_closed =
+        rows[Right::Act as usize..].iter().any(|row| row.origin != Origin::Default && !inherits(&row.value));
     let mut doubts = Vec::new();
     for Row { key, value, origin, .. } in &rows {
         if is_closed && *origin == Origin::Default {
@@ -64,6 +66,21 @@ pub(crate) fn doubts(config: &Config) -> Vec<String> {
         doubts.extend(unknown.map(|name| format!("{key}: no key was made for {name}; check the spelling")));
     }
     doubts
+}
+
+fn inherits(list: &str) -> bool {
+    acl::entries(list).next().is_some_and(|first| typed::is(first, INHERIT))
+}
+
+/// The text with a line for `act.allowed`, which `ordain init` leaves out.
+fn with_act_list(text: &str) -> String {
+    let setting = format!("allowed = \"{INHERIT}\"");
+    let mut lines: Vec<_> = text.split('\n').collect();
+    let Some(header) = lines.iter().position(|line| line.trim_start().starts_with("[act]")) else {
+        return format!("{text}\n[act]\n{setting}\n");
+    };
+    lines.insert(header + 1, &setting);
+    lines.join("\n")
 }
 
 /// The configuration's text without and with the rights, and what the operator should know.
@@ -86,6 +103,7 @@ impl Grants {
         let before = Config::text(path)?;
         let mut after = before.clone();
         let mut warnings = Vec::new();
+        let mut open_lists = Vec::new();
         let in_file = Config::parse(path, &before, &[])?;
         for (((right, row), (_, in_force)), ids) in Right::rows(&in_file).zip(Right::rows(config)).zip(given) {
             let key = row.key;
@@ -95,24 +113,22 @@ impl Grants {
             if ids.is_some() && matches!(in_force.origin, Origin::Set | Origin::Variable(_)) {
                 return Err(unfit(&format!("is set outside the file, by {}; give the right there", in_force.origin)));
             }
-            if list == "all" || list == INHERIT {
+            if list == "all" || inherits(list) {
+                open_lists.push(format!("{key} is `{}`", if list == "all" { list } else { INHERIT }));
+            }
+            // The right to give outcomes is never inherited, so it always needs an entry.
+            let needs_entry = right == Right::Act && own.is_some();
+            if list == "all" || (list == INHERIT && !needs_entry) {
                 // Changing such a list would take rights from others, so it must already cover what is wanted.
                 let rights = Rights::new(Config::parse(path, &after, &[])?.settings());
                 let wanted = own.and_then(|own| Allowed::parse(&own));
                 if ids.is_some() && !wanted.is_some_and(|wanted| rights.to(right).covers(&wanted)) {
                     return Err(unfit(&format!("is `{list}`; first set it to `none`, or to those who need it")));
                 }
-                if right == Right::Act
-                    && list == INHERIT
-                    && let Some(ids) = ids
-                {
-                    let fix = format!("add the section [act] with the line: allowed = \"{name}={ids}\"");
-                    warnings.push(format!("{name} can give no outcomes until {key} names all who need it; {fix}"));
-                }
-                if is_given {
-                    warnings.push(format!("{key} is `{list}`, so {name} may have more than you gave it"));
-                }
             } else if ids.is_some() {
+                if needs_entry && row.origin == Origin::Default {
+                    after = with_act_list(&after);
+                }
                 let replaced = |entry: &&str| acl::name_in(entry) == Some(name) && Some(*entry) != own.as_deref();
                 warnings.extend(acl::entries(list).filter(replaced).map(|entry| format!("{key} loses `{entry}`")));
                 let others = acl::entries(list).filter(|entry| acl::name_in(entry) != Some(name));
@@ -120,6 +136,9 @@ impl Grants {
                 after = template::with_value(&after, key, if list.is_empty() { "none" } else { &list })
                     .ok_or_else(|| unfit("is not written under its section; move it there"))?;
             }
+        }
+        if is_given && !open_lists.is_empty() {
+            warnings.push(format!("{name} may have more rights than you gave it: {}", open_lists.join(", ")));
         }
         let includes_name =
             |list: &str| list == "all" || acl::entries(list).any(|entry| acl::name_in(entry) == Some(name));

@@ -3,6 +3,7 @@
 //! `all`: every principal reads everything. `audit=all, shard-12=12, billing=7+100..199`: `audit` reads everything, the
 //! other two read the records of the participants named, and no other principal reads anything. `local` always reads
 //! everything, because its key follows from the cluster key. `none` lists nobody else.
+//! `inherit, shard-12=12`, where a right may follow another: the listed principals have it besides.
 //!
 //! **Why the operator names the participants.** Having used a participant shows no right to it: by default, any
 //! principal can order a transaction for any participant.
@@ -31,6 +32,8 @@ pub struct Allowed {
     ranges: Option<Arc<Ranges>>,
     /// Those who have the right for a vote sequence without being listed.
     voters: Option<Arc<Voters>>,
+    /// The list begins with `inherit`, so it adds to the list that its right follows.
+    inherits: bool,
 }
 
 /// Who may use which vote sequence.
@@ -73,7 +76,43 @@ impl Voters {
 impl Allowed {
     pub(crate) fn only_local() -> Self {
         let ranges = principal_id(LOCAL).into_iter().map(|local| (local, EVERYTHING)).collect();
-        Self { ranges: Some(ranges), voters: None }
+        Self::of_ranges(ranges)
+    }
+
+    /// Sorts the ranges, and joins those that touch.
+    fn of_ranges(mut ranges: Vec<(Principal, RangeInclusive<u32>)>) -> Self {
+        ranges.sort_by_key(|(principal, ids)| (principal.get(), *ids.start()));
+        ranges.dedup_by(|(principal, ids), (same, before)| {
+            let touches = principal == same && *ids.start() <= before.end().saturating_add(1);
+            if touches {
+                *before = *before.start()..=*ids.end().max(before.end());
+            }
+            touches
+        });
+        Self { ranges: Some(ranges.into()), voters: None, inherits: false }
+    }
+
+    /// Who has a right with this setting, if `inherit` stands for `inherited`.
+    pub(crate) fn resolve(setting: Option<&Self>, inherited: &Self) -> Self {
+        let Some(listed) = setting else { return inherited.clone() };
+        if !listed.inherits {
+            return listed.clone();
+        }
+        match (listed.ranges.as_deref(), inherited.ranges.as_deref()) {
+            (Some(listed), Some(inherited)) => Self::of_ranges([listed, inherited].concat()),
+            _ => Self::default(),
+        }
+    }
+
+    /// Like [`Self::read`], for a list that may begin with `inherit`.
+    pub(super) fn read_inheriting(text: &str) -> Result<Self, String> {
+        match text.split_once(',') {
+            Some((first, rest)) if typed::is(first, INHERIT) => {
+                let listed = Self::read(rest).map_err(|why| format!("after `{INHERIT}`, {why}"))?;
+                Ok(Self { inherits: true, ..listed })
+            }
+            _ => Self::read(text),
+        }
     }
 
     /// Extends the right to these voters, each for its own vote sequences.
@@ -110,15 +149,7 @@ impl Allowed {
             return Err(format!("it has {} ids and ranges", ranges.len()));
         }
         ranges.extend(principal_id(LOCAL).map(|local| (local, EVERYTHING)));
-        ranges.sort_by_key(|(principal, ids)| (principal.get(), *ids.start()));
-        ranges.dedup_by(|(principal, ids), (same, before)| {
-            let touches = principal == same && *ids.start() <= before.end().saturating_add(1);
-            if touches {
-                *before = *before.start()..=*ids.end().max(before.end());
-            }
-            touches
-        });
-        Ok(Self { ranges: Some(ranges.into()), voters: None })
+        Ok(Self::of_ranges(ranges))
     }
 
     /// The same for lists that mean the same. It is never 0, and exact as a floating-point number.
@@ -248,7 +279,8 @@ impl Field for Option<Allowed> {
     fn from_value(value: &Value) -> Option<Self> {
         match value {
             Value::Word(word) if word == INHERIT => Some(None),
-            _ => Allowed::from_value(value).map(Some),
+            Value::Word(list) => Allowed::read_inheriting(list).ok().map(Some),
+            Value::Number(_) => None,
         }
     }
 }

@@ -581,6 +581,7 @@ settings! {
     act("act."): Act {
         /// The participants whose transactions each principal may acknowledge and give outcomes, like `shard-12=12`.
         /// `inherit`: those in `read.allowed` may acknowledge, and only the cluster key may give outcomes.
+        /// `inherit, shard-12=12` gives both.
         allowed: Option<Allowed> = "inherit", Local, Kind::AllowedOrInherit;
     }
     /// Who may administer which participants.

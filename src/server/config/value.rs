@@ -174,7 +174,8 @@ impl Kind {
             Self::Weights => flow_weights::written(text).map(Value::Word).ok_or(Wrong::NotAllowed),
             Self::AllowedOrInherit if is(INHERIT) => Ok(word(INHERIT)),
             Self::Allowed | Self::AllowedOrInherit if is("all") || is("none") => Ok(word(&text.to_lowercase())),
-            Self::Allowed | Self::AllowedOrInherit => Allowed::read(text).map(|_| word(text)).map_err(Wrong::Form),
+            Self::AllowedOrInherit => Allowed::read_inheriting(text).map(|_| word(text)).map_err(Wrong::Form),
+            Self::Allowed => Allowed::read(text).map(|_| word(text)).map_err(Wrong::Form),
             Self::Host => host(text).map(word),
         }
     }

@@ -76,10 +76,10 @@ impl Rights {
     /// Resolves what is inherited.
     #[must_use]
     pub fn new(settings: &Settings) -> Self {
-        let act = settings.act.allowed.as_ref().unwrap_or(&settings.read.allowed);
-        let admin = settings.admin.allowed.as_ref().unwrap_or(act);
-        let responders = settings.act.allowed.clone().unwrap_or_else(Allowed::only_local);
-        Self::of_lists([&settings.write.allowed, &settings.read.allowed, act, admin].map(Clone::clone), responders)
+        let act = Allowed::resolve(settings.act.allowed.as_ref(), &settings.read.allowed);
+        let admin = Allowed::resolve(settings.admin.allowed.as_ref(), &act);
+        let responders = Allowed::resolve(settings.act.allowed.as_ref(), &Allowed::only_local());
+        Self::of_lists([settings.write.allowed.clone(), settings.read.allowed.clone(), act, admin], responders)
     }
 
     /// From the lists in the order of [`Right::ALL`], and those who may give outcomes.
@@ -109,7 +109,15 @@ impl Rights {
 
     /// The same at servers that give this right alike.
     fn digest(&self, right: Right) -> u64 {
-        self.to(right).digest() + u64::from(right == Right::Act && self.responders != *self.to(right))
+        let digest = self.to(right).digest();
+        if right != Right::Act || self.responders == *self.to(right) {
+            digest
+        } else if self.responders == Allowed::only_local() {
+            // Servers of all releases must agree on a plain `inherit`.
+            digest + 1
+        } else {
+            digest + self.responders.digest()
+        }
     }
 
     /// Whether a principal may see the cursors of a participant, or of the whole order.

@@ -200,3 +200,29 @@ fn an_ended_cluster_key_does_not_come_back_with_an_older_key_file() {
         assert_refused(&cluster, "old");
     }
 }
+
+#[test]
+fn keygen_lets_a_key_give_outcomes_on_an_open_cluster_and_takes_no_right_from_others() {
+    let mut cluster = Cluster::prepare(1, &[SMALL, STEADY]);
+    expect(&cluster, "keygen --client shard --act 1 shard", 0, "has the rights");
+    expect(&cluster, "keygen --client other --act 2 other", 0, "has the rights");
+    assert!(fs::read_to_string(cluster.config()).unwrap().contains("allowed = \"inherit, shard=1, other=2\""));
+    start(&mut cluster, 1);
+
+    let mut unlisted = Registry::from(ordain::Reader::new(servers(&cluster, "unlisted"), None, LONG).unwrap());
+    unlisted.add(ONE, None).unwrap();
+    let ticket = send(&mut connect(&cluster, "gateway"), 1, 1, 9).unwrap().ticket();
+    unlisted.ack(ONE, ParticipantSeq::new(1)).unwrap();
+
+    let open = |name, participant| ordain::Connector::from(servers(&cluster, name)).outcomes(participant).unwrap();
+    for name in ["unlisted", "other"] {
+        let mut forger = open(name, Some(ONE));
+        forger.poll(LONG).unwrap();
+        assert!(matches!(forger.give(&ticket, 0, b"forged"), Err(ordain::OutcomeError::MayNotAct(ONE))), "{name}");
+    }
+    let mut feed = Subscription::open(servers(&cluster, "shard"), ONE, Position::START).unwrap();
+    let received = feed.next_batch(1, LONG).unwrap().iter().next().unwrap().ticket();
+    let shard = open("shard", Some(ONE)).into_async().unwrap();
+    shard.give(&received, 0, b"done").unwrap();
+    assert_eq!(open("gateway", None).wait(&ticket, ONE, 0, LONG).unwrap(), b"done");
+}
