@@ -28,6 +28,9 @@ const EXAMPLES: &str = "Examples:
 It prints how to reach the cluster as soon as the cluster is ready, and runs until Ctrl-C or SIGTERM. Then it removes \
 its files: every run is a new order with a new key. A server that you kill stays down.";
 
+/// An archive as after `ordain init`, and room for 300 services that share one key, as those of a test suite do.
+const SETTINGS: [(&str, &str); 3] =
+    [("archive.size", "256MiB"), ("ledger.backlog", "32MiB"), ("read.followers_per_key", "2048")];
 /// How often it looks for signals and for servers that have ended.
 const LOOK_EVERY: Span = Span::millis(50);
 /// For each language: how to run its program, and the program.
@@ -79,7 +82,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if given("act.allowed").is_none() {
         set.push(format!("act.allowed={}", given("read.allowed").unwrap_or("all")));
     }
-    let mut servers = Servers::start("dev", args.servers, args.base_port, &set, &stop)?;
+    let mut servers = Servers::start("dev", args.servers, args.base_port, &SETTINGS, &set, &stop)?;
     let ready = ready(&servers)?;
     if args.json {
         out::line(serde_json::to_string(&ready).map_err(Error::no)?)?;

@@ -97,7 +97,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let stop = Interrupt::catch()?;
     // Check the trace file before starting any server, so that a bad path fails at once.
     let output = args.trace.as_deref().map(|path| Output::plan("--trace", path, Kind::Trace)).transpose()?;
-    let mut servers = Servers::start("demo", args.servers, None, &args.set, &stop)?;
+    let mut servers = Servers::start("demo", args.servers, None, &[], &args.set, &stop)?;
     out::note(format_args!(
         "{} on this machine; instance formed: a new order, which begins at number 1",
         if args.servers == 1 { "1 server runs".to_owned() } else { format!("{} servers run", args.servers) },

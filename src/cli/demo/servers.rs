@@ -37,10 +37,12 @@ pub(crate) fn count(text: &str) -> Result<u8, String> {
 
 impl Servers {
     /// Starts `n` servers for a command, on free ports unless the first is given, and waits until they are ready.
+    /// The settings `in_file` go into their configuration, and `set` overrides that.
     pub(crate) fn start(
         command: &str,
         n: u8,
         base_port: Option<u16>,
+        in_file: &[(&str, &str)],
         set: &[String],
         stop: &Interrupt,
     ) -> Result<Self, Error> {
@@ -48,7 +50,8 @@ impl Servers {
             return Err(Error::usage("there are too few ports above the base port; choose a lower --base-port"));
         }
         let hosts = vec![Ipv4Addr::LOCALHOST; usize::from(n)];
-        let files = Files::create(command, &hosts, base_port, &[("ledger.profile", "laptop")]);
+        let settings = [&[("ledger.profile", "laptop")], in_file].concat();
+        let files = Files::create(command, &hosts, base_port, &settings);
         let files = files.map_err(|error| match error {
             LocalError::System { what, cause } => Error::io(what, &cause),
             LocalError::Key(error) => error.into(),

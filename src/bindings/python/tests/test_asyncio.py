@@ -160,7 +160,7 @@ def test_a_timeout_blames_other_calls_only_if_there_were_any():
     run(main())
 
 
-@pytest.mark.parametrize("cluster", [["ledger.retain_entries=1000"]], indirect=True)
+@pytest.mark.parametrize("cluster", [["ledger.retain_entries=1000", "archive.size=0"]], indirect=True)
 def test_the_late_repeat_of_a_cancelled_send_gets_no_second_place(cluster):
     async def main():
         tx = uuid4()

@@ -218,7 +218,7 @@ def test_a_database_that_refuses_writes_fails_no_call(cluster, connect, batch):
             assert client.call(tx, [1], COUNT.encode()) == b"1"
 
 
-@pytest.mark.parametrize("cluster", [["ledger.retain_entries=1000"]], indirect=True)
+@pytest.mark.parametrize("cluster", [["ledger.retain_entries=1000", "archive.size=0"]], indirect=True)
 def test_an_id_that_the_servers_have_forgotten_is_applied_once(cluster, connect):
     tx = uuid.uuid4()
     for _ in range(2):

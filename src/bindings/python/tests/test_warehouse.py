@@ -17,7 +17,7 @@ import pytest
 
 EXAMPLE = Path(__file__).parents[1] / "examples/warehouse"
 ID, RETENTION = 7, 1000
-SETTINGS = [f"ledger.retain_entries={RETENTION}", "journal.on=true", "act.allowed=dev=7"]
+SETTINGS = [f"ledger.retain_entries={RETENTION}", "journal.on=true", "archive.size=0", "act.allowed=dev=7"]
 # Unlike the example's caller, it has all its calls in flight at once, and prints their order numbers.
 CALLER = """
 import os, sys, uuid, ordain
