@@ -221,7 +221,11 @@ pub fn main() -> ExitCode {
         Err(error) => {
             if error.cause::<NoConfig>().is_some() {
                 let (name, takes_key) = command(std::env::args_os().skip(1));
-                let or = if takes_key { ", or give --servers <HOST:PORT,...> and --key <FILE>" } else { "" };
+                let or = if takes_key {
+                    ", or give --servers <HOST:PORT,...> and --key <FILE>, or set ORDAIN_SERVERS and ORDAIN_KEY"
+                } else {
+                    ""
+                };
                 out::error(format_args!("ordain: {error}{or}; see `{name} --help`"));
             } else if !error.is_silent() {
                 out::error(format_args!("ordain: {error}"));

@@ -25,6 +25,22 @@ pub fn list(text: &str) -> impl Iterator<Item = &str> {
     text.strip_suffix(',').unwrap_or(text).split(',').map(value)
 }
 
+/// The port for clients that `ordain init` gives to the first server of a host.
+pub const CLIENT_PORT: u16 = 7101;
+
+/// Splits a server's address, `HOST:PORT` or `HOST` with [`CLIENT_PORT`]. `None` if the port is invalid.
+#[must_use]
+pub fn host_and_port(text: &str) -> Option<(&str, u16)> {
+    match text.rsplit_once(':') {
+        // An IPv6 address has colons of its own, so a port can follow it only in brackets.
+        Some((host, port)) if host.ends_with(']') || !host.contains(':') => {
+            let port = port.parse().ok().filter(|port| *port > 0)?;
+            Some((host, port))
+        }
+        _ => Some((text, CLIENT_PORT)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use alloc::vec::Vec;

@@ -1,5 +1,6 @@
 //! Finds and reads the configuration that `--config` names, or the default one.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -27,9 +28,7 @@ pub(crate) struct NoConfig;
 /// If there is none, or the variable names no file. Another file is never taken in its place.
 pub(crate) fn locate(given: Option<&Path>) -> Result<PathBuf, Error> {
     let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
-    let named =
-        std::env::var_os(VARIABLE).map(|named| named.to_str().map_or(named.clone(), |it| typed::value(it).into()));
-    match (given, named.filter(|named| !named.is_empty()).map(PathBuf::from)) {
+    match (given, variable(VARIABLE).map(PathBuf::from)) {
         (Some(path), _) => Ok(path.to_owned()),
         (None, Some(path)) if is_missing(&path) => {
             Err(Error::usage(format!("{VARIABLE}={}: there is no such file; correct or unset it", path.display())))
@@ -38,6 +37,15 @@ pub(crate) fn locate(given: Option<&Path>) -> Result<PathBuf, Error> {
         (None, None) if is_missing(INSTALLED.as_ref()) => Err(Error::usage(NoConfig)),
         (None, None) => Ok(INSTALLED.into()),
     }
+}
+
+/// A variable of the environment, without the quotes that an env file leaves. An empty one counts as unset.
+pub(super) fn variable(name: &str) -> Option<OsString> {
+    let mut value = std::env::var_os(name)?;
+    if let Some(text) = value.to_str() {
+        value = typed::value(text).into();
+    }
+    if value.is_empty() { None } else { Some(value) }
 }
 
 /// Reads a configuration, with a specific error if the path is not a text file.

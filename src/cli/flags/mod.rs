@@ -1,12 +1,14 @@
 //! The flags that select a cluster (`--config FILE`, or `--servers HOST:PORT,.. --key FILE`) or one server of this
 //! host, and parsers for the values of flags.
 //!
-//! **Files**: `config` reads the configuration, `expected` is the flag `--instance`, and `instance` reads and compares
-//! the ids of instances. **Not here**: talking to the servers ([`ordain_client`]).
+//! **Files**: `selection` decides between flags and variables, `config` reads the configuration, `expected` is the flag
+//! `--instance`, and `instance` reads and compares the ids of instances.
+//! **Not here**: talking to the servers ([`ordain_client`]).
 
 pub(crate) mod config;
 pub(crate) mod expected;
 pub(crate) mod instance;
+pub(crate) mod selection;
 
 use std::fmt::Display;
 use std::io;
@@ -22,14 +24,15 @@ use ordain_client::trace::parse_hex;
 use ordain_hist::time::Time;
 use ordain_keys::{Identity, LOCAL};
 use ordain_os::resolver::Resolver;
+use ordain_server::config::Config;
 use ordain_server::config::server_list::LOOKUP_TIMEOUT;
 use ordain_server::config::units::{self, Flaw, Measure};
 use ordain_server::config::value::{Kind, Value, Wrong};
-use ordain_server::config::{Config, template};
 use ordain_types::{SERVERS_MAX, ServerId, Span, Timestamp, TxId, typed};
 use ordain_wire::PAYLOAD_DEFAULT;
 
 use self::config::{load, locate};
+use self::selection::{Given, SERVERS_VARIABLE, Selection, exported_servers, select};
 use crate::error::Error;
 use crate::out;
 
@@ -44,9 +47,11 @@ pub struct Target {
     #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "servers")]
     pub set: Vec<String>,
     /// Instead of --config: the client addresses of all servers, in the order of their ids. The default port is 7101
-    #[arg(long, value_name = "HOST:PORT,...", num_args = 1.., requires = "key")]
+    /// [default without a configuration: $ORDAIN_SERVERS]
+    #[arg(long, value_name = "HOST:PORT,...", num_args = 1..)]
     pub servers: Vec<String>,
     /// The key file of a principal (a named client), made by `ordain keygen --client`
+    /// [default without a configuration: $ORDAIN_KEY]
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
 }
@@ -105,32 +110,73 @@ impl Target {
         self.connector().map(|(connector, config)| (connector.probed().cluster, config))
     }
 
-    /// The same for a command that follows the servers' names.
-    pub(super) fn connector(&self) -> Result<(Connector, Option<Config>), Error> {
-        let has_config = self.config.is_some() || self.servers.is_empty();
-        let config = if has_config { Some(load(&locate(self.config.as_deref())?, &self.set)?) } else { None };
-        let identity = match (&self.key, &config) {
-            (Some(path), _) => Identity::read(path)?,
-            (None, Some(config)) => Identity::derive(&config.cluster_key()?, LOCAL)?,
-            (None, None) => return Err(Error::usage("give --config FILE, or --servers HOST:PORT,... and --key FILE")),
-        };
-        let hosts: Vec<_> = match &config {
-            Some(config) => config.servers().iter().map(|server| (server.host.clone(), server.client_port)).collect(),
-            None => words(&self.servers).map(host_and_port).collect::<Result<_, _>>()?,
-        };
-        let mut names = Resolver::new(hosts.clone());
-        let servers = reachable(names.all(LOOKUP_TIMEOUT), |at| hosts[at].0.clone())?;
-        if !matches!(servers.len(), 1 | 3 | 5 | SERVERS_MAX) {
-            return Err(Error::usage(format!(
-                "--servers: {} addresses; a cluster has 1, 3, 5 or 7 servers, so list them all",
-                servers.len()
-            )));
-        }
-        let payload_max = config.as_ref().map_or(PAYLOAD_DEFAULT, |config| config.settings().wire.payload);
-        let cluster = Cluster { payload_max, ..Cluster::new(servers, &identity) };
-        let host = |(at, (name, port))| Host { name, port, addresses: names.known(at).to_vec() };
-        Ok((Connector::of_hosts(cluster, hosts.into_iter().enumerate().map(host).collect()), config))
+    /// Where the flags and the environment say that the cluster is.
+    pub(crate) fn selection(&self) -> Result<Selection, Error> {
+        select(Given {
+            config: self.config.as_deref(),
+            has_settings: !self.set.is_empty(),
+            servers: &self.servers,
+            key: self.key.clone(),
+        })
     }
+
+    /// The cluster and its configuration, for a command that follows the servers' names.
+    pub(super) fn connector(&self) -> Result<(Connector, Option<Config>), Error> {
+        match self.selection()? {
+            Selection::Servers { origin, list, key } => {
+                let identity = Identity::read(&key)?;
+                let hosts = listed_hosts(origin, &list)?;
+                Ok((resolve(hosts, &identity, PAYLOAD_DEFAULT)?, None))
+            }
+            Selection::Config { path, key } => {
+                let config = load(&path, &self.set)?;
+                let identity = match key {
+                    Some(key) => Identity::read(&key)?,
+                    None => Identity::derive(&config.cluster_key()?, LOCAL)?,
+                };
+                let hosts: Vec<_> =
+                    config.servers().iter().map(|server| (server.host.clone(), server.client_port)).collect();
+                if self.config.is_none() {
+                    warn_if_others_are_exported(&path, &hosts);
+                }
+                let connector = resolve(hosts, &identity, config.settings().wire.payload)?;
+                Ok((connector, Some(config)))
+            }
+        }
+    }
+}
+
+/// Whoever has exported the servers of one cluster does not expect to reach another.
+fn warn_if_others_are_exported(config: &Path, hosts: &[(String, u16)]) {
+    let Some(list) = exported_servers() else { return };
+    let is_same = listed_hosts(SERVERS_VARIABLE, &[list]).is_ok_and(|exported| exported == hosts);
+    if !is_same {
+        out::note(format_args!(
+            "ordain: warning: {} comes before {SERVERS_VARIABLE}; for that cluster, give --servers \"${SERVERS_VARIABLE}\"",
+            config.display()
+        ));
+    }
+}
+
+/// The hosts and ports in the flag or variable `origin`.
+fn listed_hosts(origin: &str, list: &[String]) -> Result<Vec<(String, u16)>, Error> {
+    let hosts: Result<Vec<_>, _> = words(list).map(host_and_port).collect();
+    let hosts = hosts.map_err(|why| Error::usage(format!("{origin}: {why}")))?;
+    if !matches!(hosts.len(), 1 | 3 | 5 | SERVERS_MAX) {
+        return Err(Error::usage(format!(
+            "{origin}: {} addresses; a cluster has 1, 3, 5 or 7 servers, so list them all",
+            hosts.len()
+        )));
+    }
+    Ok(hosts)
+}
+
+fn resolve(hosts: Vec<(String, u16)>, identity: &Identity, payload_max: usize) -> Result<Connector, Error> {
+    let mut names = Resolver::new(hosts.clone());
+    let servers = reachable(names.all(LOOKUP_TIMEOUT), |index| hosts[index].0.clone())?;
+    let cluster = Cluster { payload_max, ..Cluster::new(servers, identity) };
+    let host = |(index, (name, port))| Host { name, port, addresses: names.known(index).to_vec() };
+    Ok(Connector::of_hosts(cluster, hosts.into_iter().enumerate().map(host).collect()))
 }
 
 /// How long a client waits for a provisional answer to be settled.
@@ -148,17 +194,13 @@ pub fn words(list: &[String]) -> impl Iterator<Item = &str> {
 }
 
 /// A host and its port, `HOST:PORT` or `HOST` with the port that `ordain init` gives to clients.
-fn host_and_port(text: &str) -> Result<(String, u16), Error> {
-    // An IPv6 address has colons of its own, so a port can follow it only in brackets.
-    let with_port = text.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':'));
-    let (host, port) = match with_port {
-        Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0)),
-        None => (text, Some(template::BASE_PORT + 1)),
-    };
-    match (port, Kind::Host.read(host)) {
-        (Some(port), Ok(Value::Word(host))) => Ok((host, port)),
-        (Some(_), Err(why @ Wrong::Form(_))) => Err(Error::usage(format!("--servers: '{text}': {why}write HOST:PORT"))),
-        _ => Err(Error::usage(format!("--servers: '{text}' is no HOST:PORT, such as 10.0.0.1:7101 or db-1:7101"))),
+fn host_and_port(text: &str) -> Result<(String, u16), String> {
+    let invalid = || format!("'{text}' is no HOST:PORT, such as 10.0.0.1:7101 or db-1:7101");
+    let (host, port) = typed::host_and_port(text).ok_or_else(invalid)?;
+    match Kind::Host.read(host) {
+        Ok(Value::Word(host)) => Ok((host, port)),
+        Err(why @ Wrong::Form(_)) => Err(format!("'{text}': {why}write HOST:PORT")),
+        _ => Err(invalid()),
     }
 }
 
@@ -368,7 +410,7 @@ mod tests {
             assert_eq!(host_and_port(text).unwrap(), (whole.0.to_owned(), whole.1), "{text}");
         }
         for text in ["127.0.0.1:", "127.0.0.1:0", "127.0.0.1:70000", "udp://127.0.0.1:7101", "0.0.0.0:7101", ":7101"] {
-            assert!(host_and_port(text).unwrap_err().to_string().contains("HOST:PORT"), "{text}");
+            assert!(host_and_port(text).unwrap_err().contains("HOST:PORT"), "{text}");
         }
     }
 

@@ -25,7 +25,8 @@ use super::verdict::Verdict;
 use super::verdict::absence::hearer;
 use super::{keys, other_instances, remote};
 use crate::error::{Error, Status};
-use crate::flags::config::{load, locate};
+use crate::flags::config::load;
+use crate::flags::selection::Selection;
 use crate::flags::{Target, instance};
 use crate::out;
 
@@ -45,9 +46,11 @@ pub(crate) struct Files {
     #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "files")]
     set: Vec<String>,
     /// Instead of --config: the client addresses of all servers, in the order of their ids
-    #[arg(long, value_name = "HOST:PORT,...", num_args = 1.., requires = "key", conflicts_with_all = ["config", "set", "files"])]
+    /// [default without a configuration: $ORDAIN_SERVERS]
+    #[arg(long, value_name = "HOST:PORT,...", num_args = 1.., conflicts_with_all = ["config", "set", "files"])]
     servers: Vec<String>,
     /// Ask with a monitor's key, made by `ordain keygen --monitor`, instead of the cluster key
+    /// [default without a configuration: $ORDAIN_KEY]
     #[arg(long, value_name = "FILE", conflicts_with = "files")]
     key: Option<PathBuf>,
     /// Read only these stats files, and query no server
@@ -74,13 +77,19 @@ impl Files {
         if !self.files.is_empty() {
             return Ok(Source::Files(self.files.clone()));
         }
-        let Some(key) = &self.key else { return Source::cluster(&locate(self.config.as_deref())?, &self.set) };
-        let config = self.config.clone();
-        let set = self.set.clone();
-        let servers = self.servers.clone();
-        let (connector, _) = Target { config, set, servers, key: Some(key.clone()) }.connector()?;
+        let target = Target {
+            config: self.config.clone(),
+            set: self.set.clone(),
+            servers: self.servers.clone(),
+            key: self.key.clone(),
+        };
+        let key = match target.selection()? {
+            Selection::Config { path, key: None } => return Source::cluster(&path, &self.set),
+            Selection::Config { key: Some(key), .. } | Selection::Servers { key, .. } => key,
+        };
+        let (connector, _) = target.connector()?;
         let cluster = connector.probed();
-        keys::may_read_status(key, &cluster.cluster().name)?;
+        keys::may_read_status(&key, &cluster.cluster().name)?;
         // Stats files would hide that the servers do not accept the key.
         Ok(Source::Addresses(cluster))
     }

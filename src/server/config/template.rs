@@ -12,7 +12,7 @@ use super::schema::{SECTIONS, SETTINGS, Setting};
 use super::value::{literal, quoted};
 
 /// The default first port of a host.
-pub const BASE_PORT: u16 = 7100;
+pub const BASE_PORT: u16 = ordain_types::typed::CLIENT_PORT - 1;
 /// Ports a server uses: one for servers, one for clients.
 pub const PORTS: u16 = 2;
 
