@@ -45,7 +45,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
             self.0.unpark();
         }
     }
-    let (mut future, waker) = (std::pin::pin!(future), Waker::from(Arc::new(Unpark(thread::current()))));
+    let mut future = std::pin::pin!(future);
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(result) => return result,
@@ -55,7 +56,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 fn share(to: NodeId, threads: u32, total: u32) -> Result<u32> {
-    let (client, begun) = (cluster()?.async_client(Options::default())?, AtomicU32::new(0));
+    let client = cluster()?.async_client(Options::default())?;
+    let begun = AtomicU32::new(0);
     let send = || -> Result<u32> {
         let mut sent = 0;
         // Relaxed: only a count.
@@ -124,7 +126,8 @@ impl Driver {
             ["send", to] => drop(self.client().send(TxId::random()?, &[id(to)], DATA)?),
             ["token"] => return Ok(self.client().retry_token()?.to_string()),
             [verb @ ("retry" | "call"), to, token, last] => {
-                let (tx, token) = (TxId::new(u128::from(number(last)).to_be_bytes()), token.parse().expect("a token"));
+                let tx = TxId::new(u128::from(number(last)).to_be_bytes());
+                let token = token.parse().expect("a token");
                 if verb.starts_with("retry") {
                     return Ok(self.client().send_with(token, tx, &[id(to)], DATA)?.ticket().to_string());
                 }
@@ -183,7 +186,8 @@ impl Driver {
 }
 
 fn main() {
-    let (mut driver, mut is_undecided) = (Driver::default(), false);
+    let mut driver = Driver::default();
+    let mut is_undecided = false;
     for line in std::io::stdin().lines().map_while(std::io::Result::ok) {
         let words: Vec<_> = line.split_whitespace().collect();
         match if line == "undecided" { Ok(u8::from(is_undecided).to_string()) } else { driver.run(&words) } {

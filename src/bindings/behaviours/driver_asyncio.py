@@ -9,7 +9,8 @@ from uuid import UUID, uuid4
 
 import ordain
 
-ADDRESS, DATA = (sys.argv[1], sys.argv[2]), bytes(200)
+ADDRESS = (sys.argv[1], sys.argv[2])
+DATA = bytes(200)
 
 
 class Driver:

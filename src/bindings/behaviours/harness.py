@@ -69,8 +69,10 @@ class Server(contextlib.ExitStack):
 
     def __init__(self, number: int) -> None:
         super().__init__()
-        self._folder, port = Path(self.enter_context(tempfile.TemporaryDirectory())), 8000 + 2 * number
-        self.key, self.address = str(self._folder / "app.key"), f"127.0.0.1:{port + 1}"
+        self._folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        port = 8000 + 2 * number
+        self.key = str(self._folder / "app.key")
+        self.address = f"127.0.0.1:{port + 1}"
         self._run(f"init . --servers 1 --journal --base-port {port}")
         self._run("keygen --client app app.key --config ordain.toml")
         self._start()
@@ -107,7 +109,8 @@ class Relay:
     """Forwards datagrams. Each server has an address at site 1 and at site 2, and only those of `site` work."""
 
     def __init__(self, number: int, servers: list[str]) -> None:
-        self.number, self.dropped = number, 0
+        self.number = number
+        self.dropped = 0
         self.site: int | None = 1
         self._selector = selectors.DefaultSelector()
         for site in (1, 2):
@@ -187,9 +190,12 @@ class Case(contextlib.ExitStack):
 
     def __init__(self, number: int, program: list[str], own: dict[str, Any], other: dict[str, Any]) -> None:
         super().__init__()
-        self.id, self.other, self.relay = number, other, Relay(number, own["servers"])
+        self.id = number
+        self.other = other
+        self.relay = Relay(number, own["servers"])
         self.drivers: list[Driver] = []
-        self._program, self._own = program, own
+        self._program = program
+        self._own = own
         self._folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
         (self._folder / "nsswitch.conf").write_text("hosts: files\n")
         self.name([1])

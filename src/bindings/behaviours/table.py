@@ -35,7 +35,8 @@ def is_served(case: Case, driver: Driver, total: int) -> None:
 
 @row()
 def silence_is_logged_and_an_idle_feed_is_not(case: Case) -> None:
-    idle, driver = case.start(), case.start(key=case.other["key"])
+    idle = case.start()
+    driver = case.start(key=case.other["key"])
     for each in (idle, driver):
         each.ok(f"subscribe {case.id} - 0")
         each.tell("loop 600000")
@@ -142,7 +143,8 @@ def ack_is_repeated_while_the_program_makes_no_call(case: Case) -> None:
 
 @row()
 def ack_is_repeated_at_close(case: Case) -> None:
-    driver, dropped = lose_an_ack(case), case.relay.dropped
+    driver = lose_an_ack(case)
+    dropped = case.relay.dropped
     driver.tell("close-feed")
     wait_for("its first attempts are lost", lambda: case.relay.dropped > dropped + 2)
     case.relay.site = 1
@@ -159,7 +161,8 @@ def ack_that_close_gives_up_is_reported(case: Case) -> None:
 @row()
 def ack_lost_in_a_crash_is_made_by_the_loop_but_not_by_reading(case: Case) -> None:
     case.register()
-    first, sent = case.open(), 0
+    first = case.open()
+    sent = 0
     while sent < 1000 and first.ask(f"send {case.id}") == "ok":
         sent += 1
     bookmark = first.read(sent)
@@ -177,7 +180,8 @@ def ack_lost_in_a_crash_is_made_by_the_loop_but_not_by_reading(case: Case) -> No
 @row()
 def ack_of_what_was_not_delivered_is_an_error(case: Case) -> None:
     case.register()
-    driver, other = case.open(), case.start(case.other["key"], case.other["servers"][0])
+    driver = case.open()
+    other = case.start(case.other["key"], case.other["servers"][0])
     for command in ("connect 60000", f"send {case.id}", f"subscribe {case.id} - 0"):
         other.ok(command)
     bookmarks = []
@@ -221,7 +225,9 @@ def outcome_comes_after_an_outage_and_from_a_responder_that_starts_late(case: Ca
 
 @row()
 def call_says_what_it_waits_for_and_a_new_caller_gets_the_same_result(case: Case) -> None:
-    first, second, number = case.start(), case.start(), 100 + case.id
+    first = case.start()
+    second = case.start()
+    number = 100 + case.id
     wait_for("a session", lambda: first.ask("connect 1000").startswith("ok"))
     second.ok("connect 600000")
     (token,) = second.ok("token")
@@ -260,7 +266,8 @@ class Past:
     """Transaction 1 is in the server's snapshot. `driver` has also sent and read 2 and 3."""
 
     def __init__(self, case: Case) -> None:
-        self.case, self.server = case, case.enter_context(Server(case.id))
+        self.case = case
+        self.server = case.enter_context(Server(case.id))
         self.driver = self.open("-")
         # From before each transaction, and after it.
         self.tokens: list[str] = []

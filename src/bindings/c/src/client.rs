@@ -4,12 +4,12 @@ use std::ffi::{CString, c_char, c_int};
 use std::ptr::null;
 
 use ordain_binding::ordain::types::{DATA_MAX, PARTICIPANTS_MAX};
-use ordain_binding::ordain::{Client, Place, Sent, Span, TxId};
+use ordain_binding::ordain::{Client, Place, Sent, Span, Ticket, TxId};
 use ordain_binding::{Code, Error, Request, Result, drive};
 
 use crate::config::{COptions, Config, configured};
 use crate::object::Object;
-use crate::outcomes::{CTicket, write_ticket};
+use crate::outcomes::{CTicket, participants_of, write_ticket};
 use crate::{CError, Earlier, Out, Part, Wait, cleared, given, report, slice, string, utf8};
 
 #[repr(C)]
@@ -28,7 +28,8 @@ impl CRequest {
     /// Checks the lengths first, because a slice of an absurd length must not even exist.
     #[inline]
     unsafe fn read(&self) -> Result<Request<'_>> {
-        let (count, len) = (self.participant_count, self.data_len);
+        let count = self.participant_count;
+        let len = self.data_len;
         if count > PARTICIPANTS_MAX {
             return Err(Error::argument(format_args!("{count} participants; allowed: 1 to {PARTICIPANTS_MAX}")));
         }
@@ -37,10 +38,11 @@ impl CRequest {
             return Err(Error::new(Code::DataTooLong, text));
         }
         // SAFETY: the caller's promise.
-        let (participants, data, token) = unsafe {
-            let participants = slice(self.participants, count, "request.participants")?;
-            (participants, slice(self.data, len, "request.data")?, string(self.retry_token))
-        };
+        let participants = unsafe { slice(self.participants, count, "request.participants") }?;
+        // SAFETY: the caller's promise.
+        let data = unsafe { slice(self.data, len, "request.data") }?;
+        // SAFETY: the caller's promise.
+        let token = unsafe { string(self.retry_token) };
         let retry_token = token.map(|token| utf8(token, "request.retry_token")).transpose()?;
         Ok(Request { tx: TxId::new(self.tx), participants, data, history: self.history, retry_token, is_call: false })
     }
@@ -85,7 +87,7 @@ fn ended(sent: Sent) -> Result<(Place, Option<Vec<u8>>)> {
 }
 
 impl Returned {
-    fn result(&mut self, (user, tx): (u64, TxId), ended: Result<(Place, Option<Vec<u8>>)>) -> *const CResult {
+    fn result(&mut self, user: u64, tx: TxId, ended: Result<(Place, Option<Vec<u8>>)>) -> *const CResult {
         let mut result =
             CResult { user, tx: tx.bytes(), place: null(), error: null(), outcome: null(), outcome_len: 0 };
         match ended {
@@ -95,7 +97,8 @@ impl Returned {
                     self.outcome = outcome;
                     // So that a result of text is a string, and an empty one has a valid address.
                     self.outcome.push(0);
-                    (result.outcome, result.outcome_len) = (self.outcome.as_ptr(), self.outcome.len() - 1);
+                    result.outcome = self.outcome.as_ptr();
+                    result.outcome_len = self.outcome.len() - 1;
                 }
             }
             Err(error) => result.error = self.error.insert(CError::from(&error)),
@@ -109,11 +112,18 @@ impl Returned {
         self.history.extend(earlier.map(|(order, tx)| Earlier { order: order.get(), tx: tx.bytes() }));
         let mut rest = &self.history[..];
         self.parts.clear();
-        self.parts.extend(place.parts().map(|part| {
+        for part in place.parts() {
             let history = rest.split_off(..part.history.len()).unwrap_or_default();
-            Part { id: part.id.get(), seq: part.seq.get(), history: history.as_ptr(), history_count: history.len() }
-        }));
-        let (instance, order, ts_ns) = (place.instance.get(), place.order.get(), place.ts.get());
+            self.parts.push(Part {
+                id: part.id.get(),
+                seq: part.seq.get(),
+                history: history.as_ptr(),
+                history_count: history.len(),
+            });
+        }
+        let instance = place.instance.get();
+        let order = place.order.get();
+        let ts_ns = place.ts.get();
         self.place.insert(CPlace { instance, order, ts_ns, parts: self.parts.as_ptr(), part_count: self.parts.len() })
     }
 }
@@ -128,9 +138,11 @@ pub unsafe extern "C" fn ordain_place_ticket(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (tx, it) = (*given(tx, "tx")?, given(place, "place")?);
+        let tx = TxId::new(*given(tx, "tx")?);
+        let place = given(place, "place")?;
         // SAFETY: the caller's promise.
-        unsafe { write_ticket(ticket, (it.order, it.ts_ns, tx, 0), (it.parts, it.part_count)) }
+        let ids = unsafe { participants_of(place.parts, place.part_count) }?;
+        write_ticket(ticket, &Ticket::new((place.order, place.ts_ns, tx), 0, ids))
     })
 }
 
@@ -191,8 +203,10 @@ pub unsafe extern "C" fn ordain_send(
         // SAFETY: the caller's promise.
         let request = unsafe { given(request, "request")?.read() }?;
         client.waiting(true, |client, returned| {
-            let got = request.send(client)?;
-            place.into_iter().for_each(|place| *place = returned.place(&got));
+            let ordered = request.send(client)?;
+            if let Some(place) = place {
+                *place = returned.place(&ordered);
+            }
             Ok(())
         })
     })
@@ -219,12 +233,17 @@ pub unsafe extern "C" fn ordain_call(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (result, client, given) =
-            (cleared(result, "result")?, given(client, "client")?, given(request, "request")?);
+        let result = cleared(result, "result")?;
+        let client = given(client, "client")?;
+        let request = given(request, "request")?;
+        let user = request.user;
         // SAFETY: the caller's promise.
-        let request = unsafe { given.read() }?;
+        let request = unsafe { request.read() }?;
         client.waiting(true, |client, returned| {
-            *result = returned.result((given.user, request.tx), Ok(ended(request.call(client)?)?));
+            let sent = request.call(client)?;
+            // A failure goes into `error`, and leaves no result.
+            let answer = ended(sent)?;
+            *result = returned.result(user, request.tx, Ok(answer));
             Ok(())
         })
     })
@@ -248,7 +267,9 @@ pub unsafe extern "C" fn ordain_submit_call(
 pub extern "C" fn ordain_poll(client: Option<&CClient>, wait_ms: u32, error: Out<'_, CError>) -> c_int {
     report(error, || {
         given(client, "client")?.waiting(wait_ms > 0, |client, returned| {
-            drive(client, Span::millis(if returned.drained.is_empty() { wait_ms.into() } else { 0 }))
+            // Results that `ordain_drain` has left are ready at once.
+            let wait_ms = if returned.drained.is_empty() { wait_ms } else { 0 };
+            drive(client, Span::millis(wait_ms.into()))
         })
     })
 }
@@ -281,10 +302,11 @@ pub extern "C" fn ordain_next_result(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (result, client) = (cleared(result, "result")?, given(client, "client")?);
+        let result = cleared(result, "result")?;
+        let client = given(client, "client")?;
         client.with(|client, returned| {
             let Some(sent) = returned.drained.pop_front().or_else(|| client.next_sent()) else { return Ok(()) };
-            *result = returned.result((sent.user, sent.tx), ended(sent));
+            *result = returned.result(sent.user, sent.tx, ended(sent));
             Ok(())
         })
     })
@@ -298,8 +320,9 @@ pub extern "C" fn ordain_resume(client: Option<&CClient>, error: Out<'_, CError>
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_client_wait(client: Option<&CClient>, wait: Out<'_, Wait>, error: Out<'_, CError>) -> c_int {
     report(error, || {
-        given(wait, "wait")?
-            .write(given(client, "client")?.with(|client, _| Ok(Wait::of(client, client.sleep_max())))?);
+        let wait = given(wait, "wait")?;
+        let client = given(client, "client")?;
+        wait.write(client.with(|client, _| Ok(Wait::of(client, client.sleep_max())))?);
         Ok(())
     })
 }
@@ -311,7 +334,8 @@ pub extern "C" fn ordain_retry_token(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (token, client) = (cleared(token, "token")?, given(client, "client")?);
+        let token = cleared(token, "token")?;
+        let client = given(client, "client")?;
         client.waiting(true, |client, returned| {
             returned.token = CString::new(client.retry_token()?.to_string()).unwrap_or_default();
             *token = returned.token.as_ptr();

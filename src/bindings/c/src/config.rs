@@ -36,19 +36,20 @@ const SIZE_MAX: usize = 4_096;
 impl COptions {
     /// Reads the options of a program that was built against this header, an older or a newer one.
     unsafe fn read(options: *const Self) -> Result<Self> {
-        let (mut known, mut unknown) = (MaybeUninit::<Self>::zeroed(), &[][..]);
-        // SAFETY: the caller's options begin with their size, and have that many bytes. Zeros are valid in every field.
-        let known = unsafe {
-            if let Some(&size) = options.cast::<usize>().as_ref() {
-                if !(1..=SIZE_MAX).contains(&size) || !size.is_multiple_of(size_of::<usize>()) {
-                    return Err(Error::argument(format_args!(
-                        "options.size is {size}; set it to sizeof(ordain_options)"
-                    )));
-                }
-                let len = size.min(size_of::<Self>());
-                known.as_mut_ptr().cast::<u8>().copy_from(options.cast(), len);
-                unknown = std::slice::from_raw_parts(options.cast::<u8>().add(len), size - len);
+        let mut bytes: &[u8] = &[];
+        // SAFETY: the caller's options begin with their size.
+        if let Some(&size) = unsafe { options.cast::<usize>().as_ref() } {
+            if !(1..=SIZE_MAX).contains(&size) || !size.is_multiple_of(size_of::<usize>()) {
+                return Err(Error::argument(format_args!("options.size is {size}; set it to sizeof(ordain_options)")));
             }
+            // SAFETY: they have that many bytes.
+            bytes = unsafe { std::slice::from_raw_parts(options.cast(), size) };
+        }
+        let (prefix, unknown) = bytes.split_at(bytes.len().min(size_of::<Self>()));
+        let mut known = MaybeUninit::<Self>::zeroed();
+        // SAFETY: the prefix fits, and zeros are valid in every field that it leaves out.
+        let known = unsafe {
+            known.as_mut_ptr().cast::<u8>().copy_from(prefix.as_ptr(), prefix.len());
             known.assume_init()
         };
         if known.flags & !(FOLLOW_NAMES | IN_ORDER | LONG_OUTCOMES) != 0 || unknown.iter().any(|byte| *byte != 0) {
@@ -69,9 +70,12 @@ pub(crate) struct Settings {
 pub(crate) unsafe fn configured(config: Option<&Config>, options: *const COptions) -> Result<Settings> {
     let config = given(config, "config")?;
     // SAFETY: the caller's promise.
-    let (servers, key_file, options) =
-        unsafe { (text(config.servers, "config.servers")?, string(config.key_file), COptions::read(options)?) };
-    let identity = Identity::read(OsStr::from_bytes(given(key_file, "config.key_file")?.to_bytes()).as_ref())?;
+    let servers = unsafe { text(config.servers, "config.servers") }?;
+    // SAFETY: the caller's promise.
+    let options = unsafe { COptions::read(options) }?;
+    // SAFETY: the caller's promise.
+    let key_file = given(unsafe { string(config.key_file) }, "config.key_file")?;
+    let identity = Identity::read(OsStr::from_bytes(key_file.to_bytes()).as_ref())?;
     let resolve = if options.flags & FOLLOW_NAMES == 0 { Connector::without_threads } else { Connector::new };
     let mut connector = resolve(servers, &identity)?.with_instance(Instance::new(options.instance));
     if options.flags & IN_ORDER != 0 {
@@ -87,7 +91,7 @@ pub(crate) unsafe fn configured(config: Option<&Config>, options: *const COption
     }
     let client = ClientOptions { timeout_ms: config.timeout_ms.into(), in_flight_max: config.in_flight_max as usize };
     let limit_ns = options.silence_limit_ms.saturating_mul(1_000_000);
-    let (silence_limit, takes_long_outcomes) =
-        ((limit_ns > 0).then_some(Span::new(limit_ns)), options.flags & LONG_OUTCOMES != 0);
+    let silence_limit = (limit_ns > 0).then_some(Span::new(limit_ns));
+    let takes_long_outcomes = options.flags & LONG_OUTCOMES != 0;
     Ok(Settings { connector, client: client.into(), silence_limit, takes_long_outcomes })
 }

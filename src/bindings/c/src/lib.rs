@@ -23,7 +23,8 @@ type Out<'a, T> = Option<&'a mut MaybeUninit<T>>;
 
 const TEXT_LEN: usize = 502;
 /// Callers allocate the error, so it cannot grow. Two facts, each a number and 8 bytes, lie behind the end of its text.
-const FACTS_AT: usize = TEXT_LEN - 2 * 9;
+const FACTS_AT: usize = TEXT_LEN - 2 * FACT_LEN;
+const FACT_LEN: usize = 9;
 
 #[repr(C)]
 pub struct CError {
@@ -37,9 +38,11 @@ pub struct CError {
 impl From<&Error> for CError {
     fn from(error: &Error) -> Self {
         let room = if error.facts.is_empty() { TEXT_LEN } else { FACTS_AT };
-        let (mut text, len) = ([0; TEXT_LEN], error.text.floor_char_boundary(room - 1));
+        let mut text = [0; TEXT_LEN];
+        let len = error.text.floor_char_boundary(room - 1);
         text[..len].copy_from_slice(&error.text.as_bytes()[..len]);
-        for (slot, (fact, value)) in text[FACTS_AT..].as_chunks_mut::<9>().0.iter_mut().zip(&error.facts) {
+        let (slots, _) = text[FACTS_AT..].as_chunks_mut::<FACT_LEN>();
+        for (slot, (fact, value)) in slots.iter_mut().zip(&error.facts) {
             slot[0] = *fact as u8;
             slot[1..].copy_from_slice(&value.to_ne_bytes());
         }
@@ -71,11 +74,13 @@ fn cleared<'a, T>(out: Out<'a, *const T>, name: &str) -> Result<&'a mut *const T
 
 unsafe fn slice<'a, T>(pointer: *const T, len: usize, name: &str) -> Result<&'a [T]> {
     if len == 0 {
-        Ok(&[])
-    } else {
-        // SAFETY: the caller's array has `len` elements.
-        given(unsafe { pointer.as_ref().map(|_| std::slice::from_raw_parts(pointer, len)) }, name)
+        return Ok(&[]);
     }
+    if pointer.is_null() {
+        return given(None, name);
+    }
+    // SAFETY: the caller's array has `len` elements.
+    Ok(unsafe { std::slice::from_raw_parts(pointer, len) })
 }
 
 unsafe fn string<'a>(pointer: *const c_char) -> Option<&'a CStr> {
@@ -123,7 +128,12 @@ impl Wait {
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_code_name(code: c_int) -> *const c_char {
     let known = Code::ALL.iter().find(|known| **known as c_int == code);
-    known.map_or(if code == 0 { c"ok" } else { c"unknown" }, |known| known.name()).as_ptr()
+    let name = match known {
+        Some(known) => known.name(),
+        None if code == 0 => c"ok",
+        None => c"unknown",
+    };
+    name.as_ptr()
 }
 
 /// # Safety
@@ -133,10 +143,16 @@ pub unsafe extern "C" fn ordain_error_fact(error: Option<&CError>, name: *const 
     // SAFETY: the caller's promise.
     let name = unsafe { string(name) }.map(CStr::to_bytes);
     let fact = Fact::ALL.into_iter().find(|fact| Some(fact.name().as_bytes()) == name);
-    let error = error.filter(|error| error.text[FACTS_AT - 1] == 0);
-    let mut slots = error.into_iter().flat_map(|error| error.text[FACTS_AT..].as_chunks::<9>().0);
-    let Some([_, bytes @ ..]) = slots.find(|slot| fact.is_some_and(|fact| fact as u8 == slot[0])) else { return false };
-    value.into_iter().for_each(|value| _ = value.write(u64::from_ne_bytes(*bytes)));
+    let (Some(error), Some(fact)) = (error, fact) else { return false };
+    // The text of an error without facts may reach into their slots.
+    if error.text[FACTS_AT - 1] != 0 {
+        return false;
+    }
+    let (slots, _) = error.text[FACTS_AT..].as_chunks::<FACT_LEN>();
+    let Some([_, bytes @ ..]) = slots.iter().find(|slot| slot[0] == fact as u8) else { return false };
+    if let Some(value) = value {
+        value.write(u64::from_ne_bytes(*bytes));
+    }
     true
 }
 

@@ -3,7 +3,7 @@ use std::ffi::{c_char, c_int};
 use std::ptr::null;
 
 use ordain_binding::ordain::types::PARTICIPANTS_MAX;
-use ordain_binding::ordain::{NodeId, OutcomeError, Outcomes, Span, Ticket, TxId};
+use ordain_binding::ordain::{NodeId, OutcomeError, Outcomes, Span, Ticket};
 use ordain_binding::{Code, Error, Result};
 
 use crate::config::{COptions, Config, configured};
@@ -16,15 +16,17 @@ const SHORT_MAX: usize = 256;
 
 pub(crate) type CTicket = [u8; Ticket::LEN_MAX + 1];
 
-pub(crate) unsafe fn write_ticket(
-    out: Out<'_, CTicket>,
-    (order, ts, tx, sender): (u64, u64, [u8; 16], u64),
-    (parts, count): (*const Part, usize),
-) -> Result<()> {
+/// The ids in the parts of a place or a transaction.
+pub(crate) unsafe fn participants_of(parts: *const Part, count: usize) -> Result<impl Iterator<Item = u32>> {
     // SAFETY: the caller's promise.
-    let ids = unsafe { slice(parts, count.min(PARTICIPANTS_MAX), "parts") }?.iter().map(|part| part.id);
-    let text = Ticket::new((order, ts, TxId::new(tx)), sender, ids).to_string();
-    given(out, "ticket")?.write([0; _])[..text.len()].copy_from_slice(text.as_bytes());
+    let parts = unsafe { slice(parts, count.min(PARTICIPANTS_MAX), "parts") }?;
+    Ok(parts.iter().map(|part| part.id))
+}
+
+pub(crate) fn write_ticket(out: Out<'_, CTicket>, ticket: &Ticket) -> Result<()> {
+    let text = ticket.to_string();
+    let out = given(out, "ticket")?.write([0; _]);
+    out[..text.len()].copy_from_slice(text.as_bytes());
     Ok(())
 }
 
@@ -63,10 +65,15 @@ impl Returned {
     }
 
     fn outcome(&mut self, id: u32, result: Result<Vec<u8>>) -> *const COutcome {
-        let error = result.as_ref().err().map_or(null(), |error| std::ptr::from_ref(self.error.insert(error.into())));
-        let (bytes, mut data) = (result.unwrap_or_default(), [0; _]);
-        data[..bytes.len()].copy_from_slice(&bytes);
-        self.outcome.insert(COutcome { id, error, data_len: bytes.len(), data })
+        let mut outcome = COutcome { id, error: null(), data_len: 0, data: [0; _] };
+        match result {
+            Ok(bytes) => {
+                outcome.data_len = bytes.len();
+                outcome.data[..bytes.len()].copy_from_slice(&bytes);
+            }
+            Err(error) => outcome.error = self.error.insert(CError::from(&error)),
+        }
+        self.outcome.insert(outcome)
     }
 }
 
@@ -104,10 +111,12 @@ pub unsafe extern "C" fn ordain_await_outcome(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
+        let outcome = cleared(outcome, "outcome")?;
         // SAFETY: the caller's promise.
-        let (outcome, ticket) = (cleared(outcome, "outcome")?, unsafe { text(ticket, "ticket") }?.parse()?);
-        given(outcomes, "outcomes")?.waiting(true, |it, returned| {
-            let bytes = returned.check(it.wait(&ticket, NodeId::new(participant), number, timeout(timeout_ms))?)?;
+        let ticket = unsafe { text(ticket, "ticket") }?.parse()?;
+        given(outcomes, "outcomes")?.waiting(true, |outcomes, returned| {
+            let bytes = outcomes.wait(&ticket, NodeId::new(participant), number, timeout(timeout_ms))?;
+            let bytes = returned.check(bytes)?;
             *outcome = returned.outcome(0, Ok(bytes));
             Ok(())
         })
@@ -125,10 +134,11 @@ pub unsafe extern "C" fn ordain_ask_outcome(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
+        let id = given(id, "id")?;
         // SAFETY: the caller's promise.
-        let (id, ticket) = (given(id, "id")?, unsafe { text(ticket, "ticket") }?.parse()?);
-        given(outcomes, "outcomes")?.with(|it, _| {
-            id.write(it.ask(&ticket, NodeId::new(participant), number, timeout(timeout_ms))?);
+        let ticket = unsafe { text(ticket, "ticket") }?.parse()?;
+        given(outcomes, "outcomes")?.with(|outcomes, _| {
+            id.write(outcomes.ask(&ticket, NodeId::new(participant), number, timeout(timeout_ms))?);
             Ok(())
         })
     })
@@ -148,15 +158,18 @@ pub unsafe extern "C" fn ordain_give_outcome(
             return Err(OutcomeError::TooLong(data_len).into());
         }
         // SAFETY: the caller's promise.
-        let (ticket, data) = unsafe { (text(ticket, "ticket")?.parse()?, slice(data, data_len, "data")?) };
-        given(outcomes, "outcomes")?.with(|it, _| Ok(it.give(&ticket, number, data)?))
+        let ticket = unsafe { text(ticket, "ticket") }?.parse()?;
+        // SAFETY: the caller's promise.
+        let data = unsafe { slice(data, data_len, "data") }?;
+        given(outcomes, "outcomes")?.with(|outcomes, _| Ok(outcomes.give(&ticket, number, data)?))
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_outcomes_poll(outcomes: Option<&COutcomes>, wait_ms: u32, error: Out<'_, CError>) -> c_int {
     report(error, || {
-        given(outcomes, "outcomes")?.waiting(wait_ms > 0, |it, _| Ok(it.poll(Span::millis(wait_ms.into()))?))
+        given(outcomes, "outcomes")?
+            .waiting(wait_ms > 0, |outcomes, _| Ok(outcomes.poll(Span::millis(wait_ms.into()))?))
     })
 }
 
@@ -168,8 +181,8 @@ pub extern "C" fn ordain_next_outcome(
 ) -> c_int {
     report(error, || {
         let outcome = cleared(outcome, "outcome")?;
-        given(outcomes, "outcomes")?.with(|it, returned| {
-            if let Some((id, result)) = it.next_outcome() {
+        given(outcomes, "outcomes")?.with(|outcomes, returned| {
+            if let Some((id, result)) = outcomes.next_outcome() {
                 *outcome = returned.outcome(id, result.map_err(Error::from).and_then(|bytes| returned.check(bytes)));
             }
             Ok(())
@@ -185,8 +198,9 @@ pub extern "C" fn ordain_next_question(
 ) -> c_int {
     report(error, || {
         let question = cleared(question, "question")?;
-        given(outcomes, "outcomes")?.with(|it, returned| {
-            returned.question = it.next_question()?.map(|it| CQuestion { order: it.order.get(), number: it.number });
+        given(outcomes, "outcomes")?.with(|outcomes, returned| {
+            returned.question =
+                outcomes.next_question()?.map(|next| CQuestion { order: next.order.get(), number: next.number });
             *question = returned.question.as_ref().map_or(null(), std::ptr::from_ref);
             Ok(())
         })
@@ -200,7 +214,9 @@ pub extern "C" fn ordain_outcomes_wait(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        given(wait, "wait")?.write(given(outcomes, "outcomes")?.with(|it, _| Ok(Wait::of(it, it.sleep_max())))?);
+        let wait = given(wait, "wait")?;
+        let outcomes = given(outcomes, "outcomes")?;
+        wait.write(outcomes.with(|outcomes, _| Ok(Wait::of(outcomes, outcomes.sleep_max())))?);
         Ok(())
     })
 }

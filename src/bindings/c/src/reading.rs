@@ -4,13 +4,13 @@ use std::ptr::null;
 
 use ordain_binding::ordain::{
     Batch, Bookmark, Instance, Lookup, NodeId, OrderNo, ParticipantSeq, Position, Principal, Reader, Span,
-    Subscription, Timestamp, TxId,
+    Subscription, Ticket, Timestamp, TxId,
 };
 use ordain_binding::{Error, Query, Result, next_batch};
 
 use crate::config::{COptions, Config, configured};
 use crate::object::Object;
-use crate::outcomes::{CTicket, write_ticket};
+use crate::outcomes::{CTicket, participants_of, write_ticket};
 use crate::registry::cursor;
 use crate::{CError, Out, Part, Wait, cleared, given, report, text};
 
@@ -68,7 +68,10 @@ pub struct Returned {
 impl Returned {
     fn batch(&mut self, new: Batch) -> *const CBatch {
         let Self { batch, parts, transactions, bookmark, head } = self;
-        bookmark.take_if(|_| batch.as_ref().map(Batch::bookmark) != Some(new.bookmark()));
+        // Empty batches repeat their bookmark, whose text need not be made again.
+        if batch.as_ref().map(Batch::bookmark) != Some(new.bookmark()) {
+            *bookmark = None;
+        }
         let bookmark = bookmark.get_or_insert_with(|| to_text(new.bookmark())).as_ptr().cast();
         let batch = &*batch.insert(new);
         let part = |(id, seq): (NodeId, ParticipantSeq)| Part {
@@ -81,9 +84,9 @@ impl Returned {
         parts.extend(batch.iter().flat_map(|transaction| transaction.parts()).map(part));
         let mut rest = &parts[..];
         transactions.clear();
-        transactions.extend(batch.iter().map(|transaction| {
+        for transaction in batch.iter() {
             let parts = rest.split_off(..transaction.parts().len()).unwrap_or_default();
-            CTransaction {
+            transactions.push(CTransaction {
                 tx: transaction.tx.bytes(),
                 order: transaction.order.get(),
                 ts_ns: transaction.ts.get(),
@@ -94,8 +97,8 @@ impl Returned {
                 data_len: transaction.data.len(),
                 parts: parts.as_ptr(),
                 part_count: parts.len(),
-            }
-        }));
+            });
+        }
         let position = CPosition { instance: batch.position().instance.get(), seq: batch.position().seq.get() };
         head.insert(CBatch { transactions: transactions.as_ptr(), count: transactions.len(), position, bookmark })
     }
@@ -111,9 +114,10 @@ pub unsafe extern "C" fn ordain_transaction_ticket(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let it = given(transaction, "transaction")?;
+        let found = given(transaction, "transaction")?;
         // SAFETY: the caller's promise.
-        unsafe { write_ticket(ticket, (it.order, it.ts_ns, it.tx, it.sender), (it.parts, it.part_count)) }
+        let ids = unsafe { participants_of(found.parts, found.part_count) }?;
+        write_ticket(ticket, &Ticket::new((found.order, found.ts_ns, TxId::new(found.tx)), found.sender, ids))
     })
 }
 
@@ -130,9 +134,14 @@ pub unsafe extern "C" fn ordain_transaction_bookmark(
             return Err(Error::argument(format_args!("index {index}, but the batch has {} transactions", batch.count)));
         }
         // SAFETY: the batch is still valid.
-        let (last, it) = unsafe { (text(batch.bookmark, "batch.bookmark")?, &*batch.transactions.add(index)) };
-        let (seq, order, ts) = (ParticipantSeq::new(it.seq), OrderNo::new(it.order), Timestamp::new(it.ts_ns));
-        given(bookmark, "bookmark")?.write(to_text(last.parse::<Bookmark>()?.after(seq, order, ts, TxId::new(it.tx))));
+        let last = unsafe { text(batch.bookmark, "batch.bookmark") }?;
+        // SAFETY: the batch has more than `index` transactions.
+        let found = unsafe { &*batch.transactions.add(index) };
+        let bookmark = given(bookmark, "bookmark")?;
+        let last: Bookmark = last.parse()?;
+        let seq = ParticipantSeq::new(found.seq);
+        let after = last.after(seq, OrderNo::new(found.order), Timestamp::new(found.ts_ns), TxId::new(found.tx));
+        bookmark.write(to_text(after));
         Ok(())
     })
 }
@@ -177,7 +186,9 @@ pub unsafe extern "C" fn ordain_subscribe_at(
         // SAFETY: the caller's promise.
         let after = unsafe { if bookmark.is_null() { "" } else { text(bookmark, "bookmark")? } }.parse()?;
         // SAFETY: the caller's promise.
-        let (id, settings) = unsafe { (cursor(participant, name)?, configured(config, options)?) };
+        let id = unsafe { cursor(participant, name) }?;
+        // SAFETY: the caller's promise.
+        let settings = unsafe { configured(config, options) }?;
         let mut feed = settings.connector.subscribe_at(id, after)?;
         feed.set_silence_limit(settings.silence_limit);
         Ok(feed)
@@ -194,7 +205,8 @@ pub extern "C" fn ordain_next_batch(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (batch, feed) = (cleared(batch, "batch")?, given(subscription, "subscription")?);
+        let batch = cleared(batch, "batch")?;
+        let feed = given(subscription, "subscription")?;
         let wait = Span::millis(wait_ms.into());
         *batch = feed.waiting(wait_ms > 0, |feed, returned| Ok(returned.batch(next_batch(feed, most, wait)?)))?;
         Ok(())
@@ -232,7 +244,8 @@ pub extern "C" fn ordain_is_acked(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (is_acked, feed) = (given(is_acked, "is_acked")?.write(false), given(subscription, "subscription")?);
+        let is_acked = given(is_acked, "is_acked")?.write(false);
+        let feed = given(subscription, "subscription")?;
         *is_acked = feed.waiting(wait_ms > 0, |feed, _| Ok(feed.wait_acked(Span::millis(wait_ms.into()))?))?;
         Ok(())
     })
@@ -258,8 +271,9 @@ pub extern "C" fn ordain_subscription_silence(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        given(ms, "ms")?
-            .write(given(subscription, "subscription")?.with(|feed, _| Ok(feed.silence().get() / 1_000_000))?);
+        let ms = given(ms, "ms")?;
+        let silence = given(subscription, "subscription")?.with(|feed, _| Ok(feed.silence()))?;
+        ms.write(silence.get() / 1_000_000);
         Ok(())
     })
 }
@@ -303,7 +317,8 @@ fn query(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (batch, reader) = (cleared(batch, "batch")?, given(reader, "reader")?);
+        let batch = cleared(batch, "batch")?;
+        let reader = given(reader, "reader")?;
         let query = Query { lookup: lookup()?, limit };
         *batch = reader.waiting(true, |reader, returned| Ok(returned.batch(query.run(reader)?)))?;
         Ok(())
@@ -352,9 +367,11 @@ pub extern "C" fn ordain_bookmark_before(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (bookmark, id) = (given(bookmark, "bookmark")?, participant.copied().map(NodeId::new));
+        let bookmark = given(bookmark, "bookmark")?;
+        let id = participant.copied().map(NodeId::new);
         let find = |reader: &mut Reader, _: &mut _| Ok(reader.bookmark_before(id, Timestamp::new(time_ns))?);
-        bookmark.write(to_text(given(reader, "reader")?.waiting(true, find)?));
+        let found = given(reader, "reader")?.waiting(true, find)?;
+        bookmark.write(to_text(found));
         Ok(())
     })
 }
@@ -371,8 +388,11 @@ pub extern "C" fn ordain_reader_close(_: Option<Box<CReader>>) {}
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_principal(name: *const c_char, sender: Out<'_, u64>, error: Out<'_, CError>) -> c_int {
     report(error, || {
+        let sender = given(sender, "sender")?;
         // SAFETY: the caller's promise.
-        given(sender, "sender")?.write(Principal::of(unsafe { text(name, "name") }?).map_err(Error::argument)?.get());
+        let name = unsafe { text(name, "name") }?;
+        let principal = Principal::of(name).map_err(Error::argument)?;
+        sender.write(principal.get());
         Ok(())
     })
 }

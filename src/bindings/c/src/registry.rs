@@ -46,7 +46,14 @@ pub(crate) unsafe fn cursor(participant: Option<&u32>, name: *const c_char) -> R
     cursor_id(participant.copied(), unsafe { text(name, "name") }?)
 }
 
-type CRegistry = Object<Registry, (Vec<CBacklog>, Vec<CCursor>)>;
+/// The lists that were returned last.
+#[derive(Default)]
+pub struct Returned {
+    backlogs: Vec<CBacklog>,
+    cursors: Vec<CCursor>,
+}
+
+type CRegistry = Object<Registry, Returned>;
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_registry_open(
@@ -119,10 +126,12 @@ pub extern "C" fn ordain_registry_list(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (backlogs, count) = (cleared(backlogs, "backlogs")?, given(count, "count")?.write(0));
-        given(registry, "registry")?.waiting(true, |registry, (returned, _)| {
-            *returned = registry.list()?.into_iter().map(CBacklog::from).collect();
-            (*backlogs, *count) = (returned.as_ptr(), returned.len());
+        let backlogs = cleared(backlogs, "backlogs")?;
+        let count = given(count, "count")?.write(0);
+        given(registry, "registry")?.waiting(true, |registry, returned| {
+            returned.backlogs = registry.list()?.into_iter().map(CBacklog::from).collect();
+            *backlogs = returned.backlogs.as_ptr();
+            *count = returned.backlogs.len();
             Ok(())
         })
     })
@@ -180,10 +189,12 @@ pub extern "C" fn ordain_registry_cursors(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (cursors, count) = (cleared(cursors, "cursors")?, given(count, "count")?.write(0));
-        given(registry, "registry")?.waiting(true, |registry, (_, returned)| {
-            *returned = registry.cursors()?.into_iter().map(CCursor::from).collect();
-            (*cursors, *count) = (returned.as_ptr(), returned.len());
+        let cursors = cleared(cursors, "cursors")?;
+        let count = given(count, "count")?.write(0);
+        given(registry, "registry")?.waiting(true, |registry, returned| {
+            returned.cursors = registry.cursors()?.into_iter().map(CCursor::from).collect();
+            *cursors = returned.cursors.as_ptr();
+            *count = returned.cursors.len();
             Ok(())
         })
     })

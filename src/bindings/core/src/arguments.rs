@@ -84,15 +84,17 @@ impl Request<'_> {
         user: u64,
         call: impl FnOnce(&Ask<'_>, Option<RetryToken>) -> std::result::Result<T, SendError>,
     ) -> Result<T> {
-        let (ids, mut buf) = (self.participants, [NodeId::new(0); PARTICIPANTS_MAX]);
-        let Some(participants) = buf.get_mut(..ids.len()).filter(|buf| !buf.is_empty()) else {
+        let ids = self.participants;
+        if !(1..=PARTICIPANTS_MAX).contains(&ids.len()) {
             return Err(Error::argument(format_args!("{} participants; allowed: 1 to {PARTICIPANTS_MAX}", ids.len())));
-        };
-        for (at, id) in ids.iter().enumerate() {
-            if ids[..at].contains(id) {
+        }
+        let mut buffer = [NodeId::new(0); PARTICIPANTS_MAX];
+        let participants = &mut buffer[..ids.len()];
+        for (index, id) in ids.iter().enumerate() {
+            if ids[..index].contains(id) {
                 return Err(Error::argument(format_args!("participant {id} is named twice")));
             }
-            participants[at] = NodeId::new(*id);
+            participants[index] = NodeId::new(*id);
         }
         let Some(depth) = u8::try_from(self.history).ok().filter(|depth| usize::from(*depth) <= HISTORY_MAX) else {
             return Err(Error::argument(format_args!("history {}; allowed: 0 to {HISTORY_MAX}", self.history)));
@@ -146,6 +148,8 @@ pub fn cursor_id(participant: Option<u32>, name: &str) -> Result<CursorId> {
 #[must_use]
 pub fn cursor_options(after: Option<u64>, quota: Option<u64>, drop_after: Option<Span>) -> CursorOptions {
     let mut options = CursorOptions::default();
-    (options.after, options.quota, options.drop_after) = (after.map(ParticipantSeq::new), quota, drop_after);
+    options.after = after.map(ParticipantSeq::new);
+    options.quota = quota;
+    options.drop_after = drop_after;
     options
 }

@@ -121,7 +121,14 @@ impl Fact {
     /// Its name in every language.
     #[must_use]
     pub const fn name(self) -> &'static str {
-        ["cut", "instance", "order", "oldest", "last", "retry_after_ns"][self as usize - 1]
+        match self {
+            Self::Cut => "cut",
+            Self::Instance => "instance",
+            Self::Order => "order",
+            Self::Oldest => "oldest",
+            Self::Last => "last",
+            Self::RetryAfterNs => "retry_after_ns",
+        }
     }
 }
 

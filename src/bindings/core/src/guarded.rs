@@ -43,9 +43,12 @@ impl<T> Guarded<T> {
     /// That of `call`, or [`Code::Forked`], [`Code::Closed`] or [`Code::Internal`].
     #[inline]
     pub fn with<R>(&mut self, call: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
-        let (true, false, Some(inner)) = (self.owner.is_me(), self.is_broken, &mut self.inner) else {
-            return Err(self.why_not());
+        let is_usable = self.owner.is_me() && !self.is_broken;
+        let inner = match &mut self.inner {
+            Some(inner) if is_usable => inner,
+            _ => return Err(self.why_not()),
         };
+        // A panic leaves this set.
         self.is_broken = true;
         catch(|| {
             let result = call(inner);
@@ -69,7 +72,8 @@ impl<T> Guarded<T> {
     pub fn close(&mut self) {
         let inner = self.inner.take();
         if self.owner.is_me() {
-            let _nothing_is_left_to_do = catch_unwind(AssertUnwindSafe(|| drop(inner)));
+            // After a panic in closing, nothing is left to do.
+            let _ = catch_unwind(AssertUnwindSafe(|| drop(inner)));
         } else {
             // Dropping it would end the parent's sessions or subscription.
             std::mem::forget(inner);
@@ -108,7 +112,8 @@ impl Owner {
 
     #[cfg(target_os = "linux")]
     fn page() -> Option<std::ptr::NonNull<u8>> {
-        let (rights, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        let rights = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         // SAFETY: a new anonymous mapping, which is written only once it is known to exist.
         unsafe {
             let page = libc::mmap(std::ptr::null_mut(), 1, rights, flags, -1, 0);
@@ -173,7 +178,8 @@ mod tests {
                 }
             }
         }
-        let (mut guarded, mut status) = (Guarded::open(|| Ok(ExitsIfDropped(std::process::id())))?, -1);
+        let mut guarded = Guarded::open(|| Ok(ExitsIfDropped(std::process::id())))?;
+        let mut status = -1;
         // SAFETY: the child ends without returning.
         unsafe {
             let child = libc::fork();

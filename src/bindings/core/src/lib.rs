@@ -30,7 +30,8 @@ pub fn drive(client: &mut Client, wait: Span) -> Result<()> {
         return client.poll(wait).map(drop).map_err(failed);
     }
     for _ in 0..BATCHES_MAX {
-        if !client.drive().map_err(failed)? {
+        let has_more = client.drive().map_err(failed)?;
+        if !has_more {
             break;
         }
     }

@@ -91,7 +91,8 @@ public final class Client implements AutoCloseable {
         room = new Semaphore(config.inFlightMax());
         free = new int[config.inFlightMax()];
         while (freeCount < free.length) {
-            free[freeCount] = freeCount++;
+            free[freeCount] = freeCount;
+            freeCount++;
             futures.add(null);
         }
     }
@@ -382,7 +383,12 @@ public final class Client implements AutoCloseable {
                 throw full();
             }
             try {
-                while (!room.tryAcquire() && !room.tryAcquire(tryTurn(null) ? 0 : Handle.SLICE_NS, TimeUnit.NANOSECONDS)) {
+                while (!room.tryAcquire()) {
+                    // A turn has done the waiting already.
+                    boolean hasTurned = tryTurn(null);
+                    if (room.tryAcquire(hasTurned ? 0 : Handle.SLICE_NS, TimeUnit.NANOSECONDS)) {
+                        return;
+                    }
                     requireOpen();
                     if (System.nanoTime() - begun >= timeoutNs) {
                         throw full();
@@ -407,13 +413,15 @@ public final class Client implements AutoCloseable {
                     queued = ByteBuffer.allocate(2 * queued.capacity()).put(queued.flip());
                 }
                 isFirst = queued.position() == Long.BYTES;
-                Codec.put(queued, free[freeCount - 1] | (resumes ? RESUMES : 0) | (isCall ? CALLS : 0), request);
+                int flags = (resumes ? RESUMES : 0) | (isCall ? CALLS : 0);
+                Codec.put(queued, free[freeCount - 1] | flags, request);
                 resumes = false;
             } catch (OrdainException refused) {
                 room.release();
                 throw refused;
             }
-            futures.set(free[--freeCount], future);
+            freeCount--;
+            futures.set(free[freeCount], future);
             wake();
         }
         if (isAsync && isFirst) {
@@ -464,7 +472,10 @@ public final class Client implements AutoCloseable {
     }
 
     private boolean tryTurn(Pending awaited) {
-        return !turns.hasQueuedThreads() && turns.tryLock() && turn(awaited);
+        if (turns.hasQueuedThreads() || !turns.tryLock()) {
+            return false;
+        }
+        return turn(awaited);
     }
 
     /** Takes one turn with the lock of turns, which it releases before it completes futures. False if needless. */
@@ -510,7 +521,8 @@ public final class Client implements AutoCloseable {
         int slot = results.getInt();
         Pending future = futures.set(slot, null);
         future.isCollected = true;
-        free[freeCount++] = slot;
+        free[freeCount] = slot;
+        freeCount++;
         try {
             Place place = Codec.place(results);
             future.hasPlace = true;

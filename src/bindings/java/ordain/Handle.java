@@ -81,7 +81,9 @@ final class Handle {
     }
 
     ByteBuffer run(int operation, ByteBuffer input) {
-        if (users.getAndUpdate(count -> count == 0 ? 0 : count + 1) == 0) {
+        // Once the count has reached 0, the object is freed, so it must not rise again.
+        int usersBefore = users.getAndUpdate(count -> count == 0 ? 0 : count + 1);
+        if (usersBefore == 0) {
             throw OrdainException.closed(false);
         }
         try {
@@ -122,7 +124,8 @@ final class Handle {
             }
         };
         try {
-            if (unfinished.getAndIncrement() > 0) {
+            int callsAhead = unfinished.getAndIncrement();
+            if (callsAhead > 0) {
                 // Even a call that does not wait needs time to reach the thread.
                 Future<?> expiry = timer.schedule(expire, Math.max(waitNs, SLICE_NS), TimeUnit.NANOSECONDS);
                 served.thenRun(() -> expiry.cancel(false));

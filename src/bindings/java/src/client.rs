@@ -33,7 +33,8 @@ pub(crate) struct Driver {
 impl Driver {
     /// Writes the descriptor that ends a turn's wait.
     pub(crate) fn connect(connector: &Connector, options: Options, out: &mut Output) -> Result<Self> {
-        let (client, (woken, waker)) = (connector.connect(options)?, UnixStream::pair()?);
+        let client = connector.connect(options)?;
+        let (woken, waker) = UnixStream::pair()?;
         woken.set_nonblocking(true)?;
         waker.set_nonblocking(true)?;
         out.u32(waker.as_raw_fd().cast_unsigned()).u64(client.instance().get());
@@ -51,7 +52,8 @@ impl Driver {
     pub(crate) fn retry_token(&mut self, wait: Span, out: &mut Output) -> Result<()> {
         let token = retry_token(&mut self.client, wait == Span::default())?;
         if token.is_none() {
-            poll::readable(self.client.as_fd(), clock::monotonic().plus(wait).min(self.client.deadline()))?;
+            let until = clock::monotonic().plus(wait).min(self.client.deadline());
+            poll::readable(self.client.as_fd(), until)?;
             drive(&mut self.client, Span::default())?;
         }
         out.bytes(token.unwrap_or_default().as_bytes());
@@ -62,7 +64,8 @@ impl Driver {
     /// A call's place is followed by its result or an error.
     pub(crate) fn turn(&mut self, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
         let now = clock::monotonic();
-        let (until, mut has_results) = (now.plus(Span::new(input.u64()?)), false);
+        let until = now.plus(Span::new(input.u64()?));
+        let mut has_results = false;
         while let Some((deadline, request)) = self.waiting.pop_front() {
             match self.offer(&request, now >= deadline, out)? {
                 Offer::NoRoom => {
@@ -74,42 +77,53 @@ impl Driver {
         }
         while !input.0.is_empty() {
             let request = input.bytes()?;
-            match if self.waiting.is_empty() { self.offer(request, false, out)? } else { Offer::NoRoom } {
+            // No request overtakes one that waits.
+            let offer = if self.waiting.is_empty() { self.offer(request, false, out)? } else { Offer::NoRoom };
+            match offer {
                 Offer::NoRoom => self.waiting.push_back((now.plus(self.timeout), request.to_vec())),
                 offer => has_results |= offer == Offer::Failed,
             }
         }
         drive(&mut self.client, Span::default())?;
-        if !self.collect(out) && !has_results {
-            poll::any_readable([self.client.as_fd(), self.woken.as_fd()], until.min(self.client.deadline()))?;
-            drive(&mut self.client, Span::default())?;
-            if !self.collect(out) {
-                let _there_may_be_nothing = self.woken.read(&mut [0; 256]);
-            }
+        has_results |= self.collect(out);
+        if has_results {
+            return Ok(());
+        }
+        poll::any_readable([self.client.as_fd(), self.woken.as_fd()], until.min(self.client.deadline()))?;
+        drive(&mut self.client, Span::default())?;
+        has_results = self.collect(out);
+        if !has_results {
+            // Java may have ended the wait. If not, there is nothing to read.
+            let _ = self.woken.read(&mut [0; 256]);
         }
         Ok(())
     }
 
     fn offer(&mut self, request: &[u8], is_late: bool, out: &mut Output) -> Result<Offer> {
         let input = &mut Input(request);
-        let (slot, tx, history, data, token) = (input.u32()?, input.tx()?, input.u32()?, input.bytes()?, input.text()?);
+        let slot = input.u32()?;
+        let tx = input.tx()?;
+        let history = input.u32()?;
+        let data = input.bytes()?;
+        let token = input.text()?;
         if slot & RESUMES != 0 {
             self.client.resume();
         }
-        let (is_call, slot) = (slot & CALLS != 0, slot & !(RESUMES | CALLS));
+        let is_call = slot & CALLS != 0;
+        let slot = slot & !(RESUMES | CALLS);
         self.participants.clear();
         while !input.0.is_empty() {
             self.participants.push(input.u32()?);
         }
         let retry_token = Some(token).filter(|token| !token.is_empty());
-        let error = match (Request { tx, participants: &self.participants, data, history, retry_token, is_call })
-            .submit(&mut self.client, slot.into())
-        {
+        let request = Request { tx, participants: &self.participants, data, history, retry_token, is_call };
+        let error = match request.submit(&mut self.client, slot.into()) {
             Ok(()) => return Ok(Offer::Taken),
             Err(error) if error.code != Code::Full => error,
             Err(_) if is_late => Error::no_room_for(&self.client, tx),
             Err(_) => return Ok(Offer::NoRoom),
         };
+        // In a client that keeps its order, the requests behind this one must not pass it.
         self.client.stop();
         out.u32(slot).error(&error);
         Ok(Offer::Failed)
@@ -125,7 +139,9 @@ impl Driver {
                 Err(error) => out.error(&error.into()),
             }
             match sent.outcome {
-                Some(Ok(result)) => _ = out.u32(0).bytes(&result),
+                Some(Ok(result)) => {
+                    out.u32(0).bytes(&result);
+                }
                 Some(Err(error)) => out.error(&error.into()),
                 None => {}
             }

@@ -50,7 +50,9 @@ impl<'a> Input<'a> {
     }
 
     pub(crate) fn cursor(&mut self) -> Result<CursorId> {
-        cursor_id(self.optional()?.map(|id| id as u32), self.text()?)
+        let participant = self.optional()?.map(|id| id as u32);
+        let name = self.text()?;
+        cursor_id(participant, name)
     }
 
     /// A position, or -1 and a bookmark's text.
@@ -107,7 +109,9 @@ impl Output {
     pub(crate) fn error(&mut self, error: &Error) {
         self.u32(error.code as u32).raw(&[error.may_have_place.into(), error.retry.into()]);
         self.u64(error.participant.map_or(u64::MAX, u64::from)).bytes(error.text.as_bytes()).count(error.facts.len());
-        error.facts.iter().for_each(|(fact, value)| _ = self.bytes(fact.name().as_bytes()).u64(*value));
+        for (fact, value) in &error.facts {
+            self.bytes(fact.name().as_bytes()).u64(*value);
+        }
     }
 
     fn part(&mut self, id: NodeId, seq: ParticipantSeq, history: usize) {
@@ -144,12 +148,16 @@ impl Output {
 
     pub(crate) fn batch(&mut self, batch: &Batch) {
         self.batch_head(batch.bookmark(), batch.len());
-        batch.iter().for_each(|found| self.transaction(&found));
+        for found in batch.iter() {
+            self.transaction(&found);
+        }
     }
 
     pub(crate) fn transaction(&mut self, found: &Transaction<'_>) {
         self.raw(&found.tx.bytes()).u64(found.order.get()).u64(found.ts.get()).u64(found.seq.get());
         self.u64(found.sender.unwrap_or_default().get()).bytes(found.data).count(found.parts().len());
-        found.parts().for_each(|(id, seq)| self.part(id, seq, 0));
+        for (id, seq) in found.parts() {
+            self.part(id, seq, 0);
+        }
     }
 }

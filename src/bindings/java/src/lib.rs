@@ -39,7 +39,8 @@ pub unsafe extern "system" fn Java_ordain_Native_invoke(
     len: jint,
 ) -> jbyteArray {
     // SAFETY: the JVM gives a valid environment, and the caller's array has `len` bytes.
-    let (bytes, mut out) = (unsafe { bytes_of(env, input, len) }, Output::new());
+    let bytes = unsafe { bytes_of(env, input, len) };
+    let mut out = Output::new();
     let mut input = Input(&bytes);
     // SAFETY: see the crate's comment.
     let object = unsafe { std::ptr::with_exposed_provenance::<Object>(handle as usize).as_ref() };
@@ -98,7 +99,9 @@ pub unsafe extern "system" fn Java_ordain_Native_verdict(
 #[unsafe(no_mangle)]
 pub unsafe extern "system" fn Java_ordain_Native_wake(_: *mut JNIEnv, _: jclass, waker: jint) {
     // SAFETY: the descriptor is open, and is not closed here.
-    let _a_full_socket_wakes_too = ManuallyDrop::new(unsafe { UnixStream::from_raw_fd(waker) }).write(&[0]);
+    let mut waker = ManuallyDrop::new(unsafe { UnixStream::from_raw_fd(waker) });
+    // The write fails only if unread bytes end the wait anyway.
+    let _ = waker.write(&[0]);
 }
 
 /// Frees an object.

@@ -51,13 +51,22 @@ pub(crate) enum Object {
 
 pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
     match (object, operation) {
-        (None, op::PRINCIPAL) => _ = out.u64(Principal::of(input.text()?).map_err(Error::argument)?.get()),
-        (None, op::BOOKMARK_AT) => {
-            let (last, seq) = (input.bookmark()?, ParticipantSeq::new(input.u64()?));
-            let (order, ts) = (OrderNo::new(input.u64()?), Timestamp::new(input.u64()?));
-            out.bytes(last.after(seq, order, ts, input.tx()?).to_string().as_bytes());
+        (None, op::PRINCIPAL) => {
+            let principal = Principal::of(input.text()?).map_err(Error::argument)?;
+            out.u64(principal.get());
         }
-        (None, outcomes::TICKET) => _ = out.bytes(outcomes::ticket(input)?.to_string().as_bytes()),
+        (None, op::BOOKMARK_AT) => {
+            let last = input.bookmark()?;
+            let seq = ParticipantSeq::new(input.u64()?);
+            let order = OrderNo::new(input.u64()?);
+            let ts = Timestamp::new(input.u64()?);
+            let tx = input.tx()?;
+            out.bytes(last.after(seq, order, ts, tx).to_string().as_bytes());
+        }
+        (None, outcomes::TICKET) => {
+            let ticket = outcomes::ticket(input)?;
+            out.bytes(ticket.to_string().as_bytes());
+        }
         (None, _) => {
             let object = Box::new(open(operation, input, out)?);
             out.u64(Box::into_raw(object).expose_provenance() as u64);
@@ -76,12 +85,14 @@ pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_
         (Some(Object::Outcomes(shared)), _) => outcomes::call(shared, operation, input, out)?,
         (Some(Object::Reader(reader)), op::CLOSE) => reader.close(),
         (Some(Object::Reader(reader)), op::BOOKMARK_BEFORE) => {
-            let (id, time) = (input.optional()?.map(|id| NodeId::new(id as u32)), Timestamp::new(input.u64()?));
+            let id = input.optional()?.map(|id| NodeId::new(id as u32));
+            let time = Timestamp::new(input.u64()?);
             let bookmark = reader.call(no_check, |reader| Ok(reader.bookmark_before(id, time)?))?;
             out.bytes(bookmark.to_string().as_bytes());
         }
         (Some(Object::Reader(reader)), _) => {
-            out.batch(&reader.call(no_check, |reader| query(operation, input)?.run(reader))?);
+            let batch = reader.call(no_check, |reader| query(operation, input)?.run(reader))?;
+            out.batch(&batch);
         }
         (Some(Object::Registry(shared)), op::CLOSE) => shared.close(),
         (Some(Object::Registry(shared)), _) => shared.call(no_check, |own| registry(own, operation, input, out))?,
@@ -90,16 +101,21 @@ pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_
 }
 
 fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Object> {
-    let connector = connector(input.text()?, input.text()?.as_ref(), input.u64()?)?;
+    let servers = input.text()?;
+    let key_file = input.text()?;
+    let instance = input.u64()?;
+    let connector = connector(servers, key_file.as_ref(), instance)?;
     let options: Options = ClientOptions { timeout_ms: input.u64()?, in_flight_max: input.u32()? as usize }.into();
     let reader = || Ok(connector.reader(options.timeout)?);
     Ok(match operation {
         op::OPEN_CLIENT | op::OPEN_CLIENT_IN_ORDER => {
             let connector = if operation == op::OPEN_CLIENT { connector } else { connector.in_order() };
-            Object::Client(Mutex::new(Guarded::open(|| Driver::connect(&connector, options, out))?).into())
+            let driver = Guarded::open(|| Driver::connect(&connector, options, out))?;
+            Object::Client(Box::new(Mutex::new(driver)))
         }
         op::OPEN_SUBSCRIPTION => {
-            let (cursor, from) = (input.cursor()?, input.bookmark()?);
+            let cursor = input.cursor()?;
+            let from = input.bookmark()?;
             out.batch_head(from, 0);
             Object::Subscription(SharedSubscription::open(|| Ok(connector.subscribe_at(cursor, from)?))?)
         }
@@ -117,8 +133,11 @@ fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Objec
 fn subscription(feed: &SharedSubscription, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
     match operation {
         op::NEXT_BATCH => {
-            let (batch, is_ack_due) =
-                feed.next_batch(input.u32()? as usize, Span::new(input.u64()?), false, no_check)?;
+            let most = input.u32()? as usize;
+            let wait = Span::new(input.u64()?);
+            // Java waits in short slices, and decides itself when to return an empty batch.
+            let ends_for_ack = false;
+            let (batch, is_ack_due) = feed.next_batch(most, wait, ends_for_ack, no_check)?;
             out.u32(is_ack_due.into()).batch(&batch);
         }
         op::ACK => feed.with(|feed| Ok(feed.acknowledge(input.bookmark()?)?))?,
@@ -127,7 +146,11 @@ fn subscription(feed: &SharedSubscription, operation: i32, input: &mut Input<'_>
             out.u64(silence.get()).u32(is_acked.into());
         }
         op::SILENCE_LIMIT => {
-            feed.with(|feed| input.u64().map(|limit| feed.set_silence_limit(Some(Span::new(limit)))))?
+            let limit = Span::new(input.u64()?);
+            feed.with(|feed| {
+                feed.set_silence_limit(Some(limit));
+                Ok(())
+            })?;
         }
         op::CLOSE => feed.close(Span::new(input.u64()?)),
         _ => return Err(unknown(operation)),
@@ -150,15 +173,26 @@ fn registry(registry: &mut Registry, operation: i32, input: &mut Input<'_>, out:
         op::ADD => out.backlog(&registry.add(input.participant()?, input.optional()?)?),
         op::ACK => out.backlog(&registry.ack(input.participant()?, ParticipantSeq::new(input.u64()?))?),
         op::REMOVE => registry.remove(input.participant()?)?,
-        op::LIST => registry.list()?.iter().for_each(|state| out.backlog(state)),
+        op::LIST => {
+            for state in registry.list()? {
+                out.backlog(&state);
+            }
+        }
         op::ADD_CURSOR => {
             let id = input.cursor()?;
-            let options = cursor_options(input.optional()?, input.optional()?, input.optional()?.map(Span::new));
+            let after = input.optional()?;
+            let quota = input.optional()?;
+            let drop_after = input.optional()?.map(Span::new);
+            let options = cursor_options(after, quota, drop_after);
             out.cursor(&registry.add_cursor(id, options)?);
         }
         op::ACK_CURSOR => out.cursor(&registry.ack_cursor(input.cursor()?, ParticipantSeq::new(input.u64()?))?),
         op::REMOVE_CURSOR => registry.remove_cursor(input.cursor()?)?,
-        op::CURSORS => registry.cursors()?.iter().for_each(|state| out.cursor(state)),
+        op::CURSORS => {
+            for state in registry.cursors()? {
+                out.cursor(&state);
+            }
+        }
         _ => return Err(unknown(operation)),
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! The operations of `ordain.Outcomes`, as that class numbers them.
 use ordain_binding::Result;
-use ordain_binding::ordain::{Span, Ticket};
+use ordain_binding::ordain::{Outcomes, Span, Ticket};
 use ordain_binding::shared::SharedOutcomes;
 
 use crate::codec::{Input, Output};
@@ -15,26 +15,49 @@ const GIVE: i32 = 55;
 const NEXT_QUESTION: i32 = 56;
 
 pub(crate) fn ticket(input: &mut Input<'_>) -> Result<Ticket> {
-    Ok(Ticket::new((input.u64()?, input.u64()?, input.tx()?), input.u64()?, std::iter::from_fn(|| input.u32().ok())))
+    let order = input.u64()?;
+    let ts = input.u64()?;
+    let tx = input.tx()?;
+    let sender = input.u64()?;
+    let participants = std::iter::from_fn(|| input.u32().ok());
+    Ok(Ticket::new((order, ts, tx), sender, participants))
+}
+
+fn queue_all(outcomes: &mut Outcomes, input: &mut Input<'_>) -> Result<()> {
+    while !input.0.is_empty() {
+        let ticket = input.text()?.parse()?;
+        let number = input.u32()? as u8;
+        let outcome = input.bytes()?;
+        outcomes.queue(&ticket, number, Ok(outcome))?;
+    }
+    Ok(())
 }
 
 /// A wait that finds nothing writes nothing.
 pub(crate) fn call(outcomes: &SharedOutcomes, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
     match operation {
         ASK => {
-            let (ticket, number) = (input.text()?.parse()?, input.u32()? as u8);
-            out.u32(outcomes.with(|it| Ok(it.ask(&ticket, input.participant()?, number, Span::new(input.u64()?))?))?);
+            let ticket = input.text()?.parse()?;
+            let number = input.u32()? as u8;
+            let participant = input.participant()?;
+            let timeout = Span::new(input.u64()?);
+            let id = outcomes.with(|outcomes| Ok(outcomes.ask(&ticket, participant, number, timeout)?))?;
+            out.u32(id);
         }
-        TAKE => _ = outcomes.take(input.u32()?, Span::new(input.u64()?), no_check)?.map(|bytes| out.bytes(&bytes)),
-        CANCEL => outcomes.cancel(input.u32()?),
-        GIVE => outcomes.with(|it| {
-            let mut given = Ok(());
-            while given.is_ok() && !input.0.is_empty() {
-                given = input
-                    .text()
-                    .and_then(|text| Ok(it.queue(&text.parse()?, input.u32()? as u8, Ok(input.bytes()?))?));
+        TAKE => {
+            let id = input.u32()?;
+            let wait = Span::new(input.u64()?);
+            if let Some(outcome) = outcomes.take(id, wait, no_check)? {
+                out.bytes(&outcome);
             }
-            given.and(it.give_all([]).map_err(Into::into))
+        }
+        CANCEL => outcomes.cancel(input.u32()?),
+        GIVE => outcomes.with(|outcomes| {
+            let queued = queue_all(outcomes, input);
+            // Those before an invalid one are sent too.
+            let sent = outcomes.give_all([]);
+            queued?;
+            Ok(sent?)
         })?,
         NEXT_QUESTION => {
             if let Some(question) = outcomes.next_question(Span::new(input.u64()?), no_check)? {

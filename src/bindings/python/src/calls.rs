@@ -27,10 +27,9 @@ pub(crate) fn check() -> Result<()> {
     let handle = || Python::try_attach(|py| py.check_signals().and_then(|()| log_warnings(py)).err()).flatten();
     // What ends this wait must not end those of a handler.
     let raised = interruptible(|| false, handle);
-    raised.map_or(Ok(()), |raised| {
-        RAISED.set(Some(raised));
-        Err(Error::new(Code::Interrupted, "a signal ended the wait"))
-    })
+    let Some(raised) = raised else { return Ok(()) };
+    RAISED.set(Some(raised));
+    Err(Error::new(Code::Interrupted, "a signal ended the wait"))
 }
 
 /// The result of a call, for Python.
@@ -40,12 +39,16 @@ pub(crate) fn returned<R>(py: Python<'_>, result: Result<R>) -> PyResult<R> {
 
 /// Runs a call that waits, and that calls [`check`] meanwhile.
 pub(crate) fn blocking<R: Send>(py: Python<'_>, call: impl FnOnce() -> Result<R> + Send) -> PyResult<R> {
-    let (result, raised) = (py.detach(call), RAISED.take());
+    let result = py.detach(call);
+    let raised = RAISED.take();
     if let Err(error) = log_warnings(py) {
         // Raising it would lose the result.
         error.write_unraisable(py, None);
     }
-    raised.map_or_else(|| returned(py, result), Err)
+    match raised {
+        Some(raised) => Err(raised),
+        None => returned(py, result),
+    }
 }
 
 /// Like [`blocking`], for a call that waits inside the Rust client.

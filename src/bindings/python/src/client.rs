@@ -29,7 +29,7 @@ impl<'py> Arguments<'py> {
         let is_text = participants.is_instance_of::<PyString>() || participants.is_instance_of::<PyBytes>();
         let ids = participants.try_iter().ok().filter(|_| !is_text);
         let ids = ids.ok_or_else(|| wrong_type(participants, "participants", "an iterable of int"))?;
-        // It may be endless.
+        // The iterator may be endless.
         let participants: Vec<u32> =
             ids.take(PARTICIPANTS_MAX + 1).map(|id| number(&id?, "participant")).collect::<PyResult<_>>()?;
         if participants.len() > PARTICIPANTS_MAX {
@@ -94,7 +94,7 @@ impl Client {
     ) -> PyResult<Place> {
         let arguments = Arguments::of(tx, participants, data, history)?;
         let request = arguments.request(retry_token, false);
-        blocking(tx.py(), || self.0.send(&request, check)?.result).map(Place::from)
+        blocking(tx.py(), || self.0.send(&request, check)?.place).map(Place::from)
     }
 
     #[pyo3(signature = (tx, participants, data = None, *, retry_token = None))]
@@ -108,7 +108,9 @@ impl Client {
         let arguments = Arguments::of(tx, participants, data, None)?;
         let request = arguments.request(retry_token, true);
         blocking(tx.py(), || {
-            self.0.send(&request, check).and_then(|it| it.result.and(it.reply.unwrap_or(Ok(Vec::new()))))
+            let finished = self.0.send(&request, check)?;
+            finished.place?;
+            finished.result.unwrap_or(Ok(Vec::new()))
         })
     }
 
@@ -122,7 +124,9 @@ impl Client {
         retry_token: Option<&str>,
         user: Option<Py<PyAny>>,
     ) -> PyResult<bool> {
-        self._submit_to(0, tx, participants, data, history, retry_token, user, false, false)
+        let is_call = false;
+        let wait = false;
+        self._submit_to(0, tx, participants, data, history, retry_token, user, is_call, wait)
     }
 
     #[expect(clippy::too_many_arguments, reason = "a tuple would cost Python an allocation for each request")]
@@ -139,7 +143,8 @@ impl Client {
         wait: bool,
     ) -> PyResult<bool> {
         let arguments = Arguments::of(tx, participants, data, history)?;
-        let (request, channel) = (arguments.request(retry_token, is_call), Channel::Polled(channel));
+        let request = arguments.request(retry_token, is_call);
+        let channel = Channel::Polled(channel);
         if wait {
             return blocking(tx.py(), || self.0.submit(&request, channel, user, check)).map(|()| true);
         }
@@ -161,7 +166,8 @@ impl Client {
     }
 
     fn _stop(&self) {
-        let _a_closed_client_sends_nothing = self.0.with(|client| {
+        // This fails only for a client that sends nothing any more.
+        let _ = self.0.with(|client| {
             client.stop();
             Ok(())
         });

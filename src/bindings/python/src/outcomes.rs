@@ -18,7 +18,7 @@ type Ended = (u32, Vec<u8>, Option<PyErr>);
 
 fn question(py: Python<'_>, found: Option<Question>) -> PyResult<Option<Bound<'_, PyAny>>> {
     static QUESTION: PyOnceLock<Py<PyType>> = PyOnceLock::new();
-    found.map(|it| named(py, &QUESTION, "Question")?.call1((it.order.get(), it.number))).transpose()
+    found.map(|found| named(py, &QUESTION, "Question")?.call1((found.order.get(), found.number))).transpose()
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
@@ -43,26 +43,35 @@ impl Outcomes {
         timeout: Option<f64>,
     ) -> PyResult<Option<Vec<u8>>> {
         let id = self._ask(ticket, participant, number, timeout)?;
-        blocking(participant.py(), || self.0.take(id, Span::new(u64::MAX), check)).inspect_err(|_| self.0.cancel(id))
+        // The question has the timeout, so the wait needs none.
+        let outcome = blocking(participant.py(), || self.0.take(id, Span::new(u64::MAX), check));
+        if outcome.is_err() {
+            self.0.cancel(id);
+        }
+        outcome
     }
 
     #[pyo3(signature = (ticket, outcome, *, number = None))]
     fn give(&self, ticket: &str, outcome: &Bound<'_, PyAny>, number: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
-        let (outcome, number) = (bytes(outcome)?, number_or(number, "number", 0)?);
-        returned(outcome.py(), self.0.with(|it| Ok(it.give(&ticket.parse()?, number, outcome.as_bytes())?)))
+        let outcome = bytes(outcome)?;
+        let number = number_or(number, "number", 0)?;
+        returned(outcome.py(), self.0.with(|outcomes| Ok(outcomes.give(&ticket.parse()?, number, outcome.as_bytes())?)))
     }
 
     /// The next turn sends it.
     fn _queue(&self, ticket: &str, outcome: &Bound<'_, PyAny>, number: &Bound<'_, PyAny>) -> PyResult<()> {
-        let (outcome, number) = (bytes(outcome)?, convert::number(number, "number")?);
-        returned(
-            outcome.py(),
-            self.0.with(|it| Ok(it.queue(&ticket.parse()?, number, Ok(outcome.as_bytes())).and(it.check())?)),
-        )
+        let outcome = bytes(outcome)?;
+        let number = convert::number(number, "number")?;
+        let result = self.0.with(|outcomes| {
+            let queued = outcomes.queue(&ticket.parse()?, number, Ok(outcome.as_bytes()));
+            let checked = outcomes.check();
+            Ok(queued.and(checked)?)
+        });
+        returned(outcome.py(), result)
     }
 
     fn _flush(&self, py: Python<'_>) -> PyResult<()> {
-        returned(py, self.0.with(|it| Ok(it.give_all([])?)))
+        returned(py, self.0.with(|outcomes| Ok(outcomes.give_all([])?)))
     }
 
     #[pyo3(signature = (*, timeout = None))]
@@ -82,9 +91,11 @@ impl Outcomes {
         number: Option<&Bound<'_, PyAny>>,
         timeout: Option<f64>,
     ) -> PyResult<u32> {
-        let (py, id) = (participant.py(), NodeId::new(convert::number(participant, "participant")?));
-        let (number, timeout) = (number_or(number, "number", 0)?, wait(py, timeout)?);
-        returned(py, self.0.with(|it| Ok(it.ask(&ticket.parse()?, id, number, timeout)?)))
+        let py = participant.py();
+        let id = NodeId::new(convert::number(participant, "participant")?);
+        let number = number_or(number, "number", 0)?;
+        let timeout = wait(py, timeout)?;
+        returned(py, self.0.with(|outcomes| Ok(outcomes.ask(&ticket.parse()?, id, number, timeout)?)))
     }
 
     fn _cancel(&self, id: u32) {
@@ -92,18 +103,20 @@ impl Outcomes {
     }
 
     fn _question<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        question(py, returned(py, self.0.with(|it| Ok(it.next_question()?)))?)
+        question(py, returned(py, self.0.with(|outcomes| Ok(outcomes.next_question()?)))?)
     }
 
     fn _attach(&self, py: Python<'_>) -> PyResult<i32> {
-        returned(py, self.0.leave_to_caller().and_then(|()| self.0.with(|it| Ok(it.as_fd().as_raw_fd()))))
+        returned(py, self.0.leave_to_caller())?;
+        returned(py, self.0.with(|outcomes| Ok(outcomes.as_fd().as_raw_fd())))
     }
 
     fn _turn(&self, py: Python<'_>) -> PyResult<(Vec<Ended>, bool, Option<f64>)> {
         let (ended, has_question, sleep) = blocking(py, || {
-            self.0.with(|it| {
-                it.poll(Span::default())?;
-                Ok((Vec::from_iter(std::iter::from_fn(|| it.next_outcome())), it.has_question(), it.sleep_max()))
+            self.0.with(|outcomes| {
+                outcomes.poll(Span::default())?;
+                let ended: Vec<_> = std::iter::from_fn(|| outcomes.next_outcome()).collect();
+                Ok((ended, outcomes.has_question(), outcomes.sleep_max()))
             })
         })?;
         let ended = ended.into_iter().map(|(id, result)| match result {

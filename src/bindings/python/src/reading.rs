@@ -21,9 +21,11 @@ fn position(value: &Bound<'_, PyAny>) -> PyResult<Bookmark> {
     if let Ok(text) = value.cast::<PyString>() {
         return bookmark(value.py(), text.to_str()?);
     }
-    let pair: (Bound<'_, PyAny>, Bound<'_, PyAny>) =
+    let (instance, seq): (Bound<'_, PyAny>, Bound<'_, PyAny>) =
         value.extract().map_err(|_| wrong_type(value, "position", "an ordain.Position or a bookmark"))?;
-    Ok(Position::new(Instance::new(number(&pair.0, "instance")?), ParticipantSeq::new(number(&pair.1, "seq")?)).into())
+    let instance = Instance::new(number(&instance, "instance")?);
+    let seq = ParticipantSeq::new(number(&seq, "seq")?);
+    Ok(Position::new(instance, seq).into())
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
@@ -61,7 +63,8 @@ impl Subscription {
         ends_for_ack: bool,
     ) -> PyResult<(Batch, bool)> {
         let py = most.py();
-        let (most, wait) = (number(most, "most")?, wait(py, timeout)?);
+        let most = number(most, "most")?;
+        let wait = wait(py, timeout)?;
         let (batch, is_ack_due) = blocking(py, || self.0.next_batch(most, wait, ends_for_ack, check))?;
         Ok((Batch::of(py, &batch)?, is_ack_due))
     }
@@ -117,7 +120,8 @@ impl Reader {
         timeout: f64,
         instance: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Self> {
-        let (timeout, connector) = (options(servers.py(), timeout, 1)?.timeout, connector(servers, &key, instance)?);
+        let timeout = options(servers.py(), timeout, 1)?.timeout;
+        let connector = connector(servers, &key, instance)?;
         returned(servers.py(), Exclusive::open(timeout, || Ok(connector.reader(timeout)?))).map(Self)
     }
 
@@ -132,7 +136,8 @@ impl Reader {
         first: Option<&Bound<'_, PyAny>>,
         limit: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Vec<Transaction>> {
-        let (id, first) = (NodeId::new(number(participant, "participant")?), number_or(first, "first", 0)?);
+        let id = NodeId::new(number(participant, "participant")?);
+        let first = number_or(first, "first", 0)?;
         self.query(participant.py(), Lookup::Participant(id, ParticipantSeq::new(first)), limit)
     }
 

@@ -19,7 +19,8 @@ fn backlog(py: Python<'_>, state: BacklogState) -> PyResult<Bound<'_, PyAny>> {
 fn cursor(py: Python<'_>, state: BacklogState) -> PyResult<Bound<'_, PyAny>> {
     static CURSOR: PyOnceLock<Py<PyType>> = PyOnceLock::new();
     let BacklogState { cursor, acked, last, bytes, quota, oldest, drop_after, .. } = state;
-    let (id, oldest) = (cursor.participant().map(NodeId::get), oldest.map(|ts| ts.get()));
+    let id = cursor.participant().map(NodeId::get);
+    let oldest = oldest.map(|ts| ts.get());
     let seconds = drop_after.map(|span| span.get() as f64 / 1e9);
     named(py, &CURSOR, "Cursor")?.call1((id, cursor.name(), acked.get(), last.get(), bytes, quota, oldest, seconds))
 }
@@ -41,7 +42,8 @@ impl Registry {
         timeout: f64,
         instance: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Self> {
-        let (timeout, connector) = (options(servers.py(), timeout, 1)?.timeout, connector(servers, &key, instance)?);
+        let timeout = options(servers.py(), timeout, 1)?.timeout;
+        let connector = connector(servers, &key, instance)?;
         returned(servers.py(), Exclusive::open(timeout, || Ok(connector.reader(timeout)?.into()))).map(Self)
     }
 
@@ -51,13 +53,15 @@ impl Registry {
         participant: &Bound<'py, PyAny>,
         quota: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let (py, id) = (participant.py(), NodeId::new(number(participant, "participant")?));
+        let py = participant.py();
+        let id = NodeId::new(number(participant, "participant")?);
         let quota = quota.map(|quota| number(quota, "quota")).transpose()?;
         backlog(py, blocking(py, || self.0.call(check, |registry| Ok(registry.add(id, quota)?)))?)
     }
 
     fn ack<'py>(&self, participant: &Bound<'py, PyAny>, seq: &Bound<'_, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-        let (py, id) = (participant.py(), NodeId::new(number(participant, "participant")?));
+        let py = participant.py();
+        let id = NodeId::new(number(participant, "participant")?);
         let seq = ParticipantSeq::new(number(seq, "seq")?);
         backlog(py, blocking(py, || self.0.call(check, |registry| Ok(registry.ack(id, seq)?)))?)
     }
@@ -97,7 +101,8 @@ impl Registry {
         name: &str,
         seq: &Bound<'py, PyAny>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let (py, seq) = (seq.py(), ParticipantSeq::new(number(seq, "seq")?));
+        let py = seq.py();
+        let seq = ParticipantSeq::new(number(seq, "seq")?);
         let id = cursor_id(py, participant, name)?;
         cursor(py, blocking(py, || self.0.call(check, |registry| Ok(registry.ack_cursor(id, seq)?)))?)
     }

@@ -68,7 +68,7 @@ impl Place {
 
     #[getter]
     fn ticket(&self) -> String {
-        Ticket::new((self.order, self.ts_ns, TxId::new(self.tx)), 0, self.parts.iter().map(|part| part.0)).to_string()
+        Ticket::new((self.order, self.ts_ns, TxId::new(self.tx)), 0, self.parts.iter().map(|(id, ..)| *id)).to_string()
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
@@ -136,17 +136,22 @@ pub(crate) enum Ended {
 }
 
 pub(crate) fn outcomes(py: Python<'_>, ended: Vec<shared::Finished<Py<PyAny>>>) -> PyResult<Vec<Ended>> {
-    let outcomes = ended.into_iter().map(|shared::Finished { tx, user, result, reply }| {
-        let (tx, user) = (tx.bytes(), user.unwrap_or_else(|| py.None()));
-        Ok(match (result.map_err(|it| error_fields(&it)), reply) {
-            (place, Some(reply)) => {
-                Ended::Call(Reply { tx, user, place: place.ok(), result: reply.map_err(|it| error_fields(&it)) })
-            }
-            (Ok(place), None) => Ended::Send(SendOutcome { tx, user, result: Ok(Py::new(py, Place::from(place))?) }),
-            (Err(error), None) => Ended::Send(SendOutcome { tx, user, result: Err(error) }),
-        })
-    });
-    outcomes.collect()
+    let mut outcomes = Vec::with_capacity(ended.len());
+    for finished in ended {
+        let tx = finished.tx.bytes();
+        let user = finished.user.unwrap_or_else(|| py.None());
+        if let Some(result) = finished.result {
+            let result = result.map_err(|error| error_fields(&error));
+            outcomes.push(Ended::Call(Reply { tx, user, place: finished.place.ok(), result }));
+        } else {
+            let result = match finished.place {
+                Ok(place) => Ok(Py::new(py, Place::from(place))?),
+                Err(error) => Err(error_fields(&error)),
+            };
+            outcomes.push(Ended::Send(SendOutcome { tx, user, result }));
+        }
+    }
+    Ok(outcomes)
 }
 
 #[pymethods]
@@ -244,7 +249,7 @@ impl Transaction {
         Ticket::new(
             (self.order, self.ts_ns, TxId::new(self.tx)),
             self.sender.unwrap_or(0),
-            self.parts.iter().map(|part| part.0),
+            self.parts.iter().map(|(id, ..)| *id),
         )
         .to_string()
     }

@@ -1,6 +1,6 @@
-//! A client that threads share. Their requests are in flight together, and each outcome goes to its request's channel.
+//! A client that threads share. Their requests are in flight together, and each goes to its channel when it ends.
 //!
-//! **Limits**: a channel has at most `in_flight_max` requests in flight plus uncollected outcomes.
+//! **Limits**: a channel has at most `in_flight_max` requests in flight plus uncollected ones.
 use std::collections::{BTreeMap, HashMap};
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -22,7 +22,7 @@ const CLOSE_WAIT_BLOCKED: Span = Span::secs(1);
 /// How many transactions the warning at close names.
 const NAMED_MAX: usize = 8;
 
-/// Who collects an outcome.
+/// Who collects a finished request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Channel {
     /// [`SharedClient::poll`] with this number. Closing returns what is left of number 0.
@@ -38,22 +38,29 @@ pub struct Finished<U> {
     /// What was submitted with it.
     pub user: Option<U>,
     /// Its place, or why it has none.
-    pub result: Result<Place>,
+    pub place: Result<Place>,
     /// For a call: the participant's result, or why that did not come.
-    pub reply: Option<Result<Vec<u8>>>,
+    pub result: Option<Result<Vec<u8>>>,
 }
 
 struct Queue<U> {
     in_flight: usize,
-    outcomes: Vec<Finished<U>>,
+    finished: Vec<Finished<U>>,
     /// A request was refused for backpressure, whose end is to end the next poll.
     was_held_back: bool,
 }
 
+/// A request in flight.
+struct Pending<U> {
+    handle: Handle,
+    channel: Channel,
+    user: Option<U>,
+    is_call: bool,
+}
+
 struct State<U> {
     client: Option<Client>,
-    /// The last field says that it is a call.
-    requests: HashMap<u64, (Handle, Channel, Option<U>, bool)>,
+    requests: HashMap<u64, Pending<U>>,
     queues: BTreeMap<Channel, Queue<U>>,
     submitted: u64,
     in_flight_max: usize,
@@ -71,16 +78,21 @@ struct Failures {
 }
 
 impl Failures {
-    fn add<U>(&mut self, outcome: &Finished<U>) {
-        let Err(error) = &outcome.result else { return };
+    fn add<U>(&mut self, finished: &Finished<U>) {
+        let Err(error) = &finished.place else { return };
         self.count += 1;
-        self.named.extend((self.count <= NAMED_MAX).then(|| outcome.tx.to_string()));
-        self.first.get_or_insert_with(|| error.clone());
+        if self.count <= NAMED_MAX {
+            self.named.push(finished.tx.to_string());
+        }
+        if self.first.is_none() {
+            self.first = Some(error.clone());
+        }
     }
 
     fn warn(self) {
         let Self { count, named, first: Some(first) } = self else { return };
-        let (named, more) = (named.join(", "), if count > NAMED_MAX { ", ..." } else { "" });
+        let named = named.join(", ");
+        let more = if count > NAMED_MAX { ", ..." } else { "" };
         warnings::push(&format!(
             "the client was closed, and {count} transactions were given up or had failed ({named}{more}); the first: {first}"
         ));
@@ -106,11 +118,11 @@ impl<U> State<U> {
     }
 
     fn queue(&mut self, channel: Channel) -> &mut Queue<U> {
-        self.queues.entry(channel).or_insert(Queue { in_flight: 0, outcomes: Vec::new(), was_held_back: false })
+        self.queues.entry(channel).or_insert(Queue { in_flight: 0, finished: Vec::new(), was_held_back: false })
     }
 
     fn has_polled_requests(&self) -> bool {
-        self.requests.values().any(|(_, channel, ..)| matches!(channel, Channel::Polled(_)))
+        self.requests.values().any(|pending| matches!(pending.channel, Channel::Polled(_)))
     }
 
     fn is_held_back(&self) -> bool {
@@ -120,48 +132,78 @@ impl<U> State<U> {
 
     /// False if there is no room.
     fn submit(&mut self, request: &Request<'_>, channel: Channel, user: &mut Option<U>) -> Result<bool> {
-        let used = self.queues.get(&channel).map_or(0, |queue| queue.in_flight + queue.outcomes.len());
-        let (id, has_room, client) = (self.submitted, used < self.in_flight_max, self.client()?);
-        let handle = match has_room.then(|| request.queue(client, id)) {
-            Some(Ok(handle)) => handle,
-            Some(Err(error)) if error.code != Code::Full => return Err(error),
-            _ => return Ok(false),
+        let used = self.queues.get(&channel).map_or(0, |queue| queue.in_flight + queue.finished.len());
+        let id = self.submitted;
+        let has_room = used < self.in_flight_max;
+        // A closed client says so, also when it has no room.
+        let client = self.client()?;
+        if !has_room {
+            return Ok(false);
+        }
+        let handle = match request.queue(client, id) {
+            Ok(handle) => handle,
+            Err(error) if error.code == Code::Full => return Ok(false),
+            Err(error) => return Err(error),
         };
-        self.requests.insert(id, (handle, channel, user.take(), request.is_call));
+        self.requests.insert(id, Pending { handle, channel, user: user.take(), is_call: request.is_call });
         self.submitted += 1;
         let queue = self.queue(channel);
-        (queue.in_flight, queue.was_held_back) = (queue.in_flight + 1, false);
+        queue.in_flight += 1;
+        queue.was_held_back = false;
         Ok(true)
     }
 
-    /// Moves results to their channels. `reason` replaces their errors.
+    /// Moves finished requests to their channels. `reason` replaces their errors.
     fn collect(&mut self, reason: Option<&Error>) {
         while let Some(sent) = self.client.as_mut().and_then(Client::next_sent) {
-            let Some((_, channel, user, is_call)) = self.requests.remove(&sent.user) else { continue };
-            let result = sent.result.map_err(|error| reason.cloned().unwrap_or_else(|| error.into()));
-            let reply = sent.outcome.map(|it| it.map_err(|error| reason.cloned().unwrap_or_else(|| error.into())));
-            let reply = reply.or_else(|| result.as_ref().err().filter(|_| is_call).cloned().map(Err));
-            let outcome = Finished { tx: sent.tx, user, result, reply };
-            if let Some(queue) = self.queues.get_mut(&channel) {
+            let Some(pending) = self.requests.remove(&sent.user) else { continue };
+            let explain = |error: Error| reason.cloned().unwrap_or(error);
+            let place = sent.result.map_err(|error| explain(error.into()));
+            let result = match (sent.outcome, &place) {
+                (Some(result), _) => Some(result.map_err(|error| explain(error.into()))),
+                // A call without a place has no result, for the same reason.
+                (None, Err(error)) if pending.is_call => Some(Err(error.clone())),
+                (None, _) => None,
+            };
+            let finished = Finished { tx: sent.tx, user: pending.user, place, result };
+            if let Some(queue) = self.queues.get_mut(&pending.channel) {
                 queue.in_flight -= 1;
-                queue.outcomes.push(outcome);
+                queue.finished.push(finished);
             } else {
-                self.failures.add(&outcome);
+                // The channel was abandoned, so only closing can report a failure.
+                self.failures.add(&finished);
             }
         }
     }
 
     fn give_up(&mut self, is_chosen: impl Fn(Channel) -> bool, reason: Option<&Error>) {
         let Some(client) = &mut self.client else { return };
-        let chosen = self.requests.values().filter(|(_, channel, ..)| is_chosen(*channel));
-        chosen.for_each(|(handle, ..)| client.give_up(*handle));
+        for pending in self.requests.values() {
+            if is_chosen(pending.channel) {
+                client.give_up(pending.handle);
+            }
+        }
         self.collect(reason);
+    }
+
+    /// Warns of the failures that nobody has collected. A blocked caller learns of its own.
+    fn warn_of_failures(&mut self) {
+        let mut failures = std::mem::take(&mut self.failures);
+        for (channel, queue) in &self.queues {
+            if matches!(channel, Channel::Polled(_)) {
+                for finished in &queue.finished {
+                    failures.add(finished);
+                }
+            }
+        }
+        failures.warn();
     }
 }
 
 impl<U: Send + 'static> Driven for State<U> {
     fn drive(&mut self) -> Result<()> {
-        let driven = self.client.as_mut().map_or(Ok(()), |client| crate::drive(client, Span::default()));
+        let Some(client) = &mut self.client else { return Ok(()) };
+        let driven = crate::drive(client, Span::default());
         self.collect(None);
         driven
     }
@@ -223,7 +265,7 @@ impl<U: Send + 'static> SharedClient<U> {
     pub fn sleep_max(&self) -> Result<Option<std::time::Duration>> {
         self.shared.with(|state| {
             let sleep = state.client()?.sleep_max();
-            Ok(if state.queue(Channel::Polled(0)).outcomes.is_empty() { sleep } else { Some(Default::default()) })
+            Ok(if state.queue(Channel::Polled(0)).finished.is_empty() { sleep } else { Some(Default::default()) })
         })
     }
 
@@ -236,7 +278,7 @@ impl<U: Send + 'static> SharedClient<U> {
     pub fn try_submit(&self, request: &Request<'_>, channel: Channel, user: &mut Option<U>) -> Result<bool> {
         self.shared.with(|state| {
             let has_line = self.has_line();
-            let is_taken = !has_line && state.submit(request, channel, user)?;
+            let is_taken = if has_line { false } else { state.submit(request, channel, user)? };
             if !is_taken && matches!(channel, Channel::Polled(_)) {
                 state.queue(channel).was_held_back = has_line || state.is_held_back();
             }
@@ -246,7 +288,8 @@ impl<U: Send + 'static> SharedClient<U> {
 
     /// Queues a request. Waits in line for room, at most for the timeout.
     pub fn submit(&self, request: &Request<'_>, channel: Channel, mut user: Option<U>, check: Check) -> Result<()> {
-        if self.try_submit(request, channel, &mut user)? {
+        let is_taken = self.try_submit(request, channel, &mut user)?;
+        if is_taken {
             return Ok(());
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -254,7 +297,8 @@ impl<U: Send + 'static> SharedClient<U> {
             if is_late {
                 return Err(Error::no_room_for(state.client()?, request.tx));
             }
-            Ok(state.submit(request, channel, &mut user)?.then_some(()))
+            let is_taken = state.submit(request, channel, &mut user)?;
+            Ok(is_taken.then_some(()))
         });
         // Relaxed: a poll that misses this sees it at its next check.
         self.waiting.fetch_sub(1, Ordering::Relaxed);
@@ -272,33 +316,46 @@ impl<U: Send + 'static> SharedClient<U> {
         });
         self.shared.with(|state| {
             if state.queue(channel).in_flight > 0 {
-                state.give_up(|other| other == channel, waited.map_err(Error::undecided).err().as_ref());
+                // Without an error of the wait, the time is up, and the client knows best why no answer came.
+                let reason = waited.err().map(Error::undecided);
+                state.give_up(|other| other == channel, reason.as_ref());
             }
-            let outcome = state.queues.remove(&channel).and_then(|mut queue| queue.outcomes.pop());
-            outcome.ok_or_else(|| Error::closed().undecided())
+            let finished = state.queues.remove(&channel).and_then(|mut queue| queue.finished.pop());
+            finished.ok_or_else(|| Error::closed().undecided())
         })
     }
 
-    /// Waits at most `wait` for outcomes of a channel, or for the end of backpressure.
+    /// Waits at most `wait` for finished requests of a channel, or for the end of backpressure.
     pub fn poll(&self, channel: Channel, wait: Span, check: Check) -> Result<Vec<Finished<U>>> {
         self.shared.wait(Turn::Any, clock::monotonic().plus(wait), check, |state, is_late| {
-            let (has_room, is_closing) = (!self.has_line() && !state.is_held_back(), state.is_closing);
+            let has_room = !self.has_line() && !state.is_held_back();
+            let is_closing = state.is_closing;
             let queue = state.queue(channel);
-            if is_closing && queue.in_flight == 0 && queue.outcomes.is_empty() {
+            if is_closing && queue.in_flight == 0 && queue.finished.is_empty() {
                 return Err(Error::closed());
             }
-            let takes_more = has_room && std::mem::take(&mut queue.was_held_back);
-            Ok((is_late || takes_more || !queue.outcomes.is_empty()).then(|| std::mem::take(&mut queue.outcomes)))
+            let takes_more = has_room && queue.was_held_back;
+            if takes_more {
+                queue.was_held_back = false;
+            }
+            if is_late || takes_more || !queue.finished.is_empty() {
+                return Ok(Some(std::mem::take(&mut queue.finished)));
+            }
+            Ok(None)
         })
     }
 
     /// Ends a channel for good. Its requests go on, and closing reports those that fail.
     pub fn abandon(&self, channel: Channel) {
-        let _dropped_outside_the_lock = self.shared.with(|state| {
-            let outcomes = state.queues.remove(&channel).map(|queue| queue.outcomes).unwrap_or_default();
-            outcomes.iter().for_each(|outcome| state.failures.add(outcome));
-            Ok(outcomes)
+        let uncollected = self.shared.with(|state| {
+            let Some(queue) = state.queues.remove(&channel) else { return Ok(Vec::new()) };
+            for finished in &queue.finished {
+                state.failures.add(finished);
+            }
+            Ok(queue.finished)
         });
+        // Dropping the language's values may run its code, so that happens outside the lock.
+        drop(uncollected);
     }
 
     /// Waits for a retry token, at most for the timeout.
@@ -314,20 +371,22 @@ impl<U: Send + 'static> SharedClient<U> {
             if state.has_polled_requests() {
                 return Ok(is_late.then_some(false));
             }
-            let mut outcomes = state.queues.values().flat_map(|queue| &queue.outcomes);
-            Ok(Some(state.failures.count == 0 && outcomes.all(|outcome| outcome.result.is_ok())))
+            let mut uncollected = state.queues.values().flat_map(|queue| &queue.finished);
+            Ok(Some(state.failures.count == 0 && uncollected.all(|finished| finished.place.is_ok())))
         });
         if is_well == Ok(true) { Vec::new() } else { self.close(Some(Span::default()), check) }
     }
 
     /// Refuses new requests, waits at most `wait` for those in flight, and gives up the rest. Warns of failures that
-    /// nobody has collected. Returns the uncollected outcomes of channel 0.
+    /// nobody has collected. Returns the uncollected requests of channel 0.
     pub fn close(&self, wait: Option<Span>, check: Check) -> Vec<Finished<U>> {
-        let (now, wait) = (clock::monotonic(), wait.unwrap_or(self.timeout.min(CLOSE_WAIT)));
+        let now = clock::monotonic();
+        let wait = wait.unwrap_or(self.timeout.min(CLOSE_WAIT));
         let text = "the client was closed before an answer came; the transaction may still be ordered, so retry it with \
                     the same id";
         let reason = Error::new(Code::Closed, text).undecided();
-        let _the_rest_is_given_up = self.shared.wait(Turn::Any, now.plus(wait), check, |state, is_late| {
+        // However this wait ends, what is left is given up below.
+        let _ = self.shared.wait(Turn::Any, now.plus(wait), check, |state, is_late| {
             state.is_closing = true;
             if clock::monotonic().since(now) >= CLOSE_WAIT_BLOCKED {
                 state.give_up(|channel| matches!(channel, Channel::Blocked(_)), Some(&reason));
@@ -337,12 +396,11 @@ impl<U: Send + 'static> SharedClient<U> {
         let closed = self.shared.close(|state| {
             state.is_closing = true;
             state.give_up(|_| true, Some(&reason));
-            if state.client.take().is_some() {
-                let polled = state.queues.iter().filter(|(channel, _)| matches!(channel, Channel::Polled(_)));
-                polled.flat_map(|(_, queue)| &queue.outcomes).for_each(|outcome| state.failures.add(outcome));
-                std::mem::take(&mut state.failures).warn();
+            if let Some(client) = state.client.take() {
+                drop(client);
+                state.warn_of_failures();
             }
-            Ok(std::mem::take(&mut state.queue(Channel::Polled(0)).outcomes))
+            Ok(std::mem::take(&mut state.queue(Channel::Polled(0)).finished))
         });
         closed.unwrap_or_default()
     }

@@ -24,6 +24,7 @@ pub struct Exclusive<T> {
 struct State<T> {
     /// `None` while a call has it.
     object: Option<Guarded<T>>,
+    /// The tickets of the calls that wait, oldest first.
     line: VecDeque<u64>,
     tickets: u64,
 }
@@ -37,11 +38,13 @@ struct Limits {
 }
 
 thread_local! {
+    /// The limits of this thread's call, since `poll::interruptible` takes no closure.
     static RUNNING: RefCell<Option<Limits>> = const { RefCell::new(None) };
 }
 
 impl Limits {
-    fn passed(&self) -> Option<Error> {
+    /// Why the call must end now, apart from signals.
+    fn reason_to_end(&self) -> Option<Error> {
         // Relaxed: the store in `close` publishes nothing else.
         if self.is_closed.load(Ordering::Relaxed) {
             return Some(Error::closed());
@@ -52,7 +55,8 @@ impl Limits {
     }
 
     fn check(&self) -> Result<()> {
-        (self.check)().and_then(|()| self.passed().map_or(Ok(()), Err))
+        (self.check)()?;
+        self.reason_to_end().map_or(Ok(()), Err)
     }
 }
 
@@ -68,15 +72,24 @@ impl<T> Exclusive<T> {
         self.owner.check()?;
         let mut limits = Limits { is_closed: Arc::clone(&self.is_closed), until: LocalTime::NEVER, check };
         let mut object = self.take(&mut limits)?;
+        // A signal handler may make a call within another one.
         let outer = RUNNING.replace(Some(limits.clone()));
         let must_end = || RUNNING.with_borrow(Clone::clone).is_some_and(|limits| limits.check().is_err());
         let result = poll::interruptible(must_end, || object.with(call));
         RUNNING.set(outer);
         let mut state = lock(&self.state);
         // Relaxed: `close` takes the lock after its store, so one of the two drops the object.
-        state.object = Some(object).filter(|_| !self.is_closed.load(Ordering::Relaxed));
+        if self.is_closed.load(Ordering::Relaxed) {
+            drop(object);
+        } else {
+            state.object = Some(object);
+        }
         self.changed.notify_all();
-        result.map_err(|error| limits.passed().filter(|_| error.code == Code::Interrupted).unwrap_or(error))
+        match result {
+            // The object knows only that its wait was ended, and not why.
+            Err(error) if error.code == Code::Interrupted => Err(limits.reason_to_end().unwrap_or(error)),
+            result => result,
+        }
     }
 
     /// A call that need not wait gets no deadline here, because the object's own timeout gives a more precise error.
@@ -86,17 +99,19 @@ impl<T> Exclusive<T> {
         let ticket = state.tickets;
         state.line.push_back(ticket);
         let is_due = |state: &State<T>| state.line.front() == Some(&ticket) && state.object.is_some();
-        let mut waited = limits.passed().map_or(Ok(()), Err);
+        let mut waited = limits.reason_to_end().map_or(Ok(()), Err);
         while waited.is_ok() && !is_due(&state) {
             limits.until = limits.until.min(clock::monotonic().plus(self.timeout));
             let slept = self.changed.wait_timeout_while(state, duration(CHECK_EVERY), |state| !is_due(state));
+            // The check runs signal handlers, which may use this object.
             drop(slept.unwrap_or_else(PoisonError::into_inner));
             waited = limits.check();
             state = lock(&self.state);
         }
         state.line.retain(|other| *other != ticket);
         self.changed.notify_all();
-        waited.and_then(|()| state.object.take().ok_or_else(Error::closed))
+        waited?;
+        state.object.take().ok_or_else(Error::closed)
     }
 
     /// Closes the object. Calls that wait fail with [`Code::Closed`].

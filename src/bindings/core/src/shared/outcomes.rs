@@ -38,7 +38,8 @@ impl SharedOutcomes {
     /// Opens them. A responder begins to listen.
     pub fn open(connector: &Connector, participant: Option<NodeId>) -> Result<Self> {
         let shared = Shared::open(|| Ok(Some(connector.outcomes(participant)?)))?;
-        shared.with(Driven::drive).map(|()| Self(shared))
+        shared.with(Driven::drive)?;
+        Ok(Self(shared))
     }
 
     /// A call that does not wait.
@@ -53,7 +54,10 @@ impl SharedOutcomes {
 
     /// Forgets a question. Closing has done that already.
     pub fn cancel(&self, id: u32) {
-        let _it_may_be_closed = self.0.with(|outcomes| open(outcomes).map(|outcomes| outcomes.cancel(id)));
+        let _ = self.with(|outcomes| {
+            outcomes.cancel(id);
+            Ok(())
+        });
     }
 
     /// A question for the program's storage, if one comes within `wait`.
@@ -81,6 +85,7 @@ impl SharedOutcomes {
 
     /// Ends the calls that wait.
     pub fn close(&self) {
-        let _a_child_has_nothing_to_close = self.0.close(|outcomes| Ok(outcomes.take()));
+        // This fails only in a forked child or after a panic, when there is nothing to close.
+        let _ = self.0.close(|outcomes| Ok(outcomes.take()));
     }
 }

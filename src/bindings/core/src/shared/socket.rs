@@ -45,15 +45,30 @@ pub(super) enum Turn {
     For(u64),
 }
 
+/// Whether a thread polls the socket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Polling {
+    Nobody,
+    Until(LocalTime),
+    /// A byte was written to wake that thread, which has yet to read it.
+    Woken,
+}
+
+/// Wakes the thread that polls.
+struct Waker {
+    sender: UnixStream,
+    receiver: UnixStream,
+}
+
 struct State<T> {
     object: Guarded<T>,
-    /// Until when a thread polls the socket; 0 once it has been woken.
-    polling: Option<LocalTime>,
-    /// A byte written to the first end wakes that thread. `None` once closed.
-    waker: Option<Arc<(UnixStream, UnixStream)>>,
+    polling: Polling,
+    /// `None` once closed.
+    waker: Option<Arc<Waker>>,
     sleepers: Vec<(Thread, Turn)>,
     /// Threads that wait for polling to end, so that they can close the socket.
     closers: usize,
+    /// The tickets of the calls that wait [in line](Turn::InLine), oldest first.
     line: VecDeque<u64>,
     tickets: u64,
     /// A caller has driven the object at this time, or has promised to.
@@ -75,12 +90,12 @@ pub(super) struct Shared<T: Driven> {
 
 impl<T: Driven> Shared<T> {
     pub(super) fn open(open: impl FnOnce() -> Result<T>) -> Result<Self> {
-        let (waker, woken) = UnixStream::pair()?;
-        woken.set_nonblocking(true)?;
+        let (sender, receiver) = UnixStream::pair()?;
+        receiver.set_nonblocking(true)?;
         let state = Mutex::new(State {
             object: Guarded::open(open)?,
-            polling: None,
-            waker: Some(Arc::new((waker, woken))),
+            polling: Polling::Nobody,
+            waker: Some(Arc::new(Waker { sender, receiver })),
             sleepers: Vec::new(),
             closers: 0,
             line: VecDeque::new(),
@@ -92,7 +107,8 @@ impl<T: Driven> Shared<T> {
     }
 
     fn lock(&self) -> Result<MutexGuard<'_, State<T>>> {
-        self.owner.check().map(|()| lock(&self.inner.state))
+        self.owner.check()?;
+        Ok(lock(&self.inner.state))
     }
 
     /// A call that does not wait.
@@ -105,7 +121,8 @@ impl<T: Driven> Shared<T> {
 
     /// Keeps the background thread from taking the datagrams that an event loop sleeps for.
     pub(super) fn leave_to_caller(&self, until: LocalTime) -> Result<()> {
-        self.lock().map(|mut state| state.attended = until)
+        self.lock()?.attended = until;
+        Ok(())
     }
 
     /// Drives the object until `attempt` has a result. From `until` on, `attempt` is told that it is late, and must end.
@@ -116,25 +133,33 @@ impl<T: Driven> Shared<T> {
         check: Check,
         mut attempt: impl FnMut(&mut T, bool) -> Result<Option<R>>,
     ) -> Result<R> {
-        let (inner, mut state) = (&*self.inner, self.lock()?);
+        let inner = &*self.inner;
+        let mut state = self.lock()?;
         state.tickets += 1;
-        let (ticket, mut check_at) = (state.tickets, clock::monotonic().plus(CHECK_EVERY));
-        state.line.extend((turn == Turn::InLine).then_some(ticket));
+        let ticket = state.tickets;
+        let mut check_at = clock::monotonic().plus(CHECK_EVERY);
+        if turn == Turn::InLine {
+            state.line.push_back(ticket);
+        }
         let result = loop {
             let now = clock::monotonic();
             let may_attempt = turn != Turn::InLine || state.line.front() == Some(&ticket) || now >= until;
-            let attempted = inner.drive(&mut state, now).and_then(|()| {
-                state.object.with(|object| if may_attempt { attempt(object, now >= until) } else { Ok(None) })
-            });
+            if let Err(error) = inner.drive(&mut state, now) {
+                break Err(error);
+            }
+            let attempted =
+                state.object.with(|object| if may_attempt { attempt(object, now >= until) } else { Ok(None) });
             if let Some(result) = attempted.transpose() {
                 break result;
             }
             let waited;
             if now >= check_at {
+                // A signal handler may take long, or use this object, so it runs without the lock.
                 state.pass_on_polling();
                 drop(state);
                 waited = check();
-                (state, check_at) = (self.lock()?, clock::monotonic().plus(CHECK_EVERY));
+                state = self.lock()?;
+                check_at = clock::monotonic().plus(CHECK_EVERY);
             } else {
                 (state, waited) = inner.sleep(state, turn, until.min(check_at));
             }
@@ -156,16 +181,20 @@ impl<T: Driven> Shared<T> {
         let mut state = self.lock()?;
         state.closers += 1;
         self.inner.wake_all(&mut state);
-        let waited = self.inner.changed.wait_while(state, |state| state.polling.is_some());
+        let waited = self.inner.changed.wait_while(state, |state| state.polling != Polling::Nobody);
         state = waited.unwrap_or_else(PoisonError::into_inner);
         state.closers -= 1;
         state.waker = None;
-        let (result, background) = (state.object.with(close), state.background.take());
-        state.sleepers.drain(..).for_each(|(thread, _)| thread.unpark());
+        let result = state.object.with(close);
+        let background = state.background.take();
+        for (thread, _) in state.sleepers.drain(..) {
+            thread.unpark();
+        }
         drop(state);
         if let Some(background) = background {
             background.thread().unpark();
-            let _its_panics_are_caught = background.join();
+            // `Guarded` has caught its panics.
+            let _ = background.join();
         }
         result
     }
@@ -183,11 +212,17 @@ impl<T: Driven> Shared<T> {
 
 impl<T: Driven> Drop for Shared<T> {
     fn drop(&mut self) {
-        let _nobody_is_left_to_tell = self.close(|_| Ok(()));
+        // Nobody is left to be told of an error.
+        let _ = self.close(|_| Ok(()));
     }
 }
 
 impl<T: Driven> State<T> {
+    /// Whether another thread polls the socket, or waits to close it.
+    fn is_socket_taken(&self) -> bool {
+        self.polling != Polling::Nobody || self.closers > 0
+    }
+
     /// Wakes the sleepers that may have something to do.
     fn notify(&mut self) {
         let Self { sleepers, object, .. } = self;
@@ -195,12 +230,14 @@ impl<T: Driven> State<T> {
             Turn::For(key) => object.with(|object| Ok(object.has_come(key))).unwrap_or(true),
             Turn::Any | Turn::InLine => true,
         };
-        sleepers.extract_if(.., is_due).for_each(|(thread, _)| thread.unpark());
+        for (thread, _) in sleepers.extract_if(.., is_due) {
+            thread.unpark();
+        }
     }
 
     /// The caller will not poll next, so one sleeper has to.
     fn pass_on_polling(&mut self) {
-        if self.polling.is_none()
+        if self.polling == Polling::Nobody
             && let Some((thread, _)) = self.sleepers.pop()
         {
             thread.unpark();
@@ -219,7 +256,7 @@ impl<T: Driven> State<T> {
 impl<T: Driven> Inner<T> {
     /// Does nothing while another thread polls, which would miss what is received here.
     fn drive(&self, state: &mut State<T>, now: LocalTime) -> Result<()> {
-        if state.polling.is_some() || state.closers > 0 {
+        if state.is_socket_taken() {
             return Ok(());
         }
         state.attended = now;
@@ -237,23 +274,27 @@ impl<T: Driven> Inner<T> {
         let Some(((socket, due), waker)) = state.wait().zip(state.waker.clone()) else {
             return (state, Err(Error::closed()));
         };
-        if state.polling.is_some() || state.closers > 0 {
+        if state.is_socket_taken() {
             self.wake_if_due(&mut state);
             state.sleepers.push((thread::current(), turn));
             drop(state);
             thread::park_timeout(duration(until.since(clock::monotonic())));
-            let (mut state, me) = (lock(&self.state), thread::current().id());
+            let mut state = lock(&self.state);
+            let me = thread::current().id();
             state.sleepers.retain(|(thread, _)| thread.id() != me);
             return (state, Ok(()));
         }
-        let until = *state.polling.insert(until.min(due));
+        let until = until.min(due);
+        state.polling = Polling::Until(until);
         drop(state);
         // SAFETY: `close` waits until nobody polls.
-        let polled = poll::any_readable([unsafe { BorrowedFd::borrow_raw(socket) }, waker.1.as_fd()], until);
+        let polled = poll::any_readable([unsafe { BorrowedFd::borrow_raw(socket) }, waker.receiver.as_fd()], until);
         let mut state = lock(&self.state);
-        if state.polling.take() != Some(until) {
-            let _one_byte_was_written = (&waker.1).read(&mut [0]);
+        if state.polling == Polling::Woken {
+            // This fails only if the write has failed, and then there is no byte to remove.
+            let _ = (&waker.receiver).read(&mut [0]);
         }
+        state.polling = Polling::Nobody;
         if state.closers > 0 {
             self.changed.notify_all();
         }
@@ -261,11 +302,14 @@ impl<T: Driven> Inner<T> {
     }
 
     fn wake_poller(&self, state: &mut State<T>) {
-        if state.polling > Some(LocalTime::default())
+        // A poll that was due from the start does not sleep.
+        if let Polling::Until(until) = state.polling
+            && until > LocalTime::default()
             && let Some(waker) = &state.waker
         {
-            state.polling = Some(LocalTime::default());
-            let _its_next_check_wakes_it_too = (&waker.0).write(&[0]);
+            state.polling = Polling::Woken;
+            // If this fails, the thread wakes at its next check for signals.
+            let _ = (&waker.sender).write(&[0]);
         }
     }
 
@@ -275,7 +319,10 @@ impl<T: Driven> Inner<T> {
     }
 
     fn wake_if_due(&self, state: &mut State<T>) {
-        if state.polling.is_some_and(|until| state.wait().is_some_and(|(_, due)| due < until)) {
+        if let Polling::Until(until) = state.polling
+            && let Some((_, due)) = state.wait()
+            && due < until
+        {
             self.wake_poller(state);
         }
     }
@@ -285,7 +332,9 @@ impl<T: Driven> Inner<T> {
         let mut idle_ticks = 0;
         loop {
             thread::park_timeout(duration(TICK));
-            let (mut state, now) = (lock(&self.state), clock::monotonic());
+            let mut state = lock(&self.state);
+            let now = clock::monotonic();
+            // Closing takes the handle away, and a later call may have started another thread.
             if state.background.as_ref().is_none_or(|own| own.thread().id() != thread::current().id()) {
                 return;
             }
@@ -295,7 +344,8 @@ impl<T: Driven> Inner<T> {
                 return;
             }
             if idle_ticks == 0 && now.since(state.attended) >= TICK {
-                let _the_next_call_meets_it_too = self.drive(&mut state, now);
+                // The program's next call meets the same error.
+                let _ = self.drive(&mut state, now);
             }
         }
     }

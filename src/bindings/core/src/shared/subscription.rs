@@ -20,7 +20,9 @@ fn due(subscription: &Subscription) -> LocalTime {
 
 impl Driven for Option<Subscription> {
     fn drive(&mut self) -> Result<()> {
-        Ok(self.as_mut().ok_or_else(Error::closed)?.wait_acked(Span::default()).map(drop)?)
+        let subscription = self.as_mut().ok_or_else(Error::closed)?;
+        subscription.wait_acked(Span::default())?;
+        Ok(())
     }
 
     fn wait(&self) -> Option<(RawFd, LocalTime)> {
@@ -56,21 +58,22 @@ impl SharedSubscription {
             let batch = crate::next_batch(subscription, most, Span::default())?;
             let is_ack_due =
                 batch.is_empty() && subscription.is_ack_due() && clock::monotonic().since(self.opened) >= ACK_DUE_AFTER;
-            Ok((is_late || !batch.is_empty() || (is_ack_due && ends_for_ack)).then_some((batch, is_ack_due)))
+            let ends_wait = is_late || !batch.is_empty() || (is_ack_due && ends_for_ack);
+            Ok(ends_wait.then_some((batch, is_ack_due)))
         })
     }
 
     /// How long an event loop may sleep. The socket is left to it for that time.
     pub fn sleep_max(&self) -> Result<Span> {
         let due = self.with(|subscription| Ok(due(subscription)))?;
-        self.shared.leave_to_caller(due).map(|()| due.since(clock::monotonic()))
+        self.shared.leave_to_caller(due)?;
+        Ok(due.since(clock::monotonic()))
     }
 
     /// Ends the calls that wait. Then waits at most `wait` for the last acknowledgement, and warns if it is unconfirmed.
     pub fn close(&self, wait: Span) {
-        if let Ok(Some(subscription)) = self.shared.close(|subscription| Ok(subscription.take()))
-            && let Err(error) = crate::catch(|| Ok(subscription.close(wait)?))
-        {
+        let Ok(Some(subscription)) = self.shared.close(|subscription| Ok(subscription.take())) else { return };
+        if let Err(error) = crate::catch(|| Ok(subscription.close(wait)?)) {
             warnings::push(&error.text);
         }
     }

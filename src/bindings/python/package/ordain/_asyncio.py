@@ -6,7 +6,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from uuid import UUID
 
 from . import _native
@@ -23,7 +23,8 @@ _T = TypeVar("_T")
 # The longest sleep of a call that waits for room, so that it notices its deadline.
 _LOOK_EVERY = 0.05
 # How long closing a client waits: in a task, and while it blocks the event loop.
-_CLOSE_WAIT, _CLOSE_WAIT_BLOCKING = 5.0, 1.0
+_CLOSE_WAIT = 5.0
+_CLOSE_WAIT_BLOCKING = 1.0
 _NAMED_MAX = 8
 _log = logging.getLogger("ordain")
 
@@ -56,12 +57,23 @@ def _call_in(loop: asyncio.AbstractEventLoop | None, call: Callable[[], None]) -
 
 async def _settle(is_done: Callable[[], bool], timeout: float) -> None:
     """Lets other tasks run until `is_done`, for at most `timeout`."""
-    deadline, pause = time.monotonic() + timeout, 0.0
+    deadline = time.monotonic() + timeout
+    pause = 0.0
     while True:
         await asyncio.sleep(pause)
         if is_done() or not time.monotonic() < deadline:
             return
         pause = 0.005
+
+
+class _Unsent(NamedTuple):
+    """A request that waits for room."""
+
+    future: "asyncio.Future[Any]"
+    tx: UUID
+    deadline: float
+    offer: Callable[[], bool]
+    """Submits it, and returns whether there was room."""
 
 
 class AsyncClient:
@@ -84,13 +96,15 @@ class AsyncClient:
         self._native = Client(
             servers, key, timeout=timeout, in_flight_max=in_flight_max, wait=False, instance=instance, in_order=in_order
         )
-        self._timeout, self._in_order, self._fd = timeout, in_order, self._native.fileno()
+        self._timeout = timeout
+        self._in_order = in_order
+        self._fd = self._native.fileno()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._in_flight: dict[asyncio.Future[Any], UUID] = {}
-        # The requests that wait for room, oldest first, each with its deadline and a function that offers it.
-        self._unsent: deque[tuple[asyncio.Future[Any], UUID, float, Callable[[], bool]]] = deque()
+        self._unsent: deque[_Unsent] = deque()
         self._timer: asyncio.Handle | None = None
-        self._is_due = self._is_closing = False
+        self._is_due = False
+        self._is_closing = False
         self._waiting = 0
         # A retry token from before the requests of this turn.
         self._token: str | None = None
@@ -120,7 +134,7 @@ class AsyncClient:
         retry_token: str | None = None,
     ) -> Place:
         """Orders a transaction with up to 1,024 bytes of data, and returns its place."""
-        place: Place = await self._submit(tx, participants, data, history, retry_token, False)
+        place: Place = await self._submit(tx, participants, data, history, retry_token, is_call=False)
         return place
 
     async def call(
@@ -130,7 +144,7 @@ class AsyncClient:
 
         A repeat with the same id is not applied again, and returns the same result.
         """
-        result: bytes = await self._submit(tx, participants, data, 0, retry_token, True)
+        result: bytes = await self._submit(tx, participants, data, 0, retry_token, is_call=True)
         return result
 
     async def order(
@@ -193,8 +207,10 @@ class AsyncClient:
                     self._keep_token(tx, sent_with)
             return is_taken
 
-        if self._unsent or not offer():
-            self._unsent.append((future, tx, loop.time() + self._timeout, offer))
+        # No request overtakes one that waits.
+        is_submitted = False if self._unsent else offer()
+        if not is_submitted:
+            self._unsent.append(_Unsent(future, tx, loop.time() + self._timeout, offer))
         self._turn_soon()
         try:
             return await future
@@ -327,12 +343,12 @@ class AsyncClient:
             for future in self._in_flight:
                 if not future.done():
                     future.set_exception(error)
-            for future, *_ in self._unsent:
-                if not future.done():
-                    future.set_exception(closed(may_have_place=False))
+            for request in self._unsent:
+                if not request.future.done():
+                    request.future.set_exception(closed(may_have_place=False))
         self._in_flight.clear()
         self._native.close(wait)
-        if unsent := [tx for _, tx, *_ in self._unsent]:
+        if unsent := [request.tx for request in self._unsent]:
             self._unsent.clear()
             text = "closing the client gave up %d transactions that waited for room, among them %s; send them again"
             _log.warning(text, len(unsent), _named(unsent))
@@ -427,7 +443,8 @@ class AsyncSubscription:
         self._native.close(wait)
 
     def _stop_waiting(self) -> None:
-        waiter, self._waiter = self._waiter, None
+        waiter = self._waiter
+        self._waiter = None
         if waiter is not None:
             waiter.get_loop().remove_reader(self._fd)
             _wake(waiter)

@@ -77,7 +77,8 @@ class Client(_native.Client, _Closing):
         With `in_order`, transactions are ordered as they are sent. If one fails, so do all behind it, until `resume`.
         """
         # The channel of each thread's latest `send_many`.
-        self._latest, self._in_order = threading.local(), in_order
+        self._latest = threading.local()
+        self._in_order = in_order
         _open[id(self)] = self
 
     def __del__(self) -> None:
@@ -112,7 +113,8 @@ class Client(_native.Client, _Closing):
     ) -> Iterator[Any]:
         latest = vars(self._latest)
         latest["channel"] = channel
-        pending, due = 0, 0.0
+        pending = 0
+        due = 0.0
         failure: OrdainError | None = None
 
         def collect(timeout: float | None) -> Iterator[Any]:
@@ -129,7 +131,9 @@ class Client(_native.Client, _Closing):
                 raise RuntimeError("a later send_many has discarded the outcomes of this one; use one at a time")
 
         # Looked up once: the interpreter takes most of a transaction's time.
-        submit, now, sequences = self._submit_to, time.monotonic, (tuple, list)
+        submit = self._submit_to
+        now = time.monotonic
+        sequences = (tuple, list)
         try:
             for index, (tx, ids, data) in enumerate(transactions):
                 participants = ids if isinstance(ids, sequences) else list(ids)

@@ -115,8 +115,11 @@ def make(
 ) -> OrdainError:
     """The exception for an error of the native module."""
     error = _CLASSES.get(name, OrdainError)(text)
-    error.code, error.name, error.participant = code, name, participant
-    error.may_have_place, error.retry = may_have_place, retry
+    error.code = code
+    error.name = name
+    error.participant = participant
+    error.may_have_place = may_have_place
+    error.retry = retry
     vars(error).update(facts)
     return error
 

@@ -37,7 +37,8 @@ class AsyncOutcomes:
     def __init__(self, servers: Servers, key: KeyFile, participant: int | None = None) -> None:
         self._native = _native.Outcomes(servers, key, participant)
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._fd, self._is_due = -1, False
+        self._fd = -1
+        self._is_due = False
         self._timer: asyncio.Handle | None = None
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
         self._has_question = asyncio.Event()
@@ -53,8 +54,10 @@ class AsyncOutcomes:
         """A participant's outcome, however long it takes. Use `asyncio.wait_for` to limit the wait."""
         self._turn_soon()
         asked = self._native._ask(ticket, participant, number, None)
+        future = asyncio.get_running_loop().create_future()
+        self._waiting[asked] = future
         try:
-            return await self._waiting.setdefault(asked, asyncio.get_running_loop().create_future())
+            return await self._waiting[asked]
         finally:
             del self._waiting[asked]
             self._native._cancel(asked)
@@ -78,12 +81,14 @@ class AsyncOutcomes:
 
     def close(self) -> None:
         """Calls that wait raise `ClosedError`. Any thread may call it."""
-        _call_in(self._loop, lambda: self._end(closed(True)))
+        _call_in(self._loop, lambda: self._end(closed(may_have_place=True)))
 
     def _turn_soon(self) -> None:
         """The questions of all tasks that are ready then share datagrams."""
-        if self._loop is not (loop := asyncio.get_running_loop()):
-            self._fd, self._loop = self._native._attach(), loop
+        loop = asyncio.get_running_loop()
+        if self._loop is not loop:
+            self._fd = self._native._attach()
+            self._loop = loop
             loop.add_reader(self._fd, self._turn)
         elif self._is_due:
             return
@@ -93,7 +98,8 @@ class AsyncOutcomes:
     def _set_timer(self, timer: asyncio.Handle | None) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._is_due = timer, False
+        self._timer = timer
+        self._is_due = False
 
     def _turn(self) -> None:
         try:
@@ -101,7 +107,8 @@ class AsyncOutcomes:
         except OrdainError as failure:
             return self._end(failure)
         for asked, outcome, error in ended:
-            if (future := self._waiting[asked]).done():
+            future = self._waiting[asked]
+            if future.done():
                 continue
             if error is None:
                 future.set_result(outcome)
@@ -112,7 +119,8 @@ class AsyncOutcomes:
         self._set_timer(None if sleep is None else asyncio.get_running_loop().call_later(sleep, self._turn))
 
     def _end(self, error: OrdainError) -> None:
-        loop, self._loop = self._loop, None
+        loop = self._loop
+        self._loop = None
         if loop is not None:
             loop.remove_reader(self._fd)
         self._set_timer(None)
