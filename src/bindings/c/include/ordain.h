@@ -6,7 +6,8 @@
  * - One thread at a time may use an object. Different objects share nothing: the library has no global state, starts
  *   no thread (unless you ask for ORDAIN_FOLLOW_NAMES) and installs no signal handler.
  * - Any thread or signal handler may interrupt an object: see the end of this file.
- * - After fork, the child gets ORDAIN_FORKED from its parent's objects. It may close them, and open its own. */
+ * - After fork, the child gets ORDAIN_FORKED from its parent's objects, unless they have ORDAIN_REOPEN_AFTER_FORK.
+ *   It may close them, and open its own. */
 #ifndef ORDAIN_H
 #define ORDAIN_H
 
@@ -88,11 +89,15 @@ typedef struct ordain_config {
 /* Let an ordain_outcome have more than 256 bytes. Without it, a longer one is ORDAIN_DATA_TOO_LONG. Calls need no flag. */
 #define ORDAIN_LONG_OUTCOMES 4u
 
+/* Let a forked child use the object. Its first call there opens it again in the same way, with its own socket and
+ * sessions, so ask for the descriptor again. Requests in flight stay the parent's. A subscription ignores this flag. */
+#define ORDAIN_REOPEN_AFTER_FORK 8u
+
 /* Set all to zero, then `size`, then what you need. Later releases add fields at the end; an older library answers
  * ORDAIN_UNSUPPORTED if you set one of those. NULL for the options means the defaults. */
 typedef struct ordain_options {
     size_t size;  /* sizeof(ordain_options) */
-    size_t flags; /* any of the three above, or 0 */
+    size_t flags; /* any of the four above, or 0 */
     /* Gets the warnings: that no server has answered for 10 s, and what closing gave up. It is called within the
      * object's calls, and may do nothing to the object but interrupt it. NULL: they go to standard error. */
     void (*on_warning)(void *context, const char *text);

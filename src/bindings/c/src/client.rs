@@ -8,7 +8,7 @@ use ordain_binding::ordain::{Client, Place, Sent, Span, Ticket, TxId};
 use ordain_binding::{Code, Error, Request, Result, drive};
 
 use crate::config::{COptions, Config, configured};
-use crate::object::Object;
+use crate::object::{Object, Returns};
 use crate::outcomes::{CTicket, participants_of, write_ticket};
 use crate::{CError, Earlier, Out, Part, Wait, cleared, given, report, slice, string, utf8};
 
@@ -128,6 +128,8 @@ impl Returned {
     }
 }
 
+impl Returns for Returned {}
+
 type CClient = Object<Client, Returned>;
 
 #[unsafe(no_mangle)]
@@ -163,9 +165,13 @@ pub unsafe extern "C" fn ordain_connect_with(
     client: Out<'_, Option<Box<CClient>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    // SAFETY: the caller's promise.
-    let open = || unsafe { configured(config, options) }.and_then(|it| Ok(it.connector.connect(it.client)?));
-    report(error, || Object::create(client, "client", open))
+    report(error, || {
+        let client = given(client, "client")?.write(None);
+        // SAFETY: the caller's promise.
+        let settings = unsafe { configured(config, options) }?;
+        *client = Some(Object::open(settings, |settings| Ok(settings.connector.connect(settings.client)?))?);
+        Ok(())
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -185,9 +191,13 @@ pub unsafe extern "C" fn ordain_open_with(
     client: Out<'_, Option<Box<CClient>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    // SAFETY: the caller's promise.
-    let open = || unsafe { configured(config, options) }.and_then(|it| Ok(it.connector.client(it.client)?));
-    report(error, || Object::create(client, "client", open))
+    report(error, || {
+        let client = given(client, "client")?.write(None);
+        // SAFETY: the caller's promise.
+        let settings = unsafe { configured(config, options) }?;
+        *client = Some(Object::open(settings, |settings| Ok(settings.connector.client(settings.client)?))?);
+        Ok(())
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -202,7 +212,7 @@ pub unsafe extern "C" fn ordain_send(
         let client = given(client, "client")?;
         // SAFETY: the caller's promise.
         let request = unsafe { given(request, "request")?.read() }?;
-        client.waiting(true, |client, returned| {
+        client.waiting(|client, returned| {
             let ordered = request.send(client)?;
             if let Some(place) = place {
                 *place = returned.place(&ordered);
@@ -239,7 +249,7 @@ pub unsafe extern "C" fn ordain_call(
         let user = request.user;
         // SAFETY: the caller's promise.
         let request = unsafe { request.read() }?;
-        client.waiting(true, |client, returned| {
+        client.waiting(|client, returned| {
             let sent = request.call(client)?;
             // A failure goes into `error`, and leaves no result.
             let answer = ended(sent)?;
@@ -266,7 +276,7 @@ pub unsafe extern "C" fn ordain_submit_call(
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_poll(client: Option<&CClient>, wait_ms: u32, error: Out<'_, CError>) -> c_int {
     report(error, || {
-        given(client, "client")?.waiting(wait_ms > 0, |client, returned| {
+        given(client, "client")?.waiting_for(wait_ms, |client, returned| {
             // Results that `ordain_drain` has left are ready at once.
             let wait_ms = if returned.drained.is_empty() { wait_ms } else { 0 };
             drive(client, Span::millis(wait_ms.into()))
@@ -283,7 +293,7 @@ pub extern "C" fn ordain_drain(
 ) -> c_int {
     report(error, || {
         let failed = given(failed, "failed")?.write(0);
-        given(client, "client")?.waiting(wait_ms > 0, |client, returned| {
+        given(client, "client")?.waiting_for(wait_ms, |client, returned| {
             returned.drained.extend(client.drain(Span::millis(wait_ms.into())));
             *failed = returned
                 .drained
@@ -336,7 +346,7 @@ pub extern "C" fn ordain_retry_token(
     report(error, || {
         let token = cleared(token, "token")?;
         let client = given(client, "client")?;
-        client.waiting(true, |client, returned| {
+        client.waiting(|client, returned| {
             returned.token = CString::new(client.retry_token()?.to_string()).unwrap_or_default();
             *token = returned.token.as_ptr();
             Ok(())

@@ -30,6 +30,7 @@ pub struct COptions {
 const FOLLOW_NAMES: usize = 1;
 const IN_ORDER: usize = 2;
 const LONG_OUTCOMES: usize = 4;
+const REOPEN_AFTER_FORK: usize = 8;
 /// A larger size is not that of a later release, but was never set.
 const SIZE_MAX: usize = 4_096;
 
@@ -52,7 +53,8 @@ impl COptions {
             known.as_mut_ptr().cast::<u8>().copy_from(prefix.as_ptr(), prefix.len());
             known.assume_init()
         };
-        if known.flags & !(FOLLOW_NAMES | IN_ORDER | LONG_OUTCOMES) != 0 || unknown.iter().any(|byte| *byte != 0) {
+        let unknown_flags = known.flags & !(FOLLOW_NAMES | IN_ORDER | LONG_OUTCOMES | REOPEN_AFTER_FORK);
+        if unknown_flags != 0 || unknown.iter().any(|byte| *byte != 0) {
             let text = "an option is set that this libordain does not have; set it to zero, or upgrade the library";
             return Err(Error::new(Code::Unsupported, text));
         }
@@ -65,6 +67,7 @@ pub(crate) struct Settings {
     pub(crate) client: Options,
     pub(crate) silence_limit: Option<Span>,
     pub(crate) takes_long_outcomes: bool,
+    pub(crate) reopens_after_fork: bool,
 }
 
 pub(crate) unsafe fn configured(config: Option<&Config>, options: *const COptions) -> Result<Settings> {
@@ -93,5 +96,6 @@ pub(crate) unsafe fn configured(config: Option<&Config>, options: *const COption
     let limit_ns = options.silence_limit_ms.saturating_mul(1_000_000);
     let silence_limit = (limit_ns > 0).then_some(Span::new(limit_ns));
     let takes_long_outcomes = options.flags & LONG_OUTCOMES != 0;
-    Ok(Settings { connector, client: client.into(), silence_limit, takes_long_outcomes })
+    let reopens_after_fork = options.flags & REOPEN_AFTER_FORK != 0;
+    Ok(Settings { connector, client: client.into(), silence_limit, takes_long_outcomes, reopens_after_fork })
 }

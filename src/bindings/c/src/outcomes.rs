@@ -6,8 +6,8 @@ use ordain_binding::ordain::types::PARTICIPANTS_MAX;
 use ordain_binding::ordain::{NodeId, OutcomeError, Outcomes, Span, Ticket};
 use ordain_binding::{Code, Error, Result};
 
-use crate::config::{COptions, Config, configured};
-use crate::object::Object;
+use crate::config::{COptions, Config, Settings, configured};
+use crate::object::{Object, Returns};
 use crate::{CError, Out, Part, Wait, cleared, given, report, slice, text};
 
 const OUTCOME_MAX: usize = ordain_binding::ordain::wire::data::relay::OUTCOME_MAX;
@@ -77,6 +77,12 @@ impl Returned {
     }
 }
 
+impl Returns for Returned {
+    fn new(settings: &Settings) -> Self {
+        Self { takes_long: settings.takes_long_outcomes, ..Self::default() }
+    }
+}
+
 type COutcomes = Object<Outcomes, Returned>;
 
 fn timeout(ms: u32) -> Span {
@@ -91,13 +97,14 @@ pub unsafe extern "C" fn ordain_outcomes_open(
     outcomes: Out<'_, Option<Box<COutcomes>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    let open = || {
+    report(error, || {
+        let outcomes = given(outcomes, "outcomes")?.write(None);
         // SAFETY: the caller's promise.
         let settings = unsafe { configured(config, options) }?;
-        let returned = Returned { takes_long: settings.takes_long_outcomes, ..Returned::default() };
-        Ok((settings.connector.outcomes(participant.copied().map(NodeId::new))?, returned))
-    };
-    report(error, || Object::create_with(outcomes, "outcomes", open))
+        let participant = participant.copied().map(NodeId::new);
+        *outcomes = Some(Object::open(settings, move |settings| Ok(settings.connector.outcomes(participant)?))?);
+        Ok(())
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -114,7 +121,7 @@ pub unsafe extern "C" fn ordain_await_outcome(
         let outcome = cleared(outcome, "outcome")?;
         // SAFETY: the caller's promise.
         let ticket = unsafe { text(ticket, "ticket") }?.parse()?;
-        given(outcomes, "outcomes")?.waiting(true, |outcomes, returned| {
+        given(outcomes, "outcomes")?.waiting(|outcomes, returned| {
             let bytes = outcomes.wait(&ticket, NodeId::new(participant), number, timeout(timeout_ms))?;
             let bytes = returned.check(bytes)?;
             *outcome = returned.outcome(0, Ok(bytes));
@@ -169,7 +176,7 @@ pub unsafe extern "C" fn ordain_give_outcome(
 pub extern "C" fn ordain_outcomes_poll(outcomes: Option<&COutcomes>, wait_ms: u32, error: Out<'_, CError>) -> c_int {
     report(error, || {
         given(outcomes, "outcomes")?
-            .waiting(wait_ms > 0, |outcomes, _| Ok(outcomes.poll(Span::millis(wait_ms.into()))?))
+            .waiting_for(wait_ms, |outcomes, _| Ok(outcomes.poll(Span::millis(wait_ms.into()))?))
     })
 }
 

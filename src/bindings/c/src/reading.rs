@@ -8,8 +8,8 @@ use ordain_binding::ordain::{
 };
 use ordain_binding::{Error, Query, Result, next_batch};
 
-use crate::config::{COptions, Config, configured};
-use crate::object::Object;
+use crate::config::{COptions, Config, Settings, configured};
+use crate::object::{Object, Returns};
 use crate::outcomes::{CTicket, participants_of, write_ticket};
 use crate::registry::cursor;
 use crate::{CError, Out, Part, Wait, cleared, given, report, text};
@@ -104,6 +104,8 @@ impl Returned {
     }
 }
 
+impl Returns for Returned {}
+
 type CSubscription = Object<Subscription, Returned>;
 type CReader = Object<Reader, Returned>;
 
@@ -182,18 +184,24 @@ pub unsafe extern "C" fn ordain_subscribe_at(
     subscription: Out<'_, Option<Box<CSubscription>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    let open = || {
+    report(error, || {
+        let subscription = given(subscription, "subscription")?.write(None);
         // SAFETY: the caller's promise.
         let after = unsafe { if bookmark.is_null() { "" } else { text(bookmark, "bookmark")? } }.parse()?;
         // SAFETY: the caller's promise.
         let id = unsafe { cursor(participant, name) }?;
         // SAFETY: the caller's promise.
-        let settings = unsafe { configured(config, options) }?;
-        let mut feed = settings.connector.subscribe_at(id, after)?;
-        feed.set_silence_limit(settings.silence_limit);
-        Ok(feed)
-    };
-    report(error, || Object::create(subscription, "subscription", open))
+        let mut settings = unsafe { configured(config, options) }?;
+        // Two processes that went on from one position would both apply what follows.
+        settings.reopens_after_fork = false;
+        let open = move |settings: &Settings| {
+            let mut feed = settings.connector.subscribe_at(id, after)?;
+            feed.set_silence_limit(settings.silence_limit);
+            Ok(feed)
+        };
+        *subscription = Some(Object::open(settings, open)?);
+        Ok(())
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -208,7 +216,7 @@ pub extern "C" fn ordain_next_batch(
         let batch = cleared(batch, "batch")?;
         let feed = given(subscription, "subscription")?;
         let wait = Span::millis(wait_ms.into());
-        *batch = feed.waiting(wait_ms > 0, |feed, returned| Ok(returned.batch(next_batch(feed, most, wait)?)))?;
+        *batch = feed.waiting_for(wait_ms, |feed, returned| Ok(returned.batch(next_batch(feed, most, wait)?)))?;
         Ok(())
     })
 }
@@ -246,7 +254,7 @@ pub extern "C" fn ordain_is_acked(
     report(error, || {
         let is_acked = given(is_acked, "is_acked")?.write(false);
         let feed = given(subscription, "subscription")?;
-        *is_acked = feed.waiting(wait_ms > 0, |feed, _| Ok(feed.wait_acked(Span::millis(wait_ms.into()))?))?;
+        *is_acked = feed.waiting_for(wait_ms, |feed, _| Ok(feed.wait_acked(Span::millis(wait_ms.into()))?))?;
         Ok(())
     })
 }
@@ -304,9 +312,13 @@ pub unsafe extern "C" fn ordain_reader_open_with(
     reader: Out<'_, Option<Box<CReader>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    // SAFETY: the caller's promise.
-    let open = || unsafe { configured(config, options) }.and_then(|it| Ok(it.connector.reader(it.client.timeout)?));
-    report(error, || Object::create(reader, "reader", open))
+    report(error, || {
+        let reader = given(reader, "reader")?.write(None);
+        // SAFETY: the caller's promise.
+        let settings = unsafe { configured(config, options) }?;
+        *reader = Some(Object::open(settings, |settings| Ok(settings.connector.reader(settings.client.timeout)?))?);
+        Ok(())
+    })
 }
 
 fn query(
@@ -320,7 +332,7 @@ fn query(
         let batch = cleared(batch, "batch")?;
         let reader = given(reader, "reader")?;
         let query = Query { lookup: lookup()?, limit };
-        *batch = reader.waiting(true, |reader, returned| Ok(returned.batch(query.run(reader)?)))?;
+        *batch = reader.waiting(|reader, returned| Ok(returned.batch(query.run(reader)?)))?;
         Ok(())
     })
 }
@@ -370,7 +382,7 @@ pub extern "C" fn ordain_bookmark_before(
         let bookmark = given(bookmark, "bookmark")?;
         let id = participant.copied().map(NodeId::new);
         let find = |reader: &mut Reader, _: &mut _| Ok(reader.bookmark_before(id, Timestamp::new(time_ns))?);
-        let found = given(reader, "reader")?.waiting(true, find)?;
+        let found = given(reader, "reader")?.waiting(find)?;
         bookmark.write(to_text(found));
         Ok(())
     })

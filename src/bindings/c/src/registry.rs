@@ -5,7 +5,7 @@ use ordain_binding::ordain::{BacklogState, CursorId, NodeId, ParticipantSeq, Reg
 use ordain_binding::{Result, cursor_id, cursor_options};
 
 use crate::config::{COptions, Config, configured};
-use crate::object::Object;
+use crate::object::{Object, Returns};
 use crate::{CError, Out, cleared, given, report, text};
 
 #[repr(C)]
@@ -53,6 +53,8 @@ pub struct Returned {
     cursors: Vec<CCursor>,
 }
 
+impl Returns for Returned {}
+
 type CRegistry = Object<Registry, Returned>;
 
 #[unsafe(no_mangle)]
@@ -62,10 +64,14 @@ pub unsafe extern "C" fn ordain_registry_open(
     registry: Out<'_, Option<Box<CRegistry>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    // SAFETY: the caller's promise.
-    let open =
-        || unsafe { configured(config, options) }.and_then(|it| Ok(it.connector.reader(it.client.timeout)?.into()));
-    report(error, || Object::create(registry, "registry", open))
+    report(error, || {
+        let registry = given(registry, "registry")?.write(None);
+        // SAFETY: the caller's promise.
+        let settings = unsafe { configured(config, options) }?;
+        *registry =
+            Some(Object::open(settings, |settings| Ok(settings.connector.reader(settings.client.timeout)?.into()))?);
+        Ok(())
+    })
 }
 
 fn change(
@@ -75,7 +81,7 @@ fn change(
     change: impl FnOnce(&mut Registry) -> Result<BacklogState>,
 ) -> c_int {
     report(error, || {
-        let state = given(registry, "registry")?.waiting(true, |registry, _| change(registry))?;
+        let state = given(registry, "registry")?.waiting(|registry, _| change(registry))?;
         if let Some(backlog) = backlog {
             backlog.write(state.into());
         }
@@ -113,9 +119,7 @@ pub extern "C" fn ordain_registry_remove(
     participant: u32,
     error: Out<'_, CError>,
 ) -> c_int {
-    report(error, || {
-        given(registry, "registry")?.waiting(true, |registry, _| Ok(registry.remove(NodeId::new(participant))?))
-    })
+    report(error, || given(registry, "registry")?.waiting(|registry, _| Ok(registry.remove(NodeId::new(participant))?)))
 }
 
 #[unsafe(no_mangle)]
@@ -128,7 +132,7 @@ pub extern "C" fn ordain_registry_list(
     report(error, || {
         let backlogs = cleared(backlogs, "backlogs")?;
         let count = given(count, "count")?.write(0);
-        given(registry, "registry")?.waiting(true, |registry, returned| {
+        given(registry, "registry")?.waiting(|registry, returned| {
             returned.backlogs = registry.list()?.into_iter().map(CBacklog::from).collect();
             *backlogs = returned.backlogs.as_ptr();
             *count = returned.backlogs.len();
@@ -178,7 +182,7 @@ pub unsafe extern "C" fn ordain_registry_remove_cursor(
 ) -> c_int {
     // SAFETY: the caller's promise.
     let id = unsafe { cursor(participant, name) };
-    report(error, || given(registry, "registry")?.waiting(true, |registry, _| Ok(registry.remove_cursor(id?)?)))
+    report(error, || given(registry, "registry")?.waiting(|registry, _| Ok(registry.remove_cursor(id?)?)))
 }
 
 #[unsafe(no_mangle)]
@@ -191,7 +195,7 @@ pub extern "C" fn ordain_registry_cursors(
     report(error, || {
         let cursors = cleared(cursors, "cursors")?;
         let count = given(count, "count")?.write(0);
-        given(registry, "registry")?.waiting(true, |registry, returned| {
+        given(registry, "registry")?.waiting(|registry, returned| {
             returned.cursors = registry.cursors()?.into_iter().map(CCursor::from).collect();
             *cursors = returned.cursors.as_ptr();
             *count = returned.cursors.len();

@@ -222,6 +222,62 @@ static void child_of_a_fork_shares_no_session(ordain_client *client) {
     CHECK(place->parts[0].seq == 1);
 }
 
+template <typename Work> static void in_child(Work work) {
+    const pid_t child = fork();
+    if (child == 0) {
+        work();
+        // Valgrind would count what the parent has allocated.
+        execlp("true", "true", nullptr);
+    }
+    int status;
+    CHECK(waitpid(child, &status, 0) == child && status == 0);
+}
+
+static void children_reopen_and_requests_stay_the_parents() {
+    const uint32_t id = 61;
+    const std::string none;
+    ordain_options options{};
+    options.size = sizeof options;
+    options.flags = ORDAIN_REOPEN_AFTER_FORK;
+    ordain_client *client;
+    ordain_reader *reader;
+    ordain_subscription *feed;
+    const ordain_result *result;
+    const ordain_batch *batch;
+    OK(ordain_connect_with(&config, &options, &client, &error));
+    OK(ordain_reader_open_with(&config, &options, &reader, &error));
+    OK(ordain_subscribe_with(&config, &options, &id, nullptr, &feed, &error));
+    auto send_as = [&](uint64_t seq) {
+        const ordain_request request = request_of(&id, 1, none);
+        const ordain_place *place;
+        OK(ordain_send(client, &request, &place, &error));
+        CHECK(place->parts[0].seq == seq);
+    };
+    // It leaves only with the parent's next poll.
+    const ordain_request pending = request_of(&id, 1, none);
+    OK(ordain_submit(client, &pending, &error));
+    in_child([&] { ordain_client_close(client); });
+    in_child([&] {
+        ordain_client_interrupt(client);
+        CHECK(ordain_poll(client, 60000, &error) == ORDAIN_INTERRUPTED);
+        send_as(1);
+        in_child([&] { send_as(2); });
+        send_as(3);
+        OK(ordain_next_result(client, &result, &error));
+        CHECK(!result);
+        OK(ordain_query_tx(reader, &pending.tx, &batch, &error));
+        CHECK(batch->count == 0);
+        FAILS(ordain_next_batch(feed, 1, 0, &batch, &error), ORDAIN_FORKED, "subscription");
+        ordain_client_close(client);
+    });
+    size_t failed;
+    OK(ordain_drain(client, 60000, &failed, &error) || ordain_next_result(client, &result, &error));
+    CHECK(failed == 0 && result->place->parts[0].seq == 4);
+    ordain_subscription_close(feed);
+    ordain_reader_close(reader);
+    ordain_client_close(client);
+}
+
 static void options_of_older_and_newer_programs(ordain_client *connected) {
     struct { ordain_options known; uint64_t later; } options{};
     ordain_client *client;
@@ -412,6 +468,7 @@ int main() {
     places_retries_and_queries(client);
     outcomes_are_given_and_awaited(client);
     child_of_a_fork_shares_no_session(client);
+    children_reopen_and_requests_stay_the_parents();
     options_of_older_and_newer_programs(client);
     registry_bookmarks_and_closing();
     cursors();

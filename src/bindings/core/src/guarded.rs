@@ -91,7 +91,8 @@ impl<T> Drop for Guarded<T> {
 #[derive(Debug)]
 pub(crate) struct Owner {
     pid: u32,
-    /// A page that the kernel wipes in a child. Reading it saves a system call in every call.
+    /// A page that the kernel wipes in a child. It saves a system call in every call, and also tells a descendant that
+    /// has got the same process id.
     page: Option<std::ptr::NonNull<u8>>,
 }
 
@@ -120,8 +121,11 @@ impl Owner {
             if page == libc::MAP_FAILED {
                 return None;
             }
-            // A page that stays zero sends every check to the process id.
-            page.cast::<u8>().write(u8::from(libc::madvise(page, 1, libc::MADV_WIPEONFORK) == 0));
+            if libc::madvise(page, 1, libc::MADV_WIPEONFORK) != 0 {
+                libc::munmap(page, 1);
+                return None;
+            }
+            page.cast::<u8>().write(1);
             std::ptr::NonNull::new(page.cast())
         }
     }
@@ -132,9 +136,12 @@ impl Owner {
     }
 
     #[inline]
-    fn is_me(&self) -> bool {
-        // SAFETY: the page is mapped until this value is dropped. The read is volatile because a fork changes it.
-        self.page.is_some_and(|page| unsafe { page.read_volatile() } == 1) || self.pid == std::process::id()
+    pub(crate) fn is_me(&self) -> bool {
+        match self.page {
+            // SAFETY: the page is mapped until this value is dropped. The read is volatile because a fork changes it.
+            Some(page) => unsafe { page.read_volatile() == 1 },
+            None => self.pid == std::process::id(),
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 mod arguments;
 mod error;
 mod guarded;
+mod process;
 pub mod serve;
 pub mod shared;
 
@@ -13,6 +14,7 @@ pub use error::{Code, Error, Fact, Result};
 pub use guarded::{Guarded, catch};
 pub use ordain;
 pub use ordain::engine::poll::interruptible;
+pub use process::{ProcessLocal, Reopening};
 
 use ordain::{Batch, Client, Span, Subscription};
 

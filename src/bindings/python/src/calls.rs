@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ordain_binding::ordain::Connector;
 use ordain_binding::shared::{self, warnings};
-use ordain_binding::{Code, Error, Result, interruptible};
+use ordain_binding::{Code, Error, Reopening, Result, interruptible};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
@@ -54,6 +54,15 @@ pub(crate) fn blocking<R: Send>(py: Python<'_>, call: impl FnOnce() -> Result<R>
 /// Like [`blocking`], for a call that waits inside the Rust client.
 pub(crate) fn checked<R: Send>(py: Python<'_>, call: impl FnOnce() -> Result<R> + Send) -> PyResult<R> {
     blocking(py, || interruptible(|| check().is_err(), call))
+}
+
+/// This process's object. In a forked child, the first call opens it, which may wait.
+#[inline]
+pub(crate) fn of_this_process<'a, T: Send + Sync>(py: Python<'_>, object: &'a Reopening<T>) -> PyResult<&'a T> {
+    match object.opened() {
+        Some(opened) => Ok(opened),
+        None => checked(py, || object.get()),
+    }
 }
 
 /// `servers` is one string or several. Names are resolved without the GIL.

@@ -3,11 +3,11 @@ use std::path::PathBuf;
 
 use ordain_binding::ordain::types::PARTICIPANTS_MAX;
 use ordain_binding::shared::{Channel, SharedClient, retry_token};
-use ordain_binding::{Error, Request, ordain};
+use ordain_binding::{Error, Reopening, Request, ordain};
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 
-use crate::calls::{blocking, check, checked, connector, returned};
+use crate::calls::{blocking, check, checked, connector, of_this_process, returned};
 use crate::convert::{exception, number, number_or, options, tx_id, wait, wrong_type};
 use crate::results::{Ended, Place, outcomes};
 
@@ -61,7 +61,13 @@ pub(crate) fn bytes<'py>(data: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyByte
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
-pub(crate) struct Client(SharedClient<Py<PyAny>>);
+pub(crate) struct Client(Reopening<SharedClient<Py<PyAny>>>);
+
+impl Client {
+    fn shared(&self, py: Python<'_>) -> PyResult<&SharedClient<Py<PyAny>>> {
+        of_this_process(py, &self.0)
+    }
+}
 
 #[pymethods]
 impl Client {
@@ -79,8 +85,9 @@ impl Client {
         let options = options(servers.py(), timeout, number_or(in_flight_max, "in_flight_max", 1_024)?)?;
         let connector = connector(servers, &key, instance)?;
         let connector = if in_order { connector.in_order() } else { connector };
-        let open = || Ok(if wait { connector.connect(options)? } else { connector.client(options)? });
-        checked(servers.py(), || SharedClient::open(&options, open)).map(Self)
+        let connect = move || Ok(if wait { connector.connect(options)? } else { connector.client(options)? });
+        let open = move || SharedClient::open(&options, &connect);
+        checked(servers.py(), || Reopening::open(open)).map(Self)
     }
 
     #[pyo3(signature = (tx, participants, data = None, *, history = None, retry_token = None))]
@@ -94,7 +101,8 @@ impl Client {
     ) -> PyResult<Place> {
         let arguments = Arguments::of(tx, participants, data, history)?;
         let request = arguments.request(retry_token, false);
-        blocking(tx.py(), || self.0.send(&request, check)?.place).map(Place::from)
+        let shared = self.shared(tx.py())?;
+        blocking(tx.py(), || shared.send(&request, check)?.place).map(Place::from)
     }
 
     #[pyo3(signature = (tx, participants, data = None, *, retry_token = None))]
@@ -107,8 +115,9 @@ impl Client {
     ) -> PyResult<Vec<u8>> {
         let arguments = Arguments::of(tx, participants, data, None)?;
         let request = arguments.request(retry_token, true);
+        let shared = self.shared(tx.py())?;
         blocking(tx.py(), || {
-            let finished = self.0.send(&request, check)?;
+            let finished = shared.send(&request, check)?;
             finished.place?;
             finished.result.unwrap_or(Ok(Vec::new()))
         })
@@ -145,10 +154,11 @@ impl Client {
         let arguments = Arguments::of(tx, participants, data, history)?;
         let request = arguments.request(retry_token, is_call);
         let channel = Channel::Polled(channel);
+        let shared = self.shared(tx.py())?;
         if wait {
-            return blocking(tx.py(), || self.0.submit(&request, channel, user, check)).map(|()| true);
+            return blocking(tx.py(), || shared.submit(&request, channel, user, check)).map(|()| true);
         }
-        returned(tx.py(), self.0.try_submit(&request, channel, &mut user))
+        returned(tx.py(), shared.try_submit(&request, channel, &mut user))
     }
 
     #[pyo3(signature = (timeout = Some(0.0)))]
@@ -158,44 +168,51 @@ impl Client {
 
     fn _poll(&self, py: Python<'_>, channel: u64, timeout: Option<f64>) -> PyResult<Vec<Ended>> {
         let wait = wait(py, timeout)?;
-        outcomes(py, blocking(py, || self.0.poll(Channel::Polled(channel), wait, check))?)
+        let shared = self.shared(py)?;
+        outcomes(py, blocking(py, || shared.poll(Channel::Polled(channel), wait, check))?)
     }
 
     fn resume(&self, py: Python<'_>) -> PyResult<bool> {
-        returned(py, self.0.with(|client| Ok(client.resume())))
+        returned(py, self.shared(py)?.with(|client| Ok(client.resume())))
     }
 
     fn _stop(&self) {
+        let Some(shared) = self.0.opened() else { return };
         // This fails only for a client that sends nothing any more.
-        let _ = self.0.with(|client| {
+        let _ = shared.with(|client| {
             client.stop();
             Ok(())
         });
     }
 
     fn _finish(&self, py: Python<'_>) -> PyResult<()> {
-        blocking(py, || Ok(self.0.finish(check))).map(drop)
+        let Some(shared) = self.0.opened() else { return Ok(()) };
+        blocking(py, || Ok(shared.finish(check))).map(drop)
     }
 
     fn _abandon(&self, channel: u64) {
-        self.0.abandon(Channel::Polled(channel));
+        if let Some(shared) = self.0.opened() {
+            shared.abandon(Channel::Polled(channel));
+        }
     }
 
     fn retry_token(&self, py: Python<'_>) -> PyResult<String> {
-        blocking(py, || self.0.retry_token(check))
+        let shared = self.shared(py)?;
+        blocking(py, || shared.retry_token(check))
     }
 
     fn _try_retry_token(&self, py: Python<'_>) -> PyResult<Option<String>> {
-        returned(py, self.0.with(|client| retry_token(client, false)))
+        returned(py, self.shared(py)?.with(|client| retry_token(client, false)))
     }
 
     fn _last_token(&self, py: Python<'_>) -> PyResult<Option<String>> {
-        returned(py, self.0.with(|client| Ok(client.last_token().map(|token| token.to_string()))))
+        returned(py, self.shared(py)?.with(|client| Ok(client.last_token().map(|token| token.to_string()))))
     }
 
     fn _keep_token(&self, tx: &Bound<'_, PyAny>, token: &str) -> PyResult<()> {
         let id = tx_id(tx)?;
-        let kept = self.0.with(|client| {
+        let Some(shared) = self.0.opened() else { return Ok(()) };
+        let kept = shared.with(|client| {
             client.keep_token(id, token.parse().map_err(Error::argument)?);
             Ok(())
         });
@@ -207,29 +224,30 @@ impl Client {
         let why = |client: &mut ordain::Client| {
             Ok(tx.map_or_else(|| Error::no_room(client), |tx| Error::no_room_for(client, tx)))
         };
-        Ok(exception(py, &returned(py, self.0.with(why))?))
+        Ok(exception(py, &returned(py, self.shared(py)?.with(why))?))
     }
 
     /// Asking for a token reports another instance than the expected one.
     fn _is_ready(&self, py: Python<'_>) -> PyResult<bool> {
-        returned(py, self.0.with(|client| Ok(client.is_ready() && retry_token(client, false)?.is_some())))
+        returned(py, self.shared(py)?.with(|client| Ok(client.is_ready() && retry_token(client, false)?.is_some())))
     }
 
     fn instance(&self, py: Python<'_>) -> PyResult<u64> {
-        returned(py, self.0.with(|client| Ok(client.instance().get())))
+        returned(py, self.shared(py)?.with(|client| Ok(client.instance().get())))
     }
 
     fn fileno(&self, py: Python<'_>) -> PyResult<i32> {
-        returned(py, self.0.socket())
+        returned(py, self.shared(py)?.socket())
     }
 
     fn sleep_max(&self, py: Python<'_>) -> PyResult<Option<f64>> {
-        Ok(returned(py, self.0.sleep_max())?.map(|sleep| sleep.as_secs_f64()))
+        Ok(returned(py, self.shared(py)?.sleep_max())?.map(|sleep| sleep.as_secs_f64()))
     }
 
     #[pyo3(signature = (timeout = None))]
     fn close(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Vec<Ended>> {
         let wait = timeout.map(|seconds| wait(py, Some(seconds))).transpose()?;
-        outcomes(py, blocking(py, || Ok(self.0.close(wait, check)))?)
+        let Some(shared) = self.0.stop_reopening() else { return Ok(Vec::new()) };
+        outcomes(py, blocking(py, || Ok(shared.close(wait, check)))?)
     }
 }

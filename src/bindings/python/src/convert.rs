@@ -2,10 +2,9 @@
 use ordain_binding::ordain::{Options, Span, TxId};
 use ordain_binding::{ClientOptions, Error};
 use pyo3::exceptions::{PyOverflowError, PyTypeError};
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBytes, PyType};
+use pyo3::types::{PyBytes, PyString};
 
 /// Longer waits are as good as endless, and could overflow a deadline.
 const WAIT_MAX_S: f64 = 1e9;
@@ -25,18 +24,41 @@ pub(crate) fn exception(py: Python<'_>, error: &Error) -> PyErr {
 }
 
 pub(crate) fn exception_of(py: Python<'_>, fields: ErrorFields) -> PyErr {
-    static MAKE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let made = MAKE.import(py, "ordain._errors", "make").and_then(|make| make.call1(fields));
+    let made = Imports::get(py).and_then(|imports| imports.make_error.bind(py).call1(fields));
     made.map_or_else(|failed| failed, PyErr::from_value)
 }
 
-/// A class of `ordain._types`.
-pub(crate) fn named<'py>(
-    py: Python<'py>,
-    cell: &'static PyOnceLock<Py<PyType>>,
-    name: &str,
-) -> PyResult<&'py Bound<'py, PyType>> {
-    cell.import(py, "ordain._types", name)
+/// What this module uses of Python code. It is looked up at import, because a child that is forked during another
+/// thread's first lookup would wait for that for ever.
+pub(crate) struct Imports {
+    make_error: Py<PyAny>,
+    uuid: Py<PyAny>,
+    /// The name of a UUID's attribute.
+    int: Py<PyString>,
+    pub(crate) backlog: Py<PyAny>,
+    pub(crate) cursor: Py<PyAny>,
+    pub(crate) part: Py<PyAny>,
+    pub(crate) position: Py<PyAny>,
+    pub(crate) question: Py<PyAny>,
+}
+
+impl Imports {
+    pub(crate) fn get(py: Python<'_>) -> PyResult<&'static Self> {
+        static IMPORTS: PyOnceLock<Imports> = PyOnceLock::new();
+        let import = |module: &str, name: &str| py.import(module)?.getattr(name).map(Bound::unbind);
+        IMPORTS.get_or_try_init(py, || {
+            Ok(Self {
+                make_error: import("ordain._errors", "make")?,
+                uuid: import("uuid", "UUID")?,
+                int: PyString::intern(py, "int").unbind(),
+                backlog: import("ordain._types", "Backlog")?,
+                cursor: import("ordain._types", "Cursor")?,
+                part: import("ordain._types", "Part")?,
+                position: import("ordain._types", "Position")?,
+                question: import("ordain._types", "Question")?,
+            })
+        })
+    }
 }
 
 /// A whole number. One that is out of range is an invalid argument like any other.
@@ -69,20 +91,18 @@ pub(crate) fn wait(py: Python<'_>, seconds: Option<f64>) -> PyResult<Span> {
     }
 }
 
-fn uuid_class(py: Python<'_>) -> PyResult<&Bound<'_, PyType>> {
-    static UUID: PyOnceLock<Py<PyType>> = PyOnceLock::new();
-    UUID.import(py, "uuid", "UUID")
-}
-
 pub(crate) fn tx_id(value: &Bound<'_, PyAny>) -> PyResult<TxId> {
-    if !value.is_instance(uuid_class(value.py())?)? {
+    let py = value.py();
+    let imports = Imports::get(py)?;
+    if !value.is_instance(imports.uuid.bind(py))? {
         return Err(wrong_type(value, "tx", "a uuid.UUID"));
     }
-    Ok(TxId::new(value.getattr(intern!(value.py(), "int"))?.extract::<u128>()?.to_be_bytes()))
+    let number: u128 = value.getattr(imports.int.bind(py))?.extract()?;
+    Ok(TxId::new(number.to_be_bytes()))
 }
 
 pub(crate) fn uuid(py: Python<'_>, tx: TxId) -> PyResult<Bound<'_, PyAny>> {
-    uuid_class(py)?.call1((py.None(), PyBytes::new(py, &tx.bytes())))
+    Imports::get(py)?.uuid.bind(py).call1((py.None(), PyBytes::new(py, &tx.bytes())))
 }
 
 pub(crate) fn options(py: Python<'_>, timeout: f64, in_flight_max: usize) -> PyResult<Options> {

@@ -13,6 +13,11 @@ use pyo3::prelude::*;
 
 #[pymodule]
 mod _native {
+    #[pymodule_init]
+    fn init(module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
+        super::convert::Imports::get(module.py()).map(drop)
+    }
+
     #[pymodule_export]
     use super::client::Client;
     #[pymodule_export]

@@ -2,27 +2,30 @@
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::PathBuf;
 
-use ordain_binding::Error;
-use ordain_binding::ordain::{NodeId, Question, Span};
+use ordain_binding::ordain::{self, NodeId, Question, Span};
 use ordain_binding::shared::SharedOutcomes;
+use ordain_binding::{Error, Reopening, Result};
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::PyType;
 
 use crate::calls::{blocking, check, connector, returned};
 use crate::client::bytes;
-use crate::convert::{self, exception, named, number_or, wait};
+use crate::convert::{self, Imports, exception, number_or, wait};
 
 /// The id of a question, with its outcome or its error.
 type Ended = (u32, Vec<u8>, Option<PyErr>);
 
 fn question(py: Python<'_>, found: Option<Question>) -> PyResult<Option<Bound<'_, PyAny>>> {
-    static QUESTION: PyOnceLock<Py<PyType>> = PyOnceLock::new();
-    found.map(|found| named(py, &QUESTION, "Question")?.call1((found.order.get(), found.number))).transpose()
+    found.map(|found| Imports::get(py)?.question.bind(py).call1((found.order.get(), found.number))).transpose()
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
-pub(crate) struct Outcomes(SharedOutcomes);
+pub(crate) struct Outcomes(Reopening<SharedOutcomes>);
+
+impl Outcomes {
+    fn with<R>(&self, call: impl FnOnce(&mut ordain::Outcomes) -> Result<R>) -> Result<R> {
+        self.0.get()?.with(call)
+    }
+}
 
 #[pymethods]
 impl Outcomes {
@@ -31,7 +34,7 @@ impl Outcomes {
     fn new(servers: &Bound<'_, PyAny>, key: PathBuf, participant: Option<&Bound<'_, PyAny>>) -> PyResult<Self> {
         let id = participant.map(|id| convert::number(id, "participant").map(NodeId::new)).transpose()?;
         let connector = connector(servers, &key, None)?;
-        blocking(servers.py(), || SharedOutcomes::open(&connector, id)).map(Self)
+        blocking(servers.py(), || Reopening::open(move || SharedOutcomes::open(&connector, id))).map(Self)
     }
 
     #[pyo3(signature = (ticket, participant, *, number = None, timeout = None))]
@@ -44,9 +47,9 @@ impl Outcomes {
     ) -> PyResult<Option<Vec<u8>>> {
         let id = self._ask(ticket, participant, number, timeout)?;
         // The question has the timeout, so the wait needs none.
-        let outcome = blocking(participant.py(), || self.0.take(id, Span::new(u64::MAX), check));
+        let outcome = blocking(participant.py(), || self.0.get()?.take(id, Span::new(u64::MAX), check));
         if outcome.is_err() {
-            self.0.cancel(id);
+            self._cancel(id);
         }
         outcome
     }
@@ -55,14 +58,14 @@ impl Outcomes {
     fn give(&self, ticket: &str, outcome: &Bound<'_, PyAny>, number: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
         let outcome = bytes(outcome)?;
         let number = number_or(number, "number", 0)?;
-        returned(outcome.py(), self.0.with(|outcomes| Ok(outcomes.give(&ticket.parse()?, number, outcome.as_bytes())?)))
+        returned(outcome.py(), self.with(|outcomes| Ok(outcomes.give(&ticket.parse()?, number, outcome.as_bytes())?)))
     }
 
     /// The next turn sends it.
     fn _queue(&self, ticket: &str, outcome: &Bound<'_, PyAny>, number: &Bound<'_, PyAny>) -> PyResult<()> {
         let outcome = bytes(outcome)?;
         let number = convert::number(number, "number")?;
-        let result = self.0.with(|outcomes| {
+        let result = self.with(|outcomes| {
             let queued = outcomes.queue(&ticket.parse()?, number, Ok(outcome.as_bytes()));
             let checked = outcomes.check();
             Ok(queued.and(checked)?)
@@ -71,17 +74,20 @@ impl Outcomes {
     }
 
     fn _flush(&self, py: Python<'_>) -> PyResult<()> {
-        returned(py, self.0.with(|outcomes| Ok(outcomes.give_all([])?)))
+        let Some(shared) = self.0.opened() else { return Ok(()) };
+        returned(py, shared.with(|outcomes| Ok(outcomes.give_all([])?)))
     }
 
     #[pyo3(signature = (*, timeout = None))]
     fn next_question<'py>(&self, py: Python<'py>, timeout: Option<f64>) -> PyResult<Option<Bound<'py, PyAny>>> {
         let wait = wait(py, timeout)?;
-        question(py, blocking(py, || self.0.next_question(wait, check))?)
+        question(py, blocking(py, || self.0.get()?.next_question(wait, check))?)
     }
 
     fn close(&self, py: Python<'_>) {
-        py.detach(|| self.0.close());
+        if let Some(shared) = self.0.stop_reopening() {
+            py.detach(|| shared.close());
+        }
     }
 
     fn _ask(
@@ -95,25 +101,27 @@ impl Outcomes {
         let id = NodeId::new(convert::number(participant, "participant")?);
         let number = number_or(number, "number", 0)?;
         let timeout = wait(py, timeout)?;
-        returned(py, self.0.with(|outcomes| Ok(outcomes.ask(&ticket.parse()?, id, number, timeout)?)))
+        returned(py, self.with(|outcomes| Ok(outcomes.ask(&ticket.parse()?, id, number, timeout)?)))
     }
 
     fn _cancel(&self, id: u32) {
-        self.0.cancel(id);
+        if let Some(shared) = self.0.opened() {
+            shared.cancel(id);
+        }
     }
 
     fn _question<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        question(py, returned(py, self.0.with(|outcomes| Ok(outcomes.next_question()?)))?)
+        question(py, returned(py, self.with(|outcomes| Ok(outcomes.next_question()?)))?)
     }
 
     fn _attach(&self, py: Python<'_>) -> PyResult<i32> {
-        returned(py, self.0.leave_to_caller())?;
-        returned(py, self.0.with(|outcomes| Ok(outcomes.as_fd().as_raw_fd())))
+        returned(py, self.0.get().and_then(SharedOutcomes::leave_to_caller))?;
+        returned(py, self.with(|outcomes| Ok(outcomes.as_fd().as_raw_fd())))
     }
 
     fn _turn(&self, py: Python<'_>) -> PyResult<(Vec<Ended>, bool, Option<f64>)> {
         let (ended, has_question, sleep) = blocking(py, || {
-            self.0.with(|outcomes| {
+            self.with(|outcomes| {
                 outcomes.poll(Span::default())?;
                 let ended: Vec<_> = std::iter::from_fn(|| outcomes.next_outcome()).collect();
                 Ok((ended, outcomes.has_question(), outcomes.sleep_max()))

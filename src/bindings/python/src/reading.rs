@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use ordain_binding::ordain::{self, Bookmark, Instance, Lookup, NodeId, OrderNo, ParticipantSeq, Position, Principal};
 use ordain_binding::shared::{Exclusive, SharedSubscription};
-use ordain_binding::{Error, Query};
+use ordain_binding::{Error, Query, Reopening};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
@@ -101,12 +101,12 @@ impl Subscription {
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
-pub(crate) struct Reader(Exclusive<ordain::Reader>);
+pub(crate) struct Reader(Reopening<Exclusive<ordain::Reader>>);
 
 impl Reader {
     fn query(&self, py: Python<'_>, lookup: Lookup, limit: Option<&Bound<'_, PyAny>>) -> PyResult<Vec<Transaction>> {
         let query = Query { lookup, limit: number_or(limit, "limit", 1_000)? };
-        Ok(transactions(&blocking(py, || self.0.call(check, |reader| query.run(reader)))?))
+        Ok(transactions(&blocking(py, || self.0.get()?.call(check, |reader| query.run(reader)))?))
     }
 }
 
@@ -122,7 +122,8 @@ impl Reader {
     ) -> PyResult<Self> {
         let timeout = options(servers.py(), timeout, 1)?.timeout;
         let connector = connector(servers, &key, instance)?;
-        returned(servers.py(), Exclusive::open(timeout, || Ok(connector.reader(timeout)?))).map(Self)
+        let open = move || Exclusive::open(timeout, || Ok(connector.reader(timeout)?));
+        returned(servers.py(), Reopening::open(open)).map(Self)
     }
 
     fn tx(&self, tx: &Bound<'_, PyAny>) -> PyResult<Option<Transaction>> {
@@ -155,10 +156,13 @@ impl Reader {
     fn bookmark_before(&self, time_ns: &Bound<'_, PyAny>, participant: Option<&Bound<'_, PyAny>>) -> PyResult<String> {
         let id = participant.map(|id| number(id, "participant")).transpose()?.map(NodeId::new);
         let time = ordain::Timestamp::new(number(time_ns, "time_ns")?);
-        Ok(blocking(time_ns.py(), || self.0.call(check, |reader| Ok(reader.bookmark_before(id, time)?)))?.to_string())
+        Ok(blocking(time_ns.py(), || self.0.get()?.call(check, |reader| Ok(reader.bookmark_before(id, time)?)))?
+            .to_string())
     }
 
     fn close(&self) {
-        self.0.close();
+        if let Some(reader) = self.0.stop_reopening() {
+            reader.close();
+        }
     }
 }

@@ -1,28 +1,32 @@
 //! `Registry`.
 use std::path::PathBuf;
 
+use ordain_binding::Reopening;
 use ordain_binding::ordain::{self, BacklogState, CursorId, NodeId, ParticipantSeq};
 use ordain_binding::shared::Exclusive;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::PyType;
 
 use crate::calls::{blocking, check, connector, returned};
-use crate::convert::{named, number, options, wait};
+use crate::convert::{Imports, number, options, wait};
 
 fn backlog(py: Python<'_>, state: BacklogState) -> PyResult<Bound<'_, PyAny>> {
-    static BACKLOG: PyOnceLock<Py<PyType>> = PyOnceLock::new();
     let BacklogState { id, acked, last, bytes, quota, oldest, .. } = state;
-    named(py, &BACKLOG, "Backlog")?.call1((id.get(), acked.get(), last.get(), bytes, quota, oldest.map(|ts| ts.get())))
+    Imports::get(py)?.backlog.bind(py).call1((
+        id.get(),
+        acked.get(),
+        last.get(),
+        bytes,
+        quota,
+        oldest.map(|ts| ts.get()),
+    ))
 }
 
 fn cursor(py: Python<'_>, state: BacklogState) -> PyResult<Bound<'_, PyAny>> {
-    static CURSOR: PyOnceLock<Py<PyType>> = PyOnceLock::new();
     let BacklogState { cursor, acked, last, bytes, quota, oldest, drop_after, .. } = state;
     let id = cursor.participant().map(NodeId::get);
     let oldest = oldest.map(|ts| ts.get());
     let seconds = drop_after.map(|span| span.get() as f64 / 1e9);
-    named(py, &CURSOR, "Cursor")?.call1((id, cursor.name(), acked.get(), last.get(), bytes, quota, oldest, seconds))
+    Imports::get(py)?.cursor.bind(py).call1((id, cursor.name(), acked.get(), last.get(), bytes, quota, oldest, seconds))
 }
 
 pub(crate) fn cursor_id(py: Python<'_>, participant: Option<&Bound<'_, PyAny>>, name: &str) -> PyResult<CursorId> {
@@ -30,7 +34,7 @@ pub(crate) fn cursor_id(py: Python<'_>, participant: Option<&Bound<'_, PyAny>>, 
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
-pub(crate) struct Registry(Exclusive<ordain::Registry>);
+pub(crate) struct Registry(Reopening<Exclusive<ordain::Registry>>);
 
 #[pymethods]
 impl Registry {
@@ -44,7 +48,8 @@ impl Registry {
     ) -> PyResult<Self> {
         let timeout = options(servers.py(), timeout, 1)?.timeout;
         let connector = connector(servers, &key, instance)?;
-        returned(servers.py(), Exclusive::open(timeout, || Ok(connector.reader(timeout)?.into()))).map(Self)
+        let open = move || Exclusive::open(timeout, || Ok(connector.reader(timeout)?.into()));
+        returned(servers.py(), Reopening::open(open)).map(Self)
     }
 
     #[pyo3(signature = (participant, quota = None))]
@@ -56,23 +61,23 @@ impl Registry {
         let py = participant.py();
         let id = NodeId::new(number(participant, "participant")?);
         let quota = quota.map(|quota| number(quota, "quota")).transpose()?;
-        backlog(py, blocking(py, || self.0.call(check, |registry| Ok(registry.add(id, quota)?)))?)
+        backlog(py, blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.add(id, quota)?)))?)
     }
 
     fn ack<'py>(&self, participant: &Bound<'py, PyAny>, seq: &Bound<'_, PyAny>) -> PyResult<Bound<'py, PyAny>> {
         let py = participant.py();
         let id = NodeId::new(number(participant, "participant")?);
         let seq = ParticipantSeq::new(number(seq, "seq")?);
-        backlog(py, blocking(py, || self.0.call(check, |registry| Ok(registry.ack(id, seq)?)))?)
+        backlog(py, blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.ack(id, seq)?)))?)
     }
 
     fn remove(&self, participant: &Bound<'_, PyAny>) -> PyResult<()> {
         let id = NodeId::new(number(participant, "participant")?);
-        blocking(participant.py(), || self.0.call(check, |registry| Ok(registry.remove(id)?)))
+        blocking(participant.py(), || self.0.get()?.call(check, |registry| Ok(registry.remove(id)?)))
     }
 
     fn list<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let states = blocking(py, || self.0.call(check, |registry| Ok(registry.list()?)))?;
+        let states = blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.list()?)))?;
         states.into_iter().map(|state| backlog(py, state)).collect()
     }
 
@@ -92,7 +97,7 @@ impl Registry {
             drop_after.map(|seconds| wait(py, Some(seconds))).transpose()?,
         );
         let id = cursor_id(py, participant, name)?;
-        cursor(py, blocking(py, || self.0.call(check, |registry| Ok(registry.add_cursor(id, options)?)))?)
+        cursor(py, blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.add_cursor(id, options)?)))?)
     }
 
     fn ack_cursor<'py>(
@@ -104,20 +109,22 @@ impl Registry {
         let py = seq.py();
         let seq = ParticipantSeq::new(number(seq, "seq")?);
         let id = cursor_id(py, participant, name)?;
-        cursor(py, blocking(py, || self.0.call(check, |registry| Ok(registry.ack_cursor(id, seq)?)))?)
+        cursor(py, blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.ack_cursor(id, seq)?)))?)
     }
 
     fn remove_cursor(&self, py: Python<'_>, participant: Option<&Bound<'_, PyAny>>, name: &str) -> PyResult<()> {
         let id = cursor_id(py, participant, name)?;
-        blocking(py, || self.0.call(check, |registry| Ok(registry.remove_cursor(id)?)))
+        blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.remove_cursor(id)?)))
     }
 
     fn cursors<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let states = blocking(py, || self.0.call(check, |registry| Ok(registry.cursors()?)))?;
+        let states = blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.cursors()?)))?;
         states.into_iter().map(|state| cursor(py, state)).collect()
     }
 
     fn close(&self) {
-        self.0.close();
+        if let Some(registry) = self.0.stop_reopening() {
+            registry.close();
+        }
     }
 }

@@ -2,11 +2,10 @@
 use ordain_binding::ordain::{self, Bookmark, Ticket, TxId};
 use ordain_binding::{Error, shared};
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBytes, PyIterator, PyTuple, PyType};
+use pyo3::types::{PyBytes, PyIterator, PyTuple};
 
 use crate::calls::returned;
-use crate::convert::{ErrorFields, error_fields, exception_of, named, uuid};
+use crate::convert::{ErrorFields, Imports, error_fields, exception_of, uuid};
 
 type Id = [u8; 16];
 /// Each participant's id, sequence number and history.
@@ -14,8 +13,7 @@ type Parts = Vec<(u32, u64, Vec<(u64, Id)>)>;
 
 /// A tuple of `ordain.Part`.
 fn parts<'py>(py: Python<'py>, parts: &Parts) -> PyResult<Bound<'py, PyTuple>> {
-    static PART: PyOnceLock<Py<PyType>> = PyOnceLock::new();
-    let class = named(py, &PART, "Part")?;
+    let class = Imports::get(py)?.part.bind(py);
     let parts = parts.iter().map(|(id, seq, history)| {
         let history = history.iter().map(|(order, tx)| Ok((order, uuid(py, TxId::new(*tx))?)));
         class.call1((id, seq, PyTuple::new(py, history.collect::<PyResult<Vec<_>>>()?)?))
@@ -302,9 +300,8 @@ impl Batch {
 
     #[getter]
     fn position<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        static POSITION: PyOnceLock<Py<PyType>> = PyOnceLock::new();
         let position = self.bookmark.position();
-        named(py, &POSITION, "Position")?.call1((position.instance.get(), position.seq.get()))
+        Imports::get(py)?.position.bind(py).call1((position.instance.get(), position.seq.get()))
     }
 
     #[getter]

@@ -122,20 +122,9 @@ def test_timeout_may_have_a_place(cluster):
     assert not raised.value.may_have_place
 
 
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_child_of_a_fork_shares_no_session(cluster):
+def test_a_closed_client_sends_nothing(cluster):
     with ordain.Client(*cluster.address) as client:
         client.order(uuid4(), [1])
-        if (child := os.fork()) == 0:
-            try:
-                client.order(uuid4(), [1])
-            except ordain.ClosedError as error:
-                client.close()
-                os._exit(error.name != "forked" or ordain.Client(*cluster.address).order(uuid4(), [1]).order != 2)
-            finally:
-                os._exit(1)
-        assert os.waitpid(child, 0)[1] == 0
-        assert client.order(uuid4(), [1]).order == 3
     with pytest.raises(ordain.ClosedError):
         client.order(uuid4(), [1])
 

@@ -18,7 +18,7 @@ pub struct Exclusive<T> {
     changed: Condvar,
     is_closed: Arc<AtomicBool>,
     timeout: Span,
-    owner: Owner,
+    owner: Arc<Owner>,
 }
 
 struct State<T> {
@@ -32,6 +32,7 @@ struct State<T> {
 /// What ends a call early.
 #[derive(Clone)]
 struct Limits {
+    owner: Arc<Owner>,
     is_closed: Arc<AtomicBool>,
     until: LocalTime,
     check: Check,
@@ -45,6 +46,10 @@ thread_local! {
 impl Limits {
     /// Why the call must end now, apart from signals.
     fn reason_to_end(&self) -> Option<Error> {
+        // A signal handler may have forked during this call.
+        if let Err(forked) = self.owner.check() {
+            return Some(forked);
+        }
         // Relaxed: the store in `close` publishes nothing else.
         if self.is_closed.load(Ordering::Relaxed) {
             return Some(Error::closed());
@@ -64,19 +69,25 @@ impl<T> Exclusive<T> {
     /// Shares what `open` returns. The time that a call spends behind others counts towards `timeout`.
     pub fn open(timeout: Span, open: impl FnOnce() -> Result<T>) -> Result<Self> {
         let state = Mutex::new(State { object: Some(Guarded::open(open)?), line: VecDeque::new(), tickets: 0 });
-        Ok(Self { state, changed: Condvar::new(), is_closed: Arc::default(), timeout, owner: Owner::new() })
+        Ok(Self { state, changed: Condvar::new(), is_closed: Arc::default(), timeout, owner: Arc::new(Owner::new()) })
     }
 
     /// Waits for its turn, and calls the object.
     pub fn call<R>(&self, check: Check, call: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
         self.owner.check()?;
-        let mut limits = Limits { is_closed: Arc::clone(&self.is_closed), until: LocalTime::NEVER, check };
+        let mut limits = Limits {
+            owner: Arc::clone(&self.owner),
+            is_closed: Arc::clone(&self.is_closed),
+            until: LocalTime::NEVER,
+            check,
+        };
         let mut object = self.take(&mut limits)?;
         // A signal handler may make a call within another one.
         let outer = RUNNING.replace(Some(limits.clone()));
         let must_end = || RUNNING.with_borrow(Clone::clone).is_some_and(|limits| limits.check().is_err());
         let result = poll::interruptible(must_end, || object.with(call));
         RUNNING.set(outer);
+        self.owner.check()?;
         let mut state = lock(&self.state);
         // Relaxed: `close` takes the lock after its store, so one of the two drops the object.
         if self.is_closed.load(Ordering::Relaxed) {
@@ -106,6 +117,7 @@ impl<T> Exclusive<T> {
             // The check runs signal handlers, which may use this object.
             drop(slept.unwrap_or_else(PoisonError::into_inner));
             waited = limits.check();
+            self.owner.check()?;
             state = lock(&self.state);
         }
         state.line.retain(|other| *other != ticket);

@@ -5,14 +5,24 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::waiting::lock;
+use crate::process::ProcessLocal;
 
 const WAITING_MAX: usize = 64;
 /// The library's thread that watches a service during long calls.
 const PRESENCE_THREAD: &str = "ordain-presence";
 
-/// The warnings, and how many more were dropped.
-static WAITING: Mutex<(VecDeque<String>, u64)> = Mutex::new((VecDeque::new(), 0));
+#[derive(Default)]
+struct Waiting {
+    texts: VecDeque<String>,
+    dropped: u64,
+}
+
+static WAITING: ProcessLocal<Mutex<Waiting>> = ProcessLocal::empty();
 static HAS_ANY: AtomicBool = AtomicBool::new(false);
+
+fn waiting() -> &'static Mutex<Waiting> {
+    WAITING.get().unwrap_or_else(|| WAITING.set_if_empty(Mutex::default()))
+}
 
 pub(crate) fn push(text: &str) {
     if std::thread::current().name() == Some(PRESENCE_THREAD) {
@@ -20,7 +30,7 @@ pub(crate) fn push(text: &str) {
         _ = std::io::stderr().write_all(format!("ordain: warning: {text}\n").as_bytes());
         return;
     }
-    let (texts, dropped) = &mut *lock(&WAITING);
+    let Waiting { texts, dropped } = &mut *lock(waiting());
     if texts.len() == WAITING_MAX {
         texts.pop_front();
         *dropped += 1;
@@ -36,6 +46,10 @@ pub fn take() -> Vec<String> {
         return Vec::new();
     }
     HAS_ANY.store(false, Ordering::Relaxed);
-    let (texts, dropped) = std::mem::take(&mut *lock(&WAITING));
-    (dropped > 0).then(|| format!("{dropped} earlier warnings were dropped")).into_iter().chain(texts).collect()
+    let Waiting { texts, dropped } = std::mem::take(&mut *lock(waiting()));
+    let mut warnings = Vec::from(texts);
+    if dropped > 0 {
+        warnings.insert(0, format!("{dropped} earlier warnings were dropped"));
+    }
+    warnings
 }

@@ -12,6 +12,7 @@ from uuid import UUID
 from . import _native
 from ._blocking import ACK_WAIT, Client, Subscription
 from ._errors import OrdainError, closed, timed_out
+from ._fork import PerProcess
 from ._native import Batch, Place, Transaction
 from ._types import START, Backlog, Cursor, Data, KeyFile, Position, Servers
 from ._worker import Worker
@@ -76,7 +77,7 @@ class _Unsent(NamedTuple):
     """Submits it, and returns whether there was room."""
 
 
-class AsyncClient:
+class AsyncClient(PerProcess):
     """Like `Client`. Any number of tasks may send at once; those beyond `in_flight_max` wait for their turn.
 
     A task that is cancelled stops waiting, but its transaction may still be ordered. If it fails, that is logged.
@@ -98,13 +99,16 @@ class AsyncClient:
         )
         self._timeout = timeout
         self._in_order = in_order
-        self._fd = self._native.fileno()
+        self._is_closing = False
+        super().__init__()
+
+    def _begin(self) -> None:
+        self._fd = -1
         self._loop: asyncio.AbstractEventLoop | None = None
         self._in_flight: dict[asyncio.Future[Any], UUID] = {}
         self._unsent: deque[_Unsent] = deque()
         self._timer: asyncio.Handle | None = None
         self._is_due = False
-        self._is_closing = False
         self._waiting = 0
         # A retry token from before the requests of this turn.
         self._token: str | None = None
@@ -257,7 +261,8 @@ class AsyncClient:
             raise closed(may_have_place=False)
         loop = asyncio.get_running_loop()
         if self._loop is None:
-            loop.add_reader(self._native.fileno(), self._turn)
+            self._fd = self._native.fileno()
+            loop.add_reader(self._fd, self._turn)
             self._loop = loop
         elif loop is not self._loop:
             self._native.fileno()
@@ -329,15 +334,18 @@ class AsyncClient:
             self._timer = self._loop.call_later(sleep, self._turn)
 
     def _end(self, wait: float, error: OrdainError) -> None:
+        if self._loop is None:
+            self._native.close(wait)
+            return
         try:
             self._native.fileno()
         except OrdainError as unusable:
-            # After a fork, the event loop's descriptors are the parent's too.
-            if unusable.name in ("closed", "forked"):
+            # The descriptor's number may be another socket's by now.
+            if unusable.name == "closed":
                 return
         if self._timer is not None:
             self._timer.cancel()
-        if self._loop is not None and not self._loop.is_closed():
+        if not self._loop.is_closed():
             self._loop.remove_reader(self._fd)
             self._complete(self._native.close(wait))
             for future in self._in_flight:
@@ -354,7 +362,7 @@ class AsyncClient:
             _log.warning(text, len(unsent), _named(unsent))
 
 
-class AsyncSubscription:
+class AsyncSubscription(PerProcess):
     """Like `Subscription`. Cancelling `next_batch` loses nothing."""
 
     def __init__(
@@ -371,9 +379,12 @@ class AsyncSubscription:
         self._native = Subscription(
             servers, key, participant, position, instance=instance, silence_limit=silence_limit, cursor=cursor
         )
-        self._loop: asyncio.AbstractEventLoop | None = None
         self._has_offered_ack = False
         self._fd = self._native.fileno()
+        super().__init__()
+
+    def _begin(self) -> None:
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._line = asyncio.Lock()
         self._waiter: asyncio.Future[None] | None = None
 

@@ -4,6 +4,7 @@ import atexit
 import contextlib
 import itertools
 import multiprocessing.util
+import os
 import threading
 import time
 import weakref
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from . import _native
-from ._errors import OrdainError, OutOfTurnError
+from ._errors import OrdainError, OutOfTurnError, forked
 from ._native import Batch, Outcome, Place, Reply
 from ._types import START, Data, KeyFile, Position, Servers
 
@@ -117,14 +118,23 @@ class Client(_native.Client, _Closing):
         due = 0.0
         failure: OrdainError | None = None
 
+        pid = os.getpid()
+
+        def check_process() -> None:
+            """A child would wait for its parent's outcomes for ever, and send the rest a second time."""
+            if os.getpid() != pid:
+                raise forked()
+
         def collect(timeout: float | None) -> Iterator[Any]:
             nonlocal pending, due, failure
+            check_process()
             outcomes = self._poll(channel, timeout)
             pending -= len(outcomes)
             if self._in_order and failure is None:
                 # A call that has a place stops nothing.
                 failure = next((it.error for it in outcomes if it.error and not getattr(it, "place", None)), None)
             yield from outcomes
+            check_process()
             due = time.monotonic() + _LINGER
             if latest["channel"] != channel:
                 pending = 0

@@ -129,6 +129,13 @@ def closed(may_have_place: bool) -> OrdainError:
     return make(3, "closed", "this object is closed", may_have_place, False, None)
 
 
+def forked() -> OrdainError:
+    """For a call that was begun in the parent process."""
+    return make(
+        4, "forked", "this call was begun before a fork, so only the parent may go on with it", True, False, None
+    )
+
+
 def timed_out() -> OrdainError:
     """For a request that is still in flight at its deadline."""
     return make(9, "timeout", "no answer in time: it may still be ordered, so retry with the same id", True, True, None)

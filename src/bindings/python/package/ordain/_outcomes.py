@@ -9,6 +9,7 @@ from . import _native
 from ._asyncio import _call_in
 from ._blocking import _Closing
 from ._errors import OrdainError, closed
+from ._fork import PerProcess
 from ._types import Data, KeyFile, Question, Servers
 
 if TYPE_CHECKING:
@@ -31,11 +32,14 @@ class Outcomes(_native.Outcomes, _Closing):
         return iter(self.next_question, None)
 
 
-class AsyncOutcomes:
+class AsyncOutcomes(PerProcess):
     """Like `Outcomes`, for one event loop. Any number of tasks may wait at once, and cancelling one loses nothing."""
 
     def __init__(self, servers: Servers, key: KeyFile, participant: int | None = None) -> None:
         self._native = _native.Outcomes(servers, key, participant)
+        super().__init__()
+
+    def _begin(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._fd = -1
         self._is_due = False
@@ -54,13 +58,15 @@ class AsyncOutcomes:
         """A participant's outcome, however long it takes. Use `asyncio.wait_for` to limit the wait."""
         self._turn_soon()
         asked = self._native._ask(ticket, participant, number, None)
-        future = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._waiting[asked] = future
         try:
-            return await self._waiting[asked]
+            return await future
         finally:
-            del self._waiting[asked]
-            self._native._cancel(asked)
+            # In a forked child, the id may be that of another question.
+            if self._waiting.get(asked) is future:
+                del self._waiting[asked]
+                self._native._cancel(asked)
 
     def give(self, ticket: str, outcome: Data, *, number: int = 0) -> None:
         """Gives an outcome of up to 1,024 bytes. Store it with its ticket, to give it again for a later question."""

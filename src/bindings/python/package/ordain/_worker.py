@@ -10,6 +10,7 @@ from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from ._errors import unanswered
+from ._fork import PerProcess
 
 _T = TypeVar("_T")
 # Lets the call's own timeout come first, whose error is more precise.
@@ -17,11 +18,14 @@ _GRACE = 0.1
 _JOIN_WAIT = 1.0
 
 
-class Worker:
+class Worker(PerProcess):
     """Makes one call at a time, in turn, on a daemon thread that exists only while there is work."""
 
     def __init__(self, timeout: float) -> None:
         self._timeout = timeout
+        super().__init__()
+
+    def _begin(self) -> None:
         self._lock = threading.Lock()
         # For each task that waits: its deadline, whether others were before it, and its call.
         self._line: OrderedDict[Future[Any], tuple[float, bool, Callable[[], object]]] = OrderedDict()
