@@ -22,7 +22,9 @@ fn with_slices(rng: &mut fastrand::Rng) -> f64 {
 fn sampled(count: usize, seed: u64, draw: fn(&mut fastrand::Rng) -> f64) -> Delays {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut delays = Delays::new(Span::secs(30));
-    (0..count).for_each(|_| delays.record(Span::new(draw(&mut rng) as u64), LocalTime::new(1)));
+    for _ in 0..count {
+        delays.record(Span::new(draw(&mut rng) as u64), LocalTime::new(1));
+    }
     delays
 }
 
@@ -36,7 +38,8 @@ fn beyond_with_slices(t: f64) -> f64 {
 }
 
 fn point_of(beyond: fn(f64) -> f64, share: f64) -> f64 {
-    let (mut low, mut high) = (0.0, 1e9);
+    let mut low = 0.0;
+    let mut high = 1e9;
     for _ in 0..100 {
         let middle = (low + high) / 2.0;
         if beyond(middle) > share { low = middle } else { high = middle }
@@ -89,7 +92,9 @@ fn convolution_equals_the_sum_over_all_pairs() {
     let mut rng = fastrand::Rng::with_seed(7);
     let mut random = || {
         let mut points: Points = [0; POINTS];
-        points.iter_mut().for_each(|point| *point = rng.u32(0..1_000));
+        for point in points.iter_mut() {
+            *point = rng.u32(0..1_000);
+        }
         points.sort_unstable();
         points
     };
@@ -98,7 +103,8 @@ fn convolution_equals_the_sum_over_all_pairs() {
         if at == POINTS - 1 { before } else { before - BEYOND[at] }
     };
     for _ in 0..200 {
-        let (one, two) = (random(), random());
+        let one = random();
+        let two = random();
         let missed = |limit: u64| -> u64 {
             let pairs = (0..POINTS).flat_map(|a| (0..POINTS).map(move |b| (a, b)));
             pairs.filter(|(a, b)| u64::from(one[*a]) + u64::from(two[*b]) > limit).map(|(a, b)| mass(a) * mass(b)).sum()
@@ -125,7 +131,9 @@ fn ninety_nine_samples_say_nothing_and_quantiles_never_fall() {
 #[test]
 fn one_spike_counts_in_deadline_mode_only() {
     let mut delays = Delays::new(Span::secs(30));
-    (0..5_000_u64).for_each(|n| delays.record(Span::micros(50 + n % 7), LocalTime::new(1)));
+    for n in 0..5_000_u64 {
+        delays.record(Span::micros(50 + n % 7), LocalTime::new(1));
+    }
     delays.record(Span::millis(80), LocalTime::new(1));
     let [quorum, deadline] = [false, true].map(|counts| points(&delays, counts).unwrap()[POINT_9999]);
     assert!(deadline >= 80_000_000 && quorum < 20_000_000, "{quorum} and {deadline}");

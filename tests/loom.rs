@@ -94,7 +94,9 @@ fn sleeper_sees_all(wakers: u32) {
         let threads: Vec<_> = pushed
             .iter()
             .map(|slot| {
-                let (state, event, slot) = (Arc::clone(&state), Arc::clone(&event), Arc::clone(slot));
+                let state = Arc::clone(&state);
+                let event = Arc::clone(&event);
+                let slot = Arc::clone(slot);
                 loom::thread::spawn(move || {
                     // Relaxed: `wake` and `clear` order it; its partner is the load below.
                     slot.store(1, Ordering::Relaxed);
@@ -114,7 +116,9 @@ fn sleeper_sees_all(wakers: u32) {
                 event.wait();
             }
         }
-        threads.into_iter().for_each(|thread| thread.join().expect("the waker ends"));
+        for thread in threads {
+            thread.join().expect("the waker ends");
+        }
     });
 }
 

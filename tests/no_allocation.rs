@@ -151,7 +151,8 @@ fn workers_allocate_nothing_over_a_hundred_thousand_requests() {
     }
     use_data(&path);
     ARMED.store(false, Ordering::Relaxed);
-    let (requests, allocations) = (ordered(&servers) - begun, COUNTED.load(Ordering::Relaxed));
+    let requests = ordered(&servers) - begun;
+    let allocations = COUNTED.load(Ordering::Relaxed);
     assert!(requests >= 100_000, "only {requests} requests were ordered");
     assert_eq!(allocations, 0, "allocations over {requests} requests");
     assert!(is_read(), "{:?}", servers.iter().map(of_readers).collect::<Vec<_>>());
@@ -159,7 +160,9 @@ fn workers_allocate_nothing_over_a_hundred_thousand_requests() {
         follower.kill().unwrap();
         follower.wait().unwrap();
     }
-    servers.iter().for_each(|server| server.stop.request());
+    for server in servers.iter() {
+        server.stop.request();
+    }
     for worker in servers.into_iter().flat_map(|server| server.cores) {
         let report = worker.join().unwrap();
         assert!(report.io.received > 0, "{report:?}");

@@ -32,9 +32,13 @@ struct Made {
 
 fn make(dir: &Path) -> Made {
     let mut builder = Builder::default();
-    let (order, errors, last_words) = (builder.block("1"), builder.block::<Errors>(""), builder.block(""));
+    let order = builder.block("1");
+    let errors = builder.block::<Errors>("");
+    let last_words = builder.block("");
     let ingresses = [builder.block("1"), builder.block("2")];
-    let (core, _io, _house) = (builder.block("order"), builder.block::<Io>("order"), builder.block::<Supervisor>(""));
+    let core = builder.block("order");
+    let _io = builder.block::<Io>("order");
+    let _house = builder.block::<Supervisor>("");
     let bytes = builder.bytes();
     let mut stats = builder.create(dir, NAME, 1_234).unwrap();
     Made {
@@ -77,7 +81,9 @@ fn what_owners_write_is_read_by_name() {
     made.order.delay_ns[1].record(5_000);
     made.ingresses[0].told.add(3);
     made.ingresses[1].told.add(4);
-    made.ingresses.iter().for_each(|ingress| ingress.answer_wait_ns.record(100));
+    for ingress in made.ingresses.iter() {
+        ingress.answer_wait_ns.record(100);
+    }
     made.core.turn_ns.record(64);
     made.errors.note("key", "words", 99);
     assert_eq!(Snapshot::read(&made.path).unwrap().sum("order", "ordered"), Some(0));
@@ -142,7 +148,8 @@ fn a_reader_sees_no_torn_word_and_nothing_going_back() {
     const HALVES: u64 = 0x1_0000_0001;
     let dir = tempfile::tempdir().unwrap();
     let made = published(dir.path());
-    let (path, done) = (made.path.clone(), AtomicBool::new(false));
+    let path = made.path.clone();
+    let done = AtomicBool::new(false);
     let Made { stats, order, ingresses, core, mut errors, last_words, .. } = made;
     std::thread::scope(|scope| {
         let done = &done;
@@ -169,7 +176,9 @@ fn a_reader_sees_no_torn_word_and_nothing_going_back() {
                 number += 1;
             }
         });
-        let (mut stamped, mut turns, mut noted) = (0, 0, 0);
+        let mut stamped = 0;
+        let mut turns = 0;
+        let mut noted = 0;
         for round in 0..100_000 {
             // The other threads may begin late.
             if round >= 300 && stamped > 0 && turns > 0 && noted > 0 {
@@ -301,7 +310,8 @@ fn a_file_being_replaced_is_read_whole() {
                 number += 1;
             }
         });
-        let (mut last, mut seen) = (0, 0);
+        let mut last = 0;
+        let mut seen = 0;
         // The other thread may begin late.
         while (seen < 100 || last == 1) && !writer.is_finished() {
             match Snapshot::read(&path) {
@@ -310,7 +320,8 @@ fn a_file_being_replaced_is_read_whole() {
                     let order = read.block("order").unwrap();
                     assert_eq!((order.value("ordered"), order.value("stamped")), (Some(number), Some(number)));
                     assert!(number >= last, "{number} after {last}");
-                    (last, seen) = (number, seen + 1);
+                    last = number;
+                    seen = seen + 1;
                 }
                 // The file was replaced during all five attempts, and the error says so.
                 Err(ReadError::Replaced { .. }) => {}

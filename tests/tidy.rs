@@ -103,7 +103,8 @@ fn modules_of(folder: &str) -> BTreeMap<String, String> {
 
 /// Every path in `code`, with the lists of `use` multiplied out: `a::{b, c::D}` gives `a::b` and `a::c::D`.
 fn paths_in(code: &str) -> Vec<String> {
-    let (mut paths, mut prefixes) = (Vec::new(), vec![String::new()]);
+    let mut paths = Vec::new();
+    let mut prefixes = vec![String::new()];
     for token in code.split_inclusive(|c: char| !(c.is_alphanumeric() || "_:".contains(c))) {
         let word = token.trim_end_matches(|c: char| !(c.is_alphanumeric() || "_:".contains(c)));
         let path = format!("{}{word}", prefixes.last().unwrap());
@@ -141,7 +142,8 @@ fn imports<'a>(module: &str, modules: &'a BTreeMap<String, String>) -> BTreeSet<
 
 /// The shortest chain of imports that leads from `start` back to it.
 fn circle_through<'a>(start: &'a str, graph: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<&'a str>> {
-    let (mut chains, mut seen) = (std::collections::VecDeque::from([vec![start]]), BTreeSet::new());
+    let mut chains = std::collections::VecDeque::from([vec![start]]);
+    let mut seen = BTreeSet::new();
     while let Some(chain) = chains.pop_front() {
         for &next in graph[chain.last().unwrap()].iter().filter(|next| seen.insert(**next)) {
             let longer = [&chain[..], &[next]].concat();
@@ -271,7 +273,8 @@ fn every_rule_names_its_file_and_its_test() {
 fn names_of_rules_scenarios_and_invariants_are_explained() {
     let root = root();
     let head = |file: &str| fs::read_to_string(root.join(file)).unwrap();
-    let (table, page) = (head("src/sim/lib.rs"), head("docs/internals/protocol.md"));
+    let table = head("src/sim/lib.rs");
+    let page = head("docs/internals/protocol.md");
     let rows = table.lines().filter_map(|line| line.strip_prefix("//! | ")?.split('|').next());
     let explained: Vec<&str> =
         rows.flat_map(|cell| cell.trim().split(", ")).chain(rules(&page).map(|rule| rule.0)).collect();
@@ -282,7 +285,8 @@ fn names_of_rules_scenarios_and_invariants_are_explained() {
             word.strip_prefix('S').is_some_and(|rest| digits(rest.trim_end_matches(['a', 'b', 'c', 'd', 't'])));
         (rule && word.len() > 2) || scenario || word.strip_prefix('I').is_some_and(digits)
     };
-    let (mut wrong, mut found) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut found = 0;
     for (path, text) in sources() {
         for (number, line) in text.lines().enumerate() {
             let Some((_, said)) = line.split_once("//") else { continue };
@@ -354,7 +358,8 @@ fn has_heading(page: &str, anchor: &str) -> bool {
 
 #[test]
 fn links_of_the_documentation_lead_somewhere() {
-    let (mut wrong, mut found) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut found = 0;
     for (path, text) in pages() {
         for (number, line) in prose(&text) {
             let links = line.split("](").skip(1).filter_map(|rest| rest.split(')').next());
@@ -378,7 +383,8 @@ fn links_of_the_documentation_lead_somewhere() {
 
 #[test]
 fn the_book_has_every_page_and_names_only_files_that_exist() {
-    let (docs, mut wrong) = (root().join("docs"), Vec::new());
+    let docs = root().join("docs");
+    let mut wrong = Vec::new();
     let contents = fs::read_to_string(docs.join("SUMMARY.md")).unwrap() + "(SUMMARY.md)";
     for (path, text) in pages() {
         if path.strip_prefix(&docs).is_ok_and(|page| !contents.contains(&format!("({})", page.display()))) {
@@ -469,7 +475,8 @@ const RETIRED: &[(&str, &str)] = &[
 
 #[test]
 fn comments_and_pages_use_the_terms_of_the_field() {
-    let (sources, pages) = (sources(), pages());
+    let sources = sources();
+    let pages = pages();
     let comments = sources.iter().filter(|(path, _)| !path.ends_with("compat.rs")).flat_map(|(path, text)| {
         (1..).zip(text.lines()).filter_map(move |(number, line)| Some((path, number, line.split_once("//")?.1)))
     });

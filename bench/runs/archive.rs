@@ -22,7 +22,8 @@ const SHAPE: Shape = Shape { data_bytes: 256, ..PLAIN };
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let (duration, total) = if args.quick { (Span::millis(800), 1_000_000) } else { (Span::secs(3), 10_000_000) };
-    let (mut runs, mut engine) = (Vec::new(), String::new());
+    let mut runs = Vec::new();
+    let mut engine = String::new();
     for round in 0..args.rounds(1, 5) {
         let mut metrics = Metrics::new();
         for is_on in [round % 2 == 0, round % 2 == 1] {
@@ -66,7 +67,8 @@ fn start(servers: u8, is_on: bool) -> Result<Cluster, Failure> {
 
 /// Reads a sequence from its start, until `is_done` with so many transactions. Returns the seconds that it took.
 fn read(cluster: &Connector, of: Option<NodeId>, is_done: impl Fn(usize) -> bool) -> Result<f64, String> {
-    let (began, mut got) = (clock::monotonic(), 0);
+    let began = clock::monotonic();
+    let mut got = 0;
     let mut feed = cluster.subscribe(of, Bookmark::START).map_err(|error| error.to_string())?;
     while !is_done(got) {
         match feed.next_batch(10_000, WAIT_MAX).map_err(|error| error.to_string())?.len() {
@@ -88,7 +90,8 @@ fn catch_up(cluster: &Cluster, peak: f64, duration: Span) -> Result<Metrics, Fai
     let all = length(&connector, None)?;
     let read_per_s = count(all as u64) / read(&connector, None, |got| got >= all)?;
     let p99 = || load::open(cluster, SHAPE, peak / 2.0, duration).map(|metrics| metrics["latency_p99_us"]);
-    let (alone, is_over) = (p99()?, AtomicBool::new(false));
+    let alone = p99()?;
+    let is_over = AtomicBool::new(false);
     let (beside, reader) = thread::scope(|scope| {
         let reader = scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
@@ -106,7 +109,8 @@ fn catch_up(cluster: &Cluster, peak: f64, duration: Span) -> Result<Metrics, Fai
 
 /// Fills an archive with a tenth of `total` transactions, and then with all.
 fn large(total: usize) -> Result<Metrics, Failure> {
-    let (mut cluster, mut metrics) = (start(1, true)?, Metrics::new());
+    let mut cluster = start(1, true)?;
+    let mut metrics = Metrics::new();
     let connector = Connector::from(cluster.addresses().clone());
     for (goal, memory, start) in [(total / 10, "small_mb", "small_start_ms"), (total, "large_mb", "large_start_ms")] {
         let mut generator = load::generator(&cluster, Shape { participants: 1, ..SHAPE })?;
@@ -125,7 +129,8 @@ fn large(total: usize) -> Result<Metrics, Failure> {
         starts.sort_by(f64::total_cmp);
         metrics.extend([(start, starts[1]), (memory, process::resident_mb(cluster.pids()[0]).unwrap_or_default())]);
     }
-    let (participant, all) = (Some(NodeId::new(1)), length(&connector, None)?);
+    let participant = Some(NodeId::new(1));
+    let all = length(&connector, None)?;
     let own = length(&connector, participant)?;
     for file in fs::read_dir(cluster.config().with_file_name("archive-1"))? {
         let input = format!("if={}", file?.path().display());

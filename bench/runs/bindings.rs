@@ -31,9 +31,11 @@ javac -cp "$1/ordain.jar" -d "$1" bench/bindings/Bench.java
 python3 -m venv "$1/python" && "$1/python/bin/pip" install --quiet src/bindings/python"#;
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
-    let (dir, duration) = (tempfile::tempdir()?, Span::millis(if args.quick { 500 } else { 2_000 }));
+    let dir = tempfile::tempdir()?;
+    let duration = Span::millis(if args.quick { 500 } else { 2_000 });
     output(Command::new("sh").args(["-c", BUILD, "sh"]).arg(dir.path()).current_dir(ROOT))?;
-    let (mut runs, mut engine) = (BTreeMap::<&str, Vec<Metrics>>::new(), String::new());
+    let mut runs = BTreeMap::<&str, Vec<Metrics>>::new();
+    let mut engine = String::new();
     for round in 0..usize::try_from(args.rounds(1, 5))? {
         for language in LANGUAGES.into_iter().cycle().skip(round).take(LANGUAGES.len()) {
             let cluster = Cluster::start(3, &[("engine.waiting", "park")])?;
@@ -104,7 +106,8 @@ fn connect(cluster: &Cluster) -> Result<(Client, impl Fn(u32) -> Transaction), F
 }
 
 fn one(cluster: &Cluster, duration: Span) -> Result<f64, Failure> {
-    let ((mut client, transaction), mut times) = (connect(cluster)?, Vec::new());
+    let (mut client, transaction) = connect(cluster)?;
+    let mut times = Vec::new();
     let end = clock::monotonic().plus(duration);
     for (tx, participants) in (0..).map(transaction).take_while(|_| clock::monotonic() < end) {
         let sent = clock::monotonic();
@@ -116,8 +119,10 @@ fn one(cluster: &Cluster, duration: Span) -> Result<f64, Failure> {
 }
 
 fn many(cluster: &Cluster, duration: Span) -> Result<f64, Failure> {
-    let ((mut client, transaction), begun) = (connect(cluster)?, clock::monotonic());
-    let (mut number, mut done) = (0, 0);
+    let (mut client, transaction) = connect(cluster)?;
+    let begun = clock::monotonic();
+    let mut number = 0;
+    let mut done = 0;
     while clock::monotonic().since(begun) < duration {
         while let (tx, participants) = transaction(number)
             && client.try_send(&Ask { tx, participants: &participants, depth: 0, user: 0 }, &[]).is_ok()

@@ -66,12 +66,14 @@ pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
     let counted = stages::counted_in(&std::env::current_exe()?, ENTRIES)?;
     let counted = counted.ok_or("valgrind is not installed: apt-get install valgrind")?;
     let by_part = counted["by_part"].as_object().ok_or("callgrind counted nothing")?;
-    let (mut budgets, mut faults) = (Map::new(), Vec::new());
+    let mut budgets = Map::new();
+    let mut faults = Vec::new();
     let stated = parts::PARTS.iter().filter_map(|part| Some((part.name, part.budget_in?)));
     for (part, file) in stated.chain([(ALL, ALL_STATED_IN)]) {
         let belongs = |name: &str| name == part || (part == ALL && name != "driver" && !BY_PROCESSOR.contains(&name));
         let costs = by_part.iter().filter(|(name, _)| belongs(name)).filter_map(|(_, cost)| cost.as_f64());
-        let (found, budget) = (costs.sum::<f64>().round(), stated_in(file)?);
+        let found = costs.sum::<f64>().round();
+        let budget = stated_in(file)?;
         if found > budget * TOLERANCE {
             faults.push(format!("{part} costs {found} instructions an entry, over {budget}: make it cheaper, or raise the budget in {file}"));
         } else if found < 1.0 {

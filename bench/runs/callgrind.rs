@@ -46,10 +46,13 @@ impl Names {
 
 /// Reads a file of callgrind's.
 pub(super) fn read(text: &str) -> Counted {
-    let (mut files, mut functions) = (Names::default(), Names::default());
-    let (mut file, mut function) = (String::new(), String::new());
+    let mut files = Names::default();
+    let mut functions = Names::default();
+    let mut file = String::new();
+    let mut function = String::new();
     let mut counted = Counted::default();
-    let (mut called, mut home) = (false, String::new());
+    let mut called = false;
+    let mut home = String::new();
     for line in text.lines() {
         if let Some((key, value)) = line
             .split_once('=')

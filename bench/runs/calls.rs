@@ -59,9 +59,11 @@ impl Store for Memory {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
-    let (python, duration) = (tempfile::tempdir()?, Span::millis(if args.quick { 1_000 } else { 3_000 }));
+    let python = tempfile::tempdir()?;
+    let duration = Span::millis(if args.quick { 1_000 } else { 3_000 });
     install_python(python.path())?;
-    let (mut runs, mut engine) = (BTreeMap::<&str, Vec<Metrics>>::new(), String::new());
+    let mut runs = BTreeMap::<&str, Vec<Metrics>>::new();
+    let mut engine = String::new();
     for round in 0..usize::try_from(args.rounds(1, 5))? {
         for language in ["rust", "python"] {
             let mut metrics = Metrics::new();
@@ -109,8 +111,8 @@ pub(super) fn sustained(python: &Path, is_many: bool, duration: Span) -> Result<
 
 fn with_replica(cluster: &Cluster, measure: impl FnOnce() -> Result<f64, Failure>) -> Result<f64, Failure> {
     let cursor = CursorId::new(Some(SERVICE[0]), "bench")?;
-    let (mut service, is_done) =
-        (Connector::from(cluster.addresses().clone()).service(cursor, Memory)?, AtomicBool::new(false));
+    let mut service = Connector::from(cluster.addresses().clone()).service(cursor, Memory)?;
+    let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let replica = scope.spawn(|| {
             // Relaxed: only a flag.
@@ -147,9 +149,13 @@ fn in_python(
 
 fn in_rust(cluster: &Cluster, (is_call, is_many): (bool, bool), duration: Span) -> Result<f64, Failure> {
     let options = Options { in_flight_max: if is_many { 4_096 } else { 1 }, ..Options::default() };
-    let (mut client, first) = (Client::connect(cluster.addresses().clone(), options)?, TxId::random()?.bytes());
+    let mut client = Client::connect(cluster.addresses().clone(), options)?;
+    let first = TxId::random()?.bytes();
     let submit = if is_call { Client::try_call } else { Client::try_send };
-    let (begun, mut number, mut done, mut times) = (clock::monotonic(), 0_u128, 0, Vec::new());
+    let begun = clock::monotonic();
+    let mut number = 0_u128;
+    let mut done = 0;
+    let mut times = Vec::new();
     while clock::monotonic().since(begun) < duration {
         while let tx = TxId::new((u128::from_le_bytes(first) ^ number).to_le_bytes())
             && submit(&mut client, &Ask { tx, participants: &SERVICE, depth: 0, user: 0 }, &DATA).is_ok()

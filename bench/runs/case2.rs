@@ -99,7 +99,9 @@ impl Counted {
             let order = snapshot.block("order").ok_or("no metrics of the order role")?;
             let value = |name: &str| order.value(name).ok_or_else(|| format!("no {name} in its stats"));
             let found = order.metric("case2").ok_or("no case2 in its stats")?;
-            sum.found.iter_mut().zip(found.values()).for_each(|(sum, (_, count))| *sum += count);
+            for (sum, (_, count)) in sum.found.iter_mut().zip(found.values()) {
+                *sum += count;
+            }
             sum.judged += value("judged")?;
             sum.completions += value("completions")?;
             sum.over_d += value("over_d")?;
@@ -115,7 +117,9 @@ impl Counted {
 
     /// The increase of the counters since `before`, with the current gauges.
     fn since(mut self, before: &Self) -> Self {
-        self.found.iter_mut().zip(before.found).for_each(|(now, then)| *now -= then);
+        for (now, then) in self.found.iter_mut().zip(before.found) {
+            *now -= then;
+        }
         self.judged -= before.judged;
         self.completions -= before.completions;
         self.over_d -= before.over_d;
@@ -126,7 +130,9 @@ impl Counted {
     }
 
     fn plus(mut self, other: &Self) -> Self {
-        self.found.iter_mut().zip(other.found).for_each(|(mine, theirs)| *mine += theirs);
+        for (mine, theirs) in self.found.iter_mut().zip(other.found) {
+            *mine += theirs;
+        }
         self.judged += other.judged;
         self.completions += other.completions;
         self.over_d += other.over_d;
@@ -166,7 +172,8 @@ impl Counted {
 
 /// Waits for a server's stats file to be refreshed, since it lags slightly, and reads it.
 fn fresh(cluster: &Cluster, id: u8) -> Result<Snapshot, Failure> {
-    let (file, now) = (cluster.stats(id), clock::monotonic().get());
+    let file = cluster.stats(id);
+    let now = clock::monotonic().get();
     let mut read = None;
     let is_fresh = wait_for(WAIT_MAX, || {
         let written = |held: &Snapshot| held.block("house").and_then(|house| house.value("written_local_ns"));
@@ -240,7 +247,8 @@ impl Pace {
         let mut generator = load::generator(&cluster, SHAPE)?;
         let mut points = Vec::new();
         for load in &self.loads {
-            let (rate, duration) = (self.saturation * load, self.duration);
+            let rate = self.saturation * load;
+            let duration = self.duration;
             let settle = Span::new(duration.get() / 4);
             offer(&mut generator, rate, settle)?;
             let before = Counted::now(&cluster, 1..=SERVERS)?;
@@ -358,7 +366,8 @@ fn seconds(of: f64) -> Span {
 
 /// Several crashes of one variant.
 fn crashed(pace: &Pace, variant: &Variant, args: &Args) -> Result<Value, Failure> {
-    let (mut runs, mut counted) = (Vec::new(), Counted::default());
+    let mut runs = Vec::new();
+    let mut counted = Counted::default();
     for _ in 0..args.rounds(1, 3) {
         let (metrics, found) = crash(pace, variant, Span::millis(if args.quick { 1_000 } else { 2_500 }))?;
         runs.push(metrics);
@@ -403,7 +412,8 @@ fn table(swept: &[(&Variant, Vec<Point>)], crashes: &Map<String, Value>) -> Stri
     ];
     let rows = swept.iter().map(|(variant, points)| {
         let bounds = || points.iter().map(|point| count(point.counted.d_ns) / 1e6);
-        let (least, most) = (bounds().fold(f64::MAX, f64::min), bounds().fold(0.0, f64::max));
+        let least = bounds().fold(f64::MAX, f64::min);
+        let most = bounds().fold(0.0, f64::max);
         let wrong = |is_meant: &dyn Fn(f64) -> bool| {
             let meant = points.iter().filter(|point| is_meant(point.load));
             let all = meant.fold(Counted::default(), |sum, point| sum.plus(&point.counted));
@@ -411,7 +421,8 @@ fn table(swept: &[(&Variant, Vec<Point>)], crashes: &Map<String, Value>) -> Stri
                 all.case2().map(|share| format!("{} of {}: at most {:.1e}", all.wrong(), all.judged, share.rate_max));
             most.unwrap_or_else(|| "-".to_owned())
         };
-        let (steady, beyond) = (wrong(&|load| load <= STEADY), wrong(&|load| load > STEADY));
+        let steady = wrong(&|load| load <= STEADY);
+        let beyond = wrong(&|load| load > STEADY);
         let stall = crashes.get(variant.name).map(|found| &found["stall_ms"]);
         let stall = stall.map(|ms| format!("{} ({} to {})", ms["median"], ms["min"], ms["max"]));
         let stall = stall.unwrap_or_else(|| "-".to_owned());

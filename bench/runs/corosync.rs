@@ -69,7 +69,8 @@ impl Corosync {
         let nodes = nodes?;
         let of = |name: &str| nodes.iter().filter_map(|node| node[name].as_f64()).collect::<Vec<_>>();
         let ordered = of("own").iter().sum::<f64>().max(1.0);
-        let (clients, daemons) = (of("cpu_us").iter().sum::<f64>(), of("daemon_cpu_us").iter().sum::<f64>());
+        let clients = of("cpu_us").iter().sum::<f64>();
+        let daemons = of("daemon_cpu_us").iter().sum::<f64>();
         Ok(Metrics::from([
             ("per_s", Spread::of(of("per_s")).median),
             ("p50_us", Spread::of(of("p50_us")).median),

@@ -31,12 +31,14 @@ const CLIENTS: u32 = 64;
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let duration = Span::millis(if args.quick { 1_000 } else { 3_000 });
     let programs = [args.before.as_deref(), Some(support::ordain())];
-    let (mut runs, mut engine) = (CASES.map(|_| [Vec::new(), Vec::new()]), String::new());
+    let mut runs = CASES.map(|_| [Vec::new(), Vec::new()]);
+    let mut engine = String::new();
     for round in 0..usize::try_from(args.rounds(1, 7))? {
         for ((_, has_journal, flags), runs) in CASES.iter().zip(&mut runs) {
             for side in [round % 2, 1 - round % 2] {
                 let (Some(program), scratch) = (programs[side], scratch(Path::new("/dev/shm"))?) else { continue };
-                let (dir, on) = (format!("{}/{{id}}", scratch.path().display()), has_journal.to_string());
+                let dir = format!("{}/{{id}}", scratch.path().display());
+                let on = has_journal.to_string();
                 let settings = [("engine.waiting", "park"), ("journal.on", &on), ("journal.dir", &dir)];
                 let cluster = Cluster::start_program(program, 3, &settings)?;
                 runs[side].push(match flags {
@@ -58,7 +60,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
 fn one_in_flight(cluster: &Cluster, duration: Span) -> Result<Metrics, Failure> {
     let connect = |id| Ok((id, Client::connect(cluster.addresses().clone(), Options::default())?));
     let clients = (1..=CLIENTS).map(connect).collect::<Result<Vec<_>, Failure>>()?;
-    let (meter, end) = (Meter::start(cluster.pids()), clock::monotonic().plus(duration));
+    let meter = Meter::start(cluster.pids());
+    let end = clock::monotonic().plus(duration);
     let send = move |(id, mut client): (u32, Client)| {
         let mut sent = 0_u64;
         while clock::monotonic() < end {
@@ -74,7 +77,8 @@ fn one_in_flight(cluster: &Cluster, duration: Span) -> Result<Metrics, Failure> 
         sent.sum::<Result<u64, _>>()
     })?;
     // The meter does not count threads that have ended, so the clients' time is left out.
-    let (ordered, (_, servers)) = (count(sent), meter.used_us());
+    let ordered = count(sent);
+    let (_, servers) = meter.used_us();
     Ok(Metrics::from([
         ("ordered_per_s", ordered * 1e9 / count(duration.get())),
         ("server_cpu_us", servers / ordered),

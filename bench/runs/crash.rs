@@ -190,7 +190,8 @@ fn cut(args: &Args, long: Span) -> Result<Found, Failure> {
             let found = cut_off(&cluster, &links, long);
             (loading.join(), found)
         });
-        let (loaded, mut found) = (loaded.map_err(|_| "the load panicked")??, found?);
+        let loaded = loaded.map_err(|_| "the load panicked")??;
+        let mut found = found?;
         found.extend(["unanswered", "refused", "longest_gap_ms", "ordered_per_s"].map(|name| (name, loaded[name])));
         runs.push(found);
     }
@@ -207,7 +208,8 @@ fn cut(args: &Args, long: Span) -> Result<Found, Failure> {
 /// Cuts all links of the server for `long`, then measures how long it takes until all servers are safe to stop.
 fn cut_off(cluster: &Cluster, links: &Links, long: Span) -> Result<Metrics, Failure> {
     let whole = || cluster.is_whole();
-    let (settled, first) = (clock::monotonic().plus(SETTLE), cluster.peer_port(VICTIM));
+    let settled = clock::monotonic().plus(SETTLE);
+    let first = cluster.peer_port(VICTIM);
     while clock::monotonic() < settled {
         std::thread::park_timeout(Duration::from_millis(10));
     }

@@ -46,9 +46,13 @@ use crate::support::{Args, Failure, Found, VERDICT};
 const QUICK_MAX: Span = Span::secs(32);
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
-    let (mut sweeps, mut cases) = (Sweep::all(args.quick), Case::all());
-    let (measured, rounds) = (Span::millis(if args.quick { 140 } else { 400 }), args.rounds(3, 7));
-    let (end, mut engine, mut floors) = (clock::monotonic().plus(QUICK_MAX), String::new(), Vec::new());
+    let mut sweeps = Sweep::all(args.quick);
+    let mut cases = Case::all();
+    let measured = Span::millis(if args.quick { 140 } else { 400 });
+    let rounds = args.rounds(3, 7);
+    let end = clock::monotonic().plus(QUICK_MAX);
+    let mut engine = String::new();
+    let mut floors = Vec::new();
     for round in 1..=u64::from(rounds) {
         writeln!(io::stderr(), "round {round} of {rounds}")?;
         let begun = clock::monotonic();

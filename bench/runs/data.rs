@@ -37,7 +37,9 @@ const RATES: [(&str, Shape); 4] = [
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let duration = Span::millis(if args.quick { 800 } else { 2_000 });
     let mut floor = Floor::commit(SERVERS.into())?;
-    let (mut runs, mut floors, mut engine) = (Vec::new(), Vec::new(), String::new());
+    let mut runs = Vec::new();
+    let mut floors = Vec::new();
+    let mut engine = String::new();
     for round in 0..usize::try_from(args.rounds(1, 5))? {
         floors.push(floor.open(RATE, Span::millis(500))?);
         let mut metrics = Metrics::new();
@@ -98,11 +100,14 @@ fn send(
 ) -> Result<Vec<Span>, Failure> {
     let mut client = Client::connect(cluster.addresses().clone(), Options::default())?;
     let mut due = Schedule::new(participant.into(), Arrival::Poisson, RATE, clock::monotonic());
-    let (ids, mut data, mut took) = ([participant, participant + 1].map(NodeId::new), [0; BYTES], Vec::new());
+    let ids = [participant, participant + 1].map(NodeId::new);
+    let mut data = [0; BYTES];
+    let mut took = Vec::new();
     for number in 0..transactions(duration) {
         thread::park_timeout(Duration::from_nanos(due.next().since(clock::monotonic()).get()));
         due.advance();
-        let (tx, sent) = (u128::from(participant) << 64 | u128::try_from(number)?, clock::monotonic());
+        let tx = u128::from(participant) << 64 | u128::try_from(number)?;
+        let sent = clock::monotonic();
         data[..8].copy_from_slice(&sent.get().to_le_bytes());
         let place = client.send(TxId::new(tx.to_be_bytes()), &ids, &data)?;
         if let Some(outcomes) = &mut outcomes {
@@ -133,7 +138,8 @@ fn to_subscriber(cluster: &Cluster, duration: Span) -> Result<Metrics, Failure> 
         let receiver = scope.spawn(&mut receive);
         (send(cluster, 1, duration, None), receiver.join())
     });
-    let (answers, received) = (answers?, received.map_err(|_| "the subscriber panicked")??);
+    let answers = answers?;
+    let received = received.map_err(|_| "the subscriber panicked")??;
     Ok(Metrics::from([
         ("answer_p50_us", percentile_us(&answers, 50)),
         ("answer_p99_us", percentile_us(&answers, 99)),
@@ -143,8 +149,10 @@ fn to_subscriber(cluster: &Cluster, duration: Span) -> Result<Metrics, Failure> 
 }
 
 fn to_outcome(cluster: &Cluster, duration: Span) -> Result<Vec<Span>, Failure> {
-    let (connector, id) = (Connector::from(cluster.addresses().clone()), NodeId::new(5));
-    let (asker, responder) = (connector.outcomes(None)?, connector.outcomes(Some(id))?.into_async()?);
+    let connector = Connector::from(cluster.addresses().clone());
+    let id = NodeId::new(5);
+    let asker = connector.outcomes(None)?;
+    let responder = connector.outcomes(Some(id))?.into_async()?;
     let mut feed = connector.subscribe(Some(id), Position::START.into())?;
     let mut respond = || {
         let batch = feed.next_batch(1, WAIT_MAX).ok()?;
@@ -160,7 +168,8 @@ fn to_outcome(cluster: &Cluster, duration: Span) -> Result<Vec<Span>, Failure> {
 /// The cores that the servers together spend on the renewals of [`IDLE`] subscribers, beyond being idle.
 fn idle_subscribers(cluster: &Cluster) -> Result<f64, Failure> {
     let cores = |feeds: &mut [Subscription]| -> Result<f64, Failure> {
-        let (meter, begun) = (Meter::start(cluster.pids()), clock::monotonic());
+        let meter = Meter::start(cluster.pids());
+        let begun = clock::monotonic();
         while clock::monotonic().since(begun) < Span::secs(2) {
             feeds.iter_mut().try_for_each(|feed| feed.next_batch(1, Span::default()).map(drop))?;
             thread::park_timeout(Duration::from_millis(5));
@@ -171,7 +180,8 @@ fn idle_subscribers(cluster: &Cluster) -> Result<f64, Failure> {
     let open = |id| Subscription::open(cluster.addresses().clone(), NodeId::new(1_000 + id), Position::START);
     let mut feeds = (0..IDLE).map(open).collect::<Result<Vec<_>, _>>()?;
     cores(&mut feeds)?;
-    let (with, gauges) = (cores(&mut feeds)?, Gauges::open(cluster)?);
+    let with = cores(&mut feeds)?;
+    let gauges = Gauges::open(cluster)?;
     if !process::wait_for(Span::secs(1), || gauges.sum("followers") >= f64::from(IDLE)) {
         return Err(format!("the servers have only {} subscribers", gauges.sum("followers")).into());
     }

@@ -64,16 +64,20 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     for section in &wanted {
         rewritten(&root, section, "")?;
     }
-    let (disk, images, python) = (std::path::absolute(args.disk()?)?, root.join(IMAGES), tempfile::tempdir()?);
+    let disk = std::path::absolute(args.disk()?)?;
+    let images = root.join(IMAGES);
+    let python = tempfile::tempdir()?;
     let conditions = conditions(&disk)?;
     needs::provide(&wanted, python.path())?;
-    let (stretch, mut failed) = (if args.quick { Span::secs(1) } else { STRETCH }, Vec::new());
+    let stretch = if args.quick { Span::secs(1) } else { STRETCH };
+    let mut failed = Vec::new();
     for section in &wanted {
         writeln!(io::stderr(), "measuring {}", section.name)?;
         let rounds = section.rounds.map(|full| args.rounds(1, full));
         let run =
             Run { args, rounds: rounds.unwrap_or(1), stretch, disk: &disk, images: &images, python: python.path() };
-        let (machine, begun) = (Machine::now(), clock::monotonic());
+        let machine = Machine::now();
+        let begun = clock::monotonic();
         match (section.measure)(&run) {
             Ok(found) => {
                 let region = format!("{found}\n\n{}", stamp(rounds, &conditions, &machine)?);

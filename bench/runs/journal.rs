@@ -58,7 +58,10 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let disk = &args.disk()?;
     let etcd = etcd::version();
     let mut floor = Floor::commit(SERVERS.into())?;
-    let (mut runs, mut floors, mut before, mut engine) = (Runs::default(), Vec::new(), Vec::new(), String::new());
+    let mut runs = Runs::default();
+    let mut floors = Vec::new();
+    let mut before = Vec::new();
+    let mut engine = String::new();
     for round in 0..usize::try_from(args.rounds(1, 5))? {
         floors.push(floor.open(RATE.into(), Span::millis(500))?);
         if let Some(program) = &args.before {
@@ -110,7 +113,8 @@ pub(super) fn file_system(dir: &Path) -> Value {
 
 /// Starts servers with their journals in `dir`, and waits until those that are on are synced.
 pub(super) fn start(dir: &Path, is_on: bool, more: &[(&str, &str)]) -> Result<Cluster, Failure> {
-    let (dir, on) = (format!("{}/{{id}}", std::path::absolute(dir)?.display()), is_on.to_string());
+    let dir = format!("{}/{{id}}", std::path::absolute(dir)?.display());
+    let on = is_on.to_string();
     let settings = [("engine.waiting", "park"), ("journal.on", &on), ("journal.dir", &dir)];
     let cluster = Cluster::start(SERVERS, &[&settings[..], more].concat())?;
     let gauges = Gauges::open(&cluster)?;
@@ -135,13 +139,16 @@ fn serve(cluster: &Cluster, duration: Span, engine: &mut String) -> Result<Metri
     *engine = cluster.engine();
     let gauges = Gauges::open(cluster)?;
     let light = load::open(cluster, Shape { sessions: 12, ..PLAIN }, RATE.into(), duration)?;
-    let (light_syncs, light_entries) = (gauges.sum("journal_syncs"), gauges.sum("stamped"));
+    let light_syncs = gauges.sum("journal_syncs");
+    let light_entries = gauges.sum("stamped");
     let sync_us = cluster.quantile(1, "journal_sync_ns", 0.5).map_or(0.0, |ns| count(ns) / 1e3);
     let written = || count(cluster.pids().into_iter().filter_map(process::written_bytes).sum());
     let mut generator = load::warmed_up(cluster, PLAIN, duration)?;
-    let (since, written_before) = (clock::monotonic(), written());
+    let since = clock::monotonic();
+    let written_before = written();
     let mut metrics = load::saturated(cluster, &mut generator, duration)?;
-    let (bytes, took) = (written() - written_before, clock::monotonic().since(since));
+    let bytes = written() - written_before;
+    let took = clock::monotonic().since(since);
     still_writes(cluster)?;
     let servers = f64::from(SERVERS);
     metrics.retain(|name, _| ["ordered_per_s", "cpu_us", "server_cpu_us", "refused", "unanswered"].contains(name));
@@ -161,9 +168,11 @@ fn serve(cluster: &Cluster, duration: Span, engine: &mut String) -> Result<Metri
 fn judge(runs: &Runs, records: u64) -> Targets {
     let mut targets = Targets::default();
     let ratio = |of, to| runs.derive([of, to], |[of, to]| of / to);
-    let (rate, p50) = (|case| (case, "ordered_per_s"), |case| (case, "light_p50_us"));
+    let rate = |case| (case, "ordered_per_s");
+    let p50 = |case| (case, "light_p50_us");
     targets.judge("tmpfs_rate_to_off", ratio(rate("tmpfs"), rate("off")), Target::Least(0.8));
-    let (to_off, least) = (ratio(rate("disk"), rate("off")), 0.6);
+    let to_off = ratio(rate("disk"), rate("off"));
+    let least = 0.6;
     let to_bandwidth = ratio(("disk", "written_mb_per_s"), ("disk_alone", "mb_per_s"));
     let either = json!({
         "found": to_off,

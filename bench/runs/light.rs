@@ -30,10 +30,13 @@ const SLACK: f64 = 1.02;
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(3, 15);
     let duration = Span::millis(if args.quick { 2_000 } else { 4_000 });
-    let (today, mut engine) = (crate::support::ordain(), String::new());
+    let today = crate::support::ordain();
+    let mut engine = String::new();
     let may_repeat = !args.is_in_haste();
     let sockets = |floor: &mut Floor| calm::run(may_repeat, || floor.open(RATE, duration));
-    let (mut pairs, mut dutiful, mut before) = (Vec::new(), Vec::new(), Vec::new());
+    let mut pairs = Vec::new();
+    let mut dutiful = Vec::new();
+    let mut before = Vec::new();
     for round in 0..rounds {
         // Its nodes end after ten minutes, and all rounds together can take longer.
         let mut floor = Floor::commit(u16::from(SERVERS))?;
@@ -124,7 +127,8 @@ fn singly() -> Result<Value, Failure> {
         client.order(TxId::new((run | u128::from(number)).to_be_bytes()), &participants, 1)?;
     }
     let metrics = load::per_entry(&cluster.end()?, SERVERS);
-    let (datagrams, alone) = (metrics["peer_datagrams"], metrics["headers_alone"]);
+    let datagrams = metrics["peer_datagrams"];
+    let alone = metrics["headers_alone"];
     // Each peer sends one acknowledgement per entry. More would mean that acknowledgements are acknowledged.
     let owed = f64::from(SERVERS) - 1.0;
     Ok(json!({

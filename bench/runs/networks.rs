@@ -47,7 +47,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let empty: Vec<Runs> = wanted.map(|(_, name, case)| (*name, *case, Vec::new())).collect();
     let programs = [Some(support::ordain()), args.before.as_deref()].into_iter().flatten();
     let mut sides: Vec<_> = programs.map(|program| (program, empty.clone())).collect();
-    let (mut floors, mut engine) = (Vec::new(), String::new());
+    let mut floors = Vec::new();
+    let mut engine = String::new();
     for round in 0..args.rounds(1, 3) {
         let bare = Floor::pair()?.open(1_000.0, Span::millis(500))?;
         for at in 0..empty.len() {
@@ -78,7 +79,8 @@ fn measure(
     engine: &mut String,
 ) -> Result<Metrics, Failure> {
     let wan = Wan::make(&Links::make()?, u64::from(round))?;
-    let (mut metrics, begun) = (Metrics::new(), clock::monotonic());
+    let mut metrics = Metrics::new();
+    let begun = clock::monotonic();
     let done = Rig::start(program, &wan, case.round_trip()).and_then(|mut rig| {
         *engine = rig.cluster.engine();
         case.measure(&mut rig, client_ms, &mut metrics)
@@ -95,13 +97,16 @@ fn measure(
 
 /// Compares one program's metrics with their targets, and prints the table.
 fn judge(program: &Path, all: &[Runs]) -> Result<Map<String, Value>, Failure> {
-    let (mut cases, mut targets, mut table) = (Map::new(), Targets::default(), io::stderr().lock());
+    let mut cases = Map::new();
+    let mut targets = Targets::default();
+    let mut table = io::stderr().lock();
     writeln!(table, "\n{}\n{:24}{:32}{:>12}  target", program.display(), "case", "metric", "median")?;
     for (name, case, runs) in all {
         let aims = case.targets();
         let names = runs.iter().flat_map(Metrics::keys).chain(aims.iter().map(|(metric, _)| metric));
         for metric in names.collect::<BTreeSet<_>>() {
-            let (found, key) = (spread(runs, metric), format!("{name}.{metric}"));
+            let found = spread(runs, metric);
+            let key = format!("{name}.{metric}");
             let has_ended = found.runs == runs.len();
             let verdict = aims.iter().find(|(of, _)| of == metric).map_or_else(String::new, |(_, target)| {
                 targets.judge_all(&key, found, runs.len(), *target);

@@ -53,7 +53,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     }
     let kinds: Vec<Kind> = [true, false].into_iter().flat_map(Kind::all).collect();
     let mut targets = Targets::default();
-    kinds.iter().for_each(|kind| kind.judge(&samples, &mut targets));
+    for kind in kinds.iter() {
+        kind.judge(&samples, &mut targets);
+    }
     step::judge(&samples, &mut targets);
     principals::judge(&samples, &mut targets);
     slow_server::judge(&samples, &mut targets);

@@ -57,7 +57,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let duration = Span::millis(if args.quick { 500 } else { 1_500 });
     let links = Links::make().map_err(|why| format!("it needs root, iproute2 and nftables: {why}"))?;
     let hosts = (1..=4).map(|n| Host::make(&links, n, 1)).collect::<Result<Vec<_>, _>>()?;
-    let (mut runs, mut engines) = (BTreeMap::<_, BTreeMap<_, Vec<Metrics>>>::new(), BTreeMap::new());
+    let mut runs = BTreeMap::<_, BTreeMap<_, Vec<Metrics>>>::new();
+    let mut engines = BTreeMap::new();
     for round in 0..usize::try_from(args.rounds(1, 7))? {
         for (case, servers, load) in CASES {
             for (name, theirs, ours) in PATHS.into_iter().cycle().skip(round).take(PATHS.len()) {

@@ -54,11 +54,14 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(1, 7);
     let duration = Span::millis(if args.quick { 1_000 } else { 3_000 });
     let seconds = count(duration.get()) / 1e9;
-    let (redis, corosync) = (Redis::start(), Corosync::start());
+    let redis = Redis::start();
+    let corosync = Corosync::start();
     let mut floor = Floor::commit(3)?;
     let mut engine = String::new();
-    let (mut ordains, mut redises, mut corosyncs, mut floors) =
-        (Runs::default(), Runs::default(), Runs::default(), Vec::new());
+    let mut ordains = Runs::default();
+    let mut redises = Runs::default();
+    let mut corosyncs = Runs::default();
+    let mut floors = Vec::new();
     let mut before = Runs::default();
     for _ in 0..rounds {
         floors.push(floor.open(RATE, duration)?);
@@ -124,7 +127,8 @@ fn against(before: &Runs, today: &Runs) -> Value {
 
 /// The result of `ordain load --rate max`: the highest rate at which all is ordered, with a p99 within 10 ms.
 fn open_loop_max(program: &Path, cluster: &Cluster, duration: Span) -> Result<Metrics, Failure> {
-    let (clients, millis) = (SESSIONS, 4 * duration.get() / 1_000_000);
+    let clients = SESSIONS;
+    let millis = 4 * duration.get() / 1_000_000;
     let flags = format!(
         "load --json --rate max --participants 2..2 --history 1 --clients {clients} --duration {millis}ms --config"
     );
@@ -161,7 +165,8 @@ fn ratios(ordain: &Runs, redis: &Runs, corosync: &Runs) -> Value {
         Spread::of(pairs.filter_map(|(a, b)| Some(a.get(ours.1)? / b.get(theirs.2).filter(|value| **value > 0.0)?)))
     };
     let best_corosync = {
-        let (large, small) = (corosync.of("saturation_1024"), corosync.of("saturation_64"));
+        let large = corosync.of("saturation_1024");
+        let small = corosync.of("saturation_64");
         let per_s = |runs: &[Metrics], at: usize| runs.get(at).map_or(0.0, |run| run["per_s"]);
         let pairs = ordain.of("saturation_16384").iter().enumerate();
         Spread::of(pairs.filter_map(|(at, run)| {

@@ -23,15 +23,18 @@ use crate::support::{Args, Failure, Found, ordain, process};
 const RATE: f64 = 1_000.0;
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
-    let (disk, duration) = (args.disk()?, Span::secs(if args.quick { 3 } else { 6 }));
+    let disk = args.disk()?;
+    let duration = Span::secs(if args.quick { 3 } else { 6 });
     let fewer = if args.quick { args.records / 10 } else { args.records }.max(1_000);
-    let (mut runs, mut engine) = ([Vec::new(), Vec::new(), Vec::new()], String::new());
+    let mut runs = [Vec::new(), Vec::new(), Vec::new()];
+    let mut engine = String::new();
     for _ in 0..args.rounds(1, 3) {
         for (is_on, runs) in [false, true].into_iter().zip(&mut runs) {
             runs.push(back_up_and_resize(&disk, is_on, (args.records, duration), &mut engine)?);
         }
         let alone = |records| backup(&filled(1, records, &[])?.config());
-        let (small, large) = (alone(fewer)?, alone(10 * fewer)?);
+        let small = alone(fewer)?;
+        let large = alone(10 * fewer)?;
         runs[2].push(Metrics::from([
             ("records", count(fewer)),
             ("backup_s", small),
@@ -39,7 +42,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             ("ratio", large / small),
         ]));
     }
-    let (cases, mut targets) = (["off", "journal", "growth"], Targets::default());
+    let cases = ["off", "journal", "growth"];
+    let mut targets = Targets::default();
     for (case, runs) in cases.iter().zip(&runs[..2]) {
         for (name, most) in [("backup_s", 2.0), ("p99_ratio", 2.0), ("resize_up_s", 5.0), ("resize_down_s", 5.0)] {
             targets.judge(format!("{case}_{name}"), spread(runs, name), Target::Most(most));
@@ -79,7 +83,8 @@ pub(super) fn back_up_and_resize(
 
 /// Servers that retain exactly so many records.
 fn filled(servers: u8, records: u64, more: &[(&str, &str)]) -> Result<Cluster, Failure> {
-    let (entries, parts) = (records.to_string(), (2 * records).to_string());
+    let entries = records.to_string();
+    let parts = (2 * records).to_string();
     let ledger = [("ledger.profile", "laptop"), ("ledger.retain_entries", &entries), ("ledger.retain_parts", &parts)];
     let cluster = Cluster::start(servers, &[&ledger[..], &[("engine.waiting", "park")], more].concat())?;
     fill(&cluster, records).map(|()| cluster)
@@ -99,7 +104,8 @@ fn command(config: &Path, words: &str, paths: &[PathBuf]) -> Result<String, Fail
 }
 
 fn backup(config: &Path) -> Result<f64, Failure> {
-    let (file, since) = ([config.with_file_name("backup")], clock::monotonic());
+    let file = [config.with_file_name("backup")];
+    let since = clock::monotonic();
     command(config, "backup", &file)?;
     let took = seconds_since(since);
     Ok(std::fs::remove_file(&file[0]).map(|()| took)?)
@@ -107,7 +113,9 @@ fn backup(config: &Path) -> Result<f64, Failure> {
 
 fn beside_clients(cluster: &Cluster, duration: Span) -> Result<Metrics, Failure> {
     let p99 = || load::open(cluster, Shape { sessions: 12, ..PLAIN }, RATE, duration).map(|it| it["latency_p99_us"]);
-    let (before, config, is_over) = (p99()?, cluster.config(), AtomicBool::new(false));
+    let before = p99()?;
+    let config = cluster.config();
+    let is_over = AtomicBool::new(false);
     let (during, times) = std::thread::scope(|scope| {
         let next = || (!is_over.load(Ordering::Relaxed)).then(|| backup(&config).map_err(|error| error.to_string()));
         let backups = scope.spawn(move || std::iter::from_fn(next).collect::<Result<Vec<_>, _>>());
@@ -115,7 +123,8 @@ fn beside_clients(cluster: &Cluster, duration: Span) -> Result<Metrics, Failure>
         is_over.store(true, Ordering::Relaxed);
         (during, backups.join())
     });
-    let (during, took) = (during?, Spread::of(times.map_err(|_| "a backup panicked")??).median);
+    let during = during?;
+    let took = Spread::of(times.map_err(|_| "a backup panicked")??).median;
     Ok(Metrics::from([
         ("backup_s", took),
         ("p99_before_us", before),
@@ -135,7 +144,8 @@ fn resize(cluster: &mut Cluster, servers: u8, journals: &Path) -> Result<f64, Fa
         return Err("the cluster is not whole".into());
     }
     let sources: Vec<_> = (1..=cluster.pids().len()).map(|id| journals.join(id.to_string())).collect();
-    let ((last, parent), since) = (order()?, clock::monotonic());
+    let (last, parent) = order()?;
+    let since = clock::monotonic();
     command(&config, "stop --all", &[])?;
     cluster.set_size(servers)?;
     command(&config, &format!("restore --lossless --yes {parent}"), &sources)?;

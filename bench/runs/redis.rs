@@ -79,7 +79,8 @@ impl Redis {
 
     /// Runs for `duration`, with `pipelined` requests in flight on each connection.
     pub(super) fn run(&self, asked: Asked, pipelined: usize, duration: Span) -> Result<Metrics, Failure> {
-        let (mut random, epoll) = (fastrand::Rng::with_seed(1), Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?);
+        let mut random = fastrand::Rng::with_seed(1);
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let mut connections = Vec::new();
         for at in 0..CONNECTIONS {
             let stream = TcpStream::connect(("127.0.0.1", self.port))?;
@@ -90,9 +91,12 @@ impl Redis {
         }
         // An answer is a line for a number, or a line for the list and one for each of its three numbers.
         let lines = pipelined * if matches!(asked, Asked::Incr) { 1 } else { 4 };
-        let (meter, begun) = (Meter::start(vec![self.server.pid()]), clock::monotonic());
+        let meter = Meter::start(vec![self.server.pid()]);
+        let begun = clock::monotonic();
         connections.iter_mut().try_for_each(|connection| connection.send(lines))?;
-        let (mut events, mut buffer, mut trips) = ([EpollEvent::empty(); 64], vec![0; 64 << 10], Vec::new());
+        let mut events = [EpollEvent::empty(); 64];
+        let mut buffer = vec![0; 64 << 10];
+        let mut trips = Vec::new();
         while clock::monotonic().since(begun) < duration {
             let ready = epoll.wait(&mut events, 1_000_u16)?;
             for event in &events[..ready] {
@@ -103,7 +107,8 @@ impl Redis {
                 }
             }
         }
-        let ((client_us, server_us), took) = (meter.used_us(), count(clock::monotonic().since(begun).get()));
+        let (client_us, server_us) = meter.used_us();
+        let took = count(clock::monotonic().since(begun).get());
         let requests = count((trips.len() * pipelined) as u64);
         trips.sort_unstable();
         Ok(Metrics::from([
@@ -140,7 +145,8 @@ struct Connection {
 
 impl Connection {
     fn send(&mut self, lines: usize) -> io::Result<()> {
-        (self.missing, self.sent) = (lines, clock::monotonic());
+        self.missing = lines;
+        self.sent = clock::monotonic();
         self.stream.write_all(self.requests.as_bytes())
     }
 

@@ -191,10 +191,12 @@ fn protocol_settings(me: ServerId, servers: usize, handles_failures: bool) -> Re
 
 fn host(me: ServerId, servers: usize, handles_failures: bool) -> Result<Host, Failure> {
     let keyring = Keyring::new(ClusterKey::PUBLIC);
-    let (done, stop) = (Done::default(), Stop::new());
+    let done = Done::default();
+    let stop = Stop::new();
     let counted = Owner::<metrics::Order>::in_memory();
     let counts = counted.view();
-    let (order_sleeper, ingress_sleeper) = (Sleeper::new()?, Sleeper::new()?);
+    let order_sleeper = Sleeper::new()?;
+    let ingress_sleeper = Sleeper::new()?;
     let (asked_in, asked) = link(4_096, order_sleeper.waker());
     let (told_in, told) = link(4_096, ingress_sleeper.waker());
     let (inquiries_in, inquiries) = link(queries::QUERY_SLOTS, order_sleeper.waker());
@@ -258,7 +260,9 @@ impl Driver {
         config.in_flight_max = 16 * 64 * plan.servers;
         config.requests_per_datagram = plan.per_datagram;
         // Nothing is lost here, and servers are slow under callgrind, so retries would only inflate the cost per entry.
-        (config.retry_after, config.notice_min, config.notice_max) = (Span::secs(2), Span::secs(2), Span::secs(2));
+        config.retry_after = Span::secs(2);
+        config.notice_min = Span::secs(2);
+        config.notice_max = Span::secs(2);
         Ok(Self {
             hosts: hosts?,
             client: Machine::new(config)?,
@@ -297,26 +301,31 @@ impl Driver {
         }
         self.drain();
         self.subscribe(end)?;
-        (self.spent_ns, self.datagrams, self.answered) = Default::default();
+        self.spent_ns = Default::default();
+        self.datagrams = Default::default();
+        self.answered = Default::default();
         Ok(())
     }
 
     /// Subscribes from the client's address, which is validated by now.
     fn subscribe(&mut self, end: LocalTime) -> Result<(), Failure> {
-        let (identity, wanted) =
-            (Identity::derive(&ClusterKey::PUBLIC, LOCAL)?, u32::try_from(self.plan.idle_subscribers)?);
+        let identity = Identity::derive(&ClusterKey::PUBLIC, LOCAL)?;
+        let wanted = u32::try_from(self.plan.idle_subscribers)?;
         for id in 1..=wanted {
             let session = SessionId { created: Timestamp::new(1), nonce: id.into() };
             let envelope = ClientEnvelope { instance: Instance::NONE, principal: principal_id(LOCAL)?, session };
             let mut datagram = vec![0; PAYLOAD_DEFAULT];
             let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..]);
             let mut subscribe = Subscribe::default();
-            (subscribe.participant, subscribe.from, subscribe.credit) =
-                (Some(NodeId::new(1_000_000 + id)), Cursor::new(1, 0), 1 << 16);
+            subscribe.participant = Some(NodeId::new(1_000_000 + id));
+            subscribe.from = Cursor::new(1, 0);
+            subscribe.credit = 1 << 16;
             subscribe.put(&mut body)?;
             let len = body.len();
             let len = seal_client_proving(&mut datagram, &envelope, 0, len, identity.key());
-            self.hosts.iter_mut().for_each(|host| host.from_clients.push(datagram[..len].to_vec()));
+            for host in &mut self.hosts {
+                host.from_clients.push(datagram[..len].to_vec());
+            }
             self.round(0);
         }
         while !self.has_subscribers() && clock::monotonic() <= end {
@@ -345,16 +354,21 @@ impl Driver {
         self.route(0);
         for index in 0..self.hosts.len() {
             at = clock::monotonic();
-            let (now, host, net) = (Now::read(), &mut self.hosts[index], &mut self.net);
+            let now = Now::read();
+            let host = &mut self.hosts[index];
+            let net = &mut self.net;
             ingress_datagram(host, now, net);
             at = self.spend(1, at);
-            let (host, net) = (&mut self.hosts[index], &mut self.net);
+            let host = &mut self.hosts[index];
+            let net = &mut self.net;
             order_datagram(host, now, net);
             at = self.spend(2, at);
-            let (host, net) = (&mut self.hosts[index], &mut self.net);
+            let host = &mut self.hosts[index];
+            let net = &mut self.net;
             ingress_turn(host, now, net);
             at = self.spend(4, at);
-            let (host, net) = (&mut self.hosts[index], &mut self.net);
+            let host = &mut self.hosts[index];
+            let net = &mut self.net;
             order_turn(host, now, net);
             self.spend(3, at);
             self.route(index);
@@ -470,7 +484,8 @@ pub(crate) fn driver(arguments: &[String]) -> Result<(), Failure> {
         return Err("six or eight numbers".into());
     };
     let [data_bytes, idle_subscribers] = more.first_chunk().copied().unwrap_or_default();
-    let (history, handles_failures) = (u8::try_from(history)?, handles_failures == 1);
+    let history = u8::try_from(history)?;
+    let handles_failures = handles_failures == 1;
     let plan =
         Plan { entries, servers, per_datagram, participants, history, handles_failures, data_bytes, idle_subscribers };
     let mut driver = Driver::new(plan)?;
@@ -492,7 +507,8 @@ pub(crate) fn driver(arguments: &[String]) -> Result<(), Failure> {
 
 impl Plan {
     fn arguments(self) -> Vec<String> {
-        let (history, handles_failures) = (usize::from(self.history), usize::from(self.handles_failures));
+        let history = usize::from(self.history);
+        let handles_failures = usize::from(self.handles_failures);
         let numbers = [self.entries, self.servers, self.per_datagram, self.participants, history, handles_failures];
         // The driver of an older commit takes only these.
         let more = Some([self.data_bytes, self.idle_subscribers]).filter(|more| *more != [0; 2]);

@@ -29,7 +29,8 @@ pub(crate) const WAIT_MAX: Span = Span::secs(10);
 
 /// Strips comments and empty sections from a configuration, because an older build knows fewer sections.
 fn bare(text: &str) -> String {
-    let (mut out, mut section) = (String::new(), "");
+    let mut out = String::new();
+    let mut section = "";
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if line.starts_with('[') {
             section = line;
@@ -119,7 +120,8 @@ impl Cluster {
         if !program.exists() {
             return Err(format!("{} is not there: build it, or name another with --ordain", program.display()).into());
         }
-        let (n, files) = (u8::try_from(hosts.len())?, Files::create("bench", hosts, None, settings)?);
+        let n = u8::try_from(hosts.len())?;
+        let files = Files::create("bench", hosts, None, settings)?;
         fs::write(files.config(), bare(&fs::read_to_string(files.config())?))?;
         let config = Config::load(&files.config(), &[])?;
         let identity = Identity::derive(&config.cluster_key()?, LOCAL)?;
@@ -131,7 +133,8 @@ impl Cluster {
             payload_max: config.settings().wire.payload,
         };
         let peer_ports = config.servers().iter().map(|server| server.peer_port).collect();
-        let (program, namespaces) = (program.to_owned(), namespaces.iter().map(Host::path).collect());
+        let program = program.to_owned();
+        let namespaces = namespaces.iter().map(Host::path).collect();
         let mut cluster =
             Self { servers: Servers::new(n, files.dir()), program, namespaces, peer_ports, files, addresses };
         for id in 1..=n {
@@ -174,8 +177,10 @@ impl Cluster {
 
     /// Configures a stopped cluster on the loopback for `n` servers.
     pub(crate) fn set_size(&mut self, n: u8) -> Result<(), Failure> {
-        let (old, first) = (fs::read_to_string(self.config())?, self.peer_ports[0]);
-        let (mut text, mut is_server) = (String::new(), false);
+        let old = fs::read_to_string(self.config())?;
+        let first = self.peer_ports[0];
+        let mut text = String::new();
+        let mut is_server = false;
         for line in old.split_inclusive('\n') {
             is_server = if line.starts_with('[') { line.starts_with("[[server]]") } else { is_server };
             text.extend((!is_server).then_some(line));

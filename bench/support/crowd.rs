@@ -132,7 +132,8 @@ impl Crowd {
         let Addresses { servers, payload_max, .. } = cluster.addresses().clone();
         let key = Configuration::load(&cluster.config(), &[])?.cluster_key()?;
         let run = seed();
-        let (mut clients, mut places) = (Vec::new(), HashMap::new());
+        let mut clients = Vec::new();
+        let mut places = HashMap::new();
         for (index, name) in principals.iter().enumerate() {
             let identity = Identity::derive(&key, name)?;
             let own = run.wrapping_add(u64::try_from(index)?);
@@ -169,7 +170,9 @@ impl Crowd {
         let give_up = clock::monotonic().plus(WAIT_MAX);
         while self.clients.iter().any(|client| client.sessions_open() < client.sessions()) {
             let now = self.take(&mut |_, _| ());
-            self.clients.iter_mut().for_each(|client| client.tick(now, &mut |_| ()));
+            for client in &mut self.clients {
+                client.tick(now, &mut |_| ());
+            }
             if now > give_up {
                 return Err("some clients of a crowd have no session".into());
             }

@@ -97,7 +97,8 @@ pub(crate) fn svg(across: &str, panels: &[Panel]) -> String {
         places.dedup();
         places
     };
-    let (first, last) = (places.first().copied().unwrap_or(0.1), places.last().copied().unwrap_or(1.0));
+    let first = places.first().copied().unwrap_or(0.1);
+    let last = places.last().copied().unwrap_or(1.0);
     let x = |at: f64| LEFT + 15.0 + (at / first).log10() / (last / first).log10().max(0.01) * (RIGHT - LEFT - 30.0);
     let bottom = panels.iter().fold(0.0, |bottom, _| bottom + TITLE + HEIGHT);
     let mut out = Drawing(format!(
@@ -139,7 +140,9 @@ fn draw(out: &mut Drawing, panel: &Panel, top: f64, places: &[f64], x: &dyn Fn(f
     for (number, curve) in (0_u8..).zip(&panel.curves).filter(|(_, curve)| !curve.points.is_empty()) {
         for (at, least, most) in &curve.ranges {
             // Side by side, where several curves have a bar at one position.
-            let (x, low, high) = (x(*at) + 2.0 * f64::from(number) - 2.0, y(*least), y(*most));
+            let x = x(*at) + 2.0 * f64::from(number) - 2.0;
+            let low = y(*least);
+            let high = y(*most);
             out.put(&format!("<path d=\"M{x:.1} {low:.1}V{high:.1}\" stroke=\"{}\"/>", curve.colour()));
         }
         // Zero cannot be shown on a logarithmic axis.

@@ -34,7 +34,8 @@ pub(super) fn mac(datagram: &[u8]) {
 
 /// Writes a header of three servers into a datagram.
 pub(super) fn put_header(datagram: &mut [u8]) {
-    let (acks, echo) = (Few::from_slice(&[Default::default(); 3]), Few::from_slice(&[Timestamp::default(); 3]));
+    let acks = Few::from_slice(&[Default::default(); 3]);
+    let echo = Few::from_slice(&[Timestamp::default(); 3]);
     let header =
         black_box(Header { acks: acks.unwrap_or_default(), echo: echo.unwrap_or_default(), ..Header::default() });
     assert!(header.put(&mut BodyWriter::new(&mut datagram[ENVELOPE_LEN..])).is_ok(), "the datagram has room for it");
@@ -88,7 +89,8 @@ impl Duties {
 
     /// A frame goes to all peers.
     pub(super) fn note_frame(&mut self, now: LocalTime) {
-        (self.spoke, self.is_waiting) = (now, true);
+        self.spoke = now;
+        self.is_waiting = true;
     }
 
     /// Reads the header of the peer with this index, and samples the datagram's delay.
@@ -113,7 +115,8 @@ impl Duties {
             self.spoke = now;
             Some(Periodic::Sketches)
         } else if now >= self.spoke.plus(HEARTBEAT) {
-            (self.spoke, self.is_waiting) = (now, false);
+            self.spoke = now;
+            self.is_waiting = false;
             Some(Periodic::Beat)
         } else {
             None

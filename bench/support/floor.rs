@@ -377,7 +377,8 @@ impl Floor {
         self.recorder = Recorder::new();
         self.awaited.fill(None);
         let start = clock::monotonic();
-        let (end, give_up) = (start.plus(duration), start.plus(duration).plus(LAST_ANSWERS));
+        let end = start.plus(duration);
+        let give_up = start.plus(duration).plus(LAST_ANSWERS);
         let mut free: Vec<usize> = (0..window.min(SLOTS)).rev().collect();
         let mut progress = start;
         loop {

@@ -103,7 +103,8 @@ impl Gauges {
 
 /// Runs `work` while sampling flow control. Each sample comes with its time since the start.
 pub(crate) fn watched<T>(gauges: &Gauges, work: impl FnOnce() -> T) -> (T, Vec<(Span, Flow)>) {
-    let (start, is_over) = (clock::monotonic(), AtomicBool::new(false));
+    let start = clock::monotonic();
+    let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let watching = scope.spawn(|| {
             let mut seen = Vec::new();

@@ -155,9 +155,11 @@ pub(crate) fn work_off(program: &Path, cluster: &Cluster, flags: &str, duration:
         found.ok_or_else(|| format!("{} said: {}", program.display(), String::from_utf8_lossy(&output.stderr)).into())
     };
     let (_, first) = load(2e6, Span::millis(100))?;
-    let (meter, children) = (Meter::start(cluster.pids()), process::children_us());
+    let meter = Meter::start(cluster.pids());
+    let children = process::children_us();
     let (ordered, per_s) = load(first * OFFER, scaled(duration, 1.0 / OFFER))?;
-    let (servers, generator) = (meter.used_us().1 / ordered, (process::children_us() - children) / ordered);
+    let servers = meter.used_us().1 / ordered;
+    let generator = (process::children_us() - children) / ordered;
     Ok(Metrics::from([
         ("ordered_per_s", per_s),
         ("server_cpu_us", servers),
@@ -260,7 +262,8 @@ pub(crate) fn latencies(report: &Report) -> Metrics {
 /// Heartbeats are counted separately, because they depend on time, not on entries.
 pub(crate) fn per_entry(counts: &Counts, n: u8) -> Metrics {
     let entries = counts.of("stamped").max(1.0);
-    let (riding, alone) = (counts.of("frame_datagrams"), counts.of("headers_alone"));
+    let riding = counts.of("frame_datagrams");
+    let alone = counts.of("headers_alone");
     let single = counts.of("headers_to_author");
     let receivers = f64::from(n) - 1.0;
     BTreeMap::from([

@@ -72,9 +72,11 @@ pub(crate) fn svg(axes: &Axes, lines: &[Line]) -> String {
             line.points.iter().map(|(at, share)| format!("{:.1} {:.1}", x(*at) + aside, y(shown(share)))).collect();
         put(format!("<path d=\"M{}\" fill=\"none\" stroke=\"{colour}\" stroke-opacity=\"0.5\"/>", path.join("L")));
         for (at, share) in &line.points {
-            let (across, up) = (x(*at) + aside, y(shown(share)));
+            let across = x(*at) + aside;
+            let up = y(shown(share));
             if share.rate > 0.0 {
-                let (high, low) = (y(share.rate_max), y(share.rate_min));
+                let high = y(share.rate_max);
+                let low = y(share.rate_min);
                 put(format!("<path d=\"M{across:.1} {high:.1}V{low:.1}\" stroke=\"{colour}\" stroke-width=\"2\"/>"));
                 put(format!("<circle cx=\"{across:.1}\" cy=\"{up:.1}\" r=\"4\" fill=\"{colour}\"/>"));
             } else {

@@ -109,7 +109,8 @@ impl Machine {
     /// Takes a sample now.
     pub(crate) fn now() -> Self {
         // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guests are in user.
-        let (busy_s, stolen_s) = (processors_s(&[0, 1, 2, 5, 6]), processors_s(&[7]));
+        let busy_s = processors_s(&[0, 1, 2, 5, 6]);
+        let stolen_s = processors_s(&[7]);
         Self { at_ns: clock::monotonic().get(), busy_s, stolen_s, own_s: own_s() }
     }
 

@@ -29,7 +29,9 @@ pub(crate) struct Level {
 
 /// Summarises the requests that were due between `from` and `to`.
 pub(crate) fn level<'a>(asked: impl IntoIterator<Item = &'a Asked>, from: Span, to: Span) -> Level {
-    let (mut took, mut offered, mut unanswered) = (Vec::new(), 0_u32, 0_u32);
+    let mut took = Vec::new();
+    let mut offered = 0_u32;
+    let mut unanswered = 0_u32;
     for asked in asked.into_iter().filter(|asked| asked.due >= from && asked.due < to) {
         offered += 1;
         unanswered += u32::from(asked.fate == Fate::Unanswered);

@@ -128,7 +128,8 @@ fn crash_once(mode: &str) -> Value {
     demo.args(["demo", "--crash", "--duration", "4s", "--rate", "1000", "--json"]);
     demo.args(["--set", &format!("insurance.mode={mode}")]);
     let output = demo.output().unwrap();
-    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let said = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{said}\n{errors}");
     let report: Value = serde_json::from_str(&said).unwrap();
     let ms = |name: &str| report[name].as_f64().unwrap_or_else(|| panic!("{name}: {said}"));
@@ -151,7 +152,8 @@ fn text_explains_its_counts_gaps_and_units() {
         };
         line.split(' ').filter_map(|word| word.parse().ok()).collect()
     };
-    let (ordered, checked) = (numbers("requests")[1], numbers("checked"));
+    let ordered = numbers("requests")[1];
+    let checked = numbers("checked");
     assert!(checked[1] == ordered && checked[0] == ordered + checked[2] && text.contains("of the warm-up"), "{text}");
     assert!(text.contains("anywhere in the run") && text.contains("right after the kill"), "{text}");
     let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
@@ -181,7 +183,8 @@ fn dev_keeps_a_cluster_up_and_cleans_up() {
     let mut dev = Command::new(env!("CARGO_BIN_EXE_ordain"));
     dev.args(["dev", "--json", "--exit-with-stdin"]).env("TMPDIR", scratch.path());
     let process = dev.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let (mut dev, mut line) = (Demo { process, servers: Vec::new() }, String::new());
+    let mut dev = Demo { process, servers: Vec::new() };
+    let mut line = String::new();
     BufReader::new(dev.process.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     let ready: Value = serde_json::from_str(&line).unwrap();
     dev.servers = serde_json::from_value(ready["pids"].clone()).unwrap();

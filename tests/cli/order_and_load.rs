@@ -186,7 +186,8 @@ impl<'a> Serving<'a> {
     fn new(stand_in: &'a StandIn) -> Self {
         let keys = KeyCache::new(&stand_in.key);
         let random = fastrand::Rng::with_seed(5);
-        let (ledger, guessed) = (Ledger::default(), VecDeque::new());
+        let ledger = Ledger::default();
+        let guessed = VecDeque::new();
         Self { stand_in, keys, ledger, random, sessions: 0, first_request: None, guessed }
     }
 
@@ -299,7 +300,9 @@ impl<'a> Serving<'a> {
         self.ledger.place(view.tx, view.participants.iter());
         let asked = Asked { session, request: view.request, tx: view.tx, depth: view.depth };
         if let Some(later) = self.stand_in.manners.guess.filter(|_| !known) {
-            let (socket, to, principal) = (out.socket, out.to, out.principal);
+            let socket = out.socket;
+            let to = out.to;
+            let principal = out.principal;
             self.guessed.push_back(Guessed { due: clock::monotonic().plus(later), socket, to, principal, asked });
         }
         let is_guess = self.guessed.iter().any(|guessed| guessed.asked.tx == view.tx);
@@ -309,7 +312,8 @@ impl<'a> Serving<'a> {
     fn answer(&self, out: &mut Out<'_>, asked: Asked, kind: AnswerKind, provisional: bool) {
         let record = self.ledger.by_tx[&asked.tx].clone();
         let order = record.order + u64::from(provisional && self.is_wrong(asked.tx));
-        let (order, ts) = (OrderNo::new(order), Timestamp::new(record.ts));
+        let order = OrderNo::new(order);
+        let ts = Timestamp::new(record.ts);
         let head = AnswerHead { request: asked.request, order, ts, instance: INSTANCE, provisional };
         let source = Source { ledger: &self.ledger, record, depth: asked.depth };
         let mut first = 0;
@@ -364,7 +368,8 @@ impl<'a> Out<'a> {
             let len = seal_server(&mut self.buf, &envelope, self.len, &self.key);
             let _nobody_there = self.socket.send_to(&self.buf[..len], self.to);
         }
-        (self.len, self.in_force) = (0, SessionId::default());
+        self.len = 0;
+        self.in_force = SessionId::default();
     }
 }
 
@@ -405,7 +410,8 @@ fn blocking_client_orders_again_and_again_and_gets_one_place() {
 fn blocking_client_polls_many_at_once() {
     StandIn::new(Manners { lost_percent: 10, ..Manners::default() }).during(|stand_in| {
         let mut client = Client::connect(stand_in.cluster(), Options::default()).unwrap();
-        let (mut submitted, mut ordered) = (0_u64, 0);
+        let mut submitted = 0_u64;
+        let mut ordered = 0;
         while ordered < 500 {
             while submitted < 500 && client.try_submit(&ask(submitted, &[NodeId::new(1)])).is_ok() {
                 submitted += 1;
@@ -428,14 +434,17 @@ fn guessing() -> StandIn {
 /// Orders 300 transactions; returns all their results, by the caller's mark.
 fn three_hundred(client: &mut Client) -> Vec<Vec<Done>> {
     let mut reported: Vec<Vec<Done>> = (0..300).map(|_| Vec::new()).collect();
-    let (mut submitted, deadline) = (0, clock::monotonic().plus(Span::secs(20)));
+    let mut submitted = 0;
+    let deadline = clock::monotonic().plus(Span::secs(20));
     while reported.iter().any(|reported| reported.last().is_none_or(|done| !done.is_last())) {
         assert!(clock::monotonic() < deadline);
         while submitted < 300 && client.try_submit(&ask(submitted, &[NodeId::new(1)])).is_ok() {
             submitted += 1;
         }
         client.poll(Span::millis(100)).unwrap();
-        std::iter::from_fn(|| client.next()).for_each(|done| reported[usize::try_from(done.user).unwrap()].push(done));
+        for done in std::iter::from_fn(|| client.next()) {
+            reported[usize::try_from(done.user).unwrap()].push(done);
+        }
     }
     reported
 }
@@ -465,7 +474,8 @@ fn provisional_places_are_passed_on_if_asked_for_and_settled_once() {
         let mut client = Client::connect(stand_in.cluster(), options).unwrap();
         for reported in three_hundred(&mut client) {
             let [early, last] = &reported[..] else { panic!("told {} times", reported.len()) };
-            let (guess, truth) = (early.result.as_ref().unwrap(), last.result.as_ref().unwrap());
+            let guess = early.result.as_ref().unwrap();
+            let truth = last.result.as_ref().unwrap();
             assert!(guess.provisional && !truth.provisional && early.handle == last.handle);
             let proofs = [early, last].map(|done| done.early.unwrap().proof);
             let is_wrong = truth.order.get().is_multiple_of(3);
@@ -613,7 +623,8 @@ fn servers_that_are_no_members_are_named_with_what_they_said() {
 #[test]
 fn load_orders_all_and_its_trace_and_log_are_right() {
     let dir = tempfile::tempdir().unwrap();
-    let (trace, hist) = (dir.path().join("run.trace"), dir.path().join("run.hlog"));
+    let trace = dir.path().join("run.trace");
+    let hist = dir.path().join("run.hlog");
     let report = StandIn::new(Manners::default()).during(|stand_in| {
         let flags = ["load", "--rate", "5000", "--duration", "1200ms", "--warmup", "300ms", "--json"];
         let files = ["--trace", trace.to_str().unwrap(), "--hist", hist.to_str().unwrap()];
@@ -694,7 +705,8 @@ fn stall_of_the_servers_shows_in_the_latency_and_as_a_gap() {
             let flags = ["load", "--rate", "1000", "--duration", "1s", "--warmup", "0s", "--json"];
             json(&stand_in.ordain(&flags))
         });
-        let (gap, max) = (&report["longest_gap_ms"]["overall"], &report["latency_us"]["max"]);
+        let gap = &report["longest_gap_ms"]["overall"];
+        let max = &report["latency_us"]["max"];
         let is_seen = gap.as_f64().unwrap() >= 290.0 && max.as_f64().unwrap() >= 290_000.0;
         // A third of the requests were due in the stall, and all of them count.
         (is_seen && report["latency_us"]["p90"].as_f64().unwrap() > 150_000.0, report)
@@ -738,7 +750,8 @@ fn search_in_which_some_are_refused_has_no_best_step_and_says_why() {
             let flags =
                 ["load", "--rate", "max", "--duration", "1s", "--target-p99", "5s", "--timeout", "2s", "--json"];
             let output = stand_in.ordain(&flags);
-            let (text, report) = (stderr(&output), json(&output));
+            let text = stderr(&output);
+            let report = json(&output);
             let has_failed = output.status.code() == Some(1) && report["best_rate"].is_null();
             // A step may also be too short for a refusal, or fail first because the host stalled.
             (has_failed && text.contains("no rate kept the target") && text.contains("refused: overloaded"), text)

@@ -137,12 +137,15 @@ fn provisional_places_are_not_judged() {
         lines.push(Line { provisional, order: OrderNo::new(101), ..settled });
         for line in lines.iter_mut().filter(|line| line.outcome == Outcome::Unanswered) {
             let parts = line.asked.drain(..).map(|id| Part { id, seq: ParticipantSeq::new(1), depth: 0 }).collect();
-            (line.outcome, line.order, line.parts, line.provisional) =
-                (Outcome::Ordered, OrderNo::new(9), parts, provisional);
+            line.outcome = Outcome::Ordered;
+            line.order = OrderNo::new(9);
+            line.parts = parts;
+            line.provisional = provisional;
         }
         judge(lines)
     };
-    let (open, certain) = (told_wrongly(true), told_wrongly(false));
+    let open = told_wrongly(true);
+    let certain = told_wrongly(false);
     assert!(open.verified() && open.provisional > 20, "{:#?}", open.contradictions.first());
     assert_eq!(open.provisional, open.unanswered);
     for kind in [Kind::NumberTwice, Kind::TxTwice, Kind::RequestTwice] {
@@ -185,7 +188,9 @@ fn clocks_of_two_hosts_are_compared_only_if_they_are_one() {
 #[test]
 fn only_the_first_of_a_kind_are_shown_and_all_are_counted() {
     let mut lines = model(7, 0);
-    lines.iter_mut().filter(|line| line.req.get() > 1).for_each(|line| line.instance = Instance::new(78));
+    for line in lines.iter_mut().filter(|line| line.req.get() > 1) {
+        line.instance = Instance::new(78);
+    }
     let report = judge(lines);
     let total = report.contradiction_counts[&Kind::Instance];
     assert!(total > SHOWN_MAX);
@@ -201,9 +206,11 @@ fn second_instance_is_rejected() {
 #[test]
 fn request_with_two_transactions_is_rejected() {
     let changed = kinds(|lines| {
-        let (session, req) = (lines[10].session, lines[10].req);
+        let session = lines[10].session;
+        let req = lines[10].req;
         let other = at(lines, 300);
-        (other.session, other.req) = (session, req);
+        other.session = session;
+        other.req = req;
     });
     assert_eq!(changed, [Kind::RequestTwice]);
 }
@@ -281,7 +288,9 @@ fn answer_for_others_than_asked_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("trace");
     let mut text = Vec::new();
-    model(7, 0).iter().for_each(|line| line.write_to(&mut text));
+    for line in model(7, 0).iter() {
+        line.write_to(&mut text);
+    }
     let text = String::from_utf8(text).unwrap();
     let verdict = |text: String| {
         std::fs::write(&path, text).unwrap();
@@ -314,7 +323,9 @@ fn last_of_a_sequence(lines: &mut [Line]) -> &mut Part {
         .unwrap();
     last.h = 0;
     last.history.clear();
-    last.parts.iter_mut().for_each(|part| part.depth = 0);
+    for part in last.parts.iter_mut() {
+        part.depth = 0;
+    }
     last.parts.iter_mut().find(|part| part.id == id).unwrap()
 }
 
@@ -418,7 +429,9 @@ fn timestamp_shared_by_more_than_there_are_servers_is_rejected() {
         orders.dedup();
         let ts = at(lines, orders[0]).ts;
         let same = |line: &&mut Line| orders[..8].contains(&line.order.get());
-        lines.iter_mut().filter(same).for_each(|line| line.ts = ts);
+        for line in lines.iter_mut().filter(same) {
+            line.ts = ts;
+        }
     });
     assert_eq!(changed, [Kind::Timestamp]);
 }
@@ -427,7 +440,8 @@ fn timestamp_shared_by_more_than_there_are_servers_is_rejected() {
 fn answered_before_the_other_was_sent_and_yet_later_is_rejected() {
     let changed = kinds(|lines| {
         let line = at(lines, 300);
-        (line.sent_ns, line.done_ns) = (1, 2);
+        line.sent_ns = 1;
+        line.done_ns = 2;
     });
     assert_eq!(changed, [Kind::RealTime]);
 }
@@ -445,7 +459,9 @@ fn done_before_it_was_sent_is_rejected() {
 fn command(lines: &[Line], args: &[&str]) -> std::process::Output {
     let dir = tempfile::tempdir().unwrap();
     let mut text = Vec::new();
-    lines.iter().for_each(|line| line.write_to(&mut text));
+    for line in lines.iter() {
+        line.write_to(&mut text);
+    }
     std::fs::write(dir.path().join("run.trace"), text).unwrap();
     let program = env!("CARGO_BIN_EXE_ordain");
     std::process::Command::new(program).current_dir(&dir).arg("verify").args(args).output().unwrap()
@@ -483,12 +499,14 @@ fn command_says_first_that_a_trace_seems_to_be_missing() {
 fn one_of_two_clients(shared_participant: bool) -> Vec<Line> {
     let mut sequences: BTreeMap<u64, Vec<Earlier>> = BTreeMap::new();
     let line = |number: u64| {
-        let (client, order) = (number % 2, OrderNo::new(number));
+        let client = number % 2;
+        let order = OrderNo::new(number);
         let id = if shared_participant { 0 } else { client };
         let sequence = sequences.entry(id).or_default();
         let history: Vec<Earlier> = sequence.iter().rev().take(3).copied().collect();
         sequence.push(Earlier { order, tx: tx(number) });
-        let (seq, depth) = (ParticipantSeq::new(sequence.len() as u64), u8::try_from(history.len()).unwrap());
+        let seq = ParticipantSeq::new(sequence.len() as u64);
+        let depth = u8::try_from(history.len()).unwrap();
         Line {
             session: SessionId { created: Timestamp::new(1), nonce: client },
             req: RequestNo::new(number.div_ceil(2)),
@@ -533,7 +551,9 @@ fn requests_of_another_client_are_contradictions_only_if_there_was_none() {
 #[test]
 fn trace_that_is_cut_short_is_not_whole() {
     let mut text = Vec::new();
-    one_of_two_clients(true).iter().for_each(|line| line.write_to(&mut text));
+    for line in one_of_two_clients(true).iter() {
+        line.write_to(&mut text);
+    }
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, &text[..text.len() - 20]).unwrap();
     let mut verify = std::process::Command::new(env!("CARGO_BIN_EXE_ordain"));
@@ -568,7 +588,9 @@ fn contradictions_are_found_among_the_requests_of_another_client() {
 fn removed_line_is_not_taken_for_another_client() {
     let alone = |(number, line)| Line { order: OrderNo::new(number), history: Vec::new(), h: 0, ..line };
     let mut lines: Vec<Line> = (1..).zip(one_of_two_clients(false)).map(alone).collect();
-    lines.iter_mut().for_each(|line| line.parts[0].depth = 0);
+    for line in lines.iter_mut() {
+        line.parts[0].depth = 0;
+    }
     assert_eq!(said(&lines, None).0, 0);
     lines.remove(50);
     for flag in [None, Some("--shared")] {
@@ -590,8 +612,11 @@ fn history_that_ends_before_another_clients_transaction_is_not_checked() {
 /// The numbering restarted between two traces. The report says so in one line, instead of the resulting contradictions.
 #[test]
 fn command_says_in_one_line_that_there_are_two_orders() {
-    let (before, mut after) = (model(7, 0), model(3, 0));
-    after.iter_mut().for_each(|line| line.instance = Instance::new(78));
+    let before = model(7, 0);
+    let mut after = model(3, 0);
+    for line in after.iter_mut() {
+        line.instance = Instance::new(78);
+    }
     let traces = [Trace::of("before", &before), Trace::of("after", &after)];
     let text = ordain::cli::verify::text(&check(&traces, Options::default()).unwrap());
     let named = "instance 000000000000004d (before), instance 000000000000004e (after). Verify each alone\n";
@@ -617,7 +642,9 @@ fn trace_whose_timestamps_were_rounded_is_verified_and_a_falling_one_is_still_fo
     };
     for rounding in [binary as fn(u64) -> u64, decimal] {
         let mut rounded = lines.clone();
-        rounded.iter_mut().for_each(|line| line.ts = Timestamp::new(rounding(line.ts.get())));
+        for line in rounded.iter_mut() {
+            line.ts = Timestamp::new(rounding(line.ts.get()));
+        }
         let report = judge(rounded.clone());
         assert!(report.verified() && report.rounded == ["trace"], "{:?}", report.contradictions.first());
         at(&mut rounded, 300).ts = Timestamp::new(rounding(1_798_117_146_673_000_000));

@@ -158,7 +158,9 @@ fn place_reaches_the_gates_with_its_deepest_history_although_one_participant_is_
         }
         let forward = Forward::open(bytes, id, |_| Some(*identity.forwarding(id).key())).unwrap();
         let mut gate = Participant::new(id, 64);
-        forward.responses().for_each(|reported| gate.offer(&Response::forwarded(&forward.head(), reported)).unwrap());
+        for reported in forward.responses() {
+            gate.offer(&Response::forwarded(&forward.head(), reported)).unwrap();
+        }
         assert!(std::iter::from_fn(|| gate.next()).map(|next| next.place.tx).eq((1..=17).map(tx)));
         served.push(id);
         Ok(())
@@ -176,8 +178,8 @@ fn calls_in_order_stop_at_any_failure_until_the_program_resumes() {
         // The first fails before the queue, and the second at the servers.
         for (first, bad) in [(1, &[0; 1_025][..]), (201, b"other data")] {
             let spawn = |number: u64| {
-                let (client, (id, data)) =
-                    (client.clone(), if number == first + 200 { (1, bad) } else { (number, &[][..]) });
+                let client = client.clone();
+                let (id, data) = if number == first + 200 { (1, bad) } else { (number, &[][..]) };
                 tokio::spawn(async move { client.send(tx(id), &NODES, data).await })
             };
             let tasks: Vec<_> = (first..first + 400).map(spawn).collect();

@@ -83,7 +83,9 @@ fn thousands_in_flight_over_many_sessions_are_each_ordered_once() {
     until_undisturbed(|| {
         let local = LocalCluster::start(3).unwrap();
         let mut client = Client::connect(cluster(&local), Options { in_flight_max: 6_000, ..long_timeout() }).unwrap();
-        let (mut submitted, mut most, mut done) = (0_u64, 0, Vec::new());
+        let mut submitted = 0_u64;
+        let mut most = 0;
+        let mut done = Vec::new();
         let deadline = clock::monotonic().plus(TIMEOUT);
         while done.len() < 20_000 {
             assert!(clock::monotonic() < deadline, "{} of 20000 ended", done.len());
@@ -101,7 +103,8 @@ fn thousands_in_flight_over_many_sessions_are_each_ordered_once() {
         assert_dense(&done);
         let counters = client.counters();
         assert_eq!((counters.machine.duplicates, client.in_flight()), (0, 0));
-        let (sessions, sent) = (sessions.len(), counters.machine.sent);
+        let sessions = sessions.len();
+        let sent = counters.machine.sent;
         (most > 4_000 && sessions > 60 && sent < 10_000, format!("{most} at once, {sessions} sessions, {sent} sent"))
     });
 }
@@ -113,7 +116,9 @@ fn backpressure_counts_what_is_in_flight_and_what_was_not_taken() {
     let mut client = Client::connect(cluster(&local), Options { in_flight_max: 40, ..long_timeout() }).unwrap();
     let ids = nodes(&[1]);
     let ask = |number| Ask { tx: tx(number), participants: &ids, depth: 0, user: number };
-    (0..40).for_each(|number| submit(&mut client, &ask(number)));
+    for number in 0..40 {
+        submit(&mut client, &ask(number));
+    }
     assert_eq!(client.try_submit(&ask(40)), Err(SubmitError::Full));
     let deadline = clock::monotonic().plus(TIMEOUT);
     while client.in_flight() > 0 {
@@ -135,7 +140,8 @@ fn loop_of_poll_2_drives_two_clients() {
     let local = LocalCluster::start(3).unwrap();
     let mut clients = [1, 2].map(|_| Client::open(cluster(&local), long_timeout()).unwrap());
     let ids = nodes(&[5, 6]);
-    let (mut submitted, mut done) = ([0_u64, 10_000], Vec::new());
+    let mut submitted = [0_u64, 10_000];
+    let mut done = Vec::new();
     let deadline = clock::monotonic().plus(TIMEOUT);
     loop {
         assert!(clock::monotonic() < deadline, "{} ended", done.len());
@@ -308,7 +314,8 @@ impl Network {
             for (relay, client) in self.relays.iter().zip(&mut clients) {
                 let manners = || relay.manners.load(Ordering::Relaxed);
                 while let Ok((len, from)) = relay.face.recv_from(&mut buf) {
-                    (*client, idle) = (Some(from), false);
+                    *client = Some(from);
+                    idle = false;
                     let is_lost = manners() == NARROW && (len > PAYLOAD_MIN || random.u8(0..10) == 0);
                     if manners() != SILENT && !is_lost {
                         relay.back.send_to(&buf[..len], relay.server).unwrap();
@@ -353,7 +360,9 @@ impl Relay {
 fn hostile_datagrams_change_nothing_but_counters() {
     let local = LocalCluster::start(3).unwrap();
     let network = Network::before(&local);
-    (0..3).for_each(|relay| network.behave(relay, HOSTILE));
+    for relay in 0..3 {
+        network.behave(relay, HOSTILE);
+    }
     network.during(|network| {
         let mut client = Client::connect(network.cluster(&local), long_timeout()).unwrap();
         let outsider = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -381,11 +390,14 @@ fn hostile_datagrams_change_nothing_but_counters() {
 fn data_gets_through_a_black_hole_that_also_loses_pieces() {
     let local = LocalCluster::start(3).unwrap();
     let network = Network::before(&local);
-    (0..3).for_each(|relay| network.behave(relay, NARROW));
+    for relay in 0..3 {
+        network.behave(relay, NARROW);
+    }
     network.during(|network| {
         let mut client = Client::connect(network.cluster(&local), long_timeout()).unwrap();
         let mut direct = Client::connect(cluster(&local), long_timeout()).unwrap();
-        let (ids, mut random) = (nodes(&[1, 2]), fastrand::Rng::with_seed(9));
+        let ids = nodes(&[1, 2]);
+        let mut random = fastrand::Rng::with_seed(9);
         for number in 1..=30 {
             let data = [(); 1_024].map(|()| random.u8(..));
             let place = client.send(tx(number), &ids, &data).unwrap();

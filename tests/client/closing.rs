@@ -12,7 +12,8 @@ const ME: NodeId = NodeId::new(12);
 const LONG: Span = Span::secs(60);
 
 fn start() -> (LocalCluster, Connector, Receiver<String>) {
-    let (local, (warn, warnings)) = (LocalCluster::start(1).unwrap(), mpsc::channel());
+    let local = LocalCluster::start(1).unwrap();
+    let (warn, warnings) = mpsc::channel();
     let cluster = Connector::new(&local.addresses()[0].to_string(), &local.identity("bank-3").unwrap()).unwrap();
     let cluster = cluster.on_warning(move |text| drop(warn.send(text.to_owned())));
     cluster.connect(options()).unwrap().send(tx(0), &[ME], b"first").unwrap();
@@ -30,7 +31,8 @@ fn tx(number: u8) -> TxId {
 #[test]
 fn dropped_clients_finish_what_they_accepted_and_name_what_failed() {
     let (_local, cluster, warnings) = start();
-    let (mut blocking, for_tasks) = (cluster.connect(options()).unwrap(), cluster.async_client(options()).unwrap());
+    let mut blocking = cluster.connect(options()).unwrap();
+    let for_tasks = cluster.async_client(options()).unwrap();
     for number in 0..10 {
         blocking.try_send(&Ask { tx: tx(number), participants: &[ME], depth: 0, user: 0 }, b"other").unwrap();
         let call = std::pin::pin!(for_tasks.send(tx(10 + number), &[ME], b""));

@@ -48,7 +48,8 @@ fn lines_that_a_program_puts_into_a_trace_are_written_and_verified() {
 #[test]
 fn stored_bookmarks_tickets_and_retry_tokens_are_read_whole() {
     let text = "b1-79a438a57ffd58d2-any-41-000000000005dc18f3c7794a27333b-5dd533d3";
-    let (bookmark, instance) = (text.parse::<Bookmark>().unwrap(), Instance::new(0x79a4_38a5_7ffd_58d2));
+    let bookmark = text.parse::<Bookmark>().unwrap();
+    let instance = Instance::new(0x79a4_38a5_7ffd_58d2);
     assert_eq!(bookmark.position(), Position::new(instance, ParticipantSeq::new(41)));
     assert_eq!(bookmark.to_string(), text);
 

@@ -54,7 +54,8 @@ fn retry_gets_the_same_place_and_other_data_is_refused() {
 fn too_much_data_is_refused_before_anything_is_sent() {
     let local = LocalCluster::start(1).unwrap();
     let mut client = Client::connect(cluster(&local), options()).unwrap();
-    let (long, sent) = ([7; DATA_MAX + 1], client.counters().machine.sent);
+    let long = [7; DATA_MAX + 1];
+    let sent = client.counters().machine.sent;
     let ask = Ask { tx: tx(1), participants: &NODES, depth: 0, user: 0 };
     for error in [client.send(tx(1), &NODES, &long).unwrap_err(), client.try_send(&ask, &long).unwrap_err()] {
         assert!(matches!(error, SendError::DataTooLong { len: 1_025, .. }) && !error.may_mend(), "{error}");
@@ -69,7 +70,9 @@ fn too_much_data_is_refused_before_anything_is_sent() {
 
 /// Sends transactions `0..count` as fast as the client takes them, and returns the order number of each.
 fn send_all(client: &mut Client, count: u64) -> Vec<u64> {
-    let (mut submitted, mut orders, deadline) = (0, Vec::new(), clock::monotonic().plus(TIMEOUT));
+    let mut submitted = 0;
+    let mut orders = Vec::new();
+    let deadline = clock::monotonic().plus(TIMEOUT);
     while (orders.len() as u64) < count {
         assert!(clock::monotonic() < deadline, "{} of {count} ended", orders.len());
         while submitted < count {

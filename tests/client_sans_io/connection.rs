@@ -22,7 +22,9 @@ fn connected() -> Rig {
 
 /// Answers the last datagram, or the one so many before it.
 fn forbid(rig: &mut Rig, seen: &Seen, back: u32) {
-    let (request, reason, detail) = (seen.request, Cause::Forbidden.refusal(), Cause::Forbidden.detail());
+    let request = seen.request;
+    let reason = Cause::Forbidden.refusal();
+    let detail = Cause::Forbidden.detail();
     let refused =
         Refused { request, retry_after_us: rig.packet.short_number() - back, reason, is_final: false, detail };
     rig.say(seen.server, seen.session, |body| refused.put(body).unwrap());
@@ -130,7 +132,9 @@ fn probes_of_dead_servers_do_not_keep_a_request_from_the_others() {
     let mut rig = Rig::open(|config| (config.servers, config.timeout) = (5, Span::secs(60)));
     let user = rig.submit();
     for millisecond in 0..21_100 {
-        [1, 2, 3].into_iter().for_each(|id| rig.say(server_id(id), SessionId::default(), |_| ()));
+        for id in [1, 2, 3] {
+            rig.say(server_id(id), SessionId::default(), |_| ());
+        }
         rig.pass(Span::millis(1));
         for seen in rig.seen().iter().filter(|seen| seen.server.id() <= 3 && millisecond >= 20_000) {
             rig.answer(seen.server, seen, 1);

@@ -15,7 +15,9 @@ fn grant(grant: u16) -> Notice {
 
 /// Configures a client that uses all servers in turn, up to their credits.
 fn many(config: &mut Config) {
-    (config.choice, config.sessions, config.in_flight_max) = (Choice::Spread, 30, 1_920);
+    config.choice = Choice::Spread;
+    config.sessions = 30;
+    config.in_flight_max = 1_920;
 }
 
 /// Submits until there is no more room; returns the requests that the servers see.
@@ -27,7 +29,9 @@ fn fill(rig: &mut Rig) -> Vec<Seen> {
 
 fn count(seen: &[Seen]) -> BTreeMap<u8, usize> {
     let mut servers = BTreeMap::new();
-    seen.iter().for_each(|seen| *servers.entry(seen.server.id()).or_default() += 1);
+    for seen in seen.iter() {
+        *servers.entry(seen.server.id()).or_default() += 1;
+    }
     servers
 }
 
@@ -45,7 +49,9 @@ fn order(rig: &mut Rig, requests: u64) {
 fn submit_to_all(rig: &mut Rig) -> Vec<Seen> {
     let mut sent = Vec::new();
     for _ in 0..60 {
-        (0..10).for_each(|_| assert!(rig.submit_with(&[1], 0).is_ok()));
+        for _ in 0..10 {
+            assert!(rig.submit_with(&[1], 0).is_ok());
+        }
         sent.extend(rig.seen());
     }
     assert_eq!(count(&sent), BTreeMap::from([(1, 200), (2, 200), (3, 200)]));
@@ -142,7 +148,9 @@ fn servers_that_send_no_credit_set_no_limit() {
     let mut rig = Rig::open(many);
     let seen = fill(&mut rig);
     assert_eq!((seen.len(), rig.machine.held_back()), (1_920, None));
-    (1..).zip(&seen).for_each(|(order, seen)| rig.answer(seen.server, seen, order));
+    for (order, seen) in (1..).zip(&seen) {
+        rig.answer(seen.server, seen, order);
+    }
     rig.end();
     assert!(rig.over.is_empty(), "they do not know END");
 }
@@ -151,18 +159,25 @@ fn servers_that_send_no_credit_set_no_limit() {
 #[test]
 fn refused_client_sends_less_and_retries_when_it_was_advised_to() {
     let mut rig = Rig::open_with(grant(100), |config| {
-        (config.sessions, config.in_flight_max, config.servers, config.insist) = (30, 1_920, 1, true);
+        config.sessions = 30;
+        config.in_flight_max = 1_920;
+        config.servers = 1;
+        config.insist = true;
     });
     let seen = fill(&mut rig);
     assert_eq!(seen.len(), 100);
-    seen[10..].iter().for_each(|seen| rig.refuse(seen, Refusal::Overloaded, false, 5_000));
+    for seen in seen[10..].iter() {
+        rig.refuse(seen, Refusal::Overloaded, false, 5_000);
+    }
     assert!(rig.notes.ended.is_empty());
     assert!(fill(&mut rig).is_empty(), "ten are in flight: that is its own limit now");
     rig.pass(Span::micros(4_999));
     assert!(rig.seen().is_empty(), "sooner than advised");
     // Each answer makes room for two: those that were refused come first.
     rig.pass(Span::micros(2_501));
-    (1..=10).for_each(|order| rig.answer(server_id(1), &seen[usize::try_from(order).unwrap() - 1], order));
+    for order in 1..=10 {
+        rig.answer(server_id(1), &seen[usize::try_from(order).unwrap() - 1], order);
+    }
     rig.pass(Span::default());
     let again = rig.seen();
     assert!(again.len() == 20 && again.iter().all(|seen| seen.retry), "{}", again.len());
@@ -172,7 +187,10 @@ fn refused_client_sends_less_and_retries_when_it_was_advised_to() {
 #[test]
 fn requests_without_a_session_do_not_starve_a_retry() {
     let mut rig = Rig::new(|config| {
-        (config.servers, config.sessions, config.sessions_at_once, config.insist) = (1, 2, 1, true);
+        config.servers = 1;
+        config.sessions = 2;
+        config.sessions_at_once = 1;
+        config.insist = true;
     });
     rig.notice = grant(3);
     rig.seen();
@@ -242,9 +260,13 @@ fn another_server_is_asked_after_several_failed_attempts() {
 #[test]
 fn answers_pay_for_retries() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), |config| {
-        (config.sessions, config.in_flight_max, config.timeout) = (30, 1_920, Span::millis(100));
+        config.sessions = 30;
+        config.in_flight_max = 1_920;
+        config.timeout = Span::millis(100);
     });
-    let (mut copies, mut requests, mut answers) = (0, 0, 0);
+    let mut copies = 0;
+    let mut requests = 0;
+    let mut answers = 0;
     for _ in 0..3_000 {
         for _ in 0..10 {
             requests += u64::from(rig.submit_with(&[1], 0).is_ok());
@@ -267,16 +289,21 @@ fn answers_pay_for_retries() {
 #[test]
 fn requests_of_a_silent_server_move_at_once() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), |config| {
-        (config.sessions, config.in_flight_max) = (30, 1_920);
+        config.sessions = 30;
+        config.in_flight_max = 1_920;
     });
     order(&mut rig, 50);
     let notice = rig.machine.peer(server_id(1)).notice;
     assert_eq!(notice, Span::millis(5));
-    (0..200).for_each(|_| assert!(rig.submit_with(&[1], 0).is_ok()));
+    for _ in 0..200 {
+        assert!(rig.submit_with(&[1], 0).is_ok());
+    }
     let lost = rig.seen();
     rig.pass(Span::millis(1));
     rig.answer(server_id(1), &lost[0], 51);
-    (0..200).for_each(|_| assert!(rig.submit_with(&[1], 0).is_ok()));
+    for _ in 0..200 {
+        assert!(rig.submit_with(&[1], 0).is_ok());
+    }
     assert_eq!(rig.seen().len(), 200);
     rig.pass(Span::new(notice.get() - 1));
     let early = rig.seen();
@@ -322,7 +349,8 @@ fn requests_lost_in_an_outage_are_retried_soon_after_it() {
         rig.seen();
         rig.pass(Span::millis(1));
     }
-    let (mut number, mut took) = (60, 0);
+    let mut number = 60;
+    let mut took = 0;
     while rig.machine.in_flight() > 0 {
         took += 1;
         assert!(took < 600, "{} are still in flight", rig.machine.in_flight());
@@ -362,7 +390,9 @@ fn sessions_are_opened_when_they_are_needed_and_ended_with_the_client() {
     let open = rig.machine.sessions_open();
     assert!((16..=30).contains(&open), "{open} sessions");
     let last = seen.pop().unwrap();
-    (301..).zip(&seen).for_each(|(order, seen)| rig.answer(seen.server, seen, order));
+    for (order, seen) in (301..).zip(&seen) {
+        rig.answer(seen.server, seen, order);
+    }
     rig.end();
     let over: BTreeSet<u64> = rig.over.iter().map(|(_, session)| session.nonce).collect();
     let mut used: BTreeSet<u64> = seen.iter().map(|seen| seen.session.nonce).collect();
@@ -404,7 +434,9 @@ fn small_answers_that_stay_away_are_asked_for_in_the_smallest_datagrams_too() {
     let mut rig = Rig::open(|config| (config.servers, config.timeout) = (1, Span::secs(60)));
     rig.submit();
     rig.seen();
-    (0..3).for_each(|_| rig.pass(Span::secs(2)));
+    for _ in 0..3 {
+        rig.pass(Span::secs(2));
+    }
     let asked = rig.sent.iter().filter_map(|(_, datagram)| ordain::wire::path::room_of(datagram)).map(usize::from);
     assert_eq!(asked.collect::<Vec<_>>(), [1_232, 1_232, ordain::wire::PAYLOAD_MIN]);
 }

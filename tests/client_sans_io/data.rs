@@ -21,7 +21,8 @@ fn data(user: u64, len: usize) -> Vec<u8> {
 }
 
 fn send(rig: &mut Rig, participants: u32, len: usize) -> u64 {
-    let (user, ids) = (rig.next_user, (0..participants).map(NodeId::new).collect::<Vec<_>>());
+    let user = rig.next_user;
+    let ids = (0..participants).map(NodeId::new).collect::<Vec<_>>();
     let ask = Ask { tx: tx(user), participants: &ids, depth: 0, user };
     rig.machine.send(rig.now, &ask, &data(user, len), None).unwrap();
     rig.next_user += 1;
@@ -33,14 +34,18 @@ fn assembled(seen: &[Seen], user: u64) -> Option<Vec<u8>> {
     let pieces: Vec<_> = seen.iter().filter(|seen| seen.tx == tx(user)).flat_map(|seen| &seen.piece).collect();
     let mut whole = vec![None; pieces.first()?.total];
     for piece in pieces {
-        whole[piece.offset..].iter_mut().zip(&piece.bytes).for_each(|(to, byte)| *to = Some(*byte));
+        for (to, byte) in whole[piece.offset..].iter_mut().zip(&piece.bytes) {
+            *to = Some(*byte);
+        }
     }
     whole.into_iter().collect()
 }
 
 /// Replies as a server of an older release does to the datagram of this SEND.
 fn cannot_read(rig: &mut Rig, seen: &Seen) {
-    let (request, reason, detail) = (RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
+    let request = RequestNo::default();
+    let reason = Refusal::Malformed;
+    let detail = Fault::Unreadable.code();
     let refused = Refused { request, retry_after_us: 0, reason, is_final: true, detail };
     let last = rig.last.take();
     rig.say(seen.server, seen.piece.as_ref().unwrap().envelope, |body| refused.put(body).unwrap());
@@ -48,7 +53,9 @@ fn cannot_read(rig: &mut Rig, seen: &Seen) {
 }
 
 fn refuse_for(rig: &mut Rig, seen: &Seen, cause: Cause) {
-    let (request, reason, detail) = (seen.request, cause.refusal(), cause.detail());
+    let request = seen.request;
+    let reason = cause.refusal();
+    let detail = cause.detail();
     let refused = Refused { request, retry_after_us: 0, reason, is_final: false, detail };
     rig.say(seen.server, seen.session, |body| refused.put(body).unwrap());
 }
@@ -209,9 +216,13 @@ fn stall_does_not_pass_for_a_black_hole() {
     let mut rig = current(|config| config.servers = 1);
     (0..10).for_each(|_| _ = send(&mut rig, 2, DATA_MAX));
     let stalled = rig.seen();
-    (0..200).for_each(|_| rig.pass(Span::millis(1)));
+    for _ in 0..200 {
+        rig.pass(Span::millis(1));
+    }
     assert!(rig.counters().retries >= 20, "{:?}", rig.counters());
-    (1..).zip(&stalled).for_each(|(order, seen)| rig.answer(server_id(1), seen, order));
+    for (order, seen) in (1..).zip(&stalled) {
+        rig.answer(server_id(1), seen, order);
+    }
     rig.sent.clear();
     let user = send(&mut rig, 2, DATA_MAX);
     let seen = [rig.seen(), rig.seen()].concat();

@@ -106,7 +106,8 @@ impl Rig {
         let key = ClusterKey::from_bytes([7; 32]);
         let principal = ordain::wire::auth::principal_id("local").unwrap();
         let mut config = Config::new(3, "local".to_owned(), key.principal(principal), 1);
-        (config.choice, config.instance) = (Choice::Server(server_id(1)), INSTANCE);
+        config.choice = Choice::Server(server_id(1));
+        config.instance = INSTANCE;
         change(&mut config);
         Self {
             machine: machine(config),
@@ -164,7 +165,8 @@ impl Rig {
 
     pub(crate) fn pass(&mut self, span: Span) {
         self.now = self.now.plus(span);
-        let (machine, notes) = (&mut self.machine, &mut self.notes);
+        let machine = &mut self.machine;
+        let notes = &mut self.notes;
         machine.tick(self.now, &mut |event| notes.take(&event));
         self.flush();
     }
@@ -213,7 +215,9 @@ impl Rig {
                     ToServer::Open(open) => opened.push(open.nonce),
                     ToServer::Request(view) => requests.push(seen(view, None)),
                     ToServer::Send(send) => {
-                        let (total, offset, bytes) = (send.total, send.offset, send.bytes.to_vec());
+                        let total = send.total;
+                        let offset = send.offset;
+                        let bytes = send.bytes.to_vec();
                         let piece = Piece { total, offset, bytes, envelope: envelope.session };
                         requests.push(seen(send.request, Some(piece)));
                     }
@@ -224,7 +228,8 @@ impl Rig {
             for nonce in opened {
                 self.nonce += 1;
                 let session = SessionId { created: Timestamp::new(5), nonce: self.nonce };
-                let (id, payload_max) = (server.id(), 1472);
+                let id = server.id();
+                let payload_max = 1472;
                 let opened =
                     OpenedSession { nonce, session, window: 64, payload_max, credit: 64, server: id, servers: 3 };
                 let session = self.last.map_or(session, |last| as_session(OrderNo::new(last)));
@@ -259,7 +264,8 @@ impl Rig {
     }
 
     pub(crate) fn hear(&mut self, server: ServerId, datagram: &[u8]) {
-        let (machine, notes) = (&mut self.machine, &mut self.notes);
+        let machine = &mut self.machine;
+        let notes = &mut self.notes;
         machine.receive(self.now, server, datagram, &mut |event| notes.take(&event));
     }
 
@@ -274,7 +280,8 @@ impl Rig {
     }
 
     pub(crate) fn answer(&mut self, from: ServerId, seen: &Seen, order: u64) {
-        let (head, places) = (self.head(seen, order), Self::places(seen));
+        let head = self.head(seen, order);
+        let places = Self::places(seen);
         self.say(from, seen.session, |body| {
             assert_eq!(put_answer(body, AnswerKind::Answer, &head, &places, 0).unwrap(), places.total());
         });

@@ -30,7 +30,9 @@ fn a_token_comes_although_the_timeout_is_shorter_than_the_round_trip() {
     assert!(rig.seen().is_empty());
     rig.pass(Span::secs(1));
     assert_eq!(rig.machine.retry_token(rig.now), None);
-    (0..200).for_each(|_| rig.pass(Span::millis(1)));
+    for _ in 0..200 {
+        rig.pass(Span::millis(1));
+    }
     assert!(rig.seen().is_empty() && rig.machine.retry_token(rig.now).is_some());
 }
 
@@ -89,9 +91,13 @@ fn requests_go_if_all_servers_refuse_a_number_and_the_asking_ends_with_the_last_
     };
     rig.flush();
     rig.sent.clear();
-    (1..=3).for_each(|id| rig.say(server_id(id), SessionId::default(), |body| refused.put(body).unwrap()));
+    for id in 1..=3 {
+        rig.say(server_id(id), SessionId::default(), |body| refused.put(body).unwrap());
+    }
     assert_eq!(named(&mut rig), [Some(500)]);
-    (0..60).for_each(|_| rig.pass(Span::millis(100)));
+    for _ in 0..60 {
+        rig.pass(Span::millis(100));
+    }
     assert_eq!(
         (&rig.notes.ended[&user], rig.machine.deadline()),
         (&Ended::Unanswered, ordain::types::LocalTime::NEVER)

@@ -67,7 +67,9 @@ fn all_follow_the_oldest_to_another_server() {
 #[test]
 fn all_move_to_a_new_session_in_their_order() {
     let (mut rig, seen) = with_in_flight(100);
-    seen.iter().rev().for_each(|seen| rig.refuse(seen, Refusal::SessionUnknown, true, 0));
+    for seen in seen.iter().rev() {
+        rig.refuse(seen, Refusal::SessionUnknown, true, 0);
+    }
     assert_ne!(serve(&mut rig, 100).session, seen[0].session);
 }
 

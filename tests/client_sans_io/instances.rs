@@ -21,9 +21,11 @@ fn unknowing() -> Rig {
 /// One server answers the OPENs that it was sent, as a server of `instance`.
 fn serve(rig: &mut Rig, id: usize, instance: Instance) {
     let (its, others) = std::mem::take(&mut rig.sent).into_iter().partition(|(server, _)| *server == server_id(id));
-    (rig.sent, rig.instance) = (its, instance);
+    rig.sent = its;
+    rig.instance = instance;
     assert!(rig.serve_opens().is_empty());
-    (rig.sent, rig.instance) = (others, INSTANCE);
+    rig.sent = others;
+    rig.instance = INSTANCE;
 }
 
 #[test]
@@ -69,7 +71,8 @@ fn one_server_is_not_believed_however_often_it_answers() {
 #[test]
 fn server_that_refuses_a_session_counts_towards_the_majority() {
     let mut rig = unknowing();
-    let (request, reason) = (RequestNo::default(), Refusal::NotMember);
+    let request = RequestNo::default();
+    let reason = Refusal::NotMember;
     let refused = Refused { request, retry_after_us: 0, reason, is_final: false, detail: 0 };
     rig.say(server_id(2), SessionId::default(), |body| refused.put(body).unwrap());
     serve(&mut rig, 1, INSTANCE);
@@ -105,7 +108,8 @@ fn another_instance_ends_everything_and_the_old_one_is_not_listened_to() {
     let users = [rig.submit(), rig.submit()];
     let seen = rig.seen();
     let stale = {
-        let (head, places) = (rig.head(&seen[0], 1), Rig::places(&seen[0]));
+        let head = rig.head(&seen[0], 1);
+        let places = Rig::places(&seen[0]);
         rig.sealed(seen[0].session, |body| {
             put_answer(body, AnswerKind::Answer, &head, &places, 0).unwrap();
         })
@@ -122,7 +126,9 @@ fn another_instance_ends_everything_and_the_old_one_is_not_listened_to() {
     }
     assert_eq!(rig.notes.instances, [(INSTANCE, rig.instance)]);
     assert_eq!(rig.counters().dropped[DropReason::Instance.index()], 1, "the OPENED before the majority");
-    (1..=3).for_each(|id| rig.hear(server_id(id), &stale));
+    for id in 1..=3 {
+        rig.hear(server_id(id), &stale);
+    }
     assert_eq!(rig.counters().dropped[DropReason::Instance.index()], 4);
     assert!(rig.seen().is_empty());
     assert_eq!(rig.machine.sessions_open(), 3, "sessions are opened anew");
@@ -140,18 +146,23 @@ fn instance_is_believed_only_of_what_concerns_this_client() {
     old.instance = Instance::new(0x01d);
     old.submit();
     let seen = old.seen().remove(0);
-    let (head, places) = (old.head(&seen, 1), Rig::places(&seen));
+    let head = old.head(&seen, 1);
+    let places = Rig::places(&seen);
     let replayed = old.sealed(SessionId { created: Timestamp::new(4), nonce: 99 }, |body| {
         put_answer(body, AnswerKind::Answer, &head, &places, 0).unwrap();
     });
     let mut fresh = unknowing();
-    (1..=3).for_each(|id| fresh.hear(server_id(id), &replayed));
+    for id in 1..=3 {
+        fresh.hear(server_id(id), &replayed);
+    }
     assert_eq!(fresh.machine.instance(), Instance::NONE);
     fresh.flush();
     fresh.serve_opens();
     assert_eq!(fresh.machine.instance(), INSTANCE);
     let user = fresh.submit();
-    (1..=3).for_each(|id| fresh.hear(server_id(id), &replayed));
+    for id in 1..=3 {
+        fresh.hear(server_id(id), &replayed);
+    }
     assert_eq!((fresh.machine.instance(), fresh.notes.ended.len()), (INSTANCE, 0));
     assert_eq!(fresh.counters().dropped[DropReason::Instance.index()], 3);
     let seen = fresh.seen().remove(0);

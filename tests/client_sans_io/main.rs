@@ -56,7 +56,9 @@ fn sessions_take_turns_and_full_is_backpressure() {
     assert_eq!(rig.machine.in_flight(), 128);
     let seen = rig.seen();
     let mut sessions: HashMap<SessionId, u64> = HashMap::new();
-    seen.iter().for_each(|seen| *sessions.entry(seen.session).or_default() += 1);
+    for seen in seen.iter() {
+        *sessions.entry(seen.session).or_default() += 1;
+    }
     assert_eq!(sessions.into_values().collect::<Vec<_>>(), [64, 64]);
     assert_eq!(rig.submit_with(&[1], 0), Err(SubmitError::Full));
     rig.answer(server_id(1), &seen[0], 1);
@@ -200,8 +202,10 @@ fn answer_in_parts_is_put_together_in_any_order_and_twice() {
     let ids: Vec<u32> = (0..64).collect();
     let user = rig.submit_with(&ids, 16).unwrap();
     let seen = rig.seen().remove(0);
-    let (head, places) = (rig.head(&seen, 12), Rig::places(&seen));
-    let (mut datagrams, mut first) = (Vec::new(), 0);
+    let head = rig.head(&seen, 12);
+    let places = Rig::places(&seen);
+    let mut datagrams = Vec::new();
+    let mut first = 0;
     while first < 64 {
         datagrams.push(rig.sealed(seen.session, |body| {
             first = put_answer(body, AnswerKind::Answer, &head, &places, first).unwrap();
@@ -247,7 +251,9 @@ fn request_is_moved_to_another_session_a_few_times_only() {
     let mut rig = Rig::open(|_| ());
     let user = rig.submit();
     for _ in 0..4 {
-        rig.seen().iter().for_each(|seen| rig.refuse(seen, Refusal::SessionUnknown, true, 0));
+        for seen in rig.seen().iter() {
+            rig.refuse(seen, Refusal::SessionUnknown, true, 0);
+        }
         rig.flush();
         rig.serve_opens();
         rig.pass(Span::default());
@@ -261,7 +267,8 @@ fn request_is_moved_to_another_session_a_few_times_only() {
 #[test]
 fn request_after_a_long_rest_does_not_try_every_forgotten_session() {
     let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (19, 1_024));
-    let (mut old, user) = (0, rig.submit());
+    let mut old = 0;
+    let user = rig.submit();
     let answered = (0..9).find_map(|_| {
         let seen = rig.seen().pop();
         rig.pass(Span::default());
@@ -326,7 +333,8 @@ fn request_whose_outcome_has_expired_with_its_session_ends_undecided() {
 #[test]
 fn refusals_are_retried_as_advised_if_enabled_and_the_last_one_is_reported() {
     let mut rig = Rig::open(|config| (config.insist, config.timeout) = (true, Span::millis(700)));
-    let (lucky, unlucky) = (rig.submit(), rig.submit());
+    let lucky = rig.submit();
+    let unlucky = rig.submit();
     let mut seen = rig.seen();
     rig.refuse(&seen[0], Refusal::Overloaded, false, 90_000);
     rig.refuse(&seen[1], Refusal::Overloaded, false, 90_000);
@@ -380,7 +388,8 @@ fn failover_timeout_follows_a_servers_answers_and_is_counted() {
 #[test]
 fn lost_datagrams_do_not_lengthen_the_timeout_but_a_slow_answer_does() {
     let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (16, 1_024));
-    let (mut datagrams, mut doomed) = (0, Vec::new());
+    let mut datagrams = 0;
+    let mut doomed = Vec::new();
     for _ in 0..2_000 {
         rig.submit();
         let came = rig.seen();
@@ -442,7 +451,9 @@ fn sessions_are_retried_elsewhere_until_opened() {
 #[test]
 fn silent_server_is_passed_over_and_probed_by_one_request_a_second() {
     let mut rig = Rig::open(|config| {
-        (config.choice, config.sessions, config.in_flight_max) = (Choice::Spread, 3, 192);
+        config.choice = Choice::Spread;
+        config.sessions = 3;
+        config.in_flight_max = 192;
     });
     let mut asked_of_one = 0;
     let mut order = 0;
@@ -466,7 +477,8 @@ fn garbage_and_other_keys_are_dropped_and_counted() {
     let mut rig = Rig::open(|_| ());
     rig.submit();
     let seen = rig.seen().remove(0);
-    let (head, places) = (rig.head(&seen, 1), Rig::places(&seen));
+    let head = rig.head(&seen, 1);
+    let places = Rig::places(&seen);
     let good = rig.sealed(seen.session, |body| {
         put_answer(body, AnswerKind::Answer, &head, &places, 0).unwrap();
     });

@@ -16,8 +16,11 @@ type Told = (u64, u64);
 fn datagrams(rig: &Rig, seen: &Seen, kind: AnswerKind, provisional: bool, (order, seq): Told) -> Vec<Vec<u8>> {
     let head = AnswerHead { provisional, ..rig.head(seen, order) };
     let mut places = Rig::places(seen);
-    places.parts.iter_mut().for_each(|part| part.seq = ParticipantSeq::new(seq));
-    let (mut datagrams, mut first) = (Vec::new(), 0);
+    for part in places.parts.iter_mut() {
+        part.seq = ParticipantSeq::new(seq);
+    }
+    let mut datagrams = Vec::new();
+    let mut first = 0;
     while first < places.total() {
         datagrams.push(rig.sealed(seen.session, |body| first = put_answer(body, kind, &head, &places, first).unwrap()));
     }
@@ -26,12 +29,16 @@ fn datagrams(rig: &Rig, seen: &Seen, kind: AnswerKind, provisional: bool, (order
 
 fn provisional(rig: &mut Rig, from: ServerId, seen: &Seen, told: Told) {
     let datagrams = datagrams(rig, seen, AnswerKind::Answer, true, told);
-    datagrams.iter().for_each(|datagram| rig.hear(from, datagram));
+    for datagram in datagrams.iter() {
+        rig.hear(from, datagram);
+    }
 }
 
 fn correct(rig: &mut Rig, from: ServerId, seen: &Seen, told: Told) {
     let datagrams = datagrams(rig, seen, AnswerKind::Corrected, false, told);
-    datagrams.iter().for_each(|datagram| rig.hear(from, datagram));
+    for datagram in datagrams.iter() {
+        rig.hear(from, datagram);
+    }
 }
 
 fn confirm(rig: &mut Rig, from: ServerId, seen: &Seen) {
@@ -209,21 +216,33 @@ fn answers_in_parts_are_not_mixed() {
     assert!(early.len() > 10 && early.len() == truth.len());
     // Halves from two different servers do not make an answer.
     other[..6].iter().for_each(|datagram| rig.hear(server_id(2), datagram));
-    early[6..].iter().for_each(|datagram| rig.hear(server_id(1), datagram));
+    for datagram in early[6..].iter() {
+        rig.hear(server_id(1), datagram);
+    }
     assert!(rig.notes.told.is_empty());
-    early[..6].iter().for_each(|datagram| rig.hear(server_id(1), datagram));
+    for datagram in early[..6].iter() {
+        rig.hear(server_id(1), datagram);
+    }
     assert_eq!(rig.notes.told[&user], 5);
-    truth[6..].iter().for_each(|datagram| rig.hear(server_id(1), datagram));
-    early[..6].iter().for_each(|datagram| rig.hear(server_id(1), datagram));
+    for datagram in truth[6..].iter() {
+        rig.hear(server_id(1), datagram);
+    }
+    for datagram in early[..6].iter() {
+        rig.hear(server_id(1), datagram);
+    }
     assert!(rig.notes.ended.is_empty());
-    truth[..6].iter().for_each(|datagram| rig.hear(server_id(1), datagram));
+    for datagram in truth[..6].iter() {
+        rig.hear(server_id(1), datagram);
+    }
     assert_eq!((&rig.notes.ended[&user], rig.notes.proofs[&user]), (&whole(5, 10), Proof::Corrected));
     // The true one overtakes a provisional one that is not whole yet.
     let user = rig.submit_with(&ids, 16).unwrap();
     let seen = rig.seen().remove(0);
     let early = datagrams(&rig, &seen, AnswerKind::Answer, true, (6, 9));
     let truth = datagrams(&rig, &seen, AnswerKind::Answer, false, (6, 10));
-    early[1..].iter().chain(&truth[1..]).chain(&early).for_each(|datagram| rig.hear(server_id(1), datagram));
+    for datagram in early[1..].iter().chain(&truth[1..]).chain(&early) {
+        rig.hear(server_id(1), datagram);
+    }
     assert!(!rig.notes.told.contains_key(&user));
     rig.hear(server_id(1), &truth[0]);
     assert_eq!(rig.notes.ended[&user], whole(6, 10));
@@ -257,12 +276,17 @@ struct Said {
 /// Servers that guess, often wrongly, and say the truth later, behind a network that loses, repeats and reorders.
 #[test]
 fn every_request_ends_once_and_truly_whatever_was_answered_provisionally() {
-    let (mut told, mut wrong) = (0, 0);
+    let mut told = 0;
+    let mut wrong = 0;
     for seed in 0..30 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut rig = Rig::open(|config| {
-            (config.choice, config.sessions, config.in_flight_max, config.seed) = (Choice::Spread, 5, 200, seed);
-            (config.timeout, config.confirm_wait) = (Span::secs(2), Span::millis(100));
+            config.choice = Choice::Spread;
+            config.sessions = 5;
+            config.in_flight_max = 200;
+            config.seed = seed;
+            config.timeout = Span::secs(2);
+            config.confirm_wait = Span::millis(100);
             // A lone server is asked again and again, and says another thing each time.
             config.servers = if seed % 2 == 0 { 1 } else { 3 };
         });

@@ -54,8 +54,11 @@ impl Crowd {
     fn new(clients: usize, eagerness: impl Fn(usize) -> u64) -> Self {
         let site = |at: usize| {
             let rig = Rig::open_with(Notice { grant: 1, ends_sessions: true }, |config| {
-                (config.choice, config.sessions, config.in_flight_max) = (Choice::Spread, 3, 192);
-                (config.insist, config.seed) = (true, at as u64);
+                config.choice = Choice::Spread;
+                config.sessions = 3;
+                config.in_flight_max = 192;
+                config.insist = true;
+                config.seed = at as u64;
             });
             Site { rig, eagerness: eagerness(at), ordered: 0 }
         };
@@ -83,7 +86,8 @@ impl Crowd {
     }
 
     fn take(&mut self, at: usize, seen: Seen) {
-        let (server, tx) = (seen.server, (at, seen.tx));
+        let server = seen.server;
+        let tx = (at, seen.tx);
         let in_flight = &mut self.in_flight[server.index()];
         if in_flight.contains(&tx) {
             return; // It joins the first.
@@ -97,7 +101,8 @@ impl Crowd {
         self.refused += 1;
         *self.refusals.back_mut().unwrap() += 1;
         // The server aims at one refusal for every ten requests ordered.
-        let (lately, want) = (self.refusals.iter().sum::<usize>(), self.refusals.len() * CAPACITY / 10);
+        let lately = self.refusals.iter().sum::<usize>();
+        let want = self.refusals.len() * CAPACITY / 10;
         let advice = u32::try_from((5_000 * lately / want).clamp(1_000, 50_000)).unwrap();
         self.sites[at].rig.refuse(&seen, Refusal::Overloaded, false, advice);
     }
@@ -141,9 +146,15 @@ impl Crowd {
     /// Runs for `steps` steps and returns the number of requests ordered.
     fn run(&mut self, steps: usize) -> u64 {
         let before = self.numbers;
-        self.sites.iter_mut().for_each(|site| site.ordered = 0);
-        (self.came, self.refused, self.copies) = (Vec::new(), 0, 0);
-        (0..steps).for_each(|_| self.step());
+        for site in &mut self.sites {
+            site.ordered = 0;
+        }
+        self.came = Vec::new();
+        self.refused = 0;
+        self.copies = 0;
+        for _ in 0..steps {
+            self.step();
+        }
         self.numbers - before
     }
 
@@ -157,7 +168,8 @@ impl Crowd {
 
 /// (sum x)^2 / (n * sum x^2): 1 if all have the same.
 fn jain(of: impl Iterator<Item = u64> + Clone) -> f64 {
-    let (n, sum) = (of.clone().count() as f64, of.clone().sum::<u64>() as f64);
+    let n = of.clone().count() as f64;
+    let sum = of.clone().sum::<u64>() as f64;
     sum * sum / (n * of.map(|x| (x * x) as f64).sum::<f64>())
 }
 

@@ -72,7 +72,9 @@ fn try_open(host: &Host, path: Path, coalesce: Coalesce, workers: &[&[&str]]) ->
         };
         Ok(sockets.into_iter().map(worker).collect())
     })?;
-    made.iter_mut().for_each(|worker| worker.backend.start().unwrap());
+    for worker in made.iter_mut() {
+        worker.backend.start().unwrap();
+    }
     Ok(made)
 }
 
@@ -146,7 +148,8 @@ impl Worker {
         peer.set_nonblocking(true).unwrap();
         let mut number = 0_u32;
         eventually("an echo on this path", || {
-            let (before, mut buffer) = (*self.backend.counters(), [0; 4]);
+            let before = *self.backend.counters();
+            let mut buffer = [0; 4];
             number += 1;
             let _the_link_may_be_down = peer.send(&number.to_le_bytes());
             for got in self.turn(Span::millis(20)) {
@@ -173,7 +176,9 @@ fn every_length_comes_back_whole_over_ipv4_and_ipv6() {
         let mut worker = open(host, path, &[V4, V6]);
         assert!(worker.backend.describe().starts_with(path.name()), "{}", worker.backend.describe());
         for (own, whole) in [(V4, 1_472), (V6, 1_452)] {
-            let (peer, mut random, mut bypassed) = (peer(own), fastrand::Rng::with_seed(1), 0);
+            let peer = peer(own);
+            let mut random = fastrand::Rng::with_seed(1);
+            let mut bypassed = 0;
             worker.settle(&peer);
             for len in (1..=1_480).chain([1_800, 4_000]) {
                 let data: Vec<u8> = (0..len).map(|_| random.u8(..)).collect();
@@ -191,7 +196,8 @@ fn every_length_comes_back_whole_over_ipv4_and_ipv6() {
 #[test]
 fn a_datagram_is_dated_when_it_arrives_and_not_when_it_is_read() {
     on_all_paths(|_, host, path| {
-        let (mut worker, peer) = (open(host, path, &[V4]), peer(V4));
+        let mut worker = open(host, path, &[V4]);
+        let peer = peer(V4);
         worker.settle(&peer);
         // The kernel begins to stamp a moment after it was asked to, and may hand a frame to another thread.
         eventually("a timestamp within the call that sent its datagram", || {
@@ -208,14 +214,19 @@ fn a_datagram_is_dated_when_it_arrives_and_not_when_it_is_read() {
 #[test]
 fn a_flood_at_one_socket_is_counted_and_costs_another_nothing() {
     on_all_paths(|_, host, path| {
-        let (mut worker, mut drops) = (open(host, path, &[V4, "10.8.1.2:701"]), Drops::default());
-        let (flood, quiet) = (peer(V4), peer("10.8.1.2:701"));
+        let mut worker = open(host, path, &[V4, "10.8.1.2:701"]);
+        let mut drops = Drops::default();
+        let flood = peer(V4);
+        let quiet = peer("10.8.1.2:701");
         worker.backend.watch_drops(&mut drops).unwrap();
         worker.settle(&flood);
         let before = worker.backend.counters().received;
-        (0..5_000).for_each(|_| assert_eq!(flood.send(&[7; 1_000]).unwrap(), 1_000));
+        for _ in 0..5_000 {
+            assert_eq!(flood.send(&[7; 1_000]).unwrap(), 1_000);
+        }
         quiet.send(b"quiet").unwrap();
-        let (mut turns, mut is_heard) = (0, false);
+        let mut turns = 0;
+        let mut is_heard = false;
         eventually("all to be received or dropped", || {
             let got = worker.turn(Span::millis(10));
             turns += usize::from(!is_heard && !got.is_empty());
@@ -231,21 +242,24 @@ fn a_flood_at_one_socket_is_counted_and_costs_another_nothing() {
 #[test]
 fn datagrams_leave_in_order_whether_alone_in_bulk_or_too_long() {
     on_all_paths(|_, host, path| {
-        let (mut worker, peer) = (open(host, path, &[V4]), peer(V4));
+        let mut worker = open(host, path, &[V4]);
+        let peer = peer(V4);
         worker.settle(&peer);
         // Otherwise the kernel refuses a long one at first, to report the path's size, and it is sent again later.
         worker.backend.allow_fragments(FIRST, true);
-        let (mut random, mut lens) = (fastrand::Rng::with_seed(2), Vec::new());
+        let mut random = fastrand::Rng::with_seed(2);
+        let mut lens = Vec::new();
         while lens.len() < 2_000 {
             let len = if random.u8(..30) == 0 { 3_000 } else { random.usize(2..1_400) };
             lens.extend(std::iter::repeat_n(len, if random.u8(..30) == 0 && len < 3_000 { 9 } else { 1 }));
         }
         let datagram = |(number, len): (u16, &usize)| [&number.to_le_bytes()[..], &vec![0; len - 2]].concat();
         for data in (0..).zip(&lens).map(datagram) {
-            let (to, mut fill) = (peer.local_addr().unwrap(), |room: &mut [u8]| {
+            let to = peer.local_addr().unwrap();
+            let mut fill = |room: &mut [u8]| {
                 room[..data.len()].copy_from_slice(&data);
                 data.len()
-            });
+            };
             let send = if data.len() < 1_400 { Io::send } else { Io::send_alone };
             send(&mut *worker.backend, FIRST, to, &mut fill).unwrap();
         }
@@ -261,13 +275,15 @@ fn sleep_ends_at_a_wake_up_and_at_its_deadline_and_not_before() {
     on_all_paths(|_, host, path| {
         let mut worker = open(host, path, &[V4]);
         worker.settle(&peer(V4));
-        let (begun, waker) = (clock::monotonic(), worker.waker.clone());
+        let begun = clock::monotonic();
+        let waker = worker.waker.clone();
         std::thread::scope(|scope| {
             scope.spawn(move || waker.wake());
             assert!(worker.turn(Span::secs(60)).is_empty());
         });
         assert!(clock::monotonic().since(begun) < Span::secs(60), "the wake-up was lost");
-        let (until, waits) = (clock::monotonic().plus(Span::millis(50)), worker.backend.counters().waits);
+        let until = clock::monotonic().plus(Span::millis(50));
+        let waits = worker.backend.counters().waits;
         while clock::monotonic() < until {
             worker.turn(until.since(clock::monotonic()));
         }
@@ -317,7 +333,8 @@ fn a_path_behind_a_router_is_found_and_so_is_its_size() {
 #[test]
 fn a_neighbour_with_a_new_mac_address_is_followed() {
     on_all_paths(|_, host, path| {
-        let (mut worker, peer) = (open(host, path, &[V4]), peer(V4));
+        let mut worker = open(host, path, &[V4]);
+        let peer = peer(V4);
         worker.settle(&peer);
         run("ip", &["link", "set", "v1", "address", "02:00:00:00:00:77"]).unwrap();
         worker.settle(&peer);
@@ -367,7 +384,9 @@ fn workers_share_a_port_and_all_queues() {
         let peers: Vec<UdpSocket> = (0..64).map(|_| peer(V4)).collect();
         // More than the pool has frames, so all are given back.
         for round in 1..=100 {
-            peers.iter().for_each(|peer| assert_eq!(peer.send(b"hello").unwrap(), 5));
+            for peer in peers.iter() {
+                assert_eq!(peer.send(b"hello").unwrap(), 5);
+            }
             eventually("all to arrive", || {
                 for worker in &mut workers {
                     for got in worker.turn(Span::millis(1)) {
@@ -377,7 +396,9 @@ fn workers_share_a_port_and_all_queues() {
                 }
                 workers.iter().map(|worker| worker.backend.counters().bypass_received).sum::<u64>() == 64 * round
             });
-            peers.iter().for_each(|peer| assert_eq!(read(peer), b"hello"));
+            for peer in peers.iter() {
+                assert_eq!(read(peer), b"hello");
+            }
         }
         assert!(
             workers
@@ -395,11 +416,15 @@ fn one_senders_burst_has_the_whole_buffer_however_many_queues_there_are() {
         let socket = host.within(|| Socket::bind(address(V4), options).unwrap());
         let mut backends = host.within(|| Backends::open(Path::AfXdp, &[vec![&socket]], None).unwrap());
         let sleeper = Sleeper::new().unwrap();
-        let (waker, backend) = (sleeper.waker(), backends.make(CONFIG, vec![socket], sleeper).unwrap());
-        let (mut worker, peer) = (Worker { backend, waker, path: Path::AfXdp }, peer(V4));
+        let waker = sleeper.waker();
+        let backend = backends.make(CONFIG, vec![socket], sleeper).unwrap();
+        let mut worker = Worker { backend, waker, path: Path::AfXdp };
+        let peer = peer(V4);
         worker.backend.start().unwrap();
         worker.settle(&peer);
-        (0..2_000).for_each(|_| assert_eq!(peer.send(&[7; 1_400]).unwrap(), 1_400));
+        for _ in 0..2_000 {
+            assert_eq!(peer.send(&[7; 1_400]).unwrap(), 1_400);
+        }
         let mut received = 0;
         eventually("the whole burst", || {
             received += worker.turn(Span::millis(10)).iter().filter(|got| got.data.len() == 1_400).count();
@@ -412,8 +437,11 @@ fn one_senders_burst_has_the_whole_buffer_however_many_queues_there_are() {
 fn other_traffic_passes_even_while_nobody_reads_the_frames() {
     on_host(1, |_, host| {
         host.sh("ip addr add 10.8.1.3/24 dev eth0").unwrap();
-        let (_worker, flood) = (open(host, Path::AfXdp, &[V4, V6]), peer(V4));
-        (0..5_000).for_each(|_| assert_eq!(flood.send(b"flood").unwrap(), 5));
+        let _worker = open(host, Path::AfXdp, &[V4, V6]);
+        let flood = peer(V4);
+        for _ in 0..5_000 {
+            assert_eq!(flood.send(b"flood").unwrap(), 5);
+        }
         for own in ["10.8.1.2:701", "10.8.1.3:700", "[fd08:1::2]:701"] {
             let other = host.within(|| UdpSocket::bind(own).unwrap());
             other.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
@@ -422,7 +450,8 @@ fn other_traffic_passes_even_while_nobody_reads_the_frames() {
         }
         for own in [V4, V6] {
             let listener = host.within(|| TcpListener::bind(own).unwrap());
-            let (sent, mut received): (Vec<u8>, _) = ((0..=250).cycle().take(40_000).collect(), Vec::new());
+            let sent: Vec<u8> = (0..=250).cycle().take(40_000).collect();
+            let mut received = Vec::new();
             TcpStream::connect(own).unwrap().write_all(&sent).unwrap();
             listener.accept().unwrap().0.read_to_end(&mut received).unwrap();
             assert!(received == sent, "TCP at the same port of {own}");
@@ -466,7 +495,8 @@ fn af_xdp_is_taken_only_by_name_and_says_why_not() {
 #[test]
 fn plain_sockets_batch_both_ways_and_survive_a_failed_send() {
     on_host(1, |_, host| {
-        let (mut worker, own) = (open(host, Path::Plain, &[V4]), address(V4));
+        let mut worker = open(host, Path::Plain, &[V4]);
+        let own = address(V4);
         // Lengths that rise share no batch. The kernel refuses the broadcast address, and the receiver the last length.
         let lens = || (1..=20).chain([500; 20]);
         for len in lens() {
@@ -497,7 +527,8 @@ fn the_kernel_sends_what_a_later_policy_or_rule_covers() {
             host.sh("ip xfrm policy add dst 10.8.9.0/24 dir out tmpl proto esp; ip rule add dport 53 prohibit
                      ip xfrm policy add dst ::/0 proto tcp dir out action block; ip -6 rule add ipproto tcp prohibit")
                 .unwrap();
-            let (mut worker, peer) = (open(host, Path::AfXdp, &[own]), peer(own));
+            let mut worker = open(host, Path::AfXdp, &[own]);
+            let peer = peer(own);
             worker.settle(&peer);
             host.sh(&format!("ip {table} add {what} {action}")).unwrap();
             let mut is_refused = || {
@@ -532,7 +563,8 @@ fn the_kernel_sends_what_a_later_policy_or_rule_covers() {
 fn nothing_arrives_in_clear_past_a_policy() {
     on_host(2, |_, host| {
         host.sh("ip xfrm policy add dst 10.8.1.2 proto udp dport 700 dir in tmpl proto esp").unwrap();
-        let (mut worker, covered) = (open(host, Path::AfXdp, &[V4, "10.8.1.2:701"]), peer(V4));
+        let mut worker = open(host, Path::AfXdp, &[V4, "10.8.1.2:701"]);
+        let covered = peer(V4);
         covered.send(b"in clear").unwrap();
         eventually("the kernel to drop it", || host.sh("grep -q 'InTmplMismatch.*1' /proc/net/xfrm_stat").is_ok());
         assert!(worker.turn(Span::millis(1)).is_empty());

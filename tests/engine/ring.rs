@@ -31,7 +31,8 @@ proptest! {
         let capacity = 1_usize << log_capacity;
         let (mut tx, mut rx) = ring::<u64>(capacity);
         let mut oracle = VecDeque::new();
-        let (mut next, mut refused) = (0_u64, 0_u64);
+        let mut next = 0_u64;
+        let mut refused = 0_u64;
         for step in steps {
             match step {
                 Step::Push => {

@@ -263,7 +263,8 @@ fn each_sleep_ends_at_its_own_deadline() {
         uring.wait(Some(clock::monotonic().plus(Span::millis(first))));
         uring.fetch();
         assert_eq!(uring.receive(8, &mut |_| ()), 1);
-        let (until, waits) = (clock::monotonic().plus(Span::millis(second)), uring.counters().waits);
+        let until = clock::monotonic().plus(Span::millis(second));
+        let waits = uring.counters().waits;
         while clock::monotonic() < until {
             uring.wait(Some(until));
             uring.fetch();
@@ -375,7 +376,9 @@ fn coalescing_can_be_switched_off() {
     let options = SocketOptions { coalesce: Coalesce::Off, ..SocketOptions::default() };
     let (mut uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", options)]);
     let peer = peer();
-    (0..5).for_each(|_| send(&mut uring, peer.local_addr().expect("an address"), b"singly"));
+    for _ in 0..5 {
+        send(&mut uring, peer.local_addr().expect("an address"), b"singly");
+    }
     uring.flush();
     assert_eq!((uring.counters().sent, uring.counters().batches), (5, 0));
     assert!(uring.describe().contains("no gso"), "{}", uring.describe());
@@ -404,7 +407,9 @@ fn merged_datagrams_arrive_each_on_its_own_with_sender_and_length() {
     // Too long for the buffers of a role, though not for the kernel's: counted, not handed on.
     let long = UringConfig { payload_max: 8_000, ..UringConfig::default() };
     let (mut longer, _) = uring(long, vec![socket("127.0.0.1", SocketOptions::default())]);
-    (0..3).for_each(|_| send(&mut longer, to, &[1; 2000]));
+    for _ in 0..3 {
+        send(&mut longer, to, &[1; 2000]);
+    }
     longer.flush();
     turns(&mut right, |right| {
         right.receive(64, &mut |_| panic!("longer than the limit"));

@@ -33,7 +33,8 @@ impl Role for Player {
     fn datagram(&mut self, _: Now, _: Received<'_>) {}
 
     fn turn(&mut self, _: Now, _: bool, _: &mut dyn Io) -> Turn {
-        let (outbox, last) = (&mut self.outbox, self.last);
+        let outbox = &mut self.outbox;
+        let last = self.last;
         let mut reached = self.reached.load(Ordering::Relaxed);
         let mut work = 0;
         if let Some(first) = self.serves.take() {
@@ -134,7 +135,8 @@ impl Role for Echo {
 }
 
 fn echo(waiting: Waiting) -> (Running, SocketAddr, Stop) {
-    let (stop, sleeper) = (Stop::new(), Sleeper::new().expect("an event descriptor"));
+    let stop = Stop::new();
+    let sleeper = Sleeper::new().expect("an event descriptor");
     stop.watch(sleeper.waker());
     let socket = Socket::bind("127.0.0.1:0".parse().expect("an address"), SocketOptions::default()).expect("a port");
     let address = socket.local();
@@ -214,7 +216,8 @@ fn forced_stop_ends_a_role_that_does_not_listen() {
     }
     // Many times: the second wake-up must not be lost while the worker is between its turn and its sleep.
     for _ in 0..100 {
-        let (stop, sleeper) = (Stop::new(), Sleeper::new().expect("an event descriptor"));
+        let stop = Stop::new();
+        let sleeper = Sleeper::new().expect("an event descriptor");
         stop.watch(sleeper.waker());
         let worker = Worker::new(config(Waiting::Park), backend(Vec::new(), sleeper)).with(Box::new(Deaf), &[]);
         let worker = worker.spawn(&stop).expect("the worker starts");
@@ -239,7 +242,9 @@ fn timer_of_a_role_fires_on_time_and_does_not_spin() {
         fn turn(&mut self, now: Now, _: bool, _: &mut dyn Io) -> Turn {
             let mut work = 0;
             if now.local >= self.due {
-                (self.due, self.fired, work) = (now.local.plus(Span::millis(2)), self.fired + 1, 1);
+                self.due = now.local.plus(Span::millis(2));
+                self.fired = self.fired + 1;
+                work = 1;
             }
             Turn { finished: self.fired >= 10, ..Turn::new(work, self.due) }
         }

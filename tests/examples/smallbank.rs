@@ -210,7 +210,8 @@ impl Bank {
         let forward = Forward::open(bytes, self.id, |principal| self.keys.get(&principal).copied())?;
         for response in forward.responses() {
             let response = Response::forwarded(&forward.head(), response);
-            let (seq, tx) = (response.place.seq, response.place.tx);
+            let seq = response.place.seq;
+            let tx = response.place.tx;
             let is_late = self.gate.released() >= seq;
             self.gate.offer(&response)?;
             let now = Instant::now();
@@ -290,7 +291,8 @@ impl Zipf {
 }
 
 fn transaction(id: TxId, zipf: &Zipf, rng: &mut fastrand::Rng) -> Transaction {
-    let (first, amount) = (zipf.draw(rng), rng.i64(1..100));
+    let first = zipf.draw(rng);
+    let amount = rng.i64(1..100);
     let kind = match rng.u8(0..6) {
         0 => Kind::Balance,
         1 => Kind::DepositChecking(amount),
@@ -424,8 +426,10 @@ fn run(cluster: &LocalCluster, depth: u8, base: u32, count: u64) -> Result<Shown
         ordered.extend(host.join().map_err(|_| "a Tx host panicked")??);
     }
     let mut accounts = BTreeMap::new();
-    let (mut from_outside, mut applied) = (0, 0);
-    let (mut waited, mut waits) = (HashSet::new(), Vec::new());
+    let mut from_outside = 0;
+    let mut applied = 0;
+    let mut waited = HashSet::new();
+    let mut waits = Vec::new();
     for bank in banks {
         let outcome = bank.join().map_err(|_| "a participant panicked")??;
         accounts.extend(outcome.accounts);
@@ -483,7 +487,9 @@ fn shares(count: u64, out: &mut impl io::Write) -> Result<Vec<f64>, Failure> {
     let mut shares = Vec::new();
     for (depth, base) in DEPTHS.iter().zip((100..).step_by(100)) {
         let shown = run(&cluster, *depth, base, count)?;
-        let (transactions, waited, share) = (shown.transactions, shown.waited, shown.share());
+        let transactions = shown.transactions;
+        let waited = shown.waited;
+        let share = shown.share();
         let [p50, p99, max] = [50, 99, 100].map(|point| shown.point(point));
         let percent = share * 100.0;
         writeln!(

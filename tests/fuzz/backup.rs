@@ -16,11 +16,13 @@ pub(crate) fn read(bytes: &[u8]) -> bool {
 
 /// Chains the blocks as far as they go, by `docs/reference/backup-format.md`.
 fn put_checksums(file: &mut [u8]) -> Option<()> {
-    let (mut rest, mut checksum) = (file.get_mut(8..)?, 0);
+    let mut rest = file.get_mut(8..)?;
+    let mut checksum = 0;
     loop {
         let (head, after) = rest.split_first_chunk_mut::<16>()?;
         let (block, after) = after.split_at_mut_checked(u64::from_le_bytes(*head.first_chunk()?).try_into().ok()?)?;
-        (checksum, rest) = (xxh3_64_with_seed(block, checksum), after);
+        checksum = xxh3_64_with_seed(block, checksum);
+        rest = after;
         head[8..].copy_from_slice(&checksum.to_le_bytes());
     }
 }

@@ -31,7 +31,8 @@ pub(crate) fn read(body: &[u8]) -> bool {
 /// A subscriber puts these bytes together from pages.
 fn read_transaction(bytes: &[u8]) -> bool {
     let Ok(Some((view, rest))) = TransactionView::split(bytes) else { return false };
-    let (buf, head) = (&mut [0; TRANSACTION_MAX], (view.order, view.ts, view.tx));
+    let buf = &mut [0; TRANSACTION_MAX];
+    let head = (view.order, view.ts, view.tx);
     let again = transaction::write(buf, head, view.parts(), view.sender.unwrap_or_default(), view.data);
     assert_eq!([again, rest].concat(), bytes);
     true
@@ -42,15 +43,21 @@ fn read_forward(covered: &[u8]) -> bool {
     let Ok(forward) = Forward::open(&sealed, ME, |_| Some(KEY)) else { return false };
     let mut buf = vec![0; PAYLOAD_MAX];
     let mut again = ForwardWriter::new(&mut buf, &forward.head()).unwrap();
-    forward.responses().for_each(|response| again.put(&response).unwrap());
+    for response in forward.responses() {
+        again.put(&response).unwrap();
+    }
     let len = again.seal(&KEY);
     assert_eq!(buf[..len], sealed);
     true
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let (order, seq, ts, tx) = (OrderNo::new(900), ParticipantSeq::new(300), Timestamp::new(5), TxId::new([3; 16]));
-    let (buf, principal) = (&mut [0; TRANSACTION_MAX], Principal::new(4));
+    let order = OrderNo::new(900);
+    let seq = ParticipantSeq::new(300);
+    let ts = Timestamp::new(5);
+    let tx = TxId::new([3; 16]);
+    let buf = &mut [0; TRANSACTION_MAX];
+    let principal = Principal::new(4);
     let transaction = transaction::write(buf, (order, ts, tx), [(ME, seq)].into_iter(), principal, b"data").to_vec();
 
     let head = ForwardHead { participant: ME, instance: Default::default(), principal };

@@ -65,14 +65,16 @@ pub(crate) fn record_seeds() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn read_blocks(bytes: &[u8]) -> bool {
-    let (disk, mut previous) = (Memory::default(), 0);
+    let disk = Memory::default();
+    let mut previous = 0;
     for (number, file) in (1..).zip(bytes.chunks(FILE_BYTES as usize)) {
         let mut file = file.to_vec();
         put_checksums(&mut file, &mut previous);
         disk.edit(|files| files.insert(number, file));
     }
     let Ok(mut journal) = Journal::inspect(disk, |_, _| {}) else { return false };
-    let (found, contents) = (*journal.found(), contents(&mut journal));
+    let found = *journal.found();
+    let contents = contents(&mut journal);
     assert_eq!(contents.is_some(), found.damage.is_none(), "what was verified can be read");
     assert!(contents.as_ref().is_none_or(|bytes| bytes.is_empty() == found.checkpoint.is_none()));
     journal.salvage().expect("a simulated disk can be read");
@@ -86,7 +88,8 @@ fn put_checksums(file: &mut [u8], previous: &mut u64) -> Option<()> {
     let journal = u64::from_le_bytes(*header[16..].first_chunk()?);
     for at in (0..file.len()).step_by(Memory::SECTOR as usize).skip(1) {
         let field = |offset| Some(u32::from_le_bytes(*file.get(at + offset..)?.first_chunk()?) as usize);
-        let (is_block, len) = (field(0)? != 0 && field(48)? == at, field(52)?);
+        let is_block = field(0)? != 0 && field(48)? == at;
+        let len = field(52)?;
         if let Some(block) = file.get_mut(at..at + 56 + len).filter(|_| is_block) {
             block[8..16].copy_from_slice(&previous.to_le_bytes());
             *previous = xxh3_64_with_seed(&block[8..], journal);
@@ -97,7 +100,8 @@ fn put_checksums(file: &mut [u8], previous: &mut u64) -> Option<()> {
 }
 
 pub(crate) fn block_seeds() -> Vec<Vec<u8>> {
-    let (disk, rng) = (Memory::default(), &mut fastrand::Rng::with_seed(1));
+    let disk = Memory::default();
+    let rng = &mut fastrand::Rng::with_seed(1);
     let empty = Journal::open(disk.clone(), ServerId::default(), |_, _| {}).unwrap();
     let mut writer = empty.into_writer(Space { reserved: 1, file_bytes: FILE_BYTES }, rng).unwrap();
     for record in records(&record_seeds()[0]).take(24) {

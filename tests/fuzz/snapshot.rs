@@ -33,7 +33,8 @@ pub(crate) fn read(bytes: &[u8]) -> bool {
 }
 
 fn load(rows: &[Row]) -> Result<Ledger, SnapshotError> {
-    let (mut ledger, mut loader) = (Ledger::new(LIMITS), SnapshotLoader::new());
+    let mut ledger = Ledger::new(LIMITS);
+    let mut loader = SnapshotLoader::new();
     for row in rows {
         if let Row::Data(data) = row {
             let mut sizes = data.offers.into_iter().flatten().chain([data.quotas.saturating_mul(CELL as u64)]);
@@ -64,7 +65,8 @@ fn query(ledger: &Ledger, rows: &[Row]) {
 }
 
 fn rows_of(ledger: &mut Ledger) -> Vec<Row> {
-    let (snapshot, mut rows) = (ledger.begin_snapshot(), Vec::new());
+    let snapshot = ledger.begin_snapshot();
+    let mut rows = Vec::new();
     let put = |row: &Row| {
         rows.push(*row);
         true
@@ -94,9 +96,12 @@ fn with_cursors(mut rows: Vec<Row>) -> Vec<Row> {
 
 /// A ledger after each step of a short life, which has every kind of its rows.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let (mut ledger, principal, mut seeds) = (Ledger::new(LIMITS), Principal::new(9), Vec::new());
+    let mut ledger = Ledger::new(LIMITS);
+    let principal = Principal::new(9);
+    let mut seeds = Vec::new();
     for step in 1..=9_u8 {
-        let (ts, session) = (Timestamp::new(step.into()), session(1, (step % 2).into()));
+        let ts = Timestamp::new(step.into());
+        let session = session(1, (step % 2).into());
         let offer =
             Command::Offer { server: server(0), limits: DataLimits::new(0, 32 << 10), vacant: Default::default() };
         match step {
@@ -104,7 +109,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             4 => ledger.deliver_command(ts, Some(Command::Add { id: NodeId::new(1), quota: 0, seen: 0 })),
             9 => ledger.end_session(ts, principal, session),
             _ => {
-                let (request, tx) = (RequestNo::new(step.into()), TxId::new([step; 16]));
+                let request = RequestNo::new(step.into());
+                let tx = TxId::new([step; 16]);
                 let ids = ids(&[1, 2 + u32::from(step % 2)]);
                 let entry = Entry { ts, principal, session, request, tx, participants: Participants::new(&ids) };
                 let (share, data) = if step < 6 { (100, &[][..]) } else { (50, &[step; 9][..]) };
@@ -119,7 +125,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     // The first record has left only its id.
     let mut with_id = seeds[1].clone();
     if let [Row::Head(head), first, ..] = &mut with_id[..] {
-        (head.first, head.parts, *first) = (OrderNo::new(2), 2, Row::Id(Timestamp::new(1), TxId::new([1; 16])));
+        head.first = OrderNo::new(2);
+        head.parts = 2;
+        *first = Row::Id(Timestamp::new(1), TxId::new([1; 16]));
     }
     with_id.insert(1, Row::Ids(1));
     seeds.iter().chain([&with_id]).map(|rows| encode(rows)).collect()

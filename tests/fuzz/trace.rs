@@ -11,7 +11,8 @@ pub(crate) fn read(text: &[u8]) -> bool {
 }
 
 fn rewrite(text: &[u8]) -> Result<Vec<u8>, String> {
-    let (mut reader, mut written) = (Reader::new(Path::new("trace"), text), Vec::new());
+    let mut reader = Reader::new(Path::new("trace"), text);
+    let mut written = Vec::new();
     while reader.advance().map_err(|error| error.to_string())? {
         reader.line().write_with(reader.extra(), &mut written);
     }

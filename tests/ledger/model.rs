@@ -69,7 +69,8 @@ struct Model {
 
 impl Model {
     fn new(limits: Limits) -> Self {
-        let (sessions, lines) = (BTreeMap::new(), BTreeMap::new());
+        let sessions = BTreeMap::new();
+        let lines = BTreeMap::new();
         let ended = VecDeque::new();
         Self { limits, time: 0, sessions, records: Vec::new(), retained_from: 1, lines, ended }
     }
@@ -138,7 +139,8 @@ impl Model {
             session.last_used = self.time;
             return Ok(());
         }
-        let (created, ttl) = (ask.session.0, self.limits.session_ttl.get());
+        let created = ask.session.0;
+        let ttl = self.limits.session_ttl.get();
         if created + ttl <= self.time || created > self.time + SECOND || self.ended.contains(&ask.session) {
             return Err(Refusal::SessionUnknown);
         }
@@ -337,7 +339,8 @@ impl Bench {
     fn new(limits: Limits) -> Self {
         let ledgers = (Ledger::new(limits), Ledger::seeded(limits, 0xFEED));
         let model = Model::new(limits);
-        let (numbered, refused) = (BTreeSet::new(), BTreeMap::new());
+        let numbered = BTreeSet::new();
+        let refused = BTreeMap::new();
         Self {
             model,
             ledger: ledgers.0,
@@ -433,7 +436,8 @@ impl Bench {
             Lookup::Answered(order) => assert_eq!(outcome, Outcome::Repeated(order)),
             Lookup::Refused(refusal) => assert_eq!(outcome, Outcome::Refused(refusal)),
         }
-        let (key, body) = ((ask.session, ask.request), (ask.tx, ask.ids.clone()));
+        let key = (ask.session, ask.request);
+        let body = (ask.tx, ask.ids.clone());
         match outcome {
             Outcome::Numbered(_) => {
                 assert!(self.numbered.insert(key), "numbered twice: {ask:?}");
@@ -447,7 +451,8 @@ impl Bench {
     }
 
     fn check_state(&self, ask: &Ask) {
-        let (model, ledger) = (&self.model, &self.ledger);
+        let model = &self.model;
+        let ledger = &self.ledger;
         assert_eq!(lookup(ledger, ask), model.lookup(ask), "looked up after, {ask:?}");
         let last = OrderNo::new(model.last());
         assert_eq!((ledger.last_order(), ledger.time().get()), (last, model.time));
@@ -522,7 +527,9 @@ proptest! {
 #[test]
 fn ledger_taken_in_a_snapshot_goes_on_as_the_one_it_was_taken_from() {
     let mut random = fastrand::Rng::with_seed(17);
-    let (mut taken, mut overtaken, mut replayed) = (0, 0, 0);
+    let mut taken = 0;
+    let mut overtaken = 0;
+    let mut replayed = 0;
     for round in 0..120_usize {
         let limits = match round % 3 {
             0 => tiny(),
@@ -558,7 +565,8 @@ fn ledger_taken_in_a_snapshot_goes_on_as_the_one_it_was_taken_from() {
                 assert_eq!(whole.taken.counters(), bench.ledger.counters());
                 bench.ledger = whole.taken;
                 bench.check_state(bench.asked.last().unwrap());
-                (taken, replayed) = (taken + 1, replayed + whole.since.len());
+                taken = taken + 1;
+                replayed = replayed + whole.since.len();
             }
         }
     }
@@ -583,7 +591,8 @@ fn rows_that_are_no_snapshot_are_refused_and_do_no_harm() {
         true
     });
     assert_eq!(end, Ok(snapshot.end()));
-    let (mut taken, mut taking) = (Ledger::seeded(few_parts(), 5), SnapshotLoader::new());
+    let mut taken = Ledger::seeded(few_parts(), 5);
+    let mut taking = SnapshotLoader::new();
     let mut refused = 0;
     for _ in 0..2_000 {
         let mut spoilt = told.clone();
@@ -599,7 +608,9 @@ fn rows_that_are_no_snapshot_are_refused_and_do_no_harm() {
     }
     // Participants and sessions may come in any order.
     assert!(refused > 1_300, "{refused}");
-    told.iter().for_each(|row| taking.row(&mut taken, row).unwrap());
+    for row in told.iter() {
+        taking.row(&mut taken, row).unwrap();
+    }
     taking.finish(&mut taken).unwrap();
     bench.ledger = taken;
     bench.check_state(bench.asked.last().unwrap());
@@ -608,7 +619,10 @@ fn rows_that_are_no_snapshot_are_refused_and_do_no_harm() {
 #[test]
 fn the_model_is_driven_into_every_corner() {
     let mut random = fastrand::Rng::with_seed(11);
-    let (mut seen, mut evicted, mut dropped, mut ended) = (BTreeMap::new(), 0, 0, 0);
+    let mut seen = BTreeMap::new();
+    let mut evicted = 0;
+    let mut dropped = 0;
+    let mut ended = 0;
     for round in 0..60 {
         let mut bench = Bench::new(if round % 3 == 0 { few_parts() } else { tiny() });
         for _ in 0..200 {

@@ -97,7 +97,9 @@ impl Both {
         let from = wanted.peek().map_or(asked.max(end), |(number, _)| *number);
         let gone_below = !is_tx && asked < from;
         let mut part = if gone_below { 0 } else { part };
-        let (mut reported, mut left, mut next) = (Vec::new(), room - RECORDS_HEAD_LEN, from.min(end));
+        let mut reported = Vec::new();
+        let mut left = room - RECORDS_HEAD_LEN;
+        let mut next = from.min(end);
         while let Some((number, record)) = wanted.next_if(|_| reported.len() < limit) {
             let total = record.parts.len();
             let fit = (left.saturating_sub(RECORD_HEAD_LEN) / RECORD_PART_LEN).min(total - part);
@@ -128,7 +130,8 @@ impl Both {
             .map(|record| {
                 assert_eq!(record.ts.get(), record.order.get() + 9);
                 let parts = record.parts().map(|(id, seq)| (id.get(), seq.get())).collect();
-                let (total, first) = (usize::from(record.total), usize::from(record.first));
+                let total = usize::from(record.total);
+                let first = usize::from(record.first);
                 (record.order.get(), number_of(record.tx), total, first, parts)
             })
             .collect();
@@ -141,7 +144,9 @@ impl Both {
 
     /// Reads and joins all pages; returns the first number and the records.
     fn read(&self, mut lookup: Lookup, limit: u16, room: usize) -> (u64, Vec<Record>) {
-        let (mut part, mut whole, mut from) = (0, Vec::<Record>::new(), None);
+        let mut part = 0;
+        let mut whole = Vec::<Record>::new();
+        let mut from = None;
         loop {
             let (reported, filled) = self.page(lookup, part, limit, room);
             assert!(!filled.page.more || !reported.is_empty(), "more, and no step forward");
@@ -159,7 +164,8 @@ impl Both {
             if !filled.page.more {
                 return (from.unwrap(), whole);
             }
-            (lookup, part) = (lookup.at(filled.page.next), filled.part);
+            lookup = lookup.at(filled.page.next);
+            part = filled.part;
         }
     }
 
@@ -306,7 +312,9 @@ fn pages_say_where_the_end_and_retention_are() {
     let empty = Page { more: false, gone_below: false, from: 1, next: 1 };
     assert_eq!((page(&both, order(1)), page(&both, of(5, 1))), (empty, empty));
     both.deliver(&[5]);
-    (0..5).for_each(|_| both.deliver(&[6]));
+    for _ in 0..5 {
+        both.deliver(&[6]);
+    }
     assert_eq!(page(&both, order(1)), Page { more: false, gone_below: true, from: 4, next: 7 });
     assert_eq!(page(&both, order(9)), Page { more: false, gone_below: false, from: 9, next: 7 });
     assert_eq!(page(&both, of(5, 1)), Page { more: false, gone_below: true, from: 2, next: 2 });

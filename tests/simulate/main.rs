@@ -69,8 +69,11 @@ fn play_by_disks(seed: &Reproduce, schedules: u64, faults: Faults) -> [Tally; 2]
     };
     std::thread::scope(|scope| {
         let other = scope.spawn(|| half(!seed.seed));
-        let (mut tallies, other) = (half(seed.seed), other.join().expect("no violation in the other half"));
-        tallies.iter_mut().zip(&other).for_each(|(tally, other)| tally.add(other));
+        let mut tallies = half(seed.seed);
+        let other = other.join().expect("no violation in the other half");
+        for (tally, other) in tallies.iter_mut().zip(&other) {
+            tally.add(other);
+        }
         println!("{tallies:?}");
         tallies
     })

@@ -25,8 +25,9 @@ impl Host {
             unshare(CloneFlags::CLONE_NEWNET).map_err(Into::into).and_then(|()| File::open("/proc/thread-self/ns/net"))
         };
         let host = Self(in_thread(open).map_err(|cause| format!("no network namespace: {cause}"))?);
-        let (path, gateway, queues) =
-            (host.path(), Self::router(n), format!("numrxqueues {queues} numtxqueues {queues}"));
+        let path = host.path();
+        let gateway = Self::router(n);
+        let queues = format!("numrxqueues {queues} numtxqueues {queues}");
         let no_dad = "echo 0 > /proc/sys/net/ipv6/conf/default/accept_dad";
         host.sh(no_dad)?;
         let router = format!(

@@ -30,11 +30,13 @@ pub(crate) fn with_longest_stall<T>(work: impl FnOnce() -> T) -> (T, Span) {
 
 fn longest_stall(cpu: usize, ended: &Receiver<()>) -> Span {
     assert!(affinity::place(Some(cpu), None).is_granted(), "a thread cannot be pinned to processor {cpu}");
-    let (mut longest, mut due) = (Span::default(), clock::monotonic().plus(TICK));
+    let mut longest = Span::default();
+    let mut due = clock::monotonic().plus(TICK);
     loop {
         let has_ended = ended.recv_timeout(Duration::from_nanos(TICK.get())) != Err(RecvTimeoutError::Timeout);
         let now = clock::monotonic();
-        (longest, due) = (longest.max(now.since(due)), now.plus(TICK));
+        longest = longest.max(now.since(due));
+        due = now.plus(TICK);
         if has_ended {
             return longest;
         }

@@ -162,7 +162,8 @@ impl Shared {
         drop(affinity::place(None, Some(1)));
         // By when they are due, and then in the order of their arrival.
         let mut held = BTreeMap::<(LocalTime, u64), Vec<u8>>::new();
-        let (mut packet, mut arrivals) = ([0; MTU], 0);
+        let mut packet = [0; MTU];
+        let mut arrivals = 0;
         // Relaxed: a flag alone.
         while !self.has_ended.load(Ordering::Relaxed) {
             let idle = clock::monotonic().plus(IDLE);

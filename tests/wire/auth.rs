@@ -71,7 +71,9 @@ fn every_flipped_bit_is_refused() {
     let principal = principal_id("alpha").unwrap();
     let key = cluster().principal(principal);
     let mut keys = KeyCache::new(&cluster());
-    let (peer, client, server) = (peer_datagram(), from_client(principal, &key), from_server(principal, &key));
+    let peer = peer_datagram();
+    let client = from_client(principal, &key);
+    let server = from_server(principal, &key);
     for bit in 0..8 * peer.len() {
         let flip = |datagram: &[u8]| {
             let mut flipped = datagram.to_vec();
@@ -101,7 +103,8 @@ fn every_other_length_is_refused() {
 
 #[test]
 fn principal_is_no_other_principal() {
-    let (alpha, beta) = (principal_id("alpha").unwrap(), principal_id("beta").unwrap());
+    let alpha = principal_id("alpha").unwrap();
+    let beta = principal_id("beta").unwrap();
     let key = cluster().principal(alpha);
     let mut keys = KeyCache::new(&cluster());
     assert_eq!(open_client(&from_client(beta, &key), &mut keys), Err(DropReason::Tag));
@@ -126,7 +129,8 @@ fn reflection_is_refused_in_both_directions() {
     let alpha = principal_id("alpha").unwrap();
     let key = cluster().principal(alpha);
     let mut keys = KeyCache::new(&cluster());
-    let (client, server) = (from_client(alpha, &key), from_server(alpha, &key));
+    let client = from_client(alpha, &key);
+    let server = from_server(alpha, &key);
     assert_eq!(open_server(&client, alpha, &key), Err(DropReason::Kind));
     assert_eq!(open_client(&server, &mut keys), Err(DropReason::Kind));
     assert_eq!(open_server(&of_kind(&client, 3), alpha, &key), Err(DropReason::Tag));

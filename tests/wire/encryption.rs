@@ -21,7 +21,9 @@ fn check(
     seal: impl FnOnce(&mut [u8], usize) -> usize,
     open: impl Fn(&[u8], &mut [u8]) -> Option<usize>,
 ) {
-    let (messages, mut buf, mut plain) = (field(vector, "messages"), [0xee; 100], [0; 100]);
+    let messages = field(vector, "messages");
+    let mut buf = [0xee; 100];
+    let mut plain = [0; 100];
     buf[ENVELOPE_LEN..][..messages.len()].copy_from_slice(&messages);
     let len = seal(&mut buf, messages.len());
     assert_eq!(buf[..len], fields.iter().flat_map(|name| field(vector, name)).collect::<Vec<_>>(), "{vector}");
@@ -64,8 +66,11 @@ fn datagrams_of_clients_match_the_vectors() {
 
 #[test]
 fn a_datagram_between_servers_matches_the_vector() {
-    let (cipher, inc) = (Cipher::of_peers(&cluster_key()), Incarnation::new(0x1122_3344_5566_7788));
-    let (from, instance, sent) = (ServerId::default(), Instance::new(5), Timestamp::new(1_000));
+    let cipher = Cipher::of_peers(&cluster_key());
+    let inc = Incarnation::new(0x1122_3344_5566_7788);
+    let from = ServerId::default();
+    let instance = Instance::new(5);
+    let sent = Timestamp::new(1_000);
     let envelope = PeerEnvelope { from, instance, inc, sent, eps_ns: 8 };
     check(
         "# PAD from server 1",
@@ -92,7 +97,9 @@ fn aegis_repeats_a_nonce_only_for_the_very_same_datagram() {
     let cipher = Cipher::of_principal(&cluster_key().principal(principal));
     let nonce_of = |instance, messages: [u8; 40], count| {
         let envelope = ClientEnvelope { instance: Instance::new(instance), principal, session: SessionId::default() };
-        let (mut buf, mut plain, to) = ([0; 112], [0; 40], Extras::default().with_aegis());
+        let mut buf = [0; 112];
+        let mut plain = [0; 40];
+        let to = Extras::default().with_aegis();
         buf[ENVELOPE_LEN..][..40].copy_from_slice(&messages);
         let len =
             cipher.seal_client(&mut buf, &envelope, (ClientHead::default(), to), 40, &mut Nonces::starting_at(count));

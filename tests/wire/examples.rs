@@ -110,10 +110,13 @@ fn from_client() -> Vec<Example> {
     let backlog = |title, action| example(title, READER, |body| Backlog::new(9, id, action).put(body));
     let send = SendView::new(REQUEST, b"hello");
     let mut subscribe = Subscribe::default();
-    (subscribe.id, subscribe.participant, subscribe.from) = (9, Some(id), Cursor::new(seq.get(), 0));
+    subscribe.id = 9;
+    subscribe.participant = Some(id);
+    subscribe.from = Cursor::new(seq.get(), 0);
     subscribe.credit = 65_536;
     let mut cancel = subscribe;
-    (cancel.participant, cancel.cancel) = (None, true);
+    cancel.participant = None;
+    cancel.cancel = true;
     vec![
         example("OPEN", NO_SESSION, |body| Open { nonce: 1, name: "alpha" }.put(body)),
         example("PROOF", NO_SESSION, |body| AddressProof { cookie: 0xc00c1e }.put(body)),
@@ -164,7 +167,8 @@ fn answer(title: &'static str, kind: AnswerKind, provisional: bool) -> Example {
 }
 
 fn from_server() -> Vec<Example> {
-    let (request, credit) = (REQUEST.request, u32::MAX);
+    let request = REQUEST.request;
+    let credit = u32::MAX;
     let opened =
         OpenedSession { nonce: 1, session: SESSION, window: 64, payload_max: 1472, credit, server: 2, servers: 3 };
     let busy = Refused { request, retry_after_us: 5000, reason: Refusal::Overloaded, is_final: false, detail: 0 };
@@ -173,18 +177,30 @@ fn from_server() -> Vec<Example> {
     let mut buf = [0; TRANSACTION_MAX];
     let bytes = transaction::write(&mut buf, (ORDER, TS, TX), PARTS.into_iter(), alpha().0, b"hello");
     let mut page = Transactions::default();
-    (page.id, page.from, page.next, page.end) = (9, Cursor::new(7, 0), Cursor::new(8, 0), 8);
-    (page.spent, page.bytes) = (PAGE_CHARGE + bytes.len() as u64, bytes);
+    page.id = 9;
+    page.from = Cursor::new(7, 0);
+    page.next = Cursor::new(8, 0);
+    page.end = 8;
+    page.spent = PAGE_CHARGE + bytes.len() as u64;
+    page.bytes = bytes;
 
     let mut records = [0; 100];
     let mut writer = RecordsWriter::new(&mut records, 9);
     writer.push(&TransactionView::split(bytes).unwrap().unwrap().0, 0).unwrap();
     let len = writer.finish(&Page { more: false, gone_below: false, from: 1501, next: 1502 });
 
-    let (mut head, mut state) = (BacklogsHead::default(), BacklogState::default());
-    (head.id, head.seen, head.default_quota, head.free_quota) = (9, 1600, 1 << 20, 1 << 24);
-    (state.id, state.last, state.acked) = (PARTS[0].0, PARTS[0].1, ParticipantSeq::new(6));
-    (state.bytes, state.quota, state.oldest) = (128, 65_536, Some(TS));
+    let mut head = BacklogsHead::default();
+    let mut state = BacklogState::default();
+    head.id = 9;
+    head.seen = 1600;
+    head.default_quota = 1 << 20;
+    head.free_quota = 1 << 24;
+    state.id = PARTS[0].0;
+    state.last = PARTS[0].1;
+    state.acked = ParticipantSeq::new(6);
+    state.bytes = 128;
+    state.quota = 65_536;
+    state.oldest = Some(TS);
     let asker = Asker { principal: alpha().0, nonce: READER.nonce, id: 9 };
     vec![
         example("CHALLENGE", NO_SESSION, |body| Challenge { cookie: 0xc00c1e }.put(body)),
@@ -205,7 +221,8 @@ fn from_server() -> Vec<Example> {
         example("TRANSACTIONS", READER, |body| page.put(body)),
         example("BACKLOGS", READER, |body| head.put(body, [state])),
         example("BACKLOGS, a named cursor", READER, |body| {
-            (state.cursor, state.drop_after) = (replica(), Some(Span::secs(30)));
+            state.cursor = replica();
+            state.drop_after = Some(Span::secs(30));
             head.put_as(body, true, [state])
         }),
         relay("RELAY, a question passed on", Verb::Ask, asker, &[12, 0, 0, 0]),

@@ -37,7 +37,8 @@ fn told(seq: u64, order: u64, gaps: &[u64]) -> Told {
         (OrderNo::new(before), TxId::new([0xcc; 16]))
     };
     let history = gaps.iter().map(&mut step).collect();
-    let (seq, order) = (ParticipantSeq::new(seq), OrderNo::new(order));
+    let seq = ParticipantSeq::new(seq);
+    let order = OrderNo::new(order);
     Forwarded { seq, order, ts: Timestamp::new(0x4041), tx: TxId::new([0xbb; 16]), provisional: false, history }
 }
 
@@ -302,7 +303,8 @@ fn any_told() -> impl Strategy<Value = Told> {
                 Some((OrderNo::new(before), TxId::new(tx)))
             });
             let history = steps.collect();
-            let (seq, order) = (ParticipantSeq::new(seq), OrderNo::new(order));
+            let seq = ParticipantSeq::new(seq);
+            let order = OrderNo::new(order);
             Forwarded { seq, order, ts: Timestamp::new(ts), tx: TxId::new(tx), provisional, history }
         },
     )

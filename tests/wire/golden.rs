@@ -129,7 +129,8 @@ fn golden_to_server() -> HashMap<&'static str, String> {
 
 fn golden_to_client() -> HashMap<&'static str, String> {
     let step = |order: &str, tx: &str| format!("{order}000000000000 {}", tx.repeat(16));
-    let (newest, older) = (step("8813", "00"), step("4813", "01"));
+    let newest = step("8813", "00");
+    let older = step("4813", "01");
     let head = "2900000000000000 d007000000000000 4140000000000000 6160000000000000";
     HashMap::from([
         ("OPENED", format!("61 00 2200 e100000000000000 {SESSION} 4000 c005 00020000 02 03")),
@@ -190,13 +191,15 @@ fn every_peer_message_has_its_bytes_and_comes_back() {
 
 #[test]
 fn every_client_message_has_its_bytes() {
-    let (golden, samples) = (golden_to_server(), to_server());
+    let golden = golden_to_server();
+    let samples = to_server();
     assert_eq!(golden.len(), samples.len());
     for (name, bytes) in samples {
         assert_eq!(bytes, hex(&golden[name]), "{name}");
         parse_to_server(&bytes, SessionId::default()).unwrap().for_each(drop);
     }
-    let (golden, samples) = (golden_to_client(), to_client());
+    let golden = golden_to_client();
+    let samples = to_client();
     assert_eq!(golden.len(), samples.len());
     for (name, bytes) in samples {
         assert_eq!(bytes, hex(&golden[name]), "{name}");
@@ -231,7 +234,8 @@ fn envelopes_have_their_bytes_and_the_mac_comes_last() {
 
 #[test]
 fn messages_share_a_datagram_and_sessions_are_followed() {
-    let (first, second) = (session(1, 2), session(3, 4));
+    let first = session(1, 2);
+    let second = session(3, 4);
     let mut buf = [0; 1400];
     let mut body = BodyWriter::new(&mut buf);
     let mut in_force = first;
@@ -297,7 +301,8 @@ fn frame_ends_where_its_buffer_or_its_span_does() {
 /// Sends an answer in datagrams with `room` bytes of body; checks that the parts come back whole and in order.
 fn send_fragmented(sample: &Sample, room: usize) -> usize {
     let mut assembly: Option<Assembly> = None;
-    let (mut pieces, mut next) = (0, 0);
+    let mut pieces = 0;
+    let mut next = 0;
     let mut parts = Vec::new();
     while usize::from(next) < sample.depths.len() {
         let mut buf = vec![0; room];
@@ -359,7 +364,9 @@ fn parts_of_two_answers_are_not_mixed() {
         let _ = put_answer(&mut body, AnswerKind::Answer, &head, &sample, first).unwrap();
         body.bytes()[4..].to_vec()
     };
-    let (one, other, next) = (piece(0, 2000), piece(2, 2001), piece(2, 2000));
+    let one = piece(0, 2000);
+    let other = piece(2, 2001);
+    let next = piece(2, 2000);
     let view = |bytes| AnswerView::parse(AnswerKind::Answer, bytes).unwrap();
     let mut assembly = Assembly::new(&view(&one));
     let differ = assembly.take(&view(&other)).unwrap_err();
@@ -407,7 +414,8 @@ fn fault(change: impl FnOnce(&mut Vec<u8>)) -> (u64, Fault) {
 }
 
 fn fault_in(message: &[u8], change: impl FnOnce(&mut Vec<u8>)) -> (u64, Fault) {
-    let (mut payload, mut buf) = (message[4..].to_vec(), [0; 1000]);
+    let mut payload = message[4..].to_vec();
+    let mut buf = [0; 1000];
     change(&mut payload);
     let mut body = BodyWriter::new(&mut buf);
     body.put_payload(message[0], 0, &payload).unwrap();
@@ -464,9 +472,11 @@ fn send_with_invalid_content_names_its_fault() {
 
 #[test]
 fn pieces_of_a_send_fit_their_room_and_add_up_to_its_data() {
-    let (participants, data) = (ids(&[7, 258]), Vec::from_iter((0..=250).cycle().take(1024)));
+    let participants = ids(&[7, 258]);
+    let data = Vec::from_iter((0..=250).cycle().take(1024));
     for (len, room) in [0, 1, 459, 460, 461, 1024].into_iter().flat_map(|len| [(len, 41), (len, 500), (len, 1400)]) {
-        let (mut joined, mut count) = (Vec::new(), 0);
+        let mut joined = Vec::new();
+        let mut count = 0;
         for piece in SendView::new(request(&participants), &data[..len]).pieces(room) {
             let mut buf = vec![0; 4 + room];
             let mut body = BodyWriter::new(&mut buf);

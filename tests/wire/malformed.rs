@@ -91,7 +91,8 @@ fn every_single_bit_is_survived() {
 fn random_damage_is_survived() {
     let mut seeded = Seeded::new("random_damage_is_survived");
     let rng = &mut seeded.rng;
-    let (bodies, mut accepted) = (all(), 0);
+    let bodies = all();
+    let mut accepted = 0;
     for _ in 0..100_000 {
         let (read, body) = &bodies[rng.usize(..bodies.len())];
         let mut body = body.clone();
@@ -145,7 +146,8 @@ fn changed(payload: &[u8], kind: u8, change: impl FnOnce(&mut Vec<u8>)) -> Resul
 #[test]
 fn frame_rules_are_checked_and_the_error_says_what_clashes() {
     let bytes = frame();
-    let (first, second) = (FRAME_HEAD_LEN, FRAME_HEAD_LEN + 64);
+    let first = FRAME_HEAD_LEN;
+    let second = FRAME_HEAD_LEN + 64;
     let frame = |change: fn(&mut Vec<u8>)| changed(&bytes, 2, change);
     assert_eq!((first, second), (24, 88));
     assert_eq!(frame(|_| ()), Ok(1));

@@ -21,7 +21,9 @@ fn entry<'a>(at: u8) -> EntryView<'a> {
 
 /// A run of three, and one of one.
 fn frame() -> Vec<u8> {
-    let (mut builder, mut tail, mut len) = (FrameBuilder::new(400), [0; 100], 0);
+    let mut builder = FrameBuilder::new(400);
+    let mut tail = [0; 100];
+    let mut len = 0;
     builder.start(StreamId::default(), FrameNo::new(1));
     builder.allow_runs();
     builder.push_with(&entry(0), SINCE, DATA[0]).unwrap();

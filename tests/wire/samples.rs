@@ -130,10 +130,13 @@ pub(crate) fn each_peer_message(mut with: impl FnMut(&str, PeerMessage<'_>)) {
     let value = config().view_in(&mut buf);
     let frame = frame();
     let points = std::array::from_fn(|at| 1000 + u32::try_from(at).unwrap());
-    let (stream, epoch, ballot) = (stream(1, 2), Epoch::new(3), 5);
+    let stream = stream(1, 2);
+    let epoch = Epoch::new(3);
+    let ballot = 5;
     let inc = Incarnation::new(0xc1);
     let lens = few(&[FrameNo::new(41), FrameNo::new(42)]);
-    let (max_ts, suspects) = (Timestamp::new(88), 2);
+    let max_ts = Timestamp::new(88);
+    let suspects = 2;
     let none = Report { epoch, ballot, suspects, max_ts, lens, accepted: None };
     with("HDR", PeerMessage::Header(header()));
     with("HELD", PeerMessage::Held(held()));
@@ -160,8 +163,11 @@ pub(crate) fn each_peer_message(mut with: impl FnMut(&str, PeerMessage<'_>)) {
     with("VALUE_REQ", PeerMessage::ValueRequest(ValueRequest { epoch, digest: 0xd1 }));
     with("VALUE", PeerMessage::Value(Value { epoch, ballot, value }));
     with("REFUSE", PeerMessage::Refuse(Refuse { epoch, ballot, entered: Epoch::new(4) }));
-    let (mut recovered, mut set_back) = (Recovered::default(), SetBack::default());
-    (recovered.member, recovered.epoch, set_back.heir) = (inc, epoch, inc);
+    let mut recovered = Recovered::default();
+    let mut set_back = SetBack::default();
+    recovered.member = inc;
+    recovered.epoch = epoch;
+    set_back.heir = inc;
     recovered.lens.push(FrameNo::new(10)).unwrap();
     with("RECOVERED", PeerMessage::Recovered(recovered));
     with("SET_BACK", PeerMessage::SetBack(set_back));
@@ -191,7 +197,9 @@ pub(crate) fn peer_bodies() -> Vec<Vec<u8>> {
 }
 
 fn each_clock_message(mut with: impl FnMut(&str, ClockMessage)) {
-    let (asker, asked, sent) = (Incarnation::new(0xc1), Reading::new(0x101), Reading::new(0x203));
+    let asker = Incarnation::new(0xc1);
+    let asked = Reading::new(0x101);
+    let sent = Reading::new(0x203);
     let sync = Sync {
         asker,
         asked,
@@ -269,16 +277,23 @@ fn message(name: &'static str, write: impl FnOnce(&mut BodyWriter<'_>)) -> (&'st
 
 pub(crate) fn backlog_state(id: u32, has_oldest: bool) -> BacklogState {
     let mut state = BacklogState::default();
-    (state.id, state.acked, state.last) = (NodeId::new(id), ParticipantSeq::new(50), ParticipantSeq::new(51));
-    (state.bytes, state.quota, state.oldest) = (64, 1 << 16, has_oldest.then_some(Timestamp::new(0x4041)));
+    state.id = NodeId::new(id);
+    state.acked = ParticipantSeq::new(50);
+    state.last = ParticipantSeq::new(51);
+    state.bytes = 64;
+    state.quota = 1 << 16;
+    state.oldest = has_oldest.then_some(Timestamp::new(0x4041));
     state.cursor = state.id.into();
     state
 }
 
 pub(crate) fn backlogs_head() -> BacklogsHead {
     let mut head = BacklogsHead::default();
-    (head.id, head.declined, head.seen) = (9, Some(Declined::NotNow), 2000);
-    (head.default_quota, head.free_quota) = (1 << 19, 7 << 20);
+    head.id = 9;
+    head.declined = Some(Declined::NotNow);
+    head.seen = 2000;
+    head.default_quota = 1 << 19;
+    head.free_quota = 7 << 20;
     head
 }
 
@@ -305,13 +320,17 @@ pub(crate) fn to_server() -> Vec<(&'static str, Vec<u8>)> {
         message("READ", |body| Read::new(query(Lookup::Order(OrderNo::new(2000))), 300).put(body).unwrap()),
         message("SUBSCRIBE participant", |body| {
             let mut subscribe = Subscribe::default();
-            (subscribe.id, subscribe.participant, subscribe.from) = (9, Some(NodeId::new(258)), Cursor::new(50, 300));
-            (subscribe.spent, subscribe.credit) = (0x4041, 0x1_0000);
+            subscribe.id = 9;
+            subscribe.participant = Some(NodeId::new(258));
+            subscribe.from = Cursor::new(50, 300);
+            subscribe.spent = 0x4041;
+            subscribe.credit = 0x1_0000;
             subscribe.put(body).unwrap();
         }),
         message("SUBSCRIBE order, cancel", |body| {
             let mut subscribe = Subscribe::default();
-            (subscribe.id, subscribe.cancel) = (9, true);
+            subscribe.id = 9;
+            subscribe.cancel = true;
             subscribe.put(body).unwrap();
         }),
         message("CLOSE", |body| put_close(body).unwrap()),
@@ -369,14 +388,22 @@ pub(crate) fn to_client() -> Vec<(&'static str, Vec<u8>)> {
         message("BACKLOGS", |body| backlogs_head().put(body, [backlog_state(258, true)]).unwrap()),
         message("TRANSACTIONS", |body| {
             let mut page = Transactions::default();
-            (page.id, page.more, page.stalled, page.end, page.spent) = (9, true, true, 60, 0x4041);
-            (page.from, page.next, page.bytes) = (Cursor::new(50, 300), Cursor::new(50, 303), b"abc");
+            page.id = 9;
+            page.more = true;
+            page.stalled = true;
+            page.end = 60;
+            page.spent = 0x4041;
+            page.from = Cursor::new(50, 300);
+            page.next = Cursor::new(50, 303);
+            page.bytes = b"abc";
             page.put(body).unwrap();
         }),
         message("DRAINING", |body| put_draining(body).unwrap()),
         message("STOP_WORD", |body| StopWord { word: 0x102 }.put(body).unwrap()),
         message("STATE", |body| {
-            let (started_ns, now_ns, figures) = (0x0101, 0x0202, &[1, 2][..]);
+            let started_ns = 0x0101;
+            let now_ns = 0x0202;
+            let figures = &[1, 2][..];
             let state =
                 StateView { nonce: 0xe1, server: 2, servers: 3, version: [1, 2, 3], started_ns, now_ns, figures };
             state.put(body).unwrap();

@@ -75,7 +75,9 @@ mod tests {
 
     #[test]
     fn cycle_is_caught_although_all_pairs_of_nodes_agree() {
-        let (a, b, c) = (among(1, &[0, 1]), among(2, &[1, 2]), among(3, &[2, 0]));
+        let a = among(1, &[0, 1]);
+        let b = among(2, &[1, 2]);
+        let c = among(3, &[2, 0]);
         assert_eq!(fault(&[&[a, c], &[a, b], &[b, c]], None), "");
         assert!(fault(&[&[c, a], &[a, b], &[b, c]], None).contains("no one order"));
     }

@@ -111,7 +111,9 @@ impl Link {
 
     /// Makes the next flush send every node something. Returns the nodes heard since the last heartbeat.
     pub(super) fn beat(&mut self) -> Nodes {
-        self.peers.iter_mut().for_each(|peer| peer.ack_at = LocalTime::default());
+        for peer in &mut self.peers {
+            peer.ack_at = LocalTime::default();
+        }
         std::mem::take(&mut self.heard)
     }
 
@@ -136,7 +138,8 @@ impl Link {
                 continue;
             }
             self.heard = self.heard.with(from);
-            let (peer, number) = (&mut self.peers[usize::from(from)], u32::from_le_bytes([a, b, c, d]));
+            let peer = &mut self.peers[usize::from(from)];
+            let number = u32::from_le_bytes([a, b, c, d]);
             let open = usize::try_from(peer.sent - u32::from_le_bytes(*ack))?;
             if let done @ 1.. = peer.unacknowledged.len().saturating_sub(open) {
                 acknowledged.extend(peer.unacknowledged.drain(..done));
@@ -158,7 +161,8 @@ impl Link {
         let Self { me, socket, keys, datagrams, .. } = self;
         for node in nodes.iter() {
             let peer = &mut self.peers[usize::from(node)];
-            let (address, taken) = (peer.address, peer.taken);
+            let address = peer.address;
+            let taken = peer.taken;
             let mut send = |datagram: &[u8]| {
                 *datagrams += 1;
                 match socket.plain().send_to(datagram, address) {
@@ -168,7 +172,8 @@ impl Link {
                 }
             };
             let head = |number: u32| {
-                let ([a, b, c, d], [e, f, g, h]) = (number.to_le_bytes(), taken.to_le_bytes());
+                let [a, b, c, d] = number.to_le_bytes();
+                let [e, f, g, h] = taken.to_le_bytes();
                 [*me, a, b, c, d, e, f, g, h]
             };
             if peer.retransmit_at <= now {

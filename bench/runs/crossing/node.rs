@@ -122,7 +122,9 @@ impl<P: Protocol> Node<P> {
     fn turn(&mut self, course: &Course) -> Result<LocalTime, Failure> {
         self.turns += 1;
         self.link.receive(clock::monotonic(), |from, body| self.replica.receive(from, body), &mut self.acknowledged)?;
-        self.acknowledged.drain(..).for_each(|datagram| self.replica.local.outbox.recycle(datagram));
+        for datagram in self.acknowledged.drain(..) {
+            self.replica.local.outbox.recycle(datagram);
+        }
         let now = clock::monotonic();
         self.detect(now)?;
         self.deliver(now)?;

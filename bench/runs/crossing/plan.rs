@@ -80,7 +80,8 @@ impl Plan {
 
     /// The other participants of a transaction of `host`. A fractional average mixes the two sizes next to it.
     pub(super) fn others(&self, host: u8, rng: &mut Rng) -> Nodes {
-        let (mut drawn, mut left) = (Nodes::default(), Nodes::ALL.without(host));
+        let mut drawn = Nodes::default();
+        let mut left = Nodes::ALL.without(host);
         let weight = |node: u8| if self.load.draw == Draw::Skewed { 2_520 / (u32::from(node) + 1) } else { 1 };
         let mut total: u32 = left.iter().map(weight).sum();
         let size = self.nodes + rng.f64();
@@ -89,13 +90,16 @@ impl Plan {
             return steps.map(|step| (host + step) % NODES).fold(drawn, Nodes::with);
         }
         for _ in steps {
-            let (at, mut sum) = (rng.u32(..total), 0);
+            let at = rng.u32(..total);
+            let mut sum = 0;
             let node = left.iter().find(|node| {
                 sum += weight(*node);
                 sum > at
             });
             let node = node.expect("the weights add up to the total");
-            (drawn, left, total) = (drawn.with(node), left.without(node), total - weight(node));
+            drawn = drawn.with(node);
+            left = left.without(node);
+            total = total - weight(node);
         }
         drawn
     }

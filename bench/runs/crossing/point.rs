@@ -21,7 +21,8 @@ impl Crossing {
     pub(super) fn of(medians: &Curve, rounds: &[Vec<(f64, f64)>]) -> Self {
         let of_rounds = Spread::of(rounds.iter().filter_map(|curve| crossing(curve)));
         let nodes = crossing(medians).map(round);
-        let ((least, first), (most, last)) = (medians[0], medians[medians.len() - 1]);
+        let (least, first) = medians[0];
+        let (most, last) = medians[medians.len() - 1];
         let verdict = match (nodes, medians.iter().filter(|(_, ratio)| *ratio >= 1.0).count()) {
             (None, 0) => "Ordain is behind at every size",
             (None, _) => "Ordain is ahead at some sizes, but not at the largest",
@@ -40,7 +41,8 @@ impl Crossing {
 /// Interpolates behind the last size at which Ordain loses.
 fn crossing(curve: &Curve) -> Option<f64> {
     let Some(at) = curve.iter().rposition(|(_, ratio)| *ratio < 1.0) else { return Some(curve.first()?.0) };
-    let ((from, below), (to, above)) = (curve[at], *curve.get(at + 1)?);
+    let (from, below) = curve[at];
+    let (to, above) = *curve.get(at + 1)?;
     Some(from + (to - from) * (1.0 - below) / (above - below))
 }
 
@@ -58,7 +60,8 @@ mod tests {
 
     #[test]
     fn no_crossing_comes_with_its_reason_and_the_rounds_that_had_one() {
-        let (behind, ahead) = (vec![(2.0, 0.5), (10.0, 0.9)], vec![(2.0, 0.5), (10.0, 1.5)]);
+        let behind = vec![(2.0, 0.5), (10.0, 0.9)];
+        let ahead = vec![(2.0, 0.5), (10.0, 1.5)];
         let found = Crossing::of(&behind, &[behind.clone(), ahead, behind.clone()]);
         assert_eq!((found.nodes, found.rounds_without), (None, 2));
         assert_eq!(found.of_rounds, Some(Spread::of([6.0])));

@@ -78,7 +78,8 @@ pub(super) struct Replica<P> {
 
 impl<P: Protocol> Replica<P> {
     pub(super) fn new(me: u8, protocol: P, is_packed: bool) -> Self {
-        let (others, outbox) = (Nodes::ALL.without(me), Outbox::new(is_packed));
+        let others = Nodes::ALL.without(me);
+        let outbox = Outbox::new(is_packed);
         Self {
             protocol,
             local: Local { me, others, contents: Contents::new(), outbox, dropped: 0 },
@@ -107,7 +108,8 @@ impl<P: Protocol> Replica<P> {
 
     /// Begins a transaction among this node and the living ones of `others`.
     pub(super) fn begin(&mut self, others: Nodes) -> Result<Tx, Failure> {
-        let (me, slot) = (self.local.me, self.free.pop().ok_or("no slot is free")?);
+        let me = self.local.me;
+        let slot = self.free.pop().ok_or("no slot is free")?;
         self.begun += 1;
         let tx = Tx::new(self.begun, others.and(self.local.others).with(me), me, slot);
         self.slots[usize::from(slot)] = (tx, tx.participants());
@@ -165,7 +167,9 @@ impl<P: Protocol> Replica<P> {
         }
         self.local.others = self.local.others.without(dead);
         self.unflushed = self.unflushed.without(dead);
-        (0..IN_FLIGHT).for_each(|slot| self.replied(slot, dead));
+        for slot in 0..IN_FLIGHT {
+            self.replied(slot, dead);
+        }
         self.protocol.flush(dead, &mut self.local);
         for node in self.local.others.iter() {
             self.local.outbox.put(node, Message::short(Kind::Flushed, Tx::default(), &[dead]));

@@ -73,7 +73,8 @@ fn ranged(Spread { median, min, max, .. }: Spread, digits: usize) -> String {
 
 pub(super) fn tables(out: &mut impl Write, sweeps: &[Sweep], cases: &[Case]) -> io::Result<()> {
     for sweep in sweeps {
-        let (headings, [first, second]) = (COLUMNS.map(|(_, heading, _)| heading).join(" | "), compared(sweep));
+        let headings = COLUMNS.map(|(_, heading, _)| heading).join(" | ");
+        let [first, second] = compared(sweep);
         writeln!(out, "\n{}: Skeen / Ordain; counts and times are for one transaction\n", sweep.name)?;
         writeln!(out, "| nodes | {headings} | ratio of {first} | ratio of {second} |")?;
         writeln!(out, "{}|", "|---".repeat(COLUMNS.len() + 3))?;
@@ -133,7 +134,8 @@ pub(super) fn plot(sweeps: &[Sweep]) -> String {
             }
         };
         let mut curves: Vec<Curve> = (1..).zip(saturated(sweeps).zip(names)).map(curve).collect();
-        let (name, points) = ("above this, Ordain is ahead".to_owned(), vec![(2.0, 1.0), (f64::from(NODES), 1.0)]);
+        let name = "above this, Ordain is ahead".to_owned();
+        let points = vec![(2.0, 1.0), (f64::from(NODES), 1.0)];
         curves.push(Curve { name, colour: 0, is_dashed: true, points, ranges: Vec::new() });
         Panel { title, is_logarithmic: false, curves }
     };

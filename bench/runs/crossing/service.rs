@@ -104,7 +104,8 @@ impl Service {
 
     fn ask(&mut self) -> Result<(), Failure> {
         while let Some(&tx) = self.backlog.last() {
-            let (mut ids, mut len) = ([NodeId::default(); NODES as usize], 0);
+            let mut ids = [NodeId::default(); NODES as usize];
+            let mut len = 0;
             for node in tx.participants().iter() {
                 ids[len] = participant(self.trial, node);
                 len += 1;
@@ -152,7 +153,8 @@ fn participant(trial: u32, node: u8) -> NodeId {
 impl Protocol for Service {
     fn begin(&mut self, tx: Tx, local: &mut Local) -> Result<(), Failure> {
         if self.load.is_content_first {
-            let (others, content) = (tx.participants().and(local.others), local.contents.get(tx).ok_or("no content")?);
+            let others = tx.participants().and(local.others);
+            let content = local.contents.get(tx).ok_or("no content")?;
             others
                 .iter()
                 .for_each(|node| local.outbox.put(node, Message { kind: Kind::Content, tx, order: &[], content }));
@@ -201,7 +203,9 @@ impl Protocol for Service {
     }
 
     fn flush(&mut self, dead: u8, local: &mut Local) {
-        (0..IN_FLIGHT).for_each(|slot| self.confirm(slot, dead));
+        for slot in 0..IN_FLIGHT {
+            self.confirm(slot, dead);
+        }
         for (tx, content) in local.contents.of(dead) {
             for node in tx.participants().and(local.others).iter() {
                 local.outbox.put(node, Message { kind: Kind::Content, tx, order: &[], content });

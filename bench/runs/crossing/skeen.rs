@@ -45,7 +45,8 @@ pub(super) struct Skeen {
 
 impl Skeen {
     pub(super) fn new() -> Self {
-        let (rows, queue) = (vec![Stamped::default(); ROWS], VecDeque::with_capacity(ROWS));
+        let rows = vec![Stamped::default(); ROWS];
+        let queue = VecDeque::with_capacity(ROWS);
         Self { clock: 0, rows, queue, ballots: Default::default() }
     }
 
@@ -64,7 +65,8 @@ impl Skeen {
         if !ballot.awaited.has(node) {
             return;
         }
-        (ballot.awaited, ballot.largest) = (ballot.awaited.without(node), ballot.largest.max(proposal));
+        ballot.awaited = ballot.awaited.without(node);
+        ballot.largest = ballot.largest.max(proposal);
         let Ballot { tx, awaited, largest } = *ballot;
         if awaited.is_empty() {
             announce(tx, largest, local);
@@ -102,7 +104,8 @@ impl Protocol for Skeen {
     }
 
     fn receive(&mut self, from: u8, message: Message<'_>, local: &mut Local) -> Result<(), Failure> {
-        let (tx, stamp) = (message.tx, u64::from_le_bytes(message.order.try_into()?));
+        let tx = message.tx;
+        let stamp = u64::from_le_bytes(message.order.try_into()?);
         self.clock = self.clock.max(stamp >> NODE_BITS);
         match message.kind {
             Kind::Content => {
@@ -124,7 +127,9 @@ impl Protocol for Skeen {
     }
 
     fn flush(&mut self, dead: u8, local: &mut Local) {
-        (0..IN_FLIGHT).for_each(|slot| self.count(slot, dead, 0, local));
+        for slot in 0..IN_FLIGHT {
+            self.count(slot, dead, 0, local);
+        }
         for row in self.rows.iter().filter(|row| row.is_final && row.tx.host() == dead) {
             announce(row.tx, row.stamp, local);
         }

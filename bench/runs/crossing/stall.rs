@@ -51,7 +51,8 @@ impl Case {
         };
         let d_ms = rig.d_ms()?;
         let outcome = rig.run(self.side, &plan)?;
-        let (warm, crash) = (outcome.course.warm, outcome.course.crash);
+        let warm = outcome.course.warm;
+        let crash = outcome.course.crash;
         let is_apart = |done: &Finished| plan.victim().is_none_or(|dead| !done.tx.participants().has(dead));
         let [.., before] = outcome.latencies_us(|done| is_apart(done) && done.due >= warm && done.at < crash);
         let [.., longest] = outcome.latencies_us(|done| is_apart(done) && done.at >= crash);

@@ -34,7 +34,8 @@ impl World {
     /// Plays a random schedule until nothing is left to do. The victim dies at step `death`, and part of what it has
     /// sent is lost.
     fn play(seed: u64, death: Option<u32>) -> Self {
-        let (mut rng, nodes) = (Rng::with_seed(seed), usize::from(NODES));
+        let mut rng = Rng::with_seed(seed);
+        let nodes = usize::from(NODES);
         let plan = plan(2.0 + 8.0 * rng.f64());
         let replicas = (0..NODES).map(|me| Replica::new(me, Skeen::new(), seed.is_multiple_of(2))).collect();
         let mut world = Self { replicas, wires: vec![VecDeque::new(); nodes * nodes], living: Nodes::ALL };
@@ -45,7 +46,8 @@ impl World {
                     wire.truncate(rng.usize(..=wire.len()));
                 }
             }
-            let (me, from) = (rng.u8(..NODES), rng.u8(..NODES));
+            let me = rng.u8(..NODES);
+            let from = rng.u8(..NODES);
             let replica = &mut world.replicas[usize::from(me)];
             if let Some(datagram) = world.wires[usize::from(from) * nodes + usize::from(me)].pop_front()
                 && world.living.has(me)
@@ -110,7 +112,9 @@ fn sizes_have_their_average_and_each_draw_its_nodes() {
     let mut rng = Rng::with_seed(1);
     let mut draw = |plan: Plan| {
         let mut drawn = [0_u32; NODES as usize];
-        (0..10_000).flat_map(|_| plan.others(9, &mut rng).iter()).for_each(|node| drawn[usize::from(node)] += 1);
+        for node in (0..10_000).flat_map(|_| plan.others(9, &mut rng).iter()) {
+            drawn[usize::from(node)] += 1;
+        }
         drawn
     };
     assert_eq!(draw(plan(10.0))[..], [[10_000; 9].as_slice(), &[0]].concat());
@@ -124,14 +128,22 @@ fn sizes_have_their_average_and_each_draw_its_nodes() {
 
 #[test]
 fn link_retransmits_what_was_lost_and_refuses_what_was_altered() {
-    let (sender, receiver, between) = (link::bind().unwrap(), link::bind().unwrap(), link::bind().unwrap());
-    let (key, to) = (ClusterKey::from_bytes([7; 32]), receiver.local());
+    let sender = link::bind().unwrap();
+    let receiver = link::bind().unwrap();
+    let between = link::bind().unwrap();
+    let key = ClusterKey::from_bytes([7; 32]);
+    let to = receiver.local();
     let addresses = [sender.local(), between.local()];
-    let (mut sender, mut receiver) = (Link::new(0, sender, &addresses, &key), Link::new(1, receiver, &addresses, &key));
-    let (first, second) = (Nodes::default().with(0), Nodes::default().with(1));
+    let mut sender = Link::new(0, sender, &addresses, &key);
+    let mut receiver = Link::new(1, receiver, &addresses, &key);
+    let first = Nodes::default().with(0);
+    let second = Nodes::default().with(1);
     let arrives = |fd: BorrowedFd<'_>| poll::readable(fd, clock::monotonic().plus(Span::secs(10))).unwrap();
-    let (mut outbox, mut taken) = (Outbox::new(false), Vec::new());
-    (1..=3).for_each(|number| outbox.put(1, Message::short(Kind::Reply, Tx(number), &[])));
+    let mut outbox = Outbox::new(false);
+    let mut taken = Vec::new();
+    for number in 1..=3 {
+        outbox.put(1, Message::short(Kind::Reply, Tx(number), &[]));
+    }
     let mut now = LocalTime::new(1);
     for (altered, expected) in [(Some(1), &[1][..]), (None, &[1, 2, 3])] {
         sender.flush(now, second, &mut outbox).unwrap();

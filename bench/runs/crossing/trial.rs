@@ -41,7 +41,8 @@ pub(super) fn run<P: Protocol + Send>(
     protocol: impl Fn(u8) -> Result<P, Failure>,
 ) -> Result<TrialResult, Failure> {
     let sockets = (0..NODES).map(|_| link::bind()).collect::<Result<Vec<_>, _>>()?;
-    let (addresses, key): (Vec<_>, _) = (sockets.iter().map(|socket| socket.local()).collect(), keys::generate()?);
+    let addresses: Vec<_> = sockets.iter().map(|socket| socket.local()).collect();
+    let key = keys::generate()?;
     let mut nodes = Vec::new();
     for (me, socket) in (0..).zip(sockets) {
         nodes.push(Node::new(me, protocol(me)?, Link::new(me, socket, &addresses, &key), *plan));

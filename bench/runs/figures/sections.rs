@@ -107,7 +107,8 @@ fn production(run: &Run<'_>) -> Text {
     let rows = cases.map(|(mode, label)| row(label, &measure(mode)?, &[("per_s", 1.0), ("cpu_ns", 1e3)]));
     let rates = table("after a transaction is ordered | transactions a second | CPU time of each, us", rows)?;
     let light = measure("light")?;
-    let (answer, subscriber) = (cell(&light, "answer_p50_us", 1e3)?, cell(&light, "subscriber_p50_us", 1e3)?);
+    let answer = cell(&light, "answer_p50_us", 1e3)?;
+    let subscriber = cell(&light, "subscriber_p50_us", 1e3)?;
     let latency = format!(
         "One at a time, at up to 1,000 a second, the median latency is {answer} ms to the answer, and {subscriber} ms \
          to a subscriber."
@@ -145,8 +146,10 @@ fn peak(run: &Run<'_>) -> Text {
 }
 
 fn peers(run: &Run<'_>) -> Text {
-    let (redis, corosync) = (Redis::start()?, Corosync::start()?);
-    let (stretch, seconds) = (run.stretch, std::time::Duration::from_nanos(run.stretch.get()).as_secs_f64());
+    let redis = Redis::start()?;
+    let corosync = Corosync::start()?;
+    let stretch = run.stretch;
+    let seconds = std::time::Duration::from_nanos(run.stretch.get()).as_secs_f64();
     let in_redis = |asked, pipelined| {
         redis.run(asked, pipelined, Span::new(stretch.get() / 10)).and_then(|_| redis.run(asked, pipelined, stretch))
     };
@@ -156,7 +159,8 @@ fn peers(run: &Run<'_>) -> Text {
         Ok(metrics)
     };
     let in_corosync = || {
-        let (large, small) = (corosync.run(1_024, 0, seconds)?, corosync.run(64, 0, seconds)?);
+        let large = corosync.run(1_024, 0, seconds)?;
+        let small = corosync.run(64, 0, seconds)?;
         Ok(if large["per_s"] > small["per_s"] { large } else { small })
     };
     let nats = jetstream::version().ok_or("nats-server names no version")?.replace("nats-server: v", "");
@@ -213,7 +217,8 @@ fn crashes(run: &Run<'_>) -> Text {
         restart::fill(&cluster, run.args.records)?;
         restart::power_cut(&mut cluster, dir.path())
     })?;
-    let (records, first) = (records(run), cell(&cuts, "first_answer_ms", 1e3)?);
+    let records = records(run);
+    let first = cell(&cuts, "first_answer_ms", 1e3)?;
     let cut =
         format!("After a power cut with {records} records, the first new answer comes {first} s after the restart.");
     Ok(format!("{pauses}\n\n{}", wrap(&cut)))
@@ -228,7 +233,8 @@ fn latency(run: &Run<'_>) -> Text {
     let mut marks = Vec::new();
     for _ in 0..3 {
         let cluster = &mut Cluster::start(3, &[PARK])?;
-        let (dir, server_log) = (cluster.config().with_file_name(""), cluster.stats(1).with_file_name("server-1.hlog"));
+        let dir = cluster.config().with_file_name("");
+        let server_log = cluster.stats(1).with_file_name("server-1.hlog");
         let command = |words: &str| {
             let mut command = process::command(ordain());
             command.args(words.split(' ')).current_dir(&dir);
@@ -268,7 +274,8 @@ fn overload(run: &Run<'_>) -> Text {
     let rows = all.map(|((times, control), runs)| {
         let has_latency = runs.iter().all(|run| run["ordered_per_s"] > 0.0);
         let p99 = if has_latency { cell(&runs, "latency_p99_us", 1e3)? } else { "none".to_owned() };
-        let (ordered, unanswered) = (cell(&runs, "ordered_per_s", 1.0)?, cell(&runs, "unanswered", 1.0)?);
+        let ordered = cell(&runs, "ordered_per_s", 1.0)?;
+        let unanswered = cell(&runs, "unanswered", 1.0)?;
         Ok(format!("{times} | {control} | {ordered} | {p99} | {unanswered}"))
     });
     table("offered, times the capacity | flow control | ordered a second | their p99, ms | unanswered", rows)
@@ -276,7 +283,9 @@ fn overload(run: &Run<'_>) -> Text {
 
 fn networks(run: &Run<'_>) -> Text {
     let mut args = run.args.clone();
-    (args.only, args.rounds, args.before) = (vec![NetworksPart::Distance], Some(run.rounds), None);
+    args.only = vec![NetworksPart::Distance];
+    args.rounds = Some(run.rounds);
+    args.before = None;
     let found = Value::Object(networks::run(&args)?.metrics);
     let rows = [1, 20, 100, 200].map(|ms| {
         let at = |metric| format!("/cases/round_trip_{ms}ms/{metric}");
@@ -322,8 +331,10 @@ fn postgres(run: &Run<'_>) -> Text {
 }
 
 fn crossing(run: &Run<'_>) -> Text {
-    let (mut args, plot) = (run.args.clone(), tempfile::NamedTempFile::new()?);
-    (args.rounds, args.plot) = (Some(run.rounds), Some(plot.path().to_owned()));
+    let mut args = run.args.clone();
+    let plot = tempfile::NamedTempFile::new()?;
+    args.rounds = Some(run.rounds);
+    args.plot = Some(plot.path().to_owned());
     let found = Value::Object(crossing::run(&args)?.metrics);
     let of = |list: &str, is_meant: &dyn Fn(&Value) -> bool, pointer: &str| {
         let meant = found[list].as_array().and_then(|all| all.iter().find(|it| is_meant(it)));
@@ -334,7 +345,8 @@ fn crossing(run: &Run<'_>) -> Text {
         let ratio = |sweep: &str, metric| {
             of("table", &|it| it["sweep"] == sweep && it["nodes"] == *nodes, &format!("/ordain_to_skeen/{metric}"))
         };
-        let (paper, batched) = (ratio("paper", "per_s")?, ratio("batched", "per_s")?);
+        let paper = ratio("paper", "per_s")?;
+        let batched = ratio("batched", "per_s")?;
         Ok(format!("{nodes} | {paper} | {batched} | {}", ratio("idle", "latency_p50_us")?))
     });
     let ratios =
@@ -364,7 +376,8 @@ fn crossing(run: &Run<'_>) -> Text {
 
 fn case2(run: &Run<'_>) -> Text {
     let (found, plot) = case2::brief(run.args)?;
-    let (misses, judged) = (whole(number(&found, "/found")?), whole(number(&found, "/judged")?));
+    let misses = whole(number(&found, "/found")?);
+    let judged = whole(number(&found, "/judged")?);
     let sentence = wrap(&format!(
         "At up to 80 % of the peak rate, {misses} of {judged} deliveries were misses. With 95 % confidence, their share \
          is below {:.1e}.",
@@ -381,7 +394,8 @@ fn clock(run: &Run<'_>) -> Text {
         if of("samples")? < 1.0 || of("eps_us/p99")? <= 0.0 {
             return Err("no clock was trusted".into());
         }
-        let (error, bound) = (rounded(of("error_us/p99")?), rounded(of("eps_us/p99")?));
+        let error = rounded(of("error_us/p99")?);
+        let bound = rounded(of("eps_us/p99")?);
         Ok(format!("{label} | {error} | {bound} | {} | {}", whole(of("samples")?), whole(of("violations")?)))
     });
     table("load | p99 of the error, us | p99 of its bound, us | samples | samples beyond the bound", rows)

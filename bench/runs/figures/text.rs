@@ -9,7 +9,8 @@ const COLUMNS: usize = 120;
 
 /// Replaces what stands between the marks of the region `name`.
 pub(super) fn rewrite(page: &str, name: &str, region: &str) -> Result<String, String> {
-    let (begin, end) = (format!("<!-- figures: {name} -->\n"), format!("<!-- end of figures: {name} -->\n"));
+    let begin = format!("<!-- figures: {name} -->\n");
+    let end = format!("<!-- end of figures: {name} -->\n");
     let parts = page.split_once(&begin).and_then(|(before, rest)| Some((before, rest.split_once(&end)?)));
     match parts {
         Some((before, (old, after))) if !old.contains("<!--") && !after.contains(&begin) => {

@@ -28,7 +28,9 @@ const BULK: usize = 1 << 20;
 pub(super) fn measure(dir: &Path, rate: u32, duration: Span) -> Result<Metrics, Failure> {
     let mut data = vec![0; FILE_BYTES];
     fastrand::Rng::with_seed(1).fill(&mut data[..BULK]);
-    (BULK..FILE_BYTES).step_by(BULK).for_each(|at| data.copy_within(..BULK, at));
+    for at in (BULK..FILE_BYTES).step_by(BULK) {
+        data.copy_within(..BULK, at);
+    }
     let create = |id: u8| -> io::Result<File> {
         let file = File::create(dir.join(id.to_string()))?;
         file.write_all_at(&data, 0)?;

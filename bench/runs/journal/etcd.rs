@@ -58,9 +58,11 @@ pub(crate) fn measure(dir: &Path, rate: u32, duration: Span) -> Result<Metrics, 
     open(&mut connections[..1], rate, warmup)?;
     let light = open(&mut connections[..1], rate, duration)?;
     closed(&mut connections, warmup)?;
-    let (meter, since) = (Meter::start(members.iter().map(Process::pid).collect()), clock::monotonic());
+    let meter = Meter::start(members.iter().map(Process::pid).collect());
+    let since = clock::monotonic();
     let answered = closed(&mut connections, duration)?;
-    let (took, (own_us, servers_us)) = (clock::monotonic().since(since), meter.used_us());
+    let took = clock::monotonic().since(since);
+    let (own_us, servers_us) = meter.used_us();
     Ok(Metrics::from([
         ("ordered_per_s", answered * 1e9 / count(took.get())),
         ("cpu_us", (own_us + servers_us) / answered),
@@ -79,7 +81,8 @@ fn start(dir: &Path) -> Result<(Vec<Process>, u16), Failure> {
     let all: Vec<String> = (0..n).map(|at| format!("m{at}={}", url(base + n + at))).collect();
     let mut members = Vec::new();
     for at in 0..n {
-        let (client, peer) = (url(base + at), url(base + n + at));
+        let client = url(base + at);
+        let peer = url(base + n + at);
         let mut command = process::command("etcd");
         command.args(["--name", &format!("m{at}"), "--initial-cluster", &all.join(",")]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
@@ -115,8 +118,10 @@ fn metrics_page(port: u16) -> io::Result<String> {
 
 /// Sends `rate` puts a second. Returns their latencies, sorted.
 fn open(connections: &mut [Connection], rate: u32, duration: Span) -> Result<Vec<Span>, Failure> {
-    let (mut due, mut took) = (clock::monotonic(), Vec::new());
-    let (until, mut rng) = (due.plus(duration), fastrand::Rng::with_seed(due.get()));
+    let mut due = clock::monotonic();
+    let mut took = Vec::new();
+    let until = due.plus(duration);
+    let mut rng = fastrand::Rng::with_seed(due.get());
     while due < until {
         if clock::monotonic() >= due && connections[0].waiting.len() < IN_FLIGHT {
             connections[0].put();
@@ -135,10 +140,13 @@ fn open(connections: &mut [Connection], rate: u32, duration: Span) -> Result<Vec
 
 /// Keeps every connection's window full, and then waits for the rest. Returns the number of answers.
 fn closed(connections: &mut [Connection], duration: Span) -> Result<f64, Failure> {
-    let (until, mut took) = (clock::monotonic().plus(duration), Vec::new());
+    let until = clock::monotonic().plus(duration);
+    let mut took = Vec::new();
     while clock::monotonic() < until {
         for connection in &mut *connections {
-            (connection.waiting.len()..IN_FLIGHT).for_each(|_| connection.put());
+            for _ in connection.waiting.len()..IN_FLIGHT {
+                connection.put();
+            }
         }
         exchange(connections, until, &mut took)?;
     }
@@ -208,12 +216,14 @@ impl Connection {
     }
 
     fn receive(&mut self, took: &mut Vec<Span>) -> Result<(), Failure> {
-        let (mut input, mut buffer) = (std::mem::take(&mut self.input), [0; 16_384]);
+        let mut input = std::mem::take(&mut self.input);
+        let mut buffer = [0; 16_384];
         match self.stream.read(&mut buffer)? {
             0 => return Err("etcd closed a connection".into()),
             len => input.extend_from_slice(&buffer[..len]),
         }
-        let (now, mut rest) = (clock::monotonic(), &input[..]);
+        let now = clock::monotonic();
+        let mut rest = &input[..];
         while let Some((&[l0, l1, l2, kind, flags, stream @ ..], after)) = rest.split_first_chunk::<HEADER_LEN>()
             && let Some((body, after)) = after.split_at_checked(usize::try_from(u32::from_be_bytes([0, l0, l1, l2]))?)
         {

@@ -70,9 +70,11 @@ pub(super) fn ms(span: Span) -> f64 {
 
 /// Orders a little more than `records` transactions.
 pub(crate) fn fill(cluster: &Cluster, records: u64) -> Result<(), Failure> {
-    let (mut generator, until) = (load::generator(cluster, PLAIN)?, clock::monotonic().plus(FILL_MAX));
+    let mut generator = load::generator(cluster, PLAIN)?;
+    let until = clock::monotonic().plus(FILL_MAX);
     // A journal notes deliveries only along with later frames, so recovery stops short by what was in flight last.
-    let (wanted, mut ordered) = (records + u64::try_from(PLAIN.sessions * WINDOW)?, 0);
+    let wanted = records + u64::try_from(PLAIN.sessions * WINDOW)?;
+    let mut ordered = 0;
     while ordered < wanted {
         if clock::monotonic() >= until {
             return Err(format!("only {ordered} transactions were ordered in time: give fewer --records").into());
@@ -125,9 +127,11 @@ fn recovered(log: &str) -> Option<Metrics> {
 
 /// Cuts the power of all servers under load. `dir` has their journals.
 pub(crate) fn power_cut(cluster: &mut Cluster, dir: &Path) -> Result<Metrics, Failure> {
-    let (path, addresses) = (cluster.config().with_file_name("trace"), cluster.addresses().clone());
+    let path = cluster.config().with_file_name("trace");
+    let addresses = cluster.addresses().clone();
     let (report, times) = std::thread::scope(|scope| {
-        let ((begin, begun), path) = (mpsc::channel(), &path);
+        let (begin, begun) = mpsc::channel();
+        let path = &path;
         let loading = scope.spawn(move || {
             let trace = Output::plan("trace", path, Kind::Trace).map_err(|error| error.to_string())?;
             let begin = || begin.send(()).unwrap_or_default();
@@ -137,7 +141,8 @@ pub(crate) fn power_cut(cluster: &mut Cluster, dir: &Path) -> Result<Metrics, Fa
         let times = begun.recv().map_err(Failure::from).and_then(|()| cut(cluster, dir));
         (loading.join(), times)
     });
-    let (report, (cut_at, started_at)) = (report.map_err(|_| "the load panicked")??, times?);
+    let report = report.map_err(|_| "the load panicked")??;
+    let (cut_at, started_at) = times?;
     let judged = check(&[Trace::open(&path)?], Options::default())?;
     if !judged.verified() {
         return Err(format!("the order is broken after a power cut: {:?}", judged.contradictions).into());

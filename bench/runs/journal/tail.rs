@@ -30,16 +30,21 @@ const WORST: usize = 5;
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let (size, longest) = if args.quick { ("48MiB", Span::secs(100)) } else { ("256MiB", Span::secs(1_200)) };
-    let (dir, rate) = (scratch(&args.disk()?)?, f64::from(args.rate.unwrap_or(100_000)));
-    let (entries, parts) = (args.records.to_string(), (2 * args.records).to_string());
+    let dir = scratch(&args.disk()?)?;
+    let rate = f64::from(args.rate.unwrap_or(100_000));
+    let entries = args.records.to_string();
+    let parts = (2 * args.records).to_string();
     let settings = [("journal.size", size), ("ledger.retain_entries", &entries), ("ledger.retain_parts", &parts)];
     let cluster = start(dir.path(), true, &settings)?;
     fill(&cluster, args.records)?;
-    let (gauges, probe) = (Gauges::open(&cluster)?, File::create(dir.path().join("probe"))?);
+    let gauges = Gauges::open(&cluster)?;
+    let probe = File::create(dir.path().join("probe"))?;
     let mut generator = load::generator(&cluster, PLAIN)?;
     let _warm_up = second(&mut generator, rate, &gauges, &probe)?;
 
-    let (since, before, mut seconds) = (clock::monotonic(), gauges.sum("journal_checkpoints"), Vec::new());
+    let since = clock::monotonic();
+    let before = gauges.sum("journal_checkpoints");
+    let mut seconds = Vec::new();
     let checkpoints = || (gauges.sum("journal_checkpoints") - before) / f64::from(SERVERS);
     while checkpoints() < CHECKPOINTS && clock::monotonic() < since.plus(longest) {
         let mut metrics = second(&mut generator, rate, &gauges, &probe)?;
@@ -68,7 +73,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
 
 /// One second of load. The times are the longest in it.
 fn second(generator: &mut Generator, rate: f64, gauges: &Gauges, probe: &File) -> Result<Metrics, Failure> {
-    let (before, phase) = (gauges.troubles(), Phase { rate, warmup: Span::default(), duration: Span::secs(1) });
+    let before = gauges.troubles();
+    let phase = Phase { rate, warmup: Span::default(), duration: Span::secs(1) };
     let ((report, stall), watched) = thread::scope(|scope| {
         let (running, ended) = mpsc::channel();
         let watching = scope.spawn(move || watch(gauges, probe, &ended));
@@ -76,7 +82,8 @@ fn second(generator: &mut Generator, rate: f64, gauges: &Gauges, probe: &File) -
         drop(running);
         (loaded, watching.join())
     });
-    let (report, troubles) = (report?, gauges.troubles().since(before));
+    let report = report?;
+    let troubles = gauges.troubles().since(before);
     let mut metrics = watched.map_err(|_| "the disk's probe panicked")??;
     metrics.extend([
         ("wait_ms", report.latency_us.max / 1e3),
@@ -94,7 +101,9 @@ fn second(generator: &mut Generator, rate: f64, gauges: &Gauges, probe: &File) -
 
 /// The stats files are up to 50 ms old, so two checkpoints in a row may seem to overlap for that long.
 fn watch(gauges: &Gauges, probe: &File, ended: &Receiver<()>) -> io::Result<Metrics> {
-    let (mut sync, mut at_once, mut overlap) = (Span::default(), 0.0, 0.0);
+    let mut sync = Span::default();
+    let mut at_once = 0.0;
+    let mut overlap = 0.0;
     while ended.recv_timeout(PROBE_EVERY) == Err(RecvTimeoutError::Timeout) {
         let since = clock::monotonic();
         probe.write_all_at(&[1; 4096], 0)?;

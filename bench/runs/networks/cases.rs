@@ -105,9 +105,12 @@ fn add_ratio(metrics: &mut Metrics, name: &'static str, of: &str, to: &str) {
 fn distance(rig: &Rig<'_>, round_trip: Span, client_ms: f64, metrics: &mut Metrics) -> Result<(), Failure> {
     let gauges = Gauges::open(&rig.cluster)?;
     let resent = || gauges.sum("frames_again") + gauges.sum("frames_relayed");
-    let (resent_before, epochs_before, d_before) = (resent(), gauges.most("epochs"), gauges.most("d_ns"));
+    let resent_before = resent();
+    let epochs_before = gauges.most("epochs");
+    let d_before = gauges.most("d_ns");
     let (report, stall) = with_longest_stall(|| rig.load("load", "--rate 1000 --warmup 1s --duration 3s")?.report());
-    let (report, changes) = (report?, gauges.most("epochs") - epochs_before);
+    let report = report?;
+    let changes = gauges.most("epochs") - epochs_before;
     let above_ms = report.median_ms() - client_ms;
     let d_ms = d_before.min(gauges.most("d_ns")) / 1e6;
     // A stall explains a change if it makes a datagram later than D allows.
@@ -200,7 +203,8 @@ fn loss(rig: &mut Rig<'_>, metrics: &mut Metrics) -> Result<(), Failure> {
 /// The records a second that a reader gets from server 1 within three seconds; `None` if it gives up.
 fn read(rig: &Rig<'_>, loss: f64) -> Result<Option<f64>, Failure> {
     rig.wan.set(&[CLIENTS], &[1], Span::new(NEAR.get() / 2), loss)?;
-    let (limit, begun) = (RECORDS / 2, clock::monotonic());
+    let limit = RECORDS / 2;
+    let begun = clock::monotonic();
     let query =
         format!("query stream --config ordain.toml --server 1 --from {} --limit {limit}", rig.ordered() - limit);
     let (records, has_failed) = rig.command("records", &query)?.output(Span::secs(3))?;
@@ -222,7 +226,8 @@ fn rejoin(
     within(WAIT_MAX, "the crash to be noticed", || rig.witness.value("safe_to_stop") == 0)?;
     set_round_trip(rig.wan, NEAR, loss)?;
     rig.wait_ordered(10_000)?;
-    let (ordered, begun) = (rig.ordered(), clock::monotonic());
+    let ordered = rig.ordered();
+    let begun = clock::monotonic();
     rig.cluster.restart(3)?;
     let has_ended = process::wait_for(limit, || rig.witness.value("safe_to_stop") == 1 && rig.cluster.is_whole());
     let took = clock::monotonic().since(begun);

@@ -55,7 +55,8 @@ pub(super) fn measure(before: &Path, capacity: f64, args: &Args, samples: &mut S
     let duration = Span::millis(if args.quick { 500 } else { 800 });
     let loads = [("1,000/s", 1_000.0, vec![("engine.waiting", "park")]), ("80 %", capacity * 0.8, slowed(&[]))];
     for (name, rate, settings) in loads {
-        let (mut old, mut new) = (Side::start(Some(before), &settings)?, Side::start(None, &settings)?);
+        let mut old = Side::start(Some(before), &settings)?;
+        let mut new = Side::start(None, &settings)?;
         for pair in 0..IN_A_ROUND {
             let (was, is) = if pair % 2 == 0 {
                 let was = old.ask(rate, duration)?;
@@ -90,7 +91,8 @@ pub(super) fn count_instructions(before: Option<&Path>, samples: &mut Samples) -
 fn places(pairs: usize) -> Option<(usize, usize)> {
     // The number of ratios below the median is binomial, like the number of heads in coin tosses.
     let mut ways = 0.5_f64.powi(i32::try_from(pairs).ok()?);
-    let (mut below, mut at) = (0.0, 0);
+    let mut below = 0.0;
+    let mut at = 0;
     while below + ways <= 0.025 {
         below += ways;
         ways *= count((pairs - at) as u64) / count(at as u64 + 1);
@@ -103,11 +105,13 @@ fn places(pairs: usize) -> Option<(usize, usize)> {
 pub(super) fn judge(samples: &Samples, targets: &mut Targets) {
     for name in ["1,000/s", "80 %"] {
         for (metric, people) in COMPARED {
-            let (of, metric) = (format!("{PAIRS} at {name}"), format!("{metric}_ratio"));
+            let of = format!("{PAIRS} at {name}");
+            let metric = format!("{metric}_ratio");
             let mut ratios: Vec<f64> = samples.each(&of, &metric).collect();
             ratios.sort_by(f64::total_cmp);
             let Some((low, high)) = places(ratios.len()) else { continue };
-            let (low, high) = (ratios[low], ratios[high]);
+            let low = ratios[low];
+            let high = ratios[high];
             let found = Spread::of(ratios);
             let value = json!({
                 "found": found, "median_from": round(low), "median_to": round(high), "target": "1 lies between",

@@ -46,7 +46,8 @@ pub(super) fn measure(capacity: f64, args: &Args, samples: &mut Samples) -> Resu
     let troubles = gauges.troubles().since(before);
     let others = |asked: &[Asked]| level(asked.iter().filter(|asked| asked.client > 0), SETTLE, until);
     let served = |level: crate::support::settling::Level| level.ordered_per_s / level.offered_per_s;
-    let (before_it, beside_it) = (others(&calm), others(&flooded));
+    let before_it = others(&calm);
+    let beside_it = others(&flooded);
     let greedy = level(flooded.iter().filter(|asked| asked.client == 0), SETTLE, until);
     samples.add(
         OF,

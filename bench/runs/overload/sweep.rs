@@ -150,7 +150,9 @@ impl Kind {
         let row = |load: f64| {
             let at = self.point(load);
             let of = |name: &str| samples.spread(&at, name);
-            let (ordered, p50, p99) = (of("ordered_per_s"), of("latency_p50_ms"), of("latency_p99_ms"));
+            let ordered = of("ordered_per_s");
+            let p50 = of("latency_p50_ms");
+            let p99 = of("latency_p99_ms");
             let control = if self.is_controlled { "on" } else { "off" };
             format!(
                 "| {} | {control} | {load} | {:.0} ({:.0} to {:.0}) | {:.2} | {} | {} ({} to {}) | {} | {} |",

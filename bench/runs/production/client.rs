@@ -60,7 +60,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let modes =
         [("sends", Mode::Sends), ("subscribers", Mode::Subscribers), ("calls", Mode::Calls), ("light", Mode::Light)];
     let mode = modes.into_iter().find(|(name, _)| name == mode).ok_or("there is no such mode")?.1;
-    let (cluster, (delays, delivered)) = (Connector::new(servers, &Identity::read(key.as_ref())?)?, mpsc::channel());
+    let cluster = Connector::new(servers, &Identity::read(key.as_ref())?)?;
+    let (delays, delivered) = mpsc::channel();
     thread::scope(|scope| {
         let participants = thread::Builder::new().name("participants".to_owned()).spawn_scoped(scope, || {
             let ended = if mode == Mode::Sends { Ok(()) } else { participate(&cluster, mode, &delays) };
@@ -121,20 +122,24 @@ struct TxHost {
 fn send(cluster: &Connector, mode: Mode, delivered: &Receiver<u64>) -> Result<(), Failure> {
     let in_flight_max = if mode == Mode::Calls { 4_096 } else { 8_192 };
     let options = Options { in_flight_max, participants_max: 2, timeout: TIMEOUT, ..Options::default() };
-    let (client, asker) =
-        (cluster.connect(options)?, (mode == Mode::Calls).then(|| cluster.outcomes(None)).transpose()?);
-    let (first_id, data) = (u128::from_le_bytes(TxId::random()?.bytes()), [0x5a; DATA_BYTES]);
+    let client = cluster.connect(options)?;
+    let asker = (mode == Mode::Calls).then(|| cluster.outcomes(None)).transpose()?;
+    let first_id = u128::from_le_bytes(TxId::random()?.bytes());
+    let data = [0x5a; DATA_BYTES];
     let mut host = TxHost { mode, client, asker, first_id, data, sent: 0, placed: 0, outcomes: 0 };
     // Subscribers may be one window behind.
     let window = in_flight_max as u64 * if mode == Mode::Subscribers { 2 } else { 1 };
     for line in io::stdin().lines() {
-        let (began, before, mut answers) = (now_ns(), host.sent, Vec::new());
+        let began = now_ns();
+        let before = host.sent;
+        let mut answers = Vec::new();
         let end = began + line?.parse::<u64>()? * 1_000_000;
         while now_ns() < end || host.finished() < host.sent {
             if ENDS.load(Relaxed) || now_ns() > end + TIMEOUT.get() {
                 return Err("the participants have not read all".into());
             }
-            let (start, is_light) = (now_ns(), mode == Mode::Light);
+            let start = now_ns();
+            let is_light = mode == Mode::Light;
             while start < end && host.sent - host.finished() < if is_light { 1 } else { window } && host.submit(start) {
             }
             host.collect()?;
@@ -146,7 +151,8 @@ fn send(cluster: &Connector, mode: Mode, delivered: &Receiver<u64>) -> Result<()
                 thread::park_timeout(std::time::Duration::from_nanos((start + 1_000_000).saturating_sub(now_ns())));
             }
         }
-        let (count, took) = (host.sent - before, now_ns() - began);
+        let count = host.sent - before;
+        let took = now_ns() - began;
         writeln!(io::stdout(), "{count} {took} {} {}", median(answers), median(delivered.try_iter().collect()))?;
     }
     Ok(())

@@ -40,7 +40,8 @@ pub(crate) fn version() -> Option<String> {
 
 /// The rate of a fresh cluster with its files under `dir`, after a warm-up.
 pub(crate) fn sustained(dir: &Path, stretch: Span) -> Result<Metrics, Failure> {
-    let (mut cluster, millis) = (JetStream::start(dir)?, stretch.get() / 1_000_000);
+    let mut cluster = JetStream::start(dir)?;
+    let millis = stretch.get() / 1_000_000;
     cluster.turn(millis / 4)?;
     let turn = cluster.turn(millis)?;
     let cpu_us = (turn.servers + turn.clients) / turn.transactions / 1e3;
@@ -49,10 +50,12 @@ pub(crate) fn sustained(dir: &Path, stretch: Span) -> Result<Metrics, Failure> {
 
 impl JetStream {
     pub(super) fn start(under: &Path) -> Result<Self, Failure> {
-        let (dir, ports) = (scratch(under)?, Ports::reserve()?);
+        let dir = scratch(under)?;
+        let ports = Ports::reserve()?;
         let (port, route) = (|at: u16| ports.first() + 2 * at, |port: u16| format!("nats://127.0.0.1:{}", port + 1));
         let start = |at: u16| {
-            let (mut command, name) = (process::command("nats-server"), format!("s{at}"));
+            let mut command = process::command("nats-server");
+            let name = format!("s{at}");
             command.args(["--addr", "127.0.0.1", "--port", &port(at).to_string(), "--name", &name, "--jetstream"]);
             command.args(["--cluster_name", "bench", "--cluster", &route(port(at))]);
             command
@@ -60,7 +63,8 @@ impl JetStream {
                 .arg(dir.path().join(&name));
             Process::start(&mut command, &dir.path().join(name + ".log"))
         };
-        let (servers, mut connection) = ((0..3).map(start).collect::<Result<_, _>>()?, None);
+        let servers = (0..3).map(start).collect::<Result<_, _>>()?;
+        let mut connection = None;
         let stream = r#"{"name":"S","subjects":["s"],"num_replicas":3,"storage":"file","max_bytes":268435456}"#;
         process::wait_for(WAIT_MAX, || {
             let created = connect(port(0)).and_then(|mut first| {
@@ -80,8 +84,11 @@ impl JetStream {
 
     /// Publishes for so many milliseconds, and waits for all acknowledgements.
     pub(super) fn turn(&mut self, millis: u64) -> Result<Turn, Failure> {
-        let (meter, began) = (Meter::start(self.servers.iter().map(Process::pid).collect()), clock::monotonic());
-        let (before, mut acknowledged, mut burst) = (self.sent, self.sent, Vec::new());
+        let meter = Meter::start(self.servers.iter().map(Process::pid).collect());
+        let began = clock::monotonic();
+        let before = self.sent;
+        let mut acknowledged = self.sent;
+        let mut burst = Vec::new();
         let goes_on = || clock::monotonic().since(began).get() < millis * 1_000_000;
         while acknowledged < self.sent || goes_on() {
             if self.sent - acknowledged + BURST <= WINDOW && goes_on() {
@@ -100,7 +107,8 @@ impl JetStream {
                 acknowledged += 1;
             }
         }
-        let ((clients, servers), took) = (meter.used_us(), count(clock::monotonic().since(began).get()));
+        let (clients, servers) = meter.used_us();
+        let took = count(clock::monotonic().since(began).get());
         let transactions = count(self.sent - before);
         Ok(Turn { transactions, took, servers: servers * 1e3, clients: clients * 1e3, ..Turn::default() })
     }

@@ -94,7 +94,8 @@ impl Case {
     /// Twice the standard error of the first figure's ratio, as a share of it.
     fn error(self, today: &[Turn], other: &[Turn]) -> f64 {
         let ratio = |(a, b): (&Turn, &Turn)| (self.figures(&[*a])[0].1 / self.figures(&[*b])[0].1).ln();
-        let (ratios, n): (Vec<_>, _) = (today.iter().zip(other).map(ratio).collect(), count(today.len() as u64));
+        let ratios: Vec<_> = today.iter().zip(other).map(ratio).collect();
+        let n = count(today.len() as u64);
         let mean = ratios.iter().sum::<f64>() / n;
         2.0 * (ratios.iter().map(|ratio| (ratio - mean).powi(2)).sum::<f64>() / (n - 1.0) / n).sqrt()
     }
@@ -120,9 +121,10 @@ impl Case {
 /// Runs the clients in this mode on one cluster on the disk. Returns the figures of each stretch after the first, which
 /// fills the ledgers and the archives.
 pub(super) fn sustained(mode: &'static str, disk: &Path, stretch: Span, rounds: u32) -> Result<Vec<Metrics>, Failure> {
-    let (case, build) =
-        (Case { name: mode, clients: Clients::Library(mode), is_on_disk: true, ..SUBSCRIBERS }, Build::today()?);
-    let (mut side, millis) = (Side::start(&build, case, disk)?, stretch.get() / 1_000_000);
+    let case = Case { name: mode, clients: Clients::Library(mode), is_on_disk: true, ..SUBSCRIBERS };
+    let build = Build::today()?;
+    let mut side = Side::start(&build, case, disk)?;
+    let millis = stretch.get() / 1_000_000;
     if mode != LIGHT.name {
         side.turn(millis)?;
     }
@@ -143,16 +145,19 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let other =
         args.against.as_deref().map(Build::of_checkout).or_else(|| args.before.as_deref().map(Build::with_program));
     let builds = [Build::today()].into_iter().chain(other).collect::<Result<Vec<_>, _>>()?;
-    let (mut metrics, mut verdict) = (Map::new(), String::new());
+    let mut metrics = Map::new();
+    let mut verdict = String::new();
     for case in CASES.into_iter().filter(|case| args.cases.is_empty() || args.cases.iter().any(|it| it == case.name)) {
         let [today, other, peer] = case.play(&builds, args)?;
-        let (figures, mut found) = (case.figures(&today), Map::new());
+        let figures = case.figures(&today);
+        let mut found = Map::new();
         let shown = figures.iter().map(|(name, value)| format!("{name} {}", round(*value))).collect::<Vec<_>>();
         write!(verdict, "{:20} {}", case.name, shown.join(", "))?;
         if !other.is_empty() {
             let others = case.figures(&other);
             let ratios: Vec<_> = figures.iter().zip(&others).map(|((name, a), (_, b))| (*name, a / b)).collect();
-            let (first, error) = (ratios[0].1, ratios[0].1 * case.error(&today, &other));
+            let first = ratios[0].1;
+            let error = ratios[0].1 * case.error(&today, &other);
             write!(verdict, "; {first:.2} of the other build's {}, give or take {error:.2}", ratios[0].0)?;
             found.extend([("other".to_owned(), object(others)), ("today_to_other".to_owned(), object(ratios))]);
         }

@@ -37,7 +37,8 @@ impl Build {
     /// Builds both as they ship, in the target directory of another checkout.
     pub(super) fn of_checkout(checkout: &Path) -> Result<Self, Failure> {
         let checkout = checkout.canonicalize().map_err(|error| format!("--against {}: {error}", checkout.display()))?;
-        let (target, cargo) = (checkout.join("target"), std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        let target = checkout.join("target");
+        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let package = target.join(client::NAME);
         let manifest = format!(
             "[package]\nname = {:?}\nedition = \"2024\"\n[workspace]\n[dependencies]\n\
@@ -107,8 +108,11 @@ impl<'a> Side<'a> {
     pub(super) fn start(build: &'a Build, case: Case, journals: &Path) -> Result<Self, Failure> {
         // The archives are in it.
         let dir = if case.is_on_disk { scratch(journals)? } else { tempfile::tempdir()? };
-        let (journals, ports) = (scratch(journals)?, Ports::reserve()?);
-        let (servers, first, journal) = (Servers::new(3, dir.path()), ports.first(), journals.path().join("{id}"));
+        let journals = scratch(journals)?;
+        let ports = Ports::reserve()?;
+        let servers = Servers::new(3, dir.path());
+        let first = ports.first();
+        let journal = journals.path().join("{id}");
         let mut side =
             Self { build, case, library: None, offer: 0.0, servers, dir, _journals: journals, _ports: ports };
         let mut settings =
@@ -186,7 +190,8 @@ impl<'a> Side<'a> {
 
     /// What has been used so far.
     fn used(&self) -> Turn {
-        let (pids, cpu) = (self.servers.pids(), |pid: u32| count(process::cpu_ns(&pid.to_string()).unwrap_or(0)));
+        let pids = self.servers.pids();
+        let cpu = |pid: u32| count(process::cpu_ns(&pid.to_string()).unwrap_or(0));
         Turn {
             servers: pids.iter().map(|pid| cpu(*pid)).sum(),
             clients: self.library.as_ref().map_or_else(|| process::children_us() * 1e3, |(it, _)| cpu(it.pid())),
@@ -211,8 +216,9 @@ impl<'a> Side<'a> {
             self.load(self.offer, millis * 2 / 5).map(|(transactions, took)| (transactions, took, [0.0; 2]))?
         };
         let now = self.used();
-        let (servers, clients, written) =
-            (now.servers - before.servers, now.clients - before.clients, now.written - before.written);
+        let servers = now.servers - before.servers;
+        let clients = now.clients - before.clients;
+        let written = now.written - before.written;
         let order = std::array::from_fn(|at| now.order[at] - before.order[at]);
         Ok(Turn { transactions, took, servers, clients, order, written, latency })
     }

@@ -134,8 +134,12 @@ fn the_check_passes_only_while_a_majority_has_what_a_cursor_needs() {
 fn archives_of_the_last_release_and_of_this_one_fill_each_other_during_an_upgrade() {
     only(FIFTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &SMALL);
-        cluster.ids().for_each(|id| cluster.spawn_by(old(), id, &[]));
-        cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in cluster.ids() {
+            cluster.spawn_by(old(), id, &[]);
+        }
+        for id in cluster.ids() {
+            cluster.wait_log(id, "ready: instance");
+        }
         expect(&cluster, "add 7", 0, "is registered");
         let mut client = connect(&cluster, "local");
         let mut places = Vec::new();
@@ -161,9 +165,11 @@ fn archives_of_the_last_release_and_of_this_one_fill_each_other_during_an_upgrad
 fn a_participant_is_away_for_100_times_memory_while_servers_are_killed_and_an_archive_is_wiped() {
     let mut cluster = Cluster::start_with(3, &SMALL);
     expect(&cluster, "add 7", 0, "in memory and in the archives");
-    let (mut client, mut places) = (connect(&cluster, "local"), Vec::new());
+    let mut client = connect(&cluster, "local");
+    let mut places = Vec::new();
     for (round, id) in (0..5).zip([1, 2, 3, 1, 2]) {
-        let (first, half) = (20 * RETAINED * round + 1, 10 * RETAINED);
+        let first = 20 * RETAINED * round + 1;
+        let half = 10 * RETAINED;
         cluster.kill(id);
         places.extend(send(&mut client, first..=first + half - 1));
         if round == 2 {
@@ -322,8 +328,12 @@ fn a_full_archive_warns_at_half_and_refuses_only_its_participant_until_that_catc
 fn a_cluster_of_the_last_release_gets_archives_by_a_rolling_restart_and_its_reader_goes_on_from_them() {
     only(FOURTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &SMALL);
-        cluster.ids().for_each(|id| cluster.spawn_by(old(), id, &[]));
-        cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in cluster.ids() {
+            cluster.spawn_by(old(), id, &[]);
+        }
+        for id in cluster.ids() {
+            cluster.wait_log(id, "ready: instance");
+        }
         expect(&cluster, "add 7", 0, "are in use");
         let mut client = connect(&cluster, "local");
         send(&mut client, 1..=100);
@@ -343,8 +353,12 @@ fn a_cluster_of_the_last_release_gets_archives_by_a_rolling_restart_and_its_read
 fn the_archives_of_a_release_stay_whole_through_an_upgrade_and_a_rollback() {
     each_since(FIFTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
-        cluster.ids().for_each(|id| cluster.spawn_by(old(), id, &[]));
-        cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in cluster.ids() {
+            cluster.spawn_by(old(), id, &[]);
+        }
+        for id in cluster.ids() {
+            cluster.wait_log(id, "ready: instance");
+        }
         let mut client = connect(&cluster, "local");
         let mut places = send(&mut client, 1..=3 * RETAINED);
         for program in [&ordain, old] {
@@ -367,14 +381,17 @@ fn archives_that_come_later_take_what_only_a_backlog_has_and_are_missed_when_the
     let mut cluster = Cluster::start_with(3, &[&SMALL[..], &[NO_ARCHIVE]].concat());
     expect(&cluster, "add 7 --quota none", 1, "set archive.size");
     expect(&cluster, "add 7", 0, "are in use");
-    let (mut client, mut places) = (connect(&cluster, "local"), Vec::new());
+    let mut client = connect(&cluster, "local");
+    let mut places = Vec::new();
     for number in 1..=2 * RETAINED {
         match number % 5 {
             0 => places.extend(send(&mut client, number..=number)),
             _ => drop(client.send(tx_id(number), &[NodeId::new(8)], b"").unwrap()),
         }
     }
-    cluster.ids().for_each(|id| replace(&mut cluster, id, ordain(), &["archive.size=64MiB"]));
+    for id in cluster.ids() {
+        replace(&mut cluster, id, ordain(), &["archive.size=64MiB"]);
+    }
     wait_status(&cluster, 1, |it| it["archive"]["in_force"] == true);
     places.extend(send(&mut client, 2 * RETAINED + 1..=6 * RETAINED));
 
@@ -402,7 +419,8 @@ fn a_new_archive_gets_what_was_retained_before_a_lower_limit_drops_it() {
 #[test]
 fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_right_ones() {
     let mut cluster = Cluster::start_with(1, &[&SMALL[..], &[JOURNAL, "archive.size=32MiB"]].concat());
-    let (mut client, copies) = (connect(&cluster, "local"), cluster.config().with_file_name("copies"));
+    let mut client = connect(&cluster, "local");
+    let copies = cluster.config().with_file_name("copies");
     let named = |end: &str| {
         let all = fs::read_dir(&copies).unwrap().map(|it| it.unwrap().path());
         all.filter(|it| it.extension().is_some_and(|it| it == end)).collect::<Vec<_>>()
@@ -442,7 +460,8 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
     fs::remove_dir_all(dir(&cluster, 1)).unwrap();
     fs::remove_dir_all(cluster.config().with_file_name("state-1")).unwrap();
     run(&cluster, "restore copies --config ordain.toml", 2, "8000");
-    let (nested, old) = (copies.with_file_name("nested"), "ordain-2002-01-01T000000Z.backup");
+    let nested = copies.with_file_name("nested");
+    let old = "ordain-2002-01-01T000000Z.backup";
     fs::create_dir(&nested).unwrap();
     fs::copy(copies.join(old), nested.join(old)).unwrap();
     run(&cluster, "journal copy copies nested/archive", 0, "0 deleted");

@@ -46,7 +46,8 @@ fn send(client: &mut Client, number: u64, to: &[NodeId]) -> Result<(), SendError
 
 /// Sends these transactions to [`OTHER`], many at a time.
 fn send_to_other(client: &mut Client, numbers: RangeInclusive<u64>) {
-    let (mut left, mut numbers) = (numbers.clone().count(), numbers.peekable());
+    let mut left = numbers.clone().count();
+    let mut numbers = numbers.peekable();
     while left > 0 {
         while let Some(&number) = numbers.peek() {
             match client.try_send(&Ask { tx: tx_id(number), participants: &[OTHER], depth: 0, user: 0 }, &data(number))
@@ -66,7 +67,9 @@ fn send_to_other(client: &mut Client, numbers: RangeInclusive<u64>) {
 /// Checks that the sequence of [`AWAY`] after `from` consists of these transactions. Returns the subscription and its end.
 #[track_caller]
 fn assert_reads(servers: ordain::Cluster, from: Position, numbers: &[u64]) -> (Subscription, Position) {
-    let (mut feed, mut read, mut end) = (Subscription::open(servers, AWAY, from).unwrap(), Vec::new(), from);
+    let mut feed = Subscription::open(servers, AWAY, from).unwrap();
+    let mut read = Vec::new();
+    let mut end = from;
     wait_for("all its transactions", || {
         let batch = feed.next_batch(1_000, Span::millis(100)).unwrap();
         read.extend(batch.iter().map(|tx| (tx.tx, tx.data.to_vec())));
@@ -92,7 +95,8 @@ pub(super) fn expect(cluster: &Cluster, words: &str, code: i32, part: &str) {
 #[test]
 fn a_participant_that_is_away_for_ten_times_the_retention_misses_nothing() {
     let mut cluster = Cluster::start_with(3, &SMALL);
-    let (mut client, mut registry) = (connect(&cluster), registry(&cluster, "local"));
+    let mut client = connect(&cluster);
+    let mut registry = registry(&cluster, "local");
     registry.add(AWAY, Some(512 << 10)).unwrap();
     let mut own = Vec::new();
     let mut order = |numbers: RangeInclusive<u64>| {
@@ -126,7 +130,8 @@ fn a_participant_that_is_away_for_ten_times_the_retention_misses_nothing() {
 #[test]
 fn beyond_its_quota_only_its_own_transactions_are_refused_until_somebody_acts() {
     let cluster = Cluster::start_with(3, &[&SMALL[..], &[STEADY]].concat());
-    let (mut client, mut numbers) = (connect(&cluster), 1..);
+    let mut client = connect(&cluster);
+    let mut numbers = 1..;
     expect(&cluster, "add 7 --quota 16KiB", 0, "kept from sequence number 1 on; 0 bytes of 16 KiB");
     expect(&cluster, "add 8 --quota 512KiB", 0, "participant 8 is registered");
     let last = std::cell::Cell::new(0);
@@ -157,8 +162,11 @@ fn a_backlogged_participant_is_named_in_status_metrics_and_the_log() {
         before["backlogs"],
         json!({"registered": 0, "cursors": 0, "cursors_dropped": 0, "quotas_bytes": 0, "limit_bytes": null, "fullest": []})
     );
-    let (mut client, mut registry) = (connect(&cluster), registry(&cluster, "local"));
-    (1..=30).for_each(|id| assert_eq!(registry.add(NodeId::new(id), Some(QUOTA_MIN)).unwrap().quota, QUOTA_MIN));
+    let mut client = connect(&cluster);
+    let mut registry = registry(&cluster, "local");
+    for id in 1..=30 {
+        assert_eq!(registry.add(NodeId::new(id), Some(QUOTA_MIN)).unwrap().quota, QUOTA_MIN);
+    }
     assert_eq!(registry.list().unwrap().iter().map(|state| state.id.get()).collect::<Vec<_>>(), Vec::from_iter(1..=30));
     let held = (1..100).take_while(|number| send(&mut client, *number, &[AWAY]).is_ok()).count() as u64;
 
@@ -168,7 +176,8 @@ fn a_backlogged_participant_is_named_in_status_metrics_and_the_log() {
             let servers = objects(&status(&cluster, &["--json"], is_remote));
             servers.iter().all(|server| server["backlogs"]["fullest"][0]["transactions"] == held).then_some(servers)
         });
-        let (data, backlogs) = (&servers[0]["data"], &servers[0]["backlogs"]);
+        let data = &servers[0]["data"];
+        let backlogs = &servers[0]["backlogs"];
         assert!(data["in_force"] == true && data["retained_bytes"].as_u64() >= Some(held << 10), "{data}");
         assert!(backlogs["registered"] == 30 && backlogs["fullest"][0]["age_s"].is_f64(), "{backlogs}");
         assert!(servers.iter().any(|server| server["refused"]["backlogged"].is_u64()));
@@ -196,7 +205,9 @@ fn what_the_servers_decline_is_explained() {
     expect(&cluster, "add 7", 0, "of 64 KiB");
     expect(&cluster, "add 8 --quota 1MiB", 1, "only 983040 bytes of ledger.backlog are left");
     let mut client = connect(&cluster);
-    (1..=20).for_each(|number| send(&mut client, number, &[AWAY]).unwrap());
+    for number in 1..=20 {
+        send(&mut client, number, &[AWAY]).unwrap();
+    }
     expect(&cluster, "add 7 --quota 16KiB", 1, "let it acknowledge first");
     expect(&cluster, "ack 7 21", 1, "sequence ends at 20");
     expect(&cluster, "add 7 --quota 100001", 0, "kept from sequence number 1 on");
@@ -210,10 +221,15 @@ fn registrations_and_backlogs_survive_a_stop_and_a_crash_of_all_servers() {
     for has_journal in [false, true] {
         let journal = if has_journal { JOURNAL } else { "journal.on=false" };
         let mut cluster = Cluster::start_with(3, &[&SMALL[..], &[journal]].concat());
-        let (mut client, mut registry) = (connect(&cluster), registry(&cluster, "local"));
-        [AWAY, OTHER].into_iter().for_each(|id| assert_eq!(registry.add(id, None).unwrap().id, id));
+        let mut client = connect(&cluster);
+        let mut registry = registry(&cluster, "local");
+        for id in [AWAY, OTHER] {
+            assert_eq!(registry.add(id, None).unwrap().id, id);
+        }
         registry.remove(OTHER).unwrap();
-        (1..=20).for_each(|number| send(&mut client, number, &[AWAY]).unwrap());
+        for number in 1..=20 {
+            send(&mut client, number, &[AWAY]).unwrap();
+        }
         send_to_other(&mut client, 21..=20 + RETAINED);
         let before = registry.ack(AWAY, ParticipantSeq::new(5)).unwrap();
         if has_journal {
@@ -221,7 +237,9 @@ fn registrations_and_backlogs_survive_a_stop_and_a_crash_of_all_servers() {
             cluster.kill_all();
         } else {
             cluster.signal_together(&[1, 2, 3], "-TERM");
-            cluster.ids().for_each(|id| assert!(cluster.ended(id).success()));
+            for id in cluster.ids() {
+                assert!(cluster.ended(id).success());
+            }
         }
         cluster.spawn_all();
         assert_eq!(registry.list().unwrap(), [before]);
@@ -233,11 +251,13 @@ fn registrations_and_backlogs_survive_a_stop_and_a_crash_of_all_servers() {
 #[test]
 fn a_principal_can_neither_see_nor_change_a_participant_that_it_may_not_read() {
     let cluster = Cluster::start_with(1, &["read.allowed=shard=8"]);
-    let (mut operator, mut shard) = (registry(&cluster, "local"), registry(&cluster, "shard"));
+    let mut operator = registry(&cluster, "local");
+    let mut shard = registry(&cluster, "shard");
     operator.add(AWAY, None).unwrap();
     let own = shard.add(OTHER, None).unwrap();
     send(&mut connect(&cluster), 1, &[AWAY]).unwrap();
-    let (before, seq) = (operator.list().unwrap(), ParticipantSeq::new(1));
+    let before = operator.list().unwrap();
+    let seq = ParticipantSeq::new(1);
     for error in [shard.add(AWAY, Some(QUOTA_MIN)).err(), shard.ack(AWAY, seq).err(), shard.remove(AWAY).err()] {
         assert!(matches!(error, Some(RegistryError::Forbidden(AWAY))), "{error:?}");
     }

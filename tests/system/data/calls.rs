@@ -74,8 +74,8 @@ fn with_replica(cluster: &Cluster, (id, store): (NodeId, Counter), function: Fun
         }
     }
     let cursor = CursorId::new(Some(id), "a").unwrap();
-    let (mut service, is_done) =
-        (Connector::from(servers(cluster, "local")).service(cursor, store).unwrap(), AtomicBool::new(false));
+    let mut service = Connector::from(servers(cluster, "local")).service(cursor, store).unwrap();
+    let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = Stop(&is_done);
         scope.spawn(|| {
@@ -127,7 +127,8 @@ fn pipelined_calls_get_their_own_results_and_few_need_a_question() {
     with_replica(&cluster, (ONE, Counter::default()), count, || {
         let mut number = 0;
         wait_for("most results to come unasked", || {
-            let (asked, first) = (metric(&cluster, 1, "outcomes_asked"), number);
+            let asked = metric(&cluster, 1, "outcomes_asked");
+            let first = number;
             while number < first + 5_000 || client.in_flight() > 0 {
                 let ask = |user| Ask { tx: tx_id(user), participants: &[ONE], depth: 0, user };
                 while number < first + 5_000 && client.try_call(&ask(number + 1), b"x").is_ok() {
@@ -204,13 +205,18 @@ fn a_failure_that_does_not_repeat_stops_the_replica_and_is_not_its_result() {
 #[test]
 fn every_one_of_many_responders_gets_questions() {
     let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
-    let (mut client, connector) = (connect(&cluster, "alice"), Connector::from(servers(&cluster, "local")));
+    let mut client = connect(&cluster, "alice");
+    let connector = Connector::from(servers(&cluster, "local"));
     let workers = [(); 40].map(|()| connector.outcomes(Some(ONE)).unwrap().into_async().unwrap());
     wait_for("all to listen", || (metric(&cluster, 1, "responders") == 40).then_some(()));
     let tickets = Vec::from_iter((0..40).map(|number| client.send(tx_id(number), &[ONE], b"").unwrap().ticket()));
-    workers.iter().zip(&tickets).for_each(|(worker, ticket)| worker.give(ticket, 0, b"done").unwrap());
+    for (worker, ticket) in workers.iter().zip(&tickets) {
+        worker.give(ticket, 0, b"done").unwrap();
+    }
     let mut asker = connector.outcomes(None).unwrap();
-    tickets.iter().for_each(|ticket| assert_eq!(asker.wait(ticket, ONE, 0, LONG).unwrap(), b"done"));
+    for ticket in tickets.iter() {
+        assert_eq!(asker.wait(ticket, ONE, 0, LONG).unwrap(), b"done");
+    }
 }
 
 #[test]

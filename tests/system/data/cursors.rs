@@ -24,7 +24,8 @@ fn a_dead_replica_is_named_and_stops_its_twin_until_a_rule_drops_it() {
     let cluster = Cluster::start_with(3, &[STEADY, NO_ARCHIVE, &format!("metrics.port={}", free_ports(3))]);
     expect(&cluster, "add 1 --cursor live --quota 16KiB", 0, "cursor live of participant 1 is registered");
     expect(&cluster, "add 1 --cursor dead-replica", 0, "of 16 KiB");
-    let (mut client, connector) = (connect(&cluster, "local"), Connector::from(servers(&cluster, "local")));
+    let mut client = connect(&cluster, "local");
+    let connector = Connector::from(servers(&cluster, "local"));
     let [mut live, mut dead] =
         ["live", "dead-replica"].map(|name| connector.subscribe_at(cursor(name), Bookmark::START).unwrap());
     for number in 1..=14 {
@@ -66,7 +67,8 @@ fn a_dead_replica_is_named_and_stops_its_twin_until_a_rule_drops_it() {
 fn an_idle_subscriber_frees_the_full_backlog_of_a_cursor_that_was_added_again_further_back() {
     let cluster = Cluster::start_with(1, &[STEADY]);
     expect(&cluster, "add 1 --cursor a --quota 16KiB", 0, "is registered");
-    let (mut client, connector) = (connect(&cluster, "local"), Connector::from(servers(&cluster, "local")));
+    let mut client = connect(&cluster, "local");
+    let connector = Connector::from(servers(&cluster, "local"));
     let mut feed = connector.subscribe_at(cursor("a"), Bookmark::START).unwrap();
     for number in 1..=14 {
         send(&mut client, number, 1, 1_024).unwrap();
@@ -96,7 +98,8 @@ fn mistakes_are_explained_and_cursors_need_the_rights_of_their_sequence() {
 
     let ([mut shard, mut audit], order) =
         (["shard", "audit"].map(|name| registry(&cluster, name)), CursorId::new(None, "audit").unwrap());
-    let (one, options) = (ParticipantSeq::new(1), CursorOptions::default());
+    let one = ParticipantSeq::new(1);
+    let options = CursorOptions::default();
     let own: Vec<_> = (10..22).map(|name| shard.add_cursor(cursor(&name.to_string()), options).unwrap()).collect();
     assert_eq!((shard.cursors().unwrap(), shard.list().unwrap()), (own, Vec::new()));
     for error in
@@ -134,8 +137,12 @@ fn a_full_backlog_of_the_whole_order_fails_the_check_but_not_readiness() {
 fn names_wait_for_the_last_upgrade_and_then_keep_the_older_release_out() {
     only(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[]);
-        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
-        (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in 1..=3 {
+            cluster.spawn_by(old(), id, &[]);
+        }
+        for id in 1..=3 {
+            cluster.wait_log(id, "ready: instance");
+        }
         wait_for("all to be members", || is_safe(&cluster).then_some(()));
         let mut registry = registry(&cluster, "local");
         let unnamed = wait_for("the registration", || registry.add(SHARD, None).ok());

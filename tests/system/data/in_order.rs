@@ -19,7 +19,8 @@ pub(crate) fn connect(cluster: &Cluster, index: usize) -> Client {
 
 #[test]
 fn a_load_keeps_its_order() {
-    let (cluster, dir) = (Cluster::start(3), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start(3);
+    let dir = tempfile::tempdir().unwrap();
     let trace = dir.path().join("run.trace");
     let flags = ["--in-order", "--rate", "5000", "--duration", "300ms", "--trace", trace.to_str().unwrap()];
     Load::start(&cluster, &flags).report();
@@ -52,7 +53,9 @@ fn is_supported(client: &mut Client, number: u64) -> bool {
 
 fn upgrade(old: &dyn Fn() -> Command) {
     let mut cluster = Cluster::prepare_by(old(), 3, &[]);
-    (1..=3).for_each(|id| cluster.spawn_by(if id == 3 { old() } else { ordain() }, id, &[]));
+    for id in 1..=3 {
+        cluster.spawn_by(if id == 3 { old() } else { ordain() }, id, &[]);
+    }
     wait_for("all to be members", || is_safe(&cluster).then_some(()));
     assert!((0..3).all(|index| !is_supported(&mut connect(&cluster, index), 1)));
     replace(&mut cluster, 3, ordain(), &[]);

@@ -19,7 +19,9 @@ const RAISED: [&str; 1] = ["ledger.backlog=16MiB"];
 #[test]
 fn a_limit_rises_with_the_last_host_and_falls_no_lower_than_the_quotas() {
     let mut cluster = prepare_durable(3, &[]);
-    cluster.ids().for_each(|id| cluster.spawn(id, if id < 3 { &RAISED } else { &[] }));
+    for id in cluster.ids() {
+        cluster.spawn(id, if id < 3 { &RAISED } else { &[] });
+    }
     wait_all_durable(&cluster);
     assert_eq!(registry_at(&cluster, Some(1)).add(ID, None).unwrap().quota, MIB / 16);
     let shown =
@@ -39,13 +41,17 @@ fn a_limit_rises_with_the_last_host_and_falls_no_lower_than_the_quotas() {
 /// Server 3 has the least memory, and does not come back from a power cut. Returns `ledger.backlog` in force.
 fn first_data_without_server_3(before: &dyn Fn() -> Command, is_ready: impl Fn(&serde_json::Value) -> bool) -> u64 {
     let mut cluster = Cluster::prepare_by(before(), 3, &[&SMALL[..], &[JOURNAL, "journal.patience=1s"]].concat());
-    cluster.ids().for_each(|id| cluster.spawn_by(before(), id, if id < 3 { &RAISED } else { &[] }));
+    for id in cluster.ids() {
+        cluster.spawn_by(before(), id, if id < 3 { &RAISED } else { &[] });
+    }
     wait_all_durable(&cluster);
     (1..=2).for_each(|id| _ = wait_status(&cluster, id, &is_ready));
     let mut client = connect(&cluster, "billing");
     send(&mut client, 1, 1, 0).unwrap();
     cluster.kill_all();
-    (1..=2).for_each(|id| cluster.spawn(id, &RAISED));
+    for id in 1..=2 {
+        cluster.spawn(id, &RAISED);
+    }
     assert_eq!(send(&mut client, 2, 1, 100).unwrap().order.get(), 2);
     wait_status(&cluster, 1, |server| server["data"]["in_force"] == true)["backlogs"]["limit_bytes"].as_u64().unwrap()
 }
@@ -63,7 +69,9 @@ fn the_first_data_is_ordered_while_a_host_stays_dead_after_a_power_cut() {
 fn an_older_member_has_its_say_before_the_first_quota() {
     each_since(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL], &RAISED].concat());
-        cluster.ids().for_each(|id| cluster.spawn_by(if id == 1 { ordain() } else { old() }, id, &[]));
+        for id in cluster.ids() {
+            cluster.spawn_by(if id == 1 { ordain() } else { old() }, id, &[]);
+        }
         wait_all_durable(&cluster);
         registry_at(&cluster, Some(1)).add(ID, Some(12 * MIB)).unwrap();
     });
@@ -80,7 +88,9 @@ fn a_server_without_memory_for_an_entry_says_so_and_goes_on_once_it_has_it() {
     only(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
         cluster.spawn_by(old(), 1, &["ledger.backlog=64MiB"]);
-        (2..=3).for_each(|id| cluster.spawn(id, &[]));
+        for id in 2..=3 {
+            cluster.spawn(id, &[]);
+        }
         wait_all_durable(&cluster);
         let sizes = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(3))).unwrap();
         let kib: u64 = sizes.split("VmSize:").nth(1).unwrap().split_whitespace().next().unwrap().parse().unwrap();

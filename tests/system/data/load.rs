@@ -10,7 +10,8 @@ use crate::support::{Cluster, STEADY, UNLIMITED, ordain, wait_for};
 fn reader_gets_what_a_load_sent_and_any_change_of_it_is_found() {
     let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED]);
     let dir = tempfile::tempdir().unwrap();
-    let (trace, records) = (dir.path().join("run.trace"), dir.path().join("got.jsonl"));
+    let trace = dir.path().join("run.trace");
+    let records = dir.path().join("got.jsonl");
     let flags = ["--rate", "500", "--duration", "500ms", "--warmup", "0s", "--data-bytes", "1024", "--trace"];
     let report = Load::start(&cluster, &[&flags[..], &[trace.to_str().unwrap()]].concat()).report();
     assert!(has_ordered(&report, 100), "{report}");

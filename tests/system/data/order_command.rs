@@ -76,7 +76,9 @@ fn key_that_may_not_name_a_participant_is_told_so() {
 fn older_servers_refuse_data_by_name_and_order_a_transaction_with_empty_data() {
     releases::each_between(releases::FIRST, releases::THIRD, |release| {
         let mut cluster = Cluster::prepare_by(release(), 3, &[STEADY]);
-        cluster.ids().for_each(|id| cluster.spawn_by(release(), id, &[]));
+        for id in cluster.ids() {
+            cluster.spawn_by(release(), id, &[]);
+        }
         wait_for("a place", || (order(&cluster, &["--tx", TX, "--data", ""], b"").0 == 0).then_some(()));
         for len in [1, 1_024] {
             assert_says(order(&cluster, &["--data", &"x".repeat(len)], b""), 1, "upgrade all servers");

@@ -48,7 +48,8 @@ fn a_file_without_act_allowed_lets_only_the_cluster_key_give_outcomes() {
     let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
     let order = format!("order --participants 1 --tx {} --timeout 60s", tx_id(1));
     expect(&cluster, &order, 0, "number");
-    let (mut reader, ticket) = (open(&cluster, "reader", Some(ONE)), first(&cluster));
+    let mut reader = open(&cluster, "reader", Some(ONE));
+    let ticket = first(&cluster);
     reader.poll(LONG).unwrap();
     assert!(matches!(reader.give(&ticket, 0, b"forged"), Err(OutcomeError::MayNotAct(ONE))));
     cluster.wait_log(1, "act.allowed does not give it participant 1");

@@ -31,7 +31,9 @@ fn varied(count: usize) -> impl Iterator<Item = usize> {
 }
 
 fn assert_all_hold(cluster: &Cluster, lens: &[usize]) {
-    cluster.ids().for_each(|id| assert_holds(cluster, id, lens));
+    for id in cluster.ids() {
+        assert_holds(cluster, id, lens);
+    }
 }
 
 fn of_ingresses(cluster: &Cluster, name: &str) -> u64 {
@@ -42,8 +44,11 @@ fn of_ingresses(cluster: &Cluster, name: &str) -> u64 {
 #[test]
 fn data_of_every_length_reaches_every_server_with_1_and_with_64_participants() {
     let cluster = Cluster::start(3);
-    let (mut client, mut lens) = (connect(&cluster, "billing"), Vec::new());
-    [1, 64].into_iter().for_each(|participants| send_all(&mut client, &mut lens, participants, 0..=DATA_MAX));
+    let mut client = connect(&cluster, "billing");
+    let mut lens = Vec::new();
+    for participants in [1, 64] {
+        send_all(&mut client, &mut lens, participants, 0..=DATA_MAX);
+    }
     assert_all_hold(&cluster, &lens);
 }
 
@@ -63,7 +68,8 @@ fn a_retry_gets_the_same_place_only_with_the_same_data() {
 #[test]
 fn a_killed_server_gets_the_data_by_state_transfer() {
     let mut cluster = Cluster::start(3);
-    let (mut client, mut lens) = (connect(&cluster, "billing"), Vec::new());
+    let mut client = connect(&cluster, "billing");
+    let mut lens = Vec::new();
     for id in 1..=3 {
         send_all(&mut client, &mut lens, 3, varied(50));
         cluster.kill(id);
@@ -109,7 +115,8 @@ fn assert_journal_is_whole(cluster: &Cluster, id: u8) {
 
 #[test]
 fn a_clean_stop_saves_the_data_with_the_journal_off() {
-    let (mut cluster, mut lens) = (Cluster::start_with(1, &SMALL), Vec::new());
+    let mut cluster = Cluster::start_with(1, &SMALL);
+    let mut lens = Vec::new();
     send_all(&mut connect(&cluster, "billing"), &mut lens, 2, varied(200));
     assert!(cluster.terminate(1).success());
     assert_journal_is_whole(&cluster, 1);
@@ -121,7 +128,8 @@ fn a_clean_stop_saves_the_data_with_the_journal_off() {
 #[test]
 fn a_journal_goes_on_with_a_warning_if_its_disk_lacks_the_reserve_for_data() {
     with_disks(|disks| {
-        let (mut cluster, mut lens) = (prepare_durable(1, &[]), Vec::new());
+        let mut cluster = prepare_durable(1, &[]);
+        let mut lens = Vec::new();
         let dir = journal_dir(&cluster, 1);
         let _disk = disks.mount(&dir);
         cluster.spawn(1, &["ledger.retain_data=64MiB"]);
@@ -150,9 +158,11 @@ fn assert_crosses(in_pieces: bool, narrow: impl FnOnce() + Send) {
     in_own_network(|_| {
         let cluster = Cluster::start_with(3, &["engine.offload=off"]);
         narrow();
-        let (mut client, mut lens) = (connect(&cluster, "billing"), Vec::new());
+        let mut client = connect(&cluster, "billing");
+        let mut lens = Vec::new();
         send_all(&mut client, &mut lens, 64, [DATA_MAX; 40]);
-        let (pieces, retries) = (of_ingresses(&cluster, "data_pieces"), client.counters().machine.retries);
+        let pieces = of_ingresses(&cluster, "data_pieces");
+        let retries = client.counters().machine.retries;
         if in_pieces {
             assert!(pieces >= 80, "{pieces} pieces");
         } else {
@@ -179,17 +189,20 @@ fn the_longest_transaction_crosses_a_black_hole() {
 
 #[test]
 fn the_longest_transaction_is_ordered_with_the_smallest_payload() {
-    let (cluster, mut lens) = (Cluster::start_with(3, &["wire.payload=592"]), Vec::new());
+    let cluster = Cluster::start_with(3, &["wire.payload=592"]);
+    let mut lens = Vec::new();
     send_all(&mut connect(&cluster, "billing"), &mut lens, 64, varied(40).chain([DATA_MAX; 40]));
     assert_all_hold(&cluster, &lens);
 }
 
 /// A datagram with these bytes of the data of transaction 1, which is `total` bytes long.
 fn piece(client: &RawClient, total: usize, range: Range<usize>) -> Vec<u8> {
-    let (data, participants) = (data_of(1, total), Participants::new(&[1, 0, 0, 0]));
+    let data = data_of(1, total);
+    let participants = Participants::new(&[1, 0, 0, 0]);
     let request = RequestView { request: RequestNo::new(1), tx: tx_id(1), depth: 0, retry: false, participants };
     let mut send = SendView::new(request, &data);
-    (send.offset, send.bytes) = (range.start, &data[range]);
+    send.offset = range.start;
+    send.bytes = &data[range];
     client.seal(|body| send.put(body).unwrap())
 }
 

@@ -84,7 +84,8 @@ fn server_of(feed: &mut Subscription) -> u8 {
 #[test]
 fn a_subscriber_under_load_leaves_a_server_that_is_killed_paused_or_stopped() {
     let mut cluster = Cluster::start_with(3, &[UNLIMITED]);
-    let (mut client, mut feed) = (connect(&cluster), subscribe(&cluster, Position::START));
+    let mut client = connect(&cluster);
+    let mut feed = subscribe(&cluster, Position::START);
     let sent = std::thread::scope(|scope| {
         // The load ends when this is dropped, also by a panic.
         let (running, ended) = mpsc::channel::<()>();
@@ -137,7 +138,8 @@ fn a_subscriber_waits_while_all_servers_are_down() {
 #[test]
 fn a_subscriber_goes_on_from_its_saved_position_and_after_a_long_absence() {
     let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED]);
-    let (mut client, mut registry) = (connect(&cluster), Registry::open(servers(&cluster, "local")).unwrap());
+    let mut client = connect(&cluster);
+    let mut registry = Registry::open(servers(&cluster, "local")).unwrap();
     registry.add(ME, None).unwrap();
     send(&mut client, 1..=300);
     let mut saved = Position::START;
@@ -165,8 +167,11 @@ fn a_subscriber_goes_on_from_its_saved_position_and_after_a_long_absence() {
 #[test]
 fn an_event_loop_waits_on_the_descriptor() {
     let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED]);
-    let (mut client, mut feed) = (connect(&cluster), subscribe(&cluster, Position::START));
-    let (mut last, mut turns, deadline) = (0, 0, clock::monotonic().plus(LONG));
+    let mut client = connect(&cluster);
+    let mut feed = subscribe(&cluster, Position::START);
+    let mut last = 0;
+    let mut turns = 0;
+    let deadline = clock::monotonic().plus(LONG);
     let mut turn = |last: &mut u64| {
         let sleep = Span::new(feed.sleep_max().as_nanos().try_into().unwrap());
         poll::readable(feed.as_fd(), clock::monotonic().plus(sleep)).unwrap();
@@ -190,7 +195,8 @@ fn an_event_loop_waits_on_the_descriptor() {
 #[test]
 fn an_async_subscriber_loses_nothing_when_its_futures_are_dropped() {
     let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED]);
-    let (mut client, mut registry) = (connect(&cluster), Registry::open(servers(&cluster, "local")).unwrap());
+    let mut client = connect(&cluster);
+    let mut registry = Registry::open(servers(&cluster, "local")).unwrap();
     registry.add(ME, None).unwrap();
     let mut feed = AsyncSubscription::open(servers(&cluster, "shard"), ME, Position::START).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
@@ -235,14 +241,17 @@ fn one_server_serves_a_thousand_subscribers() {
     let mut receive_until = |len: usize| {
         wait_for("all to be served at once", || {
             for (feed, got) in &mut feeds {
-                feed.next_batch(9, Span::default()).unwrap().iter().for_each(|tx| got.extend_from_slice(tx.data));
+                for tx in feed.next_batch(9, Span::default()).unwrap().iter() {
+                    got.extend_from_slice(tx.data);
+                }
             }
             let is_served = feeds.iter().all(|(_, got)| got.len() >= len);
             (is_served && metric(&cluster, 1, "followers") == u64::from(COUNT)).then_some(())
         });
     };
     receive_until(0);
-    let (mut client, ids) = (connect(&cluster), (0..COUNT).map(NodeId::new).collect::<Vec<_>>());
+    let mut client = connect(&cluster);
+    let ids = (0..COUNT).map(NodeId::new).collect::<Vec<_>>();
     for round in 0..3 {
         for (group, ids) in (0..).zip(ids.chunks(50)) {
             client.send(tx_id(1 + u64::from(20 * round + group)), ids, &[round, group]).unwrap();
@@ -250,14 +259,17 @@ fn one_server_serves_a_thousand_subscribers() {
         receive_until(2 * usize::from(round + 1));
     }
     for (group, feeds) in (0..).zip(feeds.chunks(50)) {
-        feeds.iter().for_each(|(_, got)| assert_eq!(*got, [0, group, 1, group, 2, group]));
+        for (_, got) in feeds.iter() {
+            assert_eq!(*got, [0, group, 1, group, 2, group]);
+        }
     }
 }
 
 #[test]
 fn the_widest_transactions_arrive_whole_in_datagrams_of_any_size() {
     let cluster = Cluster::start_with(1, &[UNLIMITED]);
-    let (mut client, ids) = (connect(&cluster), (0..64).map(NodeId::new).collect::<Vec<_>>());
+    let mut client = connect(&cluster);
+    let ids = (0..64).map(NodeId::new).collect::<Vec<_>>();
     for number in 1..=60 {
         client.send(tx_id(number.into()), &ids, &[number; 1_024]).unwrap();
     }
@@ -366,7 +378,9 @@ fn every_query_prints_the_data() {
 fn released_servers_answer_every_query_but_have_no_subscriptions() {
     each_between(FIRST, THIRD, |release| {
         let mut cluster = Cluster::prepare_by(release(), 3, &[]);
-        cluster.ids().for_each(|id| cluster.spawn_by(release(), id, &[]));
+        for id in cluster.ids() {
+            cluster.spawn_by(release(), id, &[]);
+        }
         let mut client = connect(&cluster);
         let mut order = |number| drop(client.order(tx_id(number), &[ME], 0).unwrap());
         order(1);
@@ -385,7 +399,8 @@ fn released_servers_answer_every_query_but_have_no_subscriptions() {
 /// Follows from `from` while the `new` numbers are ordered one by one. Returns the first number that came.
 fn follow_records(cluster: &Cluster, from: Option<u64>, new: RangeInclusive<u64>, mut order: impl FnMut(u64)) -> u64 {
     let mut reader = Reader::new(servers(cluster, "reader"), None, LONG).unwrap();
-    let (mut subscriber, mut records) = (reader.follow(from.map(OrderNo::new)).unwrap(), Vec::new());
+    let mut subscriber = reader.follow(from.map(OrderNo::new)).unwrap();
+    let mut records = Vec::new();
     for number in new.clone() {
         order(number);
         wait_for("the record", || {
@@ -410,7 +425,8 @@ fn a_reader_follows_from_any_number_and_says_why_it_cannot() {
     assert!(follow_records(&cluster, None, 1_200..=1_202, order) > 1);
     drop(client);
 
-    let (mut reader, mut records) = (Reader::new(servers(&cluster, "reader"), None, LONG).unwrap(), Vec::new());
+    let mut reader = Reader::new(servers(&cluster, "reader"), None, LONG).unwrap();
+    let mut records = Vec::new();
     let gone = reader.follow(Some(OrderNo::new(1))).unwrap().poll(&mut records);
     assert!(matches!(gone, Err(QueryError::Gone { from: 2.. })) && records.is_empty(), "{gone:?}");
 

@@ -28,8 +28,12 @@ fn decided(client: &mut Client, number: u64, len: usize) -> Result<Place, SendEr
 
 fn upgrade(old: &dyn Fn() -> Command) {
     let mut cluster = Cluster::prepare_by(old(), 3, &[]);
-    (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
-    (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    for id in 1..=3 {
+        cluster.spawn_by(old(), id, &[]);
+    }
+    for id in 1..=3 {
+        cluster.wait_log(id, "ready: instance");
+    }
     wait_for("all to be members", || is_safe(&cluster).then_some(()));
     let mut client = connect(&cluster, "billing");
     for id in 1..=3 {
@@ -57,5 +61,7 @@ fn upgrade(old: &dyn Fn() -> Command) {
     cluster.kill(3);
     cluster.spawn(3, &[]);
     wait_for("all to be members again", || is_safe(&cluster).then_some(()));
-    cluster.ids().for_each(|id| assert_holds(&cluster, id, &[0, 0, 0, 500, 600]));
+    for id in cluster.ids() {
+        assert_holds(&cluster, id, &[0, 0, 0, 500, 600]);
+    }
 }

@@ -13,7 +13,9 @@ const ALLOWED: &str = "write.allowed=gateway=all, billing=1+2..3";
 
 #[test]
 fn principals_name_only_the_participants_that_the_setting_allows() {
-    let (cluster, mut number, mut ordered) = (Cluster::start_with(1, &[ALLOWED]), 0, 0);
+    let cluster = Cluster::start_with(1, &[ALLOWED]);
+    let mut number = 0;
+    let mut ordered = 0;
     for (name, most) in [("local", 4), ("gateway", 4), ("billing", 3), ("stranger", 0)] {
         let mut client = connect(&cluster, name);
         for (participants, len) in [(1, 0), (1, 9), (3, 0), (3, 900), (4, 0), (4, 900)] {
@@ -78,7 +80,8 @@ fn a_released_client_is_refused_at_once_as_malformed() {
 #[test]
 fn a_retry_after_the_right_was_withdrawn_gets_its_place_or_stays_undecided() {
     let mut cluster = Cluster::start(1);
-    let (to, mut client) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
+    let to = cluster.client_address(1);
+    let mut client = RawClient::new(&cluster, "billing");
     client.open(to);
     let place = client.order(to, 1, 1, &[4], 0);
     assert!(matches!(place, Reply::Ordered { .. }), "{place:?}");

@@ -24,8 +24,12 @@ const FAULTS: [&[&str]; 3] = [
 /// A cluster with these faults, and what its servers show.
 fn start() -> (Cluster, Vec<Live>) {
     let mut cluster = Cluster::prepare(3, &["clock.drift_ppm=250", "ledger.profile=laptop"]);
-    (1..).zip(FAULTS).for_each(|(id, faults)| cluster.spawn(id, faults));
-    (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    for (id, faults) in (1..).zip(FAULTS) {
+        cluster.spawn(id, faults);
+    }
+    for id in 1..=3 {
+        cluster.wait_log(id, "ready: instance");
+    }
     let lives: Vec<Live> = (1..=3).map(|id| live(&cluster, id)).collect();
     wait_for("all clocks to be trusted", || lives.iter().all(trusts).then_some(()));
     (cluster, lives)
@@ -63,7 +67,8 @@ fn hold(lives: &[Live], places: &[usize], mut over: impl FnMut() -> bool) -> u64
             };
             for other in &places[first + 1..] {
                 let Some((theirs, their_bound)) = runs(other) else { continue };
-                let (off, allowed) = (cluster.abs_diff(theirs), bound + their_bound);
+                let off = cluster.abs_diff(theirs);
+                let allowed = bound + their_bound;
                 assert!(off <= allowed, "{at} and {other} are {off} ns apart, stated {allowed}: {shown:?} at {now}");
                 compared += 1;
             }
@@ -138,8 +143,12 @@ fn day_off(set_at: &str) -> (Cluster, Option<Value>) {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
     let set_at = format!("clock.test.wall_set_at={set_at}");
     let wrong = ["clock.test.enabled=true", "clock.test.wall_offset=86400s", &set_at];
-    (1..=3).for_each(|id| cluster.spawn(id, if id == 3 { &wrong } else { &[] }));
-    (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    for id in 1..=3 {
+        cluster.spawn(id, if id == 3 { &wrong } else { &[] });
+    }
+    for id in 1..=3 {
+        cluster.wait_log(id, "ready: instance");
+    }
     let reported = wait_for("status to tell the day, or that it is over", || {
         let reported = of(&cluster, 3)["clock"].clone();
         let day = (reported["offset_ns"].as_i64()? - DAY_NS).abs() < 1_000_000_000;

@@ -43,7 +43,9 @@ fn restarted_on_a_full_disk_a_server_serves() {
 fn a_server_that_cannot_store_its_instance_takes_no_request_until_there_is_room() {
     in_own_network(|_| {
         let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
-        [1, 2].into_iter().for_each(|id| cluster.spawn(id, &[]));
+        for id in [1, 2] {
+            cluster.spawn(id, &[]);
+        }
         spawn_on_full_disk(&mut cluster);
         cluster.wait_log(3, "metrics are kept in memory only");
         cluster.wait_log(3, "free some disk space; until then this server takes no requests");

@@ -40,7 +40,9 @@ fn a_crash_after_many_hiccups_of_the_other_two_costs_no_back_off() {
                 }
             }
         }
-        [2, 3].into_iter().for_each(|id| hiccup(&survival, id));
+        for id in [2, 3] {
+            hiccup(&survival, id);
+        }
         survival.cluster.kill(1);
         let begun = clock::monotonic();
         let load = survival.ask(2, 1);

@@ -36,7 +36,9 @@ fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
-    [2, 3].into_iter().for_each(|id| cluster.signal(id, "-TERM"));
+    for id in [2, 3] {
+        cluster.signal(id, "-TERM");
+    }
     // Which of them goes first is a matter of milliseconds.
     let first = wait_for("one to end", || [2, 3].into_iter().find(|id| cluster.has_ended(*id)));
     let second = 5 - first;
@@ -56,7 +58,9 @@ fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
 #[test]
 fn all_servers_exit_cleanly_on_a_simultaneous_sigterm() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
+    for id in 1..=3 {
+        cluster.signal(id, "-TERM");
+    }
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0), "{}", cluster.log(id));
     }

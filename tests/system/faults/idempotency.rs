@@ -23,7 +23,9 @@ const MINE: [NodeId; 1] = [NodeId::new(5_001)];
 
 fn start(settings: &[&str]) -> Cluster {
     let cluster = Cluster::start_with(3, &[settings, &[NO_ARCHIVE]].concat());
-    (1..=3).for_each(|id| drop(wait_status(&cluster, id, |server| server["retention"]["retries_checked"] == true)));
+    for id in 1..=3 {
+        drop(wait_status(&cluster, id, |server| server["retention"]["retries_checked"] == true));
+    }
     cluster
 }
 
@@ -38,8 +40,11 @@ fn client(cluster: &Cluster, server: u8) -> Client {
 
 /// Orders `count` other transactions of `width` participants each.
 fn others(cluster: &Cluster, server: u8, count: usize, width: u32) {
-    let (mut client, ids) = (client(cluster, server), (1..=width).map(NodeId::new).collect::<Vec<_>>());
-    (0..count).for_each(|_| drop(client.order(TxId::new(fastrand::u128(..).to_le_bytes()), &ids, 0).unwrap()));
+    let mut client = client(cluster, server);
+    let ids = (1..=width).map(NodeId::new).collect::<Vec<_>>();
+    for _ in 0..count {
+        drop(client.order(TxId::new(fastrand::u128(..).to_le_bytes()), &ids, 0).unwrap());
+    }
 }
 
 /// How many places the transactions of [`MINE`] have got so far. It takes one more to find out.
@@ -61,10 +66,13 @@ struct Lossy {
 
 impl Lossy {
     fn before(cluster: &Cluster, id: u8) -> Self {
-        let (socket, server) = (UdpSocket::bind((cluster.client_host(), 0)).unwrap(), cluster.client_address(id));
+        let socket = UdpSocket::bind((cluster.client_host(), 0)).unwrap();
+        let server = cluster.client_address(id);
         socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         let lossy = Self { address: socket.local_addr().unwrap(), is_healed: Arc::default() };
-        let (shared, mut client, mut buf) = (Arc::downgrade(&lossy.is_healed), server, [0; 2_048]);
+        let shared = Arc::downgrade(&lossy.is_healed);
+        let mut client = server;
+        let mut buf = [0; 2_048];
         let relay = move || {
             while let Some(is_healed) = shared.upgrade() {
                 let Ok((len, from)) = socket.recv_from(&mut buf) else { continue };
@@ -100,7 +108,8 @@ fn stderr(output: &Output) -> String {
 #[test]
 fn the_command_that_order_prints_gets_the_first_place_and_later_a_refusal() {
     let cluster = start(&SMALL);
-    let (lossy, key) = (Lossy::before(&cluster, 1), cluster.config().with_file_name("it's a key"));
+    let lossy = Lossy::before(&cluster, 1);
+    let key = cluster.config().with_file_name("it's a key");
     let keygen = ordain().args(["keygen", "--client", "bank", "--config"]).arg(cluster.config()).arg(&key).output();
     assert!(keygen.unwrap().status.success());
     let mut order = ordain();
@@ -146,7 +155,9 @@ fn clients_name_the_first_attempt_by_themselves_and_a_restarted_program_by_its_s
     others(&cluster, 3, 1_000, 1);
     cannot_tell(blocking.order(tx_id(1), &MINE, 0));
     cannot_tell(client(&cluster, 3).order_with(blocking.retry_token_of(tx_id(1)).unwrap(), tx_id(1), &MINE, 0));
-    (2..=4).for_each(|number| cannot_tell(runtime.block_on(tasks.order(tx_id(number), &MINE, 0))));
+    for number in 2..=4 {
+        cannot_tell(runtime.block_on(tasks.order(tx_id(number), &MINE, 0)));
+    }
     cannot_tell(runtime.block_on(tasks.order_with(saved.parse().unwrap(), tx_id(5), &MINE, 0)));
     let foreign = RetryToken::new(Instance::new(1), OrderNo::new(1_005));
     assert!(matches!(blocking.order_with(foreign, tx_id(5), &MINE, 0), Err(OrderError::InstanceChanged(_))));
@@ -203,7 +214,9 @@ fn a_retry_after_a_lowered_limit_is_refused() {
     let token = client(&cluster, 1).retry_token().unwrap();
     client(&cluster, 1).order_with(token, tx_id(1), &MINE, 0).unwrap();
     others(&cluster, 1, 1_000, 1);
-    (1..=3).for_each(|id| replace(&mut cluster, id, ordain(), &SMALL));
+    for id in 1..=3 {
+        replace(&mut cluster, id, ordain(), &SMALL);
+    }
     cluster.wait_log(3, "ledger.retain_entries = 1000 is in force");
     wait_for("all to be members", || is_safe(&cluster).then_some(()));
     cannot_tell(client(&cluster, 3).order_with(token, tx_id(1), &MINE, 0));

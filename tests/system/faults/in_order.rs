@@ -10,7 +10,9 @@ use crate::support::{Cluster, tx_id, wait_for};
 fn pipelined_sends_keep_their_order_while_each_server_is_killed() {
     const EACH: u64 = 4_000;
     let mut cluster = Cluster::start(3);
-    let (mut client, mut sent, mut ended) = (connect(&cluster, 0), 0, 0);
+    let mut client = connect(&cluster, 0);
+    let mut sent = 0;
+    let mut ended = 0;
     for id in 1..=3 {
         let all = EACH * u64::from(id);
         while ended < all {

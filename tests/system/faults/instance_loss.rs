@@ -38,8 +38,12 @@ fn lost() -> (Cluster, RawClient, Instance) {
         assert!(matches!(client.order(cluster.client_address(2), number, number, &[9], 0), Reply::Ordered { .. }));
     }
     let instance = client.instance;
-    (1..=3).for_each(|id| cluster.kill(id));
-    (1..=3).for_each(|id| cluster.spawn(id, &[]));
+    for id in 1..=3 {
+        cluster.kill(id);
+    }
+    for id in 1..=3 {
+        cluster.spawn(id, &[]);
+    }
     (cluster, client, instance)
 }
 
@@ -86,14 +90,20 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     }
     // After `new-instance` on two of three, the third blocks them and is named.
     (1..=2).for_each(|id| forget(&cluster, id, &["--yes", &id_of]));
-    (1..=3).for_each(|id| cluster.spawn(id, &[]));
-    (1..=2).for_each(|id| cluster.wait_log(id, &format!("server 3 belongs to instance {before}")));
+    for id in 1..=3 {
+        cluster.spawn(id, &[]);
+    }
+    for id in 1..=2 {
+        cluster.wait_log(id, &format!("server 3 belongs to instance {before}"));
+    }
     state(&cluster, 3, "lost");
     assert!(!cluster.log(1).contains("ready: instance"), "{}", cluster.log(1));
     assert_eq!(cluster.terminate(3).code(), Some(0));
     forget(&cluster, 3, &["--yes", &id_of]);
     cluster.spawn(3, &[]);
-    (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    for id in 1..=3 {
+        cluster.wait_log(id, "ready: instance");
+    }
 
     let mut fresh = RawClient::connect(&cluster, "local", cluster.client_address(3));
     assert_first(&fresh.order(cluster.client_address(3), 1, 1, &[9], 0));
@@ -119,10 +129,16 @@ fn the_survivor_of_a_lost_instance_can_be_exported() {
         assert_eq!(String::from_utf8_lossy(&query.stdout).lines().count(), 3, "{query:?}");
         assert!(query.status.success(), "{query:?}");
     };
-    (1..=2).for_each(|id| cluster.kill(id));
+    for id in 1..=2 {
+        cluster.kill(id);
+    }
     exported(&cluster, &["--server", "3"]);
-    (1..=2).for_each(|id| cluster.spawn(id, &[]));
-    (1..=3).for_each(|id| state(&cluster, id, "lost"));
+    for id in 1..=2 {
+        cluster.spawn(id, &[]);
+    }
+    for id in 1..=3 {
+        state(&cluster, id, "lost");
+    }
     exported(&cluster, &["--server", "3"]);
     exported(&cluster, &[]);
     let (_, text) = new_instance(&cluster, 3, &[]);
@@ -136,8 +152,12 @@ fn the_survivor_of_a_lost_instance_can_be_exported() {
 fn vacant_server_slots_are_left_out_and_filled_later() {
     let (mut cluster, _, before) = lost();
     let id_of = before.to_string();
-    (1..=3).for_each(|id| state(&cluster, id, "lost"));
-    (1..=3).for_each(|id| cluster.kill(id));
+    for id in 1..=3 {
+        state(&cluster, id, "lost");
+    }
+    for id in 1..=3 {
+        cluster.kill(id);
+    }
     for (words, said) in
         [("4", "there is no server 4"), ("1", "1 is this server itself"), ("2,3", "can begin without 1 at most")]
     {
@@ -147,7 +167,9 @@ fn vacant_server_slots_are_left_out_and_filled_later() {
     }
     forget(&cluster, 1, &["--yes", &id_of, "--vacant", "3"]);
     forget(&cluster, 2, &["--yes", &id_of]);
-    (1..=2).for_each(|id| cluster.spawn(id, &[]));
+    for id in 1..=2 {
+        cluster.spawn(id, &[]);
+    }
     for (id, other) in [(1, 2), (2, 1)] {
         let (here, there) = if id == 1 { ("3", "empty") } else { ("empty", "3") };
         let words = format!("the list of vacant servers is {here} here and {there} there");
@@ -156,7 +178,9 @@ fn vacant_server_slots_are_left_out_and_filled_later() {
     cluster.kill(2);
     forget(&cluster, 2, &["--vacant", "3"]);
     cluster.spawn(2, &[]);
-    (1..=2).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    for id in 1..=2 {
+        cluster.wait_log(id, "ready: instance");
+    }
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert_first(&client.order(cluster.client_address(2), 1, 1, &[9], 0));
     assert_eq!(of(&cluster, 1)["safe_to_stop"], false);

@@ -62,7 +62,9 @@ impl Trial {
         let lines = self.traces.iter().flat_map(|path| trace::read(path).unwrap());
         let answered = lines.filter(|line| line.outcome == Outcome::Ordered);
         let answered: BTreeMap<u64, String> = answered.map(|line| (line.order.get(), line.tx.to_string())).collect();
-        (1..=3).for_each(|id| tells_all(&self.cluster, id, &answered));
+        for id in 1..=3 {
+            tells_all(&self.cluster, id, &answered);
+        }
     }
 }
 
@@ -74,7 +76,8 @@ fn tells_all(cluster: &Cluster, id: u8, answered: &BTreeMap<u64, String>) {
     query.args(["query", "stream", "--json", "--server", &id.to_string(), "--config"]).arg(cluster.config());
     let output = query.output().unwrap();
     assert_eq!(output.status.code(), Some(0), "server {id}: {}", String::from_utf8_lossy(&output.stderr));
-    let (mut first, mut found) = (None, 0);
+    let mut first = None;
+    let mut found = 0;
     for line in String::from_utf8(output.stdout).unwrap().lines() {
         let record: Value = serde_json::from_str(line).unwrap();
         let order = record["order"].as_u64().unwrap();
@@ -158,7 +161,9 @@ fn cut_off(rate: u64, links: &Network) {
     wait_for("1 to know that 2 hears it", || (!is_deaf(cluster, 1, 2)).then_some(()));
     for (id, cuts) in [(3, &[(3, 1), (3, 2)][..]), (1, &[(1, 2), (1, 3), (2, 1), (3, 1)])] {
         wait_all_safe(&trial.cluster);
-        cuts.iter().for_each(|(from, to)| links.cut(cluster, *from, *to));
+        for (from, to) in cuts.iter() {
+            links.cut(cluster, *from, *to);
+        }
         wait_for("it to say that it has no quorum", || (of(cluster, id)["state"] == "no_quorum").then_some(()));
         trial.goes_on();
         links.heal();

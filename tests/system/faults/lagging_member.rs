@@ -13,7 +13,9 @@ const FEW_FRAMES: &str = "ledger.frames=1MiB";
 
 /// Pauses these servers until the others have discarded frames that they lack.
 fn leave_behind(survival: &mut Survival, ids: &[u8]) {
-    ids.iter().for_each(|id| survival.cluster.stop(*id));
+    for id in ids.iter() {
+        survival.cluster.stop(*id);
+    }
     survival.orders(1, TWO_MIB);
 }
 
@@ -107,7 +109,9 @@ fn two_lagging_members_of_five_outlive_the_server_that_sends_their_snapshot() {
         survival.cluster.kill(source);
         links.heal();
         survival.orders(source % 3 + 1, 100);
-        [4, 5].into_iter().for_each(|id| wait_snapshot(&survival, id));
+        for id in [4, 5] {
+            wait_snapshot(&survival, id);
+        }
         survival.cluster.spawn(source, &[]);
         survival.end();
     });

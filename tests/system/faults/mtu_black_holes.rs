@@ -50,7 +50,9 @@ fn order_goes_on_when_no_path_between_servers_carries_long_datagrams() {
         let cluster = Cluster::start_with(3, &SETTINGS);
         let load = load(&cluster);
         goes_on(&cluster);
-        (1..=3).for_each(|id| lose_long(&format!("udp dport {}", cluster.peer_address(id).port())));
+        for id in 1..=3 {
+            lose_long(&format!("udp dport {}", cluster.peer_address(id).port()));
+        }
         for id in 1..=3 {
             cluster.wait_log(id, &format!("carries datagrams of {PAYLOAD} bytes at most, and `wire.payload` is 1472"));
         }

@@ -22,7 +22,8 @@ fn keeps_its_epoch(cluster: &Cluster, work: impl Fn()) {
             return Ok(());
         }
         let d_ns = before.iter().chain(&after).map(|server| server["d_ns"].as_u64().unwrap()).min().unwrap();
-        let (before, changes) = (epochs(&before), &after[0]["epoch_changes"]);
+        let before = epochs(&before);
+        let changes = &after[0]["epoch_changes"];
         Err((Span::new(d_ns / 2), format!("from the epochs {before:?} to {:?}: {changes}", epochs(&after))))
     });
 }

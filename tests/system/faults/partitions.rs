@@ -18,12 +18,16 @@ fn servers_behind_a_firewall_at_boot_join_when_it_opens() {
         for (from, to) in [(3, 1), (3, 2), (1, 3), (2, 3)] {
             links.cut(&cluster, from, to);
         }
-        (1..=3).for_each(|id| cluster.spawn(id, &[]));
+        for id in 1..=3 {
+            cluster.spawn(id, &[]);
+        }
         cluster.wait_log(1, "waiting for server 3");
         cluster.wait_log(3, "waiting for server");
         assert!((1..=3).all(|id| !cluster.log(id).contains("ready: instance")));
         links.heal();
-        (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in 1..=3 {
+            cluster.wait_log(id, "ready: instance");
+        }
     });
 }
 
@@ -36,7 +40,9 @@ fn servers_that_hear_each_other_in_a_ring_refuse_for_want_of_a_quorum() {
         let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
         let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
         assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
-        [(1, 2), (2, 3), (3, 1)].into_iter().for_each(|(from, to)| links.cut(&cluster, from, to));
+        for (from, to) in [(1, 2), (2, 3), (3, 1)] {
+            links.cut(&cluster, from, to);
+        }
         for id in 1..=3 {
             wait_for("the status to say it", || (of(&cluster, id)["state"] == "no_quorum").then_some(()));
             let said = client.ask(cluster.client_address(id), 2, 2, &[9], 0);

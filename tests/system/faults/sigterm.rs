@@ -64,7 +64,9 @@ fn a_needed_server_stays_while_its_only_peer_is_silent() {
 fn a_server_stays_while_a_peer_is_heard_but_deaf() {
     in_own_network(|links| {
         let mut survival = Survival::begin(3, &[]);
-        [1, 3].into_iter().for_each(|from| links.cut(&survival.cluster, from, 2));
+        for from in [1, 3] {
+            links.cut(&survival.cluster, from, 2);
+        }
         // Only servers 1 and 3 hold these.
         survival.orders(1, 100);
         let cluster = &mut survival.cluster;
@@ -124,7 +126,9 @@ fn three_servers_that_stop_together_end_at_once() {
         let mut cluster = Survival::begin(3, &[]).cluster;
         let begun = clock::monotonic();
         cluster.signal_together(&[1, 2, 3], "-TERM");
-        (1..=3).for_each(|id| assert_eq!(cluster.ended(id).code(), Some(0), "server {id}"));
+        for id in 1..=3 {
+            assert_eq!(cluster.ended(id).code(), Some(0), "server {id}");
+        }
         let took = clock::monotonic().since(begun);
         if took < SILENCE { Ok(()) } else { Err((Span::millis(250), format!("the last ended after {took}"))) }
     });

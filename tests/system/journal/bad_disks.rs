@@ -65,7 +65,9 @@ fn a_journal_goes_on_when_others_fill_its_disk() {
     with_disks(|disks| {
         on_own_disk(disks, |cluster, disk, clients| {
             disk.fill();
-            (0..CUTS).for_each(|_| crash_all(cluster, clients));
+            for _ in 0..CUTS {
+                crash_all(cluster, clients);
+            }
         });
     });
 }
@@ -88,7 +90,9 @@ fn a_server_that_cannot_write_to_a_full_disk_serves_without_a_vote() {
             assert_third_only_serves(cluster, clients, "failed", "No space left on device (os error 28); ");
             assert!(cluster.log(3).contains("is not reserved, because its files have holes"));
             assert!(cluster.log(3).contains("free some space"));
-            (0..CUTS).for_each(|_| crash_all(cluster, clients));
+            for _ in 0..CUTS {
+                crash_all(cluster, clients);
+            }
             disk.make_room();
             cluster.kill(3);
             cluster.spawn(3, &[]);
@@ -117,7 +121,9 @@ fn status_metrics_log_and_systemd_agree_that_two_failed_journals_stop_the_order(
     let mut cluster = prepare_durable(3, &[]);
     let (mut manager, server) = Manager::new();
     cluster.spawn_by(server, 1, &[&format!("metrics.port={}", free_ports(1))]);
-    (2..=3).for_each(|id| cluster.spawn(id, &[]));
+    for id in 2..=3 {
+        cluster.spawn(id, &[]);
+    }
     manager.wait("STATUS=orders: member");
     wait_all_durable(&cluster);
     let port = metrics_port(&cluster, 1);
@@ -132,8 +138,12 @@ fn status_metrics_log_and_systemd_agree_that_two_failed_journals_stop_the_order(
     shows(&mut manager, "ordain_orders{server=\"1\"} 0");
     let verdict = format!("orders nothing: too few servers can vote, because of the disks of servers 2, 3: {FIX}");
     manager.wait(&format!("STATUS={verdict}"));
-    cluster.ids().for_each(|id| cluster.wait_log(id, &verdict));
-    [false, true].into_iter().for_each(|is_remote| wait_check(&cluster, is_remote, 69, &["does not order", FIX]));
+    for id in cluster.ids() {
+        cluster.wait_log(id, &verdict);
+    }
+    for is_remote in [false, true] {
+        wait_check(&cluster, is_remote, 69, &["does not order", FIX]);
+    }
     assert_eq!(metric(&cluster, 1, "ordered"), 0, "the verdict takes no number");
 }
 

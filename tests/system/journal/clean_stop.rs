@@ -23,7 +23,9 @@ fn stop_all(cluster: &Cluster) {
 
 #[track_caller]
 fn assert_all_end(cluster: &mut Cluster) {
-    cluster.ids().for_each(|id| assert_eq!(cluster.ended(id).code(), Some(0), "server {id}"));
+    for id in cluster.ids() {
+        assert_eq!(cluster.ended(id).code(), Some(0), "server {id}");
+    }
 }
 
 /// Stops and starts all servers under load, twice in each way.
@@ -36,7 +38,9 @@ fn survives_clean_stops(n: u8, journal: &str) -> Cluster {
             assert_all_end(&mut cluster);
             cluster.spawn_all();
         });
-        cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in cluster.ids() {
+            cluster.wait_log(id, "ready: instance");
+        }
         if n > 1 {
             wait_all_safe(&cluster);
         }
@@ -50,7 +54,9 @@ fn assert_a_crash_loses_the_order(mut cluster: Cluster) {
     let instance = of(&cluster, 1)["instance"].as_str().unwrap().to_owned();
     cluster.kill_all();
     cluster.spawn_all();
-    cluster.ids().for_each(|id| cluster.wait_log(id, &format!("instance {instance} is lost")));
+    for id in cluster.ids() {
+        cluster.wait_log(id, &format!("instance {instance} is lost"));
+    }
 }
 
 #[ignore = "long"]

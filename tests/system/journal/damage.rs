@@ -14,7 +14,8 @@ const BLOCK_HEADER: usize = 56;
 
 /// Crashes all servers ten times, and harms the journal of each in turn. `harm` returns what that server must log.
 fn survives(mut harm: impl FnMut(&Cluster, u8, &mut fastrand::Rng) -> &'static str) {
-    let (mut cluster, mut rng) = (start_durable(3, &[]), seeded());
+    let mut cluster = start_durable(3, &[]);
+    let mut rng = seeded();
     let mut clients = Clients::start(&cluster);
     for id in cluster.ids().cycle().take(CUTS as usize) {
         clients.survive(|| {
@@ -81,7 +82,8 @@ fn one_journal_is_restored_from_a_backup() {
     let mut cluster = start_durable(3, &[]);
     let mut clients = Clients::start(&cluster);
     for id in cluster.ids() {
-        let (dir, backup) = (journal_dir(&cluster, id), cluster.config().with_file_name("backup"));
+        let dir = journal_dir(&cluster, id);
+        let backup = cluster.config().with_file_name("backup");
         cluster.stop(id);
         run("cp", &["-a", dir.to_str().unwrap(), backup.to_str().unwrap()]).unwrap();
         cluster.signal(id, "-CONT");
@@ -130,8 +132,9 @@ impl Block {
     }
 
     fn flip_a_bit(&self, rng: &mut fastrand::Rng) {
-        let (file, at, mut byte) =
-            (File::options().read(true).write(true).open(&self.file).unwrap(), self.any_byte(rng), [0]);
+        let file = File::options().read(true).write(true).open(&self.file).unwrap();
+        let at = self.any_byte(rng);
+        let mut byte = [0];
         println!("a bit is flipped at byte {at} of {}", self.file.display());
         file.read_exact_at(&mut byte, at).unwrap();
         file.write_all_at(&[byte[0] ^ 1 << rng.u8(..8)], at).unwrap();
@@ -142,7 +145,8 @@ impl Block {
 fn blocks(cluster: &Cluster, id: u8) -> Vec<Block> {
     let mut blocks = Vec::new();
     for (number, file) in journal_files(cluster, id) {
-        let (bytes, mut offset) = (fs::read(&file).unwrap(), SECTOR);
+        let bytes = fs::read(&file).unwrap();
+        let mut offset = SECTOR;
         while let Some(header) = bytes.get(offset..offset + BLOCK_HEADER) {
             let field = |at: usize| u64::from_le_bytes(*header[at..].first_chunk().unwrap());
             if (field(40), field(48) & 0xffff_ffff) != (number, offset as u64) {

@@ -23,7 +23,9 @@ fn run(cluster: &Cluster, words: &str) -> (Option<i32>, String) {
 fn while_stopped(cluster: &mut Cluster, script: &str) {
     wait_for("all to be members", || (run(cluster, "status --check").0 == Some(0)).then_some(()));
     assert_eq!(run(cluster, "stop --all").0, Some(0));
-    cluster.ids().for_each(|id| assert!(cluster.ended(id).success()));
+    for id in cluster.ids() {
+        assert!(cluster.ended(id).success());
+    }
     let mut shell = Command::new("sh");
     shell.args(["-ec", script]).arg(ordain().get_program()).current_dir(cluster.config().with_file_name(""));
     let output = shell.output().unwrap();
@@ -48,7 +50,9 @@ fn retry(client: &mut Client, token: RetryToken, number: u64) -> Result<u64, Sen
 }
 
 fn retry_by_command(cluster: &Cluster, token: RetryToken, number: u64) -> (Option<i32>, String) {
-    cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+    for id in cluster.ids() {
+        cluster.wait_log(id, "ready: instance");
+    }
     run(cluster, &format!("order --participants 1 --timeout 60s --retry-token {token} --tx {}", tx_id(number)))
 }
 
@@ -64,7 +68,8 @@ struct Past {
 fn past() -> (Cluster, Past) {
     let mut cluster = Cluster::start_with(3, &[JOURNAL]);
     assert_eq!(run(&cluster, "participant add 1 --timeout 60s").0, Some(0));
-    let (mut client, mut feed) = (connect(&cluster, "app"), subscribe(&cluster, Bookmark::START));
+    let mut client = connect(&cluster, "app");
+    let mut feed = subscribe(&cluster, Bookmark::START);
     let all = [1, 2, 3].map(|number| {
         if number == 2 {
             while_stopped(&mut cluster, SAVE);
@@ -96,7 +101,9 @@ fn a_rollback_is_noticed_before_and_after_it_is_overtaken() {
     assert!(line.contains("order number 3"), "{line}");
 
     let mut unaware = connect(&cluster, "other");
-    (11..=15).for_each(|number| drop(send(&mut unaware, number, 1, 9).unwrap()));
+    for number in 11..=15 {
+        drop(send(&mut unaware, number, 1, 9).unwrap());
+    }
     feed.acknowledge(bookmarks[2]).unwrap();
     assert_told(&mut feed);
     assert!(matches!(feed.close(LONG), Err(SubscriptionError::RolledBack { .. })));
@@ -127,7 +134,9 @@ fn a_restore_lets_on_what_is_within_its_cut_and_names_the_cut_to_the_rest() {
     let parent = client.instance();
     while_stopped(&mut cluster, &format!("{PUT_BACK}; \"$0\" restore state-? --config ordain.toml --yes {parent}"));
     let mut new = connect(&cluster, "other");
-    (11..=15).for_each(|number| drop(send(&mut new, number, 1, 9).unwrap()));
+    for number in 11..=15 {
+        drop(send(&mut new, number, 1, 9).unwrap());
+    }
 
     let bare = bookmarks.map(|it| Bookmark::from(it.position()));
     feed.acknowledge(bookmarks[2]).unwrap();

@@ -17,7 +17,9 @@ fn command(cluster: &Cluster, words: &str) -> String {
 /// Orders transaction `number`, which must get that number.
 #[track_caller]
 fn assert_orders(cluster: &Cluster, number: u64) {
-    cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+    for id in cluster.ids() {
+        cluster.wait_log(id, "ready: instance");
+    }
     let said = command(cluster, "order --participants 1 --timeout 60s --json");
     assert!(said.contains(&format!("\"order\":{number},")), "{said}");
 }
@@ -41,7 +43,9 @@ fn exchange(dir: &std::path::Path) {
 
 fn stop_all(cluster: &mut Cluster) {
     cluster.signal_together(&cluster.ids().collect::<Vec<_>>(), "-TERM");
-    cluster.ids().for_each(|id| assert!(cluster.ended(id).success(), "{}", cluster.log(id)));
+    for id in cluster.ids() {
+        assert!(cluster.ended(id).success(), "{}", cluster.log(id));
+    }
 }
 
 #[ignore = "long"]
@@ -51,11 +55,15 @@ fn journals_that_are_mounted_late_survive_the_restart() {
         let mut cluster = Cluster::start_with(3, &[&SMALL[..], &[journal]].concat());
         assert_orders(&cluster, 1);
         stop_all(&mut cluster);
-        (1..=2).for_each(|id| exchange(&journal_dir(&cluster, id)));
+        for id in 1..=2 {
+            exchange(&journal_dir(&cluster, id));
+        }
         cluster.spawn_all();
         wait_verdict(&cluster, "does not order: servers 1, 2 found the journal missing");
         cluster.wait_log(3, "is lost");
-        (1..=2).for_each(|id| exchange(&journal_dir(&cluster, id)));
+        for id in 1..=2 {
+            exchange(&journal_dir(&cluster, id));
+        }
         for id in 1..=2 {
             cluster.signal(id, signal);
             cluster.ended(id);
@@ -78,9 +86,13 @@ fn a_stop_saves_over_an_older_journal_that_was_mounted_meanwhile_and_keeps_it() 
     }
     wait_verdict(&cluster, "servers 1, 2, 3 found the journal missing at the start, and rejoined");
     assert_orders(&cluster, 2);
-    cluster.ids().for_each(|id| exchange(&journal_dir(&cluster, id)));
+    for id in cluster.ids() {
+        exchange(&journal_dir(&cluster, id));
+    }
     stop_all(&mut cluster);
-    cluster.ids().for_each(|id| cluster.wait_log(id, "was moved to"));
+    for id in cluster.ids() {
+        cluster.wait_log(id, "was moved to");
+    }
     cluster.spawn_all();
     assert_orders(&cluster, 3);
 }
@@ -90,19 +102,25 @@ fn empty_state_directories_begin_nothing_but_deleted_ones_do() {
     let mut cluster = start_durable(3, &[]);
     assert_orders(&cluster, 1);
     cluster.kill_all();
-    cluster.ids().for_each(|id| exchange(&state_dir(&cluster, id)));
+    for id in cluster.ids() {
+        exchange(&state_dir(&cluster, id));
+    }
     cluster.spawn_all();
     wait_verdict(&cluster, "does not order: servers 1, 2, 3 found an empty state directory");
     // They answer status a moment before they have named that file.
     cluster.ids().for_each(|id| cluster.wait_log(id, "stats file at"));
-    cluster.ids().for_each(|id| exchange(&state_dir(&cluster, id)));
+    for id in cluster.ids() {
+        exchange(&state_dir(&cluster, id));
+    }
     let instance = fs::read(state_dir(&cluster, 1).join("instance")).unwrap();
     stop_all(&mut cluster);
     assert_eq!(fs::read(state_dir(&cluster, 1).join("instance")).unwrap(), instance);
     cluster.spawn_all();
     assert_orders(&cluster, 2);
     cluster.kill_all();
-    cluster.ids().for_each(|id| fs::remove_dir_all(state_dir(&cluster, id)).unwrap());
+    for id in cluster.ids() {
+        fs::remove_dir_all(state_dir(&cluster, id)).unwrap();
+    }
     cluster.spawn_all();
     assert_orders(&cluster, 1);
 }
@@ -191,7 +209,8 @@ fn new_instance_finds_a_journal_that_only_the_unit_names() {
 #[test]
 fn a_slow_save_feeds_the_watchdog_and_a_failed_one_is_not_graceful() {
     with_disks(|disks| {
-        let (mut cluster, (mut manager, server)) = (Cluster::prepare(1, &SMALL), Manager::new());
+        let mut cluster = Cluster::prepare(1, &SMALL);
+        let (mut manager, server) = Manager::new();
         let mut disk = disks.mount(&journal_dir(&cluster, 1));
         cluster.spawn_by(server, 1, &[]);
         manager.wait("READY=1");

@@ -9,7 +9,8 @@ use crate::support::status::wait_status;
 use crate::support::{Cluster, ordain, wait_for};
 
 fn survives_crashes(n: u8) {
-    let (mut cluster, mut rng) = (start_durable(n, &[]), seeded());
+    let mut cluster = start_durable(n, &[]);
+    let mut rng = seeded();
     let allocated = journal_files(&cluster, 1).last().unwrap().0;
     let mut clients = Clients::start(&cluster);
     for cut in 0..CUTS {
@@ -22,7 +23,9 @@ fn survives_crashes(n: u8) {
         clients.survive(|| {
             cluster.kill_all();
             cluster.spawn_all();
-            cluster.ids().for_each(|id| cluster.wait_log(id, ": recovered instance"));
+            for id in cluster.ids() {
+                cluster.wait_log(id, ": recovered instance");
+            }
             // The power fails again while the servers agree on how to go on.
             if cut % 3 == 2 {
                 cluster.kill_all();
@@ -52,11 +55,19 @@ fn a_bare_majority_waits_for_one_more_until_its_patience_ends() {
     let mut clients = Clients::start(&cluster);
     clients.survive(|| {
         cluster.kill_all();
-        (1..=2).for_each(|id| cluster.spawn(id, &["journal.patience=never"]));
-        (1..=2).for_each(|id| cluster.wait_log(id, "waits for server 3,"));
+        for id in 1..=2 {
+            cluster.spawn(id, &["journal.patience=never"]);
+        }
+        for id in 1..=2 {
+            cluster.wait_log(id, "waits for server 3,");
+        }
         assert!((1..=2).all(|id| !cluster.log(id).contains("ready: instance")));
-        (1..=2).for_each(|id| cluster.kill(id));
-        (1..=2).for_each(|id| cluster.spawn(id, &["journal.patience=200ms"]));
+        for id in 1..=2 {
+            cluster.kill(id);
+        }
+        for id in 1..=2 {
+            cluster.spawn(id, &["journal.patience=200ms"]);
+        }
     });
     let has_warned = |id| cluster.log(id).contains("a bare majority of the servers goes on");
     wait_for("a warning", || (1..=2).any(has_warned).then_some(()));

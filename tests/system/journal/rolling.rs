@@ -7,7 +7,9 @@ use crate::support::{Cluster, ordain, replace, wait_for};
 /// Crashes all servers. These start again with their journal on, and the others with it off.
 fn crash_all(cluster: &mut Cluster, with_journal: &[u8]) {
     cluster.kill_all();
-    cluster.ids().for_each(|id| cluster.spawn(id, if with_journal.contains(&id) { &[JOURNAL] } else { &[] }));
+    for id in cluster.ids() {
+        cluster.spawn(id, if with_journal.contains(&id) { &[JOURNAL] } else { &[] });
+    }
 }
 
 /// Checks that all servers know which have a journal, and whether that is enough.
@@ -46,7 +48,9 @@ fn the_journal_is_turned_on_and_off_by_a_rolling_restart() {
     clients.assert_one_order();
     // No journal of the time before is left to go on from.
     crash_all(&mut cluster, &[1, 2, 3]);
-    cluster.ids().for_each(|id| cluster.wait_log(id, " is lost"));
+    for id in cluster.ids() {
+        cluster.wait_log(id, " is lost");
+    }
 }
 
 #[ignore = "long"]
@@ -54,15 +58,23 @@ fn the_journal_is_turned_on_and_off_by_a_rolling_restart() {
 fn a_cluster_of_each_release_is_upgraded_to_servers_with_journals() {
     each_since(FIRST, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &["ledger.profile=laptop"]);
-        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
-        (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in 1..=3 {
+            cluster.spawn_by(old(), id, &[]);
+        }
+        for id in 1..=3 {
+            cluster.wait_log(id, "ready: instance");
+        }
         wait_for("all to be members", || is_safe(&cluster).then_some(()));
         let mut clients = Clients::start(&cluster);
-        (1..=2).for_each(|id| replace(&mut cluster, id, ordain(), &[JOURNAL]));
+        for id in 1..=2 {
+            replace(&mut cluster, id, ordain(), &[JOURNAL]);
+        }
         // The older server leaves the journal as it is, so it is out of date at the second upgrade.
         replace(&mut cluster, 2, old(), &[]);
         clients.wait_ordered(100);
-        (2..=3).for_each(|id| replace(&mut cluster, id, ordain(), &[JOURNAL]));
+        for id in 2..=3 {
+            replace(&mut cluster, id, ordain(), &[JOURNAL]);
+        }
         wait_all_durable(&cluster);
         clients.survive(|| crash_all(&mut cluster, &[1, 2, 3]));
         clients.assert_one_order();

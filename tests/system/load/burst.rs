@@ -17,7 +17,9 @@ fn a_burst_waits_for_the_ring_and_every_long_datagram_is_read() {
         serde_json::from_slice(&load.stderr(Stdio::null()).output().unwrap().stdout).unwrap();
     assert!(report["ordered"] == report["offered"] && report["ordered"].as_u64().unwrap() > 10_000, "{report}");
     assert!(ordain().arg("verify").arg(&trace).output().unwrap().status.success());
-    (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
+    for id in 1..=3 {
+        cluster.signal(id, "-TERM");
+    }
     (1..=3).for_each(|id| _ = cluster.ended(id));
     let counted = |name| (1..=3).map(|id| cluster.counted(id, name)).sum::<u64>();
     assert!(counted("stamped_in_tails") > 0, "a new cluster has runs");

@@ -116,7 +116,8 @@ fn requests_that_were_never_sent_are_called_so() {
     let (_, report, said) = run(command(ordain(), &cluster, &[&flags[..], &[page.to_str().unwrap()]].concat()));
     let count = |name: &str| report[name].as_u64().unwrap();
     let refused: u64 = report["refused"].as_object().unwrap().values().filter_map(Value::as_u64).sum();
-    let (never_sent, held_back) = (count("never_sent"), report["refused"]["held_back"].as_u64().unwrap_or(0));
+    let never_sent = count("never_sent");
+    let held_back = report["refused"]["held_back"].as_u64().unwrap_or(0);
     assert_eq!(count("offered"), count("ordered") + refused + count("unanswered"), "{report}");
     assert!(never_sent > 0 && count("offered") == count("sent") + held_back + never_sent, "{report}");
     assert!(
@@ -131,7 +132,8 @@ fn requests_that_were_never_sent_are_called_so() {
 #[test]
 fn page_shows_a_failover_without_the_servers_files_and_has_no_blank_cell() {
     let mut cluster = Cluster::start(3);
-    let (page, trace) = (cluster.config().with_file_name("run.html"), cluster.config().with_file_name("trace"));
+    let page = cluster.config().with_file_name("run.html");
+    let trace = cluster.config().with_file_name("trace");
     let servers: Vec<String> = cluster.ids().map(|id| cluster.client_address(id).to_string()).collect();
     let mut load = ordain();
     load.args(["load", "--json", "--servers", &servers.join(","), "--key"]).arg(cluster.key_file("tester"));

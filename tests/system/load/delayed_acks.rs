@@ -5,9 +5,11 @@ use crate::support::{Cluster, RawClient, Reply, wait_for};
 #[test]
 fn only_the_author_is_answered_at_once_and_all_deliver() {
     let cluster = Cluster::start(3);
-    let (mut client, author) = (RawClient::new(&cluster, "local"), cluster.client_address(1));
+    let mut client = RawClient::new(&cluster, "local");
+    let author = cluster.client_address(1);
     client.open(author);
-    let (mut request, mut last) = (0, 0);
+    let mut request = 0;
+    let mut last = 0;
     wait_for("headers to the author alone", || {
         for _ in 0..10 {
             request += 1;

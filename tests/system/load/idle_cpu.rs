@@ -36,9 +36,11 @@ fn host_busy_ns() -> u64 {
 
 /// Each server's share of a processor during one idle window.
 fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
-    let (begun, before) = (uptime_ns(), [1, 2, 3].map(|id| cpu_ns(cluster.pid(id))));
+    let begun = uptime_ns();
+    let before = [1, 2, 3].map(|id| cpu_ns(cluster.pid(id)));
     wait_for("a window of rest", || (uptime_ns() - begun >= WINDOW_NS).then_some(()));
-    let (elapsed, after) = (uptime_ns() - begun, [1, 2, 3].map(|id| cpu_ns(cluster.pid(id))));
+    let elapsed = uptime_ns() - begun;
+    let after = [1, 2, 3].map(|id| cpu_ns(cluster.pid(id)));
     [0, 1, 2].map(|place| (after[place] - before[place]) as f64 / elapsed as f64)
 }
 
@@ -50,14 +52,17 @@ fn an_idle_cluster_of_three_costs_at_most_two_percent_a_server() {
     let begun = uptime_ns();
     let mut cluster = Cluster::start(3);
     until_no_stall_explains(|| {
-        let (before, shares) = (host_busy_ns(), share_of_a_window(&cluster));
+        let before = host_busy_ns();
+        let shares = share_of_a_window(&cluster);
         // Other work leaves the caches cold, which inflates the shares. Without it, a short stall explains nothing. The
         // counts below do not grow with either, and get no second attempt.
         let is_host_busy = host_busy_ns() - before >= WINDOW_NS / 4;
         let miss = (Span::millis(if is_host_busy { 1 } else { 10 }), format!("shares of a processor: {shares:?}"));
         if shares.iter().all(|share| *share <= 0.02) { Ok(()) } else { Err(miss) }
     });
-    (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
+    for id in 1..=3 {
+        cluster.signal(id, "-TERM");
+    }
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0));
         let [turns, busy, sleeps, overdue] =

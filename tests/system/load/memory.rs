@@ -43,7 +43,8 @@ fn memory_stays_within_the_stated_sum() {
     let cluster = Cluster::start(3);
     order(&cluster, 100_000, "0");
     for id in 1..=3 {
-        let (resident, stated) = (cluster.resident_kib(id) << 10, stated(&cluster, id));
+        let resident = cluster.resident_kib(id) << 10;
+        let stated = stated(&cluster, id);
         assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
     }
 }
@@ -102,7 +103,9 @@ fn a_full_laptop_server_takes_no_more_than_the_manual_gives() {
     order(&cluster, 210_000, "0");
     order(&cluster, 10_000, "1024");
     for id in 1..=3 {
-        let (own, resident, stated) = (cluster.own_kib(id) << 10, cluster.resident_kib(id) << 10, stated(&cluster, id));
+        let own = cluster.own_kib(id) << 10;
+        let resident = cluster.resident_kib(id) << 10;
+        let stated = stated(&cluster, id);
         assert!(own <= (documented("laptop")[0] + HEAP_MIB) << 20, "server {id}: {own} bytes of its own");
         assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
     }

@@ -35,7 +35,9 @@ fn ten_times_the_capacity_costs_the_excess_and_the_next_run_is_served_whole() {
         assert_eq!(count(&calm, "offered"), count(&calm, "ordered") + refused(&calm), "{calm}");
         (count(&flood, "ordered") > 1_000 && refused(&calm) == 0, format!("{flood}\n{calm}"))
     });
-    (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
+    for id in 1..=3 {
+        cluster.signal(id, "-TERM");
+    }
     for id in 1..=3 {
         assert!(cluster.ended(id).success());
         assert_eq!(cluster.counted(id, "answer_dropped"), 0, "an answer was lost in server {id}");

@@ -94,7 +94,9 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     }
     let (mut manager, supervised) = Manager::new();
     cluster.spawn_by(supervised, 1, &[]);
-    [2, 3].into_iter().for_each(|id| cluster.spawn(id, &[]));
+    for id in [2, 3] {
+        cluster.spawn(id, &[]);
+    }
     manager.wait("READY=1");
     wait_check(&cluster, false, 0, &["any one server may be stopped"]);
 
@@ -123,7 +125,9 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     [1, 3].into_iter().for_each(|id| cluster.signal(id, "-STOP"));
     wait_for("the scrape to show it", || (gauge(port, "ordain_orders{") == Some(0.0)).then_some(()));
     cluster.wait_log(2, "orders nothing");
-    [1, 3].into_iter().for_each(|id| cluster.signal(id, "-CONT"));
+    for id in [1, 3] {
+        cluster.signal(id, "-CONT");
+    }
 
     disk.fsfreeze("-u");
     cluster.wait_log(2, "the disk takes writes again");
@@ -150,8 +154,12 @@ fn public_cluster() -> Option<Cluster> {
     }
     let cluster = Cluster::start_with(3, &[LAPTOP, STEADY]);
     let config = cluster.config();
-    config.ancestors().skip(1).take(2).for_each(|dir| chmod(dir, 0o755));
-    cluster.ids().for_each(|id| chmod(&config.with_file_name(format!("state-{id}")), 0o755));
+    for dir in config.ancestors().skip(1).take(2) {
+        chmod(dir, 0o755);
+    }
+    for id in cluster.ids() {
+        chmod(&config.with_file_name(format!("state-{id}")), 0o755);
+    }
     chmod(&config, 0o644);
     assert!(
         Command::new("cp").arg(ordain().get_program()).arg(config.with_file_name("ordain")).status().unwrap().success()
@@ -211,7 +219,9 @@ fn a_missing_permission_ends_with_77_unless_something_else_tells() {
     chmod(&near("state-3/server-3.stats"), 0o400);
     denied("state-3/server-3.stats", "server-3.stats: permission denied");
     denied("--check --config ordain.toml", "may not read cluster.key");
-    cluster.ids().for_each(|id| chmod(&near(&format!("state-{id}")), 0o700));
+    for id in cluster.ids() {
+        chmod(&near(&format!("state-{id}")), 0o700);
+    }
     denied("--config ordain.toml", "not known whether it orders: permission denied");
     denied("--check --json --config ordain.toml", "\"orders\":null");
     denied("--check --config ordain.toml --set key=none", "state-1/server-1.stats");
@@ -255,7 +265,8 @@ fn limits_are_warned_of_before_anything_is_refused() {
         ["ledger.participants=100", "ledger.participants_share=50", "ledger.sessions=5", "ledger.sessions_per_key=4"];
     let cluster =
         Cluster::start_with(1, &[&limits[..], &[LAPTOP, "ledger.session_ttl=8s", &metrics_setting(1)]].concat());
-    let (to, port) = (cluster.client_address(1), metrics_port(&cluster, 1));
+    let to = cluster.client_address(1);
+    let port = metrics_port(&cluster, 1);
     assert_eq!(check(&cluster, false).1, "orders; server 1 is the only one: keep it running\n");
     for (session, principal) in (0_u32..).zip(["a", "a", "a", "a", "b"]) {
         let mut client = RawClient::connect(&cluster, principal, to);
@@ -278,7 +289,9 @@ fn limits_are_warned_of_before_anything_is_refused() {
 #[test]
 fn a_very_weak_server_is_named_and_not_the_network() {
     let mut cluster = Cluster::prepare(3, &[LAPTOP]);
-    [1, 2].into_iter().for_each(|id| cluster.spawn(id, &[]));
+    for id in [1, 2] {
+        cluster.spawn(id, &[]);
+    }
     cluster.spawn(3, &["engine.test.enabled=true", "engine.test.slow=10ms"]);
     wait_check(&cluster, false, 0, &["any one server may be stopped"]);
     let trace = cluster.config().with_file_name("trace.jsonl");

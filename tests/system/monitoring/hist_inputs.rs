@@ -23,7 +23,9 @@ struct Folder(tempfile::TempDir);
 impl Folder {
     fn with(files: &[(&str, &[u8])]) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        files.iter().for_each(|(name, bytes)| fs::write(dir.path().join(name), bytes).unwrap());
+        for (name, bytes) in files.iter() {
+            fs::write(dir.path().join(name), bytes).unwrap();
+        }
         Self(dir)
     }
 
@@ -66,9 +68,13 @@ fn log(base_s: u64, tags: &[Option<&str>], events: &[(u64, String)]) -> Vec<u8> 
     for second in 0..10 {
         let mut recorded = ordain::hist::histogram();
         recorded.record_n(100_000 * (second + 1), 1 << second).unwrap();
-        tags.iter().for_each(|tag| writer.row(*tag, Span::secs(second), Span::secs(1), &recorded).unwrap());
+        for tag in tags.iter() {
+            writer.row(*tag, Span::secs(second), Span::secs(1), &recorded).unwrap();
+        }
     }
-    events.iter().for_each(|(ms, text)| writer.event(Span::millis(*ms), text).unwrap());
+    for (ms, text) in events.iter() {
+        writer.event(Span::millis(*ms), text).unwrap();
+    }
     fs::read(file.path()).unwrap()
 }
 
@@ -140,11 +146,13 @@ fn every_mark_is_named_and_no_name_covers_another() {
     let picture = Folder::with(&[("log", &log(BASE_S, &[None], &events))]).done("hist plot log");
     let texts = texts(&picture);
     let row = texts.iter().find(|(.., words)| words.starts_with("1–")).unwrap().1;
-    let (mut free_from, mut next) = (0, 1);
+    let mut free_from = 0;
+    let mut next = 1;
     for (x, _, words) in texts.iter().filter(|(_, y, _)| *y == row) {
         let (first, last) = words.split_once('–').unwrap_or((words, words));
         assert!(*x >= free_from && first == next.to_string(), "{words} at {x}");
-        (free_from, next) = (x + 7 * words.chars().count(), last.parse::<usize>().unwrap() + 1);
+        free_from = x + 7 * words.chars().count();
+        next = last.parse::<usize>().unwrap() + 1;
     }
     assert!(free_from <= 1_000 && next == events.len() + 1);
     let second = texts.iter().find(|(.., words)| words.starts_with("2: 0.001 s, change 1 W")).unwrap().2;
@@ -173,12 +181,16 @@ fn one_row(histogram: &[u8]) -> Folder {
 #[test]
 fn old_encodings_are_read_or_refused_by_name() {
     let range = [&3_u32.to_be_bytes()[..], &1_u64.to_be_bytes(), &1_000_000_u64.to_be_bytes()].concat();
-    let (mut recorded, mut v2) = (ordain::hist::histogram(), Vec::new());
-    [(1_000, 70), (5_000, 7)].into_iter().for_each(|(value, count)| recorded.record_n(value, count).unwrap());
+    let mut recorded = ordain::hist::histogram();
+    let mut v2 = Vec::new();
+    for (value, count) in [(1_000, 70), (5_000, 7)] {
+        recorded.record_n(value, count).unwrap();
+    }
     V2Serializer::new().serialize(&recorded, &mut v2).unwrap();
     let mut all = vec![v2.clone()];
     for bytes in [2_u8, 4, 8] {
-        let (size, counts) = (u32::from(bytes) << 4, counts(bytes.into()));
+        let size = u32::from(bytes) << 4;
+        let counts = counts(bytes.into());
         let v0 = [&(0x1c84_9308 | size).to_be_bytes()[..], &range, &77_u64.to_be_bytes(), &counts].concat();
         let head = [0x1c84_9301 | size, u32::try_from(counts.len()).unwrap(), 0].map(u32::to_be_bytes).concat();
         let v1 = [&head[..], &range, &1_f64.to_be_bytes(), &counts].concat();
@@ -199,7 +211,8 @@ fn old_encodings_are_read_or_refused_by_name() {
 
 #[test]
 fn logs_that_logrotate_touched_are_read() {
-    let (first, second) = (log(BASE_S, &[None], &[]), log(BASE_S + 100, &[None], &[]));
+    let first = log(BASE_S, &[None], &[]);
+    let second = log(BASE_S + 100, &[None], &[]);
     let without = |log: &[u8], word: &str| {
         let lines = str::from_utf8(log).unwrap().split_inclusive('\n');
         lines.filter(|line| !line.contains(word)).collect::<String>().into_bytes()

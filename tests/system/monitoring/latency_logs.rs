@@ -160,7 +160,8 @@ fn a_full_disk_spoils_only_what_is_written_to_it() {
     let dir = cluster.config().parent().unwrap().to_owned();
     let flags = ["--rate", "1000", "--warmup", "0s", "--duration", "1500ms", "--trace", "f.trace"];
     let output = with_file_size_limit(&load(&cluster, &flags), 64);
-    let (json, told) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let json = String::from_utf8_lossy(&output.stdout);
+    let told = String::from_utf8_lossy(&output.stderr);
     let report: Value = serde_json::from_str(&json).unwrap_or_else(|_| panic!("{json}{told}"));
     assert!(report["ordered"].as_u64().unwrap() > 1_000 && told.contains("--trace f.trace: "), "{json}{told}");
     assert_eq!(output.status.code(), Some(1));

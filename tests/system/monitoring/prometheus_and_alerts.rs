@@ -92,10 +92,16 @@ fn a_lost_instance_is_reported_once_and_nothing_is_promised_after_it() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
-    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    for id in [2, 3] {
+        cluster.kill(id);
+    }
     cluster.wait_log(1, "orders nothing");
-    [2, 3].into_iter().for_each(|id| cluster.spawn(id, &[]));
-    (1..=3).for_each(|id| cluster.wait_log(id, " is lost: "));
+    for id in [2, 3] {
+        cluster.spawn(id, &[]);
+    }
+    for id in 1..=3 {
+        cluster.wait_log(id, " is lost: ");
+    }
     let page = || text(&status(&cluster, &[], false).stdout);
     wait_for("status to say it", || page().starts_with("does not order: the memory of instance").then_some(()));
     for id in 1..=3 {
@@ -135,7 +141,8 @@ fn a_live_view_ends_when_its_terminal_has_gone() {
     let top = format!("{} top --config {}", env!("CARGO_BIN_EXE_ordain"), cluster.config().display());
     // The shell outlives its terminal if it ignores the signal, and keeps the exit status.
     for (at, words) in ["exec ", "trap '' HUP; "].into_iter().enumerate() {
-        let (screen, ended) = (near(&format!("screen-{at}")), near(&format!("ended-{at}")));
+        let screen = near(&format!("screen-{at}"));
+        let ended = near(&format!("ended-{at}"));
         let line = format!("stty rows 24 cols 80; {words}{top}; echo $? > {}", ended.display());
         let mut terminal = Command::new("script");
         terminal.args(["--quiet", "--flush", "--command", &line]).arg(&screen).env("SHELL", "/bin/sh");
@@ -169,12 +176,16 @@ fn processes_of(line: &str) -> Vec<PathBuf> {
 #[test]
 fn a_majority_that_comes_back_is_reported_too() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    [2, 3].into_iter().for_each(|id| cluster.stop(id));
+    for id in [2, 3] {
+        cluster.stop(id);
+    }
     cluster.wait_log(1, "orders nothing");
     wait_check(&cluster, false, 69, &["server 2 stands still"]);
     let page = text(&status(&cluster, &["--details"], false).stdout);
     assert!(page.contains("server 2 of 3: stands still") && page.contains("server 1 of 3: running"), "{page}");
-    [2, 3].into_iter().for_each(|id| cluster.signal(id, "-CONT"));
+    for id in [2, 3] {
+        cluster.signal(id, "-CONT");
+    }
     cluster.wait_log(1, "in touch with a majority again");
     wait_for("a healthy cluster", || (check(&cluster, false).0 == 0).then_some(()));
     let said = |cluster: &Cluster| cluster.log(1).matches("orders nothing").count();

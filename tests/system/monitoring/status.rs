@@ -42,12 +42,15 @@ fn all(cluster: &Cluster) -> Vec<Value> {
 
 fn order_ten(cluster: &Cluster) -> RawClient {
     let mut client = RawClient::connect(cluster, "local", cluster.client_address(1));
-    (1..=10).for_each(|number| drop(client.order(cluster.client_address(1), number, number, &[5, 6], 1)));
+    for number in 1..=10 {
+        drop(client.order(cluster.client_address(1), number, number, &[5, 6], 1));
+    }
     client
 }
 
 fn is_settled(server: &Value) -> bool {
-    let (clock, is_below) = (&server["clock"], |ns: &Value, most| ns.as_u64().is_some_and(|ns| ns < most));
+    let clock = &server["clock"];
+    let is_below = |ns: &Value, most| ns.as_u64().is_some_and(|ns| ns < most);
     let is_close = is_below(&clock["error_ns"], 1_000_000) && is_below(&server["eps_ns"], 2_000_000);
     let is_measured = server["peers"].as_array().unwrap().iter().all(|peer| peer["delay_us"]["p50"].is_number());
     server["n_ordered"] == 10 && clock["state"] == "trusted" && clock["reference"] == 1 && is_close && is_measured
@@ -127,7 +130,9 @@ fn status_states_no_error_of_a_clock_that_is_not_trusted() {
         (server["clock"]["state"] == "not_trusted").then_some(server)
     });
     assert_eq!((&alone["eps_ns"], &alone["clock"]["error_ns"]), (&Value::Null, &Value::Null), "{alone}");
-    [2, 3].into_iter().for_each(|id| cluster.spawn(id, &[]));
+    for id in [2, 3] {
+        cluster.spawn(id, &[]);
+    }
     let known = |server: &Value| server["eps_ns"].as_u64() > Some(0) && server["d_parts"]["eta_ns"] == 3_000_000;
     wait_for("all three to know their clocks", || (1..=3).all(|id| known(&of(&cluster, id))).then_some(()));
 }
@@ -213,7 +218,8 @@ fn a_restart_replaces_the_file_and_is_a_distinct_error() {
 fn what_cannot_be_read_is_reported_and_the_rest_is_shown() {
     let cluster = Cluster::start(1);
     let good = file(&cluster, 1);
-    let (cut, foreign) = (good.with_file_name("cut"), good.with_file_name("foreign"));
+    let cut = good.with_file_name("cut");
+    let foreign = good.with_file_name("foreign");
     std::fs::write(&cut, &std::fs::read(&good).unwrap()[..5_000]).unwrap();
     std::fs::write(&foreign, "not this").unwrap();
     let path = |path: &PathBuf| path.to_str().unwrap().to_owned();

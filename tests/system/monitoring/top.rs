@@ -14,7 +14,8 @@ struct Terminal {
 impl Terminal {
     fn open(cluster: &Cluster) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (program, config) = (env!("CARGO_BIN_EXE_ordain"), cluster.config());
+        let program = env!("CARGO_BIN_EXE_ordain");
+        let config = cluster.config();
         let top =
             format!("stty cols 0 rows 0; tty >tty; exec {program} top --every 100ms --config {}", config.display());
         let mut script = Command::new("script");
@@ -32,7 +33,9 @@ impl Terminal {
     /// The lines on the screen, from the text and the sequences that move the cursor or clear the screen.
     fn screen(&self) -> Vec<String> {
         let shown = fs::read(self.dir.path().join("shown")).unwrap();
-        let (mut cells, mut row, mut column) = (vec![[' '; 80]; 24], 0, 0);
+        let mut cells = vec![[' '; 80]; 24];
+        let mut row = 0;
+        let mut column = 0;
         for part in String::from_utf8_lossy(&shown).split("\u{1b}[").skip(1) {
             let Some(end) = part.find(char::is_alphabetic) else { continue };
             match (&part[end..=end], part[..end].split_once(';')) {

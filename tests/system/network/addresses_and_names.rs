@@ -46,7 +46,9 @@ fn answers_from_the_address_that_was_asked(second: fn(u8) -> String) {
         router("nft flush chain inet router forward");
         net.assert_serves(2, &ordain);
         printed(&mut net.client(CLIENT, ordain(), "stop --all"));
-        cluster.ids().for_each(|id| cluster.wait_log(id, "stopped gracefully"));
+        for id in cluster.ids() {
+            cluster.wait_log(id, "stopped gracefully");
+        }
     });
 }
 
@@ -104,7 +106,9 @@ fn names_may_have_several_addresses_in_any_order_and_not_the_same_everywhere() {
 #[test]
 fn servers_try_the_next_address_of_a_name_that_stays_silent() {
     on_routed(|net| {
-        HOSTS.into_iter().for_each(|host| net.name(host, |n| format!("10.7.{n}.2 10.7.{n}.3")));
+        for host in HOSTS {
+            net.name(host, |n| format!("10.7.{n}.2 10.7.{n}.3"));
+        }
         router("nft add rule inet router forward ip daddr { 10.7.1.2, 10.7.2.2, 10.7.3.2 } drop");
         net.name(CLIENT, |n| format!("10.7.{n}.3"));
         let _cluster = net.start(name, &[]);
@@ -115,7 +119,9 @@ fn servers_try_the_next_address_of_a_name_that_stays_silent() {
 #[test]
 fn commands_try_all_addresses_of_a_name_and_follow_it() {
     on_routed(|net| {
-        HOSTS.into_iter().for_each(|host| net.name(host, |n| format!("10.7.{n}.2 10.7.{n}.3")));
+        for host in HOSTS {
+            net.name(host, |n| format!("10.7.{n}.2 10.7.{n}.3"));
+        }
         net.name(CLIENT, |n| format!("10.7.{n}.2"));
         let _cluster = net.start(name, &[]);
         net.wait_well(CLIENT);
@@ -173,7 +179,8 @@ fn hosts_that_cannot_work_are_refused_with_cause_and_fix() {
         assert!(std::fs::read_to_string(dir.path().join("d/ordain.toml")).unwrap().contains("\npayload = 1452"));
         // The disk of this host may be too small for the default archive, which would be warned of.
         assert_eq!(run("config check DIR/d/ordain.toml --set archive.size=1MiB"), (Some(0), String::new()));
-        let (check, serve) = ("config check DIR/d/ordain.toml --set", "serve --id 1 --config DIR/d/ordain.toml --set");
+        let check = "config check DIR/d/ordain.toml --set";
+        let serve = "serve --id 1 --config DIR/d/ordain.toml --set";
         for (args, cause) in [
             ("init DIR/e --hosts fe80::1,fe80::2,fe80::3", "as a zone, like fe80::1%eth0"),
             ("init DIR/e --hosts 10.7.1.2,fd07:2::2,10.7.3.2", "give every host an IPv4 address"),

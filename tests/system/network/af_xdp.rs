@@ -34,7 +34,9 @@ fn load_kill_cut_and_rejoin_keep_the_order() {
         cluster.spawn(1, &[]);
         cluster.wait_log(1, "server 1 ready");
         wait_all_safe(&cluster);
-        [(2, 1), (2, 3), (1, 2), (3, 2)].into_iter().for_each(|(from, to)| links.cut(&cluster, from, to));
+        for (from, to) in [(2, 1), (2, 3), (1, 2), (3, 2)] {
+            links.cut(&cluster, from, to);
+        }
         wait_for("server 2 to be cut off", || (of(&cluster, 2)["state"] == "no_quorum").then_some(()));
         assert_served(&load);
         links.heal();
@@ -54,7 +56,8 @@ fn load_kill_cut_and_rejoin_keep_the_order() {
 /// The program as an ordinary user with these capabilities. The build directory may be closed to that user.
 fn as_user(cluster: &Cluster, capabilities: &str) -> Command {
     const NOBODY: u32 = 65_534;
-    let (dir, program) = (cluster.config().with_file_name(""), cluster.config().with_file_name("ordain"));
+    let dir = cluster.config().with_file_name("");
+    let program = cluster.config().with_file_name("ordain");
     if !program.exists() {
         assert!(Command::new("cp").arg(ordain().get_program()).arg(&program).status().unwrap().success());
     }

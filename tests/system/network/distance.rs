@@ -56,7 +56,8 @@ fn at_200_ms_a_cluster_forms_orders_and_survives_a_crash() {
 fn a_transaction_that_is_longer_than_a_page_is_read_from_afar() {
     on_wan(|wan| {
         let cluster = Cluster::start_on(wan, 1, &["ledger.profile=laptop"]);
-        let (tx, data) = ("07".repeat(16), "x".repeat(1_024));
+        let tx = "07".repeat(16);
+        let data = "x".repeat(1_024);
         let run = |words: &[&str]| {
             let output = ordain().args(words).arg("--config").arg(cluster.config()).output().unwrap();
             assert!(output.status.success(), "{output:?}");
@@ -75,7 +76,9 @@ fn without_the_clocks_datagrams_a_cluster_orders_all_the_same() {
         let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
         let ports = [1, 2, 3].map(|id| cluster.peer_address(id).port().to_string()).join(", ");
         lose(&format!("udp dport {{ {ports} }} udp sport != {{ {ports} }}"));
-        cluster.ids().for_each(|id| cluster.spawn(id, &[]));
+        for id in cluster.ids() {
+            cluster.spawn(id, &[]);
+        }
         let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
         for id in cluster.ids() {
             cluster.wait_log(id, "ready: instance");

@@ -41,7 +41,8 @@ fn sockets() -> (UdpSocket, UdpSocket) {
 #[test]
 fn the_emulator_delays_by_what_it_is_told() {
     on_wan(|wan| {
-        let ((client, server), delay) = (sockets(), Span::millis(2));
+        let (client, server) = sockets();
+        let delay = Span::millis(2);
         wan.set_one_way(CLIENTS, 1, delay, 0.0).unwrap();
         // A busy host makes datagrams late, but never early. So a wrong delay cannot meet both checks.
         let mut on_time = 0;

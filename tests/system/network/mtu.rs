@@ -48,7 +48,9 @@ fn drop_icmp() {
 
 fn assert_found_and_served(net: &Routed, cluster: &Cluster, payload: usize) {
     net.load(ordain());
-    cluster.ids().for_each(|id| cluster.wait_log(id, &format!("carries datagrams of {payload} bytes at most")));
+    for id in cluster.ids() {
+        cluster.wait_log(id, &format!("carries datagrams of {payload} bytes at most"));
+    }
     net.assert_serves(CLIENT, &ordain);
     net.wait_well(CLIENT);
 }
@@ -96,7 +98,8 @@ fn library_learns_that_its_path_mtu_has_fallen_and_loses_nothing() {
         // The client runs on the router. Its requests fill datagrams to within a few bytes.
         let mut client = Client::connect(servers, Options { timeout: Span::secs(60), ..Options::default() }).unwrap();
         let mut burst = |first: u64| {
-            let (mut sent, mut done) = (0, 0);
+            let mut sent = 0;
+            let mut done = 0;
             wait_for("all answers", || {
                 let ask = |number| Ask { tx: tx_id(number), participants: &IDS, depth: 0, user: 0 };
                 sent += (first + sent..first + 100).take_while(|n| client.try_submit(&ask(*n)).is_ok()).count() as u64;

@@ -16,7 +16,8 @@ fn one_command_stops_all_servers_and_says_that_the_order_is_kept() {
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let output = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
-    let (out, reported) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    let out = String::from_utf8(output.stdout).unwrap();
+    let reported = String::from_utf8(output.stderr).unwrap();
     assert_eq!((output.status.code(), out.lines().count()), (Some(0), 3), "{out}{reported}");
     assert!(reported.contains("the order is kept") && !reported.contains("older version"), "{reported}");
     for id in 1..=3 {
@@ -83,7 +84,8 @@ fn server_is_stopped_by_no_other_principal_and_by_no_old_datagram() {
             reported
         })
     };
-    let (mut outsider, mut operator) = (RawClient::new(&cluster, "tx-host"), RawClient::new(&cluster, "local"));
+    let mut outsider = RawClient::new(&cluster, "tx-host");
+    let mut operator = RawClient::new(&cluster, "local");
     let word = ask(&mut operator, 0);
     assert_ne!(word, 0);
     outsider.send(address, &outsider.seal(|body| Stop { word }.put(body).unwrap()));
@@ -104,7 +106,8 @@ fn server_is_stopped_by_no_other_principal_and_by_no_old_datagram() {
 fn new_instance_moves_the_state_of_a_stop_aside() {
     for (setting, state) in [("journal.on=false", "off"), ("journal.on=true", "synced")] {
         let mut cluster = Cluster::start_with(1, &["ledger.profile=laptop", setting]);
-        let (config, dir) = (cluster.config().to_owned(), cluster.config().with_file_name("state-1"));
+        let config = cluster.config().to_owned();
+        let dir = cluster.config().with_file_name("state-1");
         let run = |words: &str| {
             let output = ordain().args(words.split(' ')).arg("--config").arg(&config).output().unwrap();
             (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))

@@ -70,7 +70,8 @@ fn the_files_of_another_server_are_found() {
 fn root_checks_the_permissions_of_the_servers_user() {
     with_disks(|disks| {
         let mut cluster = prepare_durable(1, &[]);
-        let (home, new) = (cluster.config().with_file_name(""), cluster.config().with_file_name("new"));
+        let home = cluster.config().with_file_name("");
+        let new = cluster.config().with_file_name("new");
         // The build's directory may be closed to other users.
         // Another process copies, because a file cannot be executed while a fork of this one has it open for writing.
         run("cp", &[env!("CARGO_BIN_EXE_ordain"), home.join("ordain").to_str().unwrap()]).unwrap();

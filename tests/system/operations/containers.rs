@@ -19,8 +19,12 @@ fn each_server_answers_the_probes_for_itself() {
     };
     cluster.spawn(1, &[&port]);
     answers(&cluster, 1, 503, "not a member yet");
-    (2..=3).for_each(|id| cluster.spawn(id, &[&port]));
-    cluster.ids().for_each(|id| answers(&cluster, id, 200, "ok"));
+    for id in 2..=3 {
+        cluster.spawn(id, &[&port]);
+    }
+    for id in cluster.ids() {
+        answers(&cluster, id, 200, "ok");
+    }
     cluster.kill(3);
     wait_status(&cluster, 1, |server| server["safe_to_stop"] == false);
     answers(&cluster, 1, 200, "ok");
@@ -95,7 +99,9 @@ fn a_key_step_takes_the_status_from_a_pipe_where_no_server_can_be_reached() {
     };
     let status = || ordain().args(["status", "--json", "--config"]).arg(cluster.config()).output().unwrap().stdout;
     let roll_out = |field: &str| {
-        cluster.ids().for_each(|id| cluster.signal(id, "-HUP"));
+        for id in cluster.ids() {
+            cluster.signal(id, "-HUP");
+        }
         cluster.ids().for_each(|id| _ = wait_status(&cluster, id, |it| it["keys"][field].is_string()));
     };
     step("key add", b"", 0, "added");

@@ -122,7 +122,9 @@ impl Impostor {
         let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..1400]);
         write(&mut body);
         let len = body.len();
-        let (from, inc, sent) = (self.id, Incarnation::new(1), Timestamp::new(1));
+        let from = self.id;
+        let inc = Incarnation::new(1);
+        let sent = Timestamp::new(1);
         let envelope = PeerEnvelope { from, instance, inc, sent, eps_ns: 0 };
         let len = seal_peer(&mut buf, &envelope, len, &self.key);
         self.socket.send_to(&buf[..len], to).unwrap();
@@ -134,8 +136,15 @@ impl Impostor {
         let (envelope, body) = open_peer(&buf[..len], &self.key).ok()?;
         if let Some(Ok(PeerMessage::Clock(ClockMessage::Request(request)))) = messages(body).next() {
             // The answer shows that this process lives.
-            let (received, sent, cluster, rate_ppb, eps_ns, reference, is_member) = Default::default();
-            let (asker, asked) = (envelope.inc, request.sent);
+            let received = Default::default();
+            let sent = Default::default();
+            let cluster = Default::default();
+            let rate_ppb = Default::default();
+            let eps_ns = Default::default();
+            let reference = Default::default();
+            let is_member = Default::default();
+            let asker = envelope.inc;
+            let asked = request.sent;
             let sync = Sync { asker, asked, received, sent, cluster, rate_ppb, eps_ns, reference, is_member };
             self.send(from, envelope.instance, |body| sync.put(body).unwrap());
         }
@@ -326,7 +335,9 @@ fn servers_wait_for_each_other_and_name_who_is_missing() {
     let said = client.order(cluster.client_address(1), 1, 1, &[9], 0);
     assert_eq!(said, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
     cluster.spawn(2, &[]);
-    (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    for id in 1..=3 {
+        cluster.wait_log(id, "ready: instance");
+    }
 }
 
 #[ignore = "long"]

@@ -100,12 +100,18 @@ fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_direction
     for journal in [JOURNAL, "journal.on=false"] {
         let open_both_ways = |old: &dyn Fn() -> Command, quota: u64| {
             let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[journal]].concat());
-            let (mut lens, mut backlogs, participant) = (Vec::new(), Vec::new(), NodeId::new(1));
+            let mut lens = Vec::new();
+            let mut backlogs = Vec::new();
+            let participant = NodeId::new(1);
             for program in [old, &ordain, old] {
                 // The quota follows from the offer in force, so it tells whether the journal means the same.
                 cluster.spawn_by(program(), 1, &["ledger.backlog=4MiB"]);
-                (2..=3).for_each(|id| cluster.spawn_by(program(), id, &[]));
-                cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+                for id in 2..=3 {
+                    cluster.spawn_by(program(), id, &[]);
+                }
+                for id in cluster.ids() {
+                    cluster.wait_log(id, "ready: instance");
+                }
                 wait_for("all to be members", || is_safe(&cluster).then_some(()));
                 for id in cluster.ids() {
                     assert_holds(&cluster, id, &lens);
@@ -113,7 +119,8 @@ fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_direction
                         (registry_at(&cluster, Some(id)).list().unwrap() == backlogs).then_some(())
                     });
                 }
-                let (mut client, mut registry) = (connect(&cluster, "billing"), registry_at(&cluster, Some(1)));
+                let mut client = connect(&cluster, "billing");
+                let mut registry = registry_at(&cluster, Some(1));
                 assert_eq!(registry.add(participant, None).unwrap().quota, quota);
                 for len in [0, 1, 500, 1_024] {
                     lens.push(len);
@@ -125,7 +132,9 @@ fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_direction
                     cluster.kill_all();
                 } else {
                     cluster.signal_together(&[1, 2, 3], "-TERM");
-                    cluster.ids().for_each(|id| assert!(cluster.ended(id).success()));
+                    for id in cluster.ids() {
+                        assert!(cluster.ended(id).success());
+                    }
                 }
             }
         };
@@ -137,7 +146,9 @@ fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_direction
 
 /// Starts all servers of a stopped cluster, and waits until they are members.
 fn start_all(cluster: &mut Cluster, program: &dyn Fn() -> Command) {
-    cluster.ids().for_each(|id| cluster.spawn_by(program(), id, &[]));
+    for id in cluster.ids() {
+        cluster.spawn_by(program(), id, &[]);
+    }
     wait_all_durable(cluster);
 }
 
@@ -145,11 +156,14 @@ fn start_all(cluster: &mut Cluster, program: &dyn Fn() -> Command) {
 #[ignore = "long"]
 #[test]
 fn backups_and_successors_keep_their_runs_cursors_and_bookmarks() {
-    let (wait, shard) = (Span::secs(60), NodeId::new(1));
-    let (cursor, lens) = (CursorId::new(Some(shard), "replica").unwrap(), [0, 1, 500, 1_024]);
+    let wait = Span::secs(60);
+    let shard = NodeId::new(1);
+    let cursor = CursorId::new(Some(shard), "replica").unwrap();
+    let lens = [0, 1, 500, 1_024];
     let order_a_run = |cluster: &Cluster| {
         wait_for("runs", || cluster.ids().all(|id| metric(cluster, id, "runs_in_force") == 1).then_some(()));
-        let (to, run): (_, Vec<_>) = (cluster.client_address(2), (101..=120).map(|tx| (tx, 5_000)).collect());
+        let to = cluster.client_address(2);
+        let run: Vec<_> = (101..=120).map(|tx| (tx, 5_000)).collect();
         RawClient::connect(cluster, "billing", to).order_run(to, &run)
     };
     each_since(FOURTH, |old| {
@@ -307,7 +321,8 @@ fn the_record_of_tune_is_read_and_reverted() {
     let root = tempfile::tempdir().unwrap();
     let host = Host::at(root.path());
     let write = |path: &str, text: &str| host.set(&Knob::File(path.to_owned()), Some(text)).unwrap();
-    let (kernel, unit) = ("/proc/sys/net/core/rmem_max", "/etc/systemd/system/ordain@.service.d/50-tune.conf");
+    let kernel = "/proc/sys/net/core/rmem_max";
+    let unit = "/etc/systemd/system/ordain@.service.d/50-tune.conf";
     write(record::PATH, include_str!("../../cases/tune-13f2b22.json"));
     write(kernel, "16777216");
     write(unit, "[Service]\nCPUAffinity=1\n");

@@ -130,7 +130,8 @@ fn subscriber_gets_what_was_ordered_and_what_comes_later() {
             Follow { id: 4, credit, from: OrderNo::new(from) }.put(body).unwrap();
         }
     };
-    let (mut got, mut next) = (Vec::new(), 5);
+    let mut got = Vec::new();
+    let mut next = 5;
     let more = |client: &mut RawClient, number: u64| {
         let said = client.order(cluster.client_address(1), number, number, &[7], 0);
         let Reply::Ordered { order, parts } = said else { panic!("{said:?}") };
@@ -169,11 +170,15 @@ fn hostile_queries_are_refused_or_answered_and_the_order_goes_on() {
     };
     let good = |what: u8, limit: u8| {
         let mut bytes = [0_u8; 24];
-        (bytes[0], bytes[4], bytes[6]) = (1, what, limit);
+        bytes[0] = 1;
+        bytes[4] = what;
+        bytes[6] = limit;
         bytes
     };
-    let (mut reserved, mut padded) = (good(3, 1), good(2, 1));
-    (reserved[5], padded[12]) = (1, 1);
+    let mut reserved = good(3, 1);
+    let mut padded = good(2, 1);
+    reserved[5] = 1;
+    padded[12] = 1;
     let follow_short = [0_u8; 15];
     let payloads: [(u8, &[u8]); 8] = [
         (Query::KIND, &good(0, 1)),
@@ -210,15 +215,21 @@ fn hostile_queries_are_refused_or_answered_and_the_order_goes_on() {
     let mut flood = RawClient::new(&cluster, "mallory");
     let datagram = flood.seal(|body| {
         let queries = (0..50).map(|id| Query { id, limit: u16::MAX, lookup: participant(5, 1) });
-        queries.for_each(|query| query.put(body).unwrap());
+        for query in queries {
+            query.put(body).unwrap();
+        }
     });
     for number in 21..=60 {
-        (0..40).for_each(|_| flood.send(to, &datagram));
+        for _ in 0..40 {
+            flood.send(to, &datagram);
+        }
         let said = client.order(to, number, number, &[5], 0);
         assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == number), "{said:?}");
     }
     let refused = wait_for("a refusal of what is too many", || {
-        (0..40).for_each(|_| flood.send(to, &datagram));
+        for _ in 0..40 {
+            flood.send(to, &datagram);
+        }
         flood.reply_within(0, Duration::from_millis(50))
     });
     assert_eq!(refused, Reply::Refused { why: Refusal::Overloaded, is_final: false, detail: 0 });
@@ -250,7 +261,8 @@ fn objects(bytes: &[u8]) -> Vec<Value> {
 /// Runs a query that must fail with `status`, and returns its message.
 fn refused(cluster: &Cluster, args: &[&str], status: i32) -> String {
     let output = query(cluster, args);
-    let (said, printed) = (text(&output.stderr), text(&output.stdout));
+    let said = text(&output.stderr);
+    let printed = text(&output.stdout);
     assert_eq!((output.status.code(), printed.as_str()), (Some(status), ""), "{args:?}: {said}");
     assert_eq!(said.lines().count(), 1, "{said}");
     said
@@ -356,7 +368,9 @@ fn what_can_not_be_answered_is_reported_in_a_line() {
     // Nothing was ordered yet: the stream is empty, and that is no fault.
     assert!(lines(&query(&cluster, &["stream", "--json"])).is_empty());
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
-    (1..=4).for_each(|number| drop(client.order(cluster.client_address(1), number, number, &[5], 0)));
+    for number in 1..=4 {
+        drop(client.order(cluster.client_address(1), number, number, &[5], 0));
+    }
     assert_eq!(lines(&query(&cluster, &["participant", "5", "--from", "5", "--json"])), Vec::<Value>::new());
     let unknown = "00".repeat(16);
     says(&cluster, &["tx", &unknown], 1, &[&unknown, "no record"]);

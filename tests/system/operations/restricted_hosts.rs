@@ -92,14 +92,17 @@ fn a_server_locks_what_it_uses_and_takes_no_more_for_that() {
     refused.wait_log(1, "memory is not locked");
     assert!(refused.log(1).contains("LimitMEMLOCK=infinity"), "{}", refused.log(1));
     locked.spawn(1, &[]);
-    [&locked, &refused].iter().for_each(|cluster| cluster.wait_log(1, "ready: instance"));
+    for cluster in [&locked, &refused].iter() {
+        cluster.wait_log(1, "ready: instance");
+    }
     if locked.log(1).contains("memory is not locked") {
         return not_tested("memory cannot be locked: `ulimit -l unlimited`, or run as root");
     }
     let maps = fs::read_to_string(format!("/proc/{}/smaps", locked.pid(1))).unwrap();
     let heap = maps.split_once("[heap]").unwrap().1.lines().find(|line| line.starts_with("VmFlags:")).unwrap();
     assert!(heap.contains(" lo ") && heap.contains(" lf "), "{heap}");
-    let (with, without) = (locked.own_kib(1), refused.own_kib(1));
+    let with = locked.own_kib(1);
+    let without = refused.own_kib(1);
     assert!(with <= without + 2_048, "{with} KiB locked, {without} KiB not");
 }
 

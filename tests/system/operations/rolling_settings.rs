@@ -39,7 +39,8 @@ fn settings_are_changed_server_by_server_under_load() {
     const KEY: &str = "ledger.sessions";
     let mut cluster = Cluster::start(3);
     let before = values(&cluster, KEY)[0].0;
-    let (old, new) = (before, 2 * before);
+    let old = before;
+    let new = 2 * before;
     let changed = [format!("{KEY}={new}"), "wire.payload=1200".to_owned(), "ledger.retain_entries=5000".to_owned()];
     let changed = changed.each_ref().map(String::as_str);
     let trace = cluster.config().with_file_name("trace");

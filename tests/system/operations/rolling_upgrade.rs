@@ -19,8 +19,12 @@ fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back() {
 
 fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
     let mut cluster = Cluster::prepare_by(old(), 3, &[]);
-    (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
-    (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    for id in 1..=3 {
+        cluster.spawn_by(old(), id, &[]);
+    }
+    for id in 1..=3 {
+        cluster.wait_log(id, "ready: instance");
+    }
     wait_for("all to be members", || is_safe(&cluster).then_some(()));
     let traces = [cluster.config().with_file_name("old.trace"), cluster.config().with_file_name("new.trace")];
     let clients: Vec<_> = [old(), ordain()]
@@ -28,9 +32,13 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
         .zip(&traces)
         .map(|(program, trace)| Load::endless_by(load::command(program, &cluster, &[]), 500, trace))
         .collect();
-    (1..=2).for_each(|id| replace(&mut cluster, id, ordain(), &[]));
+    for id in 1..=2 {
+        replace(&mut cluster, id, ordain(), &[]);
+    }
     replace(&mut cluster, 2, old(), &[]);
-    (2..=3).for_each(|id| replace(&mut cluster, id, ordain(), &[]));
+    for id in 2..=3 {
+        replace(&mut cluster, id, ordain(), &[]);
+    }
     // After the last upgrade, a server can go back only if the quota of participant ids is off.
     (1..=3).for_each(|id| replace(&mut cluster, id, ordain(), &["ledger.participants_share=100"]));
     replace(&mut cluster, 2, old(), &[]);
@@ -46,13 +54,16 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
 fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_out() {
     only(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
-        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
+        for id in 1..=3 {
+            cluster.spawn_by(old(), id, &[]);
+        }
         wait_all_durable(&cluster);
         let trace = cluster.config().with_file_name("old.trace");
         let load = Load::endless_by(load::command(old(), &cluster, &[]), 500, &trace);
         let order_a_run = |cluster: &Cluster| {
             wait_for("runs", || cluster.ids().all(|id| metric(cluster, id, "runs_in_force") == 1).then_some(()));
-            let (to, run): (_, Vec<_>) = (cluster.client_address(2), (1..=20).map(|tx| (tx, 5_000)).collect());
+            let to = cluster.client_address(2);
+            let run: Vec<_> = (1..=20).map(|tx| (tx, 5_000)).collect();
             RawClient::connect(cluster, "billing", to).order_run(to, &run)
         };
         replace(&mut cluster, 1, ordain(), &["wire.runs=on"]);
@@ -65,7 +76,9 @@ fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_ou
         let places = order_a_run(&cluster);
         assert!(places.iter().all(Result::is_ok), "{places:?}");
         wait_all_durable(&cluster);
-        cluster.ids().for_each(|id| cluster.kill(id));
+        for id in cluster.ids() {
+            cluster.kill(id);
+        }
         cluster.spawn_all();
         wait_all_durable(&cluster);
         assert_eq!(order_a_run(&cluster), places);
@@ -86,7 +99,9 @@ fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load() {
     let settings = [JOURNAL, "encryption=required", "ledger.retain_data=64MiB"];
     each_since(FOURTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &settings].concat());
-        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
+        for id in 1..=3 {
+            cluster.spawn_by(old(), id, &[]);
+        }
         wait_all_durable(&cluster);
         let cursor = CursorId::new(Some(NodeId::new(5_000)), "replica").unwrap();
         let mut registry = registry_at(&cluster, None);
@@ -116,20 +131,24 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load() {
         |id: u8| [["ledger.backlog=4MiB"], ["ledger.backlog=2MiB"], ["ledger.retain_data=2MiB"]][usize::from(id) - 1];
     each_since(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
-        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &limits(id)));
+        for id in 1..=3 {
+            cluster.spawn_by(old(), id, &limits(id));
+        }
         wait_all_durable(&cluster);
         registry_at(&cluster, None).add(AWAY, Some(64 << 10)).unwrap();
         let traces = ["old.trace", "new.trace", "away.trace"].map(|name| cluster.config().with_file_name(name));
         let start =
             |program, trace| Load::endless_by(load::command(program, &cluster, &["--data-bytes", "500"]), 300, trace);
         let loads = [start(old(), &traces[0]), start(ordain(), &traces[1])];
-        let (mut lines, mut sent) = (String::new(), Vec::new());
+        let mut lines = String::new();
+        let mut sent = Vec::new();
         for (id, program) in [&ordain, old].into_iter().flat_map(|program| [1, 2, 3].map(|id| (id, program))) {
             replace(&mut cluster, id, program(), &limits(id));
             wait_all_durable(&cluster);
             assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
             let number = sent.len() as u64 + 1;
-            let (data, mut order) = (number.to_string().repeat(1_024), ordain());
+            let data = number.to_string().repeat(1_024);
+            let mut order = ordain();
             order.args(["order", "--participants", "5000", "--timeout", "60s", "--json", "--data", &data, "--config"]);
             let line = String::from_utf8(order.arg(cluster.config()).output().unwrap().stdout).unwrap();
             sent.push((ordain::client::trace::Line::parse(&line).unwrap().order, data.into_bytes()));
@@ -137,7 +156,8 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load() {
             registry_at(&cluster, Some(id)).add(AWAY, Some((64 + number) << 10)).unwrap();
             for id in cluster.ids() {
                 wait_status(&cluster, id, |server| {
-                    let (data, backlogs) = (&server["data"], &server["backlogs"]);
+                    let data = &server["data"];
+                    let backlogs = &server["backlogs"];
                     [&data["limit_bytes"], &backlogs["limit_bytes"]] == [1 << 20; 2]
                         && backlogs["quotas_bytes"] == (64 + number) << 10
                 });

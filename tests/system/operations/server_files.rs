@@ -100,7 +100,9 @@ fn both_logs_go_on_under_their_names_after_every_kind_of_rotation() {
     let rotations: [&dyn Fn(&Path); 3] = [&truncate, &create, &rename];
     for rotate in rotations {
         cluster.stop(1);
-        logs.iter().for_each(|log| rotate(log));
+        for log in logs.iter() {
+            rotate(log);
+        }
         // This makes the server log a line.
         fs::remove_file(state(&cluster, "lock")).unwrap();
         cluster.signal(1, "-CONT");
@@ -185,7 +187,8 @@ fn a_file_that_the_service_may_not_use_is_named_with_owner_mode_and_a_fix_that_w
         chown(&path, Some(0), Some(0)).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         cluster.spawn_by(service(), 1, &[]);
-        let (status, log) = (cluster.ended(1), cluster.log(1));
+        let status = cluster.ended(1);
+        let log = cluster.log(1);
         assert_eq!(status.code(), Some(77), "{log}");
         assert!(
             log.contains(&format!("has owner root and mode 0{mode:o}, and this process runs as {SERVICE}")),

@@ -38,7 +38,9 @@ fn service_manager_is_told_the_truth_and_the_watchdog_is_fed_by_turns_alone() {
     manager.wait("STATUS=waits for");
     until_undisturbed(|| (manager.count("WATCHDOG=1") >= 4, manager.told.join(" ")));
     assert!(!manager.told.iter().any(|line| line == "READY=1"), "{:?}", manager.told);
-    (2..=3).for_each(|id| cluster.spawn(id, &[]));
+    for id in 2..=3 {
+        cluster.spawn(id, &[]);
+    }
     manager.wait("READY=1");
     manager.wait("STATUS=orders: member");
     until_undisturbed(|| (manager.count("WATCHDOG=1") >= 4, manager.told.join(" ")));
@@ -63,7 +65,8 @@ fn order_and_watchdog_go_on_while_removed_files_cannot_be_written() {
     let (mut manager, server) = Manager::new();
     cluster.spawn_by(server, 1, &[]);
     manager.wait("READY=1");
-    let (thread, dir) = (halt(cluster.pid(1), "ordain"), cluster.config().with_file_name("state-1"));
+    let thread = halt(cluster.pid(1), "ordain");
+    let dir = cluster.config().with_file_name("state-1");
     fs::remove_dir_all(&dir).unwrap();
     manager.count("WATCHDOG=1");
     let fed = manager.count("WATCHDOG=1");

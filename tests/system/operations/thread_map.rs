@@ -17,7 +17,9 @@ fn orders_and_ends(map: &str) -> String {
             assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == number), "{map}: {said:?}");
         }
     }
-    (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
+    for id in 1..=3 {
+        cluster.signal(id, "-TERM");
+    }
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0), "{map}: {}", cluster.log(id));
         assert!(cluster.log(id).contains("stopped gracefully"), "{map}: {}", cluster.log(id));

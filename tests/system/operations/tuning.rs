@@ -94,10 +94,12 @@ fn sealed() -> fs::File {
 #[test]
 fn interrupts_that_the_kernel_manages_fail_neither_apply_nor_check() {
     let Some(mock) = Mock::with_four_cores() else { return };
-    let (movable, read_only) = (mock.interrupt(24, "eth0"), mock.interrupt(25, "nvme0q1"));
+    let movable = mock.interrupt(24, "eth0");
+    let read_only = mock.interrupt(25, "nvme0q1");
     mock.chmod(&read_only, 0o444);
     // Older kernels show a writable file.
-    let (refusing, file) = (mock.path(&mock.interrupt(26, "nvme0q2")), sealed());
+    let refusing = mock.path(&mock.interrupt(26, "nvme0q2"));
+    let file = sealed();
     fs::remove_file(&refusing).unwrap();
     symlink(mock.path(&format!("real-proc/self/fd/{}", file.as_raw_fd())), &refusing).unwrap();
     mock.write("proc/irq/default_smp_affinity", "f");
@@ -161,7 +163,8 @@ fn each_worker_gets_a_whole_core() {
         mock.write("etc/default/grub", "");
         mock.write("mine.toml", &format!("processors = \"{processors}\"\nisolate = true\n"));
         mock.tune("apply ./mine.toml", 0);
-        let (unit, boot) = (mock.read(DROP_IN), mock.read("etc/default/grub.d/50-ordain-tune.cfg"));
+        let unit = mock.read(DROP_IN);
+        let boot = mock.read("etc/default/grub.d/50-ordain-tune.cfg");
         assert!(unit.contains(&format!("engine.map={map}\"")), "{processors}: {unit}");
         assert!(boot.contains(&format!("domain,{isolated} ")), "{processors}: {boot}");
         assert_eq!(mock.tune("check --stage service", 0).contains("siblings"), processors == "4-7");
@@ -186,7 +189,8 @@ fn however_many_processors_are_kept_the_server_accepts_the_map() {
 #[test]
 fn a_unit_that_would_drop_the_tuning_is_named() {
     let Some(mock) = Mock::with_four_cores() else { return };
-    let (unit, own) = ("etc/systemd/system/ordain@.service", "etc/systemd/system/ordain@1.service.d/override.conf");
+    let unit = "etc/systemd/system/ordain@.service";
+    let own = "etc/systemd/system/ordain@1.service.d/override.conf";
     mock.write(unit, include_str!("../../../systemd/ordain@.service"));
     mock.write(own, "[Service]\nEnvironment=\"ORDAIN_OPTIONS=--set hist.disk=0\"\n");
     mock.tune("apply dedicated --stage service", 0);

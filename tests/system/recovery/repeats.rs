@@ -67,7 +67,8 @@ fn a_restore_that_is_killed_at_any_sync_is_finished_by_repeating_it() {
     if !site.has("strace") {
         return not_tested("strace is not installed");
     }
-    let (restore, mut kills) = ("ordain restore state-1 --lossless --yes $ID", 0);
+    let restore = "ordain restore state-1 --lossless --yes $ID";
+    let mut kills = 0;
     // strace counts each thread's calls apart, and the file is written by another thread than the server's state.
     for (tx, call) in (1..).zip((1..=12).map(|count| format!("fsync:signal=KILL:when={count}"))) {
         assert_eq!(site.send(tx..=tx), [tx]);
@@ -94,7 +95,9 @@ fn servers_of_different_restores_say_so_and_can_be_given_one() {
     let said =
         site.expect("for n in 1 2 3; do ordain restore state-* --yes $ID --out next-$n; done 2> /dev/null", 0, "");
     site.expect("for n in 1 2 3; do ordain install-successor next-$n --id $n; done", 0, "");
-    (1..=3).for_each(|id| site.spawn(id));
+    for id in 1..=3 {
+        site.spawn(id);
+    }
     wait_for("the log to say so", || site.servers.log(1).contains("different restores").then_some(()));
     site.repeat("ordain status | grep 'different restores'");
     assert!(site.servers.terminate_all(TIMEOUT));

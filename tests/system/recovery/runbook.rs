@@ -58,7 +58,9 @@ fn one_server_survives_without_a_journal() {
     site.send(1..=30);
     site.repeat("ordain query stream --server 1 --json | grep '\"order\":30,'");
     site.lose(&[2, 3]);
-    [2, 3].into_iter().for_each(|id| site.spawn(id));
+    for id in [2, 3] {
+        site.spawn(id);
+    }
     wait_for("the loss to be noticed", || site.servers.log(1).contains("is lost").then_some(()));
     assert!(site.follow("A server still runs").contains("may lack answered transactions"));
     site.follow("Start the successor");
@@ -114,16 +116,20 @@ fn load(connector: &Connector, token: RetryToken, placed: &AtomicU64, is_over: &
 
 fn resizes_under_load(settings: &[&'static str], sizes: &[usize]) {
     let mut site = Site::start(sizes[0], settings);
-    let (token, placed) = (site.client().retry_token().unwrap(), AtomicU64::new(0));
-    let (mut bookmark, mut received) = (Bookmark::START, 0);
+    let token = site.client().retry_token().unwrap();
+    let placed = AtomicU64::new(0);
+    let mut bookmark = Bookmark::START;
+    let mut received = 0;
     for &servers in &sizes[1..] {
-        let (connector, is_over, enough) =
-            (site.connector(), AtomicBool::new(false), placed.load(Ordering::Relaxed) + 20);
+        let connector = site.connector();
+        let is_over = AtomicBool::new(false);
+        let enough = placed.load(Ordering::Relaxed) + 20;
         site.configure("new.toml", servers);
         std::thread::scope(|scope| {
             scope.spawn(|| load(&connector, token, &placed, &is_over));
             let mut feed = subscribe(&site, bookmark);
-            (bookmark, received) = (receive(&mut feed, received + 1..=enough), enough);
+            bookmark = receive(&mut feed, received + 1..=enough);
+            received = enough;
             feed.acknowledge(bookmark).unwrap();
             drop(feed);
             assert!(site.follow("Resize").contains("nothing is lost"));

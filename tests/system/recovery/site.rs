@@ -32,7 +32,8 @@ impl Site {
     pub(super) fn start(servers: usize, settings: &[&'static str]) -> Self {
         let is_free = |small: &&str| !settings.iter().any(|it| it.split('=').next() == small.split('=').next());
         let settings = settings.iter().copied().chain(SMALL.into_iter().filter(is_free)).collect();
-        let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let ports = Ports::reserve().unwrap();
         let mut site = Self { servers: Servers::new(0, dir.path()), instance: String::new(), settings, ports, dir };
         site.expect("ordain keygen cluster.key", 0, "");
         site.configure("ordain.toml", servers);
@@ -82,20 +83,27 @@ impl Site {
 
     pub(super) fn start_all(&mut self) {
         self.servers = Servers::new(*self.ids().end(), self.dir.path());
-        self.ids().for_each(|id| self.spawn(id));
+        for id in self.ids() {
+            self.spawn(id);
+        }
         self.servers.wait_ready(TIMEOUT, || false).unwrap();
         self.instance = self.servers.log(1).split_once("ready: instance ").unwrap().1[..16].to_owned();
     }
 
     /// These hosts are destroyed, and replaced by empty ones.
     pub(super) fn lose(&mut self, ids: &[u8]) {
-        ids.iter().for_each(|id| self.servers.kill(*id));
-        ids.iter().for_each(|id| fs::remove_dir_all(self.path(&format!("state-{id}"))).unwrap());
+        for id in ids.iter() {
+            self.servers.kill(*id);
+        }
+        for id in ids.iter() {
+            fs::remove_dir_all(self.path(&format!("state-{id}"))).unwrap();
+        }
     }
 
     /// A shell in the site's directory. `$ID` is the instance.
     fn shell(&self, line: &str) -> Command {
-        let (program, mut shell) = (ordain(), Command::new("sh"));
+        let program = ordain();
+        let mut shell = Command::new("sh");
         let programs = Path::new(program.get_program()).parent().unwrap().display();
         shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap())).env("ID", &self.instance);
         shell.args(["-c", line]).current_dir(self.dir.path()).env("ORDAIN_CONFIG", self.path("ordain.toml"));
@@ -130,7 +138,8 @@ impl Site {
         let commands = section.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
         let port = (self.ports.first() + Ports::COUNT - 2).to_string();
         let here = [("/var/lib/ordain/", ""), ("/etc/ordain/", ""), ("79a438a57ffd58d2", "$ID"), ("7300", &port)];
-        let (mut said, mut background) = (String::new(), Vec::new());
+        let mut said = String::new();
+        let mut background = Vec::new();
         for line in here.iter().fold(commands.to_owned(), |all, (from, to)| all.replace(from, to)).lines() {
             match line {
                 _ if line.starts_with('#') => {}
@@ -158,7 +167,9 @@ impl Site {
 impl Drop for Site {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.servers.ids().for_each(|id| println!("server {id}:\n{}", self.servers.log(id)));
+            for id in self.servers.ids() {
+                println!("server {id}:\n{}", self.servers.log(id));
+            }
         }
     }
 }

@@ -46,7 +46,8 @@ fn a_journal_on_its_own_disk_is_judged_by_the_lineage_and_one_aside_is_found() {
 fn damage_before_the_last_checkpoint_costs_nothing() {
     let mut site = Site::start(1, &[JOURNAL]);
     site.repeat("ordain participant remove 1");
-    let (mut client, mut last) = (site.client(), 0);
+    let mut client = site.client();
+    let mut last = 0;
     wait_for("a second checkpoint", || {
         for _ in 0..20 {
             last = send(&mut client, last + 1, 1, 1_000).unwrap().order.get();
@@ -94,7 +95,8 @@ fn no_step_needs_a_name_to_resolve() {
     site.expect("ordain backup file --timeout 60s", 0, "");
     site.lose(&[1]);
     // Without a network, no name has an address.
-    let (alone, named) = ("unshare --map-root-user --net ordain", "--set server.1.host=one.invalid");
+    let alone = "unshare --map-root-user --net ordain";
+    let named = "--set server.1.host=one.invalid";
     site.expect(&format!("{alone} restore file --yes $ID --out next {named}"), 0, "has no address");
     site.expect(
         &format!("{alone} install-successor next --id 1 --set server.1.host=two.invalid"),

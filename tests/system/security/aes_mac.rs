@@ -18,9 +18,12 @@ fn order_long(cluster: &Cluster, client: &mut RawClient, request: &mut u64) {
 /// Servers of this build that use AES MACs, in a configuration that `init` wrote; their client, and its last request.
 fn with_aes_macs(init: Command) -> (Cluster, RawClient, u64) {
     let mut cluster = Cluster::prepare_by(init, 3, &[]);
-    (1..=3).for_each(|id| cluster.spawn(id, &["ledger.participants_share=100", "wire.runs=off"]));
+    for id in 1..=3 {
+        cluster.spawn(id, &["ledger.participants_share=100", "wire.runs=off"]);
+    }
     wait_for("all to be members", || is_safe(&cluster).then_some(()));
-    let (mut client, mut request) = (RawClient::new(&cluster, "local"), 0);
+    let mut client = RawClient::new(&cluster, "local");
+    let mut request = 0;
     client.open(cluster.client_address(1));
     wait_for("AES MACs, if this processor makes them", || {
         order_long(&cluster, &mut client, &mut request);

@@ -49,11 +49,15 @@ fn behind_nat(
     echo: Option<usize>,
     client: impl FnOnce(SocketAddr, &AtomicUsize) + Send,
 ) -> Vec<Vec<u8>> {
-    let (inside, chosen) = (socket(1), AtomicUsize::new(0));
-    outside.iter().for_each(|socket| socket.set_nonblocking(true).unwrap());
+    let inside = socket(1);
+    let chosen = AtomicUsize::new(0);
+    for socket in outside.iter() {
+        socket.set_nonblocking(true).unwrap();
+    }
     std::thread::scope(|scope| {
         let running = scope.spawn(|| client(inside.local_addr().unwrap(), &chosen));
-        let (mut recorded, mut last) = (Vec::new(), None);
+        let mut recorded = Vec::new();
+        let mut last = None;
         while !running.is_finished() {
             let came = receive(&inside);
             // Relaxed: a number alone, which the client stores.
@@ -77,7 +81,8 @@ fn behind_nat(
 #[test]
 fn library_validates_each_new_address_and_its_recorded_datagrams_bring_only_challenges() {
     let cluster = Cluster::start(1);
-    let (to, identity) = (cluster.client_address(1), Identity::derive(&cluster.key(), "billing").unwrap());
+    let to = cluster.client_address(1);
+    let identity = Identity::derive(&cluster.key(), "billing").unwrap();
     let outside = [1; 3].map(socket);
     let recorded = behind_nat(to, &outside, None, |nat, chosen| {
         // Relaxed: a number alone, which the NAT loads.
@@ -93,7 +98,8 @@ fn library_validates_each_new_address_and_its_recorded_datagrams_bring_only_chal
         choose(2);
         let mut reader = Reader::new(servers, None, CALL_TIMEOUT).unwrap();
         assert!(reader.tx(tx_id(3)).unwrap().is_some());
-        let (mut follower, mut records) = (reader.follow(None).unwrap(), Vec::new());
+        let mut follower = reader.follow(None).unwrap();
+        let mut records = Vec::new();
         while records.len() < 10 {
             follower.poll(&mut records).unwrap();
         }
@@ -109,7 +115,8 @@ fn library_validates_each_new_address_and_its_recorded_datagrams_bring_only_chal
 fn refused_request_gets_no_place_from_a_duplicate_that_the_network_made() {
     let slow = ["engine.test.enabled=true", "engine.test.slow=150us", "limits.requests_in_flight=64"];
     let cluster = Cluster::start_with(1, &slow);
-    let (to, mut report) = (cluster.client_address(1), serde_json::Value::Null);
+    let to = cluster.client_address(1);
+    let mut report = serde_json::Value::Null;
     behind_nat(to, &[socket(1)], Some(8), |nat, _| {
         let mut load = ordain();
         load.args("load --json --rate 50000 --duration 1s --warmup 0s --timeout 60s --servers".split(' '));
@@ -142,7 +149,8 @@ fn wait_for_whole_answer(client: &mut RawClient, to: SocketAddr, datagram: &[u8]
 #[test]
 fn version_1_gets_long_answers_whole_and_its_recorded_datagrams_bring_one_for_one() {
     let cluster = Cluster::start(3);
-    let (to, mut client) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
+    let to = cluster.client_address(1);
+    let mut client = RawClient::new(&cluster, "billing");
     client.open(to);
     let ids: Vec<u32> = (0..64).collect();
     for number in 1..=20 {
@@ -162,7 +170,8 @@ fn version_1_gets_long_answers_whole_and_its_recorded_datagrams_bring_one_for_on
     }
     // A retry gets all of its answer at a server that has never heard of this client.
     let bytes: Vec<u8> = ids.iter().flat_map(|id| id.to_le_bytes()).collect();
-    let (request, participants) = (RequestNo::new(19), Participants::new(&bytes));
+    let request = RequestNo::new(19);
+    let participants = Participants::new(&bytes);
     let retry = RequestView { request, tx: tx_id(19), depth: 16, retry: true, participants };
     let datagram = client.seal(|body| retry.put(body).unwrap());
     wait_for_whole_answer(&mut client, cluster.client_address(2), &datagram, 19, 64);
@@ -172,11 +181,13 @@ fn version_1_gets_long_answers_whole_and_its_recorded_datagrams_bring_one_for_on
 fn duplicate_of_a_request_in_flight_does_not_take_its_answer() {
     // Without failure handling the request stays in flight for as long as one server is paused.
     let cluster = Cluster::start_with(3, &["insurance.mode=off"]);
-    let (to, mut client) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
+    let to = cluster.client_address(1);
+    let mut client = RawClient::new(&cluster, "billing");
     client.open(to);
     cluster.stop_past_its_promise(3);
     let counted = |name: &str| (of(&cluster, 1)["metrics"]["order"][name].as_u64().unwrap() > 0).then_some(());
-    let (datagram, replayer) = (client.request(1, 1, &[7], 0), socket(100));
+    let datagram = client.request(1, 1, &[7], 0);
+    let replayer = socket(100);
     wait_for("the request to be in flight", || {
         client.send(to, &datagram);
         counted("retries_joined")
@@ -190,7 +201,8 @@ fn duplicate_of_a_request_in_flight_does_not_take_its_answer() {
 
 #[test]
 fn reader_ignores_a_recorded_page_of_an_earlier_instance() {
-    let (server, key) = (socket(10), ClusterKey::PUBLIC);
+    let server = socket(10);
+    let key = ClusterKey::PUBLIC;
     let identity = Identity::derive(&key, "audit").unwrap();
     let mut reader =
         Reader::new(Servers::new(vec![server.local_addr().unwrap()], &identity), None, CALL_TIMEOUT).unwrap();
@@ -233,7 +245,9 @@ fn orders_queries_and_follows(old: &dyn Fn() -> Command) {
         String::from_utf8_lossy(&output.stdout).lines().count()
     };
     let ids = (1..=64).map(|id| id.to_string()).collect::<Vec<_>>().join(",");
-    (0..20).for_each(|_| assert_eq!(lines(&["order", "--participants", &ids, "--history", "16"]), 1));
+    for _ in 0..20 {
+        assert_eq!(lines(&["order", "--participants", &ids, "--history", "16"]), 1);
+    }
     assert_eq!(lines(&["query", "stream"]), 20);
     assert_eq!(lines(&["query", "stream", "--follow", "--limit", "20"]), 20);
 }

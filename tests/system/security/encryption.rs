@@ -31,7 +31,9 @@ impl Capture {
 
     /// Which secrets were seen on which way since the last call.
     fn secrets(&self, cluster: &Cluster) -> BTreeSet<(&'static str, &'static str)> {
-        let (mut found, mut packet, mut bytes) = (BTreeSet::new(), vec![0; 1 << 16], 0);
+        let mut found = BTreeSet::new();
+        let mut packet = vec![0; 1 << 16];
+        let mut bytes = 0;
         let ports: Vec<_> = cluster.ids().map(|id| cluster.client_address(id).port().to_be_bytes()).collect();
         while let Ok(len) = socket::recv(self.0.as_raw_fd(), &mut packet, MsgFlags::empty()) {
             let way = match [20, 22].map(|at| ports.contains(&[packet[at], packet[at + 1]])) {
@@ -61,7 +63,9 @@ fn send(client: &mut Client, number: usize) {
 fn send_and_read(cluster: &Cluster) {
     let mut client = connect(cluster, "billing");
     let mut feed = Subscription::open(servers(cluster, "shard"), NodeId::new(5_000), Position::START).unwrap();
-    (1..=64).for_each(|number| send(&mut client, number));
+    for number in 1..=64 {
+        send(&mut client, number);
+    }
     let mut count = 0;
     wait_for("the subscriber to get all", || {
         for tx in feed.next_batch(64, Span::millis(100)).unwrap().iter() {
@@ -84,7 +88,8 @@ fn reader(cluster: &Cluster) -> Reader {
 fn a_capture_shows_ids_and_data_only_without_encryption() {
     in_own_network(|_| {
         for (settings, in_clear) in [(&[][..], true), (ON, false), (REQUIRED, false)] {
-            let (capture, mut cluster) = (Capture::start(), Cluster::start_with(3, settings));
+            let capture = Capture::start();
+            let mut cluster = Cluster::start_with(3, settings);
             let load = Load::endless(&cluster, 200, &cluster.config().with_file_name("trace"), &[]);
             send_and_read(&cluster);
             let found = capture.secrets(&cluster);
@@ -113,7 +118,8 @@ fn encrypted_datagrams_fit_the_narrowest_path() {
 fn clients_that_were_idle_meanwhile_send_nothing_in_clear() {
     in_own_network(|_| {
         let mut cluster = Cluster::start(1);
-        let (mut client, mut reader) = (connect(&cluster, "billing"), reader(&cluster));
+        let mut client = connect(&cluster, "billing");
+        let mut reader = reader(&cluster);
         let token = client.retry_token().unwrap();
         assert_eq!(reader.tx(id(1)).unwrap(), None);
         assert!(cluster.terminate(1).success());
@@ -139,8 +145,12 @@ fn encryption_is_turned_on_and_required_under_load() {
     let load = Load::endless(&cluster, 300, &trace, &["--data-bytes", "500"]);
     replace(&mut cluster, 1, ordain(), ON);
     wait_status(&cluster, "encryption differs: server 1 on, server 2 off, server 3 off");
-    (2..=3).for_each(|id| replace(&mut cluster, id, ordain(), ON));
-    (1..=3).for_each(|id| replace(&mut cluster, id, ordain(), REQUIRED));
+    for id in 2..=3 {
+        replace(&mut cluster, id, ordain(), ON);
+    }
+    for id in 1..=3 {
+        replace(&mut cluster, id, ordain(), REQUIRED);
+    }
     wait_status(&cluster, "encryption is required");
     load.assert_nothing_lost();
     assert_verified(&[trace]);
@@ -165,8 +175,12 @@ fn encryption_is_turned_on_and_required_under_load() {
 fn a_server_with_encryption_on_joins_released_ones() {
     let joins = |old: &dyn Fn() -> std::process::Command, check: fn(&Cluster)| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[]);
-        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
-        (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in 1..=3 {
+            cluster.spawn_by(old(), id, &[]);
+        }
+        for id in 1..=3 {
+            cluster.wait_log(id, "ready: instance");
+        }
         wait_for("all to be members", || is_safe(&cluster).then_some(()));
         let load =
             Load::endless_by(load::command(old(), &cluster, &[]), 300, &cluster.config().with_file_name("trace"));

@@ -33,7 +33,8 @@ impl Flooder {
         client.truncate(len);
         let mut peer = vec![0; 300];
         let from = ServerId::from_index(usize::from(id % 3)).unwrap();
-        let (inc, sent) = (Incarnation::new(5), Timestamp::new(1));
+        let inc = Incarnation::new(5);
+        let sent = Timestamp::new(1);
         let envelope = PeerEnvelope { from, instance: Instance::new(1), inc, sent, eps_ns: 0 };
         let len = seal_peer(&mut peer, &envelope, 300 - ENVELOPE_LEN - 16, &key.peer());
         peer.truncate(len);
@@ -91,7 +92,8 @@ fn flood_while_ordering() -> serde_json::Value {
     // Allow for the second load's records, which each touch about 100 bytes of the preallocated tables.
     assert!(after < before + 8_192, "memory grew from {before} to {after} KiB");
     assert_eq!(cluster.terminate(1).code(), Some(0), "{}", cluster.log(1));
-    let (dropped, kernel) = (dropped(&cluster, 1), cluster.counted(1, "kernel_drops"));
+    let dropped = dropped(&cluster, 1);
+    let kernel = cluster.counted(1, "kernel_drops");
     assert!(cluster.counted(1, "client_dropped_tag") > 100, "{}", cluster.log(1));
     assert!(cluster.counted(1, "peer_dropped_tag") > 100, "{}", cluster.log(1));
     assert!(dropped <= flooder.sent, "{dropped} dropped of {}", flooder.sent);
@@ -141,7 +143,8 @@ fn drops_by_the_kernel_are_counted() {
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[7], 0), Reply::Ordered { .. }));
     assert_eq!(cluster.terminate(1).code(), Some(0));
-    let (dropped, kernel) = (dropped(&cluster, 1), cluster.counted(1, "kernel_drops"));
+    let dropped = dropped(&cluster, 1);
+    let kernel = cluster.counted(1, "kernel_drops");
     assert!(kernel > 100, "{}", cluster.log(1));
     assert!(dropped < flooder.sent && dropped + kernel >= flooder.sent, "{dropped} + {kernel} of {}", flooder.sent);
 }
@@ -166,7 +169,9 @@ fn drops_by_the_kernel_show_though_nothing_comes_after_them() {
     let to = cluster.client_address(1);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     cluster.stop(1);
-    (0..4 * RING).for_each(|_| assert_eq!(socket.send_to(&[7; 200], to).unwrap(), 200));
+    for _ in 0..4 * RING {
+        assert_eq!(socket.send_to(&[7; 200], to).unwrap(), 200);
+    }
     let dropped = drops_at(to.port());
     assert!(dropped > 100, "{dropped}");
     cluster.signal(1, "-CONT");
@@ -190,7 +195,8 @@ fn a_noisy_principal_within_capacity_leaves_a_calm_one_its_answers() {
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         file
     };
-    let (calm, noisy) = (key("calm"), key("noisy"));
+    let calm = key("calm");
+    let noisy = key("noisy");
     let mut noisy = Load::start(&cluster, &["--key", &noisy, "--rate", "2000", "--duration", "60s", "--warmup", "0s"]);
     let ordered = || of(&cluster, 1)["n_ordered"].as_u64().unwrap();
     wait_for("noise", || (ordered() > 200).then_some(()));

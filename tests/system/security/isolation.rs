@@ -39,7 +39,8 @@ fn next_page(client: &mut RawClient) -> Result<u64, Refusal> {
 
 /// Takes a subscription slot, without a retry that would hide a refusal.
 fn follow(cluster: &Cluster, name: &str) -> Result<RawClient, Refusal> {
-    let (mut client, mut from) = (RawClient::new(cluster, name), 1);
+    let mut client = RawClient::new(cluster, name);
+    let mut from = 1;
     for _ in 0..2 {
         let follow = Follow { id: 1, credit: 1, from: OrderNo::new(from) };
         client.send(cluster.client_address(1), &client.seal(|body| follow.put(body).unwrap()));
@@ -52,7 +53,8 @@ fn follow(cluster: &Cluster, name: &str) -> Result<RawClient, Refusal> {
 fn greedy_principal_is_refused_and_another_notices_nothing() {
     let small = ["ledger.participants=50", "ledger.sessions=16", "ledger.sessions_per_key=4", "ledger.session_ttl=1h"];
     let cluster = Cluster::start_with(1, &[&small[..], &["read.followers_per_key=32"]].concat());
-    let (to, mut greedy) = (cluster.client_address(1), RawClient::new(&cluster, "greedy"));
+    let to = cluster.client_address(1);
+    let mut greedy = RawClient::new(&cluster, "greedy");
     greedy.open(to);
     let is_refused = |said: Reply, reason| matches!(said, Reply::Refused { why, .. } if why == reason);
 
@@ -74,11 +76,14 @@ fn greedy_principal_is_refused_and_another_notices_nothing() {
     assert_eq!((why, follow(&cluster, "modest").err()), (Refusal::Overloaded, None));
 
     // The server finds more of its queries than may wait, and the other's query behind them.
-    let (mut modest, query) = (RawClient::new(&cluster, "modest"), Query { id: 1, limit: 1, lookup: START });
+    let mut modest = RawClient::new(&cluster, "modest");
+    let query = Query { id: 1, limit: 1, lookup: START };
     let flood = greedy.seal(|body| (0..45).for_each(|_| query.put(body).unwrap()));
     wait_for("queries to be refused", || {
         cluster.stop(1);
-        (0..10).for_each(|_| greedy.send(to, &flood));
+        for _ in 0..10 {
+            greedy.send(to, &flood);
+        }
         modest.send(to, &modest.seal(|body| query.put(body).unwrap()));
         cluster.signal(1, "-CONT");
         assert_eq!(next_page(&mut modest), Ok(2));

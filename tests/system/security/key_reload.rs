@@ -29,12 +29,15 @@ fn reload(cluster: &Cluster, id: u8, more: &str, status: i32, text: &str) {
 fn the_cluster_key_is_changed_under_load_without_a_restart() {
     let mut cluster = Cluster::start_with(3, &[SMALL, STEADY]);
     expect(&cluster, "keygen --client billing old", 0, "");
-    let (old, epoch) = (load(&cluster, "old"), of(&cluster, 1)["epoch"].clone());
+    let old = load(&cluster, "old");
+    let epoch = of(&cluster, 1)["epoch"].clone();
 
     expect(&cluster, "key add", 0, "reload each server");
     cluster.signal(1, "-HUP");
     expect(&cluster, "status --check", 0, "rollout is in progress, and has yet to reach server 2, server 3");
-    cluster.ids().for_each(|id| cluster.signal(id, "-HUP"));
+    for id in cluster.ids() {
+        cluster.signal(id, "-HUP");
+    }
     expect(&cluster, "key switch", 0, "switched");
     expect(&cluster, "keygen --client billing new", 0, "");
     let new = load(&cluster, "new");
@@ -60,7 +63,8 @@ fn the_cluster_key_is_changed_under_load_without_a_restart() {
 #[test]
 fn a_revoked_subscriber_gets_nothing_more_and_no_reload_brings_its_key_back() {
     let cluster = Cluster::start_with(1, &[SMALL]);
-    let (to, mut thief) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
+    let to = cluster.client_address(1);
+    let mut thief = RawClient::new(&cluster, "billing");
     expect(&cluster, "keygen --client billing stolen", 0, "");
     expect(&cluster, "keygen --client shop other", 0, "");
     assert_served(&cluster, "stolen");
@@ -96,7 +100,8 @@ fn a_revoked_subscriber_gets_nothing_more_and_no_reload_brings_its_key_back() {
 #[test]
 fn a_bad_key_file_changes_nothing_and_is_named_once() {
     let cluster = Cluster::start_with(1, &[SMALL]);
-    let (path, key) = (file(&cluster, "cluster.key"), cluster.key_file("billing"));
+    let path = file(&cluster, "cluster.key");
+    let key = cluster.key_file("billing");
     let (good, aside) = (fs::read_to_string(&path).unwrap(), file(&cluster, "good.key"));
     fs::rename(&path, &aside).unwrap();
     let write = |text: &str, mode| {
@@ -140,7 +145,9 @@ fn a_server_that_is_starting_survives_sighup() {
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
         (u64::from_str_radix(caught.trim(), 16).unwrap() & 1 == 1).then_some(())
     });
-    (0..3).for_each(|_| cluster.signal(1, "-HUP"));
+    for _ in 0..3 {
+        cluster.signal(1, "-HUP");
+    }
     drop(taken);
     cluster.wait_log(1, "ready: instance");
     cluster.wait_log(1, "keys are unchanged");
@@ -215,7 +222,8 @@ fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
     run("watch", "load --rate 1 --duration 1s", 77, "may only read status");
     run(cluster.key_file("billing").to_str().unwrap(), "status", 77, "keygen --monitor");
 
-    let (to, mut raw) = (cluster.client_address(1), RawClient::new(&cluster, "monitor:nagios"));
+    let to = cluster.client_address(1);
+    let mut raw = RawClient::new(&cluster, "monitor:nagios");
     let refused = Reply::Refused { why: Refusal::Malformed, is_final: true, detail: Fault::Monitor.code() };
     let stop = raw.seal(|body| Stop { word: 0 }.put(body).unwrap());
     let said = wait_for("an answer to STOP", || {
@@ -250,7 +258,9 @@ fn an_older_server_gets_no_sighup_drops_a_monitor_and_has_not_diverged() {
         expect(&cluster, "key revoke a --force", 0, "");
         expect(&cluster, "keygen --monitor nagios watch", 0, "");
         cluster.spawn_by(older(), 1, &[]);
-        [2, 3].into_iter().for_each(|id| cluster.spawn(id, &[]));
+        for id in [2, 3] {
+            cluster.spawn(id, &[]);
+        }
         expect(&cluster, "status --check", 0, "any one server may be stopped");
         reload(&cluster, 1, "", 69, "restart it instead");
         let raw = RawClient::new(&cluster, "monitor:nagios");
@@ -265,12 +275,14 @@ fn an_older_server_gets_no_sighup_drops_a_monitor_and_has_not_diverged() {
 #[test]
 fn a_step_keeps_the_previous_file_and_the_owner_and_mode_of_both() {
     let cluster = Cluster::prepare(3, &[]);
-    let (path, previous) = (file(&cluster, "cluster.key"), file(&cluster, "cluster.key.previous"));
+    let path = file(&cluster, "cluster.key");
+    let previous = file(&cluster, "cluster.key.previous");
     let _only_root_may = std::os::unix::fs::chown(&path, Some(1234), Some(2345));
     let access = |path: &PathBuf| fs::metadata(path).map(|file| (file.uid(), file.gid(), file.mode())).unwrap();
     for (mode, umask, step) in [(0o400, "027", "add"), (0o600, "277", "switch --force")] {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-        let (before, text) = (access(&path), fs::read(&path).unwrap());
+        let before = access(&path);
+        let text = fs::read(&path).unwrap();
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("umask {umask}; exec \"$0\" key {step} --config \"$1\"")]);
         assert!(shell.arg(ordain().get_program()).arg(cluster.config()).output().unwrap().status.success());

@@ -131,7 +131,8 @@ fn hostile_datagrams_are_dropped_and_counted_and_nothing_else() {
     let mut client = RawClient::connect(&cluster, "local", to);
     assert!(matches!(client.order(to, 1, 1, &[7], 0), Reply::Ordered { .. }));
     let before = cluster.resident_kib(1);
-    let (key, other_key) = (cluster.key(), ClusterKey::from_bytes([9; 32]));
+    let key = cluster.key();
+    let other_key = ClusterKey::from_bytes([9; 32]);
     let local = principal_id("local").unwrap();
 
     let mut clients = Volley::new(to);
@@ -143,7 +144,8 @@ fn hostile_datagrams_are_dropped_and_counted_and_nothing_else() {
     let peer = |key: &ClusterKey, inc: u64| {
         let mut buf = vec![0; 400];
         let from = ordain::types::ServerId::from_index(1).unwrap();
-        let (inc, sent) = (ordain::types::Incarnation::new(inc), ordain::types::Timestamp::new(1));
+        let inc = ordain::types::Incarnation::new(inc);
+        let sent = ordain::types::Timestamp::new(1);
         let envelope = PeerEnvelope { from, instance: client.instance, inc, sent, eps_ns: 0 };
         let len = seal_peer(&mut buf, &envelope, 0, &key.peer());
         buf.truncate(len);
@@ -157,7 +159,9 @@ fn hostile_datagrams_are_dropped_and_counted_and_nothing_else() {
 
     // Replayed a thousand times, the request has the one place it had.
     let replay = client.request(1, 1, &[7], 0);
-    (0..1000).for_each(|_| client.send(to, &replay));
+    for _ in 0..1000 {
+        client.send(to, &replay);
+    }
     let said = client.order(to, 2, 2, &[7], 1);
     assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 2), "{said:?}");
     let mut buf = [0; 64];
@@ -188,7 +192,8 @@ fn a_flood_at_both_ports_does_not_silence_a_server() {
     let to = cluster.client_address(1);
     let mut client = RawClient::connect(&cluster, "local", to);
     cluster.stop(1);
-    let (mut clients, mut peers) = (Volley::new(to), Volley::new(cluster.peer_address(1)));
+    let mut clients = Volley::new(to);
+    let mut peers = Volley::new(cluster.peer_address(1));
     for round in 0..700_u32 {
         clients.send(&round.to_le_bytes().repeat(50));
         peers.send(&round.to_le_bytes().repeat(50));

@@ -28,12 +28,16 @@ fn a_wrong_cluster_key_is_reported_on_both_sides_with_the_server_that_has_it() {
     let first = if text.starts_with('0') { "1" } else { "0" };
     text.replace_range(..1, first);
     fs::write(&key, text).unwrap();
-    [1, 2].into_iter().for_each(|id| cluster.spawn(id, &[]));
+    for id in [1, 2] {
+        cluster.spawn(id, &[]);
+    }
     cluster.spawn(3, &[&format!("key={}", key.display())]);
     let elsewhere = UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut forged = vec![0; 400];
     let from = ServerId::from_index(1).unwrap();
-    let (instance, inc, sent) = (Instance::NONE, Incarnation::new(5), Timestamp::new(1));
+    let instance = Instance::NONE;
+    let inc = Incarnation::new(5);
+    let sent = Timestamp::new(1);
     let envelope = PeerEnvelope { from, instance, inc, sent, eps_ns: 0 };
     let len = seal_peer(&mut forged, &envelope, 0, &ClusterKey::from_bytes([9; 32]).peer());
     for _ in 0..100 {
@@ -62,7 +66,8 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
         let free = free_ports(1);
         text = text.replace(&format!("_port = {}", address.port()), &format!("_port = {free}"));
     }
-    let (config, log) = (copy.path().join("ordain.toml"), copy.path().join("log"));
+    let config = copy.path().join("ordain.toml");
+    let log = copy.path().join("log");
     fs::write(&config, text).unwrap();
     fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();
     let _ends = impostor(&config, 3, &log);
@@ -87,10 +92,12 @@ fn a_server_that_the_others_do_not_have_is_named_by_both_sides() {
     let copy = tempfile::tempdir().unwrap();
     let mut text = fs::read_to_string(cluster.config()).unwrap();
     for id in [4, 5] {
-        let (peer, client) = (free_ports(1), free_ports(1));
+        let peer = free_ports(1);
+        let client = free_ports(1);
         text += &format!("[[server]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = {peer}\nclient_port = {client}\n");
     }
-    let (config, log) = (copy.path().join("ordain.toml"), copy.path().join("log"));
+    let config = copy.path().join("ordain.toml");
+    let log = copy.path().join("log");
     fs::write(&config, text).unwrap();
     fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();
     let _ends = impostor(&config, 4, &log);

@@ -23,8 +23,12 @@ impl Two {
         let mut other = Cluster::prepare(3, SETTINGS);
         let key = |cluster: &Cluster| cluster.config().with_file_name("cluster.key");
         fs::copy(key(&own), key(&other)).unwrap();
-        (1..=3).for_each(|id| other.spawn(id, &[]));
-        (1..=3).for_each(|id| other.wait_log(id, "ready: instance"));
+        for id in 1..=3 {
+            other.spawn(id, &[]);
+        }
+        for id in 1..=3 {
+            other.wait_log(id, "ready: instance");
+        }
         assert!(own.terminate(3).success());
         let port = |cluster: &Cluster| format!("client_port = {}", cluster.client_address(3).port());
         fs::write(own.config(), fs::read_to_string(own.config()).unwrap().replace(&port(&own), &port(&other))).unwrap();
@@ -71,7 +75,9 @@ fn assert_said(output: &Output, status: i32, part: &str) {
 #[test]
 fn programs_order_and_read_only_their_own_instance() {
     let mut two = Two::start();
-    let (own, other, third) = (instance(&two.own), instance(&two.other), ServerId::from_index(2).unwrap());
+    let own = instance(&two.own);
+    let other = instance(&two.other);
+    let third = ServerId::from_index(2).unwrap();
     for (number, (choice, given)) in
         (1..).zip([Choice::Server(third), Choice::Spread].into_iter().flat_map(|it| [(it, Instance::NONE), (it, own)]))
     {
@@ -105,7 +111,8 @@ fn programs_order_and_read_only_their_own_instance() {
 #[test]
 fn commands_name_the_foreign_server_and_leave_it_alone() {
     let mut two = Two::start();
-    let (own, other) = (instance(&two.own), instance(&two.other));
+    let own = instance(&two.own);
+    let other = instance(&two.other);
     let foreign = format!("the address of server 3 answers for instance {other}");
     for number in 1..=8 {
         let line: Value = serde_json::from_slice(&two.run_remote("order --participants 1 --json").stdout).unwrap();
@@ -141,7 +148,8 @@ fn commands_name_the_foreign_server_and_leave_it_alone() {
 #[test]
 fn host_that_remembers_its_instance_notices_a_majority_of_foreign_servers() {
     let mut two = Two::start();
-    let (own, other) = (instance(&two.own), instance(&two.other));
+    let own = instance(&two.own);
+    let other = instance(&two.other);
     assert_said(&two.run("order --participants 1"), 0, &own.to_string());
     two.own.kill(2);
     let port = |cluster: &Cluster| format!("client_port = {}", cluster.client_address(2).port());

@@ -45,14 +45,16 @@ impl Recorder {
     fn before(cluster: &Cluster) -> Self {
         let recorder = Self { fronts: Arc::new(std::array::from_fn(|_| socket())), tape: Arc::default() };
         for (at, port) in ports(cluster).into_iter().enumerate() {
-            let (fronts, tape) = (Arc::clone(&recorder.fronts), Arc::downgrade(&recorder.tape));
+            let fronts = Arc::clone(&recorder.fronts);
+            let tape = Arc::downgrade(&recorder.tape);
             std::thread::spawn(move || Self::pass_on(&fronts[..], at, port, &tape));
         }
         recorder
     }
 
     fn pass_on(fronts: &[UdpSocket], at: usize, port: SocketAddr, tape: &Weak<Mutex<Tape>>) {
-        let (mut buf, mut client) = ([0; 2_048], port);
+        let mut buf = [0; 2_048];
+        let mut client = port;
         while tape.strong_count() > 0 {
             let (Ok((len, from)), Some(tape)) = (fronts[at].recv_from(&mut buf), tape.upgrade()) else { continue };
             let (by, to) = match kind_of(&buf) {
@@ -79,8 +81,12 @@ impl Recorder {
     }
 
     fn start(&self, cluster: &mut Cluster, more: &[&str]) {
-        (1..=3).for_each(|id| self.spawn(cluster, id, more));
-        (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in 1..=3 {
+            self.spawn(cluster, id, more);
+        }
+        for id in 1..=3 {
+            cluster.wait_log(id, "ready: instance");
+        }
     }
 
     fn tape(&self) -> Tape {
@@ -117,7 +123,9 @@ fn record_an_instance(cluster: &mut Cluster) -> (Tape, String) {
     recorder.spawn(cluster, 3, &[]);
     cluster.wait_log(3, "ready: instance");
     let instance = of(cluster, 1)["instance"].as_str().unwrap().to_owned();
-    (1..=3).for_each(|id| cluster.kill(id));
+    for id in 1..=3 {
+        cluster.kill(id);
+    }
     for id in ["1", "2", "3"] {
         let mut forget = ordain();
         forget.args(["new-instance", "--id", id, "--yes", &instance, "--config"]).arg(cluster.config());
@@ -142,16 +150,20 @@ impl Replayer {
     }
 
     fn send(&mut self, datagram: &[u8], ports: &[SocketAddr]) {
-        ports.iter().for_each(|port| drop(self.socket.send_to(datagram, port)));
+        for port in ports.iter() {
+            drop(self.socket.send_to(datagram, port));
+        }
         if let Some((count, bytes)) = self.sent.get_mut(usize::from(kind_of(datagram) - 1)) {
-            (*count, *bytes) = (*count + 3, *bytes + 3 * datagram.len());
+            *count = *count + 3;
+            *bytes = *bytes + 3 * datagram.len();
         }
         let mut buf = [0; 2_048];
         while let Ok(len) = self.socket.recv(&mut buf) {
             let is_peer = kind_of(&buf) == Kind::Peer as u8;
             assert!(!is_peer || buf[ENVELOPE_LEN] == Check::KIND, "a replayer is sent message {}", buf[ENVELOPE_LEN]);
             let (count, bytes) = &mut self.got[usize::from(!is_peer)];
-            (*count, *bytes) = (*count + 1, *bytes + len);
+            *count = *count + 1;
+            *bytes = *bytes + len;
         }
     }
 }
@@ -165,13 +177,18 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
     let rare = [Hello::KIND, Pledge::KIND, Exists::KIND, Join::KIND, Snap::KIND, Check::KIND, DelayRequest::KIND];
     let rare: Vec<_> =
         rare.map(|kind| first(kind).expect("every type was said")).into_iter().chain(first(Prepare::KIND)).collect();
-    let (mut replayer, ports) = (Replayer::new(), ports(&cluster));
-    let (mut all, mut rare) = (tape.iter().cycle(), rare.into_iter().cycle());
+    let mut replayer = Replayer::new();
+    let ports = ports(&cluster);
+    let mut all = tape.iter().cycle();
+    let mut rare = rare.into_iter().cycle();
     // Plays the whole tape at least once, with the rare types in between, so that they come in the first milliseconds.
     let mut play_until = |what: &str, is_done: &dyn Fn() -> bool| {
-        let (mut left, step) = (tape.len(), tape.len().div_ceil(500));
+        let mut left = tape.len();
+        let step = tape.len().div_ceil(500);
         wait_for(what, || {
-            all.by_ref().take(step).chain(rare.next()).for_each(|(_, datagram)| replayer.send(datagram, &ports));
+            for (_, datagram) in all.by_ref().take(step).chain(rare.next()) {
+                replayer.send(datagram, &ports);
+            }
             left = left.saturating_sub(step);
             (left == 0 && is_done()).then_some(())
         });
@@ -182,15 +199,20 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
     play_until("two servers that hear nothing else", &|| [2, 3].iter().all(|id| !cluster.log(*id).is_empty()));
     cluster.spawn(1, &["insurance.mode=off"]);
     play_until("the new instance", &|| (1..=3).all(|id| cluster.log(id).contains("ready: instance")));
-    [2, 3].into_iter().for_each(|id| cluster.stop(id));
+    for id in [2, 3] {
+        cluster.stop(id);
+    }
     play_until("a pause of a second", &|| true);
-    [2, 3].into_iter().for_each(|id| cluster.signal(id, "-CONT"));
+    for id in [2, 3] {
+        cluster.signal(id, "-CONT");
+    }
     play_until("trusted clocks", &|| (1..=3).all(|id| metric(&cluster, id, "clock_distrust") == 0));
 
     for id in 1..=3 {
         assert_eq!(order(&cluster, cluster.client_address(id), 100 + u64::from(id)), u64::from(id));
         wait_for("replays among the metrics", || (metric(&cluster, id, "peer_stale") > 100).then_some(()));
-        let (status, log) = (fresh(&cluster, id), cluster.log(id));
+        let status = fresh(&cluster, id);
+        let log = cluster.log(id);
         assert_eq!((&status["state"], &status["epoch"]), (&"member".into(), &0.into()), "{log}");
         for name in ["given_up", "snapshots_given", "messages_refused", "clock_refused"] {
             assert_eq!(metric(&cluster, id, name), 0, "{name}: {log}");
@@ -209,14 +231,18 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
 #[test]
 fn clock_answers_each_question_of_this_instance_once() {
     let mut cluster = Cluster::prepare(3, &SMALL);
-    let (recorder, replayer, key) = (Recorder::before(&cluster), socket(), cluster.key().peer());
+    let recorder = Recorder::before(&cluster);
+    let replayer = socket();
+    let key = cluster.key().peer();
     recorder.start(&mut cluster, &[]);
     let before = metric(&cluster, 1, "peer_stale");
     wait_for("replays to be refused", || {
         for (_, datagram) in
             recorder.tape().iter().rev().filter(|(_, it)| it[ENVELOPE_LEN] == DelayRequest::KIND).take(20)
         {
-            (1..=3).for_each(|id| drop(replayer.send_to(datagram, cluster.peer_address(id))));
+            for id in 1..=3 {
+                drop(replayer.send_to(datagram, cluster.peer_address(id)));
+            }
         }
         (metric(&cluster, 1, "peer_stale") > before + 300).then_some(())
     });
@@ -246,9 +272,13 @@ fn s54_server_begins_anew_when_the_generation_of_its_machine_changes() {
         page.as_file().write_all_at(&word.to_le_bytes(), offset).unwrap();
     }
     let mut cluster = Cluster::prepare(3, &SMALL);
-    [1, 2].into_iter().for_each(|id| cluster.spawn(id, &[]));
+    for id in [1, 2] {
+        cluster.spawn(id, &[]);
+    }
     cluster.spawn(3, &[&format!("vm_clock={}", page.path().display())]);
-    (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    for id in 1..=3 {
+        cluster.wait_log(id, "ready: instance");
+    }
     assert_eq!(order(&cluster, cluster.client_address(3), 1), 1);
     wait_all_safe(&cluster);
     assert!(!cluster.log(3).contains("restored"), "{}", cluster.log(3));
@@ -260,7 +290,9 @@ fn s54_server_begins_anew_when_the_generation_of_its_machine_changes() {
 #[test]
 fn s54_server_begins_anew_when_a_peer_has_heard_more_than_it_remembers() {
     let mut cluster = Cluster::prepare(3, &SMALL);
-    let (recorder, key, to) = (Recorder::before(&cluster), cluster.key().peer(), cluster.peer_address(3));
+    let recorder = Recorder::before(&cluster);
+    let key = cluster.key().peer();
+    let to = cluster.peer_address(3);
     recorder.start(&mut cluster, &[]);
     assert_eq!(order(&cluster, cluster.client_address(3), 1), 1);
     wait_all_safe(&cluster);
@@ -269,7 +301,8 @@ fn s54_server_begins_anew_when_a_peer_has_heard_more_than_it_remembers() {
         let is_check = |(at, it): &(SocketAddr, Vec<u8>)| *at == to && it[ENVELOPE_LEN] == Check::KIND;
         let (_, mut datagram) = recorder.tape().into_iter().rfind(is_check)?;
         let (envelope, body) = open_peer(&datagram, &key).unwrap();
-        let (check, len) = (Check::of(body).unwrap(), body.len());
+        let check = Check::of(body).unwrap();
+        let len = body.len();
         let later = Check { heard_sent: check.heard_sent.plus(Span::secs(3_600)), ..check };
         later.put(&mut BodyWriter::new(&mut datagram[ENVELOPE_LEN..])).unwrap();
         let len = seal_peer_with(&mut datagram, &envelope, Features::ALL, len, &key);

@@ -17,7 +17,8 @@ impl Session {
     /// Orders a new transaction, and returns its number in the sequence of the first participant.
     fn order(&mut self, cluster: &Cluster, server: u8, participants: &[u32]) -> Result<u64, Refusal> {
         self.1 += 1;
-        let (to, tx) = (cluster.client_address(server), self.0.session.nonce ^ self.1);
+        let to = cluster.client_address(server);
+        let tx = self.0.session.nonce ^ self.1;
         wait_for("the ledger's decision", || match self.0.order(to, self.1, tx, participants, 0) {
             Reply::Ordered { parts, .. } => Some(Ok(parts[0].1.get())),
             Reply::Refused { why: Refusal::NotMember, .. } => None,
@@ -31,7 +32,8 @@ fn a_greedy_principal_leaves_participant_ids_and_sessions_for_the_others() {
     let limits =
         ["ledger.participants=101", "ledger.sessions=8", "ledger.sessions_per_key=2", "ledger.session_ttl=3600s"];
     let mut cluster = Cluster::start_with(3, &limits);
-    let (mut greedy, mut modest) = (Session::open(&cluster, "greedy"), Session::open(&cluster, "modest"));
+    let mut greedy = Session::open(&cluster, "greedy");
+    let mut modest = Session::open(&cluster, "modest");
     // The quota starts at a server once it has heard the others.
     wait_for("all to be members", || is_safe(&cluster).then_some(()));
     assert_eq!(modest.order(&cluster, 1, &[1_000]), Ok(1));
@@ -78,7 +80,8 @@ fn idle_ids_are_forgotten_when_ids_run_short() {
 #[test]
 fn a_gate_stops_when_its_sequence_begins_again() {
     let place = |seq, order| Place { seq: ParticipantSeq::new(seq), order: OrderNo::new(order), tx: tx_id(order) };
-    let (me, instance) = (NodeId::new(7), Instance::new(9));
+    let me = NodeId::new(7);
+    let instance = Instance::new(9);
     for last in [1, 5, 500] {
         let mut running = Participant::new(me, 32);
         for seq in 1..=last {

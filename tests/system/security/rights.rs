@@ -31,7 +31,8 @@ fn copy(cluster: &Cluster, from: &str, to: &str) {
 #[test]
 fn reading_acting_and_administering_are_separate() {
     let lists = [SMALL, STEADY, "read.allowed=audit=all", "act.allowed=shard=1", "admin.allowed=deploy=1"];
-    let (cluster, first) = (Cluster::start_with(1, &lists), ParticipantSeq::new(1));
+    let cluster = Cluster::start_with(1, &lists);
+    let first = ParticipantSeq::new(1);
     let registry = |name| Registry::from(ordain::Reader::new(servers(&cluster, name), None, LONG).unwrap());
     let [mut audit, mut shard, mut deploy] = ["audit", "shard", "deploy"].map(registry);
     deploy.add(ONE, None).unwrap();
@@ -141,7 +142,9 @@ fn a_host_that_was_forgotten_is_named() {
     let mut cluster = Cluster::start_with(3, &[SMALL, STEADY]);
     edit(&cluster, "# allowed = \"all\"", "allowed = \"shop=1\"");
     expect(&cluster, "key revoke thief --force", 0, "");
-    [1, 2].into_iter().for_each(|id| expect(&cluster, &format!("key reload --pid {}", cluster.pid(id)), 0, ""));
+    for id in [1, 2] {
+        expect(&cluster, &format!("key reload --pid {}", cluster.pid(id)), 0, "");
+    }
     for words in ["status --check".to_owned(), format!("status --check {REMOTE}")] {
         expect(&cluster, &words, 0, "the rights of server 3 differ from those of server 1, in write.allowed, read");
     }

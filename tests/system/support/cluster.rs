@@ -123,7 +123,8 @@ impl Cluster {
         program.args(["--servers", &n.to_string(), "--base-port", &ports.first().to_string()]);
         assert!(program.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success());
         let settings = settings.iter().map(|text| (*text).to_owned()).collect();
-        let (hosts, servers) = (Vec::new(), Servers::new(n, dir.path()));
+        let hosts = Vec::new();
+        let servers = Servers::new(n, dir.path());
         let mut cluster = Self { dir, ports, host: |_| Ipv4Addr::LOCALHOST, hosts, servers, settings };
         match std::env::var("ORDAIN_TEST_PATH").as_deref() {
             Ok("af_xdp") => return cluster.on_af_xdp(),
@@ -139,7 +140,9 @@ impl Cluster {
     }
 
     pub(crate) fn spawn_all(&mut self) {
-        self.ids().for_each(|id| self.spawn(id, &[]));
+        for id in self.ids() {
+            self.spawn(id, &[]);
+        }
     }
 
     /// As [`Cluster::spawn`], by a command that ends in the program's name.

@@ -162,7 +162,8 @@ impl Service {
         let (path, rate) = load.steady.as_ref().expect("an endless load");
         let mut trace = BufReader::new(File::open(path).unwrap());
         trace.seek(SeekFrom::End(-1)).unwrap();
-        let (from, due) = (clock::monotonic(), rate * SLICE.get() / Span::secs(1).get());
+        let from = clock::monotonic();
+        let due = rate * SLICE.get() / Span::secs(1).get();
         wait_for("a line of the trace to end", || {
             let mut rest = String::new();
             trace.read_line(&mut rest).unwrap();

@@ -16,7 +16,8 @@ pub(crate) struct Network(Links);
 impl Network {
     /// What server `from` sends to server `to` is lost from now on.
     pub(crate) fn cut(&self, cluster: &Cluster, from: u8, to: u8) {
-        let (from, to) = (cluster.peer_address(from), cluster.peer_address(to).port());
+        let from = cluster.peer_address(from);
+        let to = cluster.peer_address(to).port();
         if cluster.has_hosts() {
             return lose(&format!("ip saddr {} udp dport {to}", from.ip()));
         }

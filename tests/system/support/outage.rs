@@ -141,7 +141,8 @@ impl Clients {
 
     #[track_caller]
     fn record(&mut self, order: Command) -> Line {
-        let (line, trace) = (answer(order), self.config.with_file_name(format!("{}.trace", self.traces.len())));
+        let line = answer(order);
+        let trace = self.config.with_file_name(format!("{}.trace", self.traces.len()));
         fs::write(&trace, &line).unwrap();
         self.traces.push(trace);
         let line = Line::parse(&line).unwrap();

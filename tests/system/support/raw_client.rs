@@ -126,7 +126,9 @@ impl RawClient {
         if envelope.instance != Instance::NONE {
             self.instance = envelope.instance;
         }
-        parse_to_client(body, envelope.session).unwrap().for_each(|(session, message)| take(session, message));
+        for (session, message) in parse_to_client(body, envelope.session).unwrap() {
+            take(session, message);
+        }
         true
     }
 

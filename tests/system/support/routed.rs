@@ -123,8 +123,12 @@ impl Routed {
         // It names only the servers, which every release can read.
         fs::write(self.dir.path().join("ordain.toml"), servers).unwrap();
         fs::copy(cluster.config().with_file_name("cluster.key"), self.dir.path().join("cluster.key")).unwrap();
-        cluster.ids().for_each(|id| cluster.spawn_by(self.on(id, &program(id)), id, &[]));
-        cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in cluster.ids() {
+            cluster.spawn_by(self.on(id, &program(id)), id, &[]);
+        }
+        for id in cluster.ids() {
+            cluster.wait_log(id, "ready: instance");
+        }
         cluster
     }
 

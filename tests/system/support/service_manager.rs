@@ -43,7 +43,8 @@ impl Manager {
     /// How often `what` comes within a few periods of the watchdog.
     #[expect(clippy::disallowed_methods, reason = "silence can only be seen for some time")]
     pub(crate) fn count(&mut self, what: &str) -> usize {
-        let (begun, from) = (Instant::now(), self.told.len());
+        let begun = Instant::now();
+        let from = self.told.len();
         while begun.elapsed() < 2 * PERIOD {
             self.hears(what);
         }

@@ -32,10 +32,14 @@ impl Survival {
     /// `n` servers that have ordered something.
     pub(crate) fn begin(n: u8, settings: &[&str]) -> Self {
         let mut cluster = Cluster::prepare(n, &[&["ledger.profile=laptop"], settings].concat());
-        (2..=n).for_each(|id| cluster.spawn(id, &[]));
+        for id in 2..=n {
+            cluster.spawn(id, &[]);
+        }
         let incarnations = incarnations(&cluster);
         cluster.spawn(1, &[]);
-        (1..=n).for_each(|id| cluster.wait_log(id, "ready: instance"));
+        for id in 1..=n {
+            cluster.wait_log(id, "ready: instance");
+        }
         wait_all_safe(&cluster);
         let instance = of(&cluster, 1)["instance"].clone();
         let founders = cluster.ids().map(|id| (id, cluster.pid(id))).collect();
@@ -48,7 +52,9 @@ impl Survival {
     #[track_caller]
     pub(crate) fn wait_for(&self, what: &str, mut condition: impl FnMut(&Cluster) -> bool) {
         wait_for(what, || {
-            self.cluster.ids().for_each(|id| self.assert_intact(id));
+            for id in self.cluster.ids() {
+                self.assert_intact(id);
+            }
             condition(&self.cluster).then_some(())
         });
     }
@@ -104,7 +110,9 @@ impl Survival {
     /// Checks that all servers are members again and order, and then the invariants.
     pub(crate) fn end(mut self) {
         self.wait_all_safe();
-        self.cluster.ids().for_each(|id| self.orders(id, 100));
+        for id in self.cluster.ids() {
+            self.orders(id, 100);
+        }
         assert_verified(&self.traces);
         self.cluster.kill(1);
         for (id, incarnation) in incarnations(&self.cluster) {
@@ -120,7 +128,9 @@ fn incarnations(cluster: &Cluster) -> BTreeMap<u8, Incarnation> {
     let socket =
         wait_for("the port of server 1", || cluster.within(1, || UdpSocket::bind(cluster.peer_address(1)).ok()));
     socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    let (key, mut buf, mut found) = (cluster.key().peer(), [0; 2_048], BTreeMap::new());
+    let key = cluster.key().peer();
+    let mut buf = [0; 2_048];
+    let mut found = BTreeMap::new();
     wait_for("a datagram from every other server", || {
         let len = socket.recv(&mut buf).ok()?;
         let (envelope, _) = open_peer(&buf[..len], &key).ok()?;

@@ -42,7 +42,8 @@ struct Shard {
 
 pub(crate) async fn run(Settings { me, cluster, database, tellers }: Settings) -> Result<()> {
     let (store, mut saved) = Store::open(&database).await?;
-    let (waiting, (bookmark, stored)) = (take(&mut saved.entries), saved.progress);
+    let waiting = take(&mut saved.entries);
+    let (bookmark, stored) = saved.progress;
     let shard = Rc::new(Shard {
         store,
         outcomes: cluster.outcomes(Some(me))?.into_async()?,
@@ -95,7 +96,9 @@ fn known(balance: i64) -> oneshot::Receiver<i64> {
 impl Shard {
     /// Queues an entry behind the earlier ones of its account. Returns the task that decides it.
     fn enter(self: &Rc<Self>, key: Key, entry: Entry) -> impl Future<Output = Result<()>> + use<> {
-        let (shard, (_, side), transfer) = (Rc::clone(self), key, entry.transfer);
+        let shard = Rc::clone(self);
+        let (_, side) = key;
+        let transfer = entry.transfer;
         let amount = i64::from(transfer.amount);
         let (account, change) = if side == Side::Debit { (transfer.from, -amount) } else { (transfer.to, amount) };
         let (pass_on, after) = oneshot::channel();

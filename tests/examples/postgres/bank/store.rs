@@ -88,10 +88,12 @@ impl Store {
             let [from, to, amount] = ["payer", "payee", "amount"].map(|column| number(&row, column).try_into());
             let key =
                 (OrderNo::new(number(&row, "order_no")), if row.get("debit") { Side::Debit } else { Side::Credit });
-            let (transfer, ticket) = (Transfer { from: from?, to: to?, amount: amount? }, row.get::<_, &str>("ticket"));
+            let transfer = Transfer { from: from?, to: to?, amount: amount? };
+            let ticket = row.get::<_, &str>("ticket");
             rows.entries.insert(key, Entry { transfer, ticket: ticket.parse()?, paid: None });
         }
-        let (commit, lookups) = (db.prepare(COMMIT).await?, connect(config).await?);
+        let commit = db.prepare(COMMIT).await?;
+        let lookups = connect(config).await?;
         let paid = "SELECT ticket, paid FROM entries WHERE order_no = $1 AND debit = $2 AND paid IS NOT NULL";
         let store = Self { db, commit, writer: row.get("writer"), paid: lookups.prepare(paid).await?, lookups };
         // Fails if a successor may have written between the reads above. Verdicts would then rest on a mixed state.

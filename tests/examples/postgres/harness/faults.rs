@@ -35,8 +35,10 @@ pub(super) async fn run(site: &mut Site, serial: &mut Serial, quick: bool) -> Re
 }
 
 async fn skipped_transactions(site: &mut Site, serial: &mut Serial) -> Result<()> {
-    let (visitor, teller) = (teller(&site.layout, "visitor")?, teller(&site.layout, TELLERS[0])?);
-    let (shards, theft) = ([1, 2, 3].map(NodeId::new), Transfer { from: 300, to: 301, amount: 1 }.encode());
+    let visitor = teller(&site.layout, "visitor")?;
+    let teller = teller(&site.layout, TELLERS[0])?;
+    let shards = [1, 2, 3].map(NodeId::new);
+    let theft = Transfer { from: 300, to: 301, amount: 1 }.encode();
     let cases: [(&Teller, &[NodeId], &[u8]); _] = [
         (&visitor, &shards, &[]),
         (&visitor, &shards, &[0xff; 1024]),
@@ -81,7 +83,8 @@ async fn fill_quota(teller: Rc<Teller>) -> Result<Vec<Answer>> {
 
 async fn shard_down(site: &mut Site, serial: &mut Serial) -> Result<()> {
     const INDEPENDENT: u32 = 100;
-    let (teller, mut answers) = (Rc::new(teller(&site.layout, TELLERS[0])?), Vec::new());
+    let teller = Rc::new(teller(&site.layout, TELLERS[0])?);
+    let mut answers = Vec::new();
     let mut registry = Registry::open(site.layout.cluster("operator")?)?;
     let acknowledged = async || Ok(registry.list()?.pop().filter(|last| last.bytes == 0));
     let shard_3 = wait_for("shard 3 to acknowledge everything", acknowledged).await?;
@@ -126,7 +129,8 @@ async fn shard_down(site: &mut Site, serial: &mut Serial) -> Result<()> {
 }
 
 async fn paused_twin(site: &mut Site, serial: &mut Serial) -> Result<()> {
-    let (teller, mut answers) = (teller(&site.layout, TELLERS[0])?, Vec::new());
+    let teller = teller(&site.layout, TELLERS[0])?;
+    let mut answers = Vec::new();
     let transfer = Transfer { from: 3, to: 4, amount: 1 };
     let before = send(&teller, transfer, &mut answers).await?;
     let paid = outcome(&teller, &before, transfer, &mut answers).await?;
@@ -145,7 +149,8 @@ async fn paused_twin(site: &mut Site, serial: &mut Serial) -> Result<()> {
 
 /// One round of kills. `n` picks the victims.
 async fn kills(site: &mut Site, n: u32) -> Result<()> {
-    let (hosts, other) = ([TxHost(1), TxHost(2)], 1 + n % 3);
+    let hosts = [TxHost(1), TxHost(2)];
+    let other = 1 + n % 3;
     let [participants, databases, servers] = [Participant, Postgres, Ordain].map(|kind| [1, 2, 3].map(kind));
     let faults: [(String, &[Process]); _] = [
         ("both Tx hosts".into(), &hosts),

@@ -88,7 +88,8 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 
 /// Two-phase commit has done the work that it is credited with.
 async fn check_two_phase(site: &Site) -> Result<()> {
-    let (mut money, mut unmatched) = (0, 0);
+    let mut money = 0;
+    let mut unmatched = 0;
     for shard in 1..=SHARDS {
         let db = store::connect(&site.layout.database(shard, "two_phase")).await?;
         let query = "SELECT (SELECT sum(balance) FROM accounts)::int8, (SELECT count(*) FROM pg_prepared_xacts),

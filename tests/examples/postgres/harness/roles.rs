@@ -40,7 +40,8 @@ pub(crate) fn postgres(program: &str, args: &[&str]) -> Result<()> {
 
 pub(crate) async fn participant(shard: &str) -> Result<()> {
     end_with_parent()?;
-    let (layout, shard) = (Layout(std::env::current_dir()?), shard.parse()?);
+    let layout = Layout(std::env::current_dir()?);
+    let shard = shard.parse()?;
     participant::run(participant::Settings {
         me: NodeId::new(shard),
         cluster: layout.cluster(&format!("shard-{shard}"))?.into(),
@@ -66,7 +67,8 @@ pub(super) struct Load {
 impl Load {
     fn draw(self, random: &mut Rng) -> Transfer {
         loop {
-            let (from, to) = (random.u32(..self.accounts), random.u32(..self.accounts));
+            let from = random.u32(..self.accounts);
+            let to = random.u32(..self.accounts);
             if self.local_too || shard_of(from) != shard_of(to) {
                 return Transfer { from, to, amount: random.u32(1..=100) };
             }
@@ -126,7 +128,8 @@ fn report(answer: &Answer) -> Result<()> {
 pub(crate) async fn tx_host(load: &str) -> Result<()> {
     end_with_parent()?;
     let stop = super::on_signal(&[signal_hook::consts::SIGTERM])?;
-    let (layout, load) = (Layout(std::env::current_dir()?), serde_json::from_str::<Load>(load)?);
+    let layout = Layout(std::env::current_dir()?);
+    let load = serde_json::from_str::<Load>(load)?;
     let mut clients = Vec::new();
     if let Some(variant) = load.two_phase {
         for client in 0..load.clients {
@@ -139,7 +142,8 @@ pub(crate) async fn tx_host(load: &str) -> Result<()> {
     }
     let mut tasks = JoinSet::<Result<()>>::new();
     for client in clients {
-        let (stop, mut random) = (stop.clone(), Rng::with_seed(getrandom::u64()?));
+        let stop = stop.clone();
+        let mut random = Rng::with_seed(getrandom::u64()?);
         tasks.spawn_local(async move {
             while !stop.load(Ordering::Relaxed) {
                 let start = Instant::now();

@@ -40,17 +40,22 @@ impl Serial {
     }
 
     fn execute(&mut self, tx: &Transaction<'_>) -> Result<()> {
-        let (id, order) = (u128::from_be_bytes(tx.tx.bytes()), tx.order.get());
+        let id = u128::from_be_bytes(tx.tx.bytes());
+        let order = tx.order.get();
         ensure(order == self.executed.len() as u64 + 1, || format!("the order has a gap or a repeat at {order}"))?;
         ensure(self.ids.insert(id), || format!("{} is in the order twice", tx.tx))?;
         let named: Vec<usize> = tx.parts().map(|(id, _)| id.get() as usize - 1).collect();
-        named.iter().for_each(|shard| self.shards[*shard][0] += 1);
+        for shard in named.iter() {
+            self.shards[*shard][0] += 1;
+        }
         let word = |at: usize| tx.data[at * 4..][..4].iter().fold(0, |word, byte| word << 8 | u32::from(*byte));
         let counts = tx.sender.is_some_and(|sender| self.tellers.contains(&sender))
             && tx.data.len() == 12
             && (0..2).all(|at| named.contains(&(word(at) as usize % 3)));
         let transfer = counts.then(|| {
-            let (from, to, amount) = (word(0), word(1), i64::from(word(2)));
+            let from = word(0);
+            let to = word(1);
+            let amount = i64::from(word(2));
             let paid = self.balances.get(&from).copied().unwrap_or(0) >= amount;
             for (account, change) in [(from, -amount), (to, amount)] {
                 *self.balances.entry(account).or_default() += if paid { change } else { 0 };
@@ -95,7 +100,8 @@ impl Serial {
         for (db, [_, entries, paid]) in dbs.iter().zip(self.shards) {
             for row in db.query("SELECT id, balance FROM accounts", &[]).await? {
                 let account = u32::try_from(row.get::<_, i64>(0))?;
-                let (has, serial) = (row.get::<_, i64>(1), self.balances.get(&account));
+                let has = row.get::<_, i64>(1);
+                let serial = self.balances.get(&account);
                 ensure(Some(&has) == serial, || format!("account {account} has {has}; serially it has {serial:?}"))?;
                 ensure(balances.insert(account, has).is_none(), || format!("account {account} is on two shards"))?;
             }
@@ -126,7 +132,9 @@ impl Serial {
 
     pub(super) fn summary(&self) -> String {
         let declined = self.executed.iter().filter(|(_, transfer)| matches!(transfer, Some((_, false)))).count();
-        let (all, skipped, accounts) = (self.executed.len(), self.skipped(), self.balances.len());
+        let all = self.executed.len();
+        let skipped = self.skipped();
+        let accounts = self.balances.len();
         format!(
             "The order has {all} transactions: {} paid, {declined} declined, {skipped} skipped.\n\
              All {} answered transfers are in it, and every outcome that a client was told is right.\n\

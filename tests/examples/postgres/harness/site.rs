@@ -124,12 +124,15 @@ impl Site {
         // The backends of a killed PostgreSQL become our children, so that we can wait for them.
         nix::sys::prctl::set_child_subreaper(true)?;
         // In a release build a panic runs no destructors. The processes end with their parent.
-        let (report, doomed) = (std::panic::take_hook(), path.clone());
+        let report = std::panic::take_hook();
+        let doomed = path.clone();
         std::panic::set_hook(Box::new(move |panic| {
             report(panic);
             fs::remove_dir_all(&doomed).ok();
         }));
-        let (layout, answers, running) = (Layout(path), Answers::default(), BTreeMap::new());
+        let layout = Layout(path);
+        let answers = Answers::default();
+        let running = BTreeMap::new();
         Ok(Self { layout, answers, binaries, running, ports: Ports::reserve()?, _directory: directory })
     }
 
@@ -307,7 +310,9 @@ impl Site {
         for path in logs {
             let text = fs::read_to_string(&path).unwrap_or_default();
             let name = path.file_stem().unwrap_or_default().display();
-            text.lines().skip(text.lines().count().saturating_sub(8)).for_each(|line| eprintln!("{name}: {line}"));
+            for line in text.lines().skip(text.lines().count().saturating_sub(8)) {
+                eprintln!("{name}: {line}");
+            }
         }
     }
 }

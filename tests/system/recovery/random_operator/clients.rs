@@ -75,7 +75,8 @@ impl Clients {
         Registry::from(cluster.reader(timeout).map_err(unserved)?).add(SHARD, Some(256 << 10)).map_err(unserved)?;
         let mut last = TxId::default();
         for _ in 0..rng.u32(1..4) {
-            let (tx, token) = (self.next_tx(), client.retry_token().map_err(unserved)?);
+            let tx = self.next_tx();
+            let token = client.retry_token().map_err(unserved)?;
             let order = client.send_with(token, tx, &[SHARD], b"pay").map_err(unserved)?.order;
             self.note(instance, order, tx)?;
             self.saved.push((tx, token, order));
@@ -143,8 +144,8 @@ impl Clients {
         let ids =
             |all: &[(OrderNo, TxId, Bookmark)]| all.iter().map(|(order, tx, _)| (*order, *tx)).collect::<Vec<_>>();
         let shared = ids(&self.applied).iter().zip(ids(history)).take_while(|(own, other)| **own == *other).count();
-        let (bookmark, last) =
-            (|all: &[(_, _, Bookmark)]| all.last().map_or(Bookmark::START, |it| it.2), history[history.len() - 1].1);
+        let bookmark = |all: &[(_, _, Bookmark)]| all.last().map_or(Bookmark::START, |it| it.2);
+        let last = history[history.len() - 1].1;
         if shared < self.applied.len() {
             let (got, error) = read(cluster, bookmark(&self.applied), last);
             hold!(
@@ -172,7 +173,8 @@ pub(super) fn read(
     after: Bookmark,
     last: TxId,
 ) -> (Vec<(OrderNo, TxId, Bookmark)>, Option<SubscriptionError>) {
-    let (mut feed, mut got) = (cluster.subscribe(Some(SHARD), after).unwrap(), Vec::new());
+    let mut feed = cluster.subscribe(Some(SHARD), after).unwrap();
+    let mut got = Vec::new();
     let end = poll_until(|| match feed.next_batch(1_000, WAIT) {
         Ok(batch) => {
             got.extend(batch.iter().map(|it| (it.order, it.tx, it.bookmark())));

@@ -56,9 +56,11 @@ pub(super) fn file_to_remove(said: &str) -> Option<&Path> {
 impl Operator {
     /// Runs a command once. Returns whether it has succeeded, and what it has said.
     pub(super) fn once(&mut self, line: &Line, is_killed: bool) -> (bool, String) {
-        let (mut command, mut how) = (ordain(), String::new());
+        let mut command = ordain();
+        let mut how = String::new();
         if is_killed {
-            let (calls, count) = (STEPS[self.rng.usize(..STEPS.len())], self.rng.u32(1..4) * self.rng.u32(1..4));
+            let calls = STEPS[self.rng.usize(..STEPS.len())];
+            let count = self.rng.u32(1..4) * self.rng.u32(1..4);
             how = format!("   # killed at {calls} number {count}");
             let program = std::mem::replace(&mut command, Command::new("strace"));
             command.args(["-f", "-o", "/dev/null", "-e", &format!("trace={calls}")]);
@@ -168,10 +170,12 @@ impl Operator {
     /// Runs a command while a disk of its host is not mounted, or another server's is. Mounting the right one then hides what
     /// was written.
     fn with_other_disk(&mut self, line: &Line) -> bool {
-        let (site, other) = (&mut self.sites[line.site], line.host % super::hosts::HOSTS + 1);
+        let site = &mut self.sites[line.site];
+        let other = line.host % super::hosts::HOSTS + 1;
         let disks = if site.servers.running().is_empty() { site.disks(line.host) } else { Vec::new() };
         let Some(disk) = self.rng.choice(disks) else { return false };
-        let (away, wrong) = (disk.with_extension("unmounted"), site.state_dir(other));
+        let away = disk.with_extension("unmounted");
+        let wrong = site.state_dir(other);
         fs::rename(&disk, &away).unwrap();
         if wrong.exists() && self.rng.bool() {
             super::hosts::copy(&wrong, &disk);

@@ -46,9 +46,12 @@ pub(super) fn remove(path: &Path) {
 
 impl Site {
     pub(super) fn new(dir: PathBuf, layout: Layout, size: u8) -> Self {
-        let (ports, servers) = (Ports::reserve().unwrap(), Servers::new(HOSTS, &dir));
+        let ports = Ports::reserve().unwrap();
+        let servers = Servers::new(HOSTS, &dir);
         let mut site = Self { dir, layout, ports, size, servers, has_stopped_cleanly: true };
-        (1..=HOSTS).for_each(|id| fs::create_dir_all(site.host(id)).unwrap());
+        for id in 1..=HOSTS {
+            fs::create_dir_all(site.host(id)).unwrap();
+        }
         site.configure(size);
         site
     }
@@ -115,7 +118,9 @@ impl Site {
             let dir = if self.layout.has_own_disk { "archive-{id}" } else { "{state_dir}/archive" };
             settings.extend([("archive.size", "16MiB"), ("archive.dir", dir)]);
         }
-        (1..=HOSTS).for_each(|id| fs::write(self.config(id), template::render(&entries, &settings)).unwrap());
+        for id in 1..=HOSTS {
+            fs::write(self.config(id), template::render(&entries, &settings)).unwrap();
+        }
     }
 
     pub(super) fn give_key(&self, key: &Path) {

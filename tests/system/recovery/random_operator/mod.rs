@@ -62,7 +62,8 @@ struct Operator {
 
 impl Operator {
     fn new(seed: u64, can_install: bool) -> Self {
-        let (mut rng, dir) = (Rng::with_seed(seed), tempfile::tempdir().unwrap());
+        let mut rng = Rng::with_seed(seed);
+        let dir = tempfile::tempdir().unwrap();
         let layout = Layout {
             is_one_host: rng.bool(),
             has_journal: rng.u32(0..5) > 0,
@@ -71,7 +72,11 @@ impl Operator {
         };
         let size = [1, HOSTS][rng.usize(..2)];
         let sites = ["a", "b"].map(|name| Site::new(dir.path().join(name), layout, size));
-        let (clients, backups, successors, piped, copies) = Default::default();
+        let clients = Default::default();
+        let backups = Default::default();
+        let successors = Default::default();
+        let piped = Default::default();
+        let copies = Default::default();
         let transcript = format!("seed {seed}: {layout:?}, {size} servers\n");
         Self {
             rng,
@@ -102,7 +107,8 @@ impl Operator {
 
     /// All configured servers of a site, or now and then only some.
     fn some(&mut self, site: usize) -> Vec<u8> {
-        let (mut ids, is_all) = (Vec::from_iter(1..=self.sites[site].size), self.rng.u32(0..4) > 0);
+        let mut ids = Vec::from_iter(1..=self.sites[site].size);
+        let is_all = self.rng.u32(0..4) > 0;
         self.rng.shuffle(&mut ids);
         ids.truncate(if is_all { ids.len() } else { self.rng.usize(1..=ids.len()) });
         ids
@@ -110,20 +116,27 @@ impl Operator {
 
     fn stop_all(&mut self, is_clean: bool) {
         self.say(if is_clean { "all servers are stopped" } else { "all servers are killed" });
-        self.sites.iter_mut().for_each(|site| site.stop(is_clean));
+        for site in &mut self.sites {
+            site.stop(is_clean);
+        }
     }
 
     fn change_key(&mut self) {
         let key = self.new_file("key");
         assert!(self.once(&Line::new(0, 1, "keygen").with(&key), false).0);
-        self.sites.iter().for_each(|site| site.give_key(&key));
+        for site in self.sites.iter() {
+            site.give_key(&key);
+        }
     }
 
     /// Starts servers, and lets the clients try them: for a moment, or until they are served if they `must` be.
     fn start(&mut self, site: usize, ids: &[u8], must: bool) -> bool {
         self.say(format_args!("site {site}: servers {ids:?} are started"));
-        ids.iter().for_each(|id| self.sites[site].start(*id));
-        let (cluster, mut attempts) = (self.sites[site].connector(), 0);
+        for id in ids.iter() {
+            self.sites[site].start(*id);
+        }
+        let cluster = self.sites[site].connector();
+        let mut attempts = 0;
         let served = poll_until(|| {
             match self.clients.visit(&cluster, VISIT_TIMEOUT, &mut self.rng.fork()) {
                 Ok(instance) => return Some(Ok(instance)),
@@ -138,7 +151,9 @@ impl Operator {
                     }
                     self.say(format_args!("{advised:?} are removed, as the servers advise"));
                     advised.into_iter().for_each(remove);
-                    ids.iter().for_each(|id| self.sites[site].start(*id));
+                    for id in ids.iter() {
+                        self.sites[site].start(*id);
+                    }
                 }
             }
             None
@@ -158,7 +173,8 @@ impl Operator {
 
     /// Something happens to the files of stopped servers.
     fn mishap(&mut self) {
-        let (at, ids) = (self.site, self.some(self.site));
+        let at = self.site;
+        let ids = self.some(self.site);
         if !self.sites.iter_mut().all(|site| site.servers.running().is_empty()) {
             return;
         }
@@ -167,7 +183,8 @@ impl Operator {
             return self.change_key();
         }
         for id in ids {
-            let (site, segments) = (&self.sites[at], self.sites[at].journal_dir(id).join("segments"));
+            let site = &self.sites[at];
+            let segments = self.sites[at].journal_dir(id).join("segments");
             let is_its = |it: &&(_, _, String, _)| (it.0, it.1, Some(&it.2)) == (at, id, site.voted_in(id).as_ref());
             // A lineage may lag behind a server that was killed, and then shows less.
             let old = self.copies.iter().find(is_its).filter(|_| site.has_stopped_cleanly);
@@ -177,11 +194,15 @@ impl Operator {
                     "loses its instance file"
                 }
                 (3, ..) => {
-                    site.disks(id).iter().for_each(|disk| remove(disk));
+                    for disk in site.disks(id).iter() {
+                        remove(disk);
+                    }
                     "loses its disks"
                 }
                 (4, ..) => {
-                    site.disks(id).iter().for_each(|disk| remove(disk));
+                    for disk in site.disks(id).iter() {
+                        remove(disk);
+                    }
                     [format!(".ordain-{id}.marker"), ".ordain.installed".into()]
                         .iter()
                         .for_each(|it| remove(&site.host(id).join(it)));
@@ -207,7 +228,8 @@ impl Operator {
 
     fn copy_journals(&mut self) {
         for id in 1..=HOSTS {
-            let (site, to) = (self.site, self.new_file("copy"));
+            let site = self.site;
+            let to = self.new_file("copy");
             let segments = self.sites[site].journal_dir(id).join("segments");
             if let Some(instance) = self.sites[site].voted_in(id).filter(|_| segments.exists()) {
                 copy(&segments, &to);
@@ -219,9 +241,11 @@ impl Operator {
 
     /// Restores from any sources, for this site or the other, at any size. Returns whether all its servers were installed.
     fn restore(&mut self) -> bool {
-        let (from, to) = (self.site, if self.rng.u32(0..8) == 0 { 1 - self.site } else { self.site });
+        let from = self.site;
+        let to = if self.rng.u32(0..8) == 0 { 1 - self.site } else { self.site };
         let disks: Vec<_> = self.some(from).into_iter().flat_map(|id| self.sites[from].disks(id)).collect();
-        let (mut is_lossless, backup) = (self.rng.bool(), self.backups[self.rng.usize(..self.backups.len())].clone());
+        let mut is_lossless = self.rng.bool();
+        let backup = self.backups[self.rng.usize(..self.backups.len())].clone();
         let sources = match (self.rng.u32(0..10), self.copies.first()) {
             (0, Some((_, _, instance, _))) => {
                 self.clients.is_misled |= is_lossless;
@@ -256,7 +280,8 @@ impl Operator {
 
     /// Returns whether that was reported done for all servers.
     fn install(&mut self, site: usize, file: &PathBuf, run: fn(&mut Self, Line) -> bool) -> bool {
-        let (ids, mut done) = (self.some(site), 0);
+        let ids = self.some(site);
+        let mut done = 0;
         for id in &ids {
             let command = if self.can_install && self.rng.bool() { "install-successor" } else { "restore" };
             let mut line = Line::new(site, *id, command);
@@ -279,7 +304,8 @@ impl Operator {
         if self.rng.bool() {
             self.mishap();
         }
-        let (mut site, newest) = (self.site, self.successors.last().cloned());
+        let mut site = self.site;
+        let newest = self.successors.last().cloned();
         let is_done = match (self.rng.u32(0..12), newest) {
             (0..3, Some(file)) => self.install(site, &file, Self::hastily),
             (3, Some(file)) => {
@@ -332,10 +358,13 @@ impl Operator {
         self.change_key();
         self.start(0, &Vec::from_iter(1..=self.sites[0].size), true);
         self.work();
-        (0..EPISODES).for_each(|_| self.episode());
+        for _ in 0..EPISODES {
+            self.episode();
+        }
 
         self.stop_all(true);
-        let (site, file) = (self.site, self.new_file("successor"));
+        let site = self.site;
+        let file = self.new_file("successor");
         let restore = Line::new(site, 1, "restore").with(self.backups.last().unwrap()).and("--out").with(&file);
         // An interrupted restore may be finished first.
         assert!((0..3).any(|_| self.carefully(restore.clone()) && file.exists()), "the runbook gives no successor");
@@ -356,7 +385,9 @@ impl Drop for Operator {
             for (site, id) in [0, 1].into_iter().flat_map(|site| (1..=HOSTS).map(move |id| (site, id))) {
                 let log = self.sites[site].servers.log(id);
                 let lines = log.lines().filter(|line| !line.contains(" INFO ") && !line.starts_with(' '));
-                lines.for_each(|line| self.say(format_args!("site {site} server {id}: {line}")));
+                for line in lines {
+                    self.say(format_args!("site {site} server {id}: {line}"));
+                }
             }
             println!("{}", self.transcript.replace(&format!("{}/", self.dir.path().display()), ""));
         }
