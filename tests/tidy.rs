@@ -129,7 +129,9 @@ fn imports<'a>(module: &str, modules: &'a BTreeMap<String, String>) -> BTreeSet<
         for step in path.split("::") {
             match step {
                 "crate" => full.truncate(1),
-                "super" => drop(full.pop()),
+                "super" => {
+                    full.pop();
+                }
                 "self" => {}
                 _ => full.push(step),
             }

@@ -64,8 +64,12 @@ pub(super) fn read(text: &str) -> Counted {
                     function = functions.read(value);
                     home = if is_library(&file) { String::new() } else { file.clone() };
                 }
-                "cfn" => drop(functions.read(value)),
-                "cfi" | "cfl" => drop(files.read(value)),
+                "cfn" => {
+                    functions.read(value);
+                }
+                "cfi" | "cfl" => {
+                    files.read(value);
+                }
                 "calls" => called = true,
                 _ => {}
             }

@@ -25,13 +25,21 @@ use crate::support::{Args, Failure, Found, process};
 const SERVICE: [NodeId; 1] = [NodeId::new(7)];
 const DATA: [u8; 16] = [0; 16];
 const BUILD: &str = r#"python3 -m venv "$1" && "$1/bin/pip" install --quiet src/bindings/python"#;
-/// Each measurement's name, whether it makes calls, and whether it keeps many in flight.
-const LOADS: [(&str, bool, bool); 4] = [
-    ("send_p50_us", false, false),
-    ("call_p50_us", true, false),
-    ("sends_per_s", false, true),
-    ("calls_per_s", true, true),
+/// Each measurement's name, and its load.
+const LOADS: [(&str, Load); 4] = [
+    ("send_p50_us", Load { is_call: false, is_many: false }),
+    ("call_p50_us", Load { is_call: true, is_many: false }),
+    ("sends_per_s", Load { is_call: false, is_many: true }),
+    ("calls_per_s", Load { is_call: true, is_many: true }),
 ];
+
+#[derive(Clone, Copy)]
+struct Load {
+    /// The sender waits for results, and not only for places.
+    is_call: bool,
+    /// It keeps many transactions in flight.
+    is_many: bool,
+}
 
 /// The responder's memory holds more results than are ever in flight here.
 struct Memory;
@@ -67,12 +75,12 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     for round in 0..usize::try_from(args.rounds(1, 5))? {
         for language in ["rust", "python"] {
             let mut metrics = Metrics::new();
-            for (name, is_call, is_many) in LOADS.into_iter().cycle().skip(round).take(LOADS.len()) {
+            for (name, load) in LOADS.into_iter().cycle().skip(round).take(LOADS.len()) {
                 let cluster = Cluster::start(3, &[("engine.waiting", "park")])?;
                 engine = cluster.engine();
                 let measure = || match language {
-                    "rust" => in_rust(&cluster, (is_call, is_many), duration),
-                    _ => in_python(&cluster, python.path(), (is_call, is_many), duration),
+                    "rust" => in_rust(&cluster, load, duration),
+                    _ => in_python(&cluster, python.path(), load, duration),
                 };
                 metrics.insert(name, with_replica(&cluster, measure)?);
             }
@@ -105,7 +113,7 @@ pub(super) fn install_python(dir: &Path) -> Result<(), Failure> {
 /// The rate of calls from Python, or their median one at a time, on a fresh cluster after a warm-up.
 pub(super) fn sustained(python: &Path, is_many: bool, duration: Span) -> Result<f64, Failure> {
     let cluster = Cluster::start(3, &[("engine.waiting", "park")])?;
-    let call = |duration| in_python(&cluster, python, (true, is_many), duration);
+    let call = |duration| in_python(&cluster, python, Load { is_call: true, is_many }, duration);
     with_replica(&cluster, || call(Span::new(duration.get() / 4)).and_then(|_| call(duration)))
 }
 
@@ -128,48 +136,50 @@ fn with_replica(cluster: &Cluster, measure: impl FnOnce() -> Result<f64, Failure
     })
 }
 
-fn in_python(
-    cluster: &Cluster,
-    python: &Path,
-    (is_call, is_many): (bool, bool),
-    duration: Span,
-) -> Result<f64, Failure> {
+fn in_python(cluster: &Cluster, python: &Path, load: Load, duration: Span) -> Result<f64, Failure> {
     let key = cluster.config().with_file_name("bench.key");
     if !key.exists() {
         Identity::derive(&read_cluster(&key.with_file_name("cluster.key"))?, "bench")?.create(&key)?;
     }
     let servers: Vec<String> = cluster.addresses().servers.iter().map(ToString::to_string).collect();
     let mut command = process::command(python.join("bin/python"));
-    command.args(["bench/bindings/bench.py", if is_many { "many" } else { "one" }]).current_dir(ROOT);
-    command.arg((count(duration.get()) / 1e9).to_string()).arg(if is_call { "call" } else { "send" });
+    command.args(["bench/bindings/bench.py", if load.is_many { "many" } else { "one" }]).current_dir(ROOT);
+    command.arg((count(duration.get()) / 1e9).to_string()).arg(if load.is_call { "call" } else { "send" });
     let found: Value =
         serde_json::from_slice(&output(command.env("ORDAIN_SERVERS", servers.join(",")).env("ORDAIN_KEY", &key))?)?;
-    Ok(found[if is_many { "per_s" } else { "p50_us" }].as_f64().ok_or_else(|| format!("python printed {found}"))?)
+    Ok(found[if load.is_many { "per_s" } else { "p50_us" }]
+        .as_f64()
+        .ok_or_else(|| format!("python printed {found}"))?)
 }
 
-fn in_rust(cluster: &Cluster, (is_call, is_many): (bool, bool), duration: Span) -> Result<f64, Failure> {
-    let options = Options { in_flight_max: if is_many { 4_096 } else { 1 }, ..Options::default() };
+fn in_rust(cluster: &Cluster, load: Load, duration: Span) -> Result<f64, Failure> {
+    let options = Options { in_flight_max: if load.is_many { 4_096 } else { 1 }, ..Options::default() };
     let mut client = Client::connect(cluster.addresses().clone(), options)?;
     let first = TxId::random()?.bytes();
-    let submit = if is_call { Client::try_call } else { Client::try_send };
+    let submit = if load.is_call { Client::try_call } else { Client::try_send };
     let begun = clock::monotonic();
     let mut number = 0_u128;
     let mut done = 0;
     let mut times = Vec::new();
     while clock::monotonic().since(begun) < duration {
-        while let tx = TxId::new((u128::from_le_bytes(first) ^ number).to_le_bytes())
-            && submit(&mut client, &Ask { tx, participants: &SERVICE, depth: 0, user: 0 }, &DATA).is_ok()
-        {
+        loop {
+            let tx = TxId::new((u128::from_le_bytes(first) ^ number).to_le_bytes());
+            let submitted = submit(&mut client, &Ask { tx, participants: &SERVICE, depth: 0, user: 0 }, &DATA);
+            if submitted.is_err() {
+                break;
+            }
             number += 1;
         }
         client.poll(Span::millis(100))?;
         while let Some(sent) = client.next_sent() {
-            times.extend((!is_many).then(|| sent.ended.since(sent.submitted)));
+            if !load.is_many {
+                times.push(sent.ended.since(sent.submitted));
+            }
             done += u64::from(sent.into_result().is_ok());
         }
     }
     times.sort_unstable();
-    Ok(if is_many {
+    Ok(if load.is_many {
         count(done) * 1e9 / count(clock::monotonic().since(begun).get())
     } else {
         percentile_us(&times, 50)

@@ -276,8 +276,14 @@ fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Metrics, Count
             let begin = || {
                 begun.get_or_init(clock::monotonic);
             };
-            load::traced(cluster.addresses(), SHAPE, (rate, settle, Span::millis(1_000)), trace, &begin)
-                .map_err(|error| error.to_string())
+            load::traced(
+                cluster.addresses(),
+                SHAPE,
+                Phase { rate, warmup: settle, duration: Span::millis(1_000) },
+                trace,
+                &begin,
+            )
+            .map_err(|error| error.to_string())
         });
         let due = || begun.get().is_some_and(|begun| clock::monotonic().since(*begun) >= settle);
         while !due() && !loading.is_finished() {

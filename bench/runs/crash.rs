@@ -18,6 +18,7 @@ use ordain::client::trace;
 use ordain::types::{LocalTime, OrderNo, Span};
 use ordain_engine::clock;
 use ordain_stats::read::Snapshot;
+use ordain_workload::load::Phase;
 use ordain_workload::longest_gap::of_loss;
 use ordain_workload::output_file::{Kind, Output};
 use ordain_workload::verify::{Options, Trace, check};
@@ -142,7 +143,7 @@ pub(super) fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> 
     let (done, seen) = std::thread::scope(|scope| {
         let loading = scope.spawn(|| {
             let trace = Output::plan("trace", &path, Kind::Trace).map_err(|error| error.to_string())?;
-            let phase = (rate, settle, AFTER);
+            let phase = Phase { rate, warmup: settle, duration: AFTER };
             load::traced(cluster.addresses(), SHAPE, phase, trace, &|| {
                 begun.get_or_init(clock::monotonic);
             })

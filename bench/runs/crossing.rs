@@ -59,11 +59,15 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         floors.push(Floor::pair()?.open(plan::IDLE_RATE, measured)?);
         let mut rig = Rig::start()?;
         engine = format!("nodes: plain sockets and ppoll; servers: {}", rig.cluster.engine());
-        sweeps.iter_mut().try_for_each(|sweep| sweep.round(&mut rig, round, measured))?;
+        for sweep in sweeps.iter_mut() {
+            sweep.round(&mut rig, round, measured)?;
+        }
         // D follows recent delays, and the sweeps have just overloaded the machine.
         drop(rig);
         let mut rig = Rig::start()?;
-        cases.iter_mut().try_for_each(|case| case.round(&mut rig, round))?;
+        for case in cases.iter_mut() {
+            case.round(&mut rig, round)?;
+        }
         let now = clock::monotonic();
         if args.is_in_haste() && now.plus(now.since(begun)) > end {
             break;

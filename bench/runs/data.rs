@@ -171,7 +171,9 @@ fn idle_subscribers(cluster: &Cluster) -> Result<f64, Failure> {
         let meter = Meter::start(cluster.pids());
         let begun = clock::monotonic();
         while clock::monotonic().since(begun) < Span::secs(2) {
-            feeds.iter_mut().try_for_each(|feed| feed.next_batch(1, Span::default()).map(drop))?;
+            for feed in feeds.iter_mut() {
+                feed.next_batch(1, Span::default())?;
+            }
             thread::park_timeout(Duration::from_millis(5));
         }
         Ok(meter.used_us().1 * 1e3 / count(clock::monotonic().since(begun).get()))

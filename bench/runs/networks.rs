@@ -55,9 +55,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             for (program, runs) in &mut sides {
                 let (name, case, runs) = &mut runs[at];
                 // A namespace takes only one emulated network.
-                let found = support::apart(|| {
-                    measure(program, (name, *case), round, bare["latency_p50_us"] / 1e3, &mut engine)
-                });
+                let found =
+                    support::apart(|| measure(program, name, *case, round, bare["latency_p50_us"] / 1e3, &mut engine));
                 runs.push(found.map_err(|failure| format!("{name}: {failure}"))?);
             }
         }
@@ -73,7 +72,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
 /// One case in one round. If it does not end, returns the metrics that it had by then.
 fn measure(
     program: &Path,
-    (name, case): (&str, Case),
+    name: &str,
+    case: Case,
     round: u32,
     client_ms: f64,
     engine: &mut String,

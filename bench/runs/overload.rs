@@ -79,7 +79,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
 
 /// What slow servers order in a second.
 pub(super) fn capacity(args: &Args) -> Result<f64, Failure> {
-    load::capacity(SERVERS, &slowed(&[]), WINDOW, (if args.quick { 1 } else { 3 }, Span::millis(500)))
+    load::capacity(SERVERS, &slowed(&[]), WINDOW, if args.quick { 1 } else { 3 }, Span::millis(500))
 }
 
 /// Offers fresh slow servers one rate from 512 sessions, with or without flow control.

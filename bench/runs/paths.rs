@@ -122,7 +122,9 @@ fn measure(cluster: &Cluster, path: Path, load: Load, duration: Span) -> Result<
             let mut generator = load::generator(cluster, Shape { sessions: 1, path, ..PLAIN })?;
             if spins {
                 let placed = place(Some(1), None);
-                placed.is_granted().then_some(()).ok_or_else(|| format!("the generator runs on {placed}"))?;
+                if !placed.is_granted() {
+                    return Err(format!("the generator runs on {placed}").into());
+                }
                 generator.spin();
             }
             let phase = |duration| Phase { rate: 1_000.0, warmup: Span::default(), duration };

@@ -30,7 +30,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut engine = String::new();
     for _ in 0..args.rounds(1, 3) {
         for (is_on, runs) in [false, true].into_iter().zip(&mut runs) {
-            runs.push(back_up_and_resize(&disk, is_on, (args.records, duration), &mut engine)?);
+            runs.push(back_up_and_resize(&disk, is_on, args.records, duration, &mut engine)?);
         }
         let alone = |records| backup(&filled(1, records, &[])?.config());
         let small = alone(fewer)?;
@@ -65,7 +65,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
 pub(super) fn back_up_and_resize(
     disk: &Path,
     has_journal: bool,
-    (records, duration): (u64, Span),
+    records: u64,
+    duration: Span,
     engine: &mut String,
 ) -> Result<Metrics, Failure> {
     let dir = scratch(disk)?;
@@ -149,7 +150,9 @@ fn resize(cluster: &mut Cluster, servers: u8, journals: &Path) -> Result<f64, Fa
     command(&config, "stop --all", &[])?;
     cluster.set_size(servers)?;
     command(&config, &format!("restore --lossless --yes {parent}"), &sources)?;
-    (1..=servers).try_for_each(|id| cluster.restart(id))?;
+    for id in 1..=servers {
+        cluster.restart(id)?;
+    }
     cluster.wait_ready()?;
     match order()? {
         (next, _) if next == last + 1 => Ok(seconds_since(since)),

@@ -93,7 +93,9 @@ impl Redis {
         let lines = pipelined * if matches!(asked, Asked::Incr) { 1 } else { 4 };
         let meter = Meter::start(vec![self.server.pid()]);
         let begun = clock::monotonic();
-        connections.iter_mut().try_for_each(|connection| connection.send(lines))?;
+        for connection in connections.iter_mut() {
+            connection.send(lines)?;
+        }
         let mut events = [EpollEvent::empty(); 64];
         let mut buffer = vec![0; 64 << 10];
         let mut trips = Vec::new();

@@ -92,28 +92,29 @@ impl Cluster {
 
     /// Like `start`, but with a different `ordain` binary than the one built with this benchmark.
     pub(crate) fn start_program(program: &Path, n: u8, settings: &[(&str, &str)]) -> Result<Self, Failure> {
-        Self::launch(program, (&vec![Ipv4Addr::LOCALHOST; n.into()], &[]), settings, &[])
+        Self::launch(program, &vec![Ipv4Addr::LOCALHOST; n.into()], &[], settings, &[])
     }
 
     /// Like `start`, with extra settings for each server (`section.key=value`), by index.
     pub(crate) fn start_each(n: u8, settings: &[(&str, &str)], each: &[Vec<String>]) -> Result<Self, Failure> {
-        Self::launch(super::ordain(), (&vec![Ipv4Addr::LOCALHOST; n.into()], &[]), settings, each)
+        Self::launch(super::ordain(), &vec![Ipv4Addr::LOCALHOST; n.into()], &[], settings, each)
     }
 
     /// Like `start_program`, on an emulated network, where each server is the host of its id.
     pub(crate) fn start_on(_: &Wan, program: &Path, n: u8, settings: &[(&str, &str)]) -> Result<Self, Failure> {
-        Self::launch(program, (&(1..=n).map(Wan::address).collect::<Vec<_>>(), &[]), settings, &[])
+        Self::launch(program, &(1..=n).map(Wan::address).collect::<Vec<_>>(), &[], settings, &[])
     }
 
     /// Like `start`, with a server on each of these hosts, which are numbered from 1.
     pub(crate) fn start_on_hosts(hosts: &[Host], settings: &[(&str, &str)]) -> Result<Self, Failure> {
         let addresses: Vec<_> = (1..).map(Host::address).take(hosts.len()).collect();
-        Self::launch(super::ordain(), (&addresses, hosts), settings, &[])
+        Self::launch(super::ordain(), &addresses, hosts, settings, &[])
     }
 
     fn launch(
         program: &Path,
-        (hosts, namespaces): (&[Ipv4Addr], &[Host]),
+        hosts: &[Ipv4Addr],
+        namespaces: &[Host],
         settings: &[(&str, &str)],
         each: &[Vec<String>],
     ) -> Result<Self, Failure> {

@@ -192,14 +192,14 @@ impl Crowd {
         loop {
             let now = self.take(&mut |now, event| end(&mut asked, start, now, &event));
             if now >= next_tick {
-                self.clients.iter_mut().for_each(|client| {
+                for client in self.clients.iter_mut() {
                     client.tick(now, &mut |event| end(&mut asked, start, now, &event));
-                });
+                }
                 next_tick = now.plus(TICK);
             }
             for (client, plan) in plans.iter_mut().enumerate() {
                 while let Some(due) = plan.next().filter(|due| *due <= now) {
-                    self.ask(client, now, (start, due), &mut asked);
+                    self.ask(client, now, start, due, &mut asked);
                     plan.advance();
                 }
             }
@@ -213,7 +213,7 @@ impl Crowd {
         }
     }
 
-    fn ask(&mut self, client: usize, now: LocalTime, (start, due): (LocalTime, LocalTime), asked: &mut Vec<Asked>) {
+    fn ask(&mut self, client: usize, now: LocalTime, start: LocalTime, due: LocalTime, asked: &mut Vec<Asked>) {
         self.participants.draw(&mut self.ids);
         self.transactions += 1;
         let tx = TxId::new(((u128::from(self.run) << 64) | u128::from(self.transactions)).to_be_bytes());

@@ -40,7 +40,7 @@ impl Drawing {
         self.0.push('\n');
     }
 
-    fn text(&mut self, (x, y): (f64, f64), anchor: &str, text: &str) {
+    fn text(&mut self, x: f64, y: f64, anchor: &str, text: &str) {
         let written = writeln!(self.0, "<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{text}</text>");
         debug_assert!(written.is_ok(), "text takes text");
     }
@@ -113,9 +113,9 @@ pub(crate) fn svg(across: &str, panels: &[Panel]) -> String {
         top += HEIGHT;
     }
     for at in &places {
-        out.text((x(*at), bottom + 18.0), "middle", &at.to_string());
+        out.text(x(*at), bottom + 18.0, "middle", &at.to_string());
     }
-    out.text((f64::midpoint(LEFT, RIGHT), bottom + 42.0), "middle", across);
+    out.text(f64::midpoint(LEFT, RIGHT), bottom + 42.0, "middle", across);
     if let Some(panel) = panels.first() {
         legend(&mut out, panel);
     }
@@ -127,11 +127,11 @@ fn draw(out: &mut Drawing, panel: &Panel, top: f64, places: &[f64], x: &dyn Fn(f
     let scale = Scale::of(panel);
     let bottom = top + HEIGHT;
     let y = |value: f64| bottom - scale.place(value) * HEIGHT;
-    out.text((LEFT, top - 12.0), "start", panel.title);
+    out.text(LEFT, top - 12.0, "start", panel.title);
     for mark in scale.marks() {
         out.put(&format!("<path d=\"M{LEFT} {:.1}H{RIGHT}\" stroke=\"#ddd\"/>", y(mark)));
         let label = if panel.is_logarithmic { mark.to_string() } else { format!("{mark:.1}") };
-        out.text((LEFT - 8.0, y(mark) + 4.0), "end", &label);
+        out.text(LEFT - 8.0, y(mark) + 4.0, "end", &label);
     }
     for at in places {
         out.put(&format!("<path d=\"M{:.1} {bottom}v-5\" stroke=\"black\"/>", x(*at)));
@@ -161,7 +161,7 @@ fn legend(out: &mut Drawing, panel: &Panel) {
     let mut row = TITLE + 14.0;
     for curve in panel.curves.iter().filter(|curve| !curve.points.is_empty()) {
         out.put(&format!("<path d=\"M{} {}h34\" {}/>", RIGHT + 20.0, row - 4.0, curve.stroke()));
-        out.text((RIGHT + 62.0, row), "start", &curve.name);
+        out.text(RIGHT + 62.0, row, "start", &curve.name);
         row += 22.0;
     }
 }

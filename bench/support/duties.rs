@@ -62,7 +62,8 @@ pub(super) struct Duties {
 impl Duties {
     pub(super) fn new() -> Self {
         let ledger = Ledger::new(Limits::laptop());
-        let _as_a_server_does = ordain_engine::huge_pages::advise();
+        // A server asks for huge pages too, and goes on without them.
+        let _ = ordain_engine::huge_pages::advise();
         let bound = Bound::new(ServerId::default(), 3, timeout::Limits::DEFAULT, Hops::Independent);
         let clock_at = ordain_engine::clock::monotonic().plus(Span::new(ordain::client::seed() % PUBLISH_EVERY.get()));
         Self { ledger, bound, clock_at, spoke: LocalTime::default(), is_waiting: false }
@@ -82,7 +83,9 @@ impl Duties {
         });
         assert_eq!(self.ledger.last_order().get(), next, "every transaction is new");
         if let Some(record) = self.ledger.record(self.ledger.last_order()).filter(|_| answers) {
-            record.parts().for_each(|part| _ = black_box(self.ledger.history(part, 1).next()));
+            for part in record.parts() {
+                black_box(self.ledger.history(part, 1).next());
+            }
             self.is_waiting = false;
         }
     }

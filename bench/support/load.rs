@@ -101,17 +101,17 @@ pub(crate) fn open(cluster: &Cluster, shape: Shape, rate: f64, duration: Span) -
     measured(cluster, &mut generator, Phase { rate, warmup: Span::default(), duration })
 }
 
-/// Runs a warm-up and a measured period at `rate`, and traces every request of both. Calls `begin` at the start.
+/// Runs a warm-up and a measured period, and traces every request of both. Calls `begin` at the start.
 pub(crate) fn traced(
     cluster: &Addresses,
     shape: Shape,
-    (rate, warmup, duration): (f64, Span, Span),
+    phase: Phase,
     trace: Output,
     begin: &dyn Fn(),
 ) -> Result<Report, Failure> {
     let mut generator = connect(cluster, shape, Files::default().trace(Some(trace)))?;
     begin();
-    run(&mut generator, Phase { rate, warmup, duration })
+    run(&mut generator, phase)
 }
 
 /// Runs for `duration`, as fast as a window of `sessions` times 64 or the servers allow. Latency is the service time.
@@ -175,7 +175,8 @@ pub(crate) fn capacity(
     servers: u8,
     settings: &[(&str, &str)],
     sessions: usize,
-    (runs, duration): (u32, Span),
+    runs: u32,
+    duration: Span,
 ) -> Result<f64, Failure> {
     let settings: Vec<_> = settings.iter().copied().chain([("flow.enabled", "false")]).collect();
     let cluster = Cluster::start(servers, &settings)?;

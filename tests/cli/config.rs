@@ -441,7 +441,9 @@ fn principals_get_keys_of_their_own() {
         fs::read_to_string(dir.path().join(out)).unwrap()
     };
     let key = |text: &str| text.lines().find_map(|line| line.strip_prefix("key = ").map(str::to_owned)).unwrap();
-    let (a, again, b) = (derive("a", "a.key"), derive("a", "a2.key"), derive("b", "b.key"));
+    let a = derive("a", "a.key");
+    let again = derive("a", "a2.key");
+    let b = derive("b", "b.key");
     assert!(a.contains("name = a\n") && b.contains("name = b\n"));
     assert_eq!(key(&a), key(&again));
     assert_ne!(key(&a), key(&b));

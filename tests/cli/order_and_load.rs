@@ -366,7 +366,8 @@ impl<'a> Out<'a> {
             let envelope =
                 ClientEnvelope { instance: INSTANCE, principal: self.principal, session: SessionId::default() };
             let len = seal_server(&mut self.buf, &envelope, self.len, &self.key);
-            let _nobody_there = self.socket.send_to(&self.buf[..len], self.to);
+            // The client may have gone.
+            self.socket.send_to(&self.buf[..len], self.to).ok();
         }
         self.len = 0;
         self.in_force = SessionId::default();

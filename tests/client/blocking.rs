@@ -430,7 +430,9 @@ fn silent_server_is_noticed_and_its_requests_ask_another_with_the_same_number() 
                 Client::connect(network.cluster(&local), Options { choice: nearest, ..long_timeout() }).unwrap();
             let ids = nodes(&[1]);
             // So that it knows how long answers take.
-            (1..=50).for_each(|order| assert_eq!(client.order(tx(order), &ids, 0).unwrap().order.get(), order));
+            for order in 1..=50 {
+                assert_eq!(client.order(tx(order), &ids, 0).unwrap().order.get(), order);
+            }
             let quick = client.servers().next().unwrap();
             assert!(quick.round_trip.is_some() && quick.notice >= Span::millis(5));
             network.behave(0, SILENT);

@@ -8,7 +8,7 @@ use super::fake_cluster::{Ended, Rig, Seen, server_id};
 
 const OVERLOADED: Ended = Ended::Refused(Refusal::Overloaded, Span::new(0));
 
-fn name(rig: &mut Rig, answers: u64, (id, process): (u64, u64), highest: u64) {
+fn name(rig: &mut Rig, answers: u64, id: u64, process: u64, highest: u64) {
     let connection = Connection { id, answers, highest, process };
     rig.say(server_id(1), SessionId::default(), |body| connection.put(body).unwrap());
 }
@@ -16,7 +16,7 @@ fn name(rig: &mut Rig, answers: u64, (id, process): (u64, u64), highest: u64) {
 /// A client of one server, whose process 1 has given it the id 7.
 fn connected() -> Rig {
     let mut rig = Rig::open(|config| config.servers = 1);
-    name(&mut rig, 1, (7, 1), 0);
+    name(&mut rig, 1, 7, 1, 0);
     rig
 }
 
@@ -35,7 +35,7 @@ fn a_request_from_before_the_first_id_is_sent_again_as_a_first_attempt() {
     let mut rig = Rig::open(|config| config.servers = 1);
     let user = rig.submit();
     assert_eq!((rig.seen().len(), rig.packet.connection), (1, 0));
-    name(&mut rig, 1, (7, 1), 500);
+    name(&mut rig, 1, 7, 1, 500);
     let again = rig.seen().remove(0);
     assert_eq!((rig.packet.connection, rig.packet.number, again.retry), (7, 501, false));
     rig.refuse(&again, Refusal::Overloaded, false, 0);
@@ -46,9 +46,10 @@ fn a_request_from_before_the_first_id_is_sent_again_as_a_first_attempt() {
 fn a_new_process_is_asked_at_once_but_cannot_refuse_for_its_predecessor() {
     let mut rig = connected();
     let user = rig.submit();
-    let (_, first) = (rig.seen(), rig.packet);
-    name(&mut rig, first.number, (8, 2), 0);
-    name(&mut rig, 1, (7, 1), 0);
+    rig.seen();
+    let first = rig.packet;
+    name(&mut rig, first.number, 8, 2, 0);
+    name(&mut rig, 1, 7, 1, 0);
     let again = rig.seen();
     assert_eq!((again.len(), rig.packet.connection, again[0].retry), (1, 8, true), "the late id is ignored");
     rig.refuse(&again[0], Refusal::Overloaded, false, 0);
@@ -71,8 +72,9 @@ fn forbidden_covers_an_earlier_process_but_not_an_earlier_address() {
     for (process, end) in [(2, Ended::Refused(Refusal::Malformed, Span::default())), (1, Ended::Unanswered)] {
         let mut rig = connected();
         let user = rig.submit();
-        let (_, first) = (rig.seen(), rig.packet);
-        name(&mut rig, first.number, (8, process), 0);
+        rig.seen();
+        let first = rig.packet;
+        name(&mut rig, first.number, 8, process, 0);
         let second = rig.seen().remove(0);
         forbid(&mut rig, &second, 0);
         assert_eq!(rig.notes.ended[&user], end);
@@ -129,7 +131,10 @@ fn a_server_that_responds_but_never_answers_does_not_keep_a_request() {
 /// Servers 4 and 5 are dead, and a probe of one of them is always due.
 #[test]
 fn probes_of_dead_servers_do_not_keep_a_request_from_the_others() {
-    let mut rig = Rig::open(|config| (config.servers, config.timeout) = (5, Span::secs(60)));
+    let mut rig = Rig::open(|config| {
+        config.servers = 5;
+        config.timeout = Span::secs(60);
+    });
     let user = rig.submit();
     for millisecond in 0..21_100 {
         for id in [1, 2, 3] {
@@ -146,12 +151,16 @@ fn probes_of_dead_servers_do_not_keep_a_request_from_the_others() {
 #[test]
 fn a_server_that_names_one_new_connection_after_another_loses_the_request_and_gets_no_more() {
     let mut rig = Rig::open(|config| config.choice = ordain::Choice::Spread);
-    name(&mut rig, 1, (7, 1), 0);
-    let seen =
-        std::iter::repeat_with(|| (rig.submit(), rig.seen().remove(0)).1).take(9).find(|it| it.server == server_id(1));
+    name(&mut rig, 1, 7, 1, 0);
+    let seen = std::iter::repeat_with(|| {
+        rig.submit();
+        rig.seen().remove(0)
+    })
+    .take(9)
+    .find(|it| it.server == server_id(1));
     let asked = [2, 3].map(|process| {
         let answers = rig.packet.number;
-        name(&mut rig, answers, (6 + process, process), 0);
+        name(&mut rig, answers, 6 + process, process, 0);
         rig.seen().into_iter().find(|it| Some(it.tx) == seen.as_ref().map(|first| first.tx)).unwrap().server
     });
     assert_eq!(asked, [server_id(1), server_id(2)]);

@@ -382,7 +382,9 @@ fn sessions_are_opened_when_they_are_needed_and_ended_with_the_client() {
     }
     assert_eq!((rig.machine.sessions_open(), asked.into_values().collect::<Vec<_>>()), (1, vec![100; 3]));
     // A burst is taken whole, and sent as its sessions are opened.
-    (0..1_000).for_each(|_| assert!(rig.submit_with(&[1], 0).is_ok()));
+    for _ in 0..1_000 {
+        assert!(rig.submit_with(&[1], 0).is_ok());
+    }
     let mut seen = rig.seen();
     rig.pass(Span::micros(200));
     seen.extend(rig.seen());
@@ -420,7 +422,10 @@ fn a_refused_request_passes_over_a_server_that_is_avoided_until_its_probe_is_due
 #[test]
 fn the_last_retry_before_the_deadline_asks_for_a_large_answer_in_the_smallest_datagrams() {
     let [early, last] = [Span::secs(5), Span::millis(80)].map(|timeout| {
-        let mut rig = Rig::open(|config| (config.timeout, config.participants_max) = (timeout, 64));
+        let mut rig = Rig::open(|config| {
+            config.timeout = timeout;
+            config.participants_max = 64;
+        });
         rig.submit_with(&Vec::from_iter(0..64), 0).unwrap();
         rig.seen();
         rig.pass(Span::millis(50));
@@ -431,7 +436,10 @@ fn the_last_retry_before_the_deadline_asks_for_a_large_answer_in_the_smallest_da
 
 #[test]
 fn small_answers_that_stay_away_are_asked_for_in_the_smallest_datagrams_too() {
-    let mut rig = Rig::open(|config| (config.servers, config.timeout) = (1, Span::secs(60)));
+    let mut rig = Rig::open(|config| {
+        config.servers = 1;
+        config.timeout = Span::secs(60);
+    });
     rig.submit();
     rig.seen();
     for _ in 0..3 {

@@ -128,7 +128,10 @@ fn narrow_path_gets_pieces_at_once_and_they_are_one_attempt() {
 
 #[test]
 fn lost_piece_is_repaired_by_a_retry_with_all_pieces() {
-    let mut rig = current(|config| (config.servers, config.payload_max) = (1, PAYLOAD_MIN));
+    let mut rig = current(|config| {
+        config.servers = 1;
+        config.payload_max = PAYLOAD_MIN;
+    });
     let user = send(&mut rig, 2, DATA_MAX);
     rig.flush();
     rig.sent.remove(1);
@@ -139,7 +142,11 @@ fn lost_piece_is_repaired_by_a_retry_with_all_pieces() {
 /// The server may hold the other pieces from the attempt that it refused.
 #[test]
 fn retry_that_has_sent_one_piece_may_have_been_admitted() {
-    let mut rig = current(|config| (config.servers, config.payload_max, config.insist) = (1, PAYLOAD_MIN, true));
+    let mut rig = current(|config| {
+        config.servers = 1;
+        config.payload_max = PAYLOAD_MIN;
+        config.insist = true;
+    });
     let user = send(&mut rig, 2, DATA_MAX);
     let first = rig.seen().remove(0);
     rig.refuse(&first, Refusal::Overloaded, false, 1_000);
@@ -193,8 +200,13 @@ fn refusals_show_a_black_hole_on_every_path_that_their_requests_took() {
 /// Refusals earn no retries, so nearly all of these are free ones.
 #[test]
 fn burst_in_a_black_hole_is_retried_as_fast_as_replies_come() {
-    let mut rig = current(|config| (config.sessions, config.in_flight_max) = (4, 256));
-    (0..200).for_each(|_| _ = send(&mut rig, 2, DATA_MAX));
+    let mut rig = current(|config| {
+        config.sessions = 4;
+        config.in_flight_max = 256;
+    });
+    for _ in 0..200 {
+        send(&mut rig, 2, DATA_MAX);
+    }
     let took = refuse_all(&mut rig, 800);
     assert!(took < 1_500 && rig.notes.ended.values().all(|end| matches!(end, Ended::Refused(..))), "{took} ms");
 }
@@ -214,7 +226,9 @@ fn second_retry_asks_for_a_large_answer_in_the_shortest_datagrams() {
 #[test]
 fn stall_does_not_pass_for_a_black_hole() {
     let mut rig = current(|config| config.servers = 1);
-    (0..10).for_each(|_| _ = send(&mut rig, 2, DATA_MAX));
+    for _ in 0..10 {
+        send(&mut rig, 2, DATA_MAX);
+    }
     let stalled = rig.seen();
     for _ in 0..200 {
         rig.pass(Span::millis(1));

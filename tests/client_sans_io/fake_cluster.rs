@@ -270,7 +270,8 @@ impl Rig {
     }
 
     pub(crate) fn head(&self, seen: &Seen, order: u64) -> AnswerHead {
-        let (order, ts) = (OrderNo::new(order), Timestamp::new(order));
+        let ts = Timestamp::new(order);
+        let order = OrderNo::new(order);
         AnswerHead { request: seen.request, order, ts, instance: self.instance, provisional: false }
     }
 

@@ -12,10 +12,15 @@ const OUT_OF_TURN: Ended = Ended::Refused(Cause::OutOfTurn.refusal(), NOW);
 fn with_in_flight(count: usize) -> (Rig, Vec<Seen>) {
     let mut rig = Rig::of(
         |config| Machine::in_order(config).unwrap(),
-        |config| (config.sessions, config.in_flight_max) = (16, 1_000),
+        |config| {
+            config.sessions = 16;
+            config.in_flight_max = 1_000;
+        },
     );
     rig.seen();
-    (0..count).for_each(|_| _ = rig.submit());
+    for _ in 0..count {
+        rig.submit();
+    }
     let seen = rig.seen();
     assert_eq!(seen.len(), count);
     (rig, seen)
@@ -50,9 +55,9 @@ fn serve(rig: &mut Rig, count: u64) -> Seen {
 #[test]
 fn a_loss_is_made_up_for_at_once_and_only_once() {
     let (mut rig, seen) = with_in_flight(500);
-    seen[30..]
-        .iter()
-        .for_each(|seen| refuse(&mut rig, seen, Cause::OutOfTurn.refusal(), Cause::OutOfTurn.detail(), false));
+    for seen in seen[30..].iter() {
+        refuse(&mut rig, seen, Cause::OutOfTurn.refusal(), Cause::OutOfTurn.detail(), false);
+    }
     assert_eq!(serve(&mut rig, 500).server, server_id(1));
 }
 
@@ -107,10 +112,16 @@ fn an_older_server_that_is_kept_out_fails_nothing() {
 fn followers_that_are_lost_with_the_head_show_that_the_path_is_narrow() {
     let mut rig = Rig::of(
         |config| Machine::in_order(config).unwrap(),
-        |config| (config.servers, config.sessions, config.in_flight_max) = (1, 16, 1_000),
+        |config| {
+            config.servers = 1;
+            config.sessions = 16;
+            config.in_flight_max = 1_000;
+        },
     );
     rig.seen();
-    (0..500).for_each(|_| _ = rig.submit());
+    for _ in 0..500 {
+        rig.submit();
+    }
     let mut answered = 0;
     while rig.machine.in_flight() > 0 {
         rig.pass(Span::millis(1));

@@ -46,7 +46,10 @@ fn first_instance_takes_a_majority_in_whatever_order_the_servers_answer() {
 /// All servers were heard when the session was opened, but only one is known to have delivered its request.
 #[test]
 fn session_is_ended_at_the_server_that_answered() {
-    let mut rig = Rig::new(|config| (config.instance, config.choice) = (Instance::NONE, Choice::Server(server_id(3))));
+    let mut rig = Rig::new(|config| {
+        config.instance = Instance::NONE;
+        config.choice = Choice::Server(server_id(3));
+    });
     rig.notice.ends_sessions = true;
     rig.seen();
     rig.submit();

@@ -21,14 +21,17 @@ use ordain_client::sans_io::{Choice, SubmitError};
 
 #[test]
 fn requests_of_a_turn_share_a_datagram_and_a_lone_one_does_not_wait() {
-    let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (10, 640));
+    let mut rig = Rig::open(|config| {
+        config.sessions = 10;
+        config.in_flight_max = 640;
+    });
     rig.submit();
     rig.flush();
     assert_eq!(rig.sent.len(), 1);
     assert_eq!(rig.seen().len(), 1);
-    (0..20).for_each(|_| {
+    for _ in 0..20 {
         rig.submit();
-    });
+    }
     rig.flush();
     assert_eq!(rig.sent.len(), 1, "twenty requests of 40 bytes fit one datagram");
     let seen = rig.seen();
@@ -39,9 +42,9 @@ fn requests_of_a_turn_share_a_datagram_and_a_lone_one_does_not_wait() {
 #[test]
 fn datagram_holds_as_many_requests_as_asked_for() {
     let mut rig = Rig::open(|config| config.requests_per_datagram = 3);
-    (0..10).for_each(|_| {
+    for _ in 0..10 {
         rig.submit();
-    });
+    }
     rig.flush();
     assert_eq!(rig.sent.len(), 4);
     assert_eq!(rig.seen().len(), 10);
@@ -49,7 +52,10 @@ fn datagram_holds_as_many_requests_as_asked_for() {
 
 #[test]
 fn sessions_take_turns_and_full_is_backpressure() {
-    let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (2, 1_000));
+    let mut rig = Rig::open(|config| {
+        config.sessions = 2;
+        config.in_flight_max = 1_000;
+    });
     assert!(matches!(rig.submit_with(&[], 0), Err(SubmitError::Participants { got: 0, .. })));
     assert!(matches!(rig.submit_with(&[1], 17), Err(SubmitError::Depth { got: 17 })));
     while rig.submit_with(&[1], 0).is_ok() {}
@@ -155,7 +161,10 @@ fn request_whose_place_is_forgotten_ends_at_once_and_undecided() {
 /// A refusal without advice comes within a round trip: retries must not fall into that rhythm.
 #[test]
 fn refusals_do_not_undo_backoff() {
-    let mut rig = Rig::open(|config| (config.servers, config.insist) = (1, true));
+    let mut rig = Rig::open(|config| {
+        config.servers = 1;
+        config.insist = true;
+    });
     rig.submit();
     // The first attempt is lost; the others are refused for now.
     assert_eq!(rig.seen().len(), 1);
@@ -266,7 +275,10 @@ fn request_is_moved_to_another_session_a_few_times_only() {
 /// tried them one by one would be refused after four.
 #[test]
 fn request_after_a_long_rest_does_not_try_every_forgotten_session() {
-    let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (19, 1_024));
+    let mut rig = Rig::open(|config| {
+        config.sessions = 19;
+        config.in_flight_max = 1_024;
+    });
     let mut old = 0;
     let user = rig.submit();
     let answered = (0..9).find_map(|_| {
@@ -332,7 +344,10 @@ fn request_whose_outcome_has_expired_with_its_session_ends_undecided() {
 
 #[test]
 fn refusals_are_retried_as_advised_if_enabled_and_the_last_one_is_reported() {
-    let mut rig = Rig::open(|config| (config.insist, config.timeout) = (true, Span::millis(700)));
+    let mut rig = Rig::open(|config| {
+        config.insist = true;
+        config.timeout = Span::millis(700);
+    });
     let lucky = rig.submit();
     let unlucky = rig.submit();
     let mut seen = rig.seen();
@@ -387,7 +402,10 @@ fn failover_timeout_follows_a_servers_answers_and_is_counted() {
 /// help.
 #[test]
 fn lost_datagrams_do_not_lengthen_the_timeout_but_a_slow_answer_does() {
-    let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (16, 1_024));
+    let mut rig = Rig::open(|config| {
+        config.sessions = 16;
+        config.in_flight_max = 1_024;
+    });
     let mut datagrams = 0;
     let mut doomed = Vec::new();
     for _ in 0..2_000 {
@@ -408,7 +426,10 @@ fn lost_datagrams_do_not_lengthen_the_timeout_but_a_slow_answer_does() {
     assert_eq!(rig.machine.peer(server_id(1)).notice, Span::millis(5));
 
     let mut rig = Rig::open(|_| ());
-    let [quick, slow] = [(), ()].map(|()| (rig.submit(), rig.seen().remove(0)).1);
+    let [quick, slow] = [(), ()].map(|()| {
+        rig.submit();
+        rig.seen().remove(0)
+    });
     rig.pass(Span::millis(20));
     rig.answer(server_id(1), &quick, 1);
     rig.pass(Span::millis(35));
@@ -421,7 +442,10 @@ fn lost_datagrams_do_not_lengthen_the_timeout_but_a_slow_answer_does() {
 /// limit.
 #[test]
 fn retries_to_silent_servers_are_bounded_until_one_is_heard() {
-    let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (40, 2_560));
+    let mut rig = Rig::open(|config| {
+        config.sessions = 40;
+        config.in_flight_max = 2_560;
+    });
     while rig.submit_with(&[1], 0).is_ok() {}
     assert_eq!(rig.seen().len(), 2_560);
     rig.pass(Span::millis(50));
@@ -500,7 +524,10 @@ fn garbage_and_other_keys_are_dropped_and_counted() {
 
 #[test]
 fn session_switches_within_a_datagram_are_followed() {
-    let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (2, 128));
+    let mut rig = Rig::open(|config| {
+        config.sessions = 2;
+        config.in_flight_max = 128;
+    });
     let one = rig.submit();
     let first = rig.seen().remove(0);
     let two = rig.submit();

@@ -215,7 +215,9 @@ fn answers_in_parts_are_not_mixed() {
     let truth = datagrams(&rig, &seen, AnswerKind::Corrected, false, (5, 10));
     assert!(early.len() > 10 && early.len() == truth.len());
     // Halves from two different servers do not make an answer.
-    other[..6].iter().for_each(|datagram| rig.hear(server_id(2), datagram));
+    for datagram in other[..6].iter() {
+        rig.hear(server_id(2), datagram);
+    }
     for datagram in early[6..].iter() {
         rig.hear(server_id(1), datagram);
     }
@@ -326,7 +328,9 @@ fn every_request_ends_once_and_truly_whatever_was_answered_provisionally() {
                 let at = random.usize(0..network.len());
                 let (from, datagram) = network[at].clone();
                 match random.u8(0..10) {
-                    0 => drop(network.swap_remove(at)),
+                    0 => {
+                        network.swap_remove(at);
+                    }
                     1 => rig.hear(from, &datagram),
                     _ => {
                         network.swap_remove(at);

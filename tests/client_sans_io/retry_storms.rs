@@ -112,7 +112,8 @@ impl Crowd {
         for (at, site) in self.sites.iter_mut().enumerate() {
             site.rig.pass(STEP);
             for _ in 0..(site.eagerness + self.random.u64(0..1_000)) / 1_000 {
-                let _held_back = site.rig.submit_with(&[1], 0);
+                // The client may refuse it for backpressure.
+                site.rig.submit_with(&[1], 0).ok();
             }
             came.extend(site.rig.seen().into_iter().map(|seen| (at, seen)));
         }

@@ -151,7 +151,8 @@ impl Worker {
             let before = *self.backend.counters();
             let mut buffer = [0; 4];
             number += 1;
-            let _the_link_may_be_down = peer.send(&number.to_le_bytes());
+            // The link may still be down.
+            peer.send(&number.to_le_bytes()).ok();
             for got in self.turn(Span::millis(20)) {
                 self.backend.send_bytes(got.socket, got.from, &got.data).unwrap();
             }
@@ -264,7 +265,9 @@ fn datagrams_leave_in_order_whether_alone_in_bulk_or_too_long() {
             send(&mut *worker.backend, FIRST, to, &mut fill).unwrap();
         }
         worker.backend.flush();
-        (0..).zip(&lens).map(datagram).for_each(|data| assert!(read(&peer) == data, "{:?}", &data[..2]));
+        for data in (0..).zip(&lens).map(datagram) {
+            assert!(read(&peer) == data, "{:?}", &data[..2]);
+        }
         let counters = worker.backend.counters();
         assert!(counters.batches > 0 && (counters.bypass_sent > 100) == (path == Path::AfXdp), "{counters:?}");
     });
@@ -299,7 +302,9 @@ fn a_socket_at_all_addresses_answers_from_the_one_that_was_asked() {
         let mut worker = open(host, path, &["0.0.0.0:700", "[::]:700"]);
         let link_local = format!("[fe80::2%{}]:700", nix::net::if_::if_nametoindex("v1").unwrap());
         // Each peer is connected, so it ignores other sources.
-        [V4, "10.8.1.3:700", V6, "[fd08:1::3]:700", &link_local].iter().for_each(|own| worker.settle(&peer(own)));
+        for own in [V4, "10.8.1.3:700", V6, "[fd08:1::3]:700", &link_local].iter() {
+            worker.settle(&peer(own));
+        }
         host.sh("ip addr add 10.8.1.4/24 dev eth0").unwrap();
         assert!(!worker.echo(&peer("10.8.1.4:700"), b"an address that came later")[0]);
     });

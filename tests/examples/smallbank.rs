@@ -95,9 +95,9 @@ impl Transaction {
 
     /// Participants, each once.
     fn participants(&self) -> Vec<u32> {
-        let mut places: Vec<u32> = self.customers().map(home).collect();
-        places.dedup();
-        places
+        let mut homes: Vec<u32> = self.customers().map(home).collect();
+        homes.dedup();
+        homes
     }
 
     fn effect(&self, Accounts { savings, checking }: Accounts) -> Effect {
@@ -147,6 +147,13 @@ struct FinalState {
     applied: u64,
 }
 
+/// What became of a participant's next transaction.
+enum Step {
+    Applied,
+    /// The first customer's participant has not yet told what the second customer gets.
+    WaitsForPeer,
+}
+
 /// One participant: a gate, and an eighth of the accounts.
 struct Bank {
     me: u32,
@@ -188,16 +195,20 @@ impl Bank {
         let mut hosts = TX_HOSTS;
         while hosts > 0 || !self.ready.is_empty() {
             match inbox.recv()? {
-                Message::Contents(transaction) => drop(self.contents.insert(transaction.id, transaction)),
+                Message::Contents(transaction) => {
+                    self.contents.insert(transaction.id, transaction);
+                }
                 Message::Forwarded(bytes) => self.forwarded(&bytes)?,
-                Message::Told(tx, amount) => drop(self.told.insert(tx, amount)),
+                Message::Told(tx, amount) => {
+                    self.told.insert(tx, amount);
+                }
                 Message::HostDone => hosts -= 1,
             }
             while let Some(tx) = self.ready.front().copied() {
-                if !self.apply(tx)? {
-                    break;
-                }
-                self.ready.pop_front();
+                match self.apply(tx)? {
+                    Step::Applied => self.ready.pop_front(),
+                    Step::WaitsForPeer => break,
+                };
             }
         }
         if let Some(missing) = self.gate.missing().next() {
@@ -235,8 +246,8 @@ impl Bank {
         }
     }
 
-    /// Applies the next transaction; `false` if it needs a message from another participant first.
-    fn apply(&mut self, tx: TxId) -> Result<bool, Failure> {
+    /// Applies the next transaction.
+    fn apply(&mut self, tx: TxId) -> Result<Step, Failure> {
         let Some(transaction) = self.contents.get(&tx).copied() else {
             return Err(format!("{tx} was ordered before its contents came").into());
         };
@@ -255,14 +266,14 @@ impl Bank {
                 }
                 Some(amount) => self.credit(second, amount),
                 None => {
-                    let Some(amount) = self.told.remove(&tx) else { return Ok(false) };
+                    let Some(amount) = self.told.remove(&tx) else { return Ok(Step::WaitsForPeer) };
                     self.credit(second, amount);
                 }
             }
         }
         self.contents.remove(&tx);
         self.outcome.applied += 1;
-        Ok(true)
+        Ok(Step::Applied)
     }
 }
 
@@ -272,16 +283,12 @@ struct Zipf(Vec<f64>);
 impl Zipf {
     fn new() -> Self {
         let mut sum = 0.0;
-        let weight = |rank: u32| f64::from(rank).powf(-SKEW);
-        Self(
-            (1..=u32::try_from(CUSTOMERS).unwrap_or(1))
-                .map(weight)
-                .map(|weight| {
-                    sum += weight;
-                    sum
-                })
-                .collect(),
-        )
+        let mut sums = Vec::new();
+        for rank in (1_u32..).take(CUSTOMERS) {
+            sum += f64::from(rank).powf(-SKEW);
+            sums.push(sum);
+        }
+        Self(sums)
     }
 
     fn draw(&self, rng: &mut fastrand::Rng) -> usize {
@@ -308,6 +315,18 @@ fn transaction(id: TxId, zipf: &Zipf, rng: &mut fastrand::Rng) -> Transaction {
     Transaction { id, kind, first, second }
 }
 
+fn exponential(rng: &mut fastrand::Rng, mean: Duration) -> Duration {
+    mean.mul_f64(-(1.0 - rng.f64()).ln())
+}
+
+/// A forward on its way to a participant. They sort by the time of their arrival.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct InTransit {
+    arrives: Instant,
+    participant: usize,
+    bytes: Vec<u8>,
+}
+
 /// One Tx host: offers its transactions at their times, and forwards their places, each with a delay of its own.
 struct TxHost {
     number: u64,
@@ -326,50 +345,42 @@ impl TxHost {
         let zipf = Zipf::new();
         let mut asked: HashMap<TxId, Transaction> = HashMap::new();
         let mut ordered = Vec::new();
-        // Forwards in transit, by due time, each with its participant.
-        let mut in_flight: BinaryHeap<Reverse<(Instant, usize, Vec<u8>)>> = BinaryHeap::new();
-        let exponential = |rng: &mut fastrand::Rng, mean: Duration| mean.mul_f64(-(1.0 - rng.f64()).ln());
+        let mut in_transit = BinaryHeap::new();
         let between = Duration::from_secs_f64(1.0 / RATE);
         let mut due = Instant::now();
         let mut submitted = 0;
-        while u64::try_from(ordered.len())? < self.count || !in_flight.is_empty() {
+        while u64::try_from(ordered.len())? < self.count || !in_transit.is_empty() {
             let now = Instant::now();
             while submitted < self.count && due <= now {
                 let id =
                     (u128::from(self.number) << 64 | u128::from(self.base) << 32 | u128::from(submitted)).to_be_bytes();
                 let transaction = transaction(TxId::new(id), &zipf, &mut rng);
-                let participants: Vec<NodeId> =
-                    transaction.participants().iter().map(|place| NodeId::new(self.base + place)).collect();
-                let ask = Ask { tx: transaction.id, participants: &participants, depth: self.depth, user: 0 };
-                match self.client.try_submit(&ask) {
-                    Ok(_) => {}
+                match self.submit(&transaction) {
+                    Ok(()) => {}
                     Err(SubmitError::Full) => break,
                     Err(error) => return Err(error.into()),
                 }
                 // Its contents go ahead of its place, so that it can be executed meanwhile.
-                for place in transaction.participants() {
-                    self.participants[usize::try_from(place)?].send(Message::Contents(transaction))?;
+                for home in transaction.participants() {
+                    self.participants[usize::try_from(home)?].send(Message::Contents(transaction))?;
                 }
                 asked.insert(transaction.id, transaction);
                 submitted += 1;
                 due += exponential(&mut rng, between);
             }
-            while let Some(Reverse((at, ..))) = in_flight.peek()
-                && *at <= now
-                && let Some(Reverse((_, to, bytes))) = in_flight.pop()
-            {
-                self.participants[to].send(Message::Forwarded(bytes))?;
-            }
-            let next = in_flight.peek().map(|Reverse((at, ..))| *at).into_iter();
-            let next = next.chain((submitted < self.count).then_some(due)).min();
+            self.deliver(&mut in_transit, now)?;
+            let next_arrival = in_transit.peek().map(|Reverse(forward)| forward.arrives);
+            let next_submission = (submitted < self.count).then_some(due);
+            let next = next_arrival.into_iter().chain(next_submission).min();
             let wait = next.map_or(Duration::from_millis(10), |next| next.saturating_duration_since(Instant::now()));
             self.client.poll(Span::new(u64::try_from(wait.as_nanos())?))?;
             while let Some(done) = self.client.next() {
                 let place = done.result?;
                 let transaction = asked.remove(&done.tx).ok_or("a place for nobody's transaction")?;
                 place.forward(&self.me, |participant, bytes| {
-                    let at = Instant::now() + exponential(&mut rng, JITTER);
-                    in_flight.push(Reverse((at, (participant.get() - self.base) as usize, bytes.to_vec())));
+                    let arrives = Instant::now() + exponential(&mut rng, JITTER);
+                    let participant = (participant.get() - self.base) as usize;
+                    in_transit.push(Reverse(InTransit { arrives, participant, bytes: bytes.to_vec() }));
                     Ok(())
                 })?;
                 ordered.push((place.order, transaction));
@@ -379,6 +390,21 @@ impl TxHost {
             participant.send(Message::HostDone)?;
         }
         Ok(ordered)
+    }
+
+    fn submit(&mut self, transaction: &Transaction) -> Result<(), SubmitError> {
+        let ids: Vec<NodeId> = transaction.participants().iter().map(|home| NodeId::new(self.base + home)).collect();
+        self.client.try_submit(&Ask { tx: transaction.id, participants: &ids, depth: self.depth, user: 0 })?;
+        Ok(())
+    }
+
+    /// Hands the participants the forwards whose delay is over.
+    fn deliver(&self, in_transit: &mut BinaryHeap<Reverse<InTransit>>, now: Instant) -> Result<(), Failure> {
+        while in_transit.peek().is_some_and(|Reverse(first)| first.arrives <= now) {
+            let Some(Reverse(forward)) = in_transit.pop() else { break };
+            self.participants[forward.participant].send(Message::Forwarded(forward.bytes))?;
+        }
+        Ok(())
     }
 }
 
@@ -396,8 +422,8 @@ impl Shown {
         self.waited as f64 / self.transactions as f64
     }
 
-    fn point(&self, of_hundred: usize) -> f64 {
-        let at = (self.waits.len() * of_hundred / 100).min(self.waits.len().saturating_sub(1));
+    fn percentile_ms(&self, percent: usize) -> f64 {
+        let at = (self.waits.len() * percent / 100).min(self.waits.len().saturating_sub(1));
         self.waits.get(at).map_or(0.0, |wait| wait.as_secs_f64() * 1e3)
     }
 }
@@ -407,13 +433,11 @@ fn run(cluster: &LocalCluster, depth: u8, base: u32, count: u64) -> Result<Shown
     let identities: Vec<Identity> =
         (1..=TX_HOSTS).map(|number| cluster.identity(&format!("tx-host-{number}"))).collect::<Result<_, _>>()?;
     let (senders, inboxes): (Vec<_>, Vec<_>) = (0..PARTICIPANTS).map(|_| channel()).unzip();
-    let banks: Vec<_> = (0..PARTICIPANTS)
-        .zip(inboxes)
-        .map(|(me, inbox)| {
-            let bank = Bank::new(me, NodeId::new(base + me), &identities, senders.clone());
-            thread::spawn(move || bank.run(&inbox))
-        })
-        .collect();
+    let mut banks = Vec::new();
+    for (me, inbox) in (0..PARTICIPANTS).zip(inboxes) {
+        let bank = Bank::new(me, NodeId::new(base + me), &identities, senders.clone());
+        banks.push(thread::spawn(move || bank.run(&inbox)));
+    }
     let mut hosts = Vec::new();
     for (number, me) in (1..).zip(identities) {
         let client = Client::connect(Cluster::new(cluster.addresses(), &me), Options::default())?;
@@ -490,7 +514,7 @@ fn shares(count: u64, out: &mut impl io::Write) -> Result<Vec<f64>, Failure> {
         let transactions = shown.transactions;
         let waited = shown.waited;
         let share = shown.share();
-        let [p50, p99, max] = [50, 99, 100].map(|point| shown.point(point));
+        let [p50, p99, max] = [50, 99, 100].map(|percent| shown.percentile_ms(percent));
         let percent = share * 100.0;
         writeln!(
             out,

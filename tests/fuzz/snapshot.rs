@@ -38,7 +38,9 @@ fn load(rows: &[Row]) -> Result<Ledger, SnapshotError> {
     for row in rows {
         if let Row::Data(data) = row {
             let mut sizes = data.offers.into_iter().flatten().chain([data.quotas.saturating_mul(CELL as u64)]);
-            sizes.all(|bytes| bytes <= MEMORY as u64).then_some(()).ok_or(SnapshotError::DoesNotFit("size"))?;
+            if sizes.any(|bytes| bytes > MEMORY as u64) {
+                return Err(SnapshotError::DoesNotFit("size"));
+            }
         }
         loader.row(&mut ledger, row)?;
     }

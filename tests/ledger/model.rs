@@ -597,7 +597,9 @@ fn rows_that_are_no_snapshot_are_refused_and_do_no_harm() {
     for _ in 0..2_000 {
         let mut spoilt = told.clone();
         match random.u8(0..3) {
-            0 => drop(spoilt.remove(random.usize(0..told.len()))),
+            0 => {
+                spoilt.remove(random.usize(0..told.len()));
+            }
             1 => spoilt.swap(random.usize(0..told.len()), random.usize(0..told.len())),
             _ => spoilt.insert(random.usize(0..told.len()), told[random.usize(0..told.len())]),
         }

@@ -14,13 +14,15 @@ const TICK: Span = Span::millis(1);
 /// Runs `work`, and also returns the longest stall meanwhile.
 pub(crate) fn with_longest_stall<T>(work: impl FnOnce() -> T) -> (T, Span) {
     thread::scope(|scope| {
-        let probe = |cpu| {
-            let (running, ended) = mpsc::channel();
-            (running, scope.spawn(move || longest_stall(cpu, &ended)))
-        };
         let cpus = affinity::allowed_cpus().expect("the processors of this process");
         // The senders are dropped by a panic too, which ends the probes.
-        let (running, probes): (Vec<_>, Vec<_>) = cpus.into_iter().map(probe).unzip();
+        let mut running = Vec::new();
+        let mut probes = Vec::new();
+        for cpu in cpus {
+            let (sender, ended) = mpsc::channel();
+            running.push(sender);
+            probes.push(scope.spawn(move || longest_stall(cpu, &ended)));
+        }
         let result = work();
         drop(running);
         let stalls = probes.into_iter().map(|probe| probe.join().expect("a probe does not panic"));
@@ -29,7 +31,8 @@ pub(crate) fn with_longest_stall<T>(work: impl FnOnce() -> T) -> (T, Span) {
 }
 
 fn longest_stall(cpu: usize, ended: &Receiver<()>) -> Span {
-    assert!(affinity::place(Some(cpu), None).is_granted(), "a thread cannot be pinned to processor {cpu}");
+    let placed = affinity::place(Some(cpu), None);
+    assert!(placed.is_granted(), "a thread cannot be pinned to processor {cpu}");
     let mut longest = Span::default();
     let mut due = clock::monotonic().plus(TICK);
     loop {

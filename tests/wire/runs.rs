@@ -77,8 +77,9 @@ fn whatever_is_accepted_after_a_changed_byte_can_be_read() {
         for byte in 0..=u8::MAX {
             let mut frame = whole.clone();
             frame[at] = byte;
-            let _must_not_panic =
-                (EntryView::at(&frame, at.saturating_sub(3)), Since::at(&frame, at.saturating_sub(3)));
+            // Any result will do, but these must not panic.
+            let _ = EntryView::at(&frame, at.saturating_sub(3));
+            let _ = Since::at(&frame, at.saturating_sub(3));
             let Ok(view) = FrameView::parse(&frame) else { continue };
             assert_eq!(view.entries().count(), usize::from(view.count()));
             assert!(view.entries().is_sorted_by(|a, b| a.ts < b.ts));

@@ -177,7 +177,9 @@ impl Link {
                 [*me, a, b, c, d, e, f, g, h]
             };
             if peer.retransmit_at <= now {
-                peer.unacknowledged.iter().try_for_each(|datagram| send(datagram))?;
+                for datagram in peer.unacknowledged.iter() {
+                    send(datagram)?;
+                }
                 self.retransmitted += peer.unacknowledged.len() as u64;
                 peer.retransmit_at = now.plus(RETRANSMIT);
             }

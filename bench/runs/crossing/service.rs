@@ -155,9 +155,9 @@ impl Protocol for Service {
         if self.load.is_content_first {
             let others = tx.participants().and(local.others);
             let content = local.contents.get(tx).ok_or("no content")?;
-            others
-                .iter()
-                .for_each(|node| local.outbox.put(node, Message { kind: Kind::Content, tx, order: &[], content }));
+            for node in others.iter() {
+                local.outbox.put(node, Message { kind: Kind::Content, tx, order: &[], content });
+            }
             self.unconfirmed[usize::from(tx.slot())] = (tx, tx.participants());
             self.confirm(tx.slot(), local.me);
         } else {

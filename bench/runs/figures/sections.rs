@@ -82,7 +82,9 @@ impl Run<'_> {
     ) -> Result<[(Case, Vec<Metrics>); N], Failure> {
         let mut all = cases.map(|case| (case, Vec::new()));
         for _ in 0..self.rounds {
-            all.iter_mut().try_for_each(|(case, runs)| measure(*case).map(|metrics| runs.push(metrics)))?;
+            for (case, runs) in all.iter_mut() {
+                runs.push(measure(*case)?);
+            }
         }
         Ok(all)
     }
@@ -299,8 +301,9 @@ fn networks(run: &Run<'_>) -> Text {
 }
 
 fn recovery(run: &Run<'_>) -> Text {
-    let size = (run.args.records, Span::new(run.stretch.get() / 2));
-    let runs = run.repeated(|| recovery::back_up_and_resize(run.disk, true, size, &mut String::new()))?;
+    let duration = Span::new(run.stretch.get() / 2);
+    let runs =
+        run.repeated(|| recovery::back_up_and_resize(run.disk, true, run.args.records, duration, &mut String::new()))?;
     let rows = [
         ("a backup, s", "backup_s", 1.0),
         ("the clients' p99 before it, ms", "p99_before_us", 1e3),

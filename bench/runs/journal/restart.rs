@@ -14,6 +14,7 @@ use std::time::Duration;
 use ordain::client::trace;
 use ordain::types::{LocalTime, Span, WINDOW};
 use ordain_engine::clock;
+use ordain_workload::load::Phase;
 use ordain_workload::output_file::{Kind, Output};
 use ordain_workload::verify::{Options, Trace, check};
 
@@ -48,7 +49,9 @@ pub(super) fn round(disk: &Path, records: u64, is_quick: bool, runs: &mut Runs) 
         }
         cluster.kill_all();
         runs.add("read_frames", read(cluster, dir, records)?);
-        (2..=SERVERS).try_for_each(|id| cluster.restart(id))?;
+        for id in 2..=SERVERS {
+            cluster.restart(id)?;
+        }
         cluster.wait_ready()?;
         power_cut(cluster, dir).map(|metrics| runs.add("power_cut_full", metrics))
     })?;
@@ -135,8 +138,14 @@ pub(crate) fn power_cut(cluster: &mut Cluster, dir: &Path) -> Result<Metrics, Fa
         let loading = scope.spawn(move || {
             let trace = Output::plan("trace", path, Kind::Trace).map_err(|error| error.to_string())?;
             let begin = || begin.send(()).unwrap_or_default();
-            load::traced(&addresses, Shape { sessions: 64, ..PLAIN }, (RATE, BEFORE, AFTER), trace, &begin)
-                .map_err(|error| error.to_string())
+            load::traced(
+                &addresses,
+                Shape { sessions: 64, ..PLAIN },
+                Phase { rate: RATE, warmup: BEFORE, duration: AFTER },
+                trace,
+                &begin,
+            )
+            .map_err(|error| error.to_string())
         });
         let times = begun.recv().map_err(Failure::from).and_then(|()| cut(cluster, dir));
         (loading.join(), times)
@@ -167,7 +176,9 @@ fn cut(cluster: &mut Cluster, dir: &Path) -> Result<(LocalTime, LocalTime), Fail
     cluster.kill_all();
     let cut_at = clock::monotonic();
     evict(dir)?;
-    (1..SERVERS).try_for_each(|id| cluster.restart(id))?;
+    for id in 1..SERVERS {
+        cluster.restart(id)?;
+    }
     let started_at = clock::monotonic();
     cluster.restart(SERVERS)?;
     Ok((cut_at, started_at))

@@ -45,8 +45,9 @@ fn now_ns() -> u64 {
 }
 
 fn wait<'a>(sockets: impl Iterator<Item = BorrowedFd<'a>>, millis: u8) {
-    let _a_signal_only_ends_it =
-        poll(&mut sockets.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect::<Vec<_>>(), millis);
+    let mut sockets: Vec<_> = sockets.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+    // A signal only ends the wait early.
+    poll(&mut sockets, millis).ok();
 }
 
 fn median(mut times: Vec<u64>) -> u64 {
@@ -127,8 +128,12 @@ fn send(cluster: &Connector, mode: Mode, delivered: &Receiver<u64>) -> Result<()
     let first_id = u128::from_le_bytes(TxId::random()?.bytes());
     let data = [0x5a; DATA_BYTES];
     let mut host = TxHost { mode, client, asker, first_id, data, sent: 0, placed: 0, outcomes: 0 };
-    // Subscribers may be one window behind.
-    let window = in_flight_max as u64 * if mode == Mode::Subscribers { 2 } else { 1 };
+    let window = match mode {
+        Mode::Light => 1,
+        // Subscribers may be one window behind.
+        Mode::Subscribers => 2 * in_flight_max as u64,
+        Mode::Sends | Mode::Calls => in_flight_max as u64,
+    };
     for line in io::stdin().lines() {
         let began = now_ns();
         let before = host.sent;
@@ -139,11 +144,14 @@ fn send(cluster: &Connector, mode: Mode, delivered: &Receiver<u64>) -> Result<()
                 return Err("the participants have not read all".into());
             }
             let start = now_ns();
-            let is_light = mode == Mode::Light;
-            while start < end && host.sent - host.finished() < if is_light { 1 } else { window } && host.submit(start) {
+            while start < end && host.sent - host.finished() < window {
+                let is_taken = host.submit(start);
+                if !is_taken {
+                    break;
+                }
             }
             host.collect()?;
-            if is_light {
+            if mode == Mode::Light {
                 while host.placed < host.sent {
                     host.collect()?;
                 }

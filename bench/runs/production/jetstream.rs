@@ -52,7 +52,8 @@ impl JetStream {
     pub(super) fn start(under: &Path) -> Result<Self, Failure> {
         let dir = scratch(under)?;
         let ports = Ports::reserve()?;
-        let (port, route) = (|at: u16| ports.first() + 2 * at, |port: u16| format!("nats://127.0.0.1:{}", port + 1));
+        let port = |at: u16| ports.first() + 2 * at;
+        let route = |port: u16| format!("nats://127.0.0.1:{}", port + 1);
         let start = |at: u16| {
             let mut command = process::command("nats-server");
             let name = format!("s{at}");

@@ -136,7 +136,9 @@ impl<'a> Side<'a> {
             // A turn then works off what is offered in two fifths of its time.
             Clients::Load => side.offer = side.load(2e6, 200).map(|(ordered, took)| 2.5e9 * ordered / took)?,
         }
-        (0..2).try_for_each(|_| side.turn(500).map(drop))?;
+        for _ in 0..2 {
+            side.turn(500)?;
+        }
         Ok(side)
     }
 

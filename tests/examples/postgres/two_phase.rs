@@ -48,34 +48,64 @@ impl Coordinator {
     }
 
     /// Returns once both shards have committed, and says whether it was paid. The accounts are on different shards.
-    pub(crate) async fn transfer(&self, id: u64, Transfer { from, to, amount }: Transfer) -> Result<bool> {
-        let mut halves = [(from % SHARDS, true), (to % SHARDS, false)];
-        halves.sort_unstable();
-        let [(first, book_first), (second, book_second)] = halves.map(|(shard, debit)| {
-            (&self.shards[shard as usize], format!("EXECUTE book({id}, {debit}, {from}, {to}, {amount})"))
-        });
-        let [prepare, commit, rollback] =
-            ["PREPARE TRANSACTION", "COMMIT PREPARED", "ROLLBACK PREPARED"].map(|verb| format!("{verb} '{id}'"));
-        let prepare_first = if self.variant == Variant::LastAgent { &prepare } else { "" };
-        if !has_funds(first, &format!("BEGIN; {book_first}; {prepare_first}")).await? {
-            first.batch_execute("ROLLBACK").await?;
-            return Ok(false);
+    pub(crate) async fn transfer(&self, id: u64, transfer: Transfer) -> Result<bool> {
+        let Transfer { from, to, amount } = transfer;
+        let half = |account: u32, is_debit: bool| Half {
+            shard: &self.shards[(account % SHARDS) as usize],
+            booking: format!("EXECUTE book({id}, {is_debit}, {from}, {to}, {amount})"),
+        };
+        let debit = half(from, true);
+        let credit = half(to, false);
+        let (first, second) = if from % SHARDS < to % SHARDS { (debit, credit) } else { (credit, debit) };
+        match self.variant {
+            Variant::Parallel => commit_in_parallel(id, &first, &second).await,
+            Variant::LastAgent => commit_by_last_agent(id, &first, &second).await,
         }
-        if self.variant == Variant::LastAgent {
-            let paid = has_funds(second, &book_second).await?;
-            first.batch_execute(if paid { &commit } else { &rollback }).await?;
-            return Ok(paid);
-        }
-        let book_second = format!("BEGIN; {book_second}; {prepare}");
-        let (_, paid) = tokio::try_join!(has_funds(first, &prepare), has_funds(second, &book_second))?;
-        let (end_first, end_second) = if paid { (&*commit, &*commit) } else { (&*rollback, "ROLLBACK") };
-        tokio::try_join!(first.batch_execute(end_first), second.batch_execute(end_second))?;
-        Ok(paid)
     }
 }
 
-/// Runs the statements. False if they would overdraw an account.
-async fn has_funds(shard: &Client, statements: &str) -> Result<bool> {
+/// One shard's part of a transfer.
+struct Half<'a> {
+    shard: &'a Client,
+    /// The statement that books it.
+    booking: String,
+}
+
+async fn commit_in_parallel(id: u64, first: &Half<'_>, second: &Half<'_>) -> Result<bool> {
+    let is_booked = try_execute(first.shard, &format!("BEGIN; {}", first.booking)).await?;
+    if !is_booked {
+        first.shard.batch_execute("ROLLBACK").await?;
+        return Ok(false);
+    }
+    let prepare = format!("PREPARE TRANSACTION '{id}'");
+    let book_and_prepare = format!("BEGIN; {}; {prepare}", second.booking);
+    let (_, paid) = tokio::try_join!(try_execute(first.shard, &prepare), try_execute(second.shard, &book_and_prepare))?;
+    if paid {
+        let commit = format!("COMMIT PREPARED '{id}'");
+        tokio::try_join!(first.shard.batch_execute(&commit), second.shard.batch_execute(&commit))?;
+    } else {
+        // The second shard has failed before it could prepare.
+        let rollback = format!("ROLLBACK PREPARED '{id}'");
+        tokio::try_join!(first.shard.batch_execute(&rollback), second.shard.batch_execute("ROLLBACK"))?;
+    }
+    Ok(paid)
+}
+
+async fn commit_by_last_agent(id: u64, first: &Half<'_>, second: &Half<'_>) -> Result<bool> {
+    let is_prepared =
+        try_execute(first.shard, &format!("BEGIN; {}; PREPARE TRANSACTION '{id}'", first.booking)).await?;
+    if !is_prepared {
+        first.shard.batch_execute("ROLLBACK").await?;
+        return Ok(false);
+    }
+    let paid = try_execute(second.shard, &second.booking).await?;
+    let verb = if paid { "COMMIT" } else { "ROLLBACK" };
+    first.shard.batch_execute(&format!("{verb} PREPARED '{id}'")).await?;
+    Ok(paid)
+}
+
+/// Runs the statements, unless they would overdraw an account. Returns whether they have run.
+async fn try_execute(shard: &Client, statements: &str) -> Result<bool> {
     match shard.batch_execute(statements).await {
         Ok(()) => Ok(true),
         Err(error) if error.code() == Some(&SqlState::CHECK_VIOLATION) => Ok(false),

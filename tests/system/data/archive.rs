@@ -11,7 +11,7 @@ use crate::support::keys::command;
 use crate::support::outage::{JOURNAL, wait_all_durable};
 use crate::support::releases::{FIFTH, FOURTH, each_since, only};
 use crate::support::status::{metric, text, wait_all_safe, wait_status};
-use crate::support::{Cluster, NO_ARCHIVE, STEADY, UNLIMITED, ordain, replace, tx_id, wait_for};
+use crate::support::{Cluster, NO_ARCHIVE, STEADY, UNLIMITED, ordain, replace, tx_id, wait_until};
 
 const TIMEOUT: Span = Span::secs(60);
 const AWAY: NodeId = NodeId::new(7);
@@ -95,9 +95,9 @@ fn restart_unchecked(cluster: &mut Cluster, id: u8, settings: &[&str]) {
 }
 
 fn wait_check(cluster: &Cluster, status: i32, words: &str) {
-    wait_for(words, || {
+    wait_until(words, || {
         let output = command(cluster, "status --check --config ordain.toml").output().unwrap();
-        (output.status.code() == Some(status) && text(&output.stdout).contains(words)).then_some(())
+        output.status.code() == Some(status) && text(&output.stdout).contains(words)
     });
 }
 
@@ -302,7 +302,7 @@ fn a_full_archive_warns_at_half_and_refuses_only_its_participant_until_that_catc
     expect(&cluster, "add 7", 0, "is registered");
     let mut client = connect(&cluster, "local");
     let mut places = send(&mut client, 1..=4_000);
-    wait_for("the warning", || cluster.log(1).contains("more than half full").then_some(()));
+    wait_until("the warning", || cluster.log(1).contains("more than half full"));
     for first in (4_001..10_000).step_by(32) {
         let (placed, refused): (Vec<_>, Vec<_>) =
             try_send(&mut client, first..=first + 31).into_iter().partition(Result::is_ok);
@@ -386,7 +386,9 @@ fn archives_that_come_later_take_what_only_a_backlog_has_and_are_missed_when_the
     for number in 1..=2 * RETAINED {
         match number % 5 {
             0 => places.extend(send(&mut client, number..=number)),
-            _ => drop(client.send(tx_id(number), &[NodeId::new(8)], b"").unwrap()),
+            _ => {
+                client.send(tx_id(number), &[NodeId::new(8)], b"").unwrap();
+            }
         }
     }
     for id in cluster.ids() {

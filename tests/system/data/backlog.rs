@@ -17,7 +17,7 @@ use crate::support::network::on_wan;
 use crate::support::outage::{JOURNAL, wait_all_durable};
 use crate::support::probes::{check, get, metrics_port, status, wait_check};
 use crate::support::status::{objects, text, wait_all_safe, wait_status};
-use crate::support::{Cluster, NO_ARCHIVE, RawClient, STEADY, UNLIMITED, free_ports, tx_id, wait_for};
+use crate::support::{Cluster, NO_ARCHIVE, RawClient, STEADY, UNLIMITED, free_ports, tx_id, wait_for, wait_until};
 
 const TIMEOUT: Span = Span::secs(60);
 const QUOTA_MIN: u64 = command::QUOTA_MIN as u64;
@@ -70,11 +70,11 @@ fn assert_reads(servers: ordain::Cluster, from: Position, numbers: &[u64]) -> (S
     let mut feed = Subscription::open(servers, AWAY, from).unwrap();
     let mut read = Vec::new();
     let mut end = from;
-    wait_for("all its transactions", || {
+    wait_until("all its transactions", || {
         let batch = feed.next_batch(1_000, Span::millis(100)).unwrap();
         read.extend(batch.iter().map(|tx| (tx.tx, tx.data.to_vec())));
         end = batch.position();
-        (read.len() >= numbers.len()).then_some(())
+        read.len() >= numbers.len()
     });
     assert!(read == numbers.iter().map(|number| (tx_id(*number), data(*number))).collect::<Vec<_>>());
     (feed, end)
@@ -192,7 +192,7 @@ fn a_backlogged_participant_is_named_in_status_metrics_and_the_log() {
     registry.ack(AWAY, ParticipantSeq::new(held)).unwrap();
     cluster.wait_log(1, "all backlogs are well below their quotas");
     assert_eq!(cluster.log(1).matches("ordain participant add").count(), 1);
-    wait_for("the check to name nobody", || (!check(&cluster, false).1.contains("participant")).then_some(()));
+    wait_until("the check to name nobody", || !check(&cluster, false).1.contains("participant"));
 }
 
 #[test]
@@ -275,13 +275,12 @@ fn a_principal_can_neither_see_nor_change_a_participant_that_it_may_not_read() {
         raw.instance = instance;
         raw.send(cluster.client_address(1), &raw.seal(|body| ack.put(body).unwrap()));
         let mut reported = None;
-        wait_for("a reply", || {
+        wait_until("a reply", || {
             raw.receive(|_, message| match message {
                 ToClient::Backlogs(view) => reported = Some(Ok(view.head.declined)),
                 ToClient::Refused(refused) => reported = Some(Err(refused.reason)),
                 _ => {}
             })
-            .then_some(())
         });
         assert_eq!(reported, Some(expected));
     }

@@ -10,7 +10,7 @@ use ordain::{
 use crate::support::data::{connect, servers};
 use crate::support::keys::expect;
 use crate::support::status::metric;
-use crate::support::{Cluster, STEADY, releases, tx_id, wait_for};
+use crate::support::{Cluster, STEADY, releases, tx_id, wait_until};
 
 const SMALL: &str = "ledger.profile=laptop";
 const ONE: NodeId = NodeId::new(1);
@@ -66,7 +66,7 @@ fn count(store: &mut Counter, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
 type Function = fn(&mut Counter, &mut Call<'_>) -> Result<Vec<u8>, Failure>;
 
 /// Runs a replica during `test`, and returns its store.
-fn with_replica(cluster: &Cluster, (id, store): (NodeId, Counter), function: Function, test: impl FnOnce()) -> Counter {
+fn with_replica(cluster: &Cluster, id: NodeId, store: Counter, function: Function, test: impl FnOnce()) -> Counter {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -107,8 +107,8 @@ fn failures_are_undone_and_results_outlast_caller_and_replica() {
         assert_eq!(call(5, b"longest").unwrap(), [7; 1_024]);
         assert_eq!(call(6, b"x").unwrap(), b"3");
     };
-    let store = with_replica(&cluster, (ONE, Counter::default()), count, || all(&mut client));
-    let store = with_replica(&cluster, (ONE, store), count, || {
+    let store = with_replica(&cluster, ONE, Counter::default(), count, || all(&mut client));
+    let store = with_replica(&cluster, ONE, store, count, || {
         all(&mut connect(&cluster, "alice"));
         let call = |number| format!("call --participants 1 --tx {} --timeout 60s --data", tx_id(number));
         expect(&cluster, &format!("{} x", call(7)), 0, "4\n");
@@ -124,9 +124,9 @@ fn pipelined_calls_get_their_own_results_and_few_need_a_question() {
     let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
     let options = Options { timeout: LONG, in_flight_max: 64, ..Options::default() };
     let mut client = Connector::from(servers(&cluster, "alice")).in_order().connect(options).unwrap();
-    with_replica(&cluster, (ONE, Counter::default()), count, || {
+    with_replica(&cluster, ONE, Counter::default(), count, || {
         let mut number = 0;
-        wait_for("most results to come unasked", || {
+        wait_until("most results to come unasked", || {
             let asked = metric(&cluster, 1, "outcomes_asked");
             let first = number;
             while number < first + 5_000 || client.in_flight() > 0 {
@@ -139,8 +139,8 @@ fn pipelined_calls_get_their_own_results_and_few_need_a_question() {
                     assert_eq!(sent.user.to_string().into_bytes(), sent.into_result().unwrap());
                 }
             }
-            wait_for("the count", || (metric(&cluster, 1, "outcomes_relayed") >= number).then_some(()));
-            (metric(&cluster, 1, "outcomes_asked") - asked < 2_500).then_some(())
+            wait_until("the count", || metric(&cluster, 1, "outcomes_relayed") >= number);
+            metric(&cluster, 1, "outcomes_asked") - asked < 2_500
         });
         let client = Connector::from(servers(&cluster, "bob")).async_client(options).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -163,12 +163,14 @@ fn shards_wait_for_each_others_verdicts_and_fail_together() {
     let mut client = connect(&cluster, "alice");
     let one = with_replica(
         &cluster,
-        (ONE, Counter::default()),
+        ONE,
+        Counter::default(),
         |store, call| shard(ONE, TWO, store, call),
         || {
             let two = with_replica(
                 &cluster,
-                (TWO, Counter::default()),
+                TWO,
+                Counter::default(),
                 |store, call| shard(TWO, ONE, store, call),
                 || {
                     assert_eq!(
@@ -208,7 +210,7 @@ fn every_one_of_many_responders_gets_questions() {
     let mut client = connect(&cluster, "alice");
     let connector = Connector::from(servers(&cluster, "local"));
     let workers = [(); 40].map(|()| connector.outcomes(Some(ONE)).unwrap().into_async().unwrap());
-    wait_for("all to listen", || (metric(&cluster, 1, "responders") == 40).then_some(()));
+    wait_until("all to listen", || metric(&cluster, 1, "responders") == 40);
     let tickets = Vec::from_iter((0..40).map(|number| client.send(tx_id(number), &[ONE], b"").unwrap().ticket()));
     for (worker, ticket) in workers.iter().zip(&tickets) {
         worker.give(ticket, 0, b"done").unwrap();
@@ -237,7 +239,7 @@ fn calls_with_short_results_work_through_released_servers() {
         cluster.spawn_by(program(), 1, &[]);
         cluster.wait_log(1, "ready: instance");
         let mut client = connect(&cluster, "alice");
-        with_replica(&cluster, (ONE, Counter::default()), count, || {
+        with_replica(&cluster, ONE, Counter::default(), count, || {
             for number in 1..=50 {
                 assert_eq!(client.call(tx_id(number), &[ONE], b"x").unwrap(), number.to_string().as_bytes());
             }

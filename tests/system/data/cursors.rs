@@ -9,7 +9,7 @@ use crate::support::data::{connect, send, servers};
 use crate::support::probes::{get, metrics_port, wait_check};
 use crate::support::releases::{THIRD, only};
 use crate::support::status::{is_safe, status, text, wait_status};
-use crate::support::{Cluster, NO_ARCHIVE, STEADY, free_ports, ordain, replace, wait_for};
+use crate::support::{Cluster, NO_ARCHIVE, STEADY, free_ports, ordain, replace, wait_for, wait_until};
 
 const TIMEOUT: Span = Span::secs(60);
 const SHARD: NodeId = NodeId::new(1);
@@ -44,7 +44,7 @@ fn a_dead_replica_is_named_and_stops_its_twin_until_a_rule_drops_it() {
         );
     }
     let full = "ordain_backlog_full{server=\"1\",participant=\"1\",cursor=\"dead-replica\"} 1\n";
-    wait_for(full, || get(metrics_port(&cluster, 1), "/metrics").unwrap().1.contains(full).then_some(()));
+    wait_until(full, || get(metrics_port(&cluster, 1), "/metrics").unwrap().1.contains(full));
 
     expect(&cluster, "add 1 --cursor dead-replica --drop-after 1ms", 0, "from sequence number 1 on");
     wait_for("the drop", || send(&mut client, 15, 1, 1_024).ok());
@@ -52,9 +52,9 @@ fn a_dead_replica_is_named_and_stops_its_twin_until_a_rule_drops_it() {
         cluster.ids().find(|id| cluster.log(*id).contains("dead-replica of participant 1 was dropped"))
     });
     wait_status(&cluster, 1, |it| it["backlogs"]["cursors_dropped"] == 1 && it["backlogs"]["cursors"] == 1);
-    wait_for("the overview to show it", || {
+    wait_until("the overview to show it", || {
         let shown = text(&status(&["--config", cluster.config().to_str().unwrap()]).stdout);
-        shown.contains("cursors dropped by their rules since the order began: 1;").then_some(())
+        shown.contains("cursors dropped by their rules since the order began: 1;")
     });
     let bookmark = dead.next_batch(1, TIMEOUT).unwrap().bookmark();
     dead.acknowledge(bookmark).unwrap();
@@ -96,8 +96,8 @@ fn mistakes_are_explained_and_cursors_need_the_rights_of_their_sequence() {
     expect(&cluster, "list --json", 0, "\"participant\":null");
     send(&mut connect(&cluster, "local"), 1, 1, 0).unwrap();
 
-    let ([mut shard, mut audit], order) =
-        (["shard", "audit"].map(|name| registry(&cluster, name)), CursorId::new(None, "audit").unwrap());
+    let [mut shard, mut audit] = ["shard", "audit"].map(|name| registry(&cluster, name));
+    let order = CursorId::new(None, "audit").unwrap();
     let one = ParticipantSeq::new(1);
     let options = CursorOptions::default();
     let own: Vec<_> = (10..22).map(|name| shard.add_cursor(cursor(&name.to_string()), options).unwrap()).collect();
@@ -143,7 +143,7 @@ fn names_wait_for_the_last_upgrade_and_then_keep_the_older_release_out() {
         for id in 1..=3 {
             cluster.wait_log(id, "ready: instance");
         }
-        wait_for("all to be members", || is_safe(&cluster).then_some(()));
+        wait_until("all to be members", || is_safe(&cluster));
         let mut registry = registry(&cluster, "local");
         let unnamed = wait_for("the registration", || registry.add(SHARD, None).ok());
         for id in 1..=3 {

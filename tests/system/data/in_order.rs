@@ -9,7 +9,7 @@ use crate::support::data::{send, servers};
 use crate::support::load::Load;
 use crate::support::releases::{THIRD, only};
 use crate::support::status::is_safe;
-use crate::support::{Cluster, ordain, replace, wait_for};
+use crate::support::{Cluster, ordain, replace, wait_for, wait_until};
 
 pub(crate) fn connect(cluster: &Cluster, index: usize) -> Client {
     let choice = Choice::Server(ServerId::from_index(index).unwrap());
@@ -56,15 +56,15 @@ fn upgrade(old: &dyn Fn() -> Command) {
     for id in 1..=3 {
         cluster.spawn_by(if id == 3 { old() } else { ordain() }, id, &[]);
     }
-    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members", || is_safe(&cluster));
     assert!((0..3).all(|index| !is_supported(&mut connect(&cluster, index), 1)));
     replace(&mut cluster, 3, ordain(), &[]);
     let mut client = connect(&cluster, 2);
-    wait_for("all servers to know of the upgrade", || is_supported(&mut client, 1).then_some(()));
+    wait_until("all servers to know of the upgrade", || is_supported(&mut client, 1));
 
     cluster.kill(3);
     assert!(is_supported(&mut client, 2));
     cluster.spawn_by(old(), 3, &[]);
-    wait_for("a server to say why", || (1..=2).any(|id| cluster.log(id).contains("3 is kept out")).then_some(()));
+    wait_until("a server to say why", || (1..=2).any(|id| cluster.log(id).contains("3 is kept out")));
     assert!(is_supported(&mut client, 3) && !cluster.log(3).contains("ready: instance"));
 }

@@ -9,7 +9,7 @@ use crate::support::outage::{JOURNAL, SMALL, prepare_durable, wait_all_durable};
 use crate::support::probes::status;
 use crate::support::releases::{FOURTH, THIRD, each_since, only};
 use crate::support::status::{text, wait_status};
-use crate::support::{Cluster, ordain, replace, wait_for};
+use crate::support::{Cluster, ordain, replace, wait_until};
 
 const MIB: u64 = 1 << 20;
 const ID: NodeId = NodeId::new(1);
@@ -27,7 +27,7 @@ fn a_limit_rises_with_the_last_host_and_falls_no_lower_than_the_quotas() {
     let shown =
         "ledger.backlog: 1 MiB is in force; server 1 offers 16 MiB, server 2 offers 16 MiB, server 3 offers 1 MiB";
     for is_remote in [false, true] {
-        wait_for(shown, || text(&status(&cluster, &[], is_remote).stdout).contains(shown).then_some(()));
+        wait_until(shown, || text(&status(&cluster, &[], is_remote).stdout).contains(shown));
     }
     let offer = json!({"server": 1, "retain_data_bytes": MIB, "backlog_bytes": 16 * MIB});
     wait_status(&cluster, 1, |server| server["data"]["offers"][0] == offer);
@@ -45,7 +45,9 @@ fn first_data_without_server_3(before: &dyn Fn() -> Command, is_ready: impl Fn(&
         cluster.spawn_by(before(), id, if id < 3 { &RAISED } else { &[] });
     }
     wait_all_durable(&cluster);
-    (1..=2).for_each(|id| _ = wait_status(&cluster, id, &is_ready));
+    for id in 1..=2 {
+        wait_status(&cluster, id, &is_ready);
+    }
     let mut client = connect(&cluster, "billing");
     send(&mut client, 1, 1, 0).unwrap();
     cluster.kill_all();
@@ -98,7 +100,7 @@ fn a_server_without_memory_for_an_entry_says_so_and_goes_on_once_it_has_it() {
         registry_at(&cluster, Some(1)).add(ID, Some(64 * MIB)).unwrap();
         cluster.wait_log(3, "need 64 MiB more memory");
         let says = || text(&status(&cluster, &[], false).stdout).contains("server 3 serves no client");
-        wait_for("the status to say it", || says().then_some(()));
+        wait_until("the status to say it", says);
         send(&mut connect(&cluster, "billing"), 1, 1, 100).unwrap();
         limit_address_space(&cluster, 3, "unlimited");
         assert_eq!(registry_at(&cluster, Some(3)).list().unwrap()[0].last.get(), 1);

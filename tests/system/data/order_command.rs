@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::{Command, Stdio};
 
-use crate::support::{Cluster, STEADY, UNLIMITED, ordain, releases, wait_for};
+use crate::support::{Cluster, STEADY, UNLIMITED, ordain, releases, wait_for, wait_until};
 
 const TX: &str = "000102030405060708090a0b0c0d0e0f";
 
@@ -79,7 +79,7 @@ fn older_servers_refuse_data_by_name_and_order_a_transaction_with_empty_data() {
         for id in cluster.ids() {
             cluster.spawn_by(release(), id, &[]);
         }
-        wait_for("a place", || (order(&cluster, &["--tx", TX, "--data", ""], b"").0 == 0).then_some(()));
+        wait_until("a place", || order(&cluster, &["--tx", TX, "--data", ""], b"").0 == 0);
         for len in [1, 1_024] {
             assert_says(order(&cluster, &["--data", &"x".repeat(len)], b""), 1, "upgrade all servers");
         }

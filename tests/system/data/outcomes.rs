@@ -4,7 +4,7 @@ use ordain::{AsyncOutcomes, Bookmark, Connector, NodeId, OutcomeError, Outcomes,
 use crate::support::data::{connect, send, servers};
 use crate::support::keys::expect;
 use crate::support::status::{metric, status, text};
-use crate::support::{Cluster, STEADY, releases, tx_id, wait_for};
+use crate::support::{Cluster, STEADY, releases, tx_id, wait_for, wait_until};
 
 const SMALL: &str = "ledger.profile=laptop";
 const ONE: NodeId = NodeId::new(1);
@@ -53,9 +53,8 @@ fn a_file_without_act_allowed_lets_only_the_cluster_key_give_outcomes() {
     reader.poll(LONG).unwrap();
     assert!(matches!(reader.give(&ticket, 0, b"forged"), Err(OutcomeError::MayNotAct(ONE))));
     cluster.wait_log(1, "act.allowed does not give it participant 1");
-    wait_for("the word that nobody listens", || {
+    wait_until("the word that nobody listens", || {
         matches!(reader.wait(&ticket, ONE, 0, Span::millis(100)).unwrap_err(), OutcomeError::Unattended(ONE))
-            .then_some(())
     });
     let local = responder(&cluster, "local", b"done");
     expect(&cluster, &format!("{order} --outcome"), 0, "outcome done");

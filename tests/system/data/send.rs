@@ -14,7 +14,7 @@ use crate::support::disk::{Disk, with_disks};
 use crate::support::network::{in_own_network, lose, run};
 use crate::support::outage::{SMALL, journal_dir, prepare_durable, wait_all_durable};
 use crate::support::status::{fresh, metric, text, wait_all_safe, wait_status};
-use crate::support::{Cluster, RawClient, Reply, UNLIMITED, ordain, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, UNLIMITED, ordain, tx_id, wait_until};
 
 /// Sends one transaction of each length, after those that `lens` already has.
 #[track_caller]
@@ -95,7 +95,7 @@ fn data_survives_power_cuts_in_records_and_in_checkpoints() {
             let checkpoints = metric(&cluster, 1, "journal_checkpoints");
             send_all(&mut connect(&cluster, "billing"), &mut lens, 2, [DATA_MAX].repeat(count));
             if count * DATA_MAX > 1 << 20 {
-                wait_for("a checkpoint", || (metric(&cluster, 1, "journal_checkpoints") > checkpoints).then_some(()));
+                wait_until("a checkpoint", || metric(&cluster, 1, "journal_checkpoints") > checkpoints);
             }
             cluster.kill_all();
             disks.iter().for_each(Disk::cut_power);
@@ -218,7 +218,7 @@ fn a_request_is_ordered_when_its_last_piece_has_come() {
     for range in [900..1_000, 0..400] {
         client.send(cluster.client_address(1), &piece(&client, 1_000, range));
     }
-    wait_for("both pieces", || (of_ingresses(&cluster, "data_pieces") == 2).then_some(()));
+    wait_until("both pieces", || of_ingresses(&cluster, "data_pieces") == 2);
     assert_eq!(client.reply_within(1, Duration::from_millis(100)), None);
     let last = piece(&client, 1_000, 350..900);
     assert!(matches!(reply_to(&mut client, &cluster, &last), Reply::Ordered { .. }));

@@ -18,7 +18,9 @@ use crate::support::keys::command;
 use crate::support::outage::JOURNAL;
 use crate::support::releases::{FIRST, THIRD, each_between};
 use crate::support::status::{metric, objects, text, wait_all_safe};
-use crate::support::{Cluster, NO_ARCHIVE, Running, STEADY, TIMEOUT, UNLIMITED, keep_checking, tx_id, wait_for};
+use crate::support::{
+    Cluster, NO_ARCHIVE, Running, STEADY, TIMEOUT, UNLIMITED, keep_checking, tx_id, wait_for, wait_until,
+};
 use crate::untested::not_tested;
 
 const LONG: Span = Span::secs(TIMEOUT.as_secs());
@@ -96,7 +98,7 @@ fn a_subscriber_under_load_leaves_a_server_that_is_killed_paused_or_stopped() {
         for signal in ["-KILL", "-STOP", "-TERM", "-KILL"] {
             let left = server_of(&mut feed);
             cluster.signal(left, signal);
-            wait_for("another server", || (server_of(&mut feed) != left).then_some(()));
+            wait_until("another server", || server_of(&mut feed) != left);
             let more = feed.position().seq.get() + 200;
             read_until(&mut feed, more);
             if signal == "-STOP" {
@@ -123,9 +125,9 @@ fn a_subscriber_waits_while_all_servers_are_down() {
     send(&mut connect(&cluster), 1..=40);
     read_until(&mut feed, 40);
     cluster.kill_all();
-    wait_for("a second of silence", || {
+    wait_until("a second of silence", || {
         assert!(feed.next_batch(1, Span::millis(100)).unwrap().is_empty());
-        (feed.silence() > Span::secs(1)).then_some(())
+        feed.silence() > Span::secs(1)
     });
     assert_eq!(feed.server(), None);
     cluster.spawn_all();
@@ -152,14 +154,14 @@ fn a_subscriber_goes_on_from_its_saved_position_and_after_a_long_absence() {
 
     let mut feed = subscribe(&cluster, saved);
     feed.ack(saved);
-    wait_for("the acknowledgement to be in force", || {
+    wait_until("the acknowledgement to be in force", || {
         assert!(feed.next_batch(1, Span::millis(10)).unwrap().is_empty());
-        feed.is_acked().then_some(())
+        feed.is_acked()
     });
     wait_for("the registry to show it", || registry.list().unwrap().pop().filter(|state| state.acked == saved.seq));
     // More than its credit is ordered while it is away, and its server drops it.
     send(&mut client, 301..=700);
-    wait_for("it to be dropped", || cluster.ids().all(|id| metric(&cluster, id, "followers") == 0).then_some(()));
+    wait_until("it to be dropped", || cluster.ids().all(|id| metric(&cluster, id, "followers") == 0));
     read_until(&mut feed, 700);
 }
 
@@ -220,7 +222,7 @@ fn an_async_subscriber_loses_nothing_when_its_futures_are_dropped() {
     });
     // The thread repeats the last acknowledgement.
     wait_for("it to be in force", || registry.list().unwrap().pop().filter(|state| state.acked.get() == 500));
-    wait_for("the subscriber to know", || feed.is_acked().then_some(()));
+    wait_until("the subscriber to know", || feed.is_acked());
     let unknown = Position::new(Instance::new(1), ParticipantSeq::new(0));
     let mut feed = AsyncSubscription::of_order(servers(&cluster, "shard"), unknown).unwrap();
     let error = runtime.block_on(async { tokio::time::timeout(TIMEOUT, feed.next_batch(1)).await });
@@ -239,14 +241,14 @@ fn one_server_serves_a_thousand_subscribers() {
     let open = |id| Subscription::open(servers(&cluster, &format!("shard-{id}")), NodeId::new(id), Position::START);
     let mut feeds: Vec<(Subscription, Vec<u8>)> = (0..COUNT).map(|id| (open(id).unwrap(), Vec::new())).collect();
     let mut receive_until = |len: usize| {
-        wait_for("all to be served at once", || {
+        wait_until("all to be served at once", || {
             for (feed, got) in &mut feeds {
                 for tx in feed.next_batch(9, Span::default()).unwrap().iter() {
                     got.extend_from_slice(tx.data);
                 }
             }
             let is_served = feeds.iter().all(|(_, got)| got.len() >= len);
-            (is_served && metric(&cluster, 1, "followers") == u64::from(COUNT)).then_some(())
+            is_served && metric(&cluster, 1, "followers") == u64::from(COUNT)
         });
     };
     receive_until(0);
@@ -403,9 +405,9 @@ fn follow_records(cluster: &Cluster, from: Option<u64>, new: RangeInclusive<u64>
     let mut records = Vec::new();
     for number in new.clone() {
         order(number);
-        wait_for("the record", || {
+        wait_until("the record", || {
             subscriber.poll(&mut records).unwrap();
-            (subscriber.next().get() > number).then_some(())
+            subscriber.next().get() > number
         });
     }
     let first = records[0].order.get();

@@ -7,7 +7,7 @@ use ordain::{Client, NodeId, OrderError, Place, SendError};
 use crate::support::data::{assert_holds, connect, send};
 use crate::support::releases::{FIRST, THIRD, each_between};
 use crate::support::status::{is_safe, of};
-use crate::support::{Cluster, ordain, replace, tx_id, wait_for};
+use crate::support::{Cluster, ordain, replace, tx_id, wait_for, wait_until};
 
 /// The quota of participant ids would keep the first release out as well.
 const NO_QUOTA: [&str; 1] = ["ledger.participants_share=100"];
@@ -34,7 +34,7 @@ fn upgrade(old: &dyn Fn() -> Command) {
     for id in 1..=3 {
         cluster.wait_log(id, "ready: instance");
     }
-    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members", || is_safe(&cluster));
     let mut client = connect(&cluster, "billing");
     for id in 1..=3 {
         for client in [&mut client, &mut connect(&cluster, "billing")] {
@@ -54,13 +54,13 @@ fn upgrade(old: &dyn Fn() -> Command) {
     assert!(cluster.terminate(3).success());
     cluster.spawn_by(old(), 3, &[]);
     let says_why = |id| cluster.log(id).lines().any(|line| line.contains("3 is kept out") && line.contains("data"));
-    wait_for("a server to say why", || (1..=2).any(says_why).then_some(()));
+    wait_until("a server to say why", || (1..=2).any(says_why));
     send(&mut client, 5, 1, 600).unwrap();
     assert!(!cluster.log(3).contains("ready: instance") && of(&cluster, 1)["safe_to_stop"] == false);
 
     cluster.kill(3);
     cluster.spawn(3, &[]);
-    wait_for("all to be members again", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members again", || is_safe(&cluster));
     for id in cluster.ids() {
         assert_holds(&cluster, id, &[0, 0, 0, 500, 600]);
     }

@@ -7,7 +7,7 @@ use ordain::{OrderError, OrderNo, RetryToken, SendError};
 use crate::support::data::{connect, send};
 use crate::support::releases::{FIRST, THIRD, each_between, each_since};
 use crate::support::status::{fresh, metric, text};
-use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_until};
 
 const ALLOWED: &str = "write.allowed=gateway=all, billing=1+2..3";
 
@@ -32,7 +32,7 @@ fn principals_name_only_the_participants_that_the_setting_allows() {
     }
     let refused = connect(&cluster, "billing").order(tx_id(100), &[NodeId::new(4)], 0);
     assert!(matches!(refused, Err(OrderError::Malformed(_))), "{refused:?}");
-    wait_for("the refusals to be counted", || (metric(&cluster, 1, "write_forbidden") >= 9).then_some(()));
+    wait_until("the refusals to be counted", || metric(&cluster, 1, "write_forbidden") >= 9);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn the_largest_retry_token_stops_no_server() {
 fn each_request_of_a_run_has_its_own_rights_and_outcome() {
     for (setting, has_runs) in [("wire.runs=auto", true), ("wire.runs=off", false)] {
         let cluster = Cluster::start_with(1, &[ALLOWED, setting, "flow.enabled=false"]);
-        wait_for("runs", || (metric(&cluster, 1, "runs_in_force") == u64::from(has_runs)).then_some(()));
+        wait_until("runs", || metric(&cluster, 1, "runs_in_force") == u64::from(has_runs));
         let to = cluster.client_address(1);
         let mut client = RawClient::connect(&cluster, "billing", to);
         let run = [(1, 1), (2, 2), (3, 4), (4, 1), (2, 2), (5, 3), (1, 2), (6, 1)];

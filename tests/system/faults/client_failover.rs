@@ -4,7 +4,7 @@ use ordain::client::tx_host::{Ask, Choice, Client, Done, Options};
 use ordain::keys::Identity;
 use ordain::types::{NodeId, ServerId, Span};
 
-use crate::support::{Cluster, UNLIMITED, tx_id, wait_for};
+use crate::support::{Cluster, UNLIMITED, tx_id, wait_until};
 
 /// Transactions in all; all but the first 200 are in flight while the server is stopped.
 const ALL: u64 = 3_000;
@@ -37,22 +37,22 @@ fn stopped_server_is_noticed_and_costs_no_answer() {
         client.try_submit(&Ask { tx: tx_id(number), participants: &ids, depth: 2, user: number }).unwrap();
         take(&mut client, &mut done);
     }
-    wait_for("the first answers", || {
+    wait_until("the first answers", || {
         take(&mut client, &mut done);
-        (done.len() == 200).then_some(())
+        done.len() == 200
     });
     cluster.stop(1);
     for number in 200..ALL {
         client.try_submit(&Ask { tx: tx_id(number), participants: &ids, depth: 2, user: number }).unwrap();
     }
-    wait_for("the stopped server to be noticed", || {
+    wait_until("the stopped server to be noticed", || {
         take(&mut client, &mut done);
-        (client.counters().machine.noticed > 0 && client.counters().machine.retries >= 200).then_some(())
+        client.counters().machine.noticed > 0 && client.counters().machine.retries >= 200
     });
     cluster.signal(1, "-CONT");
-    wait_for("all answers", || {
+    wait_until("all answers", || {
         take(&mut client, &mut done);
-        (done.len() == usize::try_from(ALL).unwrap()).then_some(())
+        done.len() == usize::try_from(ALL).unwrap()
     });
     let mut orders: Vec<u64> = done.iter().map(|done| done.result.as_ref().unwrap().order.get()).collect();
     orders.sort_unstable();

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::retry::until_undisturbed;
 use crate::support::load::Load;
 use crate::support::status::{fresh, of, wait_status};
-use crate::support::{Cluster, RawClient, TIMEOUT, ordain, wait_for};
+use crate::support::{Cluster, RawClient, TIMEOUT, ordain, wait_for, wait_until};
 
 const FAULTS: [&[&str]; 3] = [
     &["clock.test.enabled=true", "clock.test.drift_ppm=200"],
@@ -31,7 +31,7 @@ fn start() -> (Cluster, Vec<Live>) {
         cluster.wait_log(id, "ready: instance");
     }
     let lives: Vec<Live> = (1..=3).map(|id| live(&cluster, id)).collect();
-    wait_for("all clocks to be trusted", || lives.iter().all(trusts).then_some(()));
+    wait_until("all clocks to be trusted", || lives.iter().all(trusts));
     (cluster, lives)
 }
 
@@ -94,10 +94,10 @@ fn wrong_oscillators_stay_within_their_bounds_though_the_reference_is_stopped_an
     let load = Load::start(&cluster, &["--rate", "500", "--duration", "8s", "--warmup", "0s", "--trace", &trace]);
     let references = |lives: &[Live]| lives.iter().map(|live| live.value("reference")).collect::<Vec<_>>();
     let mut compared = 0;
-    wait_for("a thousand comparisons", || {
+    wait_until("a thousand comparisons", || {
         let since = clock::monotonic();
         compared += hold(&lives, &[0, 1, 2], || clock::monotonic().since(since).get() > 1_000_000_000);
-        (compared > 1_000).then_some(())
+        compared > 1_000
     });
     hold(&lives, &[0, 1, 2], || references(&lives) == [1, 1, 1]);
     for id in [2, 3] {

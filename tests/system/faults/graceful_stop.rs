@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use crate::support::load::{Load, assert_served};
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, wait_for};
+use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, wait_for, wait_until};
 
 /// SIGTERM to each server in turn, under load at all three: it finishes what it holds, has its stream closed by an
 /// epoch change that is for that alone, and ends with 0; started again, it is a member again. Nothing is lost, as
@@ -47,9 +47,9 @@ fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
     assert!(matches!(client.order(cluster.client_address(1), 2, 2, &[9], 0), Reply::Ordered { .. }));
     cluster.spawn(first, &[]);
     assert_eq!(cluster.ended(second).code(), Some(0), "{}", cluster.log(second));
-    wait_for("it to be a member", || (of(&cluster, first)["state"] == "member").then_some(()));
+    wait_until("it to be a member", || of(&cluster, first)["state"] == "member");
     cluster.spawn(second, &[]);
-    wait_for("all to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true).then_some(()));
+    wait_until("all to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true));
     let said = client.order(cluster.client_address(second), 3, 3, &[9], 0);
     assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 3), "{said:?}");
 }

@@ -16,7 +16,7 @@ use ordain::{
 };
 
 use crate::support::status::{fresh, is_safe, metric, wait_status};
-use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, ordain, replace, tx_id, wait_for};
+use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, ordain, replace, tx_id, wait_for, wait_until};
 
 const SMALL: [&str; 2] = ["ledger.retain_entries=1000", "ledger.retain_parts=1000"];
 const MINE: [NodeId; 1] = [NodeId::new(5_001)];
@@ -163,7 +163,7 @@ fn clients_name_the_first_attempt_by_themselves_and_a_restarted_program_by_its_s
     assert!(matches!(blocking.order_with(foreign, tx_id(5), &MINE, 0), Err(OrderError::InstanceChanged(_))));
     assert_eq!(places(&cluster), 5);
     // A client that was idle meanwhile has its new transactions ordered.
-    wait_for("its number to be old", || blocking.try_retry_token().is_none().then_some(()));
+    wait_until("its number to be old", || blocking.try_retry_token().is_none());
     assert_eq!(blocking.order(tx_id(6), &MINE, 0).unwrap().order.get(), 1_007);
 }
 
@@ -218,7 +218,7 @@ fn a_retry_after_a_lowered_limit_is_refused() {
         replace(&mut cluster, id, ordain(), &SMALL);
     }
     cluster.wait_log(3, "ledger.retain_entries = 1000 is in force");
-    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members", || is_safe(&cluster));
     cannot_tell(client(&cluster, 3).order_with(token, tx_id(1), &MINE, 0));
     assert_eq!(places(&cluster), 1);
 }

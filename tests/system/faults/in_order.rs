@@ -3,7 +3,7 @@ use ordain::{Ask, NodeId, SendError, Span, SubmitError};
 
 use crate::data::in_order::connect;
 use crate::support::status::is_safe;
-use crate::support::{Cluster, tx_id, wait_for};
+use crate::support::{Cluster, tx_id, wait_until};
 
 #[ignore = "long"]
 #[test]
@@ -34,6 +34,6 @@ fn pipelined_sends_keep_their_order_while_each_server_is_killed() {
             }
         }
         cluster.spawn(id, &[]);
-        wait_for("all to be members", || is_safe(&cluster).then_some(()));
+        wait_until("all to be members", || is_safe(&cluster));
     }
 }

@@ -7,7 +7,7 @@ use std::process::Output;
 use ordain::types::{Instance, Refusal};
 
 use crate::support::status::{of, wait_status};
-use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, wait_for, wait_until};
 
 fn new_instance(cluster: &Cluster, id: u8, more: &[&str]) -> (Option<i32>, String) {
     let mut command = ordain();
@@ -89,7 +89,9 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
         assert!(text.contains(&id_of) && text.contains(said), "{text}");
     }
     // After `new-instance` on two of three, the third blocks them and is named.
-    (1..=2).for_each(|id| forget(&cluster, id, &["--yes", &id_of]));
+    for id in 1..=2 {
+        forget(&cluster, id, &["--yes", &id_of]);
+    }
     for id in 1..=3 {
         cluster.spawn(id, &[]);
     }
@@ -197,7 +199,7 @@ fn vacant_server_slots_are_left_out_and_filled_later() {
     assert_eq!(cluster.terminate(3).code(), Some(0));
     forget(&cluster, 3, &["--yes", &id_of]);
     cluster.spawn(3, &[]);
-    wait_for("all three to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true).then_some(()));
+    wait_until("all three to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true));
     // A member admits requests once it has stored its instance.
     let said = wait_for("server 3 to admit", || {
         let said = client.order(cluster.client_address(3), 3, 3, &[9], 0);

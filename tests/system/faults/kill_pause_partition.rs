@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::support::load::{Load, assert_served};
 use crate::support::network::{Network, in_own_network};
 use crate::support::status::{of, wait_all_safe};
-use crate::support::{Cluster, assert_verified, keep_checking, ordain, wait_for};
+use crate::support::{Cluster, assert_verified, keep_checking, ordain, wait_until};
 
 /// Three servers, and two generators that ask all of them.
 struct Trial {
@@ -71,7 +71,7 @@ impl Trial {
 /// Checks that a server returns every retained transaction under the number in its answer, up to the last.
 fn tells_all(cluster: &Cluster, id: u8, answered: &BTreeMap<u64, String>) {
     let last = *answered.last_key_value().unwrap().0;
-    wait_for("the last to be delivered", || (of(cluster, id)["n_ordered"].as_u64() >= Some(last)).then_some(()));
+    wait_until("the last to be delivered", || of(cluster, id)["n_ordered"].as_u64() >= Some(last));
     let mut query = ordain();
     query.args(["query", "stream", "--json", "--server", &id.to_string(), "--config"]).arg(cluster.config());
     let output = query.output().unwrap();
@@ -154,17 +154,17 @@ fn cut_off(rate: u64, links: &Network) {
     let trial = Trial::begin(rate);
     let cluster = &trial.cluster;
     links.cut(cluster, 1, 2);
-    wait_for("1 to know that 2 does not hear it", || is_deaf(cluster, 1, 2).then_some(()));
-    wait_for("1 to know what is lost", || (seen(cluster, 1, 2)["loss"].as_f64() > Some(0.0)).then_some(()));
+    wait_until("1 to know that 2 does not hear it", || is_deaf(cluster, 1, 2));
+    wait_until("1 to know what is lost", || seen(cluster, 1, 2)["loss"].as_f64() > Some(0.0));
     trial.goes_on();
     links.heal();
-    wait_for("1 to know that 2 hears it", || (!is_deaf(cluster, 1, 2)).then_some(()));
+    wait_until("1 to know that 2 hears it", || !is_deaf(cluster, 1, 2));
     for (id, cuts) in [(3, &[(3, 1), (3, 2)][..]), (1, &[(1, 2), (1, 3), (2, 1), (3, 1)])] {
         wait_all_safe(&trial.cluster);
         for (from, to) in cuts.iter() {
             links.cut(cluster, *from, *to);
         }
-        wait_for("it to say that it has no quorum", || (of(cluster, id)["state"] == "no_quorum").then_some(()));
+        wait_until("it to say that it has no quorum", || of(cluster, id)["state"] == "no_quorum");
         trial.goes_on();
         links.heal();
     }

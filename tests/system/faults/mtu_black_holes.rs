@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::support::load::Load;
 use crate::support::network::{in_own_network, lose};
 use crate::support::status::{of, wait_status};
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, wait_until};
 
 /// Longest IPv4 packet that gets through, and the payload of a datagram in it.
 const PACKET: usize = 1_400;
@@ -32,7 +32,7 @@ fn ordered(cluster: &Cluster) -> u64 {
 #[track_caller]
 fn goes_on(cluster: &Cluster) {
     let before = ordered(cluster);
-    wait_for("the order to go on", || (ordered(cluster) > before + 1_000).then_some(()));
+    wait_until("the order to go on", || ordered(cluster) > before + 1_000);
 }
 
 /// Asserts that few requests went unanswered, although a low path MTU is detected only after it drops datagrams. (The

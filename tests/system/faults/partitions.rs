@@ -6,7 +6,7 @@ use ordain::types::Refusal;
 
 use crate::support::network::in_own_network;
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Reply, wait_for};
+use crate::support::{Cluster, RawClient, Reply, wait_until};
 
 /// A firewall separates a server from its peers at boot, and all log which servers they miss. Once it opens, they form
 /// an instance without a restart.
@@ -44,7 +44,7 @@ fn servers_that_hear_each_other_in_a_ring_refuse_for_want_of_a_quorum() {
             links.cut(&cluster, from, to);
         }
         for id in 1..=3 {
-            wait_for("the status to say it", || (of(&cluster, id)["state"] == "no_quorum").then_some(()));
+            wait_until("the status to say it", || of(&cluster, id)["state"] == "no_quorum");
             let said = client.ask(cluster.client_address(id), 2, 2, &[9], 0);
             assert_eq!(said, Reply::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 }, "server {id}");
         }

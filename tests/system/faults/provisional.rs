@@ -8,7 +8,7 @@ use ordain::wire::client::ToClient;
 
 use crate::support::load::Load;
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, wait_for, wait_until};
 
 /// The replies that a client got to one request.
 #[derive(Debug, Default)]
@@ -36,12 +36,12 @@ fn hear(client: &mut RawClient, request: u64, heard: &mut Heard) {
 
 /// All servers are members, and trust their clocks.
 fn wait_until_whole(cluster: &Cluster) {
-    wait_for("three servers that trust their clocks", || {
+    wait_until("three servers that trust their clocks", || {
         let is_whole = |id| {
             let server = of(cluster, id);
             server["insurance"] == "deadline" && server["safe_to_stop"] == true
         };
-        (1..=3).all(is_whole).then_some(())
+        (1..=3).all(is_whole)
     });
 }
 
@@ -59,9 +59,9 @@ fn a_stopped_server_is_not_waited_for_and_the_answer_is_confirmed() {
         cluster.stop(3);
         client.send(cluster.client_address(1), &client.request(request, request, &[1, 2], 4));
         let mut heard = Heard::default();
-        wait_for("the end of a request", || {
+        wait_until("the end of a request", || {
             hear(&mut client, request, &mut heard);
-            (heard.confirmed || heard.refused || heard.certain.is_some()).then_some(())
+            heard.confirmed || heard.refused || heard.certain.is_some()
         });
         cluster.signal(3, "-CONT");
         let order = heard.provisional?;
@@ -92,14 +92,14 @@ fn places_told_early_under_load_all_become_certain() {
     let text = || fs::read_to_string(&trace).unwrap_or_default();
     let goes_on = || {
         let before = text().lines().count();
-        wait_for("orders in the trace", || (text().lines().count() > before + 1_000).then_some(()));
+        wait_until("orders in the trace", || text().lines().count() > before + 1_000);
     };
     goes_on();
     // With so short a D, the server may be passed over already when it is stopped.
     wait_for("a place that was told early", || {
         cluster.stop(3);
         let stopped = Instant::now();
-        wait_for("200 ms to pass", || (stopped.elapsed() >= Duration::from_millis(200)).then_some(()));
+        wait_until("200 ms to pass", || stopped.elapsed() >= Duration::from_millis(200));
         cluster.signal(3, "-CONT");
         goes_on();
         text().lines().find_map(|line| Line::parse(line).ok()?.told_ns)

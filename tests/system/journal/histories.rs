@@ -6,7 +6,7 @@ use ordain::{Bookmark, Client, Connector, NodeId, RetryToken, SendError, Span, S
 use crate::support::data::{connect, registry_at, send, servers};
 use crate::support::outage::JOURNAL;
 use crate::support::status::text;
-use crate::support::{Cluster, ordain, tx_id, wait_for};
+use crate::support::{Cluster, ordain, tx_id, wait_for, wait_until};
 
 const ME: NodeId = NodeId::new(1);
 const LONG: Span = Span::secs(60);
@@ -21,7 +21,7 @@ fn run(cluster: &Cluster, words: &str) -> (Option<i32>, String) {
 
 /// Stops all servers, runs a script in their directory with the program as `$0`, and starts them.
 fn while_stopped(cluster: &mut Cluster, script: &str) {
-    wait_for("all to be members", || (run(cluster, "status --check").0 == Some(0)).then_some(()));
+    wait_until("all to be members", || run(cluster, "status --check").0 == Some(0));
     assert_eq!(run(cluster, "stop --all").0, Some(0));
     for id in cluster.ids() {
         assert!(cluster.ended(id).success());

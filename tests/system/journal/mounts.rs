@@ -108,7 +108,9 @@ fn empty_state_directories_begin_nothing_but_deleted_ones_do() {
     cluster.spawn_all();
     wait_verdict(&cluster, "does not order: servers 1, 2, 3 found an empty state directory");
     // They answer status a moment before they have named that file.
-    cluster.ids().for_each(|id| cluster.wait_log(id, "stats file at"));
+    for id in cluster.ids() {
+        cluster.wait_log(id, "stats file at");
+    }
     for id in cluster.ids() {
         exchange(&state_dir(&cluster, id));
     }

@@ -6,7 +6,7 @@ use crate::support::disk::{Disk, Disks, with_disks};
 use crate::support::network::run;
 use crate::support::outage::{CUTS, Clients, journal_files, prepare_durable, seeded, start_durable, wait_all_durable};
 use crate::support::status::wait_status;
-use crate::support::{Cluster, ordain, wait_for};
+use crate::support::{Cluster, ordain, wait_until};
 
 fn survives_crashes(n: u8) {
     let mut cluster = start_durable(n, &[]);
@@ -17,7 +17,7 @@ fn survives_crashes(n: u8) {
         if cut == CUTS / 2 {
             // A file is renamed once a checkpoint has released it. From here on, all files have old blocks in them.
             let is_reused = |id| journal_files(&cluster, id)[0].0 > allocated;
-            wait_for("every file to be reused", || cluster.ids().all(is_reused).then_some(()));
+            wait_until("every file to be reused", || cluster.ids().all(is_reused));
         }
         clients.wait_ordered(rng.u64(..200));
         clients.survive(|| {
@@ -70,7 +70,7 @@ fn a_bare_majority_waits_for_one_more_until_its_patience_ends() {
         }
     });
     let has_warned = |id| cluster.log(id).contains("a bare majority of the servers goes on");
-    wait_for("a warning", || (1..=2).any(has_warned).then_some(()));
+    wait_until("a warning", || (1..=2).any(has_warned));
     wait_status(&cluster, 1, |server| server["state"] == "member" && server["safe_to_stop"] == false);
     cluster.spawn(3, &[]);
     wait_all_durable(&cluster);

@@ -2,7 +2,7 @@
 use crate::support::outage::{Clients, JOURNAL, SMALL, wait_all_durable, wait_durable};
 use crate::support::releases::{FIRST, each_since};
 use crate::support::status::{is_safe, of, wait_status};
-use crate::support::{Cluster, ordain, replace, wait_for};
+use crate::support::{Cluster, ordain, replace, wait_until};
 
 /// Crashes all servers. These start again with their journal on, and the others with it off.
 fn crash_all(cluster: &mut Cluster, with_journal: &[u8]) {
@@ -42,7 +42,7 @@ fn the_journal_is_turned_on_and_off_by_a_rolling_restart() {
         if on.len() >= 2 {
             clients.survive(|| crash_all(&mut cluster, &on));
             assert_durable(&cluster, &on);
-            wait_for("all to be members", || is_safe(&cluster).then_some(()));
+            wait_until("all to be members", || is_safe(&cluster));
         }
     }
     clients.assert_one_order();
@@ -64,7 +64,7 @@ fn a_cluster_of_each_release_is_upgraded_to_servers_with_journals() {
         for id in 1..=3 {
             cluster.wait_log(id, "ready: instance");
         }
-        wait_for("all to be members", || is_safe(&cluster).then_some(()));
+        wait_until("all to be members", || is_safe(&cluster));
         let mut clients = Clients::start(&cluster);
         for id in 1..=2 {
             replace(&mut cluster, id, ordain(), &[JOURNAL]);

@@ -20,7 +20,9 @@ fn a_burst_waits_for_the_ring_and_every_long_datagram_is_read() {
     for id in 1..=3 {
         cluster.signal(id, "-TERM");
     }
-    (1..=3).for_each(|id| _ = cluster.ended(id));
+    for id in 1..=3 {
+        cluster.ended(id);
+    }
     let counted = |name| (1..=3).map(|id| cluster.counted(id, name)).sum::<u64>();
     assert!(counted("stamped_in_tails") > 0, "a new cluster has runs");
     assert_eq!(counted("client_aes_tags") > 0, is_accelerated());

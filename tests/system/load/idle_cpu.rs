@@ -4,7 +4,7 @@ use std::fs;
 use ordain::types::Span;
 
 use crate::retry::until_no_stall_explains;
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, wait_until};
 
 /// The length of one measurement.
 const WINDOW_NS: u64 = 3_000_000_000;
@@ -38,7 +38,7 @@ fn host_busy_ns() -> u64 {
 fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
     let begun = uptime_ns();
     let before = [1, 2, 3].map(|id| cpu_ns(cluster.pid(id)));
-    wait_for("a window of rest", || (uptime_ns() - begun >= WINDOW_NS).then_some(()));
+    wait_until("a window of rest", || uptime_ns() - begun >= WINDOW_NS);
     let elapsed = uptime_ns() - begun;
     let after = [1, 2, 3].map(|id| cpu_ns(cluster.pid(id)));
     [0, 1, 2].map(|place| (after[place] - before[place]) as f64 / elapsed as f64)

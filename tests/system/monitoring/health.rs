@@ -15,7 +15,9 @@ use crate::support::load::Load;
 use crate::support::probes::{check, get, metrics_port, wait_check};
 use crate::support::service_manager::Manager;
 use crate::support::status::{of, wait_status};
-use crate::support::{Cluster, RawClient, Reply, Running, STEADY, free_ports, keep_checking, ordain, wait_for};
+use crate::support::{
+    Cluster, RawClient, Reply, Running, STEADY, free_ports, keep_checking, ordain, wait_for, wait_until,
+};
 use crate::untested::not_tested;
 
 const LAPTOP: &str = "ledger.profile=laptop";
@@ -122,8 +124,10 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     assert!(code == 69 && said.starts_with("not known whether it orders"), "{said}");
     assert_harmless(&said);
     // What does happen meanwhile is still seen.
-    [1, 3].into_iter().for_each(|id| cluster.signal(id, "-STOP"));
-    wait_for("the scrape to show it", || (gauge(port, "ordain_orders{") == Some(0.0)).then_some(()));
+    for id in [1, 3] {
+        cluster.signal(id, "-STOP");
+    }
+    wait_until("the scrape to show it", || gauge(port, "ordain_orders{") == Some(0.0));
     cluster.wait_log(2, "orders nothing");
     for id in [1, 3] {
         cluster.signal(id, "-CONT");
@@ -187,10 +191,10 @@ fn a_server_that_proc_hides_is_not_called_dead() {
         (&["--pid", "--fork", "--mount-proc"], "true"),
     ];
     for (unshare, first) in hidden {
-        wait_for(first, || {
+        wait_until(first, || {
             let (code, said) = as_nobody(&cluster, unshare, first, "--check --config ordain.toml");
             assert_harmless(&said);
-            (code == 0).then_some(())
+            code == 0
         });
     }
     // Its file grows old, which from there may as well be its disk's fault.
@@ -226,8 +230,8 @@ fn a_missing_permission_ends_with_77_unless_something_else_tells() {
     denied("--check --json --config ordain.toml", "\"orders\":null");
     denied("--check --config ordain.toml --set key=none", "state-1/server-1.stats");
     std::os::unix::fs::chown(near("cluster.key"), Some(65_534), None).unwrap();
-    wait_for("the servers' replies to be enough", || {
-        (as_nobody(&cluster, &[], "true", "--check --config ordain.toml").0 == 0).then_some(())
+    wait_until("the servers' replies to be enough", || {
+        as_nobody(&cluster, &[], "true", "--check --config ordain.toml").0 == 0
     });
     chmod(&cluster.config(), 0o600);
     denied("--check --config ordain.toml", "ordain.toml");
@@ -244,9 +248,9 @@ fn two_processes_with_one_id_fail_the_check_while_both_run() {
         let moved = [format!("host={host}"), format!("peer_port={port}"), format!("client_port={}", port + 1)];
         let settings = moved.iter().map(|setting| format!("server.3.{setting}"));
         let state_dir = format!("state_dir={}", cluster.config().with_file_name(host).display());
-        settings
-            .chain([LAPTOP.to_owned(), STEADY.to_owned(), state_dir])
-            .for_each(|set| _ = second.args(["--set", &set]));
+        for setting in settings.chain([LAPTOP.to_owned(), STEADY.to_owned(), state_dir]) {
+            second.args(["--set", &setting]);
+        }
         let second = Running(second.spawn().unwrap());
         let named = format!("two processes claim to be server 3: the one at {host}:{port} is kept out");
         wait_check(&cluster, true, 1, &[&named]);

@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use crate::support::{Cluster, UNLIMITED, ordain, wait_for};
+use crate::support::{Cluster, UNLIMITED, ordain, wait_until};
 use crate::untested::not_tested;
 
 /// Reads a log with the format's reader in Python, and prints of every tag its rows, values, and the greatest.
@@ -77,15 +77,15 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
             .unwrap();
     run(&["1s", "--hist", "b.hlog"]);
     let own = dir.join("state-1/server-1.hlog");
-    wait_for("rows of every stage", || (shown(&own).len() == 5).then_some(()));
+    wait_until("rows of every stage", || shown(&own).len() == 5);
     let ordered = report["ordered"].as_u64().unwrap();
     assert_eq!(shown(&dir.join("a.hlog"))[""].1, ordered);
     let stages = shown(&own);
     assert_eq!(stages.keys().collect::<Vec<_>>(), ["answer", "majority", "order", "promise", "ring"]);
     // The stages of one entry can fall into different rows.
-    wait_for("no stage to be longer than the whole", || {
+    wait_until("no stage to be longer than the whole", || {
         let stages = shown(&own);
-        (stages["majority"].2.max(stages["promise"].2) <= stages["order"].2).then_some(())
+        stages["majority"].2.max(stages["promise"].2) <= stages["order"].2
     });
 
     let hist = |args: &[&str]| {
@@ -136,7 +136,7 @@ fn what_a_killed_load_had_measured_is_there() {
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let rows = || fs::read_to_string(dir.join("k.hlog")).unwrap_or_default().matches("HISTF").count();
     let traced = || fs::read_to_string(dir.join("k.trace")).unwrap_or_default().lines().count();
-    wait_for("two rows, and their trace", || (rows() >= 2 && traced() >= 200).then_some(()));
+    wait_until("two rows, and their trace", || rows() >= 2 && traced() >= 200);
     child.kill().unwrap();
     child.wait().unwrap();
     let (intervals, count, _) = shown(&dir.join("k.hlog"))[""];

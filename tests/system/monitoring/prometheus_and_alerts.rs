@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::support::keys::expect;
 use crate::support::probes::{check, get, metrics_port, status, wait_check};
 use crate::support::status::{metric, text};
-use crate::support::{Cluster, RawClient, Reply, Running, STEADY, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, Running, STEADY, ordain, wait_for, wait_until};
 use crate::untested::not_tested;
 
 /// The configuration is enough to see all servers, also on other hosts. As they are killed one by one, the check says
@@ -28,9 +28,9 @@ fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
-    wait_for("a healthy cluster", || {
+    wait_until("a healthy cluster", || {
         let looks = [false, true].map(|is_remote| check(&cluster, is_remote));
-        looks.iter().all(|(code, line)| *code == 0 && line.starts_with("orders; any one server")).then_some(())
+        looks.iter().all(|(code, line)| *code == 0 && line.starts_with("orders; any one server"))
     });
     let lines = wait_for("all to have delivered", || {
         let output = status(&cluster, &["--json"], true);
@@ -103,7 +103,7 @@ fn a_lost_instance_is_reported_once_and_nothing_is_promised_after_it() {
         cluster.wait_log(id, " is lost: ");
     }
     let page = || text(&status(&cluster, &[], false).stdout);
-    wait_for("status to say it", || page().starts_with("does not order: the memory of instance").then_some(()));
+    wait_until("status to say it", || page().starts_with("does not order: the memory of instance"));
     for id in 1..=3 {
         assert_eq!(cluster.terminate(id).code(), Some(0));
         let log = cluster.log(id);
@@ -148,11 +148,11 @@ fn a_live_view_ends_when_its_terminal_has_gone() {
         terminal.args(["--quiet", "--flush", "--command", &line]).arg(&screen).env("SHELL", "/bin/sh");
         let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
         let drawn = || fs::read(&screen).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains("latency"));
-        wait_for("it to draw", || drawn().then_some(()));
+        wait_until("it to draw", drawn);
         assert!(!processes_of(&top).is_empty());
         terminal.kill().unwrap();
         terminal.wait().unwrap();
-        wait_for("it to end", || processes_of(&top).is_empty().then_some(()));
+        wait_until("it to end", || processes_of(&top).is_empty());
         if at == 1 {
             let status =
                 wait_for("its exit status", || fs::read_to_string(&ended).ok().filter(|status| status.ends_with('\n')));
@@ -187,7 +187,7 @@ fn a_majority_that_comes_back_is_reported_too() {
         cluster.signal(id, "-CONT");
     }
     cluster.wait_log(1, "in touch with a majority again");
-    wait_for("a healthy cluster", || (check(&cluster, false).0 == 0).then_some(()));
+    wait_until("a healthy cluster", || check(&cluster, false).0 == 0);
     let said = |cluster: &Cluster| cluster.log(1).matches("orders nothing").count();
     assert_eq!(said(&cluster), 1, "{}", cluster.log(1));
     cluster.terminate(1);
@@ -210,7 +210,7 @@ fn only_an_operator_is_told_and_no_more_than_was_asked() {
                 }
             })
         };
-        wait_for("a reply", || receive().then_some(()));
+        wait_until("a reply", receive);
         reported
     };
     let mut operator = RawClient::new(&cluster, "local");

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use crate::support::status::{file, fresh, objects, of, status, text, wait_status};
-use crate::support::{Cluster, RawClient, STEADY, ordain, wait_for};
+use crate::support::{Cluster, RawClient, STEADY, ordain, wait_for, wait_until};
 
 /// The fields that scripts rely on.
 const FIELDS: &[&str] = &[
@@ -134,7 +134,7 @@ fn status_states_no_error_of_a_clock_that_is_not_trusted() {
         cluster.spawn(id, &[]);
     }
     let known = |server: &Value| server["eps_ns"].as_u64() > Some(0) && server["d_parts"]["eta_ns"] == 3_000_000;
-    wait_for("all three to know their clocks", || (1..=3).all(|id| known(&of(&cluster, id))).then_some(()));
+    wait_until("all three to know their clocks", || (1..=3).all(|id| known(&of(&cluster, id))));
 }
 
 /// Disabled flow control shows no metrics, because users would take its window for a real limit.
@@ -152,7 +152,7 @@ fn status_shows_no_flow_control_where_it_is_off() {
 fn status_shows_killed_and_stopped_servers_with_their_last_metrics() {
     let mut cluster = Cluster::start_with(3, &[STEADY]);
     drop(order_ten(&cluster));
-    wait_for("server 3 to have delivered", || (of(&cluster, 3)["n_ordered"] == 10).then_some(()));
+    wait_until("server 3 to have delivered", || of(&cluster, 3)["n_ordered"] == 10);
     let pid = u64::from(cluster.pid(3));
     cluster.kill(3);
     let dead = of(&cluster, 3);
@@ -178,7 +178,7 @@ fn status_shows_killed_and_stopped_servers_with_their_last_metrics() {
         assert!(page.contains(words), "no `{words}` in:\n{page}");
     }
     // The one that is left hears too few.
-    wait_for("server 2 to say so", || (of(&cluster, 2)["state"] == "no_quorum").then_some(()));
+    wait_until("server 2 to say so", || of(&cluster, 2)["state"] == "no_quorum");
 }
 
 /// A restarted server has a new file, is a learner until it is admitted, and is then safe to stop. All servers record
@@ -207,10 +207,10 @@ fn a_restart_replaces_the_file_and_is_a_distinct_error() {
     });
     assert!(seen["first_unix_ms"].as_u64() <= seen["last_unix_ms"].as_u64(), "{seen}");
     cluster.signal(2, "-CONT");
-    wait_for("all three to be members", || {
+    wait_until("all three to be members", || {
         let all = (1..=3).map(|id| of(&cluster, id)).collect::<Vec<_>>();
         let is_back = |server: &Value| server["state"] == "member" && server["safe_to_stop"] == true;
-        (all.iter().all(is_back) && all[2]["n_ordered"] == 10).then_some(())
+        all.iter().all(is_back) && all[2]["n_ordered"] == 10
     });
 }
 

@@ -3,7 +3,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
 
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, wait_until};
 
 /// `ordain top` on a terminal of its own, which reports no size at first.
 struct Terminal {
@@ -52,19 +52,20 @@ impl Terminal {
     }
 
     /// Waits until the screen has all `words`, the first in its first line, and nothing beyond the size.
-    fn shows(&self, (columns, rows): (usize, usize), words: &[&str]) {
-        wait_for(&format!("{words:?} in {columns} by {rows}"), || {
+    fn shows(&self, columns: usize, rows: usize, words: &[&str]) {
+        wait_until(&format!("{words:?} in {columns} by {rows}"), || {
             let screen = self.screen();
             let fits = screen.iter().all(|line| line.chars().count() <= columns) && screen[rows..].concat().is_empty();
             let has = |word: &&str| screen.iter().any(|line| line.contains(word));
-            (fits && screen[0].contains(words[0]) && words.iter().all(has)).then_some(())
+            fits && screen[0].contains(words[0]) && words.iter().all(has)
         });
     }
 }
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        let _it_may_have_ended = self.script.kill().and_then(|()| self.script.wait());
+        // It may have ended already.
+        self.script.kill().and_then(|()| self.script.wait()).ok();
     }
 }
 
@@ -73,24 +74,24 @@ impl Drop for Terminal {
 fn top_shows_the_verdict_first_at_every_size() {
     let mut cluster = Cluster::start(3);
     let terminal = Terminal::open(&cluster);
-    terminal.shows((80, 24), &["orders; any one server", "answers/s", "errors", "q: end"]);
-    for (size, words) in [
+    terminal.shows(80, 24, &["orders; any one server", "answers/s", "errors", "q: end"]);
+    for ((columns, rows), words) in [
         ((40, 12), &["orders; any one server may be stopped", "orders/s p99 us", "3      member", "max", "q: end"][..]),
         ((20, 1), &["orders; any one ser…"]),
         ((4, 2), &["ok"]),
         ((1, 1), &["+"]),
     ] {
-        terminal.resize(size.0, size.1);
-        terminal.shows(size, words);
+        terminal.resize(columns, rows);
+        terminal.shows(columns, rows, words);
     }
     terminal.resize(40, 12);
-    terminal.shows((40, 12), &["orders", "q: end"]);
+    terminal.shows(40, 12, &["orders", "q: end"]);
     terminal.script.stdin.as_ref().unwrap().write_all(b"l").unwrap();
-    terminal.shows((40, 12), &["orders", "delay us, p50"]);
+    terminal.shows(40, 12, &["orders", "delay us, p50"]);
     assert!(!terminal.screen().concat().contains("lost"), "columns that do not fit are left out");
     terminal.resize(1, 1);
     cluster.kill(3);
-    terminal.shows((1, 1), &["!"]);
+    terminal.shows(1, 1, &["!"]);
     terminal.resize(80, 24);
-    terminal.shows((80, 24), &["orders, but", "answers/s", "q: end"]);
+    terminal.shows(80, 24, &["orders, but", "answers/s", "q: end"]);
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::support::load::{Load, assert_served};
 use crate::support::network::{in_own_network, run};
 use crate::support::status::{fresh, of, wait_all_safe};
-use crate::support::{Cluster, assert_verified, ordain, wait_for};
+use crate::support::{Cluster, assert_verified, ordain, wait_until};
 
 const SETTINGS: [&str; 2] = ["ledger.profile=laptop", "engine.map=order | ingress | ingress"];
 
@@ -37,7 +37,7 @@ fn load_kill_cut_and_rejoin_keep_the_order() {
         for (from, to) in [(2, 1), (2, 3), (1, 2), (3, 2)] {
             links.cut(&cluster, from, to);
         }
-        wait_for("server 2 to be cut off", || (of(&cluster, 2)["state"] == "no_quorum").then_some(()));
+        wait_until("server 2 to be cut off", || of(&cluster, 2)["state"] == "no_quorum");
         assert_served(&load);
         links.heal();
         wait_all_safe(&cluster);
@@ -87,9 +87,9 @@ fn rights_are_needed_at_start_only() {
             assert!(status.contains("CapPrm:\t0000000000004000"), "more than CAP_IPC_LOCK is left:\n{status}");
         }
         let _load = Load::start(&cluster, &["--rate", "500", "--duration", "600s"]);
-        wait_for("answers past the stack", || {
+        wait_until("answers past the stack", || {
             let blocks = of(&cluster, 1)["metrics"].clone();
-            blocks.as_object().unwrap().values().any(|worker| worker["bypass_sent"].as_u64() > Some(100)).then_some(())
+            blocks.as_object().unwrap().values().any(|worker| worker["bypass_sent"].as_u64() > Some(100))
         });
         let policy = |words| cluster.within(1, || run("sh", &["-c", &format!("ip xfrm policy {words}")])).unwrap();
         policy("add dst 10.8.1.2 dir in tmpl proto esp mode transport");

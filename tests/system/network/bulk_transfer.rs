@@ -4,7 +4,7 @@ use ordain::types::Span;
 use crate::support::load::Load;
 use crate::support::network::on_wan;
 use crate::support::status::{fresh, metric, wait_status};
-use crate::support::{Cluster, STEADY, ordain, wait_for};
+use crate::support::{Cluster, STEADY, ordain, wait_until};
 use crate::wan::{CLIENTS, Wan};
 
 const RECORDS: u64 = 50_000;
@@ -14,7 +14,7 @@ fn filled(wan: &Wan) -> Cluster {
     let cluster = Cluster::start_on(wan, 3, &["ledger.profile=laptop", STEADY]);
     let flags = "--rate 25000 --duration 600s --warmup 0s --history 0 --participants 2..2 --participant-space 4";
     let load = Load::start(&cluster, &flags.split(' ').collect::<Vec<_>>());
-    wait_for("the records", || (metric(&cluster, 1, "ordered") >= RECORDS).then_some(()));
+    wait_until("the records", || metric(&cluster, 1, "ordered") >= RECORDS);
     load.finish();
     cluster
 }
@@ -32,9 +32,7 @@ fn a_server_rejoins_under_load_over_a_long_link_that_loses_a_tenth() {
         wait_status(&cluster, 3, |server| server["pid"] == pid && server["state"] == "member");
         assert!(metric(&cluster, 3, "snapshot_retransmits") > 0);
         load.finish();
-        wait_for("the same order", || {
-            (fresh(&cluster, 3)["n_ordered"] == fresh(&cluster, 1)["n_ordered"]).then_some(())
-        });
+        wait_until("the same order", || fresh(&cluster, 3)["n_ordered"] == fresh(&cluster, 1)["n_ordered"]);
         assert!(fresh(&cluster, 3)["n_ordered"].as_u64().unwrap() >= RECORDS);
     });
 }

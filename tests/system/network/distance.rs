@@ -4,11 +4,11 @@ use ordain::types::{Refusal, Span};
 use crate::support::load::Load;
 use crate::support::network::{in_own_network, lose, on_wan};
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Reply, assert_verified, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, assert_verified, ordain, wait_for, wait_until};
 use crate::wan::CLIENTS;
 
 fn wait_until_whole(cluster: &Cluster) {
-    wait_for("all to be members", || cluster.ids().all(|id| of(cluster, id)["safe_to_stop"] == true).then_some(()));
+    wait_until("all to be members", || cluster.ids().all(|id| of(cluster, id)["safe_to_stop"] == true));
 }
 
 /// Under load, the reference of cluster time is killed and rejoins. Then another server leaves cleanly.
@@ -16,14 +16,14 @@ fn survives_at(round_trip_ms: u64) {
     on_wan(|wan| {
         wan.set(&[1, 2, 3], &[1, 2, 3, CLIENTS], Span::millis(round_trip_ms / 2), 0.0).unwrap();
         let mut cluster = Cluster::start_on(wan, 3, &["ledger.profile=laptop"]);
-        wait_for("trusted clocks", || (1..=3).all(|id| of(&cluster, id)["clock"]["state"] == "trusted").then_some(()));
+        wait_until("trusted clocks", || (1..=3).all(|id| of(&cluster, id)["clock"]["state"] == "trusted"));
         let scratch = tempfile::tempdir().unwrap();
         let trace = scratch.path().join("trace.jsonl");
         let load = Load::endless(&cluster, 1_000, &trace, &["--timeout", "30s"]);
         let orders_on = |cluster: &Cluster| {
             let ordered = || of(cluster, 3)["metrics"]["order"]["ordered"].as_u64().unwrap();
             let before = ordered();
-            wait_for("more to be ordered", || (ordered() > before + 1_000).then_some(()));
+            wait_until("more to be ordered", || ordered() > before + 1_000);
         };
         orders_on(&cluster);
         cluster.kill(1);

@@ -7,7 +7,7 @@ use ordain::types::Span;
 use crate::retry::until_undisturbed;
 use crate::support::load::{Load, SERVED, has_ordered};
 use crate::support::network::on_wan;
-use crate::support::{Cluster, STEADY, TIMEOUT, wait_for};
+use crate::support::{Cluster, STEADY, TIMEOUT, wait_until};
 use crate::wan::{CLIENTS, Wan};
 
 /// An answer needs one round trip between the servers, and the client's own.
@@ -46,14 +46,14 @@ fn the_emulator_delays_by_what_it_is_told() {
         wan.set_one_way(CLIENTS, 1, delay, 0.0).unwrap();
         // A busy host makes datagrams late, but never early. So a wrong delay cannot meet both checks.
         let mut on_time = 0;
-        wait_for("51 datagrams that are less than 500 us late", || {
+        wait_until("51 datagrams that are less than 500 us late", || {
             let sent = clock::monotonic();
             client.send_to(&[0], server.local_addr().unwrap()).unwrap();
             server.recv(&mut [0]).unwrap();
             let taken = clock::monotonic().since(sent);
             assert!(taken >= delay, "{taken}");
             on_time += u32::from(taken.get() - delay.get() < 500_000);
-            (on_time == 51).then_some(())
+            on_time == 51
         });
     });
 }

@@ -6,7 +6,7 @@ use ordain::{Ask, Client, Identity, NodeId, Options, Span};
 use crate::support::network::run;
 use crate::support::releases::{FIRST, each_since};
 use crate::support::routed::{CLIENT, HOSTS, Routed, on_routed, router};
-use crate::support::{Cluster, ordain, tx_id, wait_for};
+use crate::support::{Cluster, ordain, tx_id, wait_for, wait_until};
 
 fn ipv4(n: u8) -> String {
     format!("10.7.{n}.2")
@@ -100,12 +100,12 @@ fn library_learns_that_its_path_mtu_has_fallen_and_loses_nothing() {
         let mut burst = |first: u64| {
             let mut sent = 0;
             let mut done = 0;
-            wait_for("all answers", || {
+            wait_until("all answers", || {
                 let ask = |number| Ask { tx: tx_id(number), participants: &IDS, depth: 0, user: 0 };
                 sent += (first + sent..first + 100).take_while(|n| client.try_submit(&ask(*n)).is_ok()).count() as u64;
                 client.poll(Span::millis(10)).unwrap();
                 done += std::iter::from_fn(|| client.next()).inspect(|done| assert!(done.result.is_ok())).count();
-                (done == 100).then_some(())
+                done == 100
             });
             assert_eq!(client.counters().send_failed, 0);
         };

@@ -7,7 +7,7 @@ use ordain::wire::client::ToClient;
 use ordain::wire::stop::Stop;
 
 use crate::support::status::{is_safe, of, text, wait_status};
-use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, wait_for, wait_until};
 
 /// All servers stop together and cleanly; the command warns of the consequences before and after.
 #[test]
@@ -42,7 +42,7 @@ fn one_command_stops_all_servers_and_says_that_the_order_is_kept() {
 #[test]
 fn the_stop_fails_if_a_majority_could_not_save_its_state() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members", || is_safe(&cluster));
     for id in [1, 2] {
         fs::write(cluster.config().with_file_name(format!("state-{id}/journal")), "in the way").unwrap();
     }
@@ -57,7 +57,7 @@ fn the_stop_fails_if_a_majority_could_not_save_its_state() {
 #[test]
 fn nothing_is_stopped_while_a_running_server_cannot_be_reached() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members", || is_safe(&cluster));
     let stale = ["stop", "--all", "--set", "server.3.host=127.0.0.19", "--config"];
     let output = ordain().args(stale).arg(cluster.config()).output().unwrap();
     let reported = String::from_utf8(output.stderr).unwrap();

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use crate::support::probes::{get, metrics_port};
 use crate::support::routed::on_routed;
 use crate::support::status::{text, wait_status};
-use crate::support::{Cluster, Running, ordain, wait_for};
+use crate::support::{Cluster, Running, ordain, wait_for, wait_until};
 
 #[ignore = "long"]
 #[test]
@@ -48,7 +48,7 @@ fn a_late_name_is_waited_for_and_the_host_of_another_server_is_named() {
         assert!(wrong.status.code() == Some(2) && reported.contains("this is the host of server 2"), "{reported}");
 
         let log = cluster.config().with_file_name("log");
-        let says = |words: &str| wait_for(words, || fs::read_to_string(&log).unwrap().contains(words).then_some(()));
+        let says = |words: &str| wait_until(words, || fs::read_to_string(&log).unwrap().contains(words));
         let mut late = serve(|id| format!("ord-{id}"), &[]);
         let _server = Running(late.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
         says("waiting for it");
@@ -102,7 +102,9 @@ fn a_key_step_takes_the_status_from_a_pipe_where_no_server_can_be_reached() {
         for id in cluster.ids() {
             cluster.signal(id, "-HUP");
         }
-        cluster.ids().for_each(|id| _ = wait_status(&cluster, id, |it| it["keys"][field].is_string()));
+        for id in cluster.ids() {
+            wait_status(&cluster, id, |it| it["keys"][field].is_string());
+        }
     };
     step("key add", b"", 0, "added");
     step("key switch", b"", 69, "add --stdin");

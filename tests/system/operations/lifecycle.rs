@@ -12,7 +12,7 @@ use ordain::wire::{BodyWriter, ENVELOPE_LEN, PeerEnvelope, open_peer, seal_peer}
 
 use crate::retry::until_no_stall_explains;
 use crate::support::status::{fresh, of, wait_status};
-use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for, wait_until};
 
 fn order_of(said: &Reply) -> u64 {
     match said {
@@ -170,7 +170,7 @@ fn what_a_killed_server_answered_is_in_a_survivors_streams() {
     let instance = wait_for("a survivor's header", || survivors.receive(|envelope, _| Some(envelope.instance)));
     let mut found = std::collections::BTreeSet::new();
     let stream = StreamId { server: killed, opened: Epoch::new(0) };
-    wait_for("the answered entries at the survivors", || {
+    wait_until("the answered entries at the survivors", || {
         for id in [2, 3] {
             let pull = Pull { stream, from: FrameNo::new(1), to: FrameNo::new(64) };
             survivors.send(cluster.peer_address(id), instance, |body| pull.put(body).unwrap());
@@ -187,7 +187,7 @@ fn what_a_killed_server_answered_is_in_a_survivors_streams() {
         // Last first, because a lost one would be ordered anew, and in its turn would get its old number.
         let is_known = |number| matches!(said(number), Reply::Ordered { order, .. } if order.get() == number);
         let delivered = (1..=10).rev().filter(|number| !held(number)).all(is_known);
-        delivered.then_some(())
+        delivered
     });
 }
 
@@ -200,7 +200,7 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
     let mut cluster = Cluster::start(3);
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     let safe = |cluster: &Cluster| {
-        wait_for("all three to be members", || (1..=3).all(|id| of(cluster, id)["safe_to_stop"] == true).then_some(()));
+        wait_until("all three to be members", || (1..=3).all(|id| of(cluster, id)["safe_to_stop"] == true));
     };
     let mut asked = 0;
     for id in [3, 1, 2] {
@@ -213,9 +213,9 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
         safe(&cluster);
         // The server that informed it of the instance records the restart.
         let key = format!("peer_started_anew.{id}");
-        wait_for("word of the restart", || {
+        wait_until("word of the restart", || {
             let tells = |at: u8| of(&cluster, at)["errors"].as_array().unwrap().iter().any(|error| error["key"] == key);
-            (1..=3).any(|at| at != id && tells(at)).then_some(())
+            (1..=3).any(|at| at != id && tells(at))
         });
         // It logs this once although both peers inform it, and once more each time it had to start over.
         cluster.wait_log(id, "ready: instance");
@@ -243,7 +243,7 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
         cluster.spawn(id, &[]);
     }
     for id in 1..=3 {
-        wait_for("a word that it is lost", || (of(&cluster, id)["state"] == "lost").then_some(()));
+        wait_until("a word that it is lost", || of(&cluster, id)["state"] == "lost");
     }
     for id in [3, 1] {
         let said = client.order(cluster.client_address(id), 1, 1, &[9], 0);

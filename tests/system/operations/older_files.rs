@@ -23,7 +23,7 @@ use crate::support::data::{assert_holds, connect, registry_at, send, servers};
 use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
 use crate::support::releases::{FIRST, FOURTH, THIRD, each_since, only};
 use crate::support::status::{is_safe, metric, wait_status};
-use crate::support::{Cluster, RawClient, UNLIMITED, ordain, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, UNLIMITED, ordain, tx_id, wait_for, wait_until};
 
 const SECOND: &str = "13f2b22";
 
@@ -112,12 +112,10 @@ fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_direction
                 for id in cluster.ids() {
                     cluster.wait_log(id, "ready: instance");
                 }
-                wait_for("all to be members", || is_safe(&cluster).then_some(()));
+                wait_until("all to be members", || is_safe(&cluster));
                 for id in cluster.ids() {
                     assert_holds(&cluster, id, &lens);
-                    wait_for("the same backlogs", || {
-                        (registry_at(&cluster, Some(id)).list().unwrap() == backlogs).then_some(())
-                    });
+                    wait_until("the same backlogs", || registry_at(&cluster, Some(id)).list().unwrap() == backlogs);
                 }
                 let mut client = connect(&cluster, "billing");
                 let mut registry = registry_at(&cluster, Some(1));
@@ -161,7 +159,7 @@ fn backups_and_successors_keep_their_runs_cursors_and_bookmarks() {
     let cursor = CursorId::new(Some(shard), "replica").unwrap();
     let lens = [0, 1, 500, 1_024];
     let order_a_run = |cluster: &Cluster| {
-        wait_for("runs", || cluster.ids().all(|id| metric(cluster, id, "runs_in_force") == 1).then_some(()));
+        wait_until("runs", || cluster.ids().all(|id| metric(cluster, id, "runs_in_force") == 1));
         let to = cluster.client_address(2);
         let run: Vec<_> = (101..=120).map(|tx| (tx, 5_000)).collect();
         RawClient::connect(cluster, "billing", to).order_run(to, &run)
@@ -174,7 +172,9 @@ fn backups_and_successors_keep_their_runs_cursors_and_bookmarks() {
             wait_for("the cursor", || registry.add_cursor(cursor, CursorOptions::default()).ok());
             let mut client = connect(&cluster, "billing");
             let token = client.retry_token().unwrap();
-            (1..).zip(lens).for_each(|(number, len)| _ = send(&mut client, number, 1, len).unwrap());
+            for (number, len) in (1..).zip(lens) {
+                send(&mut client, number, 1, len).unwrap();
+            }
             let places = order_a_run(&cluster);
             assert_eq!(places, Vec::from_iter((5..=24).map(Ok)));
             let subscribe = |cluster: &Cluster, at| Connector::from(servers(cluster, "local")).subscribe_at(cursor, at);

@@ -12,7 +12,9 @@ use ordain::wire::client::ToClient;
 use ordain::wire::records::{Follow, Lookup, Page, Query};
 use serde_json::Value;
 
-use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, STEADY, TIMEOUT, UNLIMITED, ordain, tx_id, wait_for};
+use crate::support::{
+    Cluster, NO_ARCHIVE, RawClient, Reply, STEADY, TIMEOUT, UNLIMITED, ordain, tx_id, wait_for, wait_until,
+};
 
 /// Order number and parts of a record.
 type Record = (u64, Vec<(u32, u64)>);
@@ -77,9 +79,7 @@ fn queries_tell_at_every_server_what_was_answered() {
     let (mut client, records) = order_twenty(&cluster);
     for server in 1..=3 {
         // A server tells what it has delivered: the others may be behind the one that answered.
-        wait_for("the order to be delivered", || {
-            (ask(&cluster, &mut client, server, order(1)).records.len() == 20).then_some(())
-        });
+        wait_until("the order to be delivered", || ask(&cluster, &mut client, server, order(1)).records.len() == 20);
         let all = ask(&cluster, &mut client, server, order(1));
         assert_eq!(all.records, records);
         assert_eq!(all.page, Page { more: false, gone_below: false, from: 1, next: 21 });
@@ -147,11 +147,11 @@ fn subscriber_gets_what_was_ordered_and_what_comes_later() {
         got.extend(reported.records);
         next = reported.page.next.max(next);
     }
-    wait_for("the rest", || {
+    wait_until("the rest", || {
         if let Some(reported) = page(&mut reader, 4) {
             got.extend(reported.records);
         }
-        (got.len() >= records.len() - 4).then_some(())
+        got.len() >= records.len() - 4
     });
     assert_eq!(got, records[4..]);
 }
@@ -272,8 +272,9 @@ fn refused(cluster: &Cluster, args: &[&str], status: i32) -> String {
 fn following(cluster: &Cluster, out: &Path, args: &[&str]) -> Child {
     let mut command = ordain();
     command.args(["query", "stream", "--follow", "--json", "--config"]).arg(cluster.config()).args(args);
-    let (out, err) = (std::fs::File::create(out).unwrap(), std::fs::File::create(out.with_extension("err")).unwrap());
-    command.stdin(Stdio::null()).stdout(out).stderr(err).spawn().unwrap()
+    let stdout = std::fs::File::create(out).unwrap();
+    let stderr = std::fs::File::create(out.with_extension("err")).unwrap();
+    command.stdin(Stdio::null()).stdout(stdout).stderr(stderr).spawn().unwrap()
 }
 
 fn signal(child: &Child, signal: &str) {
@@ -325,8 +326,8 @@ fn commands_agree_with_a_loads_trace_at_every_server() {
     let all: Vec<Value> = trace.iter().map(reported).collect();
     let last = all.len() as u64;
     assert!(last > 3_000 && trace[0].order.get() == 1 && trace.last().unwrap().order.get() == last);
-    wait_for("the subscriber to have all", || {
-        (std::fs::read(&followed).unwrap().split(|byte| *byte == b'\n').count() as u64 > last).then_some(())
+    wait_until("the subscriber to have all", || {
+        std::fs::read(&followed).unwrap().split(|byte| *byte == b'\n').count() as u64 > last
     });
     assert_eq!(objects(&std::fs::read(&followed).unwrap()), all);
     signal(&subscriber, "-INT");
@@ -409,7 +410,7 @@ fn a_reader_that_was_stopped_for_longer_than_its_timeout_retries() {
     drop(silent);
     cluster.spawn(1, &[]);
     cluster.wait_log(1, "ready: instance");
-    wait_for("its timeout to pass", || (clock::monotonic().since(stopped) > Span::millis(1_500)).then_some(()));
+    wait_until("its timeout to pass", || clock::monotonic().since(stopped) > Span::millis(1_500));
     signal(&asker, "-CONT");
     let output = asker.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
@@ -426,7 +427,7 @@ fn retention_and_silence_end_a_subscription_with_a_reason() {
     let mut behind = following(&cluster, &out, &[]);
     let all: Vec<Value> = load(&cluster, &dir.path().join("a"), "200ms").iter().map(reported).collect();
     let has = |count: usize| std::fs::read(&out).unwrap().split(|byte| *byte == b'\n').count() > count;
-    wait_for("the subscriber to be up to date", || has(all.len()).then_some(()));
+    wait_until("the subscriber to be up to date", || has(all.len()));
     signal(&behind, "-STOP");
     let more = load(&cluster, &dir.path().join("b"), "3s");
     let metric = |name: &str| {
@@ -434,8 +435,8 @@ fn retention_and_silence_end_a_subscription_with_a_reason() {
         objects(&status.stdout)[0]["metrics"]["order"][name].clone()
     };
     // If the machine stalled, the subscriber may have been dropped earlier and subscribed again.
-    wait_for("the silent subscriber to be dropped", || {
-        (metric("follower_silent").as_u64() >= Some(1) && metric("followers") == 0).then_some(())
+    wait_until("the silent subscriber to be dropped", || {
+        metric("follower_silent").as_u64() >= Some(1) && metric("followers") == 0
     });
     signal(&behind, "-CONT");
     assert_eq!(wait_for("the subscriber to end", || behind.try_wait().unwrap()).code(), Some(1));

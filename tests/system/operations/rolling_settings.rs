@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::support::load::Load;
-use crate::support::{Cluster, assert_verified, ordain, wait_for};
+use crate::support::{Cluster, assert_verified, ordain, wait_for, wait_until};
 
 /// What each server says in `ordain status --json`, one a line; none while one does not answer.
 fn reports(config: &Path) -> Option<Vec<serde_json::Value>> {
@@ -30,7 +30,7 @@ fn restart_with(cluster: &mut Cluster, id: u8, settings: &[&str]) {
     assert!(cluster.terminate(id).success(), "server {id} did not stop gracefully:\n{}", cluster.log(id));
     cluster.spawn(id, settings);
     let is_safe = |report: &serde_json::Value| report["safe_to_stop"] == true;
-    wait_for(&format!("all to be members with {settings:?} at {id}"), || all_say(cluster, is_safe).then_some(()));
+    wait_until(&format!("all to be members with {settings:?} at {id}"), || all_say(cluster, is_safe));
 }
 
 #[ignore = "long"]
@@ -53,14 +53,14 @@ fn settings_are_changed_server_by_server_under_load() {
     assert_eq!(values(&cluster, KEY), [(old, new), (old, old), (old, old)]);
     restart_with(&mut cluster, 2, &changed);
     restart_with(&mut cluster, 3, &changed);
-    wait_for("the new limits to be in force", || {
+    wait_until("the new limits to be in force", || {
         let is_new = values(&cluster, KEY) == [(new, new); 3] && values(&cluster, "wire.payload") == [(1200, 1200); 3];
-        (is_new && values(&cluster, "ledger.retain_entries") == [(5000, 5000); 3]).then_some(())
+        is_new && values(&cluster, "ledger.retain_entries") == [(5000, 5000); 3]
     });
     // A server that restarts with the old file uses the limits in force, although its own are smaller.
     cluster.kill(2);
     cluster.spawn(2, &[]);
-    wait_for("all to be members", || all_say(&cluster, |report| report["safe_to_stop"] == true).then_some(()));
+    wait_until("all to be members", || all_say(&cluster, |report| report["safe_to_stop"] == true));
     assert_eq!(values(&cluster, KEY), [(new, new), (new, old), (new, new)]);
     client.assert_nothing_lost();
     assert_verified(&[trace]);

@@ -9,7 +9,7 @@ use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
 use crate::support::probes::wait_check;
 use crate::support::releases::{FIRST, FOURTH, THIRD, each_since, only};
 use crate::support::status::{is_safe, metric, wait_status};
-use crate::support::{Cluster, RawClient, assert_verified, ordain, replace, wait_for};
+use crate::support::{Cluster, RawClient, assert_verified, ordain, replace, wait_for, wait_until};
 
 #[ignore = "long"]
 #[test]
@@ -25,7 +25,7 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
     for id in 1..=3 {
         cluster.wait_log(id, "ready: instance");
     }
-    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members", || is_safe(&cluster));
     let traces = [cluster.config().with_file_name("old.trace"), cluster.config().with_file_name("new.trace")];
     let clients: Vec<_> = [old(), ordain()]
         .into_iter()
@@ -40,7 +40,9 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
         replace(&mut cluster, id, ordain(), &[]);
     }
     // After the last upgrade, a server can go back only if the quota of participant ids is off.
-    (1..=3).for_each(|id| replace(&mut cluster, id, ordain(), &["ledger.participants_share=100"]));
+    for id in 1..=3 {
+        replace(&mut cluster, id, ordain(), &["ledger.participants_share=100"]);
+    }
     replace(&mut cluster, 2, old(), &[]);
     replace(&mut cluster, 2, ordain(), &[]);
     for client in clients {
@@ -61,7 +63,7 @@ fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_ou
         let trace = cluster.config().with_file_name("old.trace");
         let load = Load::endless_by(load::command(old(), &cluster, &[]), 500, &trace);
         let order_a_run = |cluster: &Cluster| {
-            wait_for("runs", || cluster.ids().all(|id| metric(cluster, id, "runs_in_force") == 1).then_some(()));
+            wait_until("runs", || cluster.ids().all(|id| metric(cluster, id, "runs_in_force") == 1));
             let to = cluster.client_address(2);
             let run: Vec<_> = (1..=20).map(|tx| (tx, 5_000)).collect();
             RawClient::connect(cluster, "billing", to).order_run(to, &run)
@@ -85,7 +87,7 @@ fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_ou
 
         assert!(cluster.terminate(3).success());
         cluster.spawn_by(old(), 3, &[]);
-        wait_for("a server to say why", || (1..=2).any(|id| cluster.log(id).contains("3 is kept out")).then_some(()));
+        wait_until("a server to say why", || (1..=2).any(|id| cluster.log(id).contains("3 is kept out")));
         wait_check(&cluster, false, 1, &["server 3 has another build", "upgrade it"]);
     });
 }
@@ -114,10 +116,12 @@ fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load() {
             replace(&mut cluster, id, program, &[]);
             wait_all_durable(&cluster);
             assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
-            wait_for("runs", || (metric(&cluster, id, "runs_in_force") == 1).then_some(()));
+            wait_until("runs", || metric(&cluster, id, "runs_in_force") == 1);
             assert_eq!(registry_at(&cluster, Some(id)).cursors().unwrap(), [added]);
         }
-        loads.into_iter().for_each(|load| _ = load.assert_nothing_lost());
+        for load in loads {
+            load.assert_nothing_lost();
+        }
         assert_verified(&traces);
     });
 }
@@ -167,7 +171,9 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load() {
                 assert!(kept.iter().map(|tx| (tx.order, tx.data.to_vec())).eq(sent.iter().cloned()), "server {id}");
             }
         }
-        loads.into_iter().for_each(|load| _ = load.assert_nothing_lost());
+        for load in loads {
+            load.assert_nothing_lost();
+        }
         std::fs::write(&traces[2], lines).unwrap();
         // Histories end with retention, and 1 MiB holds about 2,000 of these transactions.
         assert_verified(&[&traces[..], &["--retained=1500".into()]].concat());

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::retry::until_undisturbed;
 use crate::support::service_manager::Manager;
-use crate::support::{Cluster, ordain, wait_for};
+use crate::support::{Cluster, ordain, wait_until};
 
 /// Halts one thread of a process, and lets the others run.
 fn halt(pid: u32, name: &str) -> i32 {
@@ -73,7 +73,7 @@ fn order_and_watchdog_go_on_while_removed_files_cannot_be_written() {
     let order = ordain().args(["order", "--participants", "1", "--config"]).arg(cluster.config()).output().unwrap();
     go_on(thread);
     assert!(fed > 0 && order.status.success(), "fed {fed} times; {order:?}");
-    wait_for("the instance file", || dir.join("instance").exists().then_some(()));
+    wait_until("the instance file", || dir.join("instance").exists());
 }
 
 #[test]

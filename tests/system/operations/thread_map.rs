@@ -3,7 +3,7 @@ use std::process::Command;
 
 use crate::support::load::Load;
 use crate::support::status::{self, metric};
-use crate::support::{Cluster, RawClient, Reply, ordain, replace, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, replace, wait_until};
 
 fn orders_and_ends(map: &str) -> String {
     let mut cluster = Cluster::start_with(3, &[&format!("engine.map={map}"), "ledger.profile=laptop"]);
@@ -83,9 +83,9 @@ fn egress_encrypts_and_sends_under_load_and_through_a_restart() {
     let trace = cluster.config().with_file_name("load.trace");
     let load = Load::endless(&cluster, 2_000, &trace, &["--data-bytes", "1024"]);
     let burst = ["--data-bytes", "1024", "--rate", "50000", "--duration", "100ms", "--warmup", "0s"];
-    wait_for("each server to hand over", || {
+    wait_until("each server to hand over", || {
         Load::start(&cluster, &burst).report();
-        cluster.ids().all(|id| metric(&cluster, id, "peer_handed_over") > 100).then_some(())
+        cluster.ids().all(|id| metric(&cluster, id, "peer_handed_over") > 100)
     });
     replace(&mut cluster, 3, ordain(), &[]);
     load.assert_nothing_lost();

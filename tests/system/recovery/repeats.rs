@@ -1,7 +1,7 @@
 //! Each step of a restore may be interrupted and repeated, and none gives a number twice.
 use super::site::{Site, TIMEOUT};
 use crate::support::outage::JOURNAL;
-use crate::support::wait_for;
+use crate::support::wait_until;
 use crate::untested::not_tested;
 
 /// A cluster of one that was restored from `early`, has ordered number 2 since, and is stopped.
@@ -98,7 +98,7 @@ fn servers_of_different_restores_say_so_and_can_be_given_one() {
     for id in 1..=3 {
         site.spawn(id);
     }
-    wait_for("the log to say so", || site.servers.log(1).contains("different restores").then_some(()));
+    wait_until("the log to say so", || site.servers.log(1).contains("different restores"));
     site.repeat("ordain status | grep 'different restores'");
     assert!(site.servers.terminate_all(TIMEOUT));
     let others: Vec<_> = said.lines().filter_map(|line| line.strip_prefix("instance ")?.get(..16)).skip(1).collect();

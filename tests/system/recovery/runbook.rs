@@ -9,7 +9,7 @@ use ordain::{
 use super::site::{DATA_LEN, SHARD, Site, TIMEOUT};
 use crate::support::data::data_of;
 use crate::support::outage::JOURNAL;
-use crate::support::{tx_id, wait_for};
+use crate::support::{tx_id, wait_for, wait_until};
 
 const WAIT: Span = Span::millis(20);
 
@@ -61,7 +61,7 @@ fn one_server_survives_without_a_journal() {
     for id in [2, 3] {
         site.spawn(id);
     }
-    wait_for("the loss to be noticed", || site.servers.log(1).contains("is lost").then_some(()));
+    wait_until("the loss to be noticed", || site.servers.log(1).contains("is lost"));
     assert!(site.follow("A server still runs").contains("may lack answered transactions"));
     site.follow("Start the successor");
     assert_eq!(site.send(31..=31), [31]);
@@ -102,7 +102,7 @@ fn load(connector: &Connector, token: RetryToken, placed: &AtomicU64, is_over: &
     let options = || Options { timeout: Span::secs(1), ..Options::default() };
     let mut client = wait_for("a session", || connector.connect(options()).ok());
     let within_quota = placed.load(Ordering::Relaxed) + 2_000;
-    wait_for("the stop", || {
+    wait_until("the stop", || {
         let tx = placed.load(Ordering::Relaxed) + 1;
         if tx <= within_quota
             && let Ok(place) = client.send_with(token, tx_id(tx), &[SHARD], &data_of(tx, DATA_LEN))
@@ -110,7 +110,7 @@ fn load(connector: &Connector, token: RetryToken, placed: &AtomicU64, is_over: &
             assert_eq!(place.order.get(), tx);
             placed.store(tx, Ordering::Relaxed);
         }
-        is_over.load(Ordering::Relaxed).then_some(())
+        is_over.load(Ordering::Relaxed)
     });
 }
 

@@ -6,7 +6,7 @@ use ordain::{Bookmark, OrderError, SendError, Span, SubscriptionError};
 use super::site::{DATA_LEN, SHARD, Site, TIMEOUT};
 use crate::support::data::{data_of, send};
 use crate::support::outage::JOURNAL;
-use crate::support::{tx_id, wait_for};
+use crate::support::{tx_id, wait_for, wait_until};
 
 #[test]
 fn backups_and_successors_flow_through_pipes() {
@@ -48,12 +48,12 @@ fn damage_before_the_last_checkpoint_costs_nothing() {
     site.repeat("ordain participant remove 1");
     let mut client = site.client();
     let mut last = 0;
-    wait_for("a second checkpoint", || {
+    wait_until("a second checkpoint", || {
         for _ in 0..20 {
             last = send(&mut client, last + 1, 1, 1_000).unwrap().order.get();
         }
         let said = site.expect("ordain journal check state-1 --json; true", 0, "");
-        (said.contains("last_order") && !said.contains("\"last_order\":0,")).then_some(())
+        said.contains("last_order") && !said.contains("\"last_order\":0,")
     });
     drop(client);
     assert!(site.servers.terminate_all(TIMEOUT));

@@ -5,7 +5,7 @@ use ordain_keys::aes_mac::is_accelerated;
 
 use crate::support::releases::{FIRST, each_since};
 use crate::support::status::{is_safe, metric};
-use crate::support::{Cluster, RawClient, Reply, ordain, replace, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, replace, wait_until};
 
 /// Orders an entry at server 1 that makes a long datagram by itself.
 fn order_long(cluster: &Cluster, client: &mut RawClient, request: &mut u64) {
@@ -21,13 +21,13 @@ fn with_aes_macs(init: Command) -> (Cluster, RawClient, u64) {
     for id in 1..=3 {
         cluster.spawn(id, &["ledger.participants_share=100", "wire.runs=off"]);
     }
-    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members", || is_safe(&cluster));
     let mut client = RawClient::new(&cluster, "local");
     let mut request = 0;
     client.open(cluster.client_address(1));
-    wait_for("AES MACs, if this processor makes them", || {
+    wait_until("AES MACs, if this processor makes them", || {
         order_long(&cluster, &mut client, &mut request);
-        ((metric(&cluster, 1, "peer_aes_tags") > 0) == is_accelerated()).then_some(())
+        (metric(&cluster, 1, "peer_aes_tags") > 0) == is_accelerated()
     });
     (cluster, client, request)
 }

@@ -17,7 +17,7 @@ use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Opened, Participants, open_clie
 
 use crate::support::releases::{FIRST, each_since};
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Reply, TIMEOUT, ordain, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, TIMEOUT, ordain, tx_id, wait_for, wait_until};
 
 const CALL_TIMEOUT: Span = Span::secs(60);
 
@@ -132,7 +132,7 @@ fn refused_request_gets_no_place_from_a_duplicate_that_the_network_made() {
 /// Sends a request until its answers have told of `all` participants.
 fn wait_for_whole_answer(client: &mut RawClient, to: SocketAddr, datagram: &[u8], request: u64, all: usize) {
     let mut ids = std::collections::BTreeSet::new();
-    wait_for("the whole answer", || {
+    wait_until("the whole answer", || {
         client.send(to, datagram);
         while ids.len() < all
             && client.receive(|_, message| match message {
@@ -142,7 +142,7 @@ fn wait_for_whole_answer(client: &mut RawClient, to: SocketAddr, datagram: &[u8]
                 _ => {}
             })
         {}
-        (ids.len() == all).then_some(())
+        ids.len() == all
     });
 }
 

@@ -10,7 +10,7 @@ use crate::support::load::{self, Load};
 use crate::support::network::{in_own_network, lose};
 use crate::support::releases::{FIRST, FOURTH, THIRD, each_between, each_since};
 use crate::support::status::{self, is_safe, text};
-use crate::support::{Cluster, assert_verified, keep_checking, keys, ordain, probes, replace, wait_for};
+use crate::support::{Cluster, assert_verified, keep_checking, keys, ordain, probes, replace, wait_for, wait_until};
 
 const ON: &[&str] = &["encryption=on"];
 const REQUIRED: &[&str] = &["encryption=required"];
@@ -67,12 +67,12 @@ fn send_and_read(cluster: &Cluster) {
         send(&mut client, number);
     }
     let mut count = 0;
-    wait_for("the subscriber to get all", || {
+    wait_until("the subscriber to get all", || {
         for tx in feed.next_batch(64, Span::millis(100)).unwrap().iter() {
             count += 1;
             assert_eq!((tx.tx, tx.data), (id(count), DATA.repeat(2 * count).as_bytes()));
         }
-        (count == 64).then_some(())
+        count == 64
     });
     // With the instance, a reader needs no exchange before its first query.
     let mut reader = reader(cluster).with_instance(feed.position().instance);
@@ -134,7 +134,7 @@ fn clients_that_were_idle_meanwhile_send_nothing_in_clear() {
 }
 
 fn wait_status(cluster: &Cluster, words: &str) {
-    wait_for(words, || text(&probes::status(cluster, &[], true).stdout).contains(words).then_some(()));
+    wait_until(words, || text(&probes::status(cluster, &[], true).stdout).contains(words));
 }
 
 #[ignore = "long"]
@@ -181,7 +181,7 @@ fn a_server_with_encryption_on_joins_released_ones() {
         for id in 1..=3 {
             cluster.wait_log(id, "ready: instance");
         }
-        wait_for("all to be members", || is_safe(&cluster).then_some(()));
+        wait_until("all to be members", || is_safe(&cluster));
         let load =
             Load::endless_by(load::command(old(), &cluster, &[]), 300, &cluster.config().with_file_name("trace"));
         replace(&mut cluster, 1, ordain(), ON);
@@ -216,10 +216,10 @@ fn released_clients_work_until_it_is_required_and_the_log_names_them() {
             let mut order = old();
             order.args(["order", "--participants", "1", "--timeout", timeout, "--key"]).arg(key);
             order.arg("--config").arg(cluster.config());
-            wait_for("the log to name the client", || {
+            wait_until("the log to name the client", || {
                 let output = order.output().unwrap();
                 assert_eq!(output.status.success(), settings == ON, "{output:?}");
-                cluster.log(1).lines().any(|line| line.contains("billing-7") && line.contains(words)).then_some(())
+                cluster.log(1).lines().any(|line| line.contains("billing-7") && line.contains(words))
             });
         }
     });

@@ -10,7 +10,7 @@ use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, PeerEnvelope, seal_client, seal
 use crate::retry::until_undisturbed;
 use crate::support::load::{Load, has_ordered};
 use crate::support::status::{fresh, of, wait_status};
-use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, keep_checking, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, keep_checking, ordain, wait_for, wait_until};
 
 /// What each ring of the default configuration holds.
 const RING: u64 = 1_024;
@@ -111,7 +111,7 @@ fn receive_buffers_that_run_dry_do_not_silence_a_server() {
     let mut flooder = Flooder::of(&cluster, 1);
     let mut round = 0;
     // A fast server refills buffers while the kernel uses them, so repeat until they have run out.
-    wait_for("the buffers to run dry", || {
+    wait_until("the buffers to run dry", || {
         until_undisturbed(|| {
             round += 1;
             cluster.stop(1);
@@ -123,7 +123,7 @@ fn receive_buffers_that_run_dry_do_not_silence_a_server() {
             assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == round), "{said:?}");
             (took < Span::millis(100), format!("ordering resumed after {took}"))
         });
-        (round >= 5 && of(&cluster, 1)["metrics"]["io.order"]["no_buffers"].as_u64().unwrap() >= 2).then_some(())
+        round >= 5 && of(&cluster, 1)["metrics"]["io.order"]["no_buffers"].as_u64().unwrap() >= 2
     });
     assert_eq!(cluster.terminate(1).code(), Some(0));
     let [dry, rearmed, lost] = ["no_buffers", "rearmed", "kernel_drops"].map(|name| cluster.counted(1, name));
@@ -176,7 +176,7 @@ fn drops_by_the_kernel_show_though_nothing_comes_after_them() {
     assert!(dropped > 100, "{dropped}");
     cluster.signal(1, "-CONT");
     // Its peer port may have lost some meanwhile, too.
-    wait_for("all of them in status", || (of(&cluster, 1)["kernel_drops"].as_u64().unwrap() >= dropped).then_some(()));
+    wait_until("all of them in status", || of(&cluster, 1)["kernel_drops"].as_u64().unwrap() >= dropped);
     assert_eq!(drops_at(to.port()), dropped, "nothing came after");
 }
 
@@ -199,7 +199,7 @@ fn a_noisy_principal_within_capacity_leaves_a_calm_one_its_answers() {
     let noisy = key("noisy");
     let mut noisy = Load::start(&cluster, &["--key", &noisy, "--rate", "2000", "--duration", "60s", "--warmup", "0s"]);
     let ordered = || of(&cluster, 1)["n_ordered"].as_u64().unwrap();
-    wait_for("noise", || (ordered() > 200).then_some(()));
+    wait_until("noise", || ordered() > 200);
     until_undisturbed(|| {
         let before = ordered();
         let calm = ["--key", &calm, "--rate", "100", "--duration", "3s", "--warmup", "0s"];

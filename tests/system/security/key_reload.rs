@@ -12,7 +12,7 @@ use ordain::wire::stop::Stop;
 use crate::support::keys::{REMOTE, assert_refused, assert_served, client, command, expect, has_dropped, load, orders};
 use crate::support::releases::{THIRD, each_between};
 use crate::support::status::{of, wait_status};
-use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, keep_checking, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, keep_checking, ordain, wait_for, wait_until};
 
 const SMALL: &str = "ledger.profile=laptop";
 
@@ -70,7 +70,7 @@ fn a_revoked_subscriber_gets_nothing_more_and_no_reload_brings_its_key_back() {
     assert_served(&cluster, "stolen");
     let mut next = 1;
     // It gets a subscription slot by asking on from where its first page ended.
-    wait_for("a subscriber", || {
+    wait_until("a subscriber", || {
         let from = next;
         thief
             .send(to, &thief.seal(|body| Follow { id: 1, credit: 1_000, from: OrderNo::new(next) }.put(body).unwrap()));
@@ -79,7 +79,7 @@ fn a_revoked_subscriber_gets_nothing_more_and_no_reload_brings_its_key_back() {
                 next += page.records().count() as u64;
             }
         });
-        (is_answered && from > 1).then_some(())
+        is_answered && from > 1
     });
 
     expect(&cluster, "key revoke billing", 0, "revoked the key of billing");
@@ -102,7 +102,8 @@ fn a_bad_key_file_changes_nothing_and_is_named_once() {
     let cluster = Cluster::start_with(1, &[SMALL]);
     let path = file(&cluster, "cluster.key");
     let key = cluster.key_file("billing");
-    let (good, aside) = (fs::read_to_string(&path).unwrap(), file(&cluster, "good.key"));
+    let good = fs::read_to_string(&path).unwrap();
+    let aside = file(&cluster, "good.key");
     fs::rename(&path, &aside).unwrap();
     let write = |text: &str, mode| {
         fs::write(&path, text).unwrap();
@@ -128,7 +129,7 @@ fn a_bad_key_file_changes_nothing_and_is_named_once() {
     }
     cluster.signal(1, "-HUP");
     let check = || command(&cluster, "status --check --config ordain.toml").output().unwrap();
-    wait_for("the server to act on the signal", || (!check().status.success()).then_some(()));
+    wait_until("the server to act on the signal", || !check().status.success());
     expect(&cluster, "status --check", 1, "server 1 has refused its key file");
     fs::rename(&aside, &path).unwrap();
     expect(&cluster, "status --check", 0, "orders");
@@ -208,10 +209,10 @@ fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
     let cluster = Cluster::start_with(3, &[SMALL]);
     expect(&cluster, "keygen --monitor nagios watch", 0, "can only read status");
     let run = |key: &str, words, status, text: &str| {
-        wait_for(&format!("`{words}` to end with {status} and say `{text}`"), || {
+        wait_until(&format!("`{words}` to end with {status} and say `{text}`"), || {
             let output = client(&cluster, key, words).output().unwrap();
             let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-            (output.status.code() == Some(status) && said.contains(text)).then_some(())
+            output.status.code() == Some(status) && said.contains(text)
         });
     };
     run("watch", "status --check", 0, "any one server may be stopped");
@@ -264,9 +265,9 @@ fn an_older_server_gets_no_sighup_drops_a_monitor_and_has_not_diverged() {
         expect(&cluster, "status --check", 0, "any one server may be stopped");
         reload(&cluster, 1, "", 69, "restart it instead");
         let raw = RawClient::new(&cluster, "monitor:nagios");
-        wait_for("the older server to drop a monitor's request", || {
+        wait_until("the older server to drop a monitor's request", || {
             raw.send(cluster.client_address(1), &raw.request(1, 1, &[1], 0));
-            has_dropped(&cluster, "client_tag").then_some(())
+            has_dropped(&cluster, "client_tag")
         });
         assert!(!cluster.has_ended(1));
     });
@@ -277,7 +278,8 @@ fn a_step_keeps_the_previous_file_and_the_owner_and_mode_of_both() {
     let cluster = Cluster::prepare(3, &[]);
     let path = file(&cluster, "cluster.key");
     let previous = file(&cluster, "cluster.key.previous");
-    let _only_root_may = std::os::unix::fs::chown(&path, Some(1234), Some(2345));
+    // Only root may change the owner. Other users test with their own.
+    std::os::unix::fs::chown(&path, Some(1234), Some(2345)).ok();
     let access = |path: &PathBuf| fs::metadata(path).map(|file| (file.uid(), file.gid(), file.mode())).unwrap();
     for (mode, umask, step) in [(0o400, "027", "add"), (0o600, "277", "switch --force")] {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
@@ -331,7 +333,8 @@ fn a_secret_that_is_replaced_behind_its_links_comes_into_force_by_itself() {
 
     let key = dir.join("..2/key");
     for (owner, mode) in [(0, 0o460), (0, 0o444), (1234, 0o440)] {
-        let _only_root_may = std::os::unix::fs::chown(&key, Some(owner), None);
+        // Only root may change the owner. Other users test with their own.
+        std::os::unix::fs::chown(&key, Some(owner), None).ok();
         fs::set_permissions(&key, fs::Permissions::from_mode(mode)).unwrap();
         expect(&cluster, "key reload", 2, "defaultMode: 0440");
     }

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use crate::support::keys::{REMOTE, assert_refused, assert_served, command, expect, has_dropped, load};
 use crate::support::status::wait_status;
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, wait_until};
 
 fn restart(cluster: &mut Cluster, ids: &[u8]) {
     for id in ids.iter().copied() {
@@ -52,7 +52,7 @@ fn the_cluster_key_is_changed_under_load_and_the_old_one_is_refused_afterwards()
 
     cluster.kill(3);
     cluster.spawn(3, &["key=stolen.key", "state_dir=other-{id}"]);
-    wait_for("the servers to refuse one with the old key", || has_dropped(&cluster, "peer_tag").then_some(()));
+    wait_until("the servers to refuse one with the old key", || has_dropped(&cluster, "peer_tag"));
 }
 
 #[ignore = "long"]

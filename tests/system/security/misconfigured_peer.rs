@@ -9,7 +9,7 @@ use ordain::wire::{PeerEnvelope, seal_peer};
 use ordain_server::launch::{Process, serve};
 
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Reply, STEADY, free_ports, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, STEADY, free_ports, ordain, wait_until};
 
 /// A server by a configuration of its own.
 fn impostor(config: &Path, id: u8, log: &Path) -> Process {
@@ -76,9 +76,9 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
         cluster.wait_log(id, "says that it is server 3, which is alive: it is kept out");
     }
     let words = |id| format!("server {id} keeps this process out: another process with this server id is running");
-    wait_for("it to say who keeps it out", || [1, 2].iter().all(|id| said().contains(&words(id))).then_some(()));
+    wait_until("it to say who keeps it out", || [1, 2].iter().all(|id| said().contains(&words(id))));
     assert!(!said().contains("server 3 ready"), "{}", said());
-    wait_for("all three to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true).then_some(()));
+    wait_until("all three to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true));
     assert!(!cluster.log(3).contains("begins anew"), "{}", cluster.log(3));
     let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
     assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 2), "{said:?}");
@@ -106,7 +106,7 @@ fn a_server_that_the_others_do_not_have_is_named_by_both_sides() {
     }
     let said = || fs::read_to_string(&log).unwrap();
     let words = |id| format!("server {id} is configured differently: the number of servers is 5 here and 3 there");
-    wait_for("it to name all three", || (1..=3).all(|id| said().contains(&words(id))).then_some(()));
+    wait_until("it to name all three", || (1..=3).all(|id| said().contains(&words(id))));
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
     assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Reply::Ordered { .. }));
 }

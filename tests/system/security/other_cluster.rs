@@ -7,7 +7,7 @@ use ordain::{Choice, Client, Identity, Options, OrderError, QueryError, Reader};
 use serde_json::Value;
 
 use crate::support::status::of;
-use crate::support::{Cluster, STEADY, ordain, tx_id, wait_for};
+use crate::support::{Cluster, STEADY, ordain, tx_id, wait_for, wait_until};
 
 const SETTINGS: &[&str] = &["ledger.profile=laptop", STEADY];
 const TIMEOUT: Span = Span::secs(20);
@@ -87,9 +87,9 @@ fn programs_order_and_read_only_their_own_instance() {
             let place = client.order(tx_id(100 * number + step), &[NodeId::new(1)], 0).unwrap();
             assert_eq!((place.instance, place.order.get()), (own, 10 * (number - 1) + step + 1));
         }
-        wait_for("the foreign server to be named", || {
+        wait_until("the foreign server to be named", || {
             client.order(tx_id(100 * number), &[NodeId::new(1)], 0).unwrap();
-            client.other_instances().eq([(third, other)]).then_some(())
+            client.other_instances().eq([(third, other)])
         });
     }
     let mut reader = Reader::new(two.addresses(), None, TIMEOUT).unwrap();

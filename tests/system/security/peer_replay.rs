@@ -13,7 +13,7 @@ use ordain::wire::peer::{Exists, Hello, Join, PeerMessage, Pledge, Prepare, Snap
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Features, Kind, open_peer, seal_peer_with};
 
 use crate::support::status::{fresh, metric, of, wait_all_safe};
-use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, wait_for, wait_until};
 
 const SMALL: [&str; 1] = ["ledger.profile=laptop"];
 /// Where an envelope has its kind, and the index of a sending server.
@@ -185,17 +185,19 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
     let mut play_until = |what: &str, is_done: &dyn Fn() -> bool| {
         let mut left = tape.len();
         let step = tape.len().div_ceil(500);
-        wait_for(what, || {
+        wait_until(what, || {
             for (_, datagram) in all.by_ref().take(step).chain(rare.next()) {
                 replayer.send(datagram, &ports);
             }
             left = left.saturating_sub(step);
-            (left == 0 && is_done()).then_some(())
+            left == 0 && is_done()
         });
     };
     // Without failure handling no stall of this machine changes the configuration, so every change would be the
     // replayer's doing.
-    [2, 3].into_iter().for_each(|id| cluster.spawn(id, &["insurance.mode=off"]));
+    for id in [2, 3] {
+        cluster.spawn(id, &["insurance.mode=off"]);
+    }
     play_until("two servers that hear nothing else", &|| [2, 3].iter().all(|id| !cluster.log(*id).is_empty()));
     cluster.spawn(1, &["insurance.mode=off"]);
     play_until("the new instance", &|| (1..=3).all(|id| cluster.log(id).contains("ready: instance")));
@@ -210,7 +212,7 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
 
     for id in 1..=3 {
         assert_eq!(order(&cluster, cluster.client_address(id), 100 + u64::from(id)), u64::from(id));
-        wait_for("replays among the metrics", || (metric(&cluster, id, "peer_stale") > 100).then_some(()));
+        wait_until("replays among the metrics", || metric(&cluster, id, "peer_stale") > 100);
         let status = fresh(&cluster, id);
         let log = cluster.log(id);
         assert_eq!((&status["state"], &status["epoch"]), (&"member".into(), &0.into()), "{log}");
@@ -236,7 +238,7 @@ fn clock_answers_each_question_of_this_instance_once() {
     let key = cluster.key().peer();
     recorder.start(&mut cluster, &[]);
     let before = metric(&cluster, 1, "peer_stale");
-    wait_for("replays to be refused", || {
+    wait_until("replays to be refused", || {
         for (_, datagram) in
             recorder.tape().iter().rev().filter(|(_, it)| it[ENVELOPE_LEN] == DelayRequest::KIND).take(20)
         {
@@ -244,7 +246,7 @@ fn clock_answers_each_question_of_this_instance_once() {
                 drop(replayer.send_to(datagram, cluster.peer_address(id)));
             }
         }
-        (metric(&cluster, 1, "peer_stale") > before + 300).then_some(())
+        metric(&cluster, 1, "peer_stale") > before + 300
     });
     let mut answered = BTreeSet::new();
     for (_, datagram) in recorder.tape().into_iter().filter(|(_, it)| it[KIND] != KIND_PEER_AES) {
@@ -259,7 +261,7 @@ fn clock_answers_each_question_of_this_instance_once() {
 /// Server 3 says so, joins again, and has the whole order.
 fn begins_anew(cluster: &Cluster, words: &str) {
     cluster.wait_log(3, words);
-    wait_for("its snapshot", || (metric(cluster, 3, "snapshots_taken") > 0).then_some(()));
+    wait_until("its snapshot", || metric(cluster, 3, "snapshots_taken") > 0);
     wait_all_safe(cluster);
     assert_eq!([2, 1].map(|tx| order(cluster, cluster.client_address(3), tx)), [2, 1]);
 }

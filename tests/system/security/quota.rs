@@ -3,7 +3,7 @@ use ordain::client::gate::{Participant, Place};
 use ordain::types::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal};
 
 use crate::support::status::is_safe;
-use crate::support::{Cluster, RawClient, Reply, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, tx_id, wait_for, wait_until};
 
 /// A session, and the number of its last request.
 struct Session(RawClient, u64);
@@ -35,7 +35,7 @@ fn a_greedy_principal_leaves_participant_ids_and_sessions_for_the_others() {
     let mut greedy = Session::open(&cluster, "greedy");
     let mut modest = Session::open(&cluster, "modest");
     // The quota starts at a server once it has heard the others.
-    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members", || is_safe(&cluster));
     assert_eq!(modest.order(&cluster, 1, &[1_000]), Ok(1));
     for (id, server) in (0..100).zip((1..=3).cycle()) {
         let expected = if id < 80 { Ok(1) } else { Err(Refusal::ParticipantsFull) };
@@ -48,7 +48,7 @@ fn a_greedy_principal_leaves_participant_ids_and_sessions_for_the_others() {
     // A restarted server has the counts from its snapshot.
     cluster.kill(3);
     cluster.spawn(3, &[]);
-    wait_for("all to be members again", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members again", || is_safe(&cluster));
     assert_eq!(greedy.order(&cluster, 3, &[500]), Err(Refusal::ParticipantsFull));
     assert_eq!(greedy.order(&cluster, 3, &[1_000]), Ok(2));
     assert_eq!(modest.order(&cluster, 3, &[1_001, 1_002, 0]), Ok(1));
@@ -64,13 +64,15 @@ fn idle_ids_are_forgotten_when_ids_run_short() {
         "ledger.retain_parts=1000",
     ];
     let cluster = Cluster::start_with(3, &limits);
-    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    wait_until("all to be members", || is_safe(&cluster));
     let mut session = Session::open(&cluster, "bank");
     let ids: Vec<u32> = (0..80).collect();
     let (idle, busy) = ids.split_at(30);
     assert_eq!(session.order(&cluster, 1, idle), Ok(1));
     // These push the first record out of retention.
-    (1..=21).for_each(|seq| assert_eq!(session.order(&cluster, 1, busy), Ok(seq)));
+    for seq in 1..=21 {
+        assert_eq!(session.order(&cluster, 1, busy), Ok(seq));
+    }
     assert_eq!(session.order(&cluster, 1, &[500]), Err(Refusal::ParticipantsFull));
     assert_eq!(wait_for("a free id", || session.order(&cluster, 1, &[500]).ok()), 1);
     cluster.wait_log(2, "30 idle participants were forgotten");

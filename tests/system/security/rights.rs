@@ -7,7 +7,7 @@ use ordain::{
 
 use crate::support::data::{connect, registry_at, send, servers};
 use crate::support::keys::{REMOTE, assert_refused, assert_served, command, expect};
-use crate::support::{Cluster, STEADY, wait_for};
+use crate::support::{Cluster, STEADY, wait_for, wait_until};
 
 const SMALL: &str = "ledger.profile=laptop";
 const ONE: NodeId = NodeId::new(1);
@@ -106,9 +106,9 @@ fn a_server_with_an_empty_disk_and_an_older_key_file_learns_the_revocation() {
     cluster.wait_log(3, "this server has learnt them");
     cluster.wait_log(3, "keys reloaded");
     assert_refused(&cluster, "stolen");
-    wait_for("the check to fail for the key file", || {
+    wait_until("the check to fail for the key file", || {
         let check = command(&cluster, &format!("status --check --config ordain.toml {REMOTE}")).output().unwrap();
-        (!check.status.success() && format!("{check:?}").contains("server 3 has refused its key file")).then_some(())
+        !check.status.success() && format!("{check:?}").contains("server 3 has refused its key file")
     });
 }
 
@@ -177,7 +177,7 @@ fn a_revocation_outlives_restarts_with_an_older_key_file() {
     expect(&cluster, "status --check", 1, "has refused its key file");
 
     expect(&cluster, "key reload --force", 0, "");
-    wait_for("the file to follow", || (!fs::read_to_string(&file).unwrap().contains("billing")).then_some(()));
+    wait_until("the file to follow", || !fs::read_to_string(&file).unwrap().contains("billing"));
     assert_served(&cluster, "stolen");
 }
 

@@ -10,7 +10,7 @@ use ordain::{
 };
 
 use crate::support::data::{connect, registry_at, servers};
-use crate::support::{Cluster, STEADY, tx_id, wait_for};
+use crate::support::{Cluster, STEADY, tx_id, wait_for, wait_until};
 
 pub(super) const ONE: NodeId = NodeId::new(1);
 pub(super) const TWO: NodeId = NodeId::new(2);
@@ -140,7 +140,7 @@ pub(super) fn run(
 impl Running {
     pub(super) fn stopped(mut self) -> ServeError {
         let thread = self.thread.take().unwrap();
-        wait_for("the replica to stop", || thread.is_finished().then_some(()));
+        wait_until("the replica to stop", || thread.is_finished());
         thread.join().unwrap().unwrap_err()
     }
 }
@@ -161,7 +161,7 @@ pub(super) fn cursor(cluster: &Cluster, name: &str) -> Option<u64> {
 }
 
 pub(super) fn await_cursor(cluster: &Cluster, name: &str, expected: Option<u64>) {
-    wait_for(name, || (cursor(cluster, name) == expected).then_some(()));
+    wait_until(name, || cursor(cluster, name) == expected);
 }
 
 /// Pushes all ids, and all that no cursor keeps, out of the servers' memory.

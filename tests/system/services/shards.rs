@@ -6,7 +6,7 @@ use super::replica::{
     start_cluster,
 };
 use crate::support::data::{connect, servers};
-use crate::support::{Cluster, tx_id, wait_for};
+use crate::support::{Cluster, tx_id, wait_until};
 
 const BOTH: [NodeId; 2] = [ONE, TWO];
 
@@ -137,9 +137,7 @@ fn the_operator_ends_the_wait_for_a_shard_that_has_never_run() {
     let _one = start(&cluster, ONE, "one", &disks[0], &BOTH);
     connect(&cluster, "alice").send(tx_id(1), &BOTH, b"pay").unwrap();
     let mut votes = connector.subscribe(Some(NodeId::new(4_250_000_002)), ordain::Bookmark::START).unwrap();
-    wait_for("the hello and the yes", || {
-        (votes.next_batch(2, Span::millis(20)).unwrap().position().seq.get() >= 2).then_some(())
-    });
+    wait_until("the hello and the yes", || votes.next_batch(2, Span::millis(20)).unwrap().position().seq.get() >= 2);
     connector.fail_call(ONE, ParticipantSeq::new(1), "no such shard", Span::secs(60)).unwrap();
     assert_eq!(disks[0].balance_after(1), 0);
     let _two = start(&cluster, TWO, "two", &disks[1], &BOTH);

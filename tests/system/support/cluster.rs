@@ -9,7 +9,7 @@ use ordain::wire::auth::ClusterKey;
 use ordain_server::launch::{Ports, Servers, serve};
 
 use super::status::{fresh, is_safe, of, wait_status};
-use super::{TIMEOUT, keep_checking, ordain, poll_until, wait_for};
+use super::{TIMEOUT, keep_checking, ordain, poll_until, wait_for, wait_until};
 use crate::counted::assert_is_counter;
 use crate::hosts::Host;
 use crate::network_namespace::Links;
@@ -23,8 +23,7 @@ pub(crate) const NO_ARCHIVE: &str = "archive.size=0";
 pub(crate) const UNLIMITED: &str = "flow.enabled=false";
 
 /// A cluster of real processes; they end with it. They use the loopback, unless `ORDAIN_TEST_PATH` is `af_xdp`.
-/// With `ORDAIN_TEST_PAGE_CACHE` set, their disks refuse direct writes.
-/// Any other value of that is their `engine.path`.
+/// Any other value of that is their `engine.path`. With `ORDAIN_TEST_PAGE_CACHE` set, their disks refuse direct writes.
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
     ports: Ports,
@@ -201,7 +200,7 @@ impl Cluster {
 
     #[track_caller]
     pub(crate) fn wait_log(&self, id: u8, text: &str) {
-        let found = poll_until(|| self.log(id).contains(text).then_some(()));
+        let found = poll_until(|| self.log(id).find(text));
         assert!(found.is_some(), "waited {TIMEOUT:?} for `{text}` in the log of server {id}:\n{}", self.log(id));
     }
 
@@ -240,7 +239,7 @@ impl Cluster {
             let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
             stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('T'))
         };
-        wait_for("every thread to stop", || fs::read_dir(&tasks).unwrap().flatten().all(stopped).then_some(()));
+        wait_until("every thread to stop", || fs::read_dir(&tasks).unwrap().flatten().all(stopped));
     }
 
     /// Like [`Cluster::stop`], and waits until a new entry would need that server. Its last promise lies ahead of a clock
@@ -250,7 +249,9 @@ impl Cluster {
         let apart = Span::new(self.ids().map(error_of).sum());
         self.stop(id);
         keep_checking(apart, || ());
-        self.ids().filter(|other| *other != id).for_each(|other| _ = fresh(self, other));
+        for other in self.ids().filter(|other| *other != id) {
+            fresh(self, other);
+        }
     }
 
     /// Sends SIGKILL and waits for the exit.
@@ -317,5 +318,5 @@ impl Drop for Cluster {
 pub(crate) fn replace(cluster: &mut Cluster, id: u8, by: Command, settings: &[&str]) {
     assert!(cluster.terminate(id).success(), "server {id} did not stop gracefully:\n{}", cluster.log(id));
     cluster.spawn_by(by, id, settings);
-    wait_for("all to be members again", || is_safe(cluster).then_some(()));
+    wait_until("all to be members again", || is_safe(cluster));
 }

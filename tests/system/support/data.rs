@@ -2,7 +2,7 @@
 use ordain::wire::records::Lookup;
 use ordain::{Client, Identity, NodeId, Options, OrderNo, Place, Reader, Registry, SendError, ServerId, Span};
 
-use super::{Cluster, tx_id, wait_for};
+use super::{Cluster, tx_id, wait_until};
 
 const TIMEOUT: Span = Span::secs(60);
 
@@ -40,12 +40,12 @@ pub(crate) fn assert_holds(cluster: &Cluster, id: u8, lens: &[usize]) {
     let server = ServerId::from_index(usize::from(id) - 1);
     let mut reader = Reader::new(servers(cluster, "local"), server, TIMEOUT).unwrap();
     let mut next = 1;
-    wait_for("all transactions to be read", || {
+    wait_until("all transactions to be read", || {
         let (batch, _) = reader.read(Lookup::Order(OrderNo::new(next)), 1_000).unwrap();
         for (tx, len) in batch.iter().zip(&lens[usize::try_from(next).unwrap() - 1..]) {
             assert_eq!((tx.order.get(), tx.tx, tx.data), (next, tx_id(next), &data_of(next, *len)[..]), "server {id}");
             next += 1;
         }
-        (next > lens.len() as u64).then_some(())
+        next > lens.len() as u64
     });
 }

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use super::load::Load;
-use super::{Cluster, ordain, wait_for};
+use super::{Cluster, ordain, wait_until};
 
 /// Hides the stats files from a command, so that it asks the servers as it does from another host.
 pub(crate) const REMOTE: &str = "--set state_dir=elsewhere-{id}";
@@ -19,11 +19,11 @@ pub(crate) fn command(cluster: &Cluster, words: &str) -> Command {
 /// servers can miss one on a stalled machine.
 #[track_caller]
 pub(crate) fn expect(cluster: &Cluster, words: &str, status: i32, text: &str) {
-    wait_for(&format!("`{words}` to end with {status} and say `{text}`"), || {
+    wait_until(&format!("`{words}` to end with {status} and say `{text}`"), || {
         let output = command(cluster, words).args(["--config", "ordain.toml"]).output().unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(status == 0 || !output.status.success(), "`{words}` was not refused: {said}");
-        (output.status.code() == Some(status) && said.contains(text)).then_some(())
+        output.status.code() == Some(status) && said.contains(text)
     });
 }
 
@@ -37,14 +37,14 @@ pub(crate) fn orders(cluster: &Cluster, key: &str) -> bool {
 }
 
 pub(crate) fn assert_served(cluster: &Cluster, key: &str) {
-    wait_for("a place", || orders(cluster, key).then_some(()));
+    wait_until("a place", || orders(cluster, key));
 }
 
 /// The client gets no place, and the reason is its key.
 pub(crate) fn assert_refused(cluster: &Cluster, key: &str) {
-    wait_for("a server to drop the client's datagrams", || {
+    wait_until("a server to drop the client's datagrams", || {
         assert!(!orders(cluster, key), "{key} still orders");
-        has_dropped(cluster, "client_tag").then_some(())
+        has_dropped(cluster, "client_tag")
     });
 }
 

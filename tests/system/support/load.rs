@@ -9,7 +9,7 @@ use ordain::engine::clock;
 use ordain::types::{LocalTime, Span};
 use serde_json::Value;
 
-use super::{Cluster, ordain, wait_for};
+use super::{Cluster, ordain, wait_for, wait_until};
 use crate::retry::until_undisturbed;
 
 /// Service is judged in slices of this length.
@@ -164,10 +164,10 @@ impl Service {
         trace.seek(SeekFrom::End(-1)).unwrap();
         let from = clock::monotonic();
         let due = rate * SLICE.get() / Span::secs(1).get();
-        wait_for("a line of the trace to end", || {
+        wait_until("a line of the trace to end", || {
             let mut rest = String::new();
             trace.read_line(&mut rest).unwrap();
-            rest.ends_with('\n').then_some(())
+            rest.ends_with('\n')
         });
         Self { trace, text: String::new(), from, due, ordered: Default::default(), read_until: from }
     }
@@ -184,9 +184,9 @@ impl Service {
         let least = self.due * SERVED / 100;
         // The last requests of a slice have another slice to be answered.
         let answered_by = self.from.plus(Span::new((slice as u64 + 2) * SLICE.get()));
-        wait_for("requests to end, with or without an answer", || {
+        wait_until("requests to end, with or without an answer", || {
             self.read();
-            (self.ordered[slice] >= least || self.read_until >= answered_by).then_some(())
+            self.ordered[slice] >= least || self.read_until >= answered_by
         });
         self.ordered[slice] >= least
     }

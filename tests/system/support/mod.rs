@@ -29,7 +29,7 @@ use std::process::Command;
 pub(crate) use cluster::{Cluster, NO_ARCHIVE, STEADY, UNLIMITED, free_ports, replace};
 pub(crate) use ordain_server::launch::Process as Running;
 pub(crate) use raw_client::{RawClient, Reply, tx_id};
-pub(crate) use wait::{TIMEOUT, keep_checking, poll_until, wait_for};
+pub(crate) use wait::{TIMEOUT, keep_checking, poll_until, wait_for, wait_until};
 
 /// This build's program, or the one whose absolute path is in `ORDAIN_TEST_PROGRAM`, such as the build that ships.
 pub(crate) fn ordain() -> Command {

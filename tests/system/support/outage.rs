@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::load::Load;
 use super::status::{file, objects, text, wait_status};
-use super::{Cluster, ordain, wait_for};
+use super::{Cluster, ordain, wait_for, wait_until};
 
 pub(crate) const JOURNAL: &str = "journal.on=true";
 /// A small ledger and journal, so that a second of load takes several checkpoints and reuses files.
@@ -102,7 +102,7 @@ impl Clients {
             servers.iter().filter_map(|server| server["n_ordered"].as_u64()).fold(self.last, u64::max)
         };
         let wanted = ordered() + count;
-        wait_for("the load to be ordered", || (ordered() >= wanted).then_some(()));
+        wait_until("the load to be ordered", || ordered() >= wanted);
     }
 
     /// Runs `outage` under load, directly after an answer. Checks that a retry then gets the same answer.

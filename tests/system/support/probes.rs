@@ -5,7 +5,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use super::status::text;
-use super::{Cluster, ordain, wait_for};
+use super::{Cluster, ordain, wait_for, wait_until};
 
 /// Runs `ordain status` for a whole cluster; with `is_remote`, without access to its stats files.
 pub(crate) fn status(cluster: &Cluster, words: &[&str], is_remote: bool) -> Output {
@@ -28,9 +28,9 @@ pub(crate) fn check(cluster: &Cluster, is_remote: bool) -> (i32, String) {
 /// Waits until `status --check` ends with `code` and says all of `words`.
 #[track_caller]
 pub(crate) fn wait_check(cluster: &Cluster, is_remote: bool, code: i32, words: &[&str]) {
-    wait_for(&format!("the check to end with {code} and say {words:?}"), || {
+    wait_until(&format!("the check to end with {code} and say {words:?}"), || {
         let (ended, line) = check(cluster, is_remote);
-        (ended == code && words.iter().all(|words| line.contains(words))).then_some(())
+        ended == code && words.iter().all(|words| line.contains(words))
     });
 }
 

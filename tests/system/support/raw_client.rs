@@ -9,7 +9,7 @@ use ordain::wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, OVERHEAD, Opened, Participants, open_server, seal_client,
 };
 
-use super::{Cluster, wait_for};
+use super::{Cluster, wait_for, wait_until};
 
 /// A transaction's id from a small number.
 pub(crate) fn tx_id(number: u64) -> TxId {
@@ -49,16 +49,18 @@ impl RawClient {
             }
         });
         let mut outcomes = std::collections::BTreeMap::new();
-        wait_for("all outcomes", || {
+        wait_until("all outcomes", || {
             self.send(to, &datagram);
             while self.receive(|_, message| match message {
-                ToClient::Answer(answer) => _ = outcomes.insert(answer.head().request, Ok(answer.head().order.get())),
+                ToClient::Answer(answer) => {
+                    outcomes.insert(answer.head().request, Ok(answer.head().order.get()));
+                }
                 ToClient::Refused(refused) if refused.is_final => {
                     _ = outcomes.insert(refused.request, Err(refused.reason))
                 }
                 _ => {}
             }) {}
-            (outcomes.len() == run.len()).then_some(())
+            outcomes.len() == run.len()
         });
         outcomes.into_values().collect()
     }

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 
 use super::network::{in_own_network, run};
-use super::{Cluster, ordain, wait_for};
+use super::{Cluster, ordain, wait_until};
 
 /// The host of the clients.
 pub(crate) const CLIENT: u8 = 4;
@@ -54,7 +54,7 @@ impl Routed {
             let holder = Command::new("unshare").args(["-n", "-m", "cat"]).stdin(Stdio::piped()).spawn().unwrap();
             let pid = holder.id();
             made.holders.push(holder);
-            wait_for("a host", || (fs::read_to_string(format!("/proc/{pid}/comm")).unwrap() == "cat\n").then_some(()));
+            wait_until("a host", || fs::read_to_string(format!("/proc/{pid}/comm")).unwrap() == "cat\n");
             made.name(n, |_| String::new());
             made.sh(n, &format!("{no_dad}; mount --bind {} /etc/hosts", made.names_of(n).display()));
             made.sh(n, "mount --bind /dev/null /etc/resolv.conf");
@@ -157,7 +157,7 @@ impl Routed {
     /// Waits until `status` on a host hears all three servers and finds them well.
     pub(crate) fn wait_well(&self, host: u8) {
         let is_well = || self.client(host, ordain(), "status --check").output().unwrap().status.success();
-        wait_for("status to find the cluster well", || is_well().then_some(()));
+        wait_until("status to find the cluster well", is_well);
     }
 
     /// The report of a short load, whose requests, frames and answers are long.
@@ -172,6 +172,8 @@ impl Routed {
 impl Drop for Routed {
     fn drop(&mut self) {
         // Waiting closes the input first.
-        self.holders.iter_mut().for_each(|holder| drop(holder.wait()));
+        for holder in self.holders.iter_mut() {
+            drop(holder.wait());
+        }
     }
 }

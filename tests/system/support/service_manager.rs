@@ -2,7 +2,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
-use super::{ordain, wait_for};
+use super::{ordain, wait_until};
 
 /// A service manager's socket, and all that came so far.
 pub(crate) struct Manager {
@@ -37,7 +37,7 @@ impl Manager {
 
     #[track_caller]
     pub(crate) fn wait(&mut self, what: &str) {
-        wait_for(what, || self.hears(what).then_some(()));
+        wait_until(what, || self.hears(what));
     }
 
     /// How often `what` comes within a few periods of the watchdog.

@@ -4,7 +4,7 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use super::{Cluster, ordain, poll_until, wait_for};
+use super::{Cluster, ordain, poll_until, wait_until};
 
 pub(crate) fn file(cluster: &Cluster, id: u8) -> PathBuf {
     cluster.config().with_file_name(format!("state-{id}/server-{id}.stats"))
@@ -42,7 +42,7 @@ pub(crate) fn wait_status(cluster: &Cluster, id: u8, condition: impl Fn(&Value) 
 #[track_caller]
 pub(crate) fn wait_all_safe(cluster: &Cluster) {
     let is_whole = || cluster.ids().all(|id| of(cluster, id)["safe_to_stop"] == true);
-    wait_for("all servers to be members", || is_whole().then_some(()));
+    wait_until("all servers to be members", is_whole);
 }
 
 /// A status that includes all that the server did before this call.

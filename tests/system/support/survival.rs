@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::load::Load;
 use super::status::{fresh, metric, of, wait_all_safe};
-use super::{Cluster, assert_verified, wait_for};
+use super::{Cluster, assert_verified, wait_for, wait_until};
 
 /// Transactions that make 2 MiB of frames: each has 64 participants.
 pub(crate) const TWO_MIB: u64 = 8_000;
@@ -51,11 +51,11 @@ impl Survival {
     /// Waits for `condition`, and fails as soon as an invariant is broken.
     #[track_caller]
     pub(crate) fn wait_for(&self, what: &str, mut condition: impl FnMut(&Cluster) -> bool) {
-        wait_for(what, || {
+        wait_until(what, || {
             for id in self.cluster.ids() {
                 self.assert_intact(id);
             }
-            condition(&self.cluster).then_some(())
+            condition(&self.cluster)
         });
     }
 

@@ -13,6 +13,12 @@ pub(crate) fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T
     poll_until(condition).unwrap_or_else(|| panic!("waited {TIMEOUT:?} for {what}"))
 }
 
+/// Waits until `condition` holds.
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(what, || if condition() { Some(()) } else { None });
+}
+
 #[expect(clippy::disallowed_methods, reason = "a pause between two checks of a condition, with a deadline")]
 pub(crate) fn poll_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + TIMEOUT;
@@ -28,8 +34,8 @@ pub(crate) fn poll_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<
 /// Runs `check` again and again for this long, for what must stay as it is.
 pub(crate) fn keep_checking(long: Span, mut check: impl FnMut()) {
     let until = clock::monotonic().plus(long);
-    wait_for("the time to pass", || {
+    wait_until("the time to pass", || {
         check();
-        (clock::monotonic() >= until).then_some(())
+        clock::monotonic() >= until
     });
 }

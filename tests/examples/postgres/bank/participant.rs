@@ -15,7 +15,7 @@ use tokio::task::{JoinSet, yield_now};
 
 use super::Result;
 use super::outcomes::{CREDITED, DEBITED, VERDICT, encode, is_paid};
-use super::store::{Entry, Key, Rows, Side, Store};
+use super::store::{Entry, Key, Progress, Rows, Side, Store};
 use super::transfer::{Transfer, shard_of};
 
 pub(crate) struct Settings {
@@ -40,14 +40,16 @@ struct Shard {
     balances: RefCell<HashMap<u32, oneshot::Receiver<i64>>>,
 }
 
-pub(crate) async fn run(Settings { me, cluster, database, tellers }: Settings) -> Result<()> {
+pub(crate) async fn run(settings: Settings) -> Result<()> {
+    let Settings { me, cluster, database, tellers } = settings;
     let (store, mut saved) = Store::open(&database).await?;
     let waiting = take(&mut saved.entries);
-    let (bookmark, stored) = saved.progress;
+    let balances = take(&mut saved.balances);
+    let Progress { bookmark, order: stored } = saved.progress;
     let shard = Rc::new(Shard {
         store,
         outcomes: cluster.outcomes(Some(me))?.into_async()?,
-        balances: RefCell::new(take(&mut saved.balances).into_iter().map(|(id, sum)| (id, known(sum))).collect()),
+        balances: RefCell::new(balances.into_iter().map(|(id, sum)| (id, known(sum))).collect()),
         changes: RefCell::new(saved),
         decided: Notify::new(),
         stored: Cell::new(stored),
@@ -68,15 +70,17 @@ pub(crate) async fn run(Settings { me, cluster, database, tellers }: Settings) -
             batch = feed.next_batch(1000) => {
                 let batch = batch?;
                 for tx in batch.iter() {
-                    shard.changes.borrow_mut().progress = (tx.bookmark(), tx.order);
+                    shard.changes.borrow_mut().progress = Progress { bookmark: tx.bookmark(), order: tx.order };
                     let Some(transfer) = Transfer::decode(&tx, &tellers) else {
-                        (VERDICT..=CREDITED).try_for_each(|n| shard.outcomes.give(&tx.ticket(), n, b"skipped"))?;
+                        for number in [VERDICT, DEBITED, CREDITED] {
+                            shard.outcomes.give(&tx.ticket(), number, b"skipped")?;
+                        }
                         continue;
                     };
                     for (side, account) in [(Side::Debit, transfer.from), (Side::Credit, transfer.to)] {
                         if shard_of(account) == me {
                             let entry = Entry { transfer, ticket: tx.ticket(), paid: None };
-                            tasks.spawn_local(shard.enter((tx.order, side), entry));
+                            tasks.spawn_local(shard.enter(Key { order: tx.order, side }, entry));
                         }
                     }
                 }
@@ -97,16 +101,20 @@ impl Shard {
     /// Queues an entry behind the earlier ones of its account. Returns the task that decides it.
     fn enter(self: &Rc<Self>, key: Key, entry: Entry) -> impl Future<Output = Result<()>> + use<> {
         let shard = Rc::clone(self);
-        let (_, side) = key;
         let transfer = entry.transfer;
         let amount = i64::from(transfer.amount);
-        let (account, change) = if side == Side::Debit { (transfer.from, -amount) } else { (transfer.to, amount) };
+        let (account, change) = match key.side {
+            Side::Debit => (transfer.from, -amount),
+            Side::Credit => (transfer.to, amount),
+        };
         let (pass_on, after) = oneshot::channel();
-        let before = shard.balances.borrow_mut().insert(account, after).unwrap_or_else(|| known(0));
+        let previous = shard.balances.borrow_mut().insert(account, after);
+        // An account that was never used has 0.
+        let before = previous.unwrap_or_else(|| known(0));
         shard.changes.borrow_mut().entries.insert(key, entry.clone());
         shard.open.borrow_mut().insert(key);
         async move {
-            let (paid, balance) = match side {
+            let (paid, balance) = match key.side {
                 Side::Debit => {
                     let balance = before.await?;
                     // The verdict need not be committed: after a crash, this shard comes to the same one again.
@@ -114,8 +122,9 @@ impl Shard {
                     (balance >= amount, balance)
                 }
                 Side::Credit => {
-                    let verdict = is_paid(&shard.outcomes, &entry.ticket, shard_of(transfer.from), VERDICT);
-                    (verdict.await?, before.await?)
+                    let paid = is_paid(&shard.outcomes, &entry.ticket, shard_of(transfer.from), VERDICT).await?;
+                    let balance = before.await?;
+                    (paid, balance)
                 }
             };
             let balance = if paid { balance + change } else { balance };
@@ -141,25 +150,37 @@ impl Shard {
             // A verdict is usually on its way. Waiting for it saves a commit, and writing its entry twice.
             tokio::time::timeout(Duration::from_millis(1), verdicts).await.ok();
             let rows = self.changes.borrow_mut().take();
-            if rows.entries.is_empty() && rows.progress.0 == *committed.borrow() && self.store.is_connected() {
+            let is_unchanged = rows.entries.is_empty() && rows.progress.bookmark == *committed.borrow();
+            // Without a connection the commit fails, so that an idle shard also notices the loss of its database.
+            if is_unchanged && self.store.is_connected() {
                 continue;
             }
             self.store.commit(&rows).await?;
-            committed.send_replace(rows.progress.0);
-            self.stored.set(rows.progress.1);
-            self.outcomes.give_all(rows.entries.iter().filter_map(|(key, entry)| {
-                let outcome = encode(entry.paid?);
-                self.open.borrow_mut().remove(key);
-                Some((&entry.ticket, if key.1 == Side::Debit { DEBITED } else { CREDITED }, outcome))
-            }))?;
+            committed.send_replace(rows.progress.bookmark);
+            self.stored.set(rows.progress.order);
+            self.announce(&rows)?;
         }
+    }
+
+    /// Gives the outcomes of the decided entries among these committed rows.
+    fn announce(&self, rows: &Rows) -> Result<()> {
+        let mut outcomes = Vec::new();
+        for (key, entry) in &rows.entries {
+            let Some(paid) = entry.paid else { continue };
+            self.open.borrow_mut().remove(key);
+            let number = if key.side == Side::Debit { DEBITED } else { CREDITED };
+            outcomes.push((&entry.ticket, number, encode(paid)));
+        }
+        self.outcomes.give_all(outcomes)?;
+        Ok(())
     }
 
     /// Gives older outcomes again, from the database.
     async fn keep_answering(self: Rc<Self>) -> Result<()> {
         loop {
             let question = self.outcomes.next_question().await?;
-            let key = (question.order, if question.number == CREDITED { Side::Credit } else { Side::Debit });
+            let side = if question.number == CREDITED { Side::Credit } else { Side::Debit };
+            let key = Key { order: question.order, side };
             if question.order > self.stored.get() {
                 // This transfer and all later transfers are uncommitted. Each gives its outcomes when it commits.
                 tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,7 +1,7 @@
 //! A shard's database (`schema.sql`). Effects and bookmark are committed together, so a crash cannot separate them.
 
 use std::collections::BTreeMap;
-use std::mem::take;
+use std::mem::replace;
 
 use ordain::{Bookmark, OrderNo, Ticket};
 use tokio_postgres::{Client, Config, NoTls, Row, Statement};
@@ -31,7 +31,18 @@ pub(crate) enum Side {
 }
 
 /// Names an entry.
-pub(crate) type Key = (OrderNo, Side);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    pub(crate) order: OrderNo,
+    pub(crate) side: Side,
+}
+
+/// The last transaction that the shard has read.
+#[derive(Clone, Copy)]
+pub(crate) struct Progress {
+    pub(crate) bookmark: Bookmark,
+    pub(crate) order: OrderNo,
+}
 
 /// One half of a transfer.
 #[derive(Clone)]
@@ -46,13 +57,17 @@ pub(crate) struct Entry {
 pub(crate) struct Rows {
     pub(crate) entries: BTreeMap<Key, Entry>,
     pub(crate) balances: BTreeMap<u32, i64>,
-    pub(crate) progress: (Bookmark, OrderNo),
+    pub(crate) progress: Progress,
 }
 
 impl Rows {
+    fn empty(progress: Progress) -> Self {
+        Self { entries: BTreeMap::new(), balances: BTreeMap::new(), progress }
+    }
+
     /// Leaves only the progress.
     pub(crate) fn take(&mut self) -> Self {
-        Self { entries: take(&mut self.entries), balances: take(&mut self.balances), progress: self.progress }
+        replace(self, Self::empty(self.progress))
     }
 }
 
@@ -71,42 +86,55 @@ pub(crate) async fn connect(config: &Config) -> Result<Client> {
     Ok(client)
 }
 
+fn number(row: &Row, column: &str) -> u64 {
+    row.get::<_, i64>(column).cast_unsigned()
+}
+
+fn waiting_entry(row: &Row) -> Result<(Key, Entry)> {
+    let order = OrderNo::new(number(row, "order_no"));
+    let side = if row.get("debit") { Side::Debit } else { Side::Credit };
+    let transfer = Transfer {
+        from: number(row, "payer").try_into()?,
+        to: number(row, "payee").try_into()?,
+        amount: number(row, "amount").try_into()?,
+    };
+    let ticket = row.get::<_, &str>("ticket").parse()?;
+    Ok((Key { order, side }, Entry { transfer, ticket, paid: None }))
+}
+
 impl Store {
     /// Returns the balances, the entries that still wait, and the bookmark.
     pub(crate) async fn open(config: &Config) -> Result<(Self, Rows)> {
         let db = connect(config).await?;
-        let number = |row: &Row, column: &str| row.get::<_, i64>(column).cast_unsigned();
         // Fences off every earlier process. The row's lock makes this wait for a commit that one has left running.
         let row = db.query_one("UPDATE progress SET writer = writer + 1 RETURNING *", &[]).await?;
         let bookmark = row.get::<_, &str>("bookmark").parse()?;
-        let progress = (bookmark, OrderNo::new(number(&row, "order_no")));
-        let mut rows = Rows { entries: BTreeMap::new(), balances: BTreeMap::new(), progress };
+        let progress = Progress { bookmark, order: OrderNo::new(number(&row, "order_no")) };
+        let mut rows = Rows::empty(progress);
         for row in db.query("SELECT * FROM accounts", &[]).await? {
             rows.balances.insert(number(&row, "id").try_into()?, row.get("balance"));
         }
         for row in db.query("SELECT * FROM entries WHERE paid IS NULL", &[]).await? {
-            let [from, to, amount] = ["payer", "payee", "amount"].map(|column| number(&row, column).try_into());
-            let key =
-                (OrderNo::new(number(&row, "order_no")), if row.get("debit") { Side::Debit } else { Side::Credit });
-            let transfer = Transfer { from: from?, to: to?, amount: amount? };
-            let ticket = row.get::<_, &str>("ticket");
-            rows.entries.insert(key, Entry { transfer, ticket: ticket.parse()?, paid: None });
+            let (key, entry) = waiting_entry(&row)?;
+            rows.entries.insert(key, entry);
         }
         let commit = db.prepare(COMMIT).await?;
         let lookups = connect(config).await?;
         let paid = "SELECT ticket, paid FROM entries WHERE order_no = $1 AND debit = $2 AND paid IS NOT NULL";
         let store = Self { db, commit, writer: row.get("writer"), paid: lookups.prepare(paid).await?, lookups };
         // Fails if a successor may have written between the reads above. Verdicts would then rest on a mixed state.
-        store.commit(&Rows { entries: BTreeMap::new(), balances: BTreeMap::new(), progress }).await?;
+        store.commit(&Rows::empty(progress)).await?;
         Ok((store, rows))
     }
 
-    pub(crate) async fn commit(&self, Rows { entries, balances, progress: (bookmark, order) }: &Rows) -> Result<()> {
-        let column =
-            |of: fn(&Transfer) -> u32| Vec::from_iter(entries.values().map(|entry| i64::from(of(&entry.transfer))));
+    pub(crate) async fn commit(&self, rows: &Rows) -> Result<()> {
+        let Rows { entries, balances, progress } = rows;
+        let column = |field: fn(&Transfer) -> u32| {
+            Vec::from_iter(entries.values().map(|entry| i64::from(field(&entry.transfer))))
+        };
         let values: [&(dyn tokio_postgres::types::ToSql + Sync); _] = [
-            &Vec::from_iter(entries.keys().map(|(order, _)| order.get().cast_signed())),
-            &Vec::from_iter(entries.keys().map(|(_, side)| *side == Side::Debit)),
+            &Vec::from_iter(entries.keys().map(|key| key.order.get().cast_signed())),
+            &Vec::from_iter(entries.keys().map(|key| key.side == Side::Debit)),
             &column(|transfer| transfer.from),
             &column(|transfer| transfer.to),
             &column(|transfer| transfer.amount),
@@ -114,11 +142,12 @@ impl Store {
             &Vec::from_iter(entries.values().map(|entry| entry.ticket.to_string())),
             &Vec::from_iter(balances.keys().copied().map(i64::from)),
             &Vec::from_iter(balances.values()),
-            &bookmark.to_string(),
-            &order.get().cast_signed(),
+            &progress.bookmark.to_string(),
+            &progress.order.get().cast_signed(),
             &self.writer,
         ];
-        if self.db.execute(&self.commit, &values).await? == 0 {
+        let fence_rows = self.db.execute(&self.commit, &values).await?;
+        if fence_rows == 0 {
             return Err("fenced off: another process has taken this shard over".into());
         }
         Ok(())
@@ -129,8 +158,11 @@ impl Store {
     }
 
     /// The outcome of a committed entry. `None` if there is no such entry.
-    pub(crate) async fn paid(&self, (order, side): Key) -> Result<Option<(Ticket, bool)>> {
-        let row = self.lookups.query_opt(&self.paid, &[&order.get().cast_signed(), &(side == Side::Debit)]).await?;
-        row.map(|row| Ok((row.get::<_, &str>("ticket").parse()?, row.get("paid")))).transpose()
+    pub(crate) async fn paid(&self, key: Key) -> Result<Option<(Ticket, bool)>> {
+        let order = key.order.get().cast_signed();
+        let is_debit = key.side == Side::Debit;
+        let Some(row) = self.lookups.query_opt(&self.paid, &[&order, &is_debit]).await? else { return Ok(None) };
+        let ticket = row.get::<_, &str>("ticket").parse()?;
+        Ok(Some((ticket, row.get("paid"))))
     }
 }

@@ -29,6 +29,7 @@ impl Teller {
     pub(crate) async fn outcome(&self, ticket: &Ticket, transfer: Transfer) -> Result<bool> {
         let debit = is_paid(&self.outcomes, ticket, shard_of(transfer.from), DEBITED);
         let credit = is_paid(&self.outcomes, ticket, shard_of(transfer.to), CREDITED);
-        Ok(tokio::try_join!(debit, credit)?.0)
+        let (paid, _) = tokio::try_join!(debit, credit)?;
+        Ok(paid)
     }
 }

@@ -161,7 +161,9 @@ async fn kills(site: &mut Site, n: u32) -> Result<()> {
         ("all Ordain servers".into(), &servers),
         ("everything at once".into(), &[&hosts[..], &participants, &databases, &servers].concat()),
     ];
-    (1..=2).try_for_each(|host| site.launch_tx_host(Load { host, ..LOAD }))?;
+    for host in 1..=2 {
+        site.launch_tx_host(Load { host, ..LOAD })?;
+    }
     let mut random = fastrand::Rng::with_seed(getrandom::u64()?);
     for (name, victims) in faults {
         served(site, 200, now_micros()).await?;
@@ -178,7 +180,9 @@ async fn kills(site: &mut Site, n: u32) -> Result<()> {
             _ => site.launch(victims).await?,
         }
         if victims.contains(&TxHost(1)) {
-            (1..=2).try_for_each(|host| site.launch_tx_host(Load { host, ..LOAD }))?;
+            for host in 1..=2 {
+                site.launch_tx_host(Load { host, ..LOAD })?;
+            }
         }
         served(site, 1, killed).await?;
         println!("  {name:30}{:>6} ms", (now_micros() - killed) / 1000);

@@ -73,6 +73,11 @@ async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Result<Option<T
     Err(format!("waited {TIMEOUT:?} in vain for {what}").into())
 }
 
+/// Polls until `condition` holds.
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    wait_for(what, async || if condition().await? { Ok(Some(())) } else { Ok(None) }).await
+}
+
 async fn within<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(TIMEOUT, work).await.map_err(|_| format!("waited {TIMEOUT:?} in vain for {what}"))?
 }

@@ -17,7 +17,7 @@ use tokio_postgres::Config;
 
 use super::answers::Answers;
 use super::roles::Load;
-use super::{ACCOUNTS, OPENING_BALANCE, ensure, wait_for};
+use super::{ACCOUNTS, OPENING_BALANCE, ensure, wait_for, wait_until};
 use crate::bank::transfer::SHARDS;
 use crate::bank::{Result, store};
 
@@ -203,16 +203,22 @@ impl Site {
         for process in servers {
             let serves = async || {
                 self.check_running()?;
-                Ok(match process {
-                    Process::Postgres(shard) => store::connect(&self.layout.database(shard, "ordered")).await.is_ok(),
-                    Process::Ordain(_) => Client::connect(self.layout.cluster("operator")?, Options::default()).is_ok(),
-                    Process::TxHost(_) | Process::Participant(_) | Process::Twin(_) => true,
-                }
-                .then_some(()))
+                self.is_serving(process).await
             };
-            wait_for(&format!("{process:?}"), serves).await?;
+            wait_until(&format!("{process:?}"), serves).await?;
         }
-        participants.into_iter().try_for_each(|process| self.spawn(process))
+        for process in participants {
+            self.spawn(process)?;
+        }
+        Ok(())
+    }
+
+    async fn is_serving(&self, process: Process) -> Result<bool> {
+        Ok(match process {
+            Process::Postgres(shard) => store::connect(&self.layout.database(shard, "ordered")).await.is_ok(),
+            Process::Ordain(_) => Client::connect(self.layout.cluster("operator")?, Options::default()).is_ok(),
+            Process::TxHost(_) | Process::Participant(_) | Process::Twin(_) => true,
+        })
     }
 
     fn spawn(&mut self, process: Process) -> Result<()> {
@@ -266,7 +272,8 @@ impl Site {
     /// Pauses a participant, and starts another for its shard.
     pub(super) fn replace(&mut self, shard: u32) -> Result<()> {
         let paused = self.running.remove(&Process::Participant(shard)).ok_or("no such process")?;
-        kill(pid(self.running.entry(Process::Twin(shard)).or_insert(paused)), Signal::SIGSTOP)?;
+        let twin = self.running.entry(Process::Twin(shard)).or_insert(paused);
+        kill(pid(twin), Signal::SIGSTOP)?;
         self.spawn(Process::Participant(shard))
     }
 
@@ -287,8 +294,12 @@ impl Site {
         }
         pids.extend(children_of(&pids)?);
         // A backend may have ended meanwhile.
-        pids.iter().rev().for_each(|pid| _ = kill(*pid, Signal::SIGKILL));
-        pids.iter().for_each(|pid| _ = nix::sys::wait::waitpid(*pid, None));
+        for pid in pids.iter().rev() {
+            kill(*pid, Signal::SIGKILL).ok();
+        }
+        for pid in pids {
+            nix::sys::wait::waitpid(pid, None).ok();
+        }
         Ok(())
     }
 

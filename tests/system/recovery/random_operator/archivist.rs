@@ -14,7 +14,7 @@ use super::clients::read;
 use super::commands::between;
 use super::hosts::{HOSTS, Layout, Site, copy, remove};
 use crate::support::status::text;
-use crate::support::{ordain, tx_id, wait_for};
+use crate::support::{ordain, tx_id, wait_until};
 
 const STEPS: u32 = 7;
 const AWAY: NodeId = NodeId::new(1);
@@ -109,7 +109,7 @@ impl Archivist {
     }
 
     fn wait_for_check(&mut self, host: u8) {
-        wait_for("`status --check`", || (self.run(host, "status --check").0 == 0).then_some(()));
+        wait_until("`status --check`", || self.run(host, "status --check").0 == 0);
     }
 
     pub(crate) fn stop(&mut self) {

@@ -84,14 +84,16 @@ impl Clients {
         }
         let (history, error) = read(cluster, Bookmark::START, last);
         hold!(error.is_none(), "the participant's transactions cannot be read: {error:?}");
-        history.iter().try_for_each(|(order, tx, _)| self.note(instance, *order, *tx))?;
+        for (order, tx, _) in history.iter() {
+            self.note(instance, *order, *tx)?;
+        }
         // Clients that have met its successor rightly refuse an instance that has ended.
         if !is_over {
             self.catch_up(cluster, &history)?;
             for _ in 0..3 {
                 let (tx, token, first) = self.saved[rng.usize(..self.saved.len())];
                 let result = cluster.connect(options()).map_err(unserved)?.send_with(token, tx, &[SHARD], b"pay");
-                self.judge_retry(instance, (tx, first), result.map(|place| place.order), &history)?;
+                self.judge_retry(instance, tx, first, result.map(|place| place.order), &history)?;
             }
         }
         if rng.u32(0..6) == 0 {
@@ -118,7 +120,8 @@ impl Clients {
     fn judge_retry(
         &mut self,
         instance: Instance,
-        (tx, first): (TxId, OrderNo),
+        tx: TxId,
+        first: OrderNo,
         result: Result<OrderNo, SendError>,
         history: &[(OrderNo, TxId, Bookmark)],
     ) -> Result<(), Ended> {

@@ -203,9 +203,9 @@ impl Operator {
                     for disk in site.disks(id).iter() {
                         remove(disk);
                     }
-                    [format!(".ordain-{id}.marker"), ".ordain.installed".into()]
-                        .iter()
-                        .for_each(|it| remove(&site.host(id).join(it)));
+                    for it in [format!(".ordain-{id}.marker"), ".ordain.installed".into()].iter() {
+                        remove(&site.host(id).join(it));
+                    }
                     self.successors.retain(|file| !self.piped.contains(file));
                     self.before_new_host.clone_from(&self.successors);
                     "gets a new host"
