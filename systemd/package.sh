@@ -7,12 +7,16 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
 
-binary='' version=''
+binary=''
+version=''
 while [ $# -gt 0 ]; do
   case $1 in
     --binary) binary=$2 ;;
     --version) version=$2 ;;
-    *) echo "package.sh: unknown option $1; known are --binary FILE and --version TEXT" >&2; exit 2 ;;
+    *)
+      echo "package.sh: unknown option $1; known are --binary FILE and --version TEXT" >&2
+      exit 2
+      ;;
   esac
   shift 2
 done

@@ -5,7 +5,8 @@ cd "$(dirname "$0")"
 root=$(cd ../../.. && pwd)
 export CARGO_TARGET_DIR=$root/target/bindings
 # shellcheck disable=SC2034
-built=$CARGO_TARGET_DIR/release out=$root/target/package
+built=$CARGO_TARGET_DIR/release
+out=$root/target/package
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' ../Cargo.toml)
 export version
 mkdir -p "$out"

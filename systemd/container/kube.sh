@@ -9,6 +9,10 @@ usage="usage: kube.sh COMMAND [OPTIONS OF KUBECTL, such as --namespace NAME]
 command=${1:-}
 options=("${@:2}")
 k() { kubectl ${options[@]+"${options[@]}"} "$@"; }
+fail() {
+  echo "kube.sh: $*" >&2
+  exit 1
+}
 field() { k get statefulset ordain --output "jsonpath={$1}"; }
 is_held='.spec.containers[*].env[?(@.name=="ORDAIN_HOLD")].value'
 # One line for each pod, the last server first. A field that is not set is empty.
@@ -19,14 +23,19 @@ pods() {
 }
 
 # Says why it waits, whenever that changes. It gives up after half an hour without a step.
-said='' stepped=$SECONDS
+said=''
+stepped=$SECONDS
 pause() {
   [ "${1//[0-9]/}" = "${said//[0-9]/}" ] || echo "waiting: $1"
   said=$1
-  if ((SECONDS - stepped > 1800)); then echo "kube.sh: gave up after 30 minutes: $1" >&2 && exit 1; fi
+  if ((SECONDS - stepped > 1800)); then fail "gave up after 30 minutes: $1"; fi
   sleep 1
 }
-step() { echo "$1" && said='' stepped=$SECONDS; }
+step() {
+  echo "$1"
+  said=''
+  stepped=$SECONDS
+}
 
 # The budget decides together with all other evictions, such as those of a drain.
 evict() {
@@ -36,19 +45,29 @@ END
 }
 
 rollout() {
-  local set generation observed revision replicas held all name uid own ready ending next broken unready count why
+  local state generation observed revision replicas held
+  local all name uid pod_revision pod_held ready ending next broken unready count why
   while :; do
-    set=$(field ".metadata.generation},{.status.observedGeneration},{.status.updateRevision},{.spec.replicas},{.spec.template$is_held")
-    IFS=, read -r generation observed revision replicas held <<<"$set"
-    all=$(pods) next='' broken='' unready='' count=0
-    while IFS=, read -r name uid own ready ending why _; do
+    state=$(field ".metadata.generation},{.status.observedGeneration},{.status.updateRevision},{.spec.replicas},{.spec.template$is_held")
+    IFS=, read -r generation observed revision replicas held <<<"$state"
+    all=$(pods)
+    next=''
+    broken=''
+    unready=''
+    count=0
+    while IFS=, read -r name uid pod_revision ready ending pod_held _; do
       [ -n "$name" ] || continue
-      count=$((count + 1)) held+=$why
+      count=$((count + 1))
+      held+=$pod_held
       if [ "$ready" != True ] || [ -n "$ending" ]; then unready+=" $name"; fi
-      if [ "$own" = "$revision" ] || [ -n "$ending" ]; then continue; fi
-      if [ "$ready" = True ]; then next=${next:-$name $uid}; else broken=${broken:-$name $uid}; fi
+      if [ "$pod_revision" = "$revision" ] || [ -n "$ending" ]; then continue; fi
+      if [ "$ready" = True ]; then
+        next=${next:-$name $uid}
+      else
+        broken=${broken:-$name $uid}
+      fi
     done <<<"$all"
-    if [ -n "$held" ]; then echo "kube.sh: the cluster is held; run \`kube.sh resume\`" >&2 && exit 1; fi
+    if [ -n "$held" ]; then fail "the cluster is held; run \`kube.sh resume\`"; fi
     # A pod that is not ready may be waiting for just this change.
     read -r name uid <<<"${broken:-$next}"
     if [ "$generation" != "$observed" ]; then
@@ -58,7 +77,8 @@ rollout() {
     elif [ -z "$broken" ] && [ "$count" != "$replicas" ]; then
       pause "$count of $replicas pods exist. \`kubectl describe statefulset ordain\` shows why"
     elif [ -z "$name" ]; then
-      echo "all $replicas pods are ready and up to date" && return
+      echo "all $replicas pods are ready and up to date"
+      return
     elif [ -z "$broken" ] && ! why=$(k exec "$name" -- /usr/bin/ordain status --check 2>&1); then
       pause "$name must not stop: $why"
     elif why=$(evict "$name" "$uid" 2>&1); then
@@ -79,11 +99,14 @@ replace() {
   [ -z "$old" ] || k delete pod --wait=false --ignore-not-found $(cut -d , -f 1 <<<"$old")
   while left=$(pods) && left=$(cut -d , -f 1,2 <<<"$left" | grep -xF -e "${old:-none}" | cut -d , -f 1); do
     # The last servers would stay for the majority's sake. This fails where none runs.
-    for name in $left; do k exec "$name" -- /usr/bin/ordain stop --all >/dev/null 2>&1 && break; done
+    for name in $left; do
+      if k exec "$name" -- /usr/bin/ordain stop --all >/dev/null 2>&1; then break; fi
+    done
     pause "still there: ${left//$'\n'/ }$([ $((SECONDS - stepped)) -lt 60 ] || echo '. If a node is lost for good, delete it')"
   done
 }
 
+# Adds the hold and the backups to the pods' template. With an argument, it removes them.
 patch() {
   local delete=${1:+\"\$patch\": \"delete\",}
   k patch statefulset ordain --patch "{\"spec\": {\"template\": {\"spec\": {
@@ -100,8 +123,8 @@ case $command in
     old=$(k get secret ordain --ignore-not-found --output 'go-template={{with .data}}{{index . "cluster.key" | base64decode}}{{end}}')
     # Every step of a change of key keeps one key of the step before.
     if [ -n "$old" ] && [ -r "$keys" ] && ! grep -qiFf <(grep -oiE '[0-9a-f]{64}' <<<"$old") "$keys"; then
-      echo "kube.sh: nothing was changed: $keys shares no key with the secret, so it is another cluster's or out of date." \
-        "To begin anew, delete the secret first" >&2 && exit 1
+      fail "nothing was changed: $keys shares no key with the secret, so it is another cluster's or out of date." \
+        "To begin anew, delete the secret first"
     fi
     # Unlike the client's, the server's `apply` keeps no copy of the key in an annotation.
     k create secret generic ordain --from-file "ordain.toml=$config" --from-file "$keys" \
@@ -109,7 +132,7 @@ case $command in
     ;;
   hold)
     if ! why=$(k get persistentvolumeclaim ordain-backups 2>&1); then
-      echo "kube.sh: nothing was stopped; apply backups.yaml first. $why" >&2 && exit 1
+      fail "nothing was stopped; apply backups.yaml first. $why"
     fi
     patch
     all=$(pods)
@@ -126,5 +149,8 @@ case $command in
     rollout
     ;;
   -h | --help) echo "$usage" ;;
-  *) echo "$usage" >&2 && exit 2 ;;
+  *)
+    echo "$usage" >&2
+    exit 2
+    ;;
 esac

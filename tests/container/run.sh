@@ -3,7 +3,7 @@
 #   run.sh image                         builds the image from its sources, and plays the Compose file
 #   run.sh kubernetes BINARY [VERSION]   follows docs/operate/kubernetes.md against Kubernetes' own control plane
 set -euo pipefail
-[ "${1:-}" != kubernetes ] || binary=$(realpath "${2:?the path of the program}")
+if [ "${1:-}" = kubernetes ]; then binary=$(realpath "${2:?the path of the program}"); fi
 cd "$(dirname "$0")/../.."
 if [ -z "${ORDAIN_TEST_PYTHON:-}" ]; then
   python3 -m venv target/python
@@ -56,5 +56,8 @@ kubernetes() {
 case ${1:-} in
   image) image ;;
   kubernetes) kubernetes "${3:-}" ;;
-  *) sed -n '3,4s/^#  /usage:/p' "tests/container/run.sh" >&2 && exit 2 ;;
+  *)
+    sed -n '3,4s/^#  /usage:/p' "tests/container/run.sh" >&2
+    exit 2
+    ;;
 esac

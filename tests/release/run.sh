@@ -10,7 +10,8 @@ if [ "${1:-}" != inside ]; then
   unshare --net --mount "$PWD/tests/release/run.sh" inside "$work" "$old"
   exit
 fi
-work=$2 old=$3
+work=$2
+old=$3
 ip link set lo up
 cp target/publish/* src/bindings/{c/examples/hello.c,java/examples/Hello.java,python/examples/hello.py} "$work"
 mount -t tmpfs none "$PWD"
@@ -19,7 +20,12 @@ sha256sum --quiet --check SHA256SUMS
 version=$(dpkg-deb --field ordain_*.deb Version)
 licence='Apache License'
 # Not `grep -q`, which would break the pipe of the program before it.
-has() { grep -F -- "$1" >/dev/null || { echo "FAILED: no \`$1\` where line ${BASH_LINENO[0]} looks for it" >&2 && exit 1; }; }
+has() {
+  if ! grep -F -- "$1" >/dev/null; then
+    echo "FAILED: no \`$1\` where line ${BASH_LINENO[0]} looks for it" >&2
+    exit 1
+  fi
+}
 
 # Starts a cluster of one in a directory, and orders its first transaction: orders DIR PROGRAM...
 orders() {
@@ -48,13 +54,20 @@ container=$("${builder[@]}" from --quiet "docker-archive:ordain-$version-image.t
 has licenses:Apache-2.0 <labels
 image=$("${builder[@]}" mount "$container")
 has "$licence" <"$image/usr/share/doc/ordain/LICENSE"
-mkdir -p "$image"/{proc,dev} && mount -t proc none "$image/proc" && mount --rbind /dev "$image/dev"
+mkdir -p "$image"/{proc,dev}
+mount -t proc none "$image/proc"
+mount --rbind /dev "$image/dev"
 orders /tmp/d chroot --userspec 7100:7100 "$image" /usr/bin/ordain
 echo "the image: ok"
 
-mkdir layers root && mount -t tmpfs none layers && mkdir layers/{upper,work}
+mkdir layers root
+mount -t tmpfs none layers
+mkdir layers/{upper,work}
 mount -t overlay overlay -o lowerdir=/,upperdir=layers/upper,workdir=layers/work root
-mount -t proc none root/proc && mount --rbind /dev root/dev && mkdir root/work.d && cp ./*.deb hello.c root/work.d
+mount -t proc none root/proc
+mount --rbind /dev root/dev
+mkdir root/work.d
+cp ./*.deb hello.c root/work.d
 # The host need not run systemd; tests/systemd covers the units.
 chroot root sh -c 'dpkg --install --ignore-depends systemd /work.d/*.deb' >/dev/null
 for package in ordain libordain0 libordain-dev; do
@@ -74,7 +87,8 @@ export ORDAIN_SERVERS=127.0.0.1:7101 ORDAIN_KEY=$work/root/work.d/hello.key
 ORDAIN_KEY=hello.key chroot root sh -c 'cd /work.d && cc hello.c $(pkg-config --cflags --libs ordain) && ./a.out' | has '1: hello'
 echo "the packages for C: ok"
 
-python3 -m venv venv && venv/bin/pip install --quiet --disable-pip-version-check --no-index "ordain-$version"-*.whl
+python3 -m venv venv
+venv/bin/pip install --quiet --disable-pip-version-check --no-index "ordain-$version"-*.whl
 has "$licence" <venv/lib/*/site-packages/"ordain-$version.dist-info/licenses/LICENSE"
 venv/bin/python hello.py | has ': hello'
 echo "the wheel: ok"

@@ -11,7 +11,7 @@ use super::roles::{Load, random_id, teller};
 use super::serial::Serial;
 use super::site::Process::{self, Ordain, Participant, Postgres, TxHost};
 use super::site::{Site, TELLERS};
-use super::{ACCOUNTS, ensure, wait_for, within};
+use super::{ACCOUNTS, ensure, wait_for, wait_until, within};
 use crate::bank::teller::Teller;
 use crate::bank::transfer::Transfer;
 use crate::bank::{Result, store};
@@ -198,7 +198,7 @@ async fn kills(site: &mut Site, n: u32) -> Result<()> {
 async fn served(site: &mut Site, transfers: usize, since: u64) -> Result<()> {
     let check = async || {
         site.check_running()?;
-        Ok(site.answers.each_completed(2, transfers, since)?.then_some(()))
+        site.answers.each_completed(2, transfers, since)
     };
-    wait_for("transfers to complete", check).await
+    wait_until("transfers to complete", check).await
 }

@@ -6,7 +6,7 @@ use super::answers::{Answer, now_micros};
 use super::roles::Load;
 use super::serial::Serial;
 use super::site::Site;
-use super::{ACCOUNTS, OPENING_BALANCE, ensure, wait_for};
+use super::{ACCOUNTS, OPENING_BALANCE, ensure, wait_until};
 use crate::bank::transfer::SHARDS;
 use crate::bank::{Result, store};
 use crate::two_phase::Variant;
@@ -62,9 +62,9 @@ async fn measure(site: &mut Site, load: Load, window: Duration) -> Result<Figure
     }
     let warm = async || {
         site.check_running()?;
-        Ok(site.answers.each_completed(hosts, 2 * load.clients as usize, 0)?.then_some(()))
+        site.answers.each_completed(hosts, 2 * load.clients as usize, 0)
     };
-    wait_for("the first transfers", warm).await?;
+    wait_until("the first transfers", warm).await?;
     tokio::time::sleep(window / 4).await;
     let start = now_micros();
     tokio::time::sleep(window).await;
