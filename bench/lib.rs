@@ -11,26 +11,21 @@ use runs::production::client;
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 21] = [
+const BENCHMARKS: [(&str, Measure, &str); 16] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("calls", runs::calls::run, "calls beside sends, from Rust and Python"),
     ("case2", runs::case2::run, "the paper's Case 2: how often ordering at the deadline would be wrong"),
     ("clock", runs::clock::run, "cluster time against the true time, with drifting oscillators"),
-    ("cost", runs::cost::run, "processor time a transaction at saturation, against an older program"),
     ("crash", runs::crash::run, "how long the loss of a server delays clients"),
     ("crossing", runs::crossing::run, "the paper's crossing point: Ordain against ordering among the participants"),
     ("archive", runs::archive::run, "what the archive costs, and how fast it is read"),
-    ("data", runs::data::run, "what data and subscribers cost"),
     ("figures", runs::figures::run, "measures all published figures, and writes them into the README and the manual"),
     ("journal", runs::journal::run, "what the journal costs, beside etcd, and how fast it is read"),
-    ("light", runs::light::run, "latency and processor time at 1,000 a second, beside bare sockets"),
     ("networks", runs::networks::run, "distance, loss and a slow server on an emulated network (as root)"),
     ("overload", runs::overload::run, "load beyond capacity, with and without flow control"),
     ("paths", runs::paths::run, "plain sockets and AF_XDP against io_uring (as root)"),
-    ("peers", runs::peers::run, "Ordain beside Redis and corosync"),
     ("production", runs::production::run, "the main one: encrypted and journaled, with subscribers and with calls"),
     ("recovery", runs::recovery::run, "how long a backup takes, what it costs clients, and the pause of a resize"),
-    ("saturation", runs::saturation::run, "peak throughput by window, packing and number of servers"),
     ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),
     ("tail", runs::journal::tail::run, "the longest waits through ten checkpoints, beside the host's own stalls"),
 ];

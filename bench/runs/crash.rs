@@ -1,13 +1,10 @@
-//! `crash`: sends 2,000 requests a second (`--rate`) to three servers. The first server is killed, stopped for good, or
+//! `crash`: sends 2,000 requests a second to three servers. The first server is killed, stopped for good, or
 //! paused for 20 ms. Each case has its own cluster, and is preceded by a run of the floor.
 //!
 //! **What is compared.** The longest gap without an answer, for clients of the survivors and of the lost server,
 //! against the allowed gap: D + eps + one way + two round trips (all as the survivors saw them just before) + the
 //! floor's longest gap. Every trace is verified, and a broken order ends the benchmark.
 //! **Why the first server.** It leads the change that excludes any other server, so its loss costs the most.
-//! **`--cut SECONDS`** instead isolates a server for that long, by default at 20,000 requests a second, and reports how
-//! long it then takes until all are members again. The others have discarded the frames it lacks, so it discards its
-//! state and rejoins.
 //! **Limits**: a gap counts if it ended after the signal and began within a second of it; D is based on [`SETTLE`] of
 //! delays.
 use std::path::Path;
@@ -24,18 +21,13 @@ use ordain_workload::output_file::{Kind, Output};
 use ordain_workload::verify::{Options, Trace, check};
 use serde_json::{Map, Value, json};
 
-use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::cluster::Cluster;
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, judged, spread, spreads};
-use crate::support::network_namespace::Links;
-use crate::support::{Args, Failure, Found, process};
+use crate::support::{Args, Failure, Found};
 
 pub(super) const RATE: u32 = 2_000;
-/// The default request rate while a server is cut off.
-const CUT_RATE: u32 = 20_000;
-/// The target time from the end of a cut until all servers are members again.
-const BACK_MS: f64 = 2_000.0;
 const SERVERS: u8 = 3;
 const SHAPE: Shape = Shape { sessions: 64, ..PLAIN };
 /// The server that is lost.
@@ -76,10 +68,7 @@ impl Loss {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
-    if let Some(seconds) = args.cut {
-        return cut(args, Span::secs(u64::from(seconds)));
-    }
-    let rate = f64::from(args.rate.unwrap_or(RATE));
+    let rate = f64::from(RATE);
     let rounds = args.rounds(1, 10);
     let settle = if args.quick { Span::secs(2) } else { SETTLE };
     let mut floor = Floor::commit(u16::from(SERVERS))?;
@@ -174,64 +163,6 @@ pub(super) fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> 
         ("noticed_after_ms", report.silent.notice_max_ms),
     ]);
     Ok(metrics)
-}
-
-/// Isolates a server under load, in this thread's own network namespace, and lets it come back.
-fn cut(args: &Args, long: Span) -> Result<Found, Failure> {
-    let rate = f64::from(args.rate.unwrap_or(CUT_RATE));
-    let mut runs: Vec<Metrics> = Vec::new();
-    let mut engine = String::new();
-    let links = Links::make()?;
-    for _ in 0..args.rounds(1, 1) {
-        let cluster = Cluster::start(SERVERS, &[("engine.waiting", "park"), ("ledger.profile", "laptop")])?;
-        engine = cluster.engine();
-        let total = Span::new(long.get() + 2 * SETTLE.get());
-        let (loaded, found) = std::thread::scope(|scope| {
-            let loading = scope.spawn(|| load::open(&cluster, SHAPE, rate, total).map_err(|error| error.to_string()));
-            let found = cut_off(&cluster, &links, long);
-            (loading.join(), found)
-        });
-        let loaded = loaded.map_err(|_| "the load panicked")??;
-        let mut found = found?;
-        found.extend(["unanswered", "refused", "longest_gap_ms", "ordered_per_s"].map(|name| (name, loaded[name])));
-        runs.push(found);
-    }
-    let back = spread(&runs, "back_after_ms");
-    let mut metrics = Map::from_iter([("rate_per_s".to_owned(), json!(rate)), ("cut".to_owned(), spreads(&runs))]);
-    let reached = judged(back, back.median <= BACK_MS);
-    metrics.insert(
-        "targets".to_owned(),
-        json!([{"of": "back_after_ms", "target_max": BACK_MS, "median": back.median, "reached": reached}]),
-    );
-    Ok(Found { engine, waiting: "park", floor: Value::Null, metrics })
-}
-
-/// Cuts all links of the server for `long`, then measures how long it takes until all servers are safe to stop.
-fn cut_off(cluster: &Cluster, links: &Links, long: Span) -> Result<Metrics, Failure> {
-    let whole = || cluster.is_whole();
-    let settled = clock::monotonic().plus(SETTLE);
-    let first = cluster.peer_port(VICTIM);
-    while clock::monotonic() < settled {
-        std::thread::park_timeout(Duration::from_millis(10));
-    }
-    for other in (1..=SERVERS).filter(|id| *id != VICTIM).map(|id| cluster.peer_port(id)) {
-        links.cut(first, other)?;
-        links.cut(other, first)?;
-    }
-    let until = clock::monotonic().plus(long);
-    while clock::monotonic() < until {
-        std::thread::park_timeout(Duration::from_millis(10));
-    }
-    if whole() {
-        return Err("nobody noticed that a server was cut off".into());
-    }
-    links.heal()?;
-    let healed = clock::monotonic();
-    if !process::wait_for(WAIT_MAX, whole) {
-        return Err(format!("the server cut off was no member again within {WAIT_MAX}").into());
-    }
-    let back = clock::monotonic().since(healed);
-    Ok(Metrics::from([("cut_s", count(long.get()) / 1e9), ("back_after_ms", count(back.get()) / 1e6)]))
 }
 
 /// Reads the survivors' timeouts, then signals the server. Also returns the time just before the signal.

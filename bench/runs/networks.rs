@@ -18,7 +18,6 @@ use serde_json::{Map, Value, json};
 
 use self::cases::{Case, Fault};
 use self::rig::{DidNotEnd, Rig};
-use crate::support::args::NetworksPart as Part;
 use crate::support::floor::Floor;
 use crate::support::metrics::{Metrics, count, spread, spreads};
 use crate::support::network_namespace::Links;
@@ -26,25 +25,34 @@ use crate::support::targets::Targets;
 use crate::support::wan::Wan;
 use crate::support::{self, Args, Failure, Found};
 
-const CASES: [(Part, &str, Case); 10] = [
-    (Part::Distance, "round_trip_1ms", Case::Distance(Span::millis(1))),
-    (Part::Distance, "round_trip_20ms", Case::Distance(Span::millis(20))),
-    (Part::Distance, "round_trip_100ms", Case::Distance(Span::millis(100))),
-    (Part::Distance, "round_trip_200ms", Case::Distance(Span::millis(200))),
-    (Part::Distance, "long_pipe_20ms", Case::LongPipe(Span::millis(20))),
-    (Part::SlowServer, "one_20ms_away", Case::SlowServer(Fault::Away(Span::millis(20)))),
-    (Part::SlowServer, "one_stopped_4_of_5ms", Case::SlowServer(Fault::Stopped(Span::millis(1)))),
-    (Part::SlowServer, "one_stopped_40_of_50ms", Case::SlowServer(Fault::Stopped(Span::millis(10)))),
-    (Part::Loss, "loss", Case::Loss),
-    (Part::Cost, "costly_neighbour", Case::Cost),
+const CASES: [(&str, Case); 10] = [
+    ("round_trip_1ms", Case::Distance(Span::millis(1))),
+    ("round_trip_20ms", Case::Distance(Span::millis(20))),
+    ("round_trip_100ms", Case::Distance(Span::millis(100))),
+    ("round_trip_200ms", Case::Distance(Span::millis(200))),
+    ("long_pipe_20ms", Case::LongPipe(Span::millis(20))),
+    ("one_20ms_away", Case::SlowServer(Fault::Away(Span::millis(20)))),
+    ("one_stopped_4_of_5ms", Case::SlowServer(Fault::Stopped(Span::millis(1)))),
+    ("one_stopped_40_of_50ms", Case::SlowServer(Fault::Stopped(Span::millis(10)))),
+    ("loss", Case::Loss),
+    ("costly_neighbour", Case::Cost),
 ];
 
 /// A case's name, the case, and its metrics round by round.
 type Runs = (&'static str, Case, Vec<Metrics>);
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
-    let wanted = CASES.iter().filter(|(part, ..)| args.only.is_empty() || args.only.contains(part));
-    let empty: Vec<Runs> = wanted.map(|(_, name, case)| (*name, *case, Vec::new())).collect();
+    run_cases(args, &CASES)
+}
+
+/// Measures only what the round trip between the servers does to latency and to a crash.
+pub(super) fn distances(args: &Args) -> Result<Found, Failure> {
+    let cases: Vec<_> = CASES.into_iter().filter(|(_, case)| matches!(case, Case::Distance(_))).collect();
+    run_cases(args, &cases)
+}
+
+fn run_cases(args: &Args, cases: &[(&'static str, Case)]) -> Result<Found, Failure> {
+    let empty: Vec<Runs> = cases.iter().map(|(name, case)| (*name, *case, Vec::new())).collect();
     let programs = [Some(support::ordain()), args.before.as_deref()].into_iter().flatten();
     let mut sides: Vec<_> = programs.map(|program| (program, empty.clone())).collect();
     let mut floors = Vec::new();

@@ -3,8 +3,6 @@
 //! **Slow servers.** Each entry keeps each server busy for an extra [`SLOW`], so that a generator on the same host can
 //! offer many times their capacity. Loads are fractions of the closed-loop capacity, which is measured again in each
 //! round.
-//! **Parts** are independent of each other; `--samples` keeps the rounds of all, so that a long run can be made in
-//! pieces.
 //! **Limits**: one host. **Not here**: each part (`sweep`, `step`, `principals`, `slow_server`, `cost`).
 
 mod cost;
@@ -20,7 +18,6 @@ use serde_json::{Map, Value, json};
 
 use self::samples::Samples;
 use self::sweep::Kind;
-use crate::support::args::OverloadPart as Part;
 use crate::support::cluster::Cluster;
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
@@ -42,14 +39,10 @@ fn slowed<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
-    let mut samples = Samples::open(args.samples.clone())?;
-    let is_wanted = |part| args.parts.is_empty() || args.parts.contains(&part);
+    let mut samples = Samples::default();
     let bare = Floor::commit(u16::from(SERVERS))?.open(1_000.0, Span::millis(500))?;
     for _ in 0..args.rounds(1, 5) {
-        round(args, &is_wanted, &mut samples)?;
-    }
-    if is_wanted(Part::Cost) && (args.before_stages.is_some() || !args.quick) {
-        cost::count_instructions(args.before_stages.as_deref(), &mut samples)?;
+        round(args, &mut samples)?;
     }
     let kinds: Vec<Kind> = [true, false].into_iter().flat_map(Kind::all).collect();
     let mut targets = Targets::default();
@@ -92,28 +85,21 @@ pub(super) fn sustained(rate: f64, is_controlled: bool, duration: Span) -> Resul
     Ok(metrics)
 }
 
-/// Runs one round of all selected parts.
-fn round(args: &Args, is_wanted: &dyn Fn(Part) -> bool, samples: &mut Samples) -> Result<(), Failure> {
+/// Runs one round of all parts.
+fn round(args: &Args, samples: &mut Samples) -> Result<(), Failure> {
     let capacity = capacity(args)?;
-    samples.add(CAPACITY, [("per_s", capacity)])?;
-    if let Some(before) = args.before.as_deref().filter(|_| is_wanted(Part::Cost)) {
+    samples.add(CAPACITY, [("per_s", capacity)]);
+    if let Some(before) = &args.before {
         cost::measure(before, capacity, args, samples)?;
     }
-    for (part, is_controlled) in [(Part::Sweep, true), (Part::Off, false)] {
-        for kind in Kind::all(is_controlled).filter(|kind| is_wanted(part) && kind.is_in(args)) {
+    for is_controlled in [true, false] {
+        for kind in Kind::all(is_controlled).filter(|kind| kind.is_in(args)) {
             kind.measure(capacity, args, samples)?;
         }
     }
-    if is_wanted(Part::Step) {
-        step::measure(capacity, samples)?;
-    }
-    if is_wanted(Part::Principals) {
-        principals::measure(capacity, args, samples)?;
-    }
-    if is_wanted(Part::SlowServer) {
-        slow_server::measure(capacity, samples)?;
-    }
-    Ok(())
+    step::measure(capacity, samples)?;
+    principals::measure(capacity, args, samples)?;
+    slow_server::measure(capacity, samples)
 }
 
 /// The lines of a table for people.

@@ -596,12 +596,7 @@ const PACKED: Plan = Plan {
     idle_subscribers: 0,
 };
 
-/// Instructions that an entry costs in a benchmark program, of this commit or an older one; `None` without valgrind.
-pub(super) fn instructions_in(program: &Path, entries: usize) -> Result<Option<f64>, Failure> {
-    Ok(counted_in(program, entries)?.and_then(|counted| counted["total"].as_f64()))
-}
-
-/// The same, also by stage and by part.
+/// Instructions that an entry costs in a benchmark program, by stage and by part; `None` without valgrind.
 pub(super) fn counted_in(program: &Path, entries: usize) -> Result<Option<Value>, Failure> {
     Plan { entries, ..PACKED }.instructions_of(program)
 }
@@ -661,9 +656,6 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         let ratio = round(on / off);
         let against = json!({"instructions_ratio": ratio, "target_max": FAILURE_HANDLING_MAX, "reached": ratio <= FAILURE_HANDLING_MAX});
         metrics.insert("insured_against_off".to_owned(), against);
-    }
-    if let Some(program) = &args.before_stages {
-        metrics.insert("packed_before".to_owned(), json!({"instructions_an_entry": counted_in(program, counted)?}));
     }
     Ok(found(metrics))
 }

@@ -24,23 +24,7 @@ pub(crate) struct Args {
     /// Write the plot here (case2, crossing)
     #[arg(long, value_name = "FILE.svg")]
     pub(crate) plot: Option<PathBuf>,
-    /// Requests a second (crash, tail)
-    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
-    pub(crate) rate: Option<u32>,
-    /// Cut a server off for this long instead, and time its return as a member; needs root and nftables (crash)
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=600))]
-    pub(crate) cut: Option<u32>,
-    /// Measure these parts alone (overload) [default: all]
-    #[arg(long, value_name = "PART,..", value_enum, value_delimiter = ',')]
-    pub(crate) parts: Vec<OverloadPart>,
-    /// Measure these parts alone (networks) [default: all]
-    #[arg(long, value_name = "PART,..", value_enum, value_delimiter = ',')]
-    pub(crate) only: Vec<NetworksPart>,
-    /// Append each round's metrics to this file, to split a long run into pieces (overload)
-    #[arg(long, value_name = "FILE")]
-    pub(crate) samples: Option<PathBuf>,
-    /// An older `ordain`, measured in the same rounds (cost, journal, light, networks, overload, peers, production,
-    /// saturation)
+    /// An older `ordain`, measured in the same rounds (journal, networks, overload, production)
     #[arg(long, value_name = "FILE")]
     pub(crate) before: Option<PathBuf>,
     /// A checkout of another commit, whose `ordain` and library are built and measured in turns with today's (production)
@@ -49,9 +33,6 @@ pub(crate) struct Args {
     /// Measure these cases or sections alone (production, figures) [default: all]
     #[arg(long, value_name = "CASE,..", value_delimiter = ',')]
     pub(crate) cases: Vec<String>,
-    /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload, stages)
-    #[arg(long, value_name = "FILE")]
-    pub(crate) before_stages: Option<PathBuf>,
     /// A directory on the disk that is measured (figures, journal, production, tail) [default: that of this program, under target/]
     #[arg(long, value_name = "DIR")]
     disk: Option<PathBuf>,
@@ -75,34 +56,4 @@ impl Args {
     pub(crate) fn is_in_haste(&self) -> bool {
         self.quick && self.rounds.is_none()
     }
-}
-
-/// The parts of `overload` that can be measured separately.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum OverloadPart {
-    /// From half the servers' capacity to ten times their capacity
-    Sweep,
-    /// The sweep without flow control
-    Off,
-    /// A load that jumps up, and down again
-    Step,
-    /// A hundred principals
-    Principals,
-    /// One server slows down
-    SlowServer,
-    /// Against `--before`, below saturation
-    Cost,
-}
-
-/// The parts of `networks` that can be measured separately.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum NetworksPart {
-    /// Round trips of 1 to 200 ms between the servers
-    Distance,
-    /// One server is far away, or often stopped
-    SlowServer,
-    /// A rejoin and a reader under loss
-    Loss,
-    /// A modest principal beside one with large answers
-    Cost,
 }

@@ -5,13 +5,11 @@
 //! ```text
 //! pair     client -> server -> client
 //! commit   client -> server -> every peer -> server -> client, all peers awaited
-//! dutiful  commit, with the work that no protocol can avoid (`duties`)
 //! ```
 //!
 //! **Why these.** *commit* is the one exchange between servers that ordering needs. Its client schedules requests,
 //! wakes and spins like the generator, and its nodes time their sleeps like the servers. So a ratio to it reflects only
-//! the servers' work. *pair* with many requests in flight is an echo server, which shows the stack's throughput with
-//! one request per datagram.
+//! the servers' work.
 //! **Invariants**: a node ends when its time is up, or with its parent.
 //! **Limits**: [`SLOTS`] requests in flight. **Not here**: authentication, loss (what is lost is counted as
 //! unanswered).
@@ -31,7 +29,6 @@ use ordain_workload::load::{Arrival, Schedule};
 
 use super::Failure;
 use super::cluster::WAIT_MAX;
-use super::duties::{self, Duties, Periodic};
 use super::load::latencies;
 use super::metrics::{Metrics, count};
 use super::process::{self, Meter, Process};
@@ -56,10 +53,6 @@ const REQUEST: u8 = 1;
 const FRAME: u8 = 2;
 const ACK: u8 = 3;
 const RESPONSE: u8 = 4;
-const HEARTBEAT: u8 = 5;
-const SKETCHES: u8 = 6;
-const CLOCK_REQUEST: u8 = 7;
-const CLOCK_ANSWER: u8 = 8;
 
 /// The content of a datagram: its kind, slot and request number.
 #[derive(Clone, Copy)]
@@ -70,53 +63,29 @@ struct Message {
 }
 
 impl Message {
-    fn read(bytes: &[u8], mode: &str) -> Option<Self> {
-        if mode == DUTIFUL {
-            duties::mac(bytes);
-        }
+    fn read(bytes: &[u8]) -> Option<Self> {
         let (head, _) = bytes.split_first_chunk::<11>()?;
         let [kind, slot_low, slot_high, number @ ..] = *head;
         let slot = u16::from_le_bytes([slot_low, slot_high]);
         (usize::from(slot) < SLOTS).then(|| Self { kind, slot, number: u64::from_le_bytes(number) })
     }
 
-    const fn has_header(self) -> bool {
-        matches!(self.kind, FRAME | ACK | HEARTBEAT | SKETCHES)
-    }
-
-    /// Its length among three real servers, with two participants and a history of one.
-    const fn real_len(self) -> usize {
-        match self.kind {
-            FRAME => 272,
-            ACK | HEARTBEAT => 180,
-            RESPONSE => 170,
-            SKETCHES => 450,
-            _ => 96,
-        }
-    }
-
-    fn write(self, bytes: &mut [u8], mode: &str) -> usize {
-        let bytes = &mut bytes[..if mode == DUTIFUL { self.real_len() } else { BYTES }];
+    fn write(self, bytes: &mut [u8]) -> usize {
+        let bytes = &mut bytes[..BYTES];
         bytes[0] = self.kind;
         bytes[1..3].copy_from_slice(&self.slot.to_le_bytes());
         bytes[3..11].copy_from_slice(&self.number.to_le_bytes());
         bytes[11..].fill(0x5a);
-        if mode == DUTIFUL {
-            if self.has_header() {
-                duties::put_header(bytes);
-            }
-            duties::mac(bytes);
-        }
         bytes.len()
     }
 }
 
-fn ring(address: SocketAddr, mode: &str) -> Result<Uring, Failure> {
+fn ring(address: SocketAddr) -> Result<Uring, Failure> {
     let options = SocketOptions {
         receive_bytes: Some(BUFFER_BYTES),
         send_bytes: Some(BUFFER_BYTES),
         shared_port: false,
-        coalesce: if mode == SINGLY { Coalesce::Off } else { Coalesce::Both },
+        coalesce: Coalesce::Both,
     };
     let socket = Socket::bind(address, options)?;
     // The sizes the servers use.
@@ -126,93 +95,67 @@ fn ring(address: SocketAddr, mode: &str) -> Result<Uring, Failure> {
     Ok(ring)
 }
 
-/// The modes of a node: it only copies, has duties too, or moves every datagram singly.
-const BARE: &str = "bare";
-const DUTIFUL: &str = "dutiful";
-const SINGLY: &str = "singly";
-
-/// Runs a node. Arguments: its mode, its own address, then its peers' addresses.
+/// Runs a node. Arguments: its own address, then its peers' addresses.
 pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
-    let (mode, arguments) = arguments.split_first().ok_or("a node needs a mode")?;
     let addresses: Result<Vec<SocketAddr>, _> = arguments.iter().map(|text| text.parse()).collect();
     let addresses = addresses?;
     let (me, peers) = addresses.split_first().ok_or("a node needs an address")?;
-    let mut ring = ring(*me, mode)?;
+    let mut ring = ring(*me)?;
     ordain_engine::affinity::shorten_slice();
-    if mode == DUTIFUL {
-        ordain_engine::huge_pages::gather();
-    }
-    let mut duties = (mode == DUTIFUL).then(Duties::new);
     std::io::Write::write_all(&mut std::io::stdout().lock(), b"ready\n")?;
-    // By slot: who asked, under which number, and how many peers have answered.
-    let mut open = vec![(*me, u64::MAX, 0_usize); SLOTS];
+    let mut open = vec![Open { client: *me, number: u64::MAX, acks: 0 }; SLOTS];
     let mut out: Vec<(SocketAddr, Message)> = Vec::with_capacity(BATCH * peers.len().max(1));
     let end = clock::monotonic().plus(LIFE);
-    while let Some(now) = Some(clock::monotonic()).filter(|now| *now < end) {
+    while clock::monotonic() < end {
         ring.fetch();
         while ring.receive(BATCH, &mut |got| {
-            if let Some(message) = Message::read(got.data, mode) {
+            if let Some(message) = Message::read(got.data) {
                 answer(message, got.from, peers, &mut open, &mut out);
-                let Some(duties) = &mut duties else { return };
-                match message.kind {
-                    REQUEST => duties.note_frame(now),
-                    FRAME => duties.note_acknowledged(now),
-                    _ => {}
-                }
-                if let Some(peer) = peers.iter().position(|peer| *peer == got.from && message.has_header()) {
-                    duties.hear(now, peer, got.data, clock::realtime().since(got.stamp.unwrap_or_default()));
-                }
             }
         }) > 0
         {
             for (to, message) in out.drain(..) {
-                if let Some(duties) = duties.as_mut().filter(|_| matches!(message.kind, ACK | RESPONSE)) {
-                    duties.number(message.kind == RESPONSE);
-                }
                 // A datagram without a free buffer is lost, and the client counts that.
-                let _refused = ring.send(ONE, to, &mut |buffer| message.write(buffer, mode)).is_err();
-            }
-        }
-        while let Some(due) = duties.as_mut().and_then(|duties| duties.due(now)) {
-            let kind = match due {
-                Periodic::Beat => HEARTBEAT,
-                Periodic::Sketches => SKETCHES,
-                Periodic::Clock => CLOCK_REQUEST,
-            };
-            for peer in peers {
-                let message = Message { kind, slot: 0, number: 0 };
-                ring.send(ONE, *peer, &mut |buffer| message.write(buffer, mode))?;
+                ring.send(ONE, to, &mut |buffer| message.write(buffer)).ok();
             }
         }
         if ring.more() {
             ring.flush();
         } else {
-            ring.wait(Some(duties.as_ref().map_or(end, |duties| duties.wake(now))));
+            ring.wait(Some(end));
         }
     }
     Ok(())
+}
+
+/// The request in one slot of a node.
+#[derive(Clone, Copy)]
+struct Open {
+    client: SocketAddr,
+    number: u64,
+    /// How many peers have answered.
+    acks: usize,
 }
 
 fn answer(
     got: Message,
     from: SocketAddr,
     peers: &[SocketAddr],
-    open: &mut [(SocketAddr, u64, usize)],
+    open: &mut [Open],
     out: &mut Vec<(SocketAddr, Message)>,
 ) {
     let slot = &mut open[usize::from(got.slot)];
     match got.kind {
         REQUEST if peers.is_empty() => out.push((from, Message { kind: RESPONSE, ..got })),
         REQUEST => {
-            *slot = (from, got.number, 0);
+            *slot = Open { client: from, number: got.number, acks: 0 };
             out.extend(peers.iter().map(|peer| (*peer, Message { kind: FRAME, ..got })));
         }
         FRAME => out.push((from, Message { kind: ACK, ..got })),
-        CLOCK_REQUEST => out.extend([(from, Message { kind: CLOCK_ANSWER, ..got }); 2]),
-        ACK if slot.1 == got.number => {
-            slot.2 += 1;
-            if slot.2 == peers.len() {
-                out.push((slot.0, Message { kind: RESPONSE, ..got }));
+        ACK if slot.number == got.number => {
+            slot.acks += 1;
+            if slot.acks == peers.len() {
+                out.push((slot.client, Message { kind: RESPONSE, ..got }));
             }
         }
         _ => {}
@@ -228,32 +171,17 @@ pub(crate) struct Floor {
     /// By slot: the number awaited, and when it was due and sent.
     awaited: Vec<Option<(u64, LocalTime, LocalTime)>>,
     numbers: u64,
-    mode: &'static str,
     _dir: tempfile::TempDir,
 }
 
 impl Floor {
     /// One server that answers at once: an echo.
     pub(crate) fn pair() -> Result<Self, Failure> {
-        Self::start(1, BARE)
-    }
-
-    /// An echo server whose datagrams pass the stack one by one.
-    pub(crate) fn pair_singly() -> Result<Self, Failure> {
-        Self::start(1, SINGLY)
+        Self::commit(1)
     }
 
     /// `n` servers. The one that gets a request waits for all others.
     pub(crate) fn commit(n: u16) -> Result<Self, Failure> {
-        Self::start(n, BARE)
-    }
-
-    /// Like [`Floor::commit`], with duties. Its heartbeats disturb other runs, so it should not outlive its own.
-    pub(crate) fn dutiful(n: u16) -> Result<Self, Failure> {
-        Self::start(n, DUTIFUL)
-    }
-
-    fn start(n: u16, mode: &'static str) -> Result<Self, Failure> {
         let ports = Ports::reserve()?;
         let base = ports.first();
         let addresses: Vec<SocketAddr> =
@@ -263,7 +191,7 @@ impl Floor {
         for (at, me) in addresses.iter().enumerate() {
             let log = dir.path().join(format!("node-{at}"));
             let mut command = process::command(std::env::current_exe()?);
-            command.args([NODE, mode, &me.to_string()]);
+            command.args([NODE, &me.to_string()]);
             command.args(addresses.iter().filter(|peer| *peer != me).map(ToString::to_string));
             nodes.push((Process::start(&mut command, &log)?, log));
         }
@@ -273,11 +201,10 @@ impl Floor {
         Ok(Self {
             nodes: nodes.into_iter().map(|(node, _)| node).collect(),
             addresses,
-            ring: ring(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), mode)?,
+            ring: ring(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?,
             recorder: Recorder::new(),
             awaited: vec![None; SLOTS],
             numbers: 0,
-            mode,
             _dir: dir,
         })
     }
@@ -288,10 +215,10 @@ impl Floor {
 
     /// Reads the answers that have arrived, and adds their freed slots to `taken`.
     fn take(&mut self, taken: &mut Vec<usize>) {
-        let Self { ring, recorder, awaited, addresses, mode, .. } = self;
+        let Self { ring, recorder, awaited, addresses, .. } = self;
         ring.fetch();
         while ring.receive(BATCH, &mut |got| {
-            let Some(message) = Message::read(got.data, mode).filter(|message| message.kind == RESPONSE) else {
+            let Some(message) = Message::read(got.data).filter(|message| message.kind == RESPONSE) else {
                 return;
             };
             let slot = usize::from(message.slot);
@@ -316,10 +243,10 @@ impl Floor {
         let message = Message { kind: REQUEST, slot: u16::try_from(slot)?, number };
         self.awaited[slot] = Some((number, due, now));
         let to = self.addresses[server.index()];
-        let sent = self.ring.send(ONE, to, &mut |buffer| message.write(buffer, self.mode));
+        let sent = self.ring.send(ONE, to, &mut |buffer| message.write(buffer));
         if sent.is_err() {
             self.ring.flush();
-            self.ring.send(ONE, to, &mut |buffer| message.write(buffer, self.mode))?;
+            self.ring.send(ONE, to, &mut |buffer| message.write(buffer))?;
         }
         Ok(())
     }
@@ -361,51 +288,6 @@ impl Floor {
                 self.ring.flush();
             } else {
                 self.ring.wait(Some(LocalTime::new(until.get().saturating_sub(SPIN.get())).max(now)));
-            }
-        }
-    }
-
-    /// Measures throughput with `window` requests in flight for `duration`, after a warm-up of a quarter of that.
-    pub(crate) fn closed(&mut self, window: usize, duration: Span) -> Result<Metrics, Failure> {
-        self.run_closed(window, Span::new(duration.get() / 4))?;
-        let meter = self.meter();
-        let report = self.run_closed(window, duration)?;
-        Ok(metrics(&report, &meter))
-    }
-
-    fn run_closed(&mut self, window: usize, duration: Span) -> Result<Report, Failure> {
-        self.recorder = Recorder::new();
-        self.awaited.fill(None);
-        let start = clock::monotonic();
-        let end = start.plus(duration);
-        let give_up = start.plus(duration).plus(LAST_ANSWERS);
-        let mut free: Vec<usize> = (0..window.min(SLOTS)).rev().collect();
-        let mut progress = start;
-        loop {
-            let before = free.len();
-            self.take(&mut free);
-            let now = clock::monotonic();
-            if free.len() > before {
-                progress = now;
-            } else if now.since(progress) > LAST_ANSWERS && now < end {
-                // All requests in flight are lost. Start over, so that loss shows as a low rate and not as a hang.
-                self.awaited.fill(None);
-                free = (0..window.min(SLOTS)).rev().collect();
-                progress = now;
-            }
-            if now >= end && (free.len() >= window.min(SLOTS) || now >= give_up) {
-                let servers = self.addresses.len();
-                return Ok(std::mem::take(&mut self.recorder).report(now, now.since(start), servers));
-            }
-            while now < end
-                && let Some(slot) = free.pop()
-            {
-                self.ask(slot, now, now)?;
-            }
-            if self.ring.more() {
-                self.ring.flush();
-            } else {
-                self.ring.wait(Some(now.plus(LAST_ANSWERS)));
             }
         }
     }

@@ -35,8 +35,6 @@ pub(crate) struct Shape {
     pub(crate) participants: usize,
     /// Bytes of data in a transaction.
     pub(crate) data_bytes: usize,
-    /// The sender's order is kept.
-    pub(crate) is_in_order: bool,
     /// History depth.
     pub(crate) history: u8,
     /// Requests in one datagram at most; `usize::MAX`: what fits.
@@ -55,7 +53,6 @@ pub(crate) struct Shape {
 pub(crate) const PLAIN: Shape = Shape {
     participants: 2,
     data_bytes: 0,
-    is_in_order: false,
     history: 1,
     per_datagram: usize::MAX,
     sessions: 256,
@@ -87,9 +84,8 @@ fn connect(cluster: &Addresses, shape: Shape, files: Files) -> Result<Generator,
         seed: run,
         run,
     };
-    let client = if shape.is_in_order { Machine::in_order } else { Machine::new };
     let mut generator =
-        Generator::connect_with(client, (Instance::NONE, shape.path), plan, files, WAIT_MAX, &|| false)?;
+        Generator::connect_with(Machine::new, (Instance::NONE, shape.path), plan, files, WAIT_MAX, &|| false)?;
     generator.send_data(shape.data_bytes);
     Ok(generator)
 }
@@ -138,14 +134,10 @@ pub(crate) fn saturated(cluster: &Cluster, generator: &mut Generator, duration: 
 /// The highest rate of another `ordain` with the [`PLAIN`] shape: its own `load` works off a backlog at its own
 /// servers.
 pub(crate) fn closed_by(program: &Path, duration: Span) -> Result<Metrics, Failure> {
-    work_off(program, &Cluster::start_program(program, 3, &[("engine.waiting", "park")])?, "", duration)
-}
-
-/// The same at these servers, with more flags for `load`.
-pub(crate) fn work_off(program: &Path, cluster: &Cluster, flags: &str, duration: Span) -> Result<Metrics, Failure> {
+    let cluster = Cluster::start_program(program, 3, &[("engine.waiting", "park")])?;
     let load = |rate: f64, duration: Span| -> Result<(f64, f64), Failure> {
         let arguments = format!(
-            "load {flags} --json --participants 2..2 --history 1 --warmup 0s --clients {} --rate {rate:.0} --duration {}ms --config",
+            "load --json --participants 2..2 --history 1 --warmup 0s --clients {} --rate {rate:.0} --duration {}ms --config",
             PLAIN.sessions,
             duration.get() / 1_000_000
         );

@@ -7,13 +7,11 @@
 //! **Limits**: one machine. **Not here**: what each benchmark measures (`runs`).
 
 pub(crate) mod args;
-pub(crate) mod calm;
 pub(crate) mod cluster;
 #[path = "../../tests/support/counted.rs"]
 mod counted;
 pub(crate) mod crowd;
 pub(crate) mod curves;
-mod duties;
 pub(crate) mod floor;
 pub(crate) mod gauges;
 #[path = "../../tests/support/hosts.rs"]

@@ -16,7 +16,6 @@ use crate::runs::journal::{self, etcd, restart, scratch, still_writes};
 use crate::runs::production::{self, jetstream};
 use crate::runs::redis::{Asked, Redis};
 use crate::runs::{calls, case2, clock, crossing, networks, overload, recovery};
-use crate::support::args::NetworksPart;
 use crate::support::cluster::{Cluster, WAIT_MAX};
 use crate::support::floor::Floor;
 use crate::support::gauges::Gauges;
@@ -285,10 +284,9 @@ fn overload(run: &Run<'_>) -> Text {
 
 fn networks(run: &Run<'_>) -> Text {
     let mut args = run.args.clone();
-    args.only = vec![NetworksPart::Distance];
     args.rounds = Some(run.rounds);
     args.before = None;
-    let found = Value::Object(networks::run(&args)?.metrics);
+    let found = Value::Object(networks::distances(&args)?.metrics);
     let rows = [1, 20, 100, 200].map(|ms| {
         let at = |metric| format!("/cases/round_trip_{ms}ms/{metric}");
         if number(&found, &at("served/min"))? < 0.95 {

@@ -28,10 +28,12 @@ const PROBE_EVERY: Duration = Duration::from_millis(10);
 /// So many seconds are shown in full.
 const WORST: usize = 5;
 
+/// Requests a second.
+const RATE: f64 = 100_000.0;
+
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let (size, longest) = if args.quick { ("48MiB", Span::secs(100)) } else { ("256MiB", Span::secs(1_200)) };
     let dir = scratch(&args.disk()?)?;
-    let rate = f64::from(args.rate.unwrap_or(100_000));
     let entries = args.records.to_string();
     let parts = (2 * args.records).to_string();
     let settings = [("journal.size", size), ("ledger.retain_entries", &entries), ("ledger.retain_parts", &parts)];
@@ -40,14 +42,14 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let gauges = Gauges::open(&cluster)?;
     let probe = File::create(dir.path().join("probe"))?;
     let mut generator = load::generator(&cluster, PLAIN)?;
-    let _warm_up = second(&mut generator, rate, &gauges, &probe)?;
+    let _warm_up = second(&mut generator, &gauges, &probe)?;
 
     let since = clock::monotonic();
     let before = gauges.sum("journal_checkpoints");
     let mut seconds = Vec::new();
     let checkpoints = || (gauges.sum("journal_checkpoints") - before) / f64::from(SERVERS);
     while checkpoints() < CHECKPOINTS && clock::monotonic() < since.plus(longest) {
-        let mut metrics = second(&mut generator, rate, &gauges, &probe)?;
+        let mut metrics = second(&mut generator, &gauges, &probe)?;
         metrics.insert("second", count(seconds.len() as u64));
         seconds.push(metrics);
     }
@@ -57,7 +59,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let resident = cluster.pids().into_iter().filter_map(process::resident_mb).fold(0.0, f64::max);
     let metrics = [
         ("disk", file_system(dir.path())),
-        ("rate", json!(rate)),
+        ("rate", json!(RATE)),
         ("records", json!(args.records)),
         ("journal_size", json!(size)),
         ("resident_mb", json!(resident)),
@@ -72,9 +74,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
 }
 
 /// One second of load. The times are the longest in it.
-fn second(generator: &mut Generator, rate: f64, gauges: &Gauges, probe: &File) -> Result<Metrics, Failure> {
+fn second(generator: &mut Generator, gauges: &Gauges, probe: &File) -> Result<Metrics, Failure> {
     let before = gauges.troubles();
-    let phase = Phase { rate, warmup: Span::default(), duration: Span::secs(1) };
+    let phase = Phase { rate: RATE, warmup: Span::default(), duration: Span::secs(1) };
     let ((report, stall), watched) = thread::scope(|scope| {
         let (running, ended) = mpsc::channel();
         let watching = scope.spawn(move || watch(gauges, probe, &ended));

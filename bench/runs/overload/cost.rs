@@ -1,4 +1,4 @@
-//! The overhead of flow control below capacity, compared with an older build in paired runs and in instructions.
+//! The overhead of flow control below capacity, compared with an older build in paired runs.
 //!
 //! **How two builds are compared.** A pair runs the same load on each build, in alternating order. The ratios of all
 //! pairs give an interval for their median with at least 95 % confidence. If it contains 1, the builds do not differ
@@ -11,17 +11,15 @@ use ordain::types::Span;
 use ordain_workload::load::{Generator, Phase};
 use serde_json::{Value, json};
 
-use super::super::stages;
 use super::samples::Samples;
 use super::{SERVERS, slowed};
 use crate::support::cluster::Cluster;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, round};
-use crate::support::targets::{Target, Targets};
+use crate::support::targets::Targets;
 use crate::support::{Args, Failure};
 
 const PAIRS: &str = "pairs";
-const INSTRUCTIONS: &str = "instructions";
 /// Pairs in a round: five rounds make the twenty that are wanted.
 const IN_A_ROUND: u32 = 4;
 const SHAPE: Shape = Shape { sessions: 96, ..PLAIN };
@@ -72,19 +70,10 @@ pub(super) fn measure(before: &Path, capacity: f64, args: &Args, samples: &mut S
                     (format!("{metric}_ratio"), is[metric] / was[metric]),
                 ]
             });
-            samples.add(format!("{PAIRS} at {name}"), metrics.collect::<Vec<_>>())?;
+            samples.add(format!("{PAIRS} at {name}"), metrics.collect::<Vec<_>>());
         }
     }
     Ok(())
-}
-
-/// Counts instructions per entry, for this build and for the `stages` benchmark of an older commit.
-pub(super) fn count_instructions(before: Option<&Path>, samples: &mut Samples) -> Result<(), Failure> {
-    let entries = 30_000;
-    let Some(now) = stages::instructions_in(&std::env::current_exe()?, entries)? else { return Ok(()) };
-    let was = before.map(|before| stages::instructions_in(before, entries)).transpose()?.flatten();
-    let compared = was.map(|was| [("before", was), ("ratio", now / was)]);
-    samples.add(INSTRUCTIONS, [("now", now)].into_iter().chain(compared.into_iter().flatten()))
 }
 
 /// The indices of the sorted ratios that bound their median with at least 95 % confidence; `None` for too few pairs.
@@ -120,10 +109,6 @@ pub(super) fn judge(samples: &Samples, targets: &mut Targets) {
             targets.put(format!("{people} at {name}, of that before"), value);
         }
     }
-    if samples.rounds(INSTRUCTIONS).any(|metrics| metrics.contains_key("ratio")) {
-        let found = samples.spread(INSTRUCTIONS, "ratio");
-        targets.judge("instructions an entry, of those before", found, Target::Most(1.02));
-    }
 }
 
 /// All metrics.
@@ -131,6 +116,5 @@ pub(super) fn value(samples: &Samples) -> Value {
     json!({
         "at_1000_per_s": samples.spreads(&format!("{PAIRS} at 1,000/s")),
         "at_80_percent": samples.spreads(&format!("{PAIRS} at 80 %")),
-        "instructions": samples.spreads(INSTRUCTIONS),
     })
 }

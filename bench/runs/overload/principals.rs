@@ -67,7 +67,8 @@ pub(super) fn measure(capacity: f64, args: &Args, samples: &mut Samples) -> Resu
             ("epochs", troubles.epochs),
             ("suspicions", troubles.suspicions),
         ],
-    )
+    );
+    Ok(())
 }
 
 /// Jain's index of what each principal got: 1 if all got the same, 1/n if one got all.

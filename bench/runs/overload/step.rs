@@ -54,7 +54,8 @@ pub(super) fn measure(capacity: f64, samples: &mut Samples) -> Result<(), Failur
             ("suspicions", troubles.suspicions),
             ("peer_drops", troubles.peer_drops),
         ],
-    )
+    );
+    Ok(())
 }
 
 /// Compares the results with their targets.

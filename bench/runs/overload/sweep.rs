@@ -66,7 +66,7 @@ impl Kind {
             let before = gauges.troubles();
             let report = load::run(&mut generator, Phase { rate: capacity * load, warmup: SETTLE, duration })?;
             let troubles = gauges.troubles().since(before);
-            samples.add(self.point(*load), metrics(&report, troubles))?;
+            samples.add(self.point(*load), metrics(&report, troubles));
         }
         Ok(())
     }
