@@ -24,7 +24,12 @@ use crate::support::{Args, Failure, Found, process};
 
 const SERVICE: [NodeId; 1] = [NodeId::new(7)];
 const DATA: [u8; 16] = [0; 16];
-const BUILD: &str = r#"python3 -m venv "$1" && "$1/bin/pip" install --quiet src/bindings/python"#;
+/// It shares the target directory of the bindings' checks, and their version of psycopg.
+const BUILD: &str = r#"set -e
+python3 -m venv "$1"
+export CARGO_TARGET_DIR="$PWD/target/bindings"
+"$1/bin/pip" install --quiet src/bindings/python "$(grep '^psycopg\[' src/bindings/python/tests/requirements.txt)"
+"#;
 /// Each measurement's name, and its load.
 const LOADS: [(&str, Load); 4] = [
     ("send_p50_us", Load { is_call: false, is_many: false }),
@@ -105,7 +110,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: json!("sends"), metrics })
 }
 
-/// Makes a virtual environment with the Python package in `dir`.
+/// Makes a virtual environment with the Python package and psycopg in `dir`.
 pub(super) fn install_python(dir: &Path) -> Result<(), Failure> {
     output(Command::new("sh").args(["-c", BUILD, "sh"]).arg(dir).current_dir(ROOT)).map(drop)
 }

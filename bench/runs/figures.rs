@@ -80,7 +80,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         let begun = clock::monotonic();
         match (section.measure)(&run) {
             Ok(found) => {
-                let region = format!("{found}\n\n{}", stamp(rounds, &conditions, &machine)?);
+                // A plot shows each round, so only a table has medians.
+                let medians_of = if found.starts_with('|') { rounds } else { None };
+                let region = format!("{found}\n\n{}", stamp(medians_of, &conditions, &machine)?);
                 fs::write(root.join(section.page), rewritten(&root, section, &region)?)?;
                 let took = clock::monotonic().since(begun).get() / Span::secs(1).get();
                 let others = machine.others().ok_or("/proc/stat cannot be read")?;

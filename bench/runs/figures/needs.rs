@@ -21,7 +21,7 @@ pub(super) enum Need {
     Postgres,
     /// corosync must run, and its client must build.
     Corosync,
-    /// The Python package, in a virtual environment.
+    /// The Python package and psycopg, in a virtual environment.
     Python,
     /// An example of this workspace: its package and its name.
     Example(&'static str, &'static str),
@@ -60,7 +60,8 @@ impl Need {
 
     fn build(&self, python: &Path) -> Result<(), Failure> {
         match *self {
-            Self::Python => {
+            // Several sections share it.
+            Self::Python if !python.join("bin").exists() => {
                 writeln!(io::stderr(), "building the Python package")?;
                 calls::install_python(python)
             }

@@ -1,6 +1,7 @@
 //! What each section measures, and its table. The page explains the methods, so a change here may need one there.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 
 use ordain::types::Span;
 use serde_json::Value;
@@ -13,16 +14,14 @@ use crate::runs::bindings::output;
 use crate::runs::corosync::Corosync;
 use crate::runs::crash::{self, Loss};
 use crate::runs::journal::{self, etcd, restart, scratch, still_writes};
-use crate::runs::production::{self, jetstream};
+use crate::runs::production::{self, jetstream, replica, timeline};
 use crate::runs::redis::{Asked, Redis};
 use crate::runs::{calls, case2, clock, crossing, networks, overload, recovery};
-use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::Failure;
+use crate::support::cluster::Cluster;
 use crate::support::floor::Floor;
-use crate::support::gauges::Gauges;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::Metrics;
-use crate::support::process::{self, Process, wait_for};
-use crate::support::{Failure, ordain};
 
 type Text = Result<String, Failure>;
 
@@ -35,6 +34,8 @@ const fn section(
     Section { name, page: PAGE, rounds, needs, measure }
 }
 
+const PYTHON: Need = Program("python3", "python3-venv");
+const REPLICAS: [Need; 3] = [PYTHON, Need::Python, Need::Postgres];
 const PEERS: [Need; 6] = [
     Program("redis-server", "redis-server"),
     Program("redis-cli", "redis-tools"),
@@ -46,11 +47,11 @@ const PEERS: [Need; 6] = [
 
 /// Those that are compared follow each other, since a host drifts.
 pub(super) const SECTIONS: [Section; 15] = [
-    Section { page: README, ..section("production", Some(3), &[], production) },
-    section("peak", Some(1), &[], peak),
+    Section { page: README, ..section("production", Some(3), &REPLICAS, production) },
+    section("peak", Some(3), &[], peak),
     section("peers", Some(1), &PEERS, peers),
     section("light", Some(1), &[], light),
-    section("python", Some(1), &[Program("python3", "python3-venv"), Need::Python], python),
+    section("python", Some(1), &[PYTHON, Need::Python], python),
     section(
         "instructions",
         None,
@@ -58,10 +59,10 @@ pub(super) const SECTIONS: [Section; 15] = [
         instructions,
     ),
     section("crashes", Some(3), &[], crashes),
-    section("latency", None, &[], latency),
+    section("latency", Some(3), &[], latency),
     section("overload", Some(1), &[], overload),
     section("networks", Some(1), &[Need::Root], networks),
-    section("recovery", Some(1), &[], recovery),
+    section("recovery", Some(3), &[], recovery),
     section("postgres", None, &[Need::Postgres, Example("ordain", "postgres")], postgres),
     section("crossing", Some(3), &[], crossing),
     section("case2", None, &[], case2),
@@ -99,13 +100,20 @@ fn row(label: &str, runs: &[Metrics], metrics: &[(&str, f64)]) -> Text {
 }
 
 fn production(run: &Run<'_>) -> Text {
+    let databases = replica::databases_dir();
+    if !run.args.quick && databases.metadata()?.dev() != run.disk.metadata()?.dev() {
+        return Err(format!("{} is not on the disk that is measured: set TMPDIR or --disk", databases.display()).into());
+    }
     let measure = |mode| production::sustained(mode, run.disk, run.stretch, run.rounds);
+    let through = |database| replica::sustained(database, run.python, run.disk, run.stretch, run.rounds);
     let cases = [
-        ("subscribers", "two subscribers read and acknowledge it"),
-        ("calls", "it is a call: the sender waits for a participant's result"),
-        ("sends", "nobody reads it"),
+        ("a Python replica commits it to SQLite, and returns a result", through("sqlite")?),
+        ("a Python replica commits it to PostgreSQL, and returns a result", through("postgres")?),
+        ("a participant without a database returns a result", measure("calls")?),
+        ("two subscribers read and acknowledge it", measure("subscribers")?),
+        ("nobody reads it", measure("sends")?),
     ];
-    let rows = cases.map(|(mode, label)| row(label, &measure(mode)?, &[("per_s", 1.0), ("cpu_ns", 1e3)]));
+    let rows = cases.map(|(label, runs)| row(label, &runs, &[("per_s", 1.0), ("cpu_ns", 1e3)]));
     let rates = table("after a transaction is ordered | transactions a second | CPU time of each, us", rows)?;
     let light = measure("light")?;
     let answer = cell(&light, "answer_p50_us", 1e3)?;
@@ -117,28 +125,33 @@ fn production(run: &Run<'_>) -> Text {
     Ok(format!("{rates}\n\n{}", wrap(&latency)))
 }
 
+/// What a cluster of `peak` does. Each includes those before it. The archive would be next, but that is the production
+/// setting, which has its rate in the README.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Features {
+    Bare,
+    Data,
+    Encryption,
+    Journal,
+}
+
 fn peak(run: &Run<'_>) -> Text {
-    // After the label: the servers, and how many of data, encryption, journal and archive they have.
     let cases = [
-        ("bare: no data, encryption, journal or archive", 3, 0),
-        ("with 256 bytes of data", 3, 1),
-        ("with data and encryption", 3, 2),
-        ("with data, encryption and the journal", 3, 3),
-        ("with data, encryption, the journal and the archive", 3, 4),
-        ("bare, 5 servers", 5, 0),
-        ("bare, 7 servers", 7, 0),
+        ("bare: no data, encryption, journal or archive", 3, Features::Bare),
+        ("with 256 bytes of data", 3, Features::Data),
+        ("with data and encryption", 3, Features::Encryption),
+        ("with data, encryption and the journal", 3, Features::Journal),
+        ("bare, 5 servers", 5, Features::Bare),
+        ("bare, 7 servers", 7, Features::Bare),
     ];
     let all = run.interleaved(cases, |(_, servers, features)| {
         let dir = scratch(run.disk)?;
-        let archives = format!("{}/archive-{{id}}", dir.path().display());
-        let settings =
-            [(2, ("encryption", "required")), (4, ("archive.size", "256MiB")), (4, ("archive.dir", &*archives))];
-        let settings: Vec<_> = settings.into_iter().filter(|(from, _)| features >= *from).map(|(_, it)| it).collect();
+        let encryption = (features >= Features::Encryption).then_some(("encryption", "required"));
         let cluster = match servers {
-            3 => journal::start(dir.path(), features >= 3, &settings)?,
+            3 => journal::start(dir.path(), features >= Features::Journal, encryption.as_slice())?,
             _ => Cluster::start(servers, &[PARK])?,
         };
-        let shape = Shape { data_bytes: if features >= 1 { 256 } else { 0 }, ..PLAIN };
+        let shape = Shape { data_bytes: if features >= Features::Data { 256 } else { 0 }, ..PLAIN };
         let metrics = load::closed(&cluster, shape, run.stretch)?;
         still_writes(&cluster).map(|()| metrics)
     })?;
@@ -229,42 +242,9 @@ fn records(run: &Run<'_>) -> String {
     whole(crate::support::metrics::count(run.args.records))
 }
 
-/// The plot's captions say that a server was killed at mark 2, and was back at mark 3. A stall of the host may add a mark.
 fn latency(run: &Run<'_>) -> Text {
-    let mut marks = Vec::new();
-    for _ in 0..3 {
-        let cluster = &mut Cluster::start(3, &[PARK])?;
-        let dir = cluster.config().with_file_name("");
-        let server_log = cluster.stats(1).with_file_name("server-1.hlog");
-        let command = |words: &str| {
-            let mut command = process::command(ordain());
-            command.args(words.split(' ')).current_dir(&dir);
-            command
-        };
-        let words = "load --config ordain.toml --rate 20000 --warmup 0s --duration 10s --hist load.hlog";
-        let mut load = Process::start(&mut command(words), &dir.join("load.log"))?;
-        wait_for(Span::secs(3), || false);
-        let was_calm = Gauges::open(cluster)?.most("epoch") < 1.0;
-        cluster.signal(3, "-KILL")?;
-        wait_for(Span::secs(2), || false);
-        cluster.restart(3)?;
-        wait_for(WAIT_MAX, || load.ended().is_some());
-        if !load.ended().is_some_and(|status| status.success()) {
-            return Err(format!("ordain load said: {}", fs::read_to_string(dir.join("load.log"))?).into());
-        }
-        // The legend shows each log's path.
-        fs::copy(server_log, dir.join("server-1.hlog"))?;
-        let plot = output(&mut command("hist plot --tag=-,order,majority,promise load.hlog server-1.hlog"))?;
-        let plot = String::from_utf8(plot)?;
-        marks = plot.lines().filter(|line| line.contains(" s, epoch ")).map(str::to_owned).collect();
-        let has_mark = |mark, event| marks.iter().any(|line| line.starts_with(mark) && line.contains(event));
-        if was_calm && has_mark("2: ", "suspected") && has_mark("3: ", "admit") {
-            fs::write(run.images.join("latency.svg"), plot)?;
-            return Ok("![Latency by percentile and over time](../images/latency.svg)".to_owned());
-        }
-    }
-    Err(format!("three times, marks 2 and 3 were not the kill and the return: use a quieter host; last: {marks:?}")
-        .into())
+    fs::write(run.images.join("latency.svg"), timeline::plot(run.disk, run.rounds)?)?;
+    Ok("![Latency by percentile and over time](../images/latency.svg)".to_owned())
 }
 
 fn overload(run: &Run<'_>) -> Text {

@@ -5,10 +5,14 @@
 //! turns of half a second, which compares them to a few percent.
 //! **Why sums.** Only some turns have a checkpoint, so a median would leave those out.
 //! **Limits**: one host has all processes, and the three journals share a disk.
+//! **Also here**, for `figures`: calls through a database (`replica`), and the plot of a crash (`timeline`).
 
 pub(crate) mod client;
 pub(super) mod jetstream;
+pub(super) mod replica;
 mod side;
+mod site;
+pub(super) mod timeline;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -129,7 +133,7 @@ pub(super) fn sustained(mode: &'static str, disk: &Path, stretch: Span, rounds: 
         side.turn(millis)?;
     }
     let runs = (0..rounds).map(|_| Ok(case.figures(&[side.turn(millis)?]).into_iter().collect())).collect();
-    side.still_writes().and(runs)
+    side.site.still_writes().and(runs)
 }
 
 fn object(figures: impl IntoIterator<Item = (&'static str, f64)>) -> Value {

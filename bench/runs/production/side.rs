@@ -4,24 +4,18 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
 
-use ordain_server::launch::{Ports, Servers, serve};
-use ordain_stats::file_name;
-use ordain_stats::read::Snapshot;
-use tempfile::TempDir;
-
 use super::client::{self, DATA_BYTES, PARTICIPANTS};
+use super::site::Site;
 use super::{Case, Clients};
-use crate::runs::journal::{FAILED, scratch};
-use crate::support::cluster::WAIT_MAX;
 use crate::support::metrics::count;
 use crate::support::process::{self, Process};
 use crate::support::{self, Failure};
 
 /// The program `ordain`, and the one that runs [`client`].
 pub(super) struct Build {
-    ordain: PathBuf,
+    pub(super) ordain: PathBuf,
     client: PathBuf,
-    is_today: bool,
+    pub(super) is_today: bool,
 }
 
 impl Build {
@@ -91,48 +85,21 @@ pub(super) struct Turn {
 }
 
 /// Three servers of `ordain init`, and their clients.
-pub(super) struct Side<'a> {
-    build: &'a Build,
+pub(super) struct Side {
     case: Case,
     library: Option<(Process, BufReader<ChildStdout>)>,
     /// The rate that `ordain load` offers.
     offer: f64,
-    servers: Servers,
-    dir: TempDir,
-    _journals: TempDir,
-    _ports: Ports,
+    pub(super) site: Site,
 }
 
-impl<'a> Side<'a> {
+impl Side {
     /// Starts all, with the journals under `journals`, and warms it up.
-    pub(super) fn start(build: &'a Build, case: Case, journals: &Path) -> Result<Self, Failure> {
-        // The archives are in it.
-        let dir = if case.is_on_disk { scratch(journals)? } else { tempfile::tempdir()? };
-        let journals = scratch(journals)?;
-        let ports = Ports::reserve()?;
-        let servers = Servers::new(3, dir.path());
-        let first = ports.first();
-        let journal = journals.path().join("{id}");
-        let mut side =
-            Self { build, case, library: None, offer: 0.0, servers, dir, _journals: journals, _ports: ports };
-        let mut settings =
-            ["ledger.profile=standard", "wire.payload=1472", "engine.waiting=park"].map(str::to_owned).to_vec();
-        settings.push(format!("journal.dir={}", journal.display()));
-        settings.extend(case.map(build.is_today).map(|map| format!("engine.map={map}")));
-        side.ordain(&format!("init c --base-port {first} {}", if case.is_production { "--production" } else { "" }))?;
-        side.ordain("keygen --config c/ordain.toml --client app --write all --read all --act all app.key")?;
-        for id in 1..=3 {
-            if case.is_production {
-                side.ordain(&format!("new-instance --config c/ordain.toml --id {id} --set {}", settings[3]))?;
-            }
-        }
-        for id in 1..=3 {
-            let config = side.dir.path().join("c/ordain.toml");
-            side.servers.spawn(id, &mut serve(process::command(&build.ordain), &config, id, &settings))?;
-        }
-        side.servers.wait_ready(WAIT_MAX, || false)?;
+    pub(super) fn start(build: &Build, case: Case, journals: &Path) -> Result<Self, Failure> {
+        let site = Site::start(build, case, journals)?;
+        let mut side = Self { case, library: None, offer: 0.0, site };
         match case.clients {
-            Clients::Library(mode) => side.start_library(first, mode)?,
+            Clients::Library(mode) => side.start_library(build, mode)?,
             // A turn then works off what is offered in two fifths of its time.
             Clients::Load => side.offer = side.load(2e6, 200).map(|(ordered, took)| 2.5e9 * ordered / took)?,
         }
@@ -142,57 +109,40 @@ impl<'a> Side<'a> {
         Ok(side)
     }
 
-    fn start_library(&mut self, first_port: u16, mode: &str) -> Result<(), Failure> {
+    fn start_library(&mut self, build: &Build, mode: &str) -> Result<(), Failure> {
         for id in (1..=PARTICIPANTS).filter(|_| mode != "sends") {
-            self.ordain(&format!("participant add {id} --quota 16MiB --config c/ordain.toml"))?;
+            self.site.ordain(&format!("participant add {id} --quota 16MiB --config c/ordain.toml"))?;
         }
-        let servers = [1, 3, 5].map(|offset| format!("127.0.0.1:{}", first_port + offset)).join(",");
-        let mut command = process::command(&self.build.client);
-        command.args([client::NAME, &servers, "app.key", mode]).current_dir(&self.dir);
+        let mut command = process::command(&build.client);
+        command.args([client::NAME, &self.site.addresses()]).arg(self.site.key()).arg(mode);
         let mut clients = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
         let output = BufReader::new(clients.0.stdout.take().ok_or("the clients have no output")?);
         self.library = Some((clients, output));
         Ok(())
     }
 
-    fn ordain(&self, arguments: &str) -> Result<Vec<u8>, Failure> {
-        let output =
-            process::command(&self.build.ordain).args(arguments.split_whitespace()).current_dir(&self.dir).output()?;
-        // Under overload, `load` reports refusals by its exit status too.
-        if output.status.success() || (arguments.starts_with("load") && !output.stdout.is_empty()) {
-            return Ok(output.stdout);
-        }
-        Err(format!("ordain {arguments}: {}", String::from_utf8_lossy(&output.stderr)).into())
-    }
-
     /// Returns the number of transactions, and their nanoseconds.
     fn load(&self, rate: f64, millis: u64) -> Result<(f64, f64), Failure> {
-        let report: serde_json::Value = serde_json::from_slice(&self.ordain(&format!(
+        let mut load = self.site.command(&format!(
             "load --config c/ordain.toml --set wire.payload=1472 --json --participants 2..2 --history 1 --clients 256 \
              --data-bytes {} --warmup 0s --timeout 20s --rate {rate:.0} --duration {millis}ms",
             if self.case.is_production { DATA_BYTES } else { 0 }
-        ))?)?;
+        ));
+        let output = load.output()?;
+        // Under overload, `load` reports refusals by its exit status too, so only a missing report is a failure.
+        if output.stdout.is_empty() {
+            return Err(format!("ordain load: {}", String::from_utf8_lossy(&output.stderr)).into());
+        }
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout)?;
         let found = report["ordered"].as_f64().zip(report["ordered_per_s"].as_f64().filter(|rate| *rate > 0.0));
         found
             .map(|(ordered, per_s)| (ordered, ordered / per_s * 1e9))
             .ok_or_else(|| "`load` has ordered nothing".into())
     }
 
-    /// Fails if a journal has failed, since the servers then go on without it, and faster.
-    pub(super) fn still_writes(&self) -> Result<(), Failure> {
-        for id in self.servers.ids() {
-            let stats = Snapshot::read(&self.dir.path().join(format!("c/state-{id}")).join(file_name(id)))?;
-            let state = stats.block("order").and_then(|order| order.value("journal_state"));
-            if count(state.ok_or("no journal_state in the stats")?) >= FAILED {
-                return Err(format!("a journal failed; server {id} said: {}", self.servers.log(id)).into());
-            }
-        }
-        Ok(())
-    }
-
     /// What has been used so far.
     fn used(&self) -> Turn {
-        let pids = self.servers.pids();
+        let pids = self.site.servers.pids();
         let cpu = |pid: u32| count(process::cpu_ns(&pid.to_string()).unwrap_or(0));
         Turn {
             servers: pids.iter().map(|pid| cpu(*pid)).sum(),

@@ -1,0 +1,119 @@
+//! The README's plot: a sender's latency in the production setting, while a server is killed and started again.
+//!
+//! **Why not `ordain load`.** Its log has one row a second, in which the pause of a crash is lost.
+//! **Invariants**: a latency counts from when its transaction was due, so stalls are included. Every transaction gets
+//! its place, and the server is back before the plot ends.
+use std::fs::File;
+use std::path::Path;
+use std::thread;
+
+use ordain::types::{LocalTime, Timestamp};
+use ordain::{Ask, Client, NodeId, Options, SendError, Span, SubmitError, TxId};
+use ordain_engine::clock;
+use ordain_hist::write::Writer;
+
+use super::client::DATA_BYTES;
+use super::site::Site;
+use crate::runs::bindings::output;
+use crate::support::process::{self, wait_for};
+use crate::support::{self, Failure};
+
+/// The time from one transaction to the next: 20,000 a second.
+const INTERVAL: Span = Span::micros(50);
+/// The time that one point of the timeline covers.
+const POINT: Span = Span::millis(100);
+const WARMUP: Span = Span::secs(3);
+const KILL_AT: Span = Span::secs(3);
+const RESTART_AT: Span = Span::secs(6);
+const DURATION: Span = Span::secs(12);
+const VICTIM: u8 = 3;
+const TIMEOUT: Span = Span::secs(30);
+
+/// Plays each round on a new cluster, and returns an SVG with a curve for each.
+pub(crate) fn plot(disk: &Path, rounds: u32) -> Result<Vec<u8>, Failure> {
+    let logs = tempfile::tempdir()?;
+    let mut plot = process::command(support::ordain());
+    plot.args(["hist", "plot"]).current_dir(&logs);
+    for round in 1..=rounds {
+        // The legend shows the names of the logs.
+        let name = format!("the sender's wait for its answer, round {round}");
+        write_log(&logs.path().join(&name), &play(disk)?)?;
+        plot.arg(name);
+    }
+    output(&mut plot)
+}
+
+/// Returns the latencies of one round, in the order in which their transactions were due.
+fn play(disk: &Path) -> Result<Vec<Span>, Failure> {
+    let mut site = Site::production(disk)?;
+    let options = Options { in_flight_max: 8_192, timeout: TIMEOUT, insist: true, ..Options::default() };
+    let mut client = site.connect(options)?;
+    send_steadily(&mut client, clock::monotonic(), WARMUP)?;
+    let begun = clock::monotonic();
+    let latencies = thread::scope(|scope| -> Result<_, Failure> {
+        let sender = scope.spawn(|| send_steadily(&mut client, begun, DURATION).map_err(|failure| failure.to_string()));
+        // A server ends with the thread that has started it, so that must be this one.
+        kill_and_restart(&mut site, begun)?;
+        Ok(sender.join().map_err(|_| "the sender has panicked")??)
+    })?;
+    site.still_writes()?;
+    Ok(latencies)
+}
+
+fn kill_and_restart(site: &mut Site, begun: LocalTime) -> Result<(), Failure> {
+    let time_until = |offset| begun.plus(offset).since(clock::monotonic());
+    wait_for(time_until(KILL_AT), || false);
+    site.servers.kill(VICTIM);
+    wait_for(time_until(RESTART_AT), || false);
+    site.spawn(VICTIM)?;
+    Ok(site.servers.wait_ready(time_until(DURATION), || false)?)
+}
+
+/// Sends a transaction in each [`INTERVAL`], and returns their latencies.
+fn send_steadily(client: &mut Client, begun: LocalTime, duration: Span) -> Result<Vec<Span>, Failure> {
+    let total = duration.get() / INTERVAL.get();
+    let due = |number: u64| begun.plus(Span::new(number * INTERVAL.get()));
+    let first_id = u128::from_le_bytes(TxId::random()?.bytes());
+    let participants = [1, 2].map(NodeId::new);
+    let mut latencies = vec![Span::default(); usize::try_from(total)?];
+    let mut submitted = 0;
+    let mut answered = 0;
+    while answered < total {
+        let now = clock::monotonic();
+        if now > due(total).plus(TIMEOUT) {
+            return Err(format!("only {answered} of {total} transactions were answered: use a quieter host").into());
+        }
+        while submitted < total && due(submitted) <= now {
+            let tx = TxId::new((first_id ^ u128::from(submitted)).to_le_bytes());
+            let ask = Ask { tx, participants: &participants, depth: 0, user: submitted };
+            match client.try_send(&ask, &[0x5a; DATA_BYTES]) {
+                Ok(_) => submitted += 1,
+                Err(SendError::Submit(SubmitError::Full | SubmitError::NoSession)) => break,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        client.poll(INTERVAL)?;
+        while let Some(sent) = client.next_sent() {
+            sent.result?;
+            latencies[usize::try_from(sent.user)?] = clock::monotonic().since(due(sent.user));
+            answered += 1;
+        }
+    }
+    Ok(latencies)
+}
+
+/// Writes an interval log. All begin at the time 0, so that the plot lays the rounds over each other.
+fn write_log(path: &Path, latencies: &[Span]) -> Result<(), Failure> {
+    let mut log = Writer::begin(File::create(path)?, Timestamp::default())?;
+    let per_point = usize::try_from(POINT.get() / INTERVAL.get())?;
+    for (point, latencies) in (0..).zip(latencies.chunks(per_point)) {
+        let mut histogram = ordain_hist::histogram();
+        for latency in latencies {
+            histogram.record(latency.get())?;
+        }
+        log.row(None, Span::new(point * POINT.get()), POINT, &histogram)?;
+    }
+    log.event(KILL_AT, "one of the three servers is killed")?;
+    log.event(RESTART_AT, "it is started again, and catches up")?;
+    Ok(())
+}
