@@ -187,8 +187,7 @@ impl<'a> Serving<'a> {
         let keys = KeyCache::new(&stand_in.key);
         let random = fastrand::Rng::with_seed(5);
         let ledger = Ledger::default();
-        let guessed = VecDeque::new();
-        Self { stand_in, keys, ledger, random, sessions: 0, first_request: None, guessed }
+        Self { stand_in, keys, ledger, random, sessions: 0, first_request: None, guessed: VecDeque::new() }
     }
 
     fn until(mut self, done: &AtomicBool) {

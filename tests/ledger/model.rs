@@ -69,10 +69,15 @@ struct Model {
 
 impl Model {
     fn new(limits: Limits) -> Self {
-        let sessions = BTreeMap::new();
-        let lines = BTreeMap::new();
-        let ended = VecDeque::new();
-        Self { limits, time: 0, sessions, records: Vec::new(), retained_from: 1, lines, ended }
+        Self {
+            limits,
+            time: 0,
+            sessions: BTreeMap::new(),
+            records: Vec::new(),
+            retained_from: 1,
+            lines: BTreeMap::new(),
+            ended: VecDeque::new(),
+        }
     }
 
     fn last(&self) -> u64 {
@@ -339,8 +344,6 @@ impl Bench {
     fn new(limits: Limits) -> Self {
         let ledgers = (Ledger::new(limits), Ledger::seeded(limits, 0xFEED));
         let model = Model::new(limits);
-        let numbered = BTreeSet::new();
-        let refused = BTreeMap::new();
         Self {
             model,
             ledger: ledgers.0,
@@ -348,8 +351,8 @@ impl Bench {
             without_runs: Ledger::new(limits),
             asked: Vec::new(),
             next_tx: 0,
-            numbered,
-            refused,
+            numbered: BTreeSet::new(),
+            refused: BTreeMap::new(),
         }
     }
 

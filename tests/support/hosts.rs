@@ -22,7 +22,8 @@ impl Host {
     /// Host `n`, whose device has so many queues. It replaces an earlier host `n`.
     pub(crate) fn make(_: &Links, n: u8, queues: u8) -> Result<Self, String> {
         let open = || {
-            unshare(CloneFlags::CLONE_NEWNET).map_err(Into::into).and_then(|()| File::open("/proc/thread-self/ns/net"))
+            unshare(CloneFlags::CLONE_NEWNET)?;
+            File::open("/proc/thread-self/ns/net")
         };
         let host = Self(in_thread(open).map_err(|cause| format!("no network namespace: {cause}"))?);
         let path = host.path();

@@ -59,9 +59,10 @@ impl Links {
     /// Drops what the process at port `from` sends to port `to`, from any of its sockets, since the clock has its own.
     pub(crate) fn cut(&self, from: u16, to: u16) -> Result<(), String> {
         let beside = ports_beside(from).into_iter().filter(|port| *port != from);
-        std::iter::once(from)
-            .chain(beside)
-            .try_for_each(|from| run("nft", &[&format!("add rule ip cut in udp sport {from} udp dport {to} drop")]))
+        for port in std::iter::once(from).chain(beside) {
+            run("nft", &[&format!("add rule ip cut in udp sport {port} udp dport {to} drop")])?;
+        }
+        Ok(())
     }
 
     /// Restores all links.

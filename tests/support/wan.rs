@@ -72,13 +72,13 @@ impl Wan {
     pub(crate) fn make(_: &Links, seed: u64) -> Result<Self, String> {
         let tun = open_tun().map_err(|cause| format!("no tun device: {cause}"))?;
         // The packets that come back have this host's own loopback addresses.
-        for (of, key, value) in [
+        for (device, key, value) in [
             (DEVICE, "route_localnet", "1"),
             (DEVICE, "accept_local", "1"),
             (DEVICE, "rp_filter", "0"),
             ("all", "rp_filter", "0"),
         ] {
-            let file = format!("/proc/sys/net/ipv4/conf/{of}/{key}");
+            let file = format!("/proc/sys/net/ipv4/conf/{device}/{key}");
             fs::write(&file, value).map_err(|cause| format!("{file}: {cause}"))?;
         }
         ip(&format!("link set {DEVICE} up mtu {MTU} txqueuelen {UNREAD_MAX}"))?;
@@ -87,8 +87,8 @@ impl Wan {
         ip("rule add pref 100 table local")?;
         ip("rule del pref 0")?;
         let shared = Arc::<Shared>::default();
-        let its = Arc::clone(&shared);
-        let relay = thread::Builder::new().name(DEVICE.to_owned()).spawn(move || its.relay(&tun));
+        let of_relay = Arc::clone(&shared);
+        let relay = thread::Builder::new().name(DEVICE.to_owned()).spawn(move || of_relay.relay(&tun));
         Ok(Self { seed, shared, relay: Some(relay.map_err(|cause| format!("no relay: {cause}"))?) })
     }
 
@@ -100,13 +100,20 @@ impl Wan {
     /// From now on, packets between each of `these` hosts and each of `those` take `delay` each way, and the share
     /// `loss` of them is lost each way. Packets in flight keep their time.
     pub(crate) fn set(&self, these: &[u8], those: &[u8], delay: Span, loss: f64) -> Result<(), String> {
-        let pairs = these.iter().flat_map(|one| those.iter().flat_map(move |other| [(*one, *other), (*other, *one)]));
-        pairs.filter(|(from, to)| from != to).try_for_each(|(from, to)| self.set_one_way(from, to, delay, loss))
+        for &one in these {
+            for &other in those.iter().filter(|other| **other != one) {
+                self.set_one_way(one, other, delay, loss)?;
+                self.set_one_way(other, one, delay, loss)?;
+            }
+        }
+        Ok(())
     }
 
     /// The same for one direction.
     pub(crate) fn set_one_way(&self, from: u8, to: u8, delay: Span, loss: f64) -> Result<(), String> {
-        let ends = (Self::address(from), Self::address(to));
+        let source = Self::address(from);
+        let destination = Self::address(to);
+        let ends = (source, destination);
         let dice = fastrand::Rng::with_seed(self.seed << 16 | u64::from(u16::from_be_bytes([from, to])));
         let is_perfect = delay == Span::default() && loss <= 0.0;
         let mut paths = self.shared.paths();
@@ -117,9 +124,14 @@ impl Wan {
             (Some(_), true) => "del",
             _ => return Ok(()),
         };
-        // A socket that is bound to no address is a client's. `iif lo` leaves out what the relay writes back.
-        let mut sources = [ends.0].into_iter().chain((from == CLIENTS).then_some(Ipv4Addr::UNSPECIFIED));
-        sources.try_for_each(|source| ip(&format!("rule {verb} pref 10 iif lo from {source}/32 to {} table 7", ends.1)))
+        // `iif lo` leaves out what the relay writes back.
+        let rule = |source| ip(&format!("rule {verb} pref 10 iif lo from {source}/32 to {destination} table 7"));
+        rule(source)?;
+        if from == CLIENTS {
+            // A socket that is bound to no address is a client's.
+            rule(Ipv4Addr::UNSPECIFIED)?;
+        }
+        Ok(())
     }
 
     /// Packets that were dropped because a queue of the emulator was full. They spoil a measurement.
@@ -168,7 +180,9 @@ impl Shared {
         while !self.has_ended.load(Ordering::Relaxed) {
             let idle = clock::monotonic().plus(IDLE);
             let until = held.first_key_value().map_or(idle, |((due, _), _)| idle.min(*due));
-            for _ in 0..if poll::readable(tun.as_fd(), until)? { BATCH } else { 0 } {
+            let is_readable = poll::readable(tun.as_fd(), until)?;
+            let reads = if is_readable { BATCH } else { 0 };
+            for _ in 0..reads {
                 let packet = match tun.read(&mut packet) {
                     Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => break,
                     read => &packet[..read?],

@@ -136,16 +136,20 @@ impl Impostor {
         let (envelope, body) = open_peer(&buf[..len], &self.key).ok()?;
         if let Some(Ok(PeerMessage::Clock(ClockMessage::Request(request)))) = messages(body).next() {
             // The answer shows that this process lives.
-            let received = Default::default();
             let sent = Default::default();
-            let cluster = Default::default();
-            let rate_ppb = Default::default();
-            let eps_ns = Default::default();
-            let reference = Default::default();
-            let is_member = Default::default();
             let asker = envelope.inc;
             let asked = request.sent;
-            let sync = Sync { asker, asked, received, sent, cluster, rate_ppb, eps_ns, reference, is_member };
+            let sync = Sync {
+                asker,
+                asked,
+                received: Default::default(),
+                sent,
+                cluster: Default::default(),
+                rate_ppb: Default::default(),
+                eps_ns: Default::default(),
+                reference: Default::default(),
+                is_member: Default::default(),
+            };
             self.send(from, envelope.instance, |body| sync.put(body).unwrap());
         }
         messages(body).map_while(Result::ok).find_map(|message| take(&envelope, message))

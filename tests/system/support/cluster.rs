@@ -122,9 +122,8 @@ impl Cluster {
         program.args(["--servers", &n.to_string(), "--base-port", &ports.first().to_string()]);
         assert!(program.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success());
         let settings = settings.iter().map(|text| (*text).to_owned()).collect();
-        let hosts = Vec::new();
         let servers = Servers::new(n, dir.path());
-        let mut cluster = Self { dir, ports, host: |_| Ipv4Addr::LOCALHOST, hosts, servers, settings };
+        let mut cluster = Self { dir, ports, host: |_| Ipv4Addr::LOCALHOST, hosts: Vec::new(), servers, settings };
         match std::env::var("ORDAIN_TEST_PATH").as_deref() {
             Ok("af_xdp") => return cluster.on_af_xdp(),
             Ok(path) => cluster.settings.push(format!("engine.path={path}")),

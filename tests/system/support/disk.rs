@@ -55,7 +55,8 @@ impl Disk {
         let disk = Self { at: at.to_owned(), memory: tempfile::tempdir().unwrap(), is_frozen: false };
         run("mount", &["-t", "tmpfs", "none", name(disk.memory.path())])?;
         run("mkfs.ext4", &["-q", "-b", "4096", "-m", "0", "-E", "lazy_itable_init=0", name(&disk.image()), "64M"])?;
-        disk.attach().map(|()| disk)
+        disk.attach()?;
+        Ok(disk)
     }
 
     fn image(&self) -> PathBuf {

@@ -51,15 +51,17 @@ impl RawClient {
         let mut outcomes = std::collections::BTreeMap::new();
         wait_until("all outcomes", || {
             self.send(to, &datagram);
-            while self.receive(|_, message| match message {
+            let mut note = |_, message: ToClient<'_>| match message {
                 ToClient::Answer(answer) => {
                     outcomes.insert(answer.head().request, Ok(answer.head().order.get()));
                 }
                 ToClient::Refused(refused) if refused.is_final => {
-                    _ = outcomes.insert(refused.request, Err(refused.reason))
+                    outcomes.insert(refused.request, Err(refused.reason));
                 }
                 _ => {}
-            }) {}
+            };
+            // Reads until the socket has been silent for its timeout.
+            while self.receive(&mut note) {}
             outcomes.len() == run.len()
         });
         outcomes.into_values().collect()
@@ -156,8 +158,8 @@ impl RawClient {
         let mut reply = None;
         while reply.is_none() && Instant::now() < deadline {
             let session = self.session;
-            self.receive(|of, message| match message {
-                ToClient::Answer(answer) if of == session && answer.head().request.get() == request => {
+            self.receive(|addressee, message| match message {
+                ToClient::Answer(answer) if addressee == session && answer.head().request.get() == request => {
                     let parts = answer.parts().map(|part| (part.id, part.seq, part.history.iter().collect())).collect();
                     reply = Some(Reply::Ordered { order: answer.head().order, parts });
                 }

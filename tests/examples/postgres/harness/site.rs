@@ -132,8 +132,14 @@ impl Site {
         }));
         let layout = Layout(path);
         let answers = Answers::default();
-        let running = BTreeMap::new();
-        Ok(Self { layout, answers, binaries, running, ports: Ports::reserve()?, _directory: directory })
+        Ok(Self {
+            layout,
+            answers,
+            binaries,
+            running: BTreeMap::new(),
+            ports: Ports::reserve()?,
+            _directory: directory,
+        })
     }
 
     /// Sets up and starts everything but the Tx hosts.

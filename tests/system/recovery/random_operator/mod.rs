@@ -37,6 +37,15 @@ const VISIT_TIMEOUT: Span = Span::millis(1_500);
 /// Most of a seed's time is spent waiting.
 const SIDE_BY_SIDE: u64 = 6;
 
+/// An old copy of a server's journal.
+struct JournalCopy {
+    site: usize,
+    server: u8,
+    /// The instance that it had a vote in.
+    instance: String,
+    path: PathBuf,
+}
+
 struct Operator {
     rng: Rng,
     layout: Layout,
@@ -51,8 +60,8 @@ struct Operator {
     piped: Vec<PathBuf>,
     /// Those that were written before a host was replaced, so only the receipt beside them can show an install.
     before_new_host: Vec<PathBuf>,
-    /// Old copies of journals, each with its site, its server, and the instance that it had a vote in.
-    copies: Vec<(usize, u8, String, PathBuf)>,
+    /// The newest comes first.
+    copies: Vec<JournalCopy>,
     files: u32,
     /// Whether the program has `install-successor`.
     can_install: bool,
@@ -72,23 +81,18 @@ impl Operator {
         };
         let size = [1, HOSTS][rng.usize(..2)];
         let sites = ["a", "b"].map(|name| Site::new(dir.path().join(name), layout, size));
-        let clients = Default::default();
-        let backups = Default::default();
-        let successors = Default::default();
-        let piped = Default::default();
-        let copies = Default::default();
         let transcript = format!("seed {seed}: {layout:?}, {size} servers\n");
         Self {
             rng,
             layout,
             sites,
             site: 0,
-            clients,
-            backups,
-            successors,
-            piped,
+            clients: Default::default(),
+            backups: Default::default(),
+            successors: Default::default(),
+            piped: Default::default(),
             before_new_host: Vec::new(),
-            copies,
+            copies: Default::default(),
             files: 0,
             can_install,
             transcript,
@@ -168,7 +172,9 @@ impl Operator {
         // The first one must exist, and all servers run for it. Later ones wait so long for each server that does not.
         let timeout = if self.backups.is_empty() { "60s" } else { "300ms" };
         self.once(&Line::new(self.site, 1, "backup --timeout").and(timeout).with(&file), is_killed);
-        self.backups.extend(file.exists().then_some(file));
+        if file.exists() {
+            self.backups.push(file);
+        }
     }
 
     /// Something happens to the files of stopped servers.
@@ -185,7 +191,9 @@ impl Operator {
         for id in ids {
             let site = &self.sites[at];
             let segments = self.sites[at].journal_dir(id).join("segments");
-            let is_its = |it: &&(_, _, String, _)| (it.0, it.1, Some(&it.2)) == (at, id, site.voted_in(id).as_ref());
+            let is_its = |copy: &&JournalCopy| {
+                copy.site == at && copy.server == id && site.voted_in(id).as_ref() == Some(&copy.instance)
+            };
             // A lineage may lag behind a server that was killed, and then shows less.
             let old = self.copies.iter().find(is_its).filter(|_| site.has_stopped_cleanly);
             let what = match (kind, old, fs::read(segments.join("000000000001.journal"))) {
@@ -203,8 +211,8 @@ impl Operator {
                     for disk in site.disks(id).iter() {
                         remove(disk);
                     }
-                    for it in [format!(".ordain-{id}.marker"), ".ordain.installed".into()].iter() {
-                        remove(&site.host(id).join(it));
+                    for name in [format!(".ordain-{id}.marker"), ".ordain.installed".into()] {
+                        remove(&site.host(id).join(name));
                     }
                     self.successors.retain(|file| !self.piped.contains(file));
                     self.before_new_host.clone_from(&self.successors);
@@ -215,9 +223,9 @@ impl Operator {
                     fs::write(segments.join("000000000001.journal"), bytes).unwrap();
                     "gets a bad byte"
                 }
-                (6 | 7, Some((.., old)), _) if site.journal_dir(id).exists() => {
+                (6 | 7, Some(old), _) if site.journal_dir(id).exists() => {
                     remove(&segments);
-                    copy(old, &segments);
+                    copy(&old.path, &segments);
                     "gets an old copy of its journal"
                 }
                 _ => continue,
@@ -234,7 +242,7 @@ impl Operator {
             if let Some(instance) = self.sites[site].voted_in(id).filter(|_| segments.exists()) {
                 copy(&segments, &to);
                 self.say(format_args!("{} is a copy of {}", to.display(), segments.display()));
-                self.copies.insert(0, (site, id, instance, to));
+                self.copies.insert(0, JournalCopy { site, server: id, instance, path: to });
             }
         }
     }
@@ -247,9 +255,10 @@ impl Operator {
         let mut is_lossless = self.rng.bool();
         let backup = self.backups[self.rng.usize(..self.backups.len())].clone();
         let sources = match (self.rng.u32(0..10), self.copies.first()) {
-            (0, Some((_, _, instance, _))) => {
+            (0, Some(newest)) => {
                 self.clients.is_misled |= is_lossless;
-                self.copies.iter().filter(|it| it.2 == *instance).map(|it| it.3.clone()).take(HOSTS.into()).collect()
+                let copies = self.copies.iter().filter(|copy| copy.instance == newest.instance);
+                copies.map(|copy| copy.path.clone()).take(HOSTS.into()).collect()
             }
             (1, _) => [disks, vec![backup]].concat(),
             (2..7, _) if !disks.is_empty() => disks,
