@@ -321,7 +321,7 @@ fn a_file_being_replaced_is_read_whole() {
                     assert_eq!((order.value("ordered"), order.value("stamped")), (Some(number), Some(number)));
                     assert!(number >= last, "{number} after {last}");
                     last = number;
-                    seen = seen + 1;
+                    seen += 1;
                 }
                 // The file was replaced during all five attempts, and the error says so.
                 Err(ReadError::Replaced { .. }) => {}

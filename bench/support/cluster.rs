@@ -1,10 +1,7 @@
-//! A cluster of real server processes on the loopback, and what they counted when they ended.
+//! A cluster of real server processes on the loopback.
 //!
-//! **Why fresh clusters.** Servers report their counters when they end, so one cluster per measurement gives counters
-//! for that measurement alone. Starting one takes a few tenths of a second.
 //! **Not here**: loading it (`load`).
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -20,7 +17,6 @@ use ordain_stats::read::Snapshot;
 
 use super::Failure;
 use super::hosts::Host;
-use super::metrics::count;
 use super::process;
 use super::wan::Wan;
 
@@ -53,35 +49,6 @@ pub(crate) struct Cluster {
     peer_ports: Vec<u16>,
     files: Files,
     addresses: Addresses,
-}
-
-/// What the servers counted from start to end, all together, by name.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Counts {
-    by_name: BTreeMap<String, u64>,
-    /// Servers that ended with something unfinished.
-    pub(crate) cut: u64,
-}
-
-impl Counts {
-    /// One count; 0 if nothing of it happened.
-    pub(crate) fn of(&self, name: &str) -> f64 {
-        super::counted::assert_is_counter(name);
-        count(self.by_name.get(name).copied().unwrap_or(0))
-    }
-
-    fn add(&mut self, log: &str) {
-        let counted = log.lines().filter_map(|line| line.split_once("counted: "));
-        for pair in counted.flat_map(|(_, rest)| rest.split_ascii_whitespace()) {
-            if let Some((name, value)) = pair.split_once('=')
-                && let Ok(value) = value.parse::<u64>()
-            {
-                // Gauges are among them, such as the instance, whose sum means nothing.
-                let sum = self.by_name.entry(name.to_owned()).or_insert(0);
-                *sum = sum.saturating_add(value);
-            }
-        }
-    }
 }
 
 impl Cluster {
@@ -255,21 +222,5 @@ impl Cluster {
             Some(line[["af_xdp ", "plain sockets", "uring"].iter().find_map(|name| line.find(name))?..].to_owned())
         });
         line.unwrap_or_else(|| "unknown".to_owned())
-    }
-
-    /// Asks all servers to end, and returns what they counted, even if some could not finish what they held.
-    pub(crate) fn end(mut self) -> Result<Counts, Failure> {
-        self.servers.terminate_all(WAIT_MAX);
-        let mut counts = Counts::default();
-        for id in self.servers.ids() {
-            let status = self.servers.ended(id);
-            let said = self.said(id);
-            if !said.contains("counted: ") {
-                return Err(format!("server {id} ended with {status:?}; it said: {said}").into());
-            }
-            counts.cut += u64::from(!status.is_some_and(|status| status.success()));
-            counts.add(&said);
-        }
-        Ok(counts)
     }
 }

@@ -1,6 +1,4 @@
 //! Reads the metrics of running servers from their stats files, without sending them anything.
-//!
-//! **Not here**: what they counted when they ended (`cluster`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

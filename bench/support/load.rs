@@ -19,7 +19,7 @@ use ordain_workload::load::{Arrival, Files, Generator, HELD_BACK, Phase, Plan, S
 use ordain_workload::output_file::Output;
 
 use super::Failure;
-use super::cluster::{Cluster, Counts, WAIT_MAX};
+use super::cluster::{Cluster, WAIT_MAX};
 use super::metrics::{Metrics, count};
 use super::process::{self, Meter, resident_mb};
 
@@ -247,28 +247,5 @@ pub(crate) fn latencies(report: &Report) -> Metrics {
         ("latency_p99_us", report.latency_us.p99),
         ("latency_max_us", report.latency_us.max),
         ("longest_gap_ms", report.longest_gap_ms.overall),
-    ])
-}
-
-/// The cost per entry by the servers' own counters: datagrams between them, acknowledgements and system calls.
-///
-/// Heartbeats are counted separately, because they depend on time, not on entries.
-pub(crate) fn per_entry(counts: &Counts, n: u8) -> Metrics {
-    let entries = counts.of("stamped").max(1.0);
-    let riding = counts.of("frame_datagrams");
-    let alone = counts.of("headers_alone");
-    let single = counts.of("headers_to_author");
-    let receivers = f64::from(n) - 1.0;
-    BTreeMap::from([
-        ("peer_datagrams", ((riding + alone) * receivers + single) / entries),
-        ("headers_alone", (alone + single) / entries),
-        ("acks_riding", if riding + alone > 0.0 { riding / (riding + alone) } else { 0.0 }),
-        ("entries_a_frame", entries / counts.of("frames_sent").max(1.0)),
-        ("server_syscalls", counts.of("enters") / entries),
-        ("syscalls_a_server", counts.of("enters") / entries / f64::from(n)),
-        ("beats", counts.of("headers_beat")),
-        ("kernel_drops", counts.of("kernel_drops")),
-        ("pulls", counts.of("pulls_sent")),
-        ("servers_cut", count(counts.cut)),
     ])
 }

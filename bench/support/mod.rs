@@ -8,8 +8,6 @@
 
 pub(crate) mod args;
 pub(crate) mod cluster;
-#[path = "../../tests/support/counted.rs"]
-mod counted;
 pub(crate) mod crowd;
 pub(crate) mod curves;
 pub(crate) mod floor;
@@ -19,6 +17,7 @@ pub(crate) mod hosts;
 pub(crate) mod load;
 pub(crate) mod metrics;
 #[path = "../../tests/support/network_namespace.rs"]
+#[expect(dead_code, reason = "only the tests cut links")]
 pub(crate) mod network_namespace;
 pub(crate) mod plot;
 pub(crate) mod process;

@@ -243,7 +243,7 @@ fn timer_of_a_role_fires_on_time_and_does_not_spin() {
             let mut work = 0;
             if now.local >= self.due {
                 self.due = now.local.plus(Span::millis(2));
-                self.fired = self.fired + 1;
+                self.fired += 1;
                 work = 1;
             }
             Turn { finished: self.fired >= 10, ..Turn::new(work, self.due) }

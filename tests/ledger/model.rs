@@ -568,8 +568,8 @@ fn ledger_taken_in_a_snapshot_goes_on_as_the_one_it_was_taken_from() {
                 assert_eq!(whole.taken.counters(), bench.ledger.counters());
                 bench.ledger = whole.taken;
                 bench.check_state(bench.asked.last().unwrap());
-                taken = taken + 1;
-                replayed = replayed + whole.since.len();
+                taken += 1;
+                replayed += whole.since.len();
             }
         }
     }

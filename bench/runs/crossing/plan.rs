@@ -99,7 +99,7 @@ impl Plan {
             let node = node.expect("the weights add up to the total");
             drawn = drawn.with(node);
             left = left.without(node);
-            total = total - weight(node);
+            total -= weight(node);
         }
         drawn
     }

@@ -202,7 +202,7 @@ fn only_an_operator_is_told_and_no_more_than_was_asked() {
         client.send(cluster.client_address(1), &question);
         let mut reported = None;
         // Each question is sent once, so that no late reply passes for that of the next.
-        let mut receive = || {
+        let receive = || {
             client.receive(|_, message| {
                 if let ToClient::State(state) = message {
                     assert_eq!((state.nonce, state.server, state.servers), (7, 1, 1));

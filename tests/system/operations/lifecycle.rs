@@ -190,8 +190,7 @@ fn what_a_killed_server_answered_is_in_a_survivors_streams() {
         let held = |number: &u64| found.contains(&tx(*number));
         // Last first, because a lost one would be ordered anew, and in its turn would get its old number.
         let is_known = |number| matches!(said(number), Reply::Ordered { order, .. } if order.get() == number);
-        let delivered = (1..=10).rev().filter(|number| !held(number)).all(is_known);
-        delivered
+        (1..=10).rev().filter(|number| !held(number)).all(is_known)
     });
 }
 

@@ -154,16 +154,16 @@ impl Replayer {
             drop(self.socket.send_to(datagram, port));
         }
         if let Some((count, bytes)) = self.sent.get_mut(usize::from(kind_of(datagram) - 1)) {
-            *count = *count + 3;
-            *bytes = *bytes + 3 * datagram.len();
+            *count += 3;
+            *bytes += 3 * datagram.len();
         }
         let mut buf = [0; 2_048];
         while let Ok(len) = self.socket.recv(&mut buf) {
             let is_peer = kind_of(&buf) == Kind::Peer as u8;
             assert!(!is_peer || buf[ENVELOPE_LEN] == Check::KIND, "a replayer is sent message {}", buf[ENVELOPE_LEN]);
             let (count, bytes) = &mut self.got[usize::from(!is_peer)];
-            *count = *count + 1;
-            *bytes = *bytes + len;
+            *count += 1;
+            *bytes += len;
         }
     }
 }
