@@ -101,7 +101,9 @@ impl Clock {
     /// Sets a host's clocks. Returns the cluster time to impose, unless the servers synchronize.
     pub(super) fn set(&self, host: &mut Host, true_ns: u64) -> Option<Timestamp> {
         let Now { clock, local, .. } = self.read(true_ns);
-        (host.monotonic, host.oscillator, host.wall) = (local, Reading::new(local.get()), self.wall(true_ns));
+        host.monotonic = local;
+        host.oscillator = Reading::new(local.get());
+        host.wall = self.wall(true_ns);
         (!self.resolution.is_synchronized).then_some(clock)
     }
 

@@ -64,7 +64,9 @@ impl Network {
 
     /// Turns off the faults that are not kept.
     pub(super) fn keep_faults(&mut self, losses: bool, duplicates: bool, stragglers: bool) {
-        self.links.iter_mut().flatten().for_each(|link| link.loss_ppm *= u32::from(losses));
+        for link in self.links.iter_mut().flatten() {
+            link.loss_ppm *= u32::from(losses);
+        }
         self.twice_ppm *= u32::from(duplicates);
         self.late_ppm *= u32::from(stragglers);
     }
@@ -75,7 +77,9 @@ impl Network {
         self.late_ppm = 0;
         for link in self.links.iter_mut().flatten() {
             link.loss_ppm = 0;
-            (link.cut_until, link.leak, link.lag) = Default::default();
+            link.cut_until = Default::default();
+            link.leak = Default::default();
+            link.lag = Default::default();
             link.delay_ns = link.delay_ns.min(400_000);
             // New datagrams may overtake those still in transit, so that none waits behind a straggler.
             link.newest_arrival = 0;
@@ -100,7 +104,8 @@ impl Network {
     /// All datagrams to and from `endpoint` take longer before `until`.
     pub(super) fn slow_down(&mut self, endpoint: usize, delay_ns: u64, until: u64) {
         for other in 0..ENDPOINTS {
-            (self.links[endpoint][other].lag, self.links[other][endpoint].lag) = ((delay_ns, until), (delay_ns, until));
+            self.links[endpoint][other].lag = (delay_ns, until);
+            self.links[other][endpoint].lag = (delay_ns, until);
         }
     }
 
@@ -150,7 +155,8 @@ mod tests {
     /// Otherwise a link could stay silent for seconds after the faults have ended.
     #[test]
     fn once_healed_nothing_waits_behind_a_straggler() {
-        let (mut rng, mut tally) = (fastrand::Rng::with_seed(7), Tally::default());
+        let mut rng = fastrand::Rng::with_seed(7);
+        let mut tally = Tally::default();
         let mut network = Network::draw(&mut rng, Faults::All);
         network.late_ppm = 1_000_000;
         let most = (0..100).flat_map(|_| network.send(&mut rng, &mut tally, 0, 1, 0)).max();

@@ -123,12 +123,14 @@ pub fn recovery_times() -> Histogram<u64> {
 /// If a replica's own assertion fails in a schedule.
 pub fn run_all(campaign: &Campaign, progress: impl Fn(u64) + Sync) -> Report {
     let threads = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let (next, done) = (AtomicU64::new(0), AtomicU64::new(0));
+    let next = AtomicU64::new(0);
+    let done = AtomicU64::new(0);
     let sum = Mutex::new((Tally::default(), recovery_times()));
     let worst: Mutex<Option<(u64, Box<Violation>)>> = Mutex::new(None);
     let first_bad = AtomicU64::new(u64::MAX);
     let work = || {
-        let (mut tally, mut recovery) = (Tally::default(), recovery_times());
+        let mut tally = Tally::default();
+        let mut recovery = recovery_times();
         loop {
             // Relaxed: this only hands out indices, and orders no other memory.
             let at = next.fetch_add(1, Ordering::Relaxed);

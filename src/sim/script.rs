@@ -109,7 +109,9 @@ impl Disk {
     /// Where recovery begins, if there is a state.
     pub(super) fn checkpoint(&self) -> Option<usize> {
         let mut last = LastCheckpoint::default();
-        self.records(0).for_each(|(at, record)| last.note(record.kind, at));
+        for (at, record) in self.records(0) {
+            last.note(record.kind, at);
+        }
         last.position()
     }
 }
@@ -310,7 +312,9 @@ impl Sim {
     pub(super) fn formed_with(servers: usize, file: Limits) -> Self {
         let mut sim = Self::fresh(servers, None);
         sim.file = Some(file);
-        (0..servers).for_each(|server| sim.restart(server));
+        for server in 0..servers {
+            sim.restart(server);
+        }
         sim.form()
     }
 
@@ -334,7 +338,9 @@ impl Sim {
     pub(super) fn form(mut self) -> Self {
         let servers = self.replicas.len();
         let sim = &mut self;
-        (0..servers).for_each(|server| sim.turn(server));
+        for server in 0..servers {
+            sim.turn(server);
+        }
         sim.pass_all();
         assert!(sim.replicas.iter().all(Replica::is_member), "bootstrap succeeds without loss");
         self
@@ -344,8 +350,12 @@ impl Sim {
         self.lives += 1;
         let mut settings = self.file.and_then(|limits| Few::from_slice(&limits.words())).unwrap_or_default();
         let mut differ = [Differs::Never; SETTINGS_MAX];
-        (0..settings.len()).for_each(|at| differ[at] = Differs::Limit(at));
-        self.shared_setting.into_iter().for_each(|value| settings.push(value).unwrap());
+        for at in 0..settings.len() {
+            differ[at] = Differs::Limit(at);
+        }
+        for value in self.shared_setting {
+            settings.push(value).unwrap();
+        }
         let mut replica = Replica::new(Settings {
             me: ServerId::from_index(index).unwrap(),
             servers,
@@ -373,7 +383,9 @@ impl Sim {
             remembered: self.remembered,
             plant: self.removed.map_or(Mutation::NONE, Mutation::new),
         });
-        self.data_limits.into_iter().for_each(|limits| replica.reserve_data(limits));
+        for limits in self.data_limits {
+            replica.reserve_data(limits);
+        }
         replica.set_journal(self.journal);
         replica
     }
@@ -381,7 +393,8 @@ impl Sim {
     /// Replaces a server's process with a stateless one.
     pub(super) fn restart(&mut self, server: usize) {
         let servers = self.replicas.len();
-        (self.replicas[server], self.disks[server]) = (self.process(server, servers), Disk::default());
+        self.replicas[server] = self.process(server, servers);
+        self.disks[server] = Disk::default();
     }
 
     pub(super) fn at(&self, server: usize) -> Now {
@@ -390,7 +403,8 @@ impl Sim {
     }
 
     fn with(&mut self, server: usize, act: impl FnOnce(&mut Replica<u32>, Now, &mut Output)) {
-        let (now, disk) = (self.at(server), std::mem::take(&mut self.disks[server]));
+        let now = self.at(server);
+        let disk = std::mem::take(&mut self.disks[server]);
         let mut output = Output {
             disk,
             is_short: self.is_short,
@@ -424,7 +438,9 @@ impl Sim {
     /// Advances all clocks.
     pub(super) fn wait(&mut self, span: Span) {
         self.local += span.get();
-        self.clocks.iter_mut().for_each(|clock| *clock += span.get());
+        for clock in &mut self.clocks {
+            *clock += span.get();
+        }
     }
 
     /// Runs a server's turn one heartbeat later, so that it sends a header.
@@ -452,13 +468,17 @@ impl Sim {
 
     /// The same for a run that begins with number `request`. Returns how many requests were handled.
     pub(super) fn ask_run(&mut self, server: usize, run: &[TxId], request: u64, waiter: u32) -> usize {
-        let (participants, mut tail, mut len, mut taken) =
-            (Self::request(run[0], request).participants, [0; 4_096], 0, 0);
+        let participants = Self::request(run[0], request).participants;
+        let mut tail = [0; 4_096];
+        let mut len = 0;
+        let mut taken = 0;
         for &tx in &run[1..] {
             len += TailEntry { tx, participants, data: &self.data }.write(&mut tail[len..]).unwrap();
         }
-        let (tx, tail) = (run[0], Tail::new(&tail[..len], run.len() - 1));
-        let (since, data) = (self.since, self.data.clone());
+        let tx = run[0];
+        let tail = Tail::new(&tail[..len], run.len() - 1);
+        let since = self.since;
+        let data = self.data.clone();
         self.with(server, |replica, now, output| {
             let head = Submission::new(Self::request(tx, request), since, &data);
             taken = replica.submit(now, &head, tail, waiter, output);
@@ -514,7 +534,9 @@ impl Sim {
     pub(super) fn pass(&mut self, from: usize, to: usize) {
         let datagrams = self.take(from, to);
         assert!(!datagrams.is_empty(), "nothing is queued from server {} to {}", from + 1, to + 1);
-        datagrams.iter().for_each(|datagram| self.deliver(datagram));
+        for datagram in datagrams.iter() {
+            self.deliver(datagram);
+        }
     }
 
     /// Drops all queued datagrams from one server to another.
@@ -561,7 +583,9 @@ impl Sim {
     /// Sets D on all servers, so that silent servers are suspected from now on.
     pub(super) fn set_failure_timeout(&mut self, bound: Span) {
         self.bound = Some(bound);
-        self.replicas.iter_mut().for_each(|replica| replica.set_insurance(Insurance::Fixed(bound)));
+        for replica in &mut self.replicas {
+            replica.set_insurance(Insurance::Fixed(bound));
+        }
     }
 
     /// The epoch that a server has installed.
@@ -597,7 +621,9 @@ impl Sim {
     /// Starts all servers anew with the present settings and a D of 20 ms, and lets them form an instance.
     pub(super) fn form_with_disks(mut self) -> Self {
         self.bound = Some(Span::millis(20));
-        (0..self.replicas.len()).for_each(|server| self.restart(server));
+        for server in 0..self.replicas.len() {
+            self.restart(server);
+        }
         self.run(Span::millis(20), |_| true);
         self.remembered = self.replicas[A].remembered();
         assert!(self.replicas.iter().all(Replica::is_member) && self.remembered != Instance::NONE);
@@ -644,7 +670,9 @@ impl Sim {
     /// Reboots all servers at once. No datagram survives.
     pub(super) fn cut_power(&mut self) {
         self.queue.clear();
-        (0..self.replicas.len()).for_each(|server| self.reboot(server));
+        for server in 0..self.replicas.len() {
+            self.reboot(server);
+        }
     }
 
     /// R-SAVE: stops a server whose journal is off. Its state replaces what is on its disk.
@@ -667,7 +695,9 @@ impl Sim {
     }
 
     pub(super) fn run(&mut self, span: Span, mut arrives: impl FnMut(&Datagram) -> bool) {
-        (0..span.get() / Self::STEP.get()).for_each(|_| self.step(&mut arrives));
+        for _ in 0..span.get() / Self::STEP.get() {
+            self.step(&mut arrives);
+        }
     }
 
     /// Runs until `is_done`, which must take less than 3 s.

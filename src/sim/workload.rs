@@ -107,17 +107,23 @@ impl Workload {
                     body.participants.clone_from(&other.body.participants);
                 }
             }
-            let (client, depth) = (rng.usize(0..self.clients), u8::try_from(rng.usize(0..=HISTORY_MAX)).unwrap_or(0));
+            let client = rng.usize(0..self.clients);
+            let depth = u8::try_from(rng.usize(0..=HISTORY_MAX)).unwrap_or(0);
             self.asks.push(Ask { client, body, depth, start_ns: rng.u64(0..span_ns), tries: 0, is_done: false });
         }
-        (self.open, self.unsent) = (self.open + count, self.unsent + count);
+        self.open = self.open + count;
+        self.unsent = self.unsent + count;
     }
 
     /// Lets one or two clients submit many similar requests at the moment of an earlier one. A few repeat a transaction.
     pub(super) fn add_bursts(&mut self, rng: &mut fastrand::Rng) {
         let Some(like) = rng.choice(&self.asks) else { return };
-        let (client, start_ns, data, depth) = (like.client, like.start_ns, Rc::clone(&like.body.data), rng.u8(0..3));
-        let (clients, longest) = (rng.usize(1..=2), data.len().min([40, 250][rng.usize(0..2)]));
+        let client = like.client;
+        let start_ns = like.start_ns;
+        let data = Rc::clone(&like.body.data);
+        let depth = rng.u8(0..3);
+        let clients = rng.usize(1..=2);
+        let longest = data.len().min([40, 250][rng.usize(0..2)]);
         let count = [4, 10, 20, 40][rng.usize(0..4)];
         for at in self.asks.len()..self.asks.len() + count {
             // Those with a saved token name different numbers, which ends a run.
@@ -131,7 +137,8 @@ impl Workload {
             let client = (client + at % clients) % self.clients;
             self.asks.push(Ask { client, body, depth, start_ns, tries: 0, is_done: false });
         }
-        (self.open, self.unsent) = (self.open + count, self.unsent + count);
+        self.open = self.open + count;
+        self.unsent = self.unsent + count;
     }
 
     /// Lets any clients repeat the earliest transactions that have a saved token, at times within `late_ns`.
@@ -157,7 +164,8 @@ impl Workload {
     /// Gives requests data, and makes many name a participant below `watched`. Some repeat an earlier transaction,
     /// with the same data or with other data.
     pub(super) fn add_data(&mut self, rng: &mut fastrand::Rng, watched: u32) {
-        let (least, of_four) = ([1, 1, 700, DATA_MAX][rng.usize(0..4)], [1, 3, 4, 4][rng.usize(0..4)]);
+        let least = [1, 1, 700, DATA_MAX][rng.usize(0..4)];
+        let of_four = [1, 3, 4, 4][rng.usize(0..4)];
         for at in 0..self.asks.len() {
             let (earlier, [ask, ..]) = self.asks.split_at_mut(at) else { return };
             let len =
@@ -201,12 +209,14 @@ impl Workload {
 
     /// A request has got the time at which it is due.
     pub(super) fn note_due(&mut self, at: u64) {
-        (self.unsent, self.last_due) = (self.unsent - 1, self.last_due.max(at));
+        self.unsent = self.unsent - 1;
+        self.last_due = self.last_due.max(at);
     }
 
     /// The client at this port has accepted a request.
     pub(super) fn note_call(&mut self, at: usize, port: u16, has_token: bool) {
-        let (tx, kept) = (self.asks[at].body.tx, Token::Kept(port, at));
+        let tx = self.asks[at].body.tx;
+        let kept = Token::Kept(port, at);
         self.asks[at].tries += 1;
 
         if !has_token && *self.tokens.entry(tx).or_insert(kept) != kept {

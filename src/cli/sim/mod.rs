@@ -143,7 +143,8 @@ fn lacks(campaign: &Campaign, tally: &Tally) -> Option<String> {
     }
     let share = campaign.schedules.min(SCHEDULES_FULL);
     let least = |of: u64| of * share / SCHEDULES_FULL;
-    let (provisional, corrected) = (least(PROVISIONAL_MIN), least(CORRECTED_MIN));
+    let provisional = least(PROVISIONAL_MIN);
+    let corrected = least(CORRECTED_MIN);
     (tally.provisional < provisional || tally.corrected < corrected).then(|| {
         format!(
             "{} provisional answers and {} corrected ones: {} schedules should have at least {provisional} and {corrected}",
@@ -510,7 +511,8 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
     let early = match campaign.mode {
         sim::Mode::Quorum => String::new(),
         sim::Mode::Deadline => {
-            let (provisional, corrected) = (summary.provisional, summary.corrected);
+            let provisional = summary.provisional;
+            let corrected = summary.corrected;
             format!(
                 "provisional   {provisional:>12}   answers before they were final; {corrected} wrong, and corrected\n"
             )

@@ -39,7 +39,8 @@ impl Checks {
 
     /// I32: a server has dropped the cursors whose rules allow it, and no others.
     pub(super) fn drops(&self, server: usize, ledger: &Ledger) -> Result<(), Broken> {
-        let (data, (count, last)) = (self.data_at(ledger), ledger.dropped_cursors());
+        let data = self.data_at(ledger);
+        let (count, last) = ledger.dropped_cursors();
         let is_right = data.is_none_or(|data| data.dropped == count);
         hold!(is_right, "I32", "server {} has dropped {count} cursors, last {last:?}; it is {data:?}", server + 1);
         Ok(())
@@ -59,8 +60,8 @@ impl Checks {
                 };
             }
         }
-        let (held, same) =
-            (|| ledger.backlogs().collect::<Vec<_>>(), ledger.backlogs().map(|it| shown(&it)).eq(data.shown()));
+        let held = || ledger.backlogs().collect::<Vec<_>>();
+        let same = ledger.backlogs().map(|it| shown(&it)).eq(data.shown());
         hold!(same, "I15", "server {id} has the backlogs {:?}, not {data:?}", held());
         hold!(
             ledger.has_named_cursors() == (data.named_at.is_some() || data.is_extended),
@@ -72,7 +73,8 @@ impl Checks {
 
     /// I31: no cursor needs a number that a server has skipped. A snapshot may leave out what is freed further on.
     fn may_skip(&self, server: usize, ledger: &Ledger, of: Option<u32>, seq: u64) -> Result<(), Broken> {
-        let (added_at, latest) = (|data: &Data| data.registered.get(&of).map(|it| it.added_at), &self.model.data);
+        let added_at = |data: &Data| data.registered.get(&of).map(|it| it.added_at);
+        let latest = &self.model.data;
         let is_kept = self.data_at(ledger).and_then(added_at) == added_at(latest)
             && latest.registered.get(&of).is_some_and(|it| seq > it.start);
         hold!(!is_kept, "I31", "server {} has not kept number {seq} of {of:?} for {:?}", server + 1, latest.cursors);
@@ -106,7 +108,8 @@ impl Checks {
         from: u64,
         most: usize,
     ) -> Result<(Page, Vec<u64>), Broken> {
-        let (mut orders, mut checked) = (Vec::new(), Ok(()));
+        let mut orders = Vec::new();
+        let mut checked = Ok(());
         let page = ledger.read(Lookup::Participant(NodeId::new(id), ParticipantSeq::new(from)), most, |bytes| {
             checked = self.transaction(bytes).map(|order| orders.push(order));
             checked.is_ok()

@@ -238,9 +238,11 @@ impl Checks {
                 server + 1,
                 self.configuration
             );
-            let (inc, origin) = (self.views[server].inc, self.model.origin);
+            let inc = self.views[server].inc;
+            let origin = self.model.origin;
             *self = Self { instances: self.instances, ..Self::new(self.limits) };
-            (self.views[server].inc, self.model.origin) = (inc, origin);
+            self.views[server].inc = inc;
+            self.model.origin = origin;
         }
         if self.configuration.is_none() {
             self.configuration = Some(*configuration);
@@ -356,7 +358,8 @@ impl Checks {
         }
         self.views[server].living = true;
         self.views[server].lens.resize(self.rows.len(), 0);
-        let (fence, before) = ((configuration.epoch, replica.fence()), self.views[server].fence);
+        let fence = (configuration.epoch, replica.fence());
+        let before = self.views[server].fence;
         hold!(fence >= before, "I4", "the fence of server {} falls from {before:?} to {fence:?}", server + 1);
         self.views[server].fence = fence;
         self.own_frames(server, replica)?;
@@ -420,7 +423,8 @@ impl Checks {
             hold!(restored >= view.delivered as u64, "I6", "server {} goes back to entry {restored}", server + 1);
             view.whole = true;
             // Its last record and hash are compared below.
-            (view.delivered, view.last) = (usize::try_from(restored).unwrap_or(usize::MAX), last.saturating_sub(1));
+            view.delivered = usize::try_from(restored).unwrap_or(usize::MAX);
+            view.last = last.saturating_sub(1);
             let mut retained = (replica.ledger().retained_from().get()..last).map(OrderNo::new);
             retained.try_for_each(|order| self.retained(replica, order))?;
             if self.views[server].installed > 0 {
@@ -430,7 +434,8 @@ impl Checks {
         for (stream, ts) in &output.merged {
             self.delivery(server, *stream, ts.get(), configuration, workload)?;
         }
-        let (reported, seen) = (replica.ledger().delivered(), self.views[server].delivered);
+        let reported = replica.ledger().delivered();
+        let seen = self.views[server].delivered;
         hold!(seen as u64 == reported, "I6", "server {} delivered {reported} entries, but reported {seen}", server + 1);
         self.drops(server, replica.ledger())?;
         self.ledger(server, replica)?;
@@ -513,7 +518,8 @@ impl Checks {
             let at = self.row(stream.id);
             let row = &self.rows[at];
             let view = &mut self.views[server];
-            let (before, len) = (view.lens[at], stream.len().get());
+            let before = view.lens[at];
+            let len = stream.len().get();
             let closed = stream.fin().is_some();
             hold!(
                 len >= before || closed,
@@ -637,7 +643,8 @@ impl Checks {
         self.views[server].delivered += 1;
         let Placed { row, server: owner, ts, entry, .. } = self.order[at];
         if owner == server && !self.given.is_empty() {
-            let (inc, key) = (self.views[server].inc, self.rows[row].entries[entry].key);
+            let inc = self.views[server].inc;
+            let key = self.rows[row].entries[entry].key;
             self.own_delivered(server, inc, &key, ts);
         }
         Ok(())
@@ -654,7 +661,8 @@ impl Checks {
     ) -> Result<(), Broken> {
         let next = |row: &Row| row.next().map(|entry| (entry.ts, row.id.server.index()));
         let smallest = self.rows.iter().filter_map(next).min();
-        let (of, stream) = (next(&self.rows[row]), self.rows[row].id);
+        let of = next(&self.rows[row]);
+        let stream = self.rows[row].id;
         hold!(
             of.is_some_and(|of| of.0 == ts),
             "I6",
@@ -708,7 +716,8 @@ impl Checks {
             );
         }
         let entry = self.rows[row].placed;
-        let (last, from) = (self.model.last(), self.model.retained_from());
+        let last = self.model.last();
+        let from = self.model.retained_from();
         self.order.push(Placed { row, server: owner, ts, entry, last, from, sessions: self.model.sessions() });
         self.data_states.push(self.model.data.clone());
         self.rows[row].placed += 1;
@@ -722,15 +731,14 @@ impl Checks {
 
     /// I7: at equal N the ledgers are equal, record by record and by their hash.
     fn ledger(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
-        let (delivered, before) = (self.views[server].delivered, self.views[server].last.max(self.model.origin));
+        let delivered = self.views[server].delivered;
+        let before = self.views[server].last.max(self.model.origin);
         let ledger = replica.ledger();
         let last = ledger.last_order().get();
         let expected = delivered.checked_sub(1).map_or(self.model.origin, |at| self.order[at].last);
         hold!(last == expected, "I7", "server {} gave {last} of {expected} numbers to {delivered} entries", server + 1);
-        let (from, expected) = (
-            ledger.retained_from().get(),
-            delivered.checked_sub(1).map_or(self.model.origin + 1, |at| self.order[at].from),
-        );
+        let from = ledger.retained_from().get();
+        let expected = delivered.checked_sub(1).map_or(self.model.origin + 1, |at| self.order[at].from);
         hold!(from == expected, "I7", "server {} retains from {from}, not {expected}, of {last}", server + 1);
         for order in before + 1..=last {
             let number = OrderNo::new(order);
@@ -741,8 +749,8 @@ impl Checks {
             }
             self.retained(replica, number)?;
         }
-        let (held, expected) =
-            (ledger.sessions_len(), delivered.checked_sub(1).map_or(0, |at| self.order[at].sessions));
+        let held = ledger.sessions_len();
+        let expected = delivered.checked_sub(1).map_or(0, |at| self.order[at].sessions);
         hold!(held == expected, "I7", "server {} has {held} sessions, not {expected}", server + 1);
         self.views[server].last = last;
         Ok(())

@@ -46,7 +46,8 @@ impl Checks {
 
     /// R-CHOOSE: a new value is proposed only if a majority has accepted none.
     pub(super) fn proposes(&mut self, server: usize, epoch: Epoch, ballot: u32, digest: u64) -> Result<(), Broken> {
-        let ([me, member], Votes { voters, blank, proposed, .. }) = (self.as_voter(server, epoch), &mut self.votes);
+        let [me, member] = self.as_voter(server, epoch);
+        let Votes { voters, blank, proposed, .. } = &mut self.votes;
         proposed.insert((epoch, ballot), digest);
         let earlier = || voters.range((epoch, 0)..(epoch, ballot));
         // A value that only its proposer has accepted may never have been sent.
@@ -61,7 +62,8 @@ impl Checks {
 
     /// R-AGREE: a server accepts no ballot below its fence.
     pub(super) fn accepts(&mut self, server: usize, epoch: Epoch, ballot: u32) -> Result<(), Broken> {
-        let ((fence, accepted), [voter, member]) = (self.ballots_before(server, epoch), self.as_voter(server, epoch));
+        let (fence, accepted) = self.ballots_before(server, epoch);
+        let [voter, member] = self.as_voter(server, epoch);
         let is_allowed = ballot >= fence || ballot == accepted;
         hold!(is_allowed, "R-AGREE", "server {} accepts ballot {ballot} behind the fence {fence}", server + 1);
         let voters = self.votes.voters.entry((epoch, ballot)).or_default();
@@ -77,7 +79,8 @@ impl Checks {
     ) -> Result<(), Broken> {
         let is_ours = self.configuration.is_some_and(|held| held.instance == replica.instance());
         let Some(installed) = replica.configuration().filter(|_| is_ours) else { return Ok(()) };
-        let (inc, Ballots { fence, accepted, .. }) = (self.views[server].inc, replica.ballots());
+        let inc = self.views[server].inc;
+        let Ballots { fence, accepted, .. } = replica.ballots();
         if output.events.iter().any(|event| matches!(event, Event::TrustsJournals { .. })) {
             self.votes.trusting.push(inc);
         }
@@ -95,8 +98,11 @@ impl Checks {
     fn is_decided(&self, server: usize, next: Epoch) -> Result<(), Broken> {
         let before = next.get().checked_sub(1).and_then(|epoch| self.entered.get(&Epoch::new(epoch)));
         let Some(before) = before.filter(|it| it.majority() > 1) else { return Ok(()) };
-        let (epoch, majority, id) = (before.epoch, before.majority(), server + 1);
-        let ((fence, _), own) = (self.ballots_before(server, epoch), self.as_voter(server, epoch));
+        let epoch = before.epoch;
+        let majority = before.majority();
+        let id = server + 1;
+        let (fence, _) = self.ballots_before(server, epoch);
+        let own = self.as_voter(server, epoch);
         // Its own vote may be cast and counted in this step, and never be sent.
         let count = |(&(_, ballot), voters): (&(Epoch, u32), &[ServerSet; 2])| {
             [0, 1].map(|at| (voters[at] | own[at].filter(|_| ballot >= fence)).len())

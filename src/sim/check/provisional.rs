@@ -33,12 +33,16 @@ impl Checks {
             let of = given.answer.record.as_ref().map(|record| record.0);
             (given.server, given.inc, of) == (server, inc, Some(ts)) && plain(&given.answer.key) == *key
         };
-        self.given.iter_mut().filter(is_it).for_each(|given| given.due = true);
+        for given in self.given.iter_mut().filter(is_it) {
+            given.due = true;
+        }
     }
 
     /// A server has installed a snapshot. As after a crash, its clients must retry to get a certain answer.
     pub(crate) fn release(&mut self, server: usize) {
-        self.given.iter_mut().filter(|given| given.server == server).for_each(|given| given.ended = true);
+        for given in self.given.iter_mut().filter(|given| given.server == server) {
+            given.ended = true;
+        }
     }
 
     /// Checks the provisional answers, confirmations and corrections of one step.

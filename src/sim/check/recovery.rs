@@ -26,7 +26,8 @@ impl Checks {
     /// A process has started. If its server `holds_vote`, it must have recovered all of it. Otherwise it may be epochs
     /// behind, but in an epoch in which it is an heir it must know all votes.
     pub(crate) fn recovered(&self, server: usize, replica: &Replica<Waiter>, holds_vote: bool) -> Result<(), Broken> {
-        let (id, mut voted) = (server + 1, self.voted[server]);
+        let id = server + 1;
+        let mut voted = self.voted[server];
         hold!(replica.configuration().is_some() || !holds_vote, "I13", "server {id} recovers nothing, after {voted:?}");
         let Some(installed) = replica.configuration().filter(|_| holds_vote || replica.is_heir()) else {
             return Ok(());

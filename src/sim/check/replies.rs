@@ -93,7 +93,8 @@ impl Checks {
         from: u64,
         workload: &Workload,
     ) -> Result<(), Broken> {
-        let (key, id) = (plain(&refused.key), server + 1);
+        let key = plain(&refused.key);
+        let id = server + 1;
         let Attempt { body, since, client, .. } = attempt(&key, waiter, workload)?;
         let may_be_forbidden = workload.were_revoked.contains(client);
         let why = refused.why;

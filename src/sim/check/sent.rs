@@ -74,7 +74,9 @@ impl Checks {
         let view = &mut self.views[server];
         if view.reported.is_none_or(|(epoch, _)| epoch != report.epoch) {
             let mut lens = [0; ROWS_MAX];
-            lens.iter_mut().zip(report.lens.as_slice()).for_each(|(to, len)| *to = len.get());
+            for (to, len) in lens.iter_mut().zip(report.lens.as_slice()) {
+                *to = len.get();
+            }
             view.reported = Some((report.epoch, lens));
         }
         let voted = &mut self.voted[server];
@@ -109,7 +111,8 @@ impl Checks {
                 header.epoch
             );
             let at = self.row(of.stream);
-            let (view, acked) = (&self.views[server], &mut self.voted[server].acked);
+            let view = &self.views[server];
+            let acked = &mut self.voted[server].acked;
             // The same step may then have entered a later configuration, which cut the stream. In that case check only
             // that the frames were made.
             let is_past = view.epoch.is_some_and(|epoch| epoch > header.epoch);

@@ -112,7 +112,8 @@ impl Checks {
 
     /// I21: what a subscriber at `last` is said to have missed is neither retained, nor kept or archived for it.
     pub(crate) fn told_gone(&self, id: Option<u32>, last: u64, gone: Range<u64>) -> Result<(), Broken> {
-        let (registered, archived) = (self.model.data.registered.get(&id), self.model.data.left_to_archives(id));
+        let registered = self.model.data.registered.get(&id);
+        let archived = self.model.data.left_to_archives(id);
         let is_gone = gone.start == last + 1
             && !gone.is_empty()
             && self.model.order_at(id, gone.end - 1).is_some_and(|order| order < self.model.retained_from())

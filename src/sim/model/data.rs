@@ -107,7 +107,8 @@ impl Data {
             it.still_since = if it.acked == held.last { ts - self.paused } else { it.still_since };
             it.used += bytes;
         }
-        (held.last, held.used) = (held.last + 1, held.used + bytes);
+        held.last = held.last + 1;
+        held.used = held.used + bytes;
     }
 
     /// An entry shows that the cluster serves.
@@ -121,12 +122,18 @@ impl Data {
     /// Frees a backlog up to a number, after which there are so many bytes.
     fn free(&mut self, of: Option<u32>, start: u64, used: u64) {
         let Some(held) = self.registered.get_mut(&of).filter(|held| held.start < start) else { return };
-        (held.start, held.used, held.full_since) = (start, used, None);
-        self.cursors.iter_mut().filter(|(id, _)| owner(id) == of).for_each(|(_, it)| it.used = it.used.min(used));
+        held.start = start;
+        held.used = used;
+        held.full_since = None;
+        for (_, it) in self.cursors.iter_mut().filter(|(id, _)| owner(id) == of) {
+            it.used = it.used.min(used);
+        }
     }
 
     fn follow_cursors(&mut self, of: Option<u32>) {
-        self.slowest(of).into_iter().for_each(|it| self.free(of, it.acked, it.used));
+        for it in self.slowest(of) {
+            self.free(of, it.acked, it.used);
+        }
     }
 
     fn usual_quota(&self, is_archiving: bool) -> u64 {
@@ -218,7 +225,9 @@ impl Model {
         let tx = body.tx;
         if key.1.nonce >> 32 == 1 {
             let vacant = self.data.offers.iter_mut().enumerate().filter(|(server, _)| (key.0 >> server) & 1 == 1);
-            vacant.for_each(|(_, offer)| *offer = None);
+            for (_, offer) in vacant {
+                *offer = None;
+            }
             self.data.offers[subject(key) as usize] = Some(words(tx));
         }
         self.apply_offers();
@@ -274,7 +283,8 @@ impl Model {
                 }
             }
             8 => {
-                let (of, [changed_at, start, through, ..]) = ((key.0 == 0).then(|| subject(key)), long_words(body));
+                let of = (key.0 == 0).then(|| subject(key));
+                let [changed_at, start, through, ..] = long_words(body);
                 let is_current =
                     |it: &Registered| (it.changed_at, it.start, it.is_capped) == (changed_at, start, false);
                 let place = self.places(of).find(|(seq, ..)| *seq == through);
@@ -306,7 +316,8 @@ impl Model {
     /// For a new cursor: where it starts, and where its backlog then does. `after` comes with the backlog in which its
     /// server found it, and with how far the archives reach if it did not.
     fn start(&self, of: Option<u32>, quota: u64, after: Option<[u64; 3]>) -> Option<[u64; 2]> {
-        let (slowest, held) = (self.data.slowest(of), self.data.registered.get(&of));
+        let slowest = self.data.slowest(of);
+        let held = self.data.registered.get(&of);
         let kept = held.map_or_else(|| self.places(of).next().unwrap_or_default().0, |held| held.start);
         let Some([after, added_at, cell]) = after else {
             let half = self.places(of).take_while(|(_, used, is_retained)| *is_retained && *used <= quota / 2).last();
@@ -335,8 +346,11 @@ impl Model {
     }
 
     fn add(&mut self, id: CursorId, quota: u64, seen: u64, after: Option<[u64; 3]>, drop_after: Option<u64>) {
-        let (of, old, position) = (owner(&id), self.data.cursors.get(&id).copied(), self.delivered);
-        let (held, [_, limit]) = (self.data.registered.get(&of).copied(), self.data.limits.unwrap_or(LEAST));
+        let of = owner(&id);
+        let old = self.data.cursors.get(&id).copied();
+        let position = self.delivered;
+        let held = self.data.registered.get(&of).copied();
+        let [_, limit] = self.data.limits.unwrap_or(LEAST);
         let usual = held.map_or(self.data.usual_quota(self.data.is_archiving), |held| held.quota);
         let before = held.unwrap_or(Registered {
             added_at: position,
@@ -360,8 +374,8 @@ impl Model {
             return;
         };
         let used = |from| self.places(of).find(|(seq, ..)| *seq == from).map_or(0, |(_, used, _)| used);
-        let (now, protected) =
-            (self.time - self.data.paused, self.data.slowest(of).map_or(start, |it| it.acked.min(start)));
+        let now = self.time - self.data.paused;
+        let protected = self.data.slowest(of).map_or(start, |it| it.acked.min(start));
         let new = Cursor {
             added_at: position,
             used: used(acked.max(start)),
@@ -411,7 +425,8 @@ impl Model {
         let Some(&held) = self.data.cursors.get(&id).filter(|it| it.added_at == added_at && it.acked < seq) else {
             return;
         };
-        let (of, now) = (owner(&id), self.time - self.data.paused);
+        let of = owner(&id);
+        let now = self.time - self.data.paused;
         let start = self.data.registered[&of].start;
         let place = self.places(of).find(|(at, ..)| *at == seq.max(start)).filter(|_| is_in_backlog || seq <= start);
         let Some((_, used, _)) = place else { return };
@@ -424,7 +439,8 @@ impl Model {
 
     /// Drops the cursors that are in the way, if all of them may go. Otherwise says whether a sign of life would do.
     fn drop_cursors(&mut self, of: Option<u32>, is_in_the_way: impl Fn(&Cursor) -> bool) -> Result<(), bool> {
-        let (data, now) = (&self.data, self.time - self.data.paused);
+        let data = &self.data;
+        let now = self.time - self.data.paused;
         let Registered { quota, last, .. } = data.registered[&of];
         let (dropped, others): (Vec<_>, Vec<_>) = data.cursors_of(of).partition(|(_, it)| is_in_the_way(it));
         if !dropped.iter().all(|(_, it)| (1..=now.saturating_sub(it.still_since)).contains(&it.drop_after)) {
@@ -438,7 +454,9 @@ impl Model {
         let dropped: Vec<_> = dropped.into_iter().map(|(id, _)| *id).collect();
         self.data.dropped += dropped.len() as u64;
         self.tally.cursors_dropped += dropped.len() as u64;
-        dropped.into_iter().for_each(|id| self.remove(id));
+        for id in dropped {
+            self.remove(id);
+        }
         Ok(())
     }
 
@@ -447,14 +465,16 @@ impl Model {
         if !self.data.registered.is_empty() {
             self.data.tick(self.time);
         }
-        let (now, bytes) = (self.time - self.data.paused, body.backlog_bytes());
+        let now = self.time - self.data.paused;
+        let bytes = body.backlog_bytes();
         let participants = (0..).zip(&body.participants).map(|(at, id)| (Some(*id), Cause::Backlogged(at)));
         for (of, cause) in participants.chain([(None, Cause::OrderBacklogged)]) {
             let Some(held) = self.data.registered.get_mut(&of).filter(|it| it.used + bytes > it.quota) else {
                 continue;
             };
             let is_early = self.data.is_extended && now - *held.full_since.get_or_insert(now) < 2 * SECOND;
-            let (waits, quota) = (is_early && self.data.is_archiving && !held.is_capped, held.quota);
+            let waits = is_early && self.data.is_archiving && !held.is_capped;
+            let quota = held.quota;
             match if waits { Err(true) } else { self.drop_cursors(of, |it| it.used + bytes > quota) } {
                 Ok(()) => {}
                 Err(true) if is_early => return Some(Expected::Refused(Refusal::Overloaded)),

@@ -155,10 +155,13 @@ impl Model {
     /// Drops the oldest records until their number, their participants and their data are within the limits.
     fn drop_records(&mut self) {
         self.gone = self.retained_from();
-        let (mut parts, mut bytes, [retain_data, _]) = (0, 0, self.data.limits.unwrap_or_default());
+        let mut parts = 0;
+        let mut bytes = 0;
+        let [retain_data, _] = self.data.limits.unwrap_or_default();
         let is_too_much = |order: &u64| {
             self.record(*order).is_some_and(|record| {
-                (parts, bytes) = (parts + record.seqs.len(), bytes + record.body.retained_bytes());
+                parts = parts + record.seqs.len();
+                bytes = bytes + record.body.retained_bytes();
                 parts > self.limits.retain_parts || bytes > retain_data
             })
         };
@@ -220,7 +223,8 @@ impl Model {
     /// Delivers the next entry of the order. Its principal must leave `leaves` percent of the participant ids to
     /// others.
     pub(super) fn deliver(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Expected {
-        (self.delivered, self.time) = (self.delivered + 1, ts);
+        self.delivered = self.delivered + 1;
+        self.time = ts;
         if !body.data.is_empty() {
             self.apply_offers();
         }
@@ -255,9 +259,13 @@ impl Model {
             return Expected::Ended;
         }
         if body.participants.is_empty() && request == 0 {
-            let (principal, request, participants) = Default::default();
+            let principal = Default::default();
+            let request = Default::default();
+            let participants = Default::default();
             let entry = Entry { ts: Timestamp::new(ts), principal, session, request, tx: body.tx, participants };
-            Limits::of_entry(&entry).into_iter().for_each(|limits| self.limit(limits));
+            for limits in Limits::of_entry(&entry) {
+                self.limit(limits);
+            }
             return Expected::Ended;
         }
         if body.participants.is_empty() {
@@ -272,7 +280,8 @@ impl Model {
 
     /// Finds or begins the session of a request.
     fn enter(&mut self, ts: u64, (principal, session, _): Key) -> Result<(), Refusal> {
-        let (created, known) = (session.created.get(), self.sessions.get(&(principal, session)));
+        let created = session.created.get();
+        let known = self.sessions.get(&(principal, session));
         let too_old = created <= ts && ts - created >= self.limits.session_ttl.get();
         if known.map_or(too_old || created.saturating_sub(ts) > 1_000_000_000, |held| held.ended) {
             return Err(Refusal::SessionUnknown);

@@ -36,7 +36,8 @@ fn s230_a_transfer_waits_for_its_memory_and_gives_it_back() {
     assert!(!sim.replicas[A].is_safe_to_stop() && !sim.replicas[B].is_safe_to_stop());
     assert!(!sim.replicas[C].has_spare_ledger());
 
-    (sim.is_short, sim.is_building) = (false, true);
+    sim.is_short = false;
+    sim.is_building = true;
     sim.run(LONG, all);
     assert!(sim.replicas[C].has_spare_ledger() && sim.replicas[C].is_catching_up());
     assert_eq!(snapshots_given(&sim), 0);
@@ -72,7 +73,8 @@ fn s230_a_spare_that_comes_after_its_transfer_has_failed_is_given_back() {
 fn s231_a_stateless_process_needs_no_spare() {
     let mut sim = cluster(3, Options::default(), None);
     order_all(&mut sim, A, 1..=60);
-    (sim.is_short, sim.is_building) = (true, true);
+    sim.is_short = true;
+    sim.is_building = true;
     sim.restart(C);
     let only_first = |it: &Datagram| !it.has(|message| matches!(message, PeerMessage::Snap(snap) if snap.from > 0));
     sim.run_until(only_first, |sim| sim.replicas[C].configuration().is_some());
@@ -87,7 +89,9 @@ fn s231_a_stateless_process_needs_no_spare() {
 /// A checkpoint takes several syncs.
 fn with_checkpoints(servers: usize, removed: Option<RemovedRule>) -> Sim {
     let mut sim = cluster(servers, Options { checkpoint_bytes: 12_000, ..ON }, removed);
-    sim.disks.iter_mut().for_each(|disk| disk.room = Some(2_000));
+    for disk in sim.disks.iter_mut() {
+        disk.room = Some(2_000);
+    }
     sim
 }
 
@@ -101,7 +105,8 @@ fn checkpoints_at_once(sim: &Sim) -> usize {
 
 /// S232. The most servers that are in the middle of a checkpoint, until each that runs has written three more.
 fn s232(servers: usize, down: &[usize], removed: Option<RemovedRule>) -> usize {
-    let (mut sim, mut most) = (with_checkpoints(servers, removed), 0);
+    let mut sim = with_checkpoints(servers, removed);
+    let mut most = 0;
     sim.down.extend(down);
     for request in 1..1_000 {
         order_all(&mut sim, B, [request]);
@@ -128,13 +133,16 @@ fn s232_a_bare_majority_writes_one_at_a_time() {
 #[test]
 fn s232_servers_that_have_missed_their_turns_get_out_of_step() {
     let mut sim = Sim::fresh(3, None);
-    (sim.journal, sim.file) = (ON, Some(Limits { retain_entries: 200, retain_parts: 400, ..LIMITS }));
+    sim.journal = ON;
+    sim.file = Some(Limits { retain_entries: 200, retain_parts: 400, ..LIMITS });
     let mut sim = sim.form_with_disks();
     order_all(&mut sim, B, 1..=200);
     sim.journal.checkpoint_bytes = 2_100;
     sim.cut_power();
     heal(&mut sim);
-    sim.disks.iter_mut().for_each(|disk| disk.room = Some(2_000));
+    for disk in sim.disks.iter_mut() {
+        disk.room = Some(2_000);
+    }
     let order = |request| {
         order_all(&mut sim, B, [request]);
         checkpoints_at_once(&sim)
@@ -145,7 +153,8 @@ fn s232_servers_that_have_missed_their_turns_get_out_of_step() {
 
 #[test]
 fn s235_an_abandoned_checkpoint_waits_for_the_one_after_a_gap() {
-    let (mut sim, mut requests) = (with_checkpoints(3, None), 1..1_000);
+    let mut sim = with_checkpoints(3, None);
+    let mut requests = 1..1_000;
     while !is_checkpointing(&sim.disks[A]) {
         order_all(&mut sim, B, [requests.next().unwrap()]);
     }
@@ -170,7 +179,8 @@ fn s232_without_the_echo_a_majority_writes_at_once() {
 
 #[test]
 fn s233_a_server_that_never_ends_its_turn_fills_no_disk() {
-    let (mut sim, mut requests) = (with_checkpoints(3, None), 1..1_000);
+    let mut sim = with_checkpoints(3, None);
+    let mut requests = 1..1_000;
     while !is_checkpointing(&sim.disks[A]) {
         order_all(&mut sim, B, [requests.next().unwrap()]);
     }

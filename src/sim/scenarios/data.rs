@@ -24,7 +24,8 @@ const SOON: Span = Span::millis(5);
 fn cluster(retain_data: usize, removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::fresh(3, removed);
     sim.features = sim.features.with(Features::PROFILES);
-    (sim.data_limits, sim.capacity) = (Some(DataLimits::new(retain_data, QUOTA_MIN)), (16, 600_000));
+    sim.data_limits = Some(DataLimits::new(retain_data, QUOTA_MIN));
+    sim.capacity = (16, 600_000);
     sim.form_with_disks()
 }
 
@@ -76,7 +77,9 @@ fn sequence(last: u8) -> Vec<(u64, Vec<u8>)> {
 pub(super) fn with_full_backlog(retain_data: usize, removed: Option<RemovedRule>) -> Sim {
     let mut sim = cluster(retain_data, removed);
     change(&mut sim, A, ADD, all).unwrap();
-    (1..=FIT).for_each(|request| assert_eq!(send(&mut sim, request, all), Ok(request.into())));
+    for request in 1..=FIT {
+        assert_eq!(send(&mut sim, request, all), Ok(request.into()));
+    }
     sim
 }
 
@@ -150,7 +153,8 @@ fn s102_an_older_build_is_kept_out_once_data_is_in_force() {
 /// C stamps a remove and is cut off. The client's next attempt is ordered, and the participant is added again. Then C
 /// stamps its copy again. Returns where the participant is registered after that.
 fn s103(removed: Option<RemovedRule>) -> [bool; 3] {
-    let (mut sim, without_c) = (cluster(0, removed), among(&[A, B]));
+    let mut sim = cluster(0, removed);
+    let without_c = among(&[A, B]);
     change(&mut sim, A, ADD, all).unwrap();
     let remove = Change::Remove { seen: sim.replicas[C].ledger().delivered() };
     change(&mut sim, C, remove, without_c).unwrap();
@@ -197,7 +201,9 @@ fn s105(removed: Option<RemovedRule>) -> Vec<(u64, Vec<u8>)> {
     sim.restart(C);
     sim.run_until(no_cells, |sim| sim.replicas[C].is_taking() && sim.epoch(A) > 0);
     change(&mut sim, A, Change::Ack { seq: ParticipantSeq::new(FIT.into()) }, no_cells).unwrap();
-    (FIT + 1..=2 * FIT).for_each(|request| assert_eq!(send(&mut sim, request, no_cells), Ok(request.into())));
+    for request in FIT + 1..=2 * FIT {
+        assert_eq!(send(&mut sim, request, no_cells), Ok(request.into()));
+    }
     sim.run_until(no_frames, |sim| sim.has_ledger(C));
     assert_eq!(sim.replicas[C].ledger().last_order().get(), u64::from(FIT), "the snapshot did not begin again");
     let found = read(sim.replicas[C].ledger());
@@ -230,8 +236,12 @@ fn add_cursor(sim: &mut Sim, name: &str) -> Result<(), Declined> {
 /// One replica has acknowledged all of a full backlog, and the other nothing.
 fn with_dead_replica(removed: Option<RemovedRule>) -> Sim {
     let mut sim = cluster(0, removed);
-    ["dead", "live"].into_iter().for_each(|name| add_cursor(&mut sim, name).unwrap());
-    (1..=FIT).for_each(|request| assert_eq!(send(&mut sim, request, all), Ok(request.into())));
+    for name in ["dead", "live"] {
+        add_cursor(&mut sim, name).unwrap();
+    }
+    for request in 1..=FIT {
+        assert_eq!(send(&mut sim, request, all), Ok(request.into()));
+    }
     change_cursor(&mut sim, "live", Change::Ack { seq: ParticipantSeq::new(FIT.into()) }).unwrap();
     sim
 }
@@ -260,7 +270,8 @@ fn s191_a_cursor_is_dropped_only_after_its_time_also_at_a_restarted_server() {
 #[test]
 fn s192_names_wait_for_the_last_upgrade_and_then_keep_older_builds_out() {
     let mut sim = with_full_backlog(0, None);
-    let (older, newer) = (sim.features.without(Features::CURSORS), sim.features);
+    let older = sim.features.without(Features::CURSORS);
+    let newer = sim.features;
     restart_with(&mut sim, C, older);
     assert!(sim.replicas[C].is_member(), "a cursor without a name allows a downgrade");
     assert_eq!(add_cursor(&mut sim, "one"), Err(Declined::Unsupported));

@@ -24,7 +24,9 @@ const fn add(kib: u64) -> Change {
 fn cluster(limits: DataLimits, journal: Options, removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::fresh(3, removed);
     sim.features = sim.features.with(Features::PROFILES);
-    (sim.data_limits, sim.capacity, sim.journal) = (Some(limits), (16, 600_000), journal);
+    sim.data_limits = Some(limits);
+    sim.capacity = (16, 600_000);
+    sim.journal = journal;
     sim.form_with_disks()
 }
 
@@ -87,7 +89,9 @@ fn s141(journal: Options, c_lacks: Features, removed: Option<RemovedRule>) -> Si
     replace(&mut sim, C, SMALL, c_lacks);
     (1..=30).for_each(|request| _ = order(&mut sim, A, request));
     if !journal.is_on {
-        [A, B].into_iter().for_each(|server| sim.stop_and_save(server));
+        for server in [A, B] {
+            sim.stop_and_save(server);
+        }
     }
     sim.cut_power();
     sim.down.push(C);
@@ -147,7 +151,9 @@ fn s142_one_host_lowers_no_limit_below_what_is_in_use() {
     (1..=6).for_each(|request| _ = order(&mut sim, A, request));
     offer(&mut sim, C, SMALL);
     assert_eq!((in_force(&sim), sim.replicas[C].ledger().records_len()), (DataLimits::new(64 << 10, 64 << 10), 6));
-    [A, B].into_iter().for_each(|server| offer(&mut sim, server, SMALL));
+    for server in [A, B] {
+        offer(&mut sim, server, SMALL);
+    }
     assert_eq!(in_force(&sim), DataLimits::new(4 << 10, 64 << 10));
     change(&mut sim, A, Change::Remove { seen: u64::MAX }, all).unwrap();
     sim.run(A_WHILE, all);
@@ -195,7 +201,8 @@ fn s144(removed: Option<RemovedRule>) -> bool {
     change(&mut sim, A, add(0), all).unwrap();
     change(&mut sim, A, Change::Remove { seen: u64::MAX }, among(&[A, B])).unwrap();
     sim.run_until(|it| it.to != C || it.frames().is_empty(), |sim| sim.replicas[A].ledger().backlog(ID).is_none());
-    let (now, barrier) = (sim.at(C), sim.replicas[C].barriers().next());
+    let now = sim.at(C);
+    let barrier = sim.replicas[C].barriers().next();
     assert!(sim.replicas[C].append_barrier(now));
     sim.run_until(all, |sim| sim.replicas[C].barriers().is_passed(barrier));
     sim.replicas[C].ledger().backlog(ID).is_some()

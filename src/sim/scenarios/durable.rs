@@ -62,7 +62,8 @@ pub(super) fn try_order(
     within: Span,
     mut arrives: impl FnMut(&Datagram) -> bool,
 ) -> Option<u64> {
-    let (before, until) = (sim.answers.len(), sim.local + within.get());
+    let before = sim.answers.len();
+    let until = sim.local + within.get();
     while sim.local < until {
         ask(sim, server, request);
         sim.step(&mut arrives);
@@ -110,7 +111,8 @@ pub(super) fn heal(sim: &mut Sim) {
 /// Recovers from a server's journal as a power cut may have left it: up to each of its records. Requests must have been
 /// numbered as by [`order_all`], and the server must have been a member throughout.
 pub(super) fn recover_each_prefix(sim: &mut Sim, server: usize) -> Result<(), RecoveryError> {
-    let (disk, mut reached) = (sim.disks[server].clone(), OrderNo::default());
+    let disk = sim.disks[server].clone();
+    let mut reached = OrderNo::default();
     for len in disk.records(0).map(|(at, _)| at).chain([disk.bytes.len()]) {
         let replica = sim.recovered(server, &disk.cut_at(len))?;
         let last = replica.ledger().last_order();

@@ -20,7 +20,9 @@ fn s13(removed: Option<RemovedRule>) -> u64 {
     while sim.epoch(C) == 0 {
         sim.settle_if(|datagram| datagram.from != A && datagram.to != A);
     }
-    late.iter().for_each(|datagram| sim.deliver(datagram));
+    for datagram in late.iter() {
+        sim.deliver(datagram);
+    }
     let of_a =
         sim.replicas[C].streams().iter().find(|stream| stream.id.server.index() == A).map(|stream| stream.store.len());
     assert_eq!((sim.order(B), sim.order(C)), ("a", "a"));
@@ -62,7 +64,9 @@ fn r_suspect_a_replay_does_not_prove_a_server_alive() {
     for _ in 0..250 {
         sim.clocks[A] += 10_000_000;
         sim.heartbeat(A);
-        kept.iter().for_each(|datagram| sim.deliver(datagram));
+        for datagram in kept.iter() {
+            sim.deliver(datagram);
+        }
         sim.queue.clear();
     }
     assert_eq!(words(&sim), (0b110, false));

@@ -134,7 +134,9 @@ fn s120_an_heir_that_lacks_what_it_acknowledged_is_never_trusted() {
     for epochs in [0, 2] {
         let mut sim = s120(epochs, None);
         assert_eq!(try_order(&mut sim, A, 3, Span::secs(3), all), None);
-        [A, B].into_iter().for_each(|server| sim.reboot(server));
+        for server in [A, B] {
+            sim.reboot(server);
+        }
         assert_eq!(try_order(&mut sim, A, 3, Span::secs(3), all), None);
         sim.down.clear();
         order_all(&mut sim, A, [3, 2, 1]);
@@ -174,7 +176,9 @@ fn s122(hearer: usize, is_set_back: bool, removed: Option<RemovedRule>) -> (Sim,
     if is_set_back {
         sim.disks[B] = backup;
     }
-    [A, B].into_iter().for_each(|server| sim.reboot(server));
+    for server in [A, B] {
+        sim.reboot(server);
+    }
     sim.run(Span::millis(30), |it| (it.from, it.to) == (C, hearer) && it.frames().is_empty() && !decides(it));
     sim.down.push(C);
     assert_eq!([A, B].map(|server| sim.epoch(server)), [0, 0]);
@@ -238,7 +242,9 @@ fn s93_of_five_servers_four_suffice_or_three_that_are_not_heirs() {
     for (rebooted, away) in [(&[A, B, C, D][..], &[E][..]), (&[B, C], &[A]), (&[A], &[E])] {
         let mut sim = cluster(5, ON, None);
         order(&mut sim, E, 1);
-        rebooted.iter().for_each(|server| sim.reboot(*server));
+        for server in rebooted.iter() {
+            sim.reboot(*server);
+        }
         sim.down = away.to_vec();
         order_all(&mut sim, rebooted[0], [2, 1]);
     }
@@ -248,7 +254,8 @@ fn s93_of_five_servers_four_suffice_or_three_that_are_not_heirs() {
 /// value has been proposed. Then A is cut off for a while. Returns whether A and C have the same epoch 1.
 fn s93_old_ballot(removed: Option<RemovedRule>) -> bool {
     let mut sim = cluster(3, IMPATIENT, removed);
-    let (backup, proposal) = (sim.disks[B].clone(), Cell::new(None));
+    let backup = sim.disks[B].clone();
+    let proposal = Cell::new(None);
     let next_proposal = |sim: &mut Sim| {
         let holds_back = |datagram: &Datagram| {
             if is_accept(datagram) && datagram.to != C {
@@ -287,7 +294,8 @@ fn s93_under_its_predecessors_ballot_an_epoch_gets_two_configurations() {
 #[test]
 fn an_heir_whose_settings_differ_is_kept_out() {
     let mut sim = Sim::fresh(3, None);
-    (sim.journal, sim.shared_setting) = (IMPATIENT, Some(1));
+    sim.journal = IMPATIENT;
+    sim.shared_setting = Some(1);
     let mut sim = sim.form_with_disks();
     order(&mut sim, A, 1);
     sim.cut_power();
@@ -328,7 +336,9 @@ fn a_copy_that_runs_beside_the_member_changes_nothing() {
         swap(&mut sim);
         sim.sync(B);
         sim.turn(B);
-        overheard.iter().for_each(|datagram| sim.deliver(datagram));
+        for datagram in overheard.iter() {
+            sim.deliver(datagram);
+        }
         swap(&mut sim);
     }
     assert!(copy.0.is_heir() && copy.0.counters().ballots > 0, "{}", copy.0.changing());
@@ -402,7 +412,9 @@ fn an_heir_that_lacks_bases_takes_a_snapshot_from_another() {
     let mut sim = cluster(3, Options { checkpoint_bytes: 1, ..IMPATIENT }, None);
     sim.down.push(B);
     order_all(&mut sim, A, [1]);
-    (0..CHAIN).for_each(|_| change(&mut sim, all));
+    for _ in 0..CHAIN {
+        change(&mut sim, all);
+    }
     // A gets no promise from C, so request 2 is a base that A's snapshot does not cover.
     let is_promise = |datagram: &Datagram| (datagram.from, datagram.to) == (C, A) && datagram.header().is_some();
     ask(&mut sim, A, 2);

@@ -19,7 +19,9 @@ impl Trial {
     fn new(limits: Limits, removed: Option<RemovedRule>) -> Self {
         let mut sim = Sim::fresh(3, removed);
         sim.file = Some(limits);
-        (0..3).for_each(|server| sim.restart(server));
+        for server in 0..3 {
+            sim.restart(server);
+        }
         let mut sim = sim.form();
         sim.set_failure_timeout(Span::millis(100));
         sim.settle();
@@ -67,7 +69,9 @@ impl Trial {
 
     /// Lets seconds pass, and returns whether the servers then check retries.
     fn checks_retries(&mut self) -> [bool; 3] {
-        (0..20).for_each(|_| self.0.settle());
+        for _ in 0..20 {
+            self.0.settle();
+        }
         let stands =
             |server: usize| (self.0.replicas[server].ledger().hash(), self.0.replicas[server].ledger().ids_from());
         assert_eq!([stands(B), stands(C)], [stands(A); 2]);
@@ -105,7 +109,9 @@ fn s70_ids_outlive_their_records_also_in_a_snapshot_and_go_when_the_limit_is_low
     assert_eq!(trial.0.replicas[C].ledger().retained_from().get(), 18);
     assert_eq!((trial.ask(C, 'x', None), trial.ask(C, 'y', Some(0))), (CANNOT_TELL, Ok(82)));
     trial.0.file = Some(FEW);
-    (0..3).for_each(|server| trial.restart(server));
+    for server in 0..3 {
+        trial.restart(server);
+    }
     assert_eq!((trial.checks_retries(), trial.0.replicas[A].ledger().ids_from().get()), ([true; 3], 75));
     assert_eq!((trial.ask(B, 'x', Some(0)), trial.ask(B, 'y', Some(0))), (CANNOT_TELL, Ok(82)));
 }
@@ -159,6 +165,8 @@ fn limits_change_while_a_member_lacks_only_this_rule() {
     trial.0.file = Some(FEW);
     trial.restart(C);
     trial.0.features = trial.0.features.with(Features::ONCE);
-    [A, B].into_iter().for_each(|server| trial.restart(server));
+    for server in [A, B] {
+        trial.restart(server);
+    }
     assert_eq!((trial.checks_retries(), trial.0.replicas[A].ledger().limits()), ([false; 3], &FEW));
 }

@@ -22,7 +22,9 @@ const MOMENT: Span = Span::millis(8);
 /// S90 (a). All hold request 1, but only these have synced it when the power is cut. They stay away.
 fn s90_acknowledgement(synced: &[usize], removed: Option<RemovedRule>) -> Vec<(u32, u64)> {
     let mut sim = cluster(3, IMPATIENT, removed);
-    [A, B, C].into_iter().for_each(|server| sim.disks[server].is_frozen = !synced.contains(&server));
+    for server in [A, B, C] {
+        sim.disks[server].is_frozen = !synced.contains(&server);
+    }
     ask(&mut sim, B, 1);
     sim.run(MOMENT, all);
     sim.cut_power();
@@ -186,7 +188,9 @@ fn s94_an_unfinished_checkpoint_does_not_stand_for_what_was_delivered() {
     sim.file = Some(Limits { retain_entries: 200, ..LIMITS });
     let mut sim = sim.form_with_disks();
     order_all(&mut sim, A, 1..=200);
-    [A, B, C].into_iter().zip(201..).for_each(|(server, request)| ask(&mut sim, server, request));
+    for (server, request) in [A, B, C].into_iter().zip(201..) {
+        ask(&mut sim, server, request);
+    }
     sim.step(all);
     sim.step(|_| false);
     sim.cut_power();
@@ -205,7 +209,8 @@ fn s94_an_unfinished_checkpoint_does_not_stand_for_what_was_delivered() {
 /// C's disk is frozen until frames that it has not taken are truncated. It thaws while request 301 is undelivered.
 fn thawed_after_a_gap(removed: Option<RemovedRule>) -> Sim {
     let mut sim = cluster(3, ON, removed);
-    (sim.disks[C].is_frozen, sim.disks[C].room) = (true, Some(2_000));
+    sim.disks[C].is_frozen = true;
+    sim.disks[C].room = Some(2_000);
     order_all(&mut sim, A, 1..=300);
     sim.run(LONG, all);
     assert_eq!((health(&sim, C), sim.epoch(C), sim.replicas[C].ledger().last_order().get()), (Health::Stalled, 0, 300));
@@ -326,18 +331,24 @@ fn load(journal: Options, sync_ms: u32, features_of_c: Features) -> Load {
     sim.features = sim.features.and(features_of_c);
     sim.restart(C);
     heal(&mut sim);
-    sim.replicas.iter_mut().for_each(|replica| replica.set_insurance(Insurance::Measured));
+    for replica in sim.replicas.iter_mut() {
+        replica.set_insurance(Insurance::Measured);
+    }
     let count = |sim: &Sim| {
         let counters = sim.replicas.iter().map(Replica::counters);
         counters.map(|it| it.frames_again + it.frames_relayed + it.frames_pulled).sum::<u64>()
     };
-    let (before, epoch, mut held) = (count(&sim), sim.epoch(A), 0);
+    let before = count(&sim);
+    let epoch = sim.epoch(A);
+    let mut held = 0;
     for ms in 1..=1_000 {
         if ms % 5 == 0 {
             ask(&mut sim, ms as usize % 3, ms / 5);
         }
         sim.pass_if(|datagram| note_held(datagram, &mut held));
-        sim.disks.iter_mut().for_each(|disk| disk.is_frozen = ms % sync_ms != 0);
+        for disk in sim.disks.iter_mut() {
+            disk.is_frozen = ms % sync_ms != 0;
+        }
         sim.step(|datagram| note_held(datagram, &mut held));
     }
     assert_eq!((sim.answers.len(), sim.epoch(A)), (200, epoch));
@@ -352,7 +363,8 @@ fn note_held(datagram: &Datagram, count: &mut usize) -> bool {
 /// HELD tells a slow disk from a slow or lossy network. Without a journal it is never sent.
 #[test]
 fn a_slow_disk_causes_no_retransmissions_and_no_longer_timeouts() {
-    let (off, slow) = (load(Options::default(), 1, Features::ALL), load(ON, 40, Features::ALL));
+    let off = load(Options::default(), 1, Features::ALL);
+    let slow = load(ON, 40, Features::ALL);
     assert_eq!((off.held, off.retransmitted), (0, 0));
     assert!(slow.held > 0);
     assert_eq!(Load { held: 0, ..slow }, off);

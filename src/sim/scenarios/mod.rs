@@ -163,7 +163,9 @@ fn a_stopped_servers_last_promise_serves_until_the_clocks_pass_it() {
         sim.ask(A, tx, request);
         sim.settle_if(|datagram| datagram.from != C && datagram.to != C);
         assert_eq!((sim.order(A), sim.answers.len(), sim.refusals.len(), sim.epoch(A)), ("a", 1, 0, 0));
-        sim.clocks.iter_mut().for_each(|clock| *clock += 500_000);
+        for clock in sim.clocks.iter_mut() {
+            *clock += 500_000;
+        }
     }
 }
 
@@ -359,7 +361,8 @@ fn wait_for_votes_to_expire(sim: &mut Sim) {
 #[test]
 fn s37_a_second_instance_forms_only_when_nobody_of_the_first_can_live() {
     let mut sim = s37(None);
-    let (late_b, late_c) = (sim.take(A, B), sim.take(A, C));
+    let late_b = sim.take(A, B);
+    let late_c = sim.take(A, C);
     assert!(!late_b.is_empty() && !late_c.is_empty(), "the CONFIGs of the first instance");
     let first = sim.replicas[A].instance();
     sim.restart(A);
@@ -397,7 +400,9 @@ fn s37_an_instance_with_a_living_member_is_the_only_one() {
     sim.queue.clear();
     for _ in 0..3 {
         sim.local += 50_000_000;
-        (0..3).for_each(|server| sim.turn(server));
+        for server in 0..3 {
+            sim.turn(server);
+        }
         sim.pass_all();
     }
     assert_eq!((sim.replicas[B].instance(), sim.replicas[C].instance()), (first, first));
@@ -413,7 +418,9 @@ fn s37_a_server_that_abandoned_its_vote_never_joins() {
     let mut rival = Sim::fresh(3, None);
     rival.restart(A);
     rival.turn(A);
-    rival.take(A, C).iter().for_each(|hello| sim.deliver(hello));
+    for hello in rival.take(A, C).iter() {
+        sim.deliver(hello);
+    }
     sim.local += 5_100_000_000;
     sim.turn(C);
     sim.queue.retain(|datagram| datagram.from != C);
@@ -442,7 +449,9 @@ fn s37_asked_again(removed: Option<RemovedRule>) -> Sim {
         sim.turn(A);
         sim.pass_if(|datagram| datagram.to != B || !datagram.has(|message| matches!(message, PeerMessage::Config(_))));
     }
-    late.iter().for_each(|datagram| sim.deliver(datagram));
+    for datagram in late.iter() {
+        sim.deliver(datagram);
+    }
     sim
 }
 
@@ -462,10 +471,14 @@ fn s37_with_a_vote_for_everybody_two_instances_live() {
 fn s37_forgotten_by_two(removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::formed(3, None);
     sim.removed = removed;
-    [A, B].into_iter().for_each(|server| sim.restart(server));
+    for server in [A, B] {
+        sim.restart(server);
+    }
     for _ in 0..3 {
         sim.local += 50_000_000;
-        [A, B].into_iter().for_each(|server| sim.turn(server));
+        for server in [A, B] {
+            sim.turn(server);
+        }
         sim.pass_if(|datagram| datagram.from != C && datagram.to != C);
     }
     sim

@@ -15,12 +15,16 @@ const OFF: Options = Options { is_on: false, ..ON };
 /// S98. Ten power cuts under load, with lost datagrams and uneven disks. Each keeps some records that were not synced.
 /// `then` runs after each. Every request is retried: it must keep its number, and the numbers must be dense.
 fn s98(mut sim: Sim, seed: u64, then: impl Fn(&mut Sim)) {
-    let (mut rng, servers, mut next) = (fastrand::Rng::with_seed(seed), sim.replicas.len(), 1);
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let servers = sim.replicas.len();
+    let mut next = 1;
     for _ in 0..10 {
         let requests = next..next + rng.u32(1..16);
         for request in requests.clone() {
             ask(&mut sim, rng.usize(..servers), request);
-            sim.disks.iter_mut().for_each(|disk| disk.is_frozen = rng.bool());
+            for disk in sim.disks.iter_mut() {
+                disk.is_frozen = rng.bool();
+            }
             sim.step(|_| rng.u8(..10) > 0);
         }
         for disk in &mut sim.disks {
@@ -82,7 +86,9 @@ fn s98_heirs_with_slow_disks_agree() {
         order(&mut sim, A, 1);
         sim.cut_power();
         let number = (1..12 * sync_ms).find_map(|ms| {
-            (0..).zip(&mut sim.disks).for_each(|(at, disk)| disk.is_frozen = (ms + at * sync_ms / 3) % sync_ms != 0);
+            for (at, disk) in (0..).zip(&mut sim.disks) {
+                disk.is_frozen = (ms + at * sync_ms / 3) % sync_ms != 0;
+            }
             try_order(&mut sim, A, 2, Sim::STEP, all)
         });
         assert_eq!(number, Some(2), "a sync every {sync_ms} ms");
@@ -95,11 +101,16 @@ fn s98_heirs_with_slow_disks_agree() {
 fn s98_a_power_cut_during_bootstrap_needs_no_operator() {
     for synced in [&[][..], &[A, B], &[B, C], &[A], &[C]] {
         let mut sim = Sim::fresh(3, None);
-        (sim.journal, sim.bound) = (Options { patience: Some(Span::secs(30)), ..ON }, Some(Span::millis(20)));
-        (0..3).for_each(|server| sim.restart(server));
+        sim.journal = Options { patience: Some(Span::secs(30)), ..ON };
+        sim.bound = Some(Span::millis(20));
+        for server in 0..3 {
+            sim.restart(server);
+        }
         sim.run_until(all, |sim| sim.replicas.iter().all(Replica::is_member));
         let first = sim.replicas[A].instance();
-        synced.iter().for_each(|server| sim.sync(*server));
+        for server in synced.iter() {
+            sim.sync(*server);
+        }
         sim.cut_power();
         order_all(&mut sim, B, [1]);
         assert_eq!(sim.replicas[B].instance() == first, synced.len() == 2, "synced at {synced:?}");
@@ -120,7 +131,9 @@ fn s89(removed: Option<RemovedRule>) -> Sim {
         sim.step(e_is_only_heard);
     }
     sim.step(e_is_only_heard);
-    [A, B, C, D].into_iter().for_each(|server| sim.reboot(server));
+    for server in [A, B, C, D] {
+        sim.reboot(server);
+    }
     sim.run_until(e_is_only_heard, |sim| sim.replicas.iter().all(Replica::is_member));
     sim.run(Span::millis(100), all);
     assert!((0..5).all(|server| sim.replicas[server].ledger().delivered() == 5 && sim.epoch(server) == 1));
@@ -130,7 +143,9 @@ fn s89(removed: Option<RemovedRule>) -> Sim {
 /// The number of one more request, while two servers stay away.
 fn s89_without(mut sim: Sim, away: [usize; 2]) -> Option<u64> {
     sim.down = away.to_vec();
-    sim.replicas.iter_mut().for_each(|replica| replica.set_patience(IMPATIENT.patience));
+    for replica in sim.replicas.iter_mut() {
+        replica.set_patience(IMPATIENT.patience);
+    }
     try_order(&mut sim, B, 6, LONG, all)
 }
 
@@ -138,7 +153,9 @@ fn s89_without(mut sim: Sim, away: [usize; 2]) -> Option<u64> {
 /// installation is synced.
 fn s89_vote(removed: Option<RemovedRule>) -> Option<u64> {
     let mut sim = s89(removed);
-    [D, E].into_iter().for_each(|server| sim.restart(server));
+    for server in [D, E] {
+        sim.restart(server);
+    }
     sim.run_until(all, |sim| sim.epoch(A) == 2);
     assert_eq!(sim.replicas[A].writers().len(), 5);
     sim.cut_power();
@@ -196,7 +213,8 @@ fn changed_limits_survive_a_power_cut() {
     let are_wider = |sim: &Sim| sim.replicas.iter().all(|replica| *replica.ledger().limits() == WIDER);
     for checkpoint_bytes in [1, ON.checkpoint_bytes] {
         let mut sim = Sim::fresh(3, None);
-        (sim.journal, sim.file) = (Options { checkpoint_bytes, ..ON }, Some(LIMITS));
+        sim.journal = Options { checkpoint_bytes, ..ON };
+        sim.file = Some(LIMITS);
         let mut sim = sim.form_with_disks();
         sim.file = Some(WIDER);
         sim.cut_power();
@@ -220,7 +238,9 @@ fn a_journal_of_another_cluster_size_is_refused() {
 }
 
 fn stop_and_start(sim: &mut Sim) {
-    (0..sim.replicas.len()).for_each(|server| sim.stop_and_save(server));
+    for server in 0..sim.replicas.len() {
+        sim.stop_and_save(server);
+    }
     sim.cut_power();
 }
 
@@ -234,7 +254,9 @@ fn s99_a_clean_stop_of_all_servers_keeps_the_order() {
             order_all(&mut sim, A, [2 * steps + 1]);
             ask(&mut sim, servers - 1, 2 * steps + 2);
             stop_and_start(&mut sim);
-            (0..steps).for_each(|_| sim.step(all));
+            for _ in 0..steps {
+                sim.step(all);
+            }
             stop_and_start(&mut sim);
             order_all(&mut sim, A, [2 * steps + 2, 2 * steps + 1]);
             heal(&mut sim);
@@ -282,7 +304,9 @@ fn s99_an_heir_votes_only_once_the_saved_state_is_removed() {
         let mut sim = cluster(servers, OFF, None);
         order(&mut sim, A, 1);
         stop_and_start(&mut sim);
-        sim.disks.iter_mut().for_each(|disk| disk.is_frozen = true);
+        for disk in sim.disks.iter_mut() {
+            disk.is_frozen = true;
+        }
         assert_eq!(try_order(&mut sim, A, 2, LONG, is_no_vote), None);
         assert!(sim.replicas.iter().all(|replica| replica.fence() != 0));
         sim.cut_power();

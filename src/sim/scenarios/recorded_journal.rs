@@ -25,10 +25,12 @@ fn open(name: &str) -> Journal<Dir> {
 
 #[test]
 fn the_recorded_journal_with_data_recovers() {
-    let (mut journal, mut sim) = (open("journal-v1-data"), Sim::fresh(3, None));
+    let mut journal = open("journal-v1-data");
+    let mut sim = Sim::fresh(3, None);
     // As below.
     (0..20).for_each(|_| sim.restart(A));
-    let (now, replica) = (sim.at(A).local, &mut sim.replicas[A]);
+    let now = sim.at(A).local;
+    let replica = &mut sim.replicas[A];
     replica.set_journal(Options::default());
     replica.recover(now, |visit| journal.read(visit).unwrap(), |_| true).unwrap();
     let ledger = replica.ledger();
@@ -54,7 +56,8 @@ fn the_recorded_journal_of_version_1_recovers() {
     let mut sim = Sim::fresh(3, None);
     // The recording used the first seeds, and a process must not have the incarnation of a predecessor.
     (0..10).for_each(|_| sim.restart(A));
-    let (now, replica) = (sim.at(A).local, &mut sim.replicas[A]);
+    let now = sim.at(A).local;
+    let replica = &mut sim.replicas[A];
     replica.set_journal(Options::default());
     let recovered = replica.recover(now, |visit| journal.read(visit).unwrap(), |_| true).unwrap();
     let name = |order| char::from(replica.ledger().record(OrderNo::new(order)).unwrap().tx().bytes()[0]);

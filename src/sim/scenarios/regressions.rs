@@ -24,7 +24,9 @@ fn s161_greetings_from_before_an_instance_do_not_make_it_look_lost() {
         let mut sim = Sim::fresh(5, removed);
         sim.down.push(A);
         sim.run(Span::millis(500), all);
-        [B, C, D].into_iter().for_each(|server| sim.restart(server));
+        for server in [B, C, D] {
+            sim.restart(server);
+        }
         sim.down.clear();
         sim.run(Span::millis(300), |datagram| datagram.to != E || datagram.from == A);
         assert!(sim.replicas[A].is_member());
@@ -57,7 +59,9 @@ fn s163_the_change_that_ends_an_outage_promotes_only_heirs() {
         let is_report = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::Report(_)));
         sim.run_until(|it| !is_report(it), |sim| sim.has_ledger(E) && sim.replicas[A].fence() > 0);
         sim.down.push(E);
-        [B, C, D].into_iter().for_each(|server| sim.reboot(server));
+        for server in [B, C, D] {
+            sim.reboot(server);
+        }
         sim.run_until(|it| it.to == A || !is_report(it), |sim| sim.epoch(A) == 1);
         sim.replicas[A].configuration().unwrap().incarnations()[E] == member
     });
@@ -124,7 +128,9 @@ fn s242_an_overdue_change_gets_its_frames_through_an_undetected_black_hole() {
         let arrives = |it: &Datagram| it.from != C || (it.body.len() < 600 && !it.has(is_probe));
         sim.set_failure_timeout(Span::millis(20));
         sim.down.push(B);
-        (2..16).for_each(|request| sim.ask_without_turn(C, TxId::new([request; 16]), request.into(), request.into()));
+        for request in 2..16 {
+            sim.ask_without_turn(C, TxId::new([request; 16]), request.into(), request.into());
+        }
         try_order(&mut sim, A, 1, Span::secs(3), arrives).is_some() && sim.answers.len() >= 15
     });
 }
@@ -134,7 +140,9 @@ fn s242_an_overdue_change_gets_its_frames_through_an_undetected_black_hole() {
 fn s243_heirs_go_on_beside_one_that_cannot_remove_its_saved_state() {
     holds_only_with(RemovedRule::RemovalNeverStalls, |removed| {
         let mut sim = cluster(3, Options { is_on: false, ..IMPATIENT }, removed);
-        [A, B, C].into_iter().for_each(|server| sim.stop_and_save(server));
+        for server in [A, B, C] {
+            sim.stop_and_save(server);
+        }
         sim.cut_power();
         sim.disks[A].is_frozen = true;
         try_order(&mut sim, B, 1, Span::secs(3), all).is_some()
@@ -147,7 +155,9 @@ fn s244_an_heir_asks_for_a_snapshot_once_all_that_it_hears_lack_a_frame() {
     holds_only_with(RemovedRule::PullFromUnheard, |removed| {
         let mut sim = cluster(3, Options { is_on: false, ..IMPATIENT }, removed);
         assert_eq!(try_order(&mut sim, B, 1, LONG, |it| it.to != A || it.frames().is_empty()), Some(1));
-        [A, B].into_iter().for_each(|server| sim.stop_and_save(server));
+        for server in [A, B] {
+            sim.stop_and_save(server);
+        }
         sim.cut_power();
         sim.down.push(C);
         sim.run_until(all, |sim| sim.replicas[A].is_member());
@@ -190,7 +200,9 @@ fn s165_a_single_server_opens_the_stream_that_it_had_no_room_for() {
     holds_only_with(RemovedRule::ReopenOnlyWithTimeout, |removed| {
         let mut sim = cluster(1, ON, removed);
         sim.slice = Some(1);
-        (1..=15).for_each(|request| ask(&mut sim, A, request));
+        for request in 1..=15 {
+            ask(&mut sim, A, request);
+        }
         for _ in 0..2 {
             sim.sync(A);
             sim.reboot(A);
@@ -262,7 +274,9 @@ fn s169_a_deaf_server_takes_over_no_change() {
 fn s250_a_member_does_not_wait_for_the_disk_of_a_leader_that_cannot_hear_it() {
     holds_only_with(RemovedRule::CountOneWayLinks, |removed| {
         let mut sim = cluster(5, IMPATIENT, removed);
-        [B, C].into_iter().for_each(|server| sim.reboot(server));
+        for server in [B, C] {
+            sim.reboot(server);
+        }
         sim.down.push(D);
         sim.disks[E].is_frozen = true;
         sim.begin_change(E);
@@ -323,7 +337,8 @@ fn s254_a_server_that_keeps_crashing_holds_up_the_order_less_and_less() {
     holds_only_with(RemovedRule::PromoteWithoutBackoff, |removed| {
         let mut sim = Sim::formed(3, removed);
         sim.set_failure_timeout(Span::millis(100));
-        let (end, mut crashes) = (sim.local + Span::secs(5).get(), 0);
+        let end = sim.local + Span::secs(5).get();
+        let mut crashes = 0;
         while sim.local < end {
             if sim.replicas[C].is_member() {
                 sim.restart(C);

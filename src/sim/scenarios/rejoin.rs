@@ -21,7 +21,8 @@ fn restarted_server_stays_a_learner_and_nothing_new_is_ordered() {
     sim.settle();
     assert_eq!((sim.order(A), sim.order(B), sim.order(C)), ("a", "a", ""));
     assert!(!sim.replicas[C].is_member());
-    let (instance, standing) = (sim.replicas[A].instance(), sim.replicas[A].configuration().unwrap().incarnations()[C]);
+    let instance = sim.replicas[A].instance();
+    let standing = sim.replicas[A].configuration().unwrap().incarnations()[C];
     assert!(sim.events.contains(&(C, Event::NotNamed { instance, standing })));
     // What was answered is still found at a majority: here in a survivor's ledger, and in the learner's.
     sim.ask(B, 'a', 1);
@@ -36,7 +37,8 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
     sim.set_failure_timeout(Span::millis(100));
     let mut expected = String::new();
     for round in 0..9_u8 {
-        let (victim, other) = (usize::from(round % 3), usize::from((round + 1) % 3));
+        let victim = usize::from(round % 3);
+        let other = usize::from((round + 1) % 3);
         let tx = char::from(b'a' + round);
         sim.ask(other, tx, u64::from(round) + 1);
         expected.push(tx);
@@ -110,7 +112,9 @@ fn s39(removed: Option<RemovedRule>, held: usize) -> (Sim, String) {
     }
     assert_eq!(sim.replicas[A].ledger().delivered(), 0);
     let sender = sim.replicas[B].sender();
-    frames.iter().take(held).for_each(|frame| sim.deliver(&Datagram { from: B, to: A, sender, ..frame.clone() }));
+    for frame in frames.iter().take(held) {
+        sim.deliver(&Datagram { from: B, to: A, sender, ..frame.clone() });
+    }
     // If d named c's number, R-ONCE would refuse it at a server that has passed over c, and hide the fault.
     sim.since = Some(Default::default());
     sim.ask(C, 'd', 4);
@@ -135,7 +139,9 @@ fn s39(removed: Option<RemovedRule>, held: usize) -> (Sim, String) {
 
 /// With all links working, A' (which may have had to rejoin) reaches the same state as the others.
 fn comes_to_the_same(sim: &mut Sim) {
-    (0..10).for_each(|_| sim.settle());
+    for _ in 0..10 {
+        sim.settle();
+    }
     assert_eq!(sim.order(B), "abcd");
     let [of_a, of_b] = [A, B].map(|server| sim.replicas[server].ledger());
     assert_eq!((of_a.last_order().get(), of_a.hash()), (4, of_b.hash()));
@@ -183,7 +189,9 @@ fn s22(removed: Option<RemovedRule>) -> Sim {
     }
     assert_eq!(sim.replicas[A].ledger().delivered(), 0);
     assert!(sim.replicas[A].configuration().unwrap().rows().iter().all(|row| row.stream.server.index() != A));
-    (0..4).for_each(|_| sim.settle_if(|datagram| ![datagram.from, datagram.to].contains(&E)));
+    for _ in 0..4 {
+        sim.settle_if(|datagram| ![datagram.from, datagram.to].contains(&E));
+    }
     sim
 }
 
@@ -208,7 +216,9 @@ fn s33(removed: Option<RemovedRule>) -> Sim {
     sim.ask(A, 'a', 1);
     sim.pass_all();
     while sim.epoch(C) == 0 {
-        [C, D, E].into_iter().for_each(|server| sim.heartbeat(server));
+        for server in [C, D, E] {
+            sim.heartbeat(server);
+        }
         while sim.epoch(C) == 0 && !sim.queue.is_empty() {
             let datagram = sim.queue.remove(0);
             if [(C, D), (D, C), (C, E), (E, C)].contains(&(datagram.from, datagram.to)) {
@@ -275,7 +285,9 @@ fn s47_an_open_stream_with_nothing_undelivered_stays_open_at_a_snapshots_receive
     sim.restart(C);
     sim.delivered.insert(C, String::new());
     for _ in 0..100 {
-        (0..3).for_each(|server| sim.heartbeat(server));
+        for server in 0..3 {
+            sim.heartbeat(server);
+        }
         sim.pass_all();
         if sim.has_ledger(C) {
             break;
@@ -308,14 +320,18 @@ fn s24(removed: Option<RemovedRule>) -> u64 {
     sim.pass_all();
     sim.restart(C);
     for _ in 0..300 {
-        [A, B, C].into_iter().for_each(|server| sim.heartbeat(server));
+        for server in [A, B, C] {
+            sim.heartbeat(server);
+        }
         sim.pass_all();
     }
     assert!(sim.replicas[C].is_member());
     // B is silent: C' reports to A, which leads.
     let mut reported = None;
     for _ in 0..100 {
-        [A, C].into_iter().for_each(|server| sim.heartbeat(server));
+        for server in [A, C] {
+            sim.heartbeat(server);
+        }
         sim.pass_if(|datagram| {
             datagram.has(|message| {
                 if let (PeerMessage::Report(report), C) = (message, datagram.from) {
@@ -355,9 +371,13 @@ fn replayed_requests_for_a_snapshot_begin_none_and_keep_nobody_out() {
         sim.restart(A);
         let mut rounds = 0;
         while !sim.replicas[A].is_member() {
-            [A, B, C].into_iter().for_each(|server| sim.heartbeat(server));
+            for server in [A, B, C] {
+                sim.heartbeat(server);
+            }
             if life == 1 {
-                captured.iter().for_each(|datagram| sim.deliver(datagram));
+                for datagram in captured.iter() {
+                    sim.deliver(datagram);
+                }
             }
             let mut heard = Vec::new();
             sim.pass_if(|datagram| {
@@ -390,7 +410,9 @@ fn restarted_server_does_not_wait_for_the_snapshot_that_another_has_received() {
         // The restarted server hears only B, so B sends both snapshots.
         let hears_b = |datagram: &Datagram| datagram.to != victim || datagram.from == B;
         while !sim.replicas[victim].is_member() {
-            (0..3).for_each(|server| sim.heartbeat(server));
+            for server in 0..3 {
+                sim.heartbeat(server);
+            }
             sim.pass_if(hears_b);
             assert!(sim.local - begun < Span::secs(3).get(), "{victim}: {}", sim.replicas[victim].changing());
         }
@@ -409,12 +431,16 @@ fn s53_servers_that_looked_for_another_instance_deliver_in_their_first() {
     sim.turn(C);
     sim.pass(C, A);
     let old = sim.take(A, C);
-    [A, B, C].into_iter().for_each(|server| sim.restart(server));
+    for server in [A, B, C] {
+        sim.restart(server);
+    }
     sim.queue.clear();
     sim.turn(A);
     for to in [B, C] {
         sim.pass(A, to);
-        old.iter().for_each(|datagram| sim.deliver(&Datagram { to, body: datagram.body.clone(), ..*datagram }));
+        for datagram in old.iter() {
+            sim.deliver(&Datagram { to, body: datagram.body.clone(), ..*datagram });
+        }
         assert!(sim.replicas[to].is_taking());
     }
     sim.pass_all();

@@ -59,7 +59,9 @@ fn fall_behind(behind: u32, removed: Option<RemovedRule>) -> Sim {
         assert_eq!(try_order(&mut sim, A, request, LONG, lacks_promises_of_c), Some(request.into()));
     }
     sim.down.push(C);
-    (1..=2 * RING).for_each(|more| ask(&mut sim, A, behind + more));
+    for more in 1..=2 * RING {
+        ask(&mut sim, A, behind + more);
+    }
     sim.set_failure_timeout(D);
     sim
 }
@@ -72,7 +74,9 @@ fn s49(behind: u32, removed: Option<RemovedRule>) -> Option<(u64, u64)> {
 #[test]
 fn s246_what_was_admitted_before_a_snapshot_is_not_forbidden() {
     for (removed, told) in [(None, Refusal::NotMember), (Some(RemovedRule::ForbidAdmitted), Refusal::Malformed)] {
-        let (mut sim, tx, request) = (fall_behind(RING - 1, removed), TxId::new([b'x'; 16]), u64::from(RING) + 60);
+        let mut sim = fall_behind(RING - 1, removed);
+        let tx = TxId::new([b'x'; 16]);
+        let request = u64::from(RING) + 60;
         sim.ask_for(B, tx, request, 0);
         let mut has_begun = false;
         let keeps_change_open = |it: &Datagram| {
@@ -102,7 +106,9 @@ fn s49_one_that_is_further_behind_needs_a_snapshot_and_no_memory() {
 fn s49_larger(removed: Option<RemovedRule>) -> Option<(u64, u64)> {
     let mut sim = cluster(4, removed);
     sim.down.push(C);
-    (1..=RING + 10).for_each(|request| ask(&mut sim, A, request));
+    for request in 1..=RING + 10 {
+        ask(&mut sim, A, request);
+    }
     sim.set_failure_timeout(Span::millis(200));
     sim.replicas[A].set_insurance(Insurance::Fixed(Span::millis(2)));
     cost_of(&mut sim, 1, all)
@@ -117,7 +123,9 @@ fn s49_a_ring_grows_to_match_a_peers_however_often_ballots_change() {
 /// S160. B misses more frames than its ring holds, so the promises in A's headers do not count there.
 fn s160(removed: Option<RemovedRule>) -> u64 {
     let mut sim = cluster(4, removed);
-    (1..=RING + 10).for_each(|request| ask(&mut sim, A, request));
+    for request in 1..=RING + 10 {
+        ask(&mut sim, A, request);
+    }
     sim.pass_if(|datagram| datagram.to != B);
     sim.run(LONG, |datagram| !datagram.has(|message| matches!(message, PeerMessage::Own(_))));
     sim.replicas[B].ledger().delivered()

@@ -18,7 +18,8 @@ fn consent(sim: &mut Sim, server: usize, consent: Consent) -> bool {
 
 fn cluster(removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::fresh(3, removed);
-    (sim.features, sim.capacity) = (sim.features.with(Features::PROFILES), (32, 600_000));
+    sim.features = sim.features.with(Features::PROFILES);
+    sim.capacity = (32, 600_000);
     let mut sim = sim.form_with_disks();
     assert!(consent(&mut sim, A, Consent::IfNew));
     sim
@@ -26,7 +27,8 @@ fn cluster(removed: Option<RemovedRule>) -> Sim {
 
 /// Each letter names a transaction, and is its request's number. Returns the lengths of the pieces.
 fn ask(sim: &mut Sim, server: usize, letters: &str, waiter: u32) -> Vec<usize> {
-    let (mut run, mut pieces) = (letters.bytes().map(|it| TxId::new([it; 16])).collect::<Vec<_>>(), Vec::new());
+    let mut run = letters.bytes().map(|it| TxId::new([it; 16])).collect::<Vec<_>>();
+    let mut pieces = Vec::new();
     while let Some(head) = run.first() {
         let handled = sim.ask_run(server, &run, head.bytes()[0].into(), waiter);
         pieces.push(run.drain(..handled).len());

@@ -37,14 +37,18 @@ fn s51_limits_are_in_force_once_all_offer_them() {
     assert!(restart(&mut sim, B, WIDER));
     assert_eq!(in_force(&sim), [LIMITS; 3]);
     assert!(restart(&mut sim, C, WIDER));
-    (0..200).for_each(|_| sim.settle());
+    for _ in 0..200 {
+        sim.settle();
+    }
     assert_eq!(in_force(&sim), [WIDER; 3]);
     // All servers lower the limits. Those with larger tables apply the lower limits too.
     for server in [B, C, A] {
         assert_eq!(in_force(&sim), [WIDER; 3]);
         assert!(restart(&mut sim, server, LIMITS));
     }
-    (0..200).for_each(|_| sim.settle());
+    for _ in 0..200 {
+        sim.settle();
+    }
     assert_eq!(in_force(&sim), [LIMITS; 3]);
     sim.ask(B, 'b', 2);
     sim.pass_all();
@@ -67,7 +71,9 @@ fn a_server_joins_only_once_it_has_memory_for_the_limits_in_force() {
         *at == C && matches!(event, Event::GaveUp { why: SnapshotReason::NoMemory { bytes } } if *bytes > 0)
     }));
     sim.is_short = false;
-    (0..50).for_each(|_| sim.settle());
+    for _ in 0..50 {
+        sim.settle();
+    }
     assert!(sim.replicas.iter().all(Replica::is_safe_to_stop));
     assert_eq!(in_force(&sim), [WIDER; 3]);
 }
@@ -103,7 +109,9 @@ fn servers_with_other_limits_form_no_instance() {
         sim.file = Some(file);
         sim.restart(server);
     }
-    (0..20).for_each(|_| sim.settle());
+    for _ in 0..20 {
+        sim.settle();
+    }
     assert!(sim.replicas.iter().all(|replica| replica.configuration().is_none()));
     assert!(sim.events.iter().any(|(_, event)| matches!(event, Event::SettingsDiffer { why: Apart::Forming, .. })));
 }
@@ -115,16 +123,20 @@ fn a_quota_waits_for_the_last_upgrade_and_then_keeps_older_builds_out() {
     sim.set_failure_timeout(Span::millis(100));
     let mut requests = ('a'..).zip(1..);
     let mut has_quota = |sim: &mut Sim| {
-        (0..50).for_each(|_| sim.settle());
+        for _ in 0..50 {
+            sim.settle();
+        }
         let (tx, request) = requests.next().unwrap();
         sim.ask(A, tx, request);
         sim.settle();
         assert_eq!(sim.replicas[B].ledger().last_order().get(), request);
         sim.replicas[B].ledger().has_quota()
     };
-    let (newer, older) = (sim.features, sim.features.without(Features::QUOTA));
+    let newer = sim.features;
+    let older = sim.features.without(Features::QUOTA);
     let start = |sim: &mut Sim, server, features, percent| {
-        (sim.features, sim.id_share) = (features, IdShare::percent(percent).unwrap());
+        sim.features = features;
+        sim.id_share = IdShare::percent(percent).unwrap();
         restart(sim, server, LIMITS)
     };
     assert!(start(&mut sim, C, older, 100) && start(&mut sim, A, newer, 50) && !has_quota(&mut sim));

@@ -12,7 +12,9 @@ fn slowed(syncs_ms: &[u64], removed: Option<RemovedRule>) -> Sim {
     let mut sim = cluster(syncs_ms.len(), ON, removed);
     sim.set_failure_timeout(Span::millis(3));
     order_all(&mut sim, A, [1]);
-    sim.disks.iter_mut().zip(syncs_ms).for_each(|(disk, ms)| disk.sync_time = Span::millis(*ms));
+    for (disk, ms) in sim.disks.iter_mut().zip(syncs_ms) {
+        disk.sync_time = Span::millis(*ms);
+    }
     sim
 }
 
@@ -48,7 +50,8 @@ fn s130_ballots_that_outrun_a_disk_never_end_and_are_overdue() {
 #[test]
 fn s130_the_back_off_outgrows_a_disk_whose_server_does_not_say_that_it_syncs() {
     let mut sim = slowed(&[0, 3_000, 0], None);
-    (sim.unsaid, sim.down) = (StateFlags::SYNCING, vec![C]);
+    sim.unsaid = StateFlags::SYNCING;
+    sim.down = vec![C];
     assert!(answers_within(&mut sim, 2, 12));
 }
 
@@ -95,7 +98,9 @@ fn s131_steadily_slow_disks_keep_their_votes_until_they_hang() {
         sim.run(Span::millis(500), all);
         assert!(sim.refusals.is_empty() && sim.replicas[A].is_safe_to_stop(), "request {request}");
     }
-    [B, C].into_iter().for_each(|server| sim.disks[server].is_frozen = true);
+    for server in [B, C] {
+        sim.disks[server].is_frozen = true;
+    }
     sim.run(Span::secs(17), all);
     assert!(health(&sim, B) == Health::Stalled && !sim.replicas[A].has_quorum(sim.at(A)));
 }

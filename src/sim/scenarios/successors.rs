@@ -43,7 +43,8 @@ fn a_successor_of_any_size_goes_on_with_numbers_and_retries() {
     for (servers, request) in [3, 7, 5, 1].into_iter().zip(1..) {
         sim.wait(Span::secs(1));
         order_all(&mut sim, A, 1..=request);
-        let (everyone, instance) = (Vec::from_iter(0..sim.replicas.len()), Instance::new(request.into()));
+        let everyone = Vec::from_iter(0..sim.replicas.len());
+        let instance = Instance::new(request.into());
         sim = start(&Successor::new(remains(&sim, &everyone), instance, servers, true).unwrap(), ON);
         assert_eq!(
             (sim.replicas[A].instance(), sim.replicas[A].ledger().last_order().get()),
@@ -76,9 +77,11 @@ fn one_journal_yields_only_what_it_shows_as_delivered() {
 
 /// Returns how often the last answer was in no journal's ledger.
 fn cut_at_random_moments(seed: u64) -> u32 {
-    let (mut rng, mut rescued) = (fastrand::Rng::with_seed(seed), 0);
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut rescued = 0;
     let mut servers = Vec::from_iter(0..[3, 5][rng.usize(..2)]);
-    let (mut sim, mut apart) = (cluster(servers.len(), IMPATIENT, None), A);
+    let mut sim = cluster(servers.len(), IMPATIENT, None);
+    let mut apart = A;
     for request in 1..=40 {
         let server = rng.usize(..servers.len());
         match rng.u8(..12) {
@@ -124,17 +127,19 @@ struct Operator {
 
 impl Operator {
     fn new(nonce: u64) -> Self {
-        let (session, request) =
-            (SessionId { nonce, ..SessionId::default() }, Backup { id: 0, from: 0, positions: 100 });
+        let session = SessionId { nonce, ..SessionId::default() };
+        let request = Backup { id: 0, from: 0, positions: 100 };
         Self { session, request, loader: LedgerLoader::new(nonce) }
     }
 
     /// Fetches one datagram. Returns whether more follow, or `None` if the snapshot is gone.
     fn step(&mut self, sim: &mut Sim) -> Result<Option<bool>, Refusal> {
-        let (now, mut buffer) = (sim.at(A).local, [0; 480]);
+        let now = sim.at(A).local;
+        let mut buffer = [0; 480];
         let got = sim.replicas[A].on_backup(now, self.session, self.request, &mut buffer)?;
         self.loader.load(got.rows, &mut |_| true).unwrap();
-        (self.request.id, self.request.from) = (got.id, got.to);
+        self.request.id = got.id;
+        self.request.from = got.to;
         Ok((got.end > 0).then_some(got.to < got.end))
     }
 
@@ -147,7 +152,8 @@ impl Operator {
 
 #[test]
 fn a_backup_is_of_one_moment_and_goes_before_another() {
-    let (mut sim, mut operator) = (cluster(3, ON, None), Operator::new(1));
+    let mut sim = cluster(3, ON, None);
+    let mut operator = Operator::new(1);
     order_all(&mut sim, A, 1..=20);
     let hash = sim.replicas[A].ledger().hash();
     for request in 21..=23 {
@@ -165,7 +171,8 @@ fn a_backup_is_of_one_moment_and_goes_before_another() {
 
 #[test]
 fn a_backup_gives_way_to_an_overdue_checkpoint() {
-    let (mut sim, mut operator) = (cluster(3, Options { checkpoint_bytes: 1_000, ..ON }, None), Operator::new(1));
+    let mut sim = cluster(3, Options { checkpoint_bytes: 1_000, ..ON }, None);
+    let mut operator = Operator::new(1);
     assert_eq!(operator.step(&mut sim), Ok(Some(true)));
     order_all(&mut sim, A, 1..=40);
     assert!(sim.disks[A].count(Kind::CheckpointEnd) > 1);
@@ -174,7 +181,8 @@ fn a_backup_gives_way_to_an_overdue_checkpoint() {
 
 #[test]
 fn what_is_acknowledged_during_a_backup_takes_no_quota_in_the_successor() {
-    let (mut sim, mut operator) = (with_full_backlog(4 << 10, None), Operator::new(1));
+    let mut sim = with_full_backlog(4 << 10, None);
+    let mut operator = Operator::new(1);
     assert_eq!(operator.step(&mut sim), Ok(Some(true)));
     change(&mut sim, A, Change::Ack { seq: ordain_types::ParticipantSeq::new(9) }, all).unwrap();
     let restored = operator.finish(&mut sim).ledger().backlog(ID).unwrap();

@@ -14,7 +14,9 @@ const WAY: u64 = 50 * US;
 fn warmed_up(servers: usize, older: usize, authors: &[usize]) -> Timed {
     let mut sim = Sim::fresh(servers, None);
     sim.features = Features::ALL.without(Features::PATHS);
-    (older..servers).for_each(|server| sim.restart(server));
+    for server in older..servers {
+        sim.restart(server);
+    }
     let mut timed = Timed::of(sim.form(), WAY);
     timed.load(authors, MS, 1_503 * MS);
     timed.took.clear();
@@ -124,7 +126,8 @@ fn a_server_that_cannot_keep_up_stops_delaying_acknowledgements() {
     let mut sim = warmed_up(3, 0, &[A]).sim;
     sim.wait(Span::millis(10));
     sim.turn(B);
-    let (datagram, now) = (sim.queue.iter().find(|datagram| datagram.to == C).unwrap(), sim.at(C));
+    let datagram = sim.queue.iter().find(|datagram| datagram.to == C).unwrap();
+    let now = sim.at(C);
     let replica = &mut sim.replicas[C];
     replica.datagram(
         now,
@@ -144,7 +147,8 @@ fn a_server_that_cannot_keep_up_stops_delaying_acknowledgements() {
 fn a_reader_waits_one_round_trip_and_then_sees_entries_at_once() {
     let mut timed = warmed_up(3, 0, &[A]);
     let waits = |timed: &Timed| timed.sim.replicas[C].catches_up_until(timed.sim.at(C).local).is_some();
-    let (now, before) = (timed.sim.at(C).local, troubles(&timed));
+    let now = timed.sim.at(C).local;
+    let before = troubles(&timed);
     timed.sim.replicas[C].note_reader(now);
     timed.sim.turn(C);
     timed.collect();
@@ -189,7 +193,9 @@ fn entries_that_cross_do_not_wait_longer() {
 fn a_crash_costs_no_more() {
     for (servers, authors) in [(3, &[A][..]), (3, &[A, B, C]), (5, &[A])] {
         let [with, without] = with_and_without(servers, authors, |timed| {
-            (0..servers).for_each(|other| timed.cut(C, other));
+            for other in 0..servers {
+                timed.cut(C, other);
+            }
             timed.load(&[A], 20 * MS, 20 * MS);
             assert_eq!(timed.sim.epoch(A), 1);
             slowest(timed)
@@ -203,7 +209,9 @@ fn a_cut_link_costs_no_epoch_and_answers_come_within_d() {
     for cuts in [&[(A, B)][..], &[(B, A)], &[(A, B), (B, A)], &[(B, C), (C, B)]] {
         let [with, without] = with_and_without(3, &[A], |timed| {
             let bound = timed.sim.replicas[A].bound().unwrap().get();
-            cuts.iter().for_each(|(from, to)| timed.delay[*from][*to] = None);
+            for (from, to) in cuts.iter() {
+                timed.delay[*from][*to] = None;
+            }
             timed.load(&[A], 3 * MS, 300 * MS);
             assert_eq!((timed.took.len(), timed.sim.epoch(A), behind(timed, B)), (100, 0, 0));
             (slowest(timed), bound)

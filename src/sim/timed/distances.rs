@@ -11,9 +11,12 @@ impl Timed {
     /// A cluster that has formed over links with these round trips, by sender and receiver.
     fn formed_apart(servers: usize, round_trip: impl Fn(usize, usize) -> u64) -> Self {
         let mut sim = Sim::fresh(servers, None);
-        (sim.features, sim.capacity) = (Features::ALL, (8_192, 16 << 20));
+        sim.features = Features::ALL;
+        sim.capacity = (8_192, 16 << 20);
         sim.file = Some(Limits { retain_entries: 8_192, retain_parts: 8_192, ..LIMITS });
-        (0..servers).for_each(|server| sim.restart(server));
+        for server in 0..servers {
+            sim.restart(server);
+        }
         let mut timed = Self::of(sim, 0);
         timed.delay =
             (0..servers).map(|from| (0..servers).map(|to| Some(round_trip(from, to) / 2)).collect()).collect();
@@ -79,11 +82,14 @@ fn a_crash_costs_a_few_round_trips_and_the_server_rejoins_under_load() {
     let mut timed = Timed::formed_apart(3, |_, _| TRIP);
     timed.load(&[A, B], 250 * US, 1_000 * MS);
     let links = timed.delay.clone();
-    (0..3).for_each(|other| timed.cut(C, other));
+    for other in 0..3 {
+        timed.cut(C, other);
+    }
     timed.until("its stream is closed", 8 * TRIP, 4, |timed| timed.sim.epoch(A).min(timed.sim.epoch(B)) == 1);
     timed.sim.restart(C);
     timed.sim.replicas[C].set_insurance(Insurance::Measured);
-    (timed.delay, timed.sim.wake_at[C]) = (links, 0);
+    timed.delay = links;
+    timed.sim.wake_at[C] = 0;
     timed.until("it rejoins", 40 * TRIP, 4, |timed| timed.sim.replicas.iter().all(Replica::is_safe_to_stop));
     let took = timed.latencies(0);
     assert!(took[took.len() - 1] <= 8 * TRIP, "{:?} ns", took.last());
@@ -110,7 +116,8 @@ fn timeouts_follow_a_route_that_has_become_long() {
     timed.load(&[A, B, C], MS, 500 * MS);
     timed.delay = vec![vec![Some(100 * MS); 3]; 3];
     timed.run(timed.now + 8_000 * MS);
-    let (epoch, asked) = (timed.sim.epoch(A), timed.asked.len());
+    let epoch = timed.sim.epoch(A);
+    let asked = timed.asked.len();
     timed.latencies(0);
     timed.load(&[A, B, C], MS, 1_000 * MS);
     assert!(timed.latencies(asked).last() <= Some(&(260 * MS)) && timed.sim.epoch(A) == epoch);

@@ -28,13 +28,16 @@ impl Timed {
 
     /// Cuts all links of a server. Datagrams in transit still arrive.
     pub(super) fn lose(&mut self, server: usize) {
-        (0..self.delay.len()).for_each(|other| self.cut(server, other));
+        for other in 0..self.delay.len() {
+            self.cut(server, other);
+        }
     }
 
     /// Restores all links of a server.
     pub(super) fn connect(&mut self, server: usize) {
         for other in 0..self.delay.len() {
-            (self.delay[server][other], self.delay[other][server]) = (Some(WAY), Some(WAY));
+            self.delay[server][other] = Some(WAY);
+            self.delay[other][server] = Some(WAY);
         }
     }
 
@@ -94,7 +97,8 @@ fn on_dedicated_hosts_a_crash_costs_less_than_ten_milliseconds() {
         let request = timed.asked.len();
         timed.ask(victim);
         timed.load(&rest, 200 * US, NOTICE);
-        let (again, waiter) = (rest[0], u32::try_from(request).unwrap());
+        let again = rest[0];
+        let waiter = u32::try_from(request).unwrap();
         timed.sim.ask_for(again, Timed::tx(waiter), u64::from(waiter) + 1, waiter);
         timed.collect();
         timed.load(&rest, 200 * US, 200 * MS);
@@ -144,7 +148,9 @@ fn servers_that_hear_each_other_one_way_only_have_no_quorum_and_say_so() {
         let (_, refused) = timed.sim.refusals.last().expect("answered at once");
         assert_eq!(refused.why, Refusal::NoQuorum);
     }
-    [A, B, C].into_iter().for_each(|server| timed.connect(server));
+    for server in [A, B, C] {
+        timed.connect(server);
+    }
     timed.run(timed.now + 100 * MS);
     assert_eq!(timed.has_quorum(), [true; 3]);
     timed.took.clear();
@@ -175,7 +181,9 @@ fn one_link_that_fails_one_way_costs_no_epoch() {
 fn a_server_that_nobody_hears_stops_nobody_and_is_a_member_again() {
     for hears_a in [Some(WAY), None] {
         let mut timed = Timed::settled(3, None);
-        (timed.delay[C][A], timed.delay[C][B], timed.delay[A][C]) = (None, None, hears_a);
+        timed.delay[C][A] = None;
+        timed.delay[C][B] = None;
+        timed.delay[A][C] = hears_a;
         timed.load(&[A, B], 200 * US, 500 * MS);
         timed.connect(C);
         timed.load_until(&[A, B], Timed::is_whole);
@@ -196,7 +204,8 @@ fn the_last_holder_keeps_frames_for_a_lagging_member_though_memory_is_full() {
         let mut timed = Timed::settled(3, None);
         timed.lose(C);
         if is_heard {
-            (timed.delay[C][A], timed.delay[C][B]) = (Some(WAY), Some(WAY));
+            timed.delay[C][A] = Some(WAY);
+            timed.delay[C][B] = Some(WAY);
         }
         let frames = |timed: &Timed| {
             let of_b = timed.sim.replicas[B].streams().iter().filter(|stream| stream.fin().is_none());
@@ -205,7 +214,8 @@ fn the_last_holder_keeps_frames_for_a_lagging_member_though_memory_is_full() {
         timed.load_until(&[A, B], |timed| frames(timed) >= held);
         timed.lose(A);
         timed.load(&[B], 100 * US, 20 * MS);
-        (timed.delay[B][C], timed.delay[C][B]) = (Some(WAY), Some(WAY));
+        timed.delay[B][C] = Some(WAY);
+        timed.delay[C][B] = Some(WAY);
         timed.run(timed.now + 50 * MS);
         let [of_b, of_c] = [B, C].map(|server| timed.sim.replicas[server].is_member());
         let snapshots = timed.counters(|counters| counters.snapshots_given);
@@ -240,12 +250,18 @@ fn a_busy_source_sends_one_snapshot_for_a_repeated_request() {
 fn s34_after_everybody_suspected_everybody_the_order_goes_on_at_once() {
     let mut timed = Timed::settled(3, None);
     let bound = timed.bound(&[A, B, C]);
-    [A, B, C].into_iter().for_each(|server| timed.lose(server));
-    [A, B, C].into_iter().for_each(|server| timed.ask(server));
+    for server in [A, B, C] {
+        timed.lose(server);
+    }
+    for server in [A, B, C] {
+        timed.ask(server);
+    }
     timed.run(timed.now + 1_000 * MS);
     assert_eq!((timed.took.len(), timed.has_quorum()), (0, vec![false; 3]));
     assert!([A, B, C].iter().all(|server| timed.sim.replicas[*server].suspects() == 0b111 & !(1 << server)));
-    [A, B, C].into_iter().for_each(|server| timed.connect(server));
+    for server in [A, B, C] {
+        timed.connect(server);
+    }
     let healed = timed.now;
     while timed.took.len() < 3 {
         timed.run(timed.now + 50 * US);
@@ -347,7 +363,8 @@ fn s40_a_learner_that_dies_just_after_its_promotion_costs_one_more_wait() {
     timed.took.clear();
     timed.load(&[A, B], 200 * US, 100 * MS);
     timed.run(timed.now + 5 * MS);
-    let (longest, after) = (timed.longest(&[A, B]), timed.bound(&[A, B]));
+    let longest = timed.longest(&[A, B]);
+    let after = timed.bound(&[A, B]);
     assert!(longest <= bound + 4 * ROUND_TRIP, "{longest} ns with D {bound} ns");
     assert!(after <= bound + bound / 4, "D was {bound} ns, and is {after} ns");
 }
@@ -395,7 +412,9 @@ fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
     use ordain_protocol::epoch_change::Stays;
     let mut timed = Timed::settled(3, None);
     let stays = |timed: &Timed, server: usize| timed.sim.replicas[server].stays(timed.sim.at(server));
-    [B, C].into_iter().for_each(|server| timed.sim.replicas[server].drain());
+    for server in [B, C] {
+        timed.sim.replicas[server].drain();
+    }
     timed.load(&[A], 200 * US, 50 * MS);
     assert_eq!((stays(&timed, B), stays(&timed, C)), (Stays::No, Stays::UntilReplaced));
     timed.replace(B);
@@ -440,13 +459,16 @@ fn one_that_leaves_just_after_another_died_stays_until_that_one_is_back() {
 
 #[test]
 fn an_exclusion_is_reported_with_its_own_wait_and_not_with_an_earlier_one() {
-    let (mut timed, long) = (Timed::settled(3, None), ordain_types::Span::millis(500));
+    let mut timed = Timed::settled(3, None);
+    let long = ordain_types::Span::millis(500);
     timed.cut(A, C);
     timed.load(&[B], MS, 200 * MS);
     assert!(timed.sim.replicas[A].counters().suspicions > 0 && timed.sim.epoch(A) == 0);
     timed.connect(C);
     timed.load(&[B], MS, 200 * MS);
-    timed.sim.replicas.iter_mut().for_each(|replica| replica.set_insurance(Insurance::Fixed(long)));
+    for replica in timed.sim.replicas.iter_mut() {
+        replica.set_insurance(Insurance::Fixed(long));
+    }
     timed.lose(C);
     timed.load(&[B], 10 * MS, 2_000 * MS);
     let waited = timed.sim.events.iter().find_map(|(server, event)| match event {

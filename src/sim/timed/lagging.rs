@@ -18,14 +18,17 @@ impl Timed {
 
     /// How long it takes until one of these servers answers a new request; `None` if none does within 20 s.
     fn outage(&mut self, servers: &[usize]) -> Option<u64> {
-        let (began, first) = (self.now, self.asked.len());
+        let began = self.now;
+        let first = self.asked.len();
         self.took.clear();
         while !self.took.iter().any(|(_, took)| self.now - took >= self.asked[first].0) {
             if self.now - began > 20_000 * MS {
                 return None;
             }
             self.load(servers, (self.now - began).clamp(200 * US, 50 * MS), 1);
-            servers.iter().for_each(|server| self.ask(*server));
+            for server in servers.iter() {
+                self.ask(*server);
+            }
         }
         Some(self.now - began)
     }
@@ -76,7 +79,8 @@ fn s60_if_it_forgets_who_it_is_nothing_is_ordered_any_more() {
 fn s21(removed: Option<RemovedRule>) -> bool {
     let mut timed = Timed::settled(3, removed);
     timed.sim.set_failure_timeout(Span::millis(100));
-    (timed.longest[A][C], timed.longest[B][C]) = (200, 200);
+    timed.longest[A][C] = 200;
+    timed.longest[B][C] = 200;
     timed.load(&[A, B], MS, 400 * MS);
     timed.lose(A);
     let fence = |timed: &Timed| timed.sim.replicas[C].fence();
@@ -133,7 +137,9 @@ fn s23_s30_a_member_that_missed_many_epochs_jumps_with_or_without_a_new_ledger()
 #[test]
 fn s61_two_members_outlive_the_source_of_their_snapshots() {
     let mut timed = Timed::settled(5, None);
-    [D, E].into_iter().for_each(|server| timed.lose(server));
+    for server in [D, E] {
+        timed.lose(server);
+    }
     timed.load(&[A, B, C], 200 * US, 200 * MS);
     let ledgers = |timed: &Timed| [D, E].map(|server| timed.sim.replicas[server].ledger().last_order().get());
     let is_later_part =
@@ -151,7 +157,9 @@ fn s61_two_members_outlive_the_source_of_their_snapshots() {
     assert!(are_both_copying(&timed));
     let before = ledgers(&timed);
     assert!(before.iter().all(|last| *last >= 5_000), "{before:?}");
-    [A, B].into_iter().for_each(|server| timed.lose(server));
+    for server in [A, B] {
+        timed.lose(server);
+    }
     timed.flying.retain(|_, datagram| !is_later_part(datagram));
     timed.run(timed.now + 200 * US);
     assert_eq!(ledgers(&timed), before);
@@ -177,7 +185,9 @@ fn s64(removed: Option<RemovedRule>) -> (Option<u64>, u64) {
             timed.load(&[A], 5 * MS, 5 * MS);
         }
     }
-    [B, C].into_iter().for_each(|server| hiccup(&mut timed, server));
+    for server in [B, C] {
+        hiccup(&mut timed, server);
+    }
     assert!(!timed.is_whole(), "a back-off is running");
     timed.run(timed.now + MS);
     let bound = timed.bound(&[B, C]);

@@ -55,7 +55,9 @@ impl Timed {
     /// Like `formed`, with existing servers.
     fn of(mut sim: Sim, delay: u64) -> Self {
         let servers = sim.replicas.len();
-        sim.replicas.iter_mut().for_each(|replica| replica.set_insurance(Insurance::Measured));
+        for replica in sim.replicas.iter_mut() {
+            replica.set_insurance(Insurance::Measured);
+        }
         sim.wake_at = vec![0; servers];
         Self {
             sim,
@@ -265,9 +267,11 @@ fn s46_one_distant_peer_costs_at_most_seven_datagrams_an_entry() {
     timed.load(&[A, B], 5 * MS, 1_500 * MS);
     assert!(timed.sim.replicas[A].eta_of(timed.sim.replicas[B].sender().server) < Span::millis(1));
     assert!(timed.sim.replicas[A].eta_of(timed.sim.replicas[C].sender().server) > Span::millis(4));
-    let (sent, asked) = (timed.sent, timed.asked.len() as u64);
+    let sent = timed.sent;
+    let asked = timed.asked.len() as u64;
     timed.load(&[A, B], 5 * MS, 1_000 * MS);
-    let (sent, entries) = (timed.sent - sent, timed.asked.len() as u64 - asked);
+    let sent = timed.sent - sent;
+    let entries = timed.asked.len() as u64 - asked;
     assert_eq!(entries, 200);
     assert!(sent <= 7 * entries, "{sent} datagrams, {entries} entries");
 }
@@ -283,13 +287,15 @@ fn a_deadline_miss_is_counted_only_where_it_happens() {
     assert!(timed.sim.replicas.iter().all(|replica| replica.bound().unwrap() < Span::millis(1)));
     let before = timed.sim.replicas[B].counters().judged;
     assert!(before > 1_000 && timed.counters(|counters| counters.case2.iter().sum()) == 0);
-    (timed.delay[A][B], timed.delay[C][B]) = (Some(3 * MS), Some(3 * MS));
+    timed.delay[A][B] = Some(3 * MS);
+    timed.delay[C][B] = Some(3 * MS);
     timed.ask(A);
     timed.run(timed.now + 200 * US);
     timed.ask(B);
     timed.run(timed.now + 2_700 * US);
     timed.ask(B);
-    (timed.delay[A][B], timed.delay[C][B]) = (Some(50 * US), Some(50 * US));
+    timed.delay[A][B] = Some(50 * US);
+    timed.delay[C][B] = Some(50 * US);
     timed.run(timed.now + 10 * MS);
     assert_eq!(timed.took.len(), timed.asked.len());
     let found: Vec<_> = timed.sim.replicas.iter().map(|replica| replica.counters().case2).collect();
@@ -325,7 +331,9 @@ fn one_peer_relays_for_a_sender_that_died_after_its_first_send() {
     let before = timed.counters(|counters| counters.frames_relayed);
     timed.delay[A][4] = None;
     timed.ask(A);
-    (0..5).for_each(|other| timed.cut(A, other));
+    for other in 0..5 {
+        timed.cut(A, other);
+    }
     // The datagrams to B, C and the fourth are in flight: only what A would send next is lost.
     timed.run(timed.now + 300 * US);
     assert_eq!(timed.counters(|counters| counters.frames_relayed) - before, 1);
@@ -379,7 +387,9 @@ fn a_server_that_leaves_is_closed_by_one_change_and_nobody_waits_for_it() {
     }
     assert!(timed.sim.replicas[C].is_drained());
     assert_eq!(timed.counters(|counters| counters.suspicions), 0);
-    (0..3).for_each(|other| timed.cut(C, other));
+    for other in 0..3 {
+        timed.cut(C, other);
+    }
     timed.load(&[A, B], 500 * US, 200 * MS);
     timed.run(timed.now + 5 * MS);
     assert_eq!(timed.took.len(), timed.asked.len());
@@ -393,7 +403,9 @@ fn a_server_that_leaves_is_closed_by_one_change_and_nobody_waits_for_it() {
 fn of_servers_that_leave_at_once_only_as_many_are_closed_as_leave_a_majority() {
     let mut timed = Timed::formed(3, 50 * US);
     timed.load(&[A, B, C], 500 * US, 1_000 * MS);
-    [B, C].into_iter().for_each(|server| timed.sim.replicas[server].drain());
+    for server in [B, C] {
+        timed.sim.replicas[server].drain();
+    }
     timed.run(timed.now + 50 * MS);
     let held = *timed.sim.replicas[A].configuration().unwrap();
     assert_eq!((held.epoch.get(), held.open_places()), (1, 0b101));
@@ -408,15 +420,18 @@ fn at_the_deadline_a_crash_costs_d_and_no_more() {
     let mut timed = Timed::of(Sim::formed_to_answer_in(Span::millis(50), None), 25 * US);
     timed.load(&[A, B, C], 200 * US, 1_000 * MS);
     assert_eq!(timed.counters(|counters| counters.provisional), 0, "nothing took longer than D");
-    (0..3).for_each(|other| timed.cut(C, other));
-    let (before, bound) =
-        (timed.took.len(), timed.sim.replicas[A].bound().max(timed.sim.replicas[B].bound()).unwrap().get());
+    for other in 0..3 {
+        timed.cut(C, other);
+    }
+    let before = timed.took.len();
+    let bound = timed.sim.replicas[A].bound().max(timed.sim.replicas[B].bound()).unwrap().get();
     timed.load(&[A, B], 20 * US, 100 * MS);
     timed.run(timed.now + 5 * MS);
     let longest = timed.took[before..].iter().map(|(_, took)| *took).max().unwrap();
     // The change alone takes two round trips, 100 us.
     assert!((bound - 20 * US..=bound + 5 * US).contains(&longest), "{longest} ns of {bound}");
     let ends = |of: fn(&ordain_protocol::replica::Counters) -> u64| timed.counters(of);
-    let (given, confirmed) = (ends(|counters| counters.provisional), ends(|counters| counters.confirmed));
+    let given = ends(|counters| counters.provisional);
+    let confirmed = ends(|counters| counters.confirmed);
     assert!(given > 1 && given == confirmed && ends(|counters| counters.misorders) == 0, "{given} {confirmed}");
 }

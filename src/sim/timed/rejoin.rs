@@ -8,16 +8,20 @@ use crate::script::{A, B, C};
 /// C has just rejoined, and does not trust its clock yet. Datagrams to A take `to_a`.
 fn rejoined(to_a: u64) -> Timed {
     let mut timed = Timed::formed(3, 50 * US);
-    (timed.delay[B][A], timed.delay[C][A]) = (Some(to_a), Some(to_a));
+    timed.delay[B][A] = Some(to_a);
+    timed.delay[C][A] = Some(to_a);
     timed.load(&[A, B, C], 500 * US, 1_000 * MS);
     timed.run(timed.now + 5 * MS);
     let links = timed.delay.clone();
-    (0..3).for_each(|other| timed.cut(C, other));
+    for other in 0..3 {
+        timed.cut(C, other);
+    }
     timed.load(&[A, B], 500 * US, 300 * MS);
     timed.sim.restart(C);
     timed.sim.replicas[C].set_insurance(Insurance::Measured);
     timed.sim.replicas[C].set_clock(false, Span::default());
-    (timed.delay, timed.sim.wake_at[C]) = (links, 0);
+    timed.delay = links;
+    timed.sim.wake_at[C] = 0;
     while !timed.sim.replicas.iter().all(Replica::is_safe_to_stop) {
         assert!(timed.now < 5_000 * MS, "C does not rejoin");
         timed.load(&[A, B], 500 * US, MS);
@@ -42,7 +46,9 @@ fn a_crash_soon_after_a_rejoin_costs_milliseconds() {
         let mut timed = rejoined(50 * US);
         timed.sim.replicas[C].set_clock(is_trusted, Span::default());
         timed.load(&[B], 500 * US, after * MS);
-        (0..3).for_each(|other| timed.cut(A, other));
+        for other in 0..3 {
+            timed.cut(A, other);
+        }
         let before = timed.took.len();
         timed.load(&[B], 500 * US, 300 * MS);
         let longest = timed.took[before..].iter().map(|(_, took)| *took).max().unwrap();

@@ -13,7 +13,9 @@ const FULL: u32 = 22;
 fn large_cluster(servers: usize) -> Timed {
     let mut sim = Sim::fresh(servers, None);
     sim.capacity = (8_192, 16 << 20);
-    (0..servers).for_each(|server| sim.restart(server));
+    for server in 0..servers {
+        sim.restart(server);
+    }
     let mut timed = Timed::of(sim.form(), WAY);
     timed.load(&Vec::from_iter(0..servers), 500 * US, 1_000 * MS);
     timed.run(timed.now + 5 * MS);
@@ -47,7 +49,9 @@ fn queues_longer_than_the_retransmission_timeout_do_not_multiply_the_frames() {
         timed.delay = vec![vec![Some(15 * MS); servers]; servers];
         let before = timed.counters(|of| of.frames_accepted);
         for _ in 0..100 {
-            (0..servers).for_each(|server| timed.burst(server, 2));
+            for server in 0..servers {
+                timed.burst(server, 2);
+            }
             timed.run(timed.now + MS);
         }
         timed.run(timed.now + 50 * MS);
@@ -76,7 +80,9 @@ fn a_burst_of_a_sender_that_died_reaches_the_last_server_within_d() {
     let bound = timed.sim.replicas[C].bound().unwrap().get();
     timed.delay[A][C] = None;
     timed.burst(A, 40);
-    (0..3).for_each(|other| timed.cut(A, other));
+    for other in 0..3 {
+        timed.cut(A, other);
+    }
     timed.run(timed.now + bound);
     let held = |replica: &Replica<u32>| replica.streams()[A].len();
     assert_eq!(held(&timed.sim.replicas[C]), held(&timed.sim.replicas[A]));
@@ -87,7 +93,9 @@ fn relays_carry_a_heavy_load_past_a_link_that_is_cut() {
     let mut timed = large_cluster(3);
     timed.cut(A, B);
     for _ in 0..200 {
-        [A, B, C].into_iter().for_each(|server| timed.burst(server, 4));
+        for server in [A, B, C] {
+            timed.burst(server, 4);
+        }
         timed.run(timed.now + 250 * US);
     }
     timed.run(timed.now + 2 * MS);

@@ -18,8 +18,11 @@ impl Timed {
     /// A cluster with these features that has carried a light load.
     fn warm(servers: usize, removed: Option<RemovedRule>, features: Features) -> Self {
         let mut sim = Sim::fresh(servers, removed);
-        (sim.features, sim.capacity) = (features, (2_048, 1 << 20));
-        (0..servers).for_each(|server| sim.restart(server));
+        sim.features = features;
+        sim.capacity = (2_048, 1 << 20);
+        for server in 0..servers {
+            sim.restart(server);
+        }
         let mut timed = Self::of(sim.form(), WAY);
         timed.load(&[A, B], MS, SECOND);
         timed
@@ -44,7 +47,8 @@ impl Timed {
 
     fn move_to(&mut self, server: usize, delay: u64) {
         for other in 0..self.delay.len() {
-            (self.delay[server][other], self.delay[other][server]) = (Some(delay), Some(delay));
+            self.delay[server][other] = Some(delay);
+            self.delay[other][server] = Some(delay);
         }
     }
 
@@ -304,7 +308,9 @@ fn s259_a_slow_server_is_set_aside_while_a_successor_waits() {
     timed.until_writers(&[A], 0b01111);
     timed.replace(E);
     timed.move_to(D, FAR);
-    (A..E).for_each(|member| timed.delay[member][E] = None);
+    for member in A..E {
+        timed.delay[member][E] = None;
+    }
     assert!(timed.until_aside(&[A], D) < 3 * SECOND);
     assert!(!timed.sim.replicas[E].is_member());
 }

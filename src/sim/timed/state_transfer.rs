@@ -15,9 +15,12 @@ fn after_crash(way: u64, set: impl FnOnce(&mut Sim)) -> Timed {
     let mut sim = Sim::fresh(3, None);
     let retain_entries = usize::try_from(RECORDS).unwrap();
     sim.file = Some(Limits { retain_entries, retain_parts: 8 * retain_entries, ..LIMITS });
-    (sim.features, sim.capacity) = (Features::ALL, (8_192, FRAMES));
+    sim.features = Features::ALL;
+    sim.capacity = (8_192, FRAMES);
     set(&mut sim);
-    [A, B, C].into_iter().for_each(|server| sim.restart(server));
+    for server in [A, B, C] {
+        sim.restart(server);
+    }
     let mut timed = Timed::of(sim.form(), 25 * US);
     while timed.sim.replicas[A].ledger().last_order().get() < RECORDS {
         for _ in 0..16 {
@@ -39,7 +42,8 @@ fn after_crash(way: u64, set: impl FnOnce(&mut Sim)) -> Timed {
 impl Timed {
     /// Restarts C while A gets a request `every` so often. Returns how long C takes to become a member.
     fn rejoin(&mut self, every: u64) -> u64 {
-        let (begun, way) = (self.now, self.delay[A][B]);
+        let begun = self.now;
+        let way = self.delay[A][B];
         self.replace(C);
         self.delay = vec![vec![way; 3]; 3];
         while !self.sim.replicas[C].is_member() {
@@ -97,7 +101,8 @@ fn a_rejoin_ends_at_any_distance() {
 #[test]
 fn a_snapshot_passes_between_builds_in_both_directions() {
     for old_gives in [true, false] {
-        let (new, old) = (Features::ALL, Features::ALL.without(Features::RANGES));
+        let new = Features::ALL;
+        let old = Features::ALL.without(Features::RANGES);
         let mut timed = after_crash(25 * US, |sim| sim.features = if old_gives { old } else { new });
         timed.sim.features = if old_gives { new } else { old };
         timed.faults.0 = 1;
@@ -112,7 +117,8 @@ fn a_snapshot_passes_between_builds_in_both_directions() {
 fn clients_are_slowed_down_only_while_the_transfer_needs_it() {
     let mut timed = after_crash(5 * MS, |sim| (sim.has_flow, sim.capacity.1) = (true, 600_000));
     timed.sim.set_failure_timeout(Span::millis(100));
-    let (begun, mut braked) = (timed.now, Vec::new());
+    let begun = timed.now;
+    let mut braked = Vec::new();
     timed.replace(C);
     timed.delay = vec![vec![Some(5 * MS); 3]; 3];
     while !timed.sim.replicas[C].is_member() {

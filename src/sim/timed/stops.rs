@@ -99,7 +99,8 @@ fn s63_an_echo_of_a_predecessor_is_no_sign_of_life() {
 #[test]
 fn s63_a_deaf_server_is_not_counted_on_and_nobody_is_safe_to_stop() {
     let mut timed = Timed::idle(None);
-    (timed.delay[A][B], timed.delay[C][B]) = (None, None);
+    timed.delay[A][B] = None;
+    timed.delay[C][B] = None;
     timed.run(timed.now + 200 * MS);
     assert!(timed.sim.replicas.iter().all(|replica| !replica.is_safe_to_stop()));
     timed.stop(C);
@@ -112,12 +113,14 @@ fn s63_a_deaf_server_is_not_counted_on_and_nobody_is_safe_to_stop() {
 #[test]
 fn s63_a_server_that_does_not_acknowledge_is_not_counted_on() {
     let mut timed = Timed::idle(None);
-    (timed.longest[A][B], timed.longest[C][B]) = (200, 200);
+    timed.longest[A][B] = 200;
+    timed.longest[C][B] = 200;
     timed.load(&[A], 50 * MS, 300 * MS);
     assert!(!timed.sim.replicas[A].is_safe_to_stop() && timed.sim.replicas[A].suspects() == 0);
     timed.stop(C);
     assert_eq!(timed.ends_within(C, 1_000 * MS), None);
-    (timed.longest[A][B], timed.longest[C][B]) = (usize::MAX, usize::MAX);
+    timed.longest[A][B] = usize::MAX;
+    timed.longest[C][B] = usize::MAX;
     assert!(timed.ends_within(C, 100 * MS).is_some());
 }
 
@@ -129,11 +132,15 @@ fn servers_that_stop_wait_for_one_that_is_still_rejoining_and_then_for_each_othe
     timed.stop(A);
     assert!(timed.ends_within(A, 30 * MS).is_some());
     timed.replace(A);
-    (timed.longest[B][A], timed.longest[C][A]) = (600, 600);
+    timed.longest[B][A] = 600;
+    timed.longest[C][A] = 600;
     timed.run(timed.now + 100 * MS);
-    [B, C].into_iter().for_each(|server| timed.stop(server));
+    for server in [B, C] {
+        timed.stop(server);
+    }
     assert_eq!([B, C].map(|server| timed.ends_within(server, 5_000 * MS)), [None; 2]);
-    (timed.longest[B][A], timed.longest[C][A]) = (usize::MAX, usize::MAX);
+    timed.longest[B][A] = usize::MAX;
+    timed.longest[C][A] = usize::MAX;
     assert!(timed.ends_within(B, 1_000 * MS).is_some());
     timed.lose(B);
     assert_eq!(timed.ends_within(C, 5_000 * MS), None);
@@ -144,7 +151,9 @@ fn servers_that_stop_wait_for_one_that_is_still_rejoining_and_then_for_each_othe
 #[test]
 fn when_all_say_that_they_stop_the_order_ends_at_once() {
     let mut timed = Timed::idle(None);
-    [A, B, C].into_iter().for_each(|server| timed.stop(server));
+    for server in [A, B, C] {
+        timed.stop(server);
+    }
     timed.run(timed.now + 30 * MS);
     for server in [A, B, C] {
         assert!(timed.ends_within(server, 0).is_some() && timed.sim.replicas[server].ends_order());
@@ -159,7 +168,9 @@ fn s62_a_server_that_has_left_does_not_count_as_stopping() {
     assert!(timed.ends_within(A, 30 * MS).is_some());
     timed.replace(A);
     timed.lose(A);
-    [B, C].into_iter().for_each(|server| timed.stop(server));
+    for server in [B, C] {
+        timed.stop(server);
+    }
     assert_eq!([B, C].map(|server| timed.ends_within(server, 10_000 * MS)), [None; 2]);
     timed.connect(A);
     assert!(timed.ends_within(B, 1_000 * MS).is_some() && !timed.sim.replicas[B].ends_order());

@@ -49,7 +49,9 @@ impl World {
     pub(super) fn draw_bursts(&mut self) {
         if self.has_bursts() {
             let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ SALT);
-            (0..random.u32(1..=3)).for_each(|_| self.workload.add_bursts(&mut random));
+            for _ in 0..random.u32(1..=3) {
+                self.workload.add_bursts(&mut random);
+            }
             let may_mute = random.bool() && self.swarm.pick(&mut random, &[(Fault::Cut, 1)]).is_some();
             let can_be = self.schedule.faults == Faults::All && self.schedule.restarts == 0;
             let is_quick = self.slow_disks.is_none() && !self.distances.are_drawn();
@@ -63,7 +65,8 @@ impl World {
 
     /// Holds back the request that would begin a snapshot, and lets senders have a burst. A repeat replaces it.
     pub(super) fn unless_held(&mut self, server: usize, datagram: Datagram) -> Option<Datagram> {
-        let (is_holding, may_split) = (self.holds_for(server), self.may_split());
+        let is_holding = self.holds_for(server);
+        let may_split = self.may_split();
         let Some(splits) = &mut self.splits else { return Some(datagram) };
         let may_begin = splits.source.is_none() && may_split && self.servers[server].replica.has_runs();
         let begins = |message| matches!(message, PeerMessage::SnapRequest(it) if it.id == 0 && it.from != 0);
@@ -78,7 +81,9 @@ impl World {
             splits.source = Some((server, self.now + DELAY_NS));
             let first = self.workload.asks.len();
             self.workload.add_bursts(&mut splits.random);
-            self.workload.asks[first..].iter_mut().for_each(|ask| ask.start_ns = 0);
+            for ask in &mut self.workload.asks[first..] {
+                ask.start_ns = 0;
+            }
             self.hand_out(first);
         }
         None
@@ -102,8 +107,11 @@ impl World {
         if splits.may_mute && may_split && splits.held.is_none() && self.checks.has_new_run(server) {
             let until = self.now + MUTE_NS;
             // The faults last until the last request is due.
-            (splits.may_mute, self.workload.last_due) = (false, self.workload.last_due.max(until));
-            (0..self.servers.len()).for_each(|peer| self.network.cut(server, peer, until));
+            splits.may_mute = false;
+            self.workload.last_due = self.workload.last_due.max(until);
+            for peer in 0..self.servers.len() {
+                self.network.cut(server, peer, until);
+            }
         }
     }
 }

@@ -62,7 +62,8 @@ impl File {
             ..self.limits
         };
         self.body_max = [body_max(PAYLOAD_MIN), self.longest][random.usize(0..2)];
-        (self.next, self.edits) = (0, self.edits + 1);
+        self.next = 0;
+        self.edits = self.edits + 1;
     }
 }
 
@@ -72,7 +73,8 @@ impl Conditions {
         let can_be = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
         let is_loaded = can_be && random.u32(0..4) == 0;
         // Sometimes one server alone is slow.
-        let (cost, alone) = (random.u64(50_000..2_000_000), random.usize(0..3 * schedule.servers));
+        let cost = random.u64(50_000..2_000_000);
+        let alone = random.usize(0..3 * schedule.servers);
         let cost_of = |index| if is_loaded && (alone >= schedule.servers || alone == index) { cost } else { 0 };
         let has_quota = can_be && fastrand::Rng::with_seed(!schedule.seed).u32(0..4) == 0;
         settings.id_share = IdShare::percent(20).filter(|_| has_quota).unwrap_or(IdShare::ALL);
@@ -96,8 +98,12 @@ impl Conditions {
             return self;
         }
         settings.terms.settings = Few::from_slice(&settings.limits.words()).unwrap_or_default();
-        settings.differ[..LIMITS].iter_mut().enumerate().for_each(|(at, differs)| *differs = Differs::Limit(at));
-        let (limits, body_max, longest) = (settings.limits, settings.body_max, settings.body_max);
+        for (at, differs) in settings.differ[..LIMITS].iter_mut().enumerate() {
+            *differs = Differs::Limit(at);
+        }
+        let limits = settings.limits;
+        let body_max = settings.body_max;
+        let longest = settings.body_max;
         Self { file: Some(File { random, limits, body_max, longest, next: 0, edits: 0 }), ..self }
     }
 
@@ -112,7 +118,8 @@ impl Conditions {
             settings.id_share = IdShare::percent(percent).unwrap_or(IdShare::ALL);
         }
         let Some(File { limits, body_max, .. }) = self.file else { return };
-        (settings.limits, settings.body_max) = (limits, body_max);
+        settings.limits = limits;
+        settings.body_max = body_max;
         settings.terms.settings = Few::from_slice(&limits.words()).unwrap_or_default();
     }
 

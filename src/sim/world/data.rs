@@ -57,7 +57,9 @@ impl DataUse {
         if workload.clients <= 5 && random.u32(0..if schedule.faults == Faults::Production { 16 } else { 4 }) == 0 {
             // Enough to fill a backlog several times.
             *workload = Workload::draw(&mut random, Faults::Long);
-            workload.asks.iter_mut().for_each(|ask| ask.start_ns = random.u64(0..2 * span_ns));
+            for ask in workload.asks.iter_mut() {
+                ask.start_ns = random.u64(0..2 * span_ns);
+            }
         }
         workload.add_data(&mut random, WATCHED);
         load_replicas(schedule, workload, span_ns);
@@ -74,7 +76,8 @@ impl DataUse {
 impl World {
     pub(super) fn begin_data(&mut self) {
         let Some(DataUse { random, span_ns, .. }) = &mut self.data else { return };
-        let (mut random, span_ns) = (random.fork(), *span_ns);
+        let mut random = random.fork();
+        let span_ns = *span_ns;
         for number in 0..[0, 2, 8, 16][random.usize(0..4)] {
             self.add_operator(number, random.u64(0..if number < 2 { 4_000_000 } else { 2 * span_ns }));
         }
@@ -85,7 +88,9 @@ impl World {
         self.begin_replicas();
         self.begin_archives();
         self.enqueue(random.u64(0..2 * span_ns), Event::Upgrade);
-        (0..self.servers.len()).for_each(|server| self.reserve_data(server));
+        for server in 0..self.servers.len() {
+            self.reserve_data(server);
+        }
         self.tally.with_data = 1;
         self.begin_outcomes();
     }
@@ -99,7 +104,8 @@ impl World {
     /// notice only the few entries that change a registration, so now and then such a reader comes besides them.
     pub(super) fn check_barrier(&mut self, server: usize, now: Now) -> Result<(), Broken> {
         let (Some(data), replica) = (&mut self.data, &mut self.servers[server].replica) else { return Ok(()) };
-        let (reader, process) = (&mut data.readers[server], replica.sender().incarnation);
+        let reader = &mut data.readers[server];
+        let process = replica.sender().incarnation;
         reader.take_if(|(at, ..)| *at != process);
         let may_come = self.healed_at.is_none() && replica.ledger().data_limits().is_some();
         if may_come && data.random.u32(0..100) == 0 && replica.supports_data(now).is_ok() {
@@ -160,7 +166,8 @@ impl World {
     /// An operator upgrades a server, if that runs a build without data.
     pub(super) fn upgrade(&mut self) {
         let Some(DataUse { random, .. }) = &mut self.data else { return };
-        let (server, pause) = (random.usize(0..self.servers.len()), random.u64(1..20_000_000));
+        let server = random.usize(0..self.servers.len());
+        let pause = random.u64(1..20_000_000);
         let is_due = !self.servers[server].dead && is_older(&self.servers[server].replica);
         if is_due && self.checks.has_stamped_data {
             // It is kept out, so it counts as down already.

@@ -87,7 +87,9 @@ impl BlackHoles {
     pub(super) fn draw(schedule: &Schedule) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x686f_6c65);
         let can_be = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
-        let (is_on, stays, often) = (can_be && random.u32(0..4) == 0, random.u32(0..4) > 0, random.u32(1..5));
+        let is_on = can_be && random.u32(0..4) == 0;
+        let stays = random.u32(0..4) > 0;
+        let often = random.u32(1..5);
         let mut of = [[None; SERVERS_MAX]; SERVERS_MAX];
         for link in of.iter_mut().flatten().filter(|_| is_on) {
             let carries = if random.bool() { random.usize(508..PAYLOAD_MIN) } else { random.usize(508..1_472) };

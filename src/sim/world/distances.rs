@@ -53,8 +53,11 @@ impl Distances {
         let choices = if is_upgrade { OF_OLDER_BUILDS } else { ROUND_TRIPS.len() };
         let drawn = Self { round_trip: ROUND_TRIPS[random.usize(0..choices)], ..Self::default() };
         drawn.lay_out(&mut random, schedule.servers, network);
-        workload.asks.iter_mut().for_each(|ask| ask.start_ns = drawn.stretch(ask.start_ns));
-        (settings.speaks, settings.beat) = (Features::ALL, Span::millis(10));
+        for ask in workload.asks.iter_mut() {
+            ask.start_ns = drawn.stretch(ask.start_ns);
+        }
+        settings.speaks = Features::ALL;
+        settings.beat = Span::millis(10);
         settings.insurance = match (settings.insurance, random.u64(0..8)) {
             (_, 4..) if schedule.mode == Mode::Quorum => Insurance::Measured,
             (Insurance::Fixed(bound), trips) => Insurance::Fixed(Span::new(bound.get() + drawn.trips(trips % 4))),
@@ -65,7 +68,8 @@ impl Distances {
 
     /// Servers are equally far apart, or in two regions, or along a line, or each direction of each link differs.
     fn lay_out(self, random: &mut fastrand::Rng, servers: usize, network: &mut Network) {
-        let (way, shape) = (self.round_trip / 2, random.u32(0..4));
+        let way = self.round_trip / 2;
+        let shape = random.u32(0..4);
         let spot = |_| if shape == 1 { way * random.u64(0..2) } else { random.u64(0..=way) };
         let spots: Vec<u64> = (0..=servers).map(spot).collect();
         let are_clients_far = random.bool();

@@ -30,7 +30,8 @@ pub(super) type Allocated = (Limits, Option<DataLimits>, u64);
 
 impl Memory {
     pub(super) fn draw(schedule: &Schedule) -> Self {
-        let (mut random, all) = (fastrand::Rng::with_seed(schedule.seed ^ SALT), ServerSet::all(schedule.servers));
+        let mut random = fastrand::Rng::with_seed(schedule.seed ^ SALT);
+        let all = ServerSet::all(schedule.servers);
         let mut some = |one_in| {
             let is_drawn = schedule.faults != Faults::None && random.u32(0..one_in) == 0;
             if is_drawn { ServerSet::from_bits(random.u8(..) & all.bits()) } else { ServerSet::EMPTY }
@@ -59,7 +60,8 @@ impl World {
             if self.production.is_some() { 128 } else { [20, 40, 64, 64, 64, 300][data.random.usize(0..6)] };
         let offer = DataLimits::new(retain_data, backlog_kib * KIB);
         let Memory { offers, most, .. } = &mut data.memory;
-        (offers[server], most[server]) = (offer, most[server].with(offer, usize::max));
+        offers[server] = offer;
+        most[server] = most[server].with(offer, usize::max);
         self.tally.different_memory |= u64::from(offer != offers[0]);
         self.servers[server].replica.reserve_data(offer);
     }
@@ -108,7 +110,8 @@ impl World {
         let ledger = self.servers[0].replica.ledger();
         let kib = |limits: &DataLimits| (limits.retain_data / KIB, limits.backlog / KIB);
         let offers = self.data.iter().flat_map(|data| &data.memory.offers[..self.servers.len()]);
-        let (in_force, offers) = (ledger.data_limits().as_ref().map(kib), offers.map(kib).collect::<Vec<_>>());
+        let in_force = ledger.data_limits().as_ref().map(kib);
+        let offers = offers.map(kib).collect::<Vec<_>>();
         let in_use = (ledger.data_retained() / KIB, ledger.quotas() >> 10);
         format!("of data and backlogs, {in_force:?} KiB are in force, {in_use:?} in use, and {offers:?} offered")
     }

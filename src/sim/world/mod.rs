@@ -218,7 +218,8 @@ impl World {
         let schedule =
             &Schedule { faults: if asked.faults == Faults::Far { Faults::All } else { asked.faults }, ..*asked };
         let mut rng = fastrand::Rng::with_seed(schedule.seed);
-        let (holes, mut settings) = (BlackHoles::draw(schedule), draw_settings(&mut rng, schedule));
+        let holes = BlackHoles::draw(schedule);
+        let mut settings = draw_settings(&mut rng, schedule);
         // Profiles come with data.
         settings.speaks = holes.features().without(Features::PROFILES);
         let mut network = Network::draw(&mut rng, schedule.faults);
@@ -235,8 +236,8 @@ impl World {
         workload.meets_older = conditions.is_upgrade();
         workload.may_lack_data = older != 0 || conditions.is_upgrade();
         let servers = (0..schedule.servers).filter_map(ServerId::from_index).map(|me| {
-            let (seed, lacks) =
-                (rng.u64(..), if (older >> me.index()) & 1 == 1 { Features::DATA } else { Features::NOTHING });
+            let seed = rng.u64(..);
+            let lacks = if (older >> me.index()) & 1 == 1 { Features::DATA } else { Features::NOTHING };
             Settings {
                 me,
                 seed,
@@ -246,7 +247,8 @@ impl World {
                 ..settings.clone()
             }
         });
-        let (servers, keyring): (Vec<_>, _) = (servers.collect(), Keyring::new(ClusterKey::PUBLIC));
+        let servers: Vec<_> = servers.collect();
+        let keyring = Keyring::new(ClusterKey::PUBLIC);
         let mut world = Self {
             schedule: *schedule,
             now: 0,
@@ -491,7 +493,9 @@ impl World {
         // A fixed D that is too short for the delays is also a fault, so raise it.
         if let Insurance::Fixed(bound) = self.settings.insurance {
             self.settings.insurance = Insurance::Fixed(bound.max(Span::new(CALM.get() + self.distances.trips(4))));
-            self.servers.iter_mut().for_each(|server| server.replica.set_insurance(self.settings.insurance));
+            for server in &mut self.servers {
+                server.replica.set_insurance(self.settings.insurance);
+            }
         }
         for server in 0..self.servers.len() {
             if self.servers[server].paused_until > self.now {
@@ -543,7 +547,8 @@ pub(crate) fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Set
         session_ttl: Span::secs(3_600),
         participants: [10, 64, 64, 64][rng.usize(0..4)],
     };
-    let (servers, is_early) = (schedule.servers, schedule.mode == Mode::Deadline);
+    let servers = schedule.servers;
+    let is_early = schedule.mode == Mode::Deadline;
     let terms = Terms { servers: u8::try_from(servers).unwrap_or(0), ..Terms::default() };
     Settings {
         me: ServerId::default(),

@@ -47,7 +47,8 @@ impl Replays {
             return None;
         }
         let mut earlier = World::with(&Schedule::new(random.u64(..), schedule.servers, Faults::Crash), false);
-        (earlier.replays, earlier.checks_replays) = (Some(Self::new(random.fork())), true);
+        earlier.replays = Some(Self::new(random.fork()));
+        earlier.checks_replays = true;
         earlier.enqueue(5_000_000, Event::Restart { server: random.usize(0..schedule.servers) });
         for _ in 0..EARLIER_STEPS {
             let Some(Reverse(next)) = earlier.heap.pop() else { break };
@@ -58,7 +59,9 @@ impl Replays {
         }
         let mut replays = Self::new(random);
         for ((kind, _), mut datagrams) in earlier.replays?.kept {
-            datagrams.iter_mut().for_each(|datagram| datagram.written = None);
+            for datagram in datagrams.iter_mut() {
+                datagram.written = None;
+            }
             replays.kept.insert((kind, false), datagrams);
         }
         Some(replays)
@@ -125,7 +128,9 @@ impl World {
         datagram: &Datagram,
         (verdict, from, postmark): (Verdict, Sender, Postmark),
     ) -> Result<(), Broken> {
-        let (node, id, recorder) = (&self.servers[server], server + 1, Endpoint::Recorder.address());
+        let node = &self.servers[server];
+        let id = server + 1;
+        let recorder = Endpoint::Recorder.address();
         hold!(verdict != Verdict::Restored, "I10", "server {id} believes that it was restored, after {datagram:?}");
         let Some(replays) = &mut self.replays else { return Ok(()) };
         if verdict == Verdict::Fresh {

@@ -40,8 +40,10 @@ impl World {
         let Some(Rights { random, revoked }) = self.rights.as_mut().filter(|_| self.healed_at.is_none()) else {
             return;
         };
-        let (client, server) = (random.usize(0..self.workload.clients), random.usize(0..self.servers.len()));
-        let (restarts, next) = (random.bool(), self.now + random.u64(1..12_000_000));
+        let client = random.usize(0..self.workload.clients);
+        let server = random.usize(0..self.servers.len());
+        let restarts = random.bool();
+        let next = self.now + random.u64(1..12_000_000);
         // Mostly wait for a moment at which it matters.
         if self.servers[server].replica.under_way() < 2 && random.u32(0..32) > 0 {
             return self.enqueue(self.now + 300_000, Event::Rights);

@@ -63,7 +63,9 @@ pub(crate) fn clock_settings(settings: &Settings) -> ordain_clock::Settings {
     let mutation = Mutation::NONE;
     #[cfg(test)]
     let mutation = crate::mutations::of_clock().unwrap_or(mutation);
-    let (interval, silence, limit) = (Span::millis(25), Span::millis(70), Span::millis(1));
+    let interval = Span::millis(25);
+    let silence = Span::millis(70);
+    let limit = Span::millis(1);
     ordain_clock::Settings {
         me: settings.me,
         servers: settings.servers,
@@ -86,8 +88,10 @@ impl World {
         let encrypts = self.schedule.seed % 23 == 5 && self.replays.is_none() && self.tally.with_releases == 0;
         let encryption =
             if encrypts { [Encryption::On, Encryption::Required][self.rng.usize(0..2)] } else { Encryption::Off };
-        let (access, depth) = ((&self.keyring, encryption, self.writers()), [8, 16, 64][self.rng.usize(0..3)]);
-        let (synchronization, speaks) = (clock_settings(&settings), settings.speaks);
+        let access = (&self.keyring, encryption, self.writers());
+        let depth = [8, 16, 64][self.rng.usize(0..3)];
+        let synchronization = clock_settings(&settings);
+        let speaks = settings.speaks;
         let mut roles = Roles::new(&mut host, (settings, synchronization), peers, access, depth, StepOutput::default());
         roles.consent_to_runs(self.consent_to_runs);
         self.start_archive(&mut roles, speaks);
@@ -116,7 +120,8 @@ impl World {
 
     pub(super) fn arrive(&mut self, server: usize, datagram: Datagram) {
         let Some(datagram) = self.unless_held(server, datagram) else { return };
-        let (node, soon) = (&mut self.servers[server], self.now + self.rng.u64(0..4_000));
+        let node = &mut self.servers[server];
+        let soon = self.now + self.rng.u64(0..4_000);
         node.inbox.push_back((node.clock.wall(self.now), datagram));
         if node.wake_at > soon.max(node.paused_until) {
             self.wake(server, soon);
@@ -127,7 +132,8 @@ impl World {
     pub(super) fn step(&mut self, server: usize) -> Result<(), Broken> {
         self.tally.steps += 1;
         self.output.clear();
-        (self.output.slice, self.output.cost) = (self.conditions.slice(), self.conditions.cost(server));
+        self.output.slice = self.conditions.slice();
+        self.output.cost = self.conditions.cost(server);
         self.output.checks_replays =
             self.checks_replays && self.servers[server].replica.sender().supports(Features::FRESH);
         self.output.takes_replays = self.schedule.plant.is(RemovedRule::TakeReplays);
@@ -154,14 +160,16 @@ impl World {
         let again = node.replica.take_turns(&mut node.host, waits || chance(&mut self.rng, 50_000));
         node.swap_output(&mut self.output);
         if node.cold_entries > 0 && node.replica.is_member() && !self.output.merged.is_empty() {
-            (node.cold_entries, node.paused_until) = (node.cold_entries - 1, self.now + self.rng.u64(0..10_000_000));
+            node.cold_entries = node.cold_entries - 1;
+            node.paused_until = self.now + self.rng.u64(0..10_000_000);
         }
         let time = node.replica.now(&node.host).clock;
         self.tally.clock_references +=
             u64::from(node.rate.check(node.replica.clock_role(), node.host.oscillator, time)?);
         let at = node.clock.when(again.unwrap_or(now.local)).max(self.now + 1);
         let at = if waits { self.now + self.rng.u64(500..10_000) } else { at.saturating_add(self.rng.u64(0..50_000)) };
-        let (busy, mut sent) = (node.host.monotonic.since(now.local), std::mem::take(&mut node.host.sent));
+        let busy = node.host.monotonic.since(now.local);
+        let mut sent = std::mem::take(&mut node.host.sent);
         self.wake(server, at.max(self.now + busy.get()));
         self.checks.after(server, &self.servers[server].replica, &self.output, &self.workload)?;
         self.check_older_builds()?;

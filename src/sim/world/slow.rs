@@ -33,8 +33,11 @@ impl Slowdowns {
         if !schedule.faults.is_general() || schedule.restarts > 0 || schedule.servers == 1 || random.u32(0..8) > 0 {
             return None;
         }
-        workload.asks.iter_mut().for_each(|ask| ask.start_ns = ask.start_ns.max(random.u64(0..250_000_000)));
-        let (margin, keeps_vote) = (Some(Span::micros(100)), random.bool());
+        for ask in workload.asks.iter_mut() {
+            ask.start_ns = ask.start_ns.max(random.u64(0..250_000_000));
+        }
+        let margin = Some(Span::micros(100));
+        let keeps_vote = random.bool();
         Some(Self { policy: Policy { margin, keeps_vote, interval: Span::millis(1), rounds: 3 }, random })
     }
 }
@@ -45,7 +48,9 @@ impl World {
     pub(super) fn set_slow_policies(&mut self) {
         let Some(Slowdowns { policy, .. }) = self.slowdowns else { return };
         let margin = if self.healed_at.is_some() { Some(Span::secs(1)) } else { policy.margin };
-        self.servers.iter_mut().for_each(|server| server.replica.set_slow_policy(Policy { margin, ..policy }));
+        for server in &mut self.servers {
+            server.replica.set_slow_policy(Policy { margin, ..policy });
+        }
     }
 
     /// Whether a server of a schedule with slowdowns has yet to return.
@@ -69,9 +74,10 @@ impl World {
         };
         match what {
             Slowdown::Begin => {
-                let (victim, until) =
-                    (random.usize(0..self.servers.len()), self.now + random.u64(10_000_000..120_000_000));
-                let (next, delay) = (self.now + random.u64(20_000_000..120_000_000), random.u64(500_000..4_000_000));
+                let victim = random.usize(0..self.servers.len());
+                let until = self.now + random.u64(10_000_000..120_000_000);
+                let next = self.now + random.u64(20_000_000..120_000_000);
+                let delay = random.u64(500_000..4_000_000);
                 if random.bool() {
                     self.network.slow_down(victim, delay, until);
                 } else {
@@ -80,7 +86,8 @@ impl World {
                 self.enqueue(next, Event::Slow(Slowdown::Begin));
             }
             Slowdown::Stutter { victim, until } if self.now < until => {
-                let (stopped, runs) = (random.u64(1_000_000..3_000_000), random.u64(50_000..500_000));
+                let stopped = random.u64(1_000_000..3_000_000);
+                let runs = random.u64(50_000..500_000);
                 self.pause(victim, self.servers[victim].paused_until.max(self.now + stopped));
                 self.enqueue(self.now + stopped + runs, Event::Slow(what));
             }

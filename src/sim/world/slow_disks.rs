@@ -40,7 +40,8 @@ impl SlowDisks {
         if random.u32(0..ONE_IN) > 0 || schedule.faults != Faults::All {
             return None;
         }
-        let (slowest, shape) = (SYNCS[random.usize(0..SYNCS.len())], random.usize(0..4));
+        let slowest = SYNCS[random.usize(0..SYNCS.len())];
+        let shape = random.usize(0..4);
         let of_others = |_| [0, slowest, slowest * random.u64(0..2), random.u64(0..slowest)][shape];
         let mut sync_ns: Vec<u64> = (0..schedule.servers).map(of_others).collect();
         sync_ns[random.usize(0..schedule.servers)] = slowest;
@@ -84,7 +85,8 @@ impl World {
     pub(super) fn crash_beside_slow_disks(&mut self) {
         let Some(slow) = &mut self.slow_disks else { return };
         let server = slow.random.usize(0..self.servers.len());
-        (slow.absent, slow.begins_at) = (Some(server), 0);
+        slow.absent = Some(server);
+        slow.begins_at = 0;
         self.kill(server);
     }
 

@@ -36,7 +36,9 @@ pub(super) fn draw(schedule: &Schedule, settings: &mut Settings, workload: &mut 
     if schedule.faults == Faults::All {
         *workload = Workload::draw(&mut random, Faults::Long);
         let span = [40_000_000, 100_000_000, 250_000_000][random.usize(0..3)];
-        workload.asks.iter_mut().for_each(|ask| ask.start_ns = random.u64(0..span));
+        for ask in workload.asks.iter_mut() {
+            ask.start_ns = random.u64(0..span);
+        }
     }
     Some(random)
 }

@@ -12,7 +12,8 @@ impl World {
     /// Builds the violation report for a stuck schedule.
     pub(super) fn stuck(&self, why: &str) -> Broken {
         let healed = self.healed_at.map_or("go on".into(), |at| format!("ended at {} ms", at / 1_000_000));
-        let (ordered, steps) = (self.checks.ordered(), self.tally.steps);
+        let ordered = self.checks.ordered();
+        let steps = self.tally.steps;
         let mut lines = vec![why.to_owned(), format!("the faults {healed}; {ordered} entries, {steps} steps")];
         lines.extend(self.unfinished().map(|what| format!("the schedule cannot end: {what}")));
         lines.extend(self.servers.iter().zip(1..).map(|(server, id)| format!("server {id}: {}", self.waits(server))));

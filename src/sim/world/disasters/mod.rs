@@ -142,7 +142,9 @@ impl Disasters {
         let [from, to] = [(); 2].map(|()| self.rng.usize(0..self.servers.len()));
         self.network.cut(from, to, self.now + self.rng.u64(0..30 * MS));
         self.calls_left = self.rng.u32(1..30);
-        self.users.iter_mut().for_each(|user| user.wake(self.now));
+        for user in &mut self.users {
+            user.wake(self.now);
+        }
         self.run_until("the senders to make their calls", |it| it.calls_left == 0)?;
         self.pause(0..5 * MS)
     }
@@ -152,14 +154,18 @@ impl Disasters {
         self.ended.push(self.order.clone());
         self.pause(110 * MS..300 * MS)?;
         self.rng.shuffle(&mut disks);
-        let (some, majority) = (self.rng.usize(1..=disks.len()), majority_of(disks.len()));
-        let (own, parents) = ((disks.clone(), self.order.clone()), self.parents.take());
+        let some = self.rng.usize(1..=disks.len());
+        let majority = majority_of(disks.len());
+        let own = (disks.clone(), self.order.clone());
+        let parents = self.parents.take();
         let disks = match (self.rng.u32(0..5), parents) {
             (0..=2, Some((old, order))) if self.rng.bool() => {
                 // The operator restores the parent again, on a host that has the first successor or on another.
                 let known = self.remains(&disks[..1]).map(|it| (self.instance, *it.ledger().ancestry()));
-                let (branches, one) = (Vec::from_iter(known.filter(|_| self.rng.bool())), self.rng.usize(..old.len()));
-                (self.order, self.has_branches) = (order, true);
+                let branches = Vec::from_iter(known.filter(|_| self.rng.bool()));
+                let one = self.rng.usize(..old.len());
+                self.order = order;
+                self.has_branches = true;
                 self.restore(&old[one..=one], false, &branches)?
             }
             (kind @ 0..=2, _) => {
@@ -212,7 +218,8 @@ impl Disasters {
         let successor = remains
             .and_then(|it| Successor::in_place_of(branches, it, self.instance, self.schedule.servers, is_lossless));
         let successor = successor.ok_or(Broken { rule: "I30", what: "sound journals give no successor".to_owned() })?;
-        let (cut, had) = (successor.ledger().last_order(), self.order.len());
+        let cut = successor.ledger().last_order();
+        let had = self.order.len();
         self.order.retain(|(landmark, _)| landmark.order <= cut);
         hold!(!is_lossless || self.order.len() == had, "I30", "a lossless restore cuts {had} transactions at {cut}");
         self.tally.restores += 1;

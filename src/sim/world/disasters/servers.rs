@@ -24,7 +24,8 @@ impl Disasters {
         let schedule = Schedule { mode: Mode::Quorum, ..self.schedule };
         let drawn = draw_settings(&mut fastrand::Rng::with_seed(schedule.seed), &schedule);
         let limits = Limits { retain_entries: 256, retain_parts: 512, session_ttl: Span::secs(3_600), ..drawn.limits };
-        let (insurance, beat) = (Insurance::Fixed(Span::millis(20)), Span::millis(10));
+        let insurance = Insurance::Fixed(Span::millis(20));
+        let beat = Span::millis(10);
         let shared = Settings { limits, insurance, beat, remembered: self.instance, ..drawn };
         for (me, disk) in ServerSet::all(disks.len()).into_iter().zip(disks) {
             let seed = self.rng.u64(..);
@@ -44,8 +45,12 @@ impl Disasters {
     pub(super) fn cut_power(&mut self) -> Vec<Memory> {
         self.instance = self.servers[0].roles.instance();
         let disks: Vec<_> = self.servers.drain(..).map(|server| server.disk).collect();
-        disks.iter().for_each(|disk| disk.cut_power(Loss::ALL[self.rng.usize(0..Loss::ALL.len())], &mut self.rng));
-        self.archives.iter().for_each(|files| files.cut_power(&mut self.rng));
+        for disk in disks.iter() {
+            disk.cut_power(Loss::ALL[self.rng.usize(0..Loss::ALL.len())], &mut self.rng);
+        }
+        for files in self.archives.iter() {
+            files.cut_power(&mut self.rng);
+        }
         disks
     }
 
@@ -57,7 +62,8 @@ impl Disasters {
             name.kind != Kind::Lost && (name.instance == self.servers[0].roles.instance() || is_shared(name))
         };
         let held = |files: &ArchiveDisk| {
-            let (mut copy, mut all) = (Copy::of(files.clone()).expect("the disk is sound"), BTreeMap::new());
+            let mut copy = Copy::of(files.clone()).expect("the disk is sound");
+            let mut all = BTreeMap::new();
             for name in copy.names.clone().into_iter().filter(is_own) {
                 let mut note = |it: &TransactionView<'_>| {
                     all.insert(it.order, Landmark::of(it.order, it.ts, it.tx));

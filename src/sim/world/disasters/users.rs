@@ -90,7 +90,8 @@ impl User {
             Program::Sender(it) => (it.client, it.places) = Default::default(),
             Program::Participant(it) => it.feed = None,
         });
-        (self.host.sent, self.host.received) = Default::default();
+        self.host.sent = Default::default();
+        self.host.received = Default::default();
         self.port += 1;
         self.wake(now);
     }
@@ -132,7 +133,8 @@ impl Disasters {
         if user.wake_at > self.now {
             return Ok(());
         }
-        (user.host.monotonic, user.wake_at) = (LocalTime::new(BOOT_NS + self.now), u64::MAX);
+        user.host.monotonic = LocalTime::new(BOOT_NS + self.now);
+        user.wake_at = u64::MAX;
         let sleep = user.host.run(|| match &mut user.program {
             Program::Sender(it) => self.step_sender(it),
             Program::Participant(it) => self.step_participant(it),
@@ -245,7 +247,8 @@ impl Disasters {
         let was_rolled_back = self.tally.rollbacks > 0;
         let running = match result {
             Ok(place) => {
-                let (order, before) = (place.order, it.places.insert(place.order, *tx).unwrap_or(*tx));
+                let order = place.order;
+                let before = it.places.insert(place.order, *tx).unwrap_or(*tx);
                 hold!(before == *tx, "I30", "number {order} is given to {before} and to {tx}");
                 let first = it.saved.get_mut(tx).map_or(order, |(_, first)| *first.get_or_insert(order));
                 // A token from before the snapshot cannot show a rollback.

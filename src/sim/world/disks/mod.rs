@@ -226,14 +226,20 @@ impl World {
     /// The faults end.
     pub(super) fn heal_disks(&mut self) {
         let (patience, Some(disks)) = (self.patience(), &mut self.disks) else { return };
-        disks.of.iter_mut().for_each(|disk| disk.frozen_until = 0);
-        self.servers.iter_mut().for_each(|server| server.replica.set_patience(patience));
+        for disk in disks.of.iter_mut() {
+            disk.frozen_until = 0;
+        }
+        for server in &mut self.servers {
+            server.replica.set_patience(patience);
+        }
         self.enqueue(self.now, Event::Disk(DiskEvent::Mount));
     }
 
     /// A disk syncs nothing before `until`.
     pub(super) fn freeze_disk(&mut self, server: usize, until: u64) {
-        self.disks.iter_mut().for_each(|disks| disks.of[server].frozen_until = until);
+        for disks in &mut self.disks {
+            disks.of[server].frozen_until = until;
+        }
     }
 
     /// Gives a server that is down an empty journal and an empty state directory.
@@ -254,14 +260,17 @@ impl World {
     pub(super) fn open_journal(&mut self, server: usize) -> Result<(), Broken> {
         let (patience, Some(disks)) = (self.patience(), &mut self.disks) else { return Ok(()) };
         let has_peers = disks.of.len() > 1;
-        let (disk, node) = (&mut disks.of[server], &mut self.servers[server]);
-        let (is_on, me) = (disks.random.u32(0..4) < disks.on_of_four, ServerId::from_index(server).unwrap_or_default());
+        let disk = &mut disks.of[server];
+        let node = &mut self.servers[server];
+        let is_on = disks.random.u32(0..4) < disks.on_of_four;
+        let me = ServerId::from_index(server).unwrap_or_default();
         let is_on = is_on && knows_journals(node);
         node.replica.set_journal(Options { is_on, checkpoint_bytes: disks.checkpoint_bytes, patience });
         node.replica.set_checkpoint_room(2 * disks.checkpoint_bytes);
         disk.files.fail_after(None);
         let StateDir { remembered: instance, lineage, is_empty } = disk.state;
-        let (known, now) = (Known { is_on, has_peers, instance, lineage }, node.clock.read(self.now).local);
+        let known = Known { is_on, has_peers, instance, lineage };
+        let now = node.clock.read(self.now).local;
         let mut failure = None;
         let started = journal::start(&known, Journal::open(disk.files.clone(), me, |_, _| {}), |journal| {
             let recovered = node.replica.recover(now, |visit| journal.read(visit).expect("it was verified"), |_| true);
@@ -305,8 +314,10 @@ impl World {
     pub(super) fn close_journal(&mut self, server: usize, is_clean: bool) {
         let keeps_vote = self.keeps_vote(server, is_clean);
         let Some(Disks { of, random, .. }) = &mut self.disks else { return };
-        let (disk, node) = (&mut of[server], &mut self.servers[server]);
-        (disk.holds_vote, disk.life) = (keeps_vote, disk.life + 1);
+        let disk = &mut of[server];
+        let node = &mut self.servers[server];
+        disk.holds_vote = keeps_vote;
+        disk.life = disk.life + 1;
         let mut saved = StepOutput { journal_room: usize::MAX, ..StepOutput::default() };
         let saves = is_clean && knows_journals(node) && (!disk.process.is_on || disk.process.has_failed);
         if saves && node.replica.configuration().is_some() {
@@ -318,7 +329,9 @@ impl World {
             }
             let records = std::iter::successors(Record::split(&saved.journal), |(_, rest)| Record::split(rest));
             match stopping.save(disk.files.clone(), random, |append| {
-                records.for_each(|(Record { kind, body }, _)| append(&kind.head(body), body));
+                for (Record { kind, body }, _) in records {
+                    append(&kind.head(body), body);
+                }
                 has_state
             }) {
                 Ok(Saved::InPlace { mark, .. }) => disk.state.follow(mark),
@@ -335,7 +348,8 @@ impl World {
     /// Before a step: tells the replica what its disk has done.
     pub(super) fn poll_disk(&mut self, server: usize) {
         let Some(disks) = &self.disks else { return };
-        let (process, node) = (&disks.of[server].process, &mut self.servers[server]);
+        let process = &disks.of[server].process;
+        let node = &mut self.servers[server];
         node.replica.on_journal_synced(node.clock.read(self.now).local, process.synced);
         if process.has_failed {
             node.replica.on_journal_failed();
@@ -347,10 +361,14 @@ impl World {
     /// After a step: passes its records to the disk, and notes where the server's vote is.
     pub(super) fn feed_disk(&mut self, server: usize) -> Result<(), Broken> {
         let Some(disks) = &mut self.disks else { return Ok(()) };
-        let (disk, node) = (&mut disks.of[server], &self.servers[server]);
-        let (process, incarnation) = (&mut disk.process, node.replica.sender().incarnation);
+        let disk = &mut disks.of[server];
+        let node = &self.servers[server];
+        let process = &mut disk.process;
+        let incarnation = node.replica.sender().incarnation;
         if std::mem::replace(&mut process.incarnation, incarnation) != incarnation {
-            (process.is_in_journal, process.was_synced, disk.holds_vote) = (false, false, false);
+            process.is_in_journal = false;
+            process.was_synced = false;
+            disk.holds_vote = false;
         }
         let status = node.replica.journal_status(node.clock.read(self.now).local);
         let health = status.health;
@@ -361,8 +379,8 @@ impl World {
         let is_back = !process.is_on || status.durable.contains(node.replica.sender().server);
         let has_disk = disk.unmounted.as_ref().is_none_or(Unmounted::has_stand_in);
         if self.checks.is_living(server) && is_back && !process.is_doomed && has_disk {
-            (disk.holds_vote, disk.lies) =
-                (true, disk.lies && !process.is_on && disk.files.clone().list().is_ok_and(|files| !files.is_empty()));
+            disk.holds_vote = true;
+            disk.lies = disk.lies && !process.is_on && disk.files.clone().list().is_ok_and(|files| !files.is_empty());
         }
         let is_new = disk
             .unmounted
@@ -411,7 +429,8 @@ impl World {
         let Some(Disks { of, random, .. }) = &mut self.disks else { return };
         let Disk { process, life, slowest_ns, .. } = &mut of[server];
         if !process.unwritten.is_empty() && !process.has_failed && !std::mem::replace(&mut process.is_busy, true) {
-            let (at, life) = (self.now + random.u64(1..*slowest_ns / 4), *life);
+            let at = self.now + random.u64(1..*slowest_ns / 4);
+            let life = *life;
             self.enqueue(at, Event::Disk(DiskEvent::Write { server, life }));
         }
     }
@@ -460,7 +479,8 @@ impl World {
                 process.has_failed |= process.writer.as_mut().is_some_and(|writer| writer.write(&records).is_err());
                 let delay = self.slow_disks.as_mut().map_or(0, |slow| slow.delay(server, self.now));
                 self.tally.slow_syncs += u64::from(delay > 0);
-                let (at, bytes) = (self.now + delay + random.u64(1..*slowest_ns), process.written);
+                let at = self.now + delay + random.u64(1..*slowest_ns);
+                let bytes = process.written;
                 let mut written = std::iter::successors(Record::split(&records), |(_, rest)| Record::split(rest));
                 if written.any(|(record, _)| record.kind == Kind::CheckpointAfterGap) && random.bool() {
                     let at = self.now + random.u64(1..2 * *slowest_ns);
@@ -474,7 +494,8 @@ impl World {
                     Some(writer) => writer.sync().and_then(|()| writer.recycle().map(drop)),
                     None => files.clear(),
                 };
-                (process.has_failed, process.is_busy) = (process.has_failed || done.is_err(), false);
+                process.has_failed = process.has_failed || done.is_err();
+                process.is_busy = false;
                 if !process.has_failed {
                     process.synced = bytes;
                 }
@@ -491,8 +512,11 @@ impl World {
             return;
         };
         disks.faults -= 1;
-        let (mut random, count) = (disks.random.fork(), self.servers.len());
-        let (server, is_far, has_lies) = (random.usize(0..count), disks.is_far, disks.has_lies);
+        let mut random = disks.random.fork();
+        let count = self.servers.len();
+        let server = random.usize(0..count);
+        let is_far = disks.is_far;
+        let has_lies = disks.has_lies;
         let unmounts = disks.has_mounts && !disks.has_lies && random.bool();
         let is_taken = disks.unmounted() > 0 || (unmounts && self.unmount(server, &mut random));
         let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return };
@@ -564,7 +588,8 @@ impl World {
         let can_spare = self.can_spare(server);
         let Some(disk) = self.disks.as_mut().filter(|_| can_spare).map(|disks| &mut disks.of[server]) else { return };
         disk.files.fail_after(Some(random.u64(0..6)));
-        (disk.holds_vote, disk.process.is_doomed) = (false, true);
+        disk.holds_vote = false;
+        disk.process.is_doomed = true;
         let repair = DiskEvent::Repair { server, life: disk.life };
         self.enqueue(self.now + random.u64(1..300_000_000), Event::Disk(repair));
         self.tally.disk_failures += 1;
@@ -580,7 +605,8 @@ impl World {
         let Some(Disks { of, has_lies, .. }) = &mut self.disks else { return };
         let may_lie = *has_lies && !of.iter().any(|disk| disk.lies);
         let disk = &mut of[server];
-        (disk.holds_vote, disk.lies) = (false, disk.lies || may_lie);
+        disk.holds_vote = false;
+        disk.lies = disk.lies || may_lie;
         disk.files = disk.backup.take().filter(|_| may_lie).unwrap_or_default();
         // Mostly a backup of the whole host, which the lineage cannot expose.
         let is_whole_host = random.u32(0..10) > 0;

@@ -71,7 +71,8 @@ impl World {
             match kind {
                 Kind::JournalMissing => disk.files = Memory::default(),
                 Kind::StateMissing => {
-                    (disk.files, disk.state) = (Memory::default(), StateDir { is_empty: true, ..StateDir::default() });
+                    disk.files = Memory::default();
+                    disk.state = StateDir { is_empty: true, ..StateDir::default() };
                 }
                 Kind::Unreadable => disk.files.set_unreadable(true),
                 Kind::Swapped => disk.files = others,
@@ -106,7 +107,8 @@ impl World {
         let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return false };
         let Some(Unmounted { kind, files, state }) = disk.unmounted.take() else { return false };
         files.set_unreadable(false);
-        (disk.files, disk.process.has_other_files) = (files, true);
+        disk.files = files;
+        disk.process.has_other_files = true;
         disk.process.has_failed |= kind != Kind::Unreadable;
         if kind == Kind::StateMissing {
             disk.state = state;
@@ -118,7 +120,8 @@ impl World {
     /// The operator mounts or repairs all disks, and restarts their servers. Checks that no stop harms what it finds.
     pub(super) fn mount_all(&mut self) -> Result<(), Broken> {
         let Some(disks) = &mut self.disks else { return Ok(()) };
-        let (is_outage, mut random) = (disks.unmounted() * 2 > disks.of.len(), disks.random.fork());
+        let is_outage = disks.unmounted() * 2 > disks.of.len();
+        let mut random = disks.random.fork();
         if is_outage {
             disks.was_lost_until = self.now + STATELESS_TTL.get() + self.distances.trips(1);
         }

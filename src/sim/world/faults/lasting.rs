@@ -87,7 +87,8 @@ impl World {
                 self.heal();
                 return Ok(());
             }
-            (lasting.probes, lasting.since) = (lasting.probes + 1, self.now);
+            lasting.probes = lasting.probes + 1;
+            lasting.since = self.now;
             self.workload.add(&mut lasting.random, 1, 1);
             self.hand_out(self.workload.asks.len() - 1);
             // A restart from its journal leaves a server sound.
@@ -133,7 +134,8 @@ impl World {
         let common = random.bool().then(|| random.fork());
         for &server in minority {
             let mut random = common.clone().unwrap_or_else(|| random.fork());
-            let (loss, delay) = (random.u32(200_000..CUT), 1_000_000 << random.u32(0..9));
+            let loss = random.u32(200_000..CUT);
+            let delay = 1_000_000 << random.u32(0..9);
             let mut all = [
                 Defect::Deaf,
                 Defect::Mute,

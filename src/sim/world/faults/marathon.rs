@@ -39,20 +39,25 @@ impl World {
             return;
         }
         for settings in first.iter_mut().chain([&mut self.settings]) {
-            (settings.limits.session_ttl, settings.limits.sessions_per_key) = (SESSION_TTL, 8);
-            (settings.inflight, settings.beat) = (256, Span::millis(10));
+            settings.limits.session_ttl = SESSION_TTL;
+            settings.limits.sessions_per_key = 8;
+            settings.inflight = 256;
+            settings.beat = Span::millis(10);
             settings.frames = settings.frames.min(2 * settings.servers * (32 << 10));
             settings.participant_ttl.get_or_insert(Span::millis(200));
         }
         self.checks = Checks::new(self.settings.limits);
         self.distances.overtime = (SPAN_NS - FAULTS_END_NS, EVICTION_NS);
         for _ in 0..random.u32(24..48) {
-            let (at, count, before) = (random.u64(0..SPAN_NS), random.usize(1..160), self.workload.asks.len());
+            let at = random.u64(0..SPAN_NS);
+            let count = random.usize(1..160);
+            let before = self.workload.asks.len();
             self.workload.add(&mut random, count, 1);
             // In the middle, only the first sender works.
             let is_alone = (SPAN_NS / 4..SPAN_NS * 3 / 4).contains(&at);
             for ask in &mut self.workload.asks[before..] {
-                (ask.start_ns, ask.client) = (at, if is_alone { 0 } else { ask.client });
+                ask.start_ns = at;
+                ask.client = if is_alone { 0 } else { ask.client };
             }
         }
         self.tally.marathons = 1;

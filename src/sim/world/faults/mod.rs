@@ -77,8 +77,8 @@ impl World {
 
     /// Partitions the servers into two sides for a while.
     fn partition(&mut self) {
-        let (count, until) =
-            (self.servers.len(), self.now + self.distances.stretch(self.rng.u64(1_000_000..60_000_000)));
+        let count = self.servers.len();
+        let until = self.now + self.distances.stretch(self.rng.u64(1_000_000..60_000_000));
         let side = self.rng.u32(0..1 << count);
         let is_on_it = |server: usize| side & (1 << server) != 0;
         for from in 0..count {

@@ -130,7 +130,9 @@ impl World {
 
     pub(crate) fn begin_releases(&mut self) {
         let released = self.conditions.releases.without(Features::PROFILES);
-        self.data.iter_mut().for_each(|data| data.memory.without_profiles = released);
+        for data in &mut self.data {
+            data.memory.without_profiles = released;
+        }
         self.tally.with_releases = (!released.is_empty()).into();
     }
 }

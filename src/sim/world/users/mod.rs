@@ -260,7 +260,8 @@ impl World {
     pub(super) fn step_user(&mut self, at: usize) -> Result<(), Broken> {
         let Some(mut user) = self.users.all[at].take_if(|user| user.process.wake_at == self.now) else { return Ok(()) };
         let User { process, program } = &mut *user;
-        (process.host.monotonic, process.wake_at) = (LocalTime::new(BOOT_NS + self.now * process.speed), u64::MAX);
+        process.host.monotonic = LocalTime::new(BOOT_NS + self.now * process.speed);
+        process.wake_at = u64::MAX;
         let next = match program {
             Program::Sender(sender) => self.step_sender(process, sender),
             Program::Subscriber(subscriber) => self.step_subscriber(process, subscriber),
@@ -280,7 +281,8 @@ impl World {
     ) -> Result<(), Broken> {
         let source = Endpoint::User(process.user, process.port).address();
         for (to, bytes) in process.host.sent.drain(..).filter(|(_, bytes)| !bytes.is_empty()) {
-            let (keys, mut plain) = (&mut self.users.keys, [0; PAYLOAD_DEFAULT]);
+            let keys = &mut self.users.keys;
+            let mut plain = [0; PAYLOAD_DEFAULT];
             let opened = if is_encrypted(&bytes) { keys.decrypt(&bytes, &mut plain) } else { keys.open(&bytes) };
             let (Ok((Opened::Body(envelope, body), _)), Endpoint::ForClients(server)) = (opened, Endpoint::at(to))
             else {
@@ -308,7 +310,8 @@ impl World {
                 self.enqueue(at, Event::Arrive { server, datagram: datagram.clone() });
             }
             if self.is_unlucky(64) {
-                let (at, server) = (self.now + self.rng.u64(0..10_000_000), self.rng.usize(0..self.servers.len()));
+                let at = self.now + self.rng.u64(0..10_000_000);
+                let server = self.rng.usize(0..self.servers.len());
                 self.enqueue(at, Event::Arrive { server, datagram });
             }
         }
@@ -318,7 +321,8 @@ impl World {
     /// Now and then, a copy of a change reaches any server when it is long out of date (S103).
     fn repeat_much_later(&mut self, source: SocketAddr, bytes: &Rc<[u8]>) {
         if self.schedule.faults != Faults::None && self.rng.u32(0..4) == 0 {
-            let (at, server) = (self.now + self.rng.u64(0..2 * self.span_ns()), self.rng.usize(0..self.servers.len()));
+            let at = self.now + self.rng.u64(0..2 * self.span_ns());
+            let server = self.rng.usize(0..self.servers.len());
             self.enqueue(at, Event::Arrive { server, datagram: Datagram::of_user(source, Rc::clone(bytes), at) });
         }
     }

@@ -105,7 +105,8 @@ impl World {
     }
 
     fn draw_call(&mut self, number: usize) -> Call {
-        let (id, least) = (NodeId::new(self.rng.u32(0..WATCHED)), QUOTA_MIN as u64);
+        let id = NodeId::new(self.rng.u32(0..WATCHED));
+        let least = QUOTA_MIN as u64;
         let lookup = match self.rng.u32(0..3) {
             0 => Lookup::Order(OrderNo::new(1)),
             1 => Lookup::Participant(id, ParticipantSeq::new(1)),
@@ -135,7 +136,8 @@ impl World {
         let call = *it.call.get_or_insert_with(|| self.draw_call(it.number));
         let running = it.running.get_or_insert_with(|| {
             self.bind(process);
-            (it.began, it.tries) = (self.checks.model.delivered, it.tries + 1);
+            it.began = self.checks.model.delivered;
+            it.tries = it.tries + 1;
             process.host.suspend = Some(suspend);
             // A reader that may choose always begins with the first server.
             let server = ServerId::from_index(self.rng.usize(0..self.servers.len())).filter(|_| it.tries == 1);
@@ -150,7 +152,8 @@ impl World {
             CoroutineResult::Yield(until) => return Ok(process.when(until)),
             CoroutineResult::Return(result) => it.is_done = self.on_outcome(call, it.began, result)?,
         }
-        (it.running, process.port) = (None, 0);
+        it.running = None;
+        process.port = 0;
         self.tally.operator_calls += 1;
         Ok(if it.is_done { u64::MAX } else { self.now + self.retry_pause(it.tries) })
     }

@@ -93,7 +93,8 @@ impl World {
             it.outcomes = Some(opened.expect("the cluster is valid"));
             wanted.extend(std::mem::take(&mut it.open).into_values());
         }
-        let (model, asks) = (&self.checks.model, it.role == Role::Asker && it.left > 0 && self.healed_at.is_none());
+        let model = &self.checks.model;
+        let asks = it.role == Role::Asker && it.left > 0 && self.healed_at.is_none();
         if asks && model.last() > model.origin {
             let orders = [BEYOND, model.last(), model.last(), it.random.u64(model.origin + 1..=model.last())];
             wanted.push((orders[it.random.usize(0..orders.len())], it.random.u8(0..3)));
@@ -108,14 +109,17 @@ impl World {
     }
 
     fn run_party(&mut self, it: &mut Party, wanted: Vec<(u64, u8)>) -> Result<ordain_types::LocalTime, Broken> {
-        let (model, role, outcomes) = (&self.checks.model, it.role, it.outcomes.as_mut().expect("it was opened"));
+        let model = &self.checks.model;
+        let role = it.role;
+        let outcomes = it.outcomes.as_mut().expect("it was opened");
         for (order, number) in wanted {
             let id = outcomes.ask(&ticket(model, role, order), PARTICIPANT, number, NO_TIMEOUT);
             it.open.insert(id.expect("the ticket names the participant"), (order, number));
         }
         outcomes.poll(Span::default()).expect("a simulated socket does not fail");
         while let Some((id, told)) = outcomes.next_outcome() {
-            let (asked, told) = (it.open.remove(&id), told.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()));
+            let asked = it.open.remove(&id);
+            let told = told.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
             let is_true = asked.is_some_and(|(order, number)| match &told {
                 Ok(text) => *text == outcome(Role::Replica, order, number),
                 Err(error) => order == BEYOND && matches!(error, OutcomeError::Lost),

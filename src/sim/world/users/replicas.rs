@@ -39,7 +39,8 @@ impl World {
         if !self.has_replicas() {
             return;
         }
-        let (mut random, span_ns) = (fastrand::Rng::with_seed(!self.schedule.seed ^ SALT), self.span_ns());
+        let mut random = fastrand::Rng::with_seed(!self.schedule.seed ^ SALT);
+        let span_ns = self.span_ns();
         let of = random.bool().then_some(NodeId::new(REPLICATED));
         let cursors = ["one", "dead", "two"].map(|name| CursorId::new(of, name).expect("the name is valid"));
         for (number, id) in cursors.into_iter().cycle().take(random.usize(3..6)).enumerate() {
@@ -56,6 +57,8 @@ impl World {
             };
             self.add_call(call, random.u64(0..if number < 2 { 4_000_000 } else { 2 * span_ns }));
         }
-        [cursors[0], cursors[2]].into_iter().for_each(|id| self.add_subscriber(id));
+        for id in [cursors[0], cursors[2]] {
+            self.add_subscriber(id);
+        }
     }
 }

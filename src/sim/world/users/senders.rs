@@ -106,7 +106,8 @@ impl World {
     /// Gives the senders the requests of the workload from this index on.
     pub(in crate::world) fn hand_out(&mut self, first: usize) {
         for at in first..self.workload.asks.len() {
-            let (client, start_ns) = (self.workload.asks[at].client, self.workload.asks[at].start_ns);
+            let client = self.workload.asks[at].client;
+            let start_ns = self.workload.asks[at].start_ns;
             if let Some(User { program: Program::Sender(sender), .. }) = self.users.all[client].as_deref_mut() {
                 let start = start_ns + if sender.has_begun { self.now } else { 0 };
                 sender.due.insert((start, at));
@@ -122,7 +123,9 @@ impl World {
     pub(in crate::world) fn forget_calls(&mut self) {
         for user in self.users.all.iter_mut().flatten() {
             if let Program::Sender(sender) = &mut user.program {
-                sender.calls.values_mut().for_each(|call| call.floor = 0);
+                for call in sender.calls.values_mut() {
+                    call.floor = 0;
+                }
             }
         }
     }
@@ -159,7 +162,8 @@ impl World {
         sender.due.extend(std::mem::take(&mut sender.calls).into_values().map(|call| (self.now, call.ask)));
         self.bind(process);
         sender.is_hasty = self.is_unlucky(4);
-        let (rng, true_ms) = (&mut self.rng, |ms| Span::millis(ms * process.speed));
+        let rng = &mut self.rng;
+        let true_ms = |ms| Span::millis(ms * process.speed);
         sender.preferred = ServerId::from_index(rng.usize(0..self.servers.len())).filter(|_| rng.u32(0..4) == 0);
         let options = Options {
             in_flight_max: [8, 64, 64, 128][rng.usize(0..4)],
@@ -190,7 +194,8 @@ impl World {
         if !self.is_unlucky(24) {
             return;
         }
-        let (server, until) = (self.rng.usize(0..self.servers.len()), self.now + self.rng.u64(0..10_000_000));
+        let server = self.rng.usize(0..self.servers.len());
+        let until = self.now + self.rng.u64(0..10_000_000);
         match (self.rng.u32(0..6), &mut sender.client) {
             (0, _) => process.away_until = until,
             (1, _) => self.network.cut(server, OUTSIDE, until),
@@ -207,7 +212,9 @@ impl World {
         if client.is_ready() && !std::mem::replace(has_begun, true) {
             let last = self.distances.last_start().max(self.now);
             *due = due.iter().map(|(start_ns, ask)| ((self.now + start_ns).min(last), *ask)).collect();
-            due.iter().for_each(|(at, _)| self.workload.note_due(*at));
+            for (at, _) in due.iter() {
+                self.workload.note_due(*at);
+            }
         }
         let mut from = (0, 0);
         while let Some(&(when, at)) = due.range(from..).next().filter(|(when, _)| *when <= self.now && *has_begun) {
@@ -219,8 +226,8 @@ impl World {
             let Some(token) = self.workload.token(tx, || process.host.run(|| client.try_retry_token())) else { break };
             let ask = &self.workload.asks[at];
             let participants: Vec<_> = ask.body.participants.iter().copied().map(NodeId::new).collect();
-            let (request, data) =
-                (Ask { tx, participants: &participants, depth: ask.depth, user: at as u64 }, &ask.body.data);
+            let request = Ask { tx, participants: &participants, depth: ask.depth, user: at as u64 };
+            let data = &ask.body.data;
             let submitted = process.host.run(|| match token {
                 Some(token) => client.try_send_with(token, &request, data),
                 None => client.try_send(&request, data),
@@ -245,7 +252,8 @@ impl World {
                     self.tally.calls += 1;
                 }
                 Err(SendError::OutOfTurn) if let Some(turn) = turn.as_mut() => {
-                    (turn.is_resumed, from) = (client.resume(), (when, at));
+                    turn.is_resumed = client.resume();
+                    from = (when, at);
                     self.tally.resumes += 1;
                 }
                 Err(SendError::Submit(SubmitError::Full | SubmitError::NoSession)) => break,
@@ -265,14 +273,15 @@ impl World {
         let Sender { client: Some(client), calls, .. } = sender else { return Ok(false) };
         let before = client.counters().machine;
         while process.host.run(|| client.drive()).expect("a simulated socket does not fail") {}
-        let (counted, port) = (client.counters().machine, process.port);
+        let counted = client.counters().machine;
+        let port = process.port;
         hold!(counted.duplicates == 0, "I20", "a client has seen two places for one request");
         self.tally.retries += counted.retries - before.retries;
         self.tally.failovers += counted.noticed - before.noticed;
         self.tally.corrected += counted.corrected - before.corrected;
         self.transmit(process, |world, message| world.note_attempt(port, calls, message))?;
-        let (results, in_flight) =
-            (std::iter::from_fn(|| client.next_sent().map(of_latest_attempt)).collect::<Vec<_>>(), client.in_flight());
+        let results = std::iter::from_fn(|| client.next_sent().map(of_latest_attempt)).collect::<Vec<_>>();
+        let in_flight = client.in_flight();
         results.iter().try_for_each(|sent| self.on_result(sender, sent))?;
         hold!(in_flight == sender.calls.len(), "I19", "{in_flight} are in flight of {:?}", sender.calls);
         let is_late = |sent: &Sent| matches!(sent.result, Err(SendError::Order(OrderError::Deadline(_))));
@@ -299,7 +308,9 @@ impl World {
         if !call.keys.contains(&key) {
             call.keys.push(key);
             let ask = &self.workload.asks[call.ask];
-            let (client, body, depth) = (ask.client, ask.body.clone(), ask.depth);
+            let client = ask.client;
+            let body = ask.body.clone();
+            let depth = ask.depth;
             let attempt = Attempt { client, port, body, depth, floor: call.floor, since: message.since };
             hold!(self.workload.attempts(&key).is_empty(), "I19", "{key:?} is used again, for {attempt:?}");
             match call.turn {

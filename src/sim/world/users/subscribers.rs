@@ -53,8 +53,8 @@ impl Subscriber {
 
 impl std::fmt::Debug for Subscriber {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Self { cursor, acknowledged, confirmed, .. }, server) =
-            (self, self.feed.as_ref().map(Subscription::server));
+        let Self { cursor, acknowledged, confirmed, .. } = self;
+        let server = self.feed.as_ref().map(Subscription::server);
         write!(f, "{cursor} at {} of server {server:?}, {confirmed} of {acknowledged} confirmed", self.seq())
     }
 }
@@ -100,12 +100,16 @@ impl World {
             let feed = process.host.run(|| process.connector.subscribe_at(it.cursor, saved));
             it.began = self.checks.model.delivered;
             it.feed = Some(feed.expect("the bookmark is its own"));
-            (it.acknowledged, it.confirmed, it.may_be_unregistered, it.server) = Default::default();
+            it.acknowledged = Default::default();
+            it.confirmed = Default::default();
+            it.may_be_unregistered = Default::default();
+            it.server = Default::default();
             return Ok(self.now);
         };
         // Only a new process is certain to have heard of its registration.
         let is_unsure = it.may_be_unregistered && self.checks.model.data.cursors.contains_key(&it.cursor);
-        let (most, mut ends) = (self.rng.usize(1..=32), self.is_unlucky(if is_unsure { 4 } else { 100 }));
+        let most = self.rng.usize(1..=32);
+        let mut ends = self.is_unlucky(if is_unsure { 4 } else { 100 });
         match process.host.run(|| feed.next_batch(most, Span::default())) {
             Ok(batch) => self.apply(process, it, &batch)?,
             Err(SubscriptionError::Gone { next, oldest }) => {
@@ -182,7 +186,8 @@ impl World {
 
     /// I15 holds at every member, not only at those that subscribers choose.
     fn read_at_any_member(&mut self, id: u32, from: u64) -> Result<(), Broken> {
-        let (at, most) = (self.rng.usize(0..self.servers.len()), self.rng.usize(1..=32));
+        let at = self.rng.usize(0..self.servers.len());
+        let most = self.rng.usize(1..=32);
         let server = &self.servers[at];
         if !server.dead && server.replica.is_member() {
             self.checks.read(at, server.replica.ledger(), id, from, most)?;

@@ -35,7 +35,8 @@ impl World {
         let identity = Identity::derive(&ClusterKey::PUBLIC, &name_of(twin.client)).expect("the name is valid");
         let ids: Vec<u8> = twin.body.participants.iter().flat_map(|id| id.to_le_bytes()).collect();
         for (retry, latest) in [(false, 300_000), (true, 40_000_000)] {
-            let (request, participants) = (RequestNo::new(key.2), Participants::new(&ids));
+            let request = RequestNo::new(key.2);
+            let participants = Participants::new(&ids);
             let request = RequestView { request, tx: twin.body.tx, depth: twin.depth, retry, participants };
             let mut bytes = [0; PAYLOAD_DEFAULT];
             let mut body = BodyWriter::new(&mut bytes[ENVELOPE_LEN..]);
@@ -45,7 +46,8 @@ impl World {
             };
             let len = fits.map(|()| body.len()).expect("a request fits a datagram");
             let len = seal_client(&mut bytes, &ClientEnvelope { session: key.1, ..envelope }, len, identity.key());
-            let (at, server) = (self.now + self.rng.u64(0..latest), self.rng.usize(0..self.servers.len()));
+            let at = self.now + self.rng.u64(0..latest);
+            let server = self.rng.usize(0..self.servers.len());
             let datagram = Datagram::of_user(Endpoint::User(twin.client, PORT).address(), bytes[..len].into(), at);
             self.enqueue(at, Event::Arrive { server, datagram });
         }
