@@ -5,7 +5,7 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 use ordain_types::LocalTime;
 
 thread_local! {
-    /// That of the coroutine which is running.
+    /// The yielder of the coroutine that is running, or null.
     static YIELDER: Cell<*const Yielder<(), LocalTime>> = const { Cell::new(std::ptr::null()) };
 }
 

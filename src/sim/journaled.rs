@@ -100,11 +100,12 @@ impl Server {
         self.roles.impose_time(&self.host, self.host.wall);
     }
 
-    pub(crate) fn receive(&mut self, now: u64, Transit { from, to, bytes }: &Transit) {
+    pub(crate) fn receive(&mut self, now: u64, datagram: &Transit) {
+        let Transit { from, to, bytes } = datagram;
         self.set_time(now);
         let is_of_peer = matches!(to, Endpoint::ForPeers(..));
-        let came = self.host.wall;
-        self.roles.receive(&mut self.host, is_of_peer, *from, came, bytes);
+        let arrived_at = self.host.wall;
+        self.roles.receive(&mut self.host, is_of_peer, *from, arrived_at, bytes);
         self.wake_at = now;
     }
 

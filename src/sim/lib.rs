@@ -656,11 +656,9 @@ pub fn run(schedule: &Schedule) -> Result<Tally, Box<Violation>> {
     runs::now_playing(schedule);
     let mut tally = play(schedule, world::World::new(schedule))?;
     if let Some(mut disasters) = world::disasters::Disasters::draw(schedule) {
-        tally.add(&disasters.play().map_err(|broken| Violation {
-            schedule: *schedule,
-            broken,
-            at_ns: disasters.now(),
-        })?);
+        let outcome = disasters.play();
+        let second_act = outcome.map_err(|broken| Violation { schedule: *schedule, broken, at_ns: disasters.now() })?;
+        tally.add(&second_act);
     }
     Ok(tally)
 }

@@ -19,9 +19,11 @@ struct Link {
     loss_ppm: u32,
     cut_until: u64,
     /// A further loss, and when it ends.
-    leak: (u32, u64),
+    leak_ppm: u32,
+    leak_until: u64,
     /// A further delay, and when it ends.
-    lag: (u64, u64),
+    lag_ns: u64,
+    lag_until: u64,
     /// When the last datagram arrives: an earlier arrival after it is a reordering.
     newest_arrival: u64,
 }
@@ -64,11 +66,17 @@ impl Network {
 
     /// Turns off the faults that are not kept.
     pub(super) fn keep_faults(&mut self, losses: bool, duplicates: bool, stragglers: bool) {
-        for link in self.links.iter_mut().flatten() {
-            link.loss_ppm *= u32::from(losses);
+        if !losses {
+            for link in self.links.iter_mut().flatten() {
+                link.loss_ppm = 0;
+            }
         }
-        self.twice_ppm *= u32::from(duplicates);
-        self.late_ppm *= u32::from(stragglers);
+        if !duplicates {
+            self.twice_ppm = 0;
+        }
+        if !stragglers {
+            self.late_ppm = 0;
+        }
     }
 
     /// The faults end: what is sent from now on arrives, once and soon.
@@ -77,9 +85,9 @@ impl Network {
         self.late_ppm = 0;
         for link in self.links.iter_mut().flatten() {
             link.loss_ppm = 0;
-            link.cut_until = Default::default();
-            link.leak = Default::default();
-            link.lag = Default::default();
+            link.cut_until = 0;
+            link.leak_until = 0;
+            link.lag_until = 0;
             link.delay_ns = link.delay_ns.min(400_000);
             // New datagrams may overtake those still in transit, so that none waits behind a straggler.
             link.newest_arrival = 0;
@@ -98,14 +106,17 @@ impl Network {
 
     /// A further share of the datagrams from `from` to `to` is lost before `until`.
     pub(super) fn leak(&mut self, from: usize, to: usize, loss_ppm: u32, until: u64) {
-        self.links[from][to].leak = (loss_ppm, until);
+        self.links[from][to].leak_ppm = loss_ppm;
+        self.links[from][to].leak_until = until;
     }
 
     /// All datagrams to and from `endpoint` take longer before `until`.
     pub(super) fn slow_down(&mut self, endpoint: usize, delay_ns: u64, until: u64) {
         for other in 0..ENDPOINTS {
-            self.links[endpoint][other].lag = (delay_ns, until);
-            self.links[other][endpoint].lag = (delay_ns, until);
+            for (from, to) in [(endpoint, other), (other, endpoint)] {
+                self.links[from][to].lag_ns = delay_ns;
+                self.links[from][to].lag_until = until;
+            }
         }
     }
 
@@ -123,7 +134,7 @@ impl Network {
         let mut arrivals = [None; 2];
         tally.duplicated += copies as u64 - 1;
         for arrival in arrivals.iter_mut().take(copies) {
-            let leaks = now < link.leak.1 && chance(rng, link.leak.0);
+            let leaks = now < link.leak_until && chance(rng, link.leak_ppm);
             if now < link.cut_until || leaks || (link.loss_ppm > 0 && chance(rng, link.loss_ppm)) {
                 tally.losses += 1;
                 continue;
@@ -133,7 +144,10 @@ impl Network {
                 // A tail that halves with every doubling of the delay.
                 delay <<= 1 + rng.u64(1..256).leading_zeros().min(63).saturating_sub(56);
             }
-            let mut at = now + link.distance_ns + delay + if now < link.lag.1 { link.lag.0 } else { 0 };
+            if now < link.lag_until {
+                delay += link.lag_ns;
+            }
+            let mut at = now + link.distance_ns + delay;
             if at < link.newest_arrival {
                 if self.faulty {
                     tally.reordered += 1;

@@ -1,4 +1,4 @@
-//! A replica's output of one step, kept for the checks .
+//! A replica's output of one step, kept for the checks.
 use std::net::SocketAddr;
 
 use ordain_protocol::ledger::Ledger;
@@ -32,6 +32,14 @@ pub(super) struct Answered {
     pub(super) record: Option<(u64, TxId, Vec<AnswerPart>)>,
 }
 
+/// What R-FRESH has made of a datagram.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Judged {
+    pub(super) verdict: Verdict,
+    pub(super) from: Sender,
+    pub(super) postmark: Postmark,
+}
+
 /// A replica's output in one step.
 #[derive(Debug, Default)]
 pub(super) struct StepOutput {
@@ -51,7 +59,7 @@ pub(super) struct StepOutput {
     /// Whether R-FRESH runs, whether a mutation overrules it, and its verdict on the last datagram.
     pub(super) checks_replays: bool,
     pub(super) takes_replays: bool,
-    pub(super) judged: Option<(Verdict, Sender, Postmark)>,
+    pub(super) judged: Option<Judged>,
     /// The records appended to the journal, and the room for more.
     pub(super) journal: Vec<u8>,
     pub(super) journal_room: usize,
@@ -152,7 +160,7 @@ impl Tap for StepOutput {
 
     fn verdict(&mut self, got: &Arrival<'_, SocketAddr>, verdict: Verdict) -> Verdict {
         let verdict = if self.takes_replays && verdict == Verdict::Stale { Verdict::Fresh } else { verdict };
-        self.judged = Some((verdict, got.from, got.postmark));
+        self.judged = Some(Judged { verdict, from: got.from, postmark: got.postmark });
         verdict
     }
 }

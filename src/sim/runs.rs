@@ -125,31 +125,31 @@ pub fn run_all(campaign: &Campaign, progress: impl Fn(u64) + Sync) -> Report {
     let threads = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let next = AtomicU64::new(0);
     let done = AtomicU64::new(0);
-    let sum = Mutex::new((Tally::default(), recovery_times()));
-    let worst: Mutex<Option<(u64, Box<Violation>)>> = Mutex::new(None);
+    let report = Mutex::new(Report { tally: Tally::default(), recovery_ns: recovery_times(), violation: None });
+    let earliest: Mutex<Option<(u64, Box<Violation>)>> = Mutex::new(None);
     let first_bad = AtomicU64::new(u64::MAX);
     let work = || {
         let mut tally = Tally::default();
         let mut recovery = recovery_times();
         loop {
             // Relaxed: this only hands out indices, and orders no other memory.
-            let at = next.fetch_add(1, Ordering::Relaxed);
+            let index = next.fetch_add(1, Ordering::Relaxed);
             // Relaxed: a stale value only causes unnecessary schedules to run.
-            if at >= campaign.schedules || at > first_bad.load(Ordering::Relaxed) {
+            if index >= campaign.schedules || index > first_bad.load(Ordering::Relaxed) {
                 break;
             }
             let guard = ReplayOnPanic;
-            match run(&campaign.schedule(at)) {
+            match run(&campaign.schedule(index)) {
                 Ok(more) => {
                     tally.add(&more);
                     recovery.saturating_record(more.recovery_ns);
                 }
                 Err(violation) => {
                     // Relaxed, as above; the violation itself goes through the lock.
-                    first_bad.fetch_min(at, Ordering::Relaxed);
-                    let mut worst = worst.lock().unwrap_or_else(PoisonError::into_inner);
-                    if worst.as_ref().is_none_or(|(other, _)| at < *other) {
-                        *worst = Some((at, violation));
+                    first_bad.fetch_min(index, Ordering::Relaxed);
+                    let mut earliest = earliest.lock().unwrap_or_else(PoisonError::into_inner);
+                    if earliest.as_ref().is_none_or(|(other, _)| index < *other) {
+                        *earliest = Some((index, violation));
                     }
                 }
             }
@@ -157,9 +157,9 @@ pub fn run_all(campaign: &Campaign, progress: impl Fn(u64) + Sync) -> Report {
             // Relaxed: the count is only displayed.
             progress(done.fetch_add(1, Ordering::Relaxed) + 1);
         }
-        let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
-        sum.0.add(&tally);
-        sum.1.add(recovery).expect("histograms of the same bounds add up");
+        let mut report = report.lock().unwrap_or_else(PoisonError::into_inner);
+        report.tally.add(&tally);
+        report.recovery_ns.add(recovery).expect("histograms of the same bounds add up");
     };
     std::thread::scope(|scope| {
         for _ in 1..threads {
@@ -167,7 +167,6 @@ pub fn run_all(campaign: &Campaign, progress: impl Fn(u64) + Sync) -> Report {
         }
         work();
     });
-    let violation = worst.into_inner().unwrap_or_else(PoisonError::into_inner).map(|(_, violation)| violation);
-    let (tally, recovery_ns) = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
-    Report { tally, recovery_ns, violation }
+    let violation = earliest.into_inner().unwrap_or_else(PoisonError::into_inner).map(|(_, violation)| violation);
+    Report { violation, ..report.into_inner().unwrap_or_else(PoisonError::into_inner) }
 }

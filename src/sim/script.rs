@@ -84,10 +84,19 @@ impl Disk {
         let mut rest = &self.bytes[from..];
         std::iter::from_fn(move || {
             let at = self.bytes.len() - rest.len();
-            let record;
-            (record, rest) = Record::split(rest)?;
+            let (record, after) = Record::split(rest)?;
+            rest = after;
             Some((at, record))
         })
+    }
+
+    /// Passes the records from this position on to `visit`, until that returns false.
+    pub(super) fn read(&self, from: usize, visit: &mut dyn FnMut(Record<'_>) -> bool) {
+        for (_, record) in self.records(from) {
+            if !visit(record) {
+                return;
+            }
+        }
     }
 
     pub(super) fn count(&self, kind: Kind) -> usize {
@@ -217,8 +226,10 @@ pub(super) struct Sim {
     pub(super) slice: Option<u32>,
     /// The share of participant ids for servers that start from now on.
     pub(super) id_share: IdShare,
-    /// How many requests new processes may have in flight, and their bytes for frames.
-    pub(super) capacity: (usize, usize),
+    /// How many requests new processes may have in flight.
+    pub(super) inflight: usize,
+    /// Their memory for frames.
+    pub(super) frame_bytes: usize,
     /// Whether new processes have flow control.
     pub(super) has_flow: bool,
     /// The order number that requests name from now on (R-ONCE).
@@ -288,7 +299,8 @@ impl Sim {
             is_building: false,
             slice: None,
             id_share: IdShare::ALL,
-            capacity: (16, 60_000),
+            inflight: 16,
+            frame_bytes: 60_000,
             has_flow: false,
             since: None,
             data: Vec::new(),
@@ -337,12 +349,11 @@ impl Sim {
 
     pub(super) fn form(mut self) -> Self {
         let servers = self.replicas.len();
-        let sim = &mut self;
         for server in 0..servers {
-            sim.turn(server);
+            self.turn(server);
         }
-        sim.pass_all();
-        assert!(sim.replicas.iter().all(Replica::is_member), "bootstrap succeeds without loss");
+        self.pass_all();
+        assert!(self.replicas.iter().all(Replica::is_member), "bootstrap succeeds without loss");
         self
     }
 
@@ -350,10 +361,10 @@ impl Sim {
         self.lives += 1;
         let mut settings = self.file.and_then(|limits| Few::from_slice(&limits.words())).unwrap_or_default();
         let mut differ = [Differs::Never; SETTINGS_MAX];
-        for at in 0..settings.len() {
-            differ[at] = Differs::Limit(at);
+        for (index, differs) in differ[..settings.len()].iter_mut().enumerate() {
+            *differs = Differs::Limit(index);
         }
-        for value in self.shared_setting {
+        if let Some(value) = self.shared_setting {
             settings.push(value).unwrap();
         }
         let mut replica = Replica::new(Settings {
@@ -371,8 +382,8 @@ impl Sim {
             eps: Span::default(),
             max_ahead: Span::millis(2),
             min_gap: Span::millis(50),
-            inflight: self.capacity.0,
-            frames: self.capacity.1,
+            inflight: self.inflight,
+            frames: self.frame_bytes,
             limits: self.file.unwrap_or(LIMITS),
             id_share: self.id_share,
             participant_ttl: None,
@@ -383,7 +394,7 @@ impl Sim {
             remembered: self.remembered,
             plant: self.removed.map_or(Mutation::NONE, Mutation::new),
         });
-        for limits in self.data_limits {
+        if let Some(limits) = self.data_limits {
             replica.reserve_data(limits);
         }
         replica.set_journal(self.journal);
@@ -489,7 +500,9 @@ impl Sim {
     /// A request whose principal lacks the right.
     pub(super) fn ask_without_right(&mut self, server: usize, tx: TxId, request: u64) {
         let new = Submission::new(Self::request(tx, request), None, &[]);
-        self.with(server, |replica, _, output| _ = replica.forbid(&new, 0, output));
+        self.with(server, |replica, _, output| {
+            replica.forbid(&new, 0, output);
+        });
     }
 
     fn request(tx: TxId, number: u64) -> Request<'static> {
@@ -534,7 +547,7 @@ impl Sim {
     pub(super) fn pass(&mut self, from: usize, to: usize) {
         let datagrams = self.take(from, to);
         assert!(!datagrams.is_empty(), "nothing is queued from server {} to {}", from + 1, to + 1);
-        for datagram in datagrams.iter() {
+        for datagram in &datagrams {
             self.deliver(datagram);
         }
     }
@@ -578,6 +591,17 @@ impl Sim {
             }
             self.pass_if(&arrives);
         }
+    }
+
+    /// Settles until all servers say that one may be stopped. Returns whether they do so within these rounds.
+    pub(super) fn settle_until_whole(&mut self, rounds: usize) -> bool {
+        for _ in 0..rounds {
+            self.settle();
+            if self.replicas.iter().all(Replica::is_safe_to_stop) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Sets D on all servers, so that silent servers are suspected from now on.
@@ -652,7 +676,7 @@ impl Sim {
     pub(super) fn recovered(&mut self, server: usize, disk: &Disk) -> Result<Replica<u32>, RecoveryError> {
         let mut replica = self.process(server, self.replicas.len());
         if let Some(from) = disk.checkpoint() {
-            let read = |visit: &mut dyn FnMut(Record<'_>) -> bool| _ = disk.records(from).all(|(_, it)| visit(it));
+            let read = |visit: &mut dyn FnMut(Record<'_>) -> bool| disk.read(from, visit);
             let found = replica.recover(LocalTime::new(self.local), read, |_| !self.is_short)?;
             assert_eq!((found.last_order, found.is_heir), (replica.ledger().last_order(), replica.is_heir()));
         }

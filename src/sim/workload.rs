@@ -100,8 +100,11 @@ impl Workload {
         let participants = [3, 8, 40][rng.usize(0..3)];
         let most = [1, 3, 3, 12][rng.usize(0..4)].min(participants);
         for at in self.asks.len()..self.asks.len() + count {
-            let mut body = Body { tx: tx(rng, at), participants: some(rng, participants, most), data: Rc::default() };
-            if let Some(other) = rng.choice(&self.asks).filter(|_| super::net::chance(rng, self.odd_ppm)) {
+            let mut body =
+                Body { tx: tx(rng, at), participants: draw_participants(rng, participants, most), data: Rc::default() };
+            if let Some(other) = rng.choice(&self.asks)
+                && super::net::chance(rng, self.odd_ppm)
+            {
                 body.tx = other.body.tx;
                 if rng.u32(0..3) == 0 {
                     body.participants.clone_from(&other.body.participants);
@@ -111,8 +114,8 @@ impl Workload {
             let depth = u8::try_from(rng.usize(0..=HISTORY_MAX)).unwrap_or(0);
             self.asks.push(Ask { client, body, depth, start_ns: rng.u64(0..span_ns), tries: 0, is_done: false });
         }
-        self.open = self.open + count;
-        self.unsent = self.unsent + count;
+        self.open += count;
+        self.unsent += count;
     }
 
     /// Lets one or two clients submit many similar requests at the moment of an earlier one. A few repeat a transaction.
@@ -130,15 +133,17 @@ impl Workload {
             let mut id = tx(rng, at).bytes();
             id[8] |= 1;
             let data = data[..rng.usize(longest.min(1)..=longest)].into();
-            let mut body = Body { tx: TxId::new(id), participants: some(rng, 12, 4), data };
-            if let Some(other) = rng.choice(&self.asks).filter(|_| super::net::chance(rng, self.odd_ppm)) {
+            let mut body = Body { tx: TxId::new(id), participants: draw_participants(rng, 12, 4), data };
+            if let Some(other) = rng.choice(&self.asks)
+                && super::net::chance(rng, self.odd_ppm)
+            {
                 body = if rng.bool() { other.body.clone() } else { Body { tx: other.body.tx, ..body } };
             }
             let client = (client + at % clients) % self.clients;
             self.asks.push(Ask { client, body, depth, start_ns, tries: 0, is_done: false });
         }
-        self.open = self.open + count;
-        self.unsent = self.unsent + count;
+        self.open += count;
+        self.unsent += count;
     }
 
     /// Lets any clients repeat the earliest transactions that have a saved token, at times within `late_ns`.
@@ -177,7 +182,9 @@ impl Workload {
             if rng.bool() && !ask.body.participants.contains(&id) {
                 ask.body.participants[0] = id;
             }
-            if let Some(other) = rng.choice(earlier.iter()).filter(|_| rng.u32(0..12) == 0) {
+            if let Some(other) = rng.choice(earlier.iter())
+                && rng.u32(0..12) == 0
+            {
                 ask.body = other.body.clone();
                 data = other.body.data.to_vec();
                 match (rng.u32(0..3), rng.choice(data.iter_mut())) {
@@ -209,7 +216,7 @@ impl Workload {
 
     /// A request has got the time at which it is due.
     pub(super) fn note_due(&mut self, at: u64) {
-        self.unsent = self.unsent - 1;
+        self.unsent -= 1;
         self.last_due = self.last_due.max(at);
     }
 
@@ -218,8 +225,12 @@ impl Workload {
         let tx = self.asks[at].body.tx;
         let kept = Token::Kept(port, at);
         self.asks[at].tries += 1;
-
-        if !has_token && *self.tokens.entry(tx).or_insert(kept) != kept {
+        if has_token {
+            return;
+        }
+        // Without a saved token, only a repeat of the same request through the same client is idempotent.
+        let first = *self.tokens.entry(tx).or_insert(kept);
+        if first != kept {
             self.lose_token(tx);
         }
     }
@@ -245,11 +256,10 @@ impl Workload {
     }
 
     /// Whether the session has sent a request that pushes this one out of its window.
-    pub(super) fn is_overtaken(&self, &(principal, session, request): &Key) -> bool {
-        self.attempts
-            .range((principal, session, request + WINDOW as u64)..=(principal, session, u64::MAX))
-            .next()
-            .is_some()
+    pub(super) fn is_overtaken(&self, key: &Key) -> bool {
+        let first = Key { request: key.request + WINDOW as u64, ..*key };
+        let last = Key { request: u64::MAX, ..*key };
+        self.attempts.range(first..=last).next().is_some()
     }
 
     /// A request has its final result.
@@ -270,7 +280,7 @@ fn tx(rng: &mut fastrand::Rng, at: usize) -> TxId {
 }
 
 /// Some distinct participants out of `space`, at most `most`.
-fn some(rng: &mut fastrand::Rng, space: usize, most: usize) -> Vec<u32> {
+fn draw_participants(rng: &mut fastrand::Rng, space: usize, most: usize) -> Vec<u32> {
     let mut ids: Vec<u32> = (0..space).filter_map(|id| u32::try_from(id).ok()).collect();
     rng.shuffle(&mut ids);
     ids.truncate(rng.usize(1..=most));

@@ -133,7 +133,7 @@ const CORRECTED_MIN: u64 = 100;
 const SCHEDULES_SIGNIFICANT: u64 = 1_000;
 
 /// A message if the run had too few of the events that it is meant to test.
-fn lacks(campaign: &Campaign, tally: &Tally) -> Option<String> {
+fn too_rare(campaign: &Campaign, tally: &Tally) -> Option<String> {
     // A single server has no host to spare, and a replay of one schedule is no campaign.
     if campaign.faults == sim::Faults::Production && campaign.servers != Some(1) && campaign.schedules > 1 {
         return sim::too_rare(tally);
@@ -142,7 +142,7 @@ fn lacks(campaign: &Campaign, tally: &Tally) -> Option<String> {
         return None;
     }
     let share = campaign.schedules.min(SCHEDULES_FULL);
-    let least = |of: u64| of * share / SCHEDULES_FULL;
+    let least = |in_full_run: u64| in_full_run * share / SCHEDULES_FULL;
     let provisional = least(PROVISIONAL_MIN);
     let corrected = least(CORRECTED_MIN);
     (tally.provisional < provisional || tally.corrected < corrected).then(|| {
@@ -210,12 +210,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::notes(format_args!("ordain: {violation}"));
         return Ok(Status::No.into());
     }
-    if let Some(lacking) = lacks(&campaign, &report.tally) {
+    if let Some(shortfall) = too_rare(&campaign, &report.tally) {
         if campaign.schedules >= SCHEDULES_SIGNIFICANT {
-            return Err(Error::no(lacking));
+            return Err(Error::no(shortfall));
         }
         out::note(format_args!(
-            "ordain: warning: {lacking}; below {SCHEDULES_SIGNIFICANT} schedules that may be chance"
+            "ordain: warning: {shortfall}; below {SCHEDULES_SIGNIFICANT} schedules that may be chance"
         ));
     }
     Ok(Status::Done.into())
@@ -237,7 +237,8 @@ fn report_assertions(as_json: bool, replay: fn(&sim::Schedule) -> String) {
             let tally = Tally { schedules: 1, ..Tally::default() };
             let report = Report { tally, recovery_ns: sim::recovery_times(), violation: None };
             let seed = sim::playing().map_or(0, |schedule| schedule.seed);
-            let _nowhere_to_report = out::line(json(&Summary { violations: 1, ..summary(&report, seed, 0) }));
+            // If stdout is closed, the notes below and the exit status still tell.
+            out::line(json(&Summary { violations: 1, ..summary(&report, seed, 0) })).ok();
         }
         out::notes(format_args!("ordain: an assertion of a replica failed: {panic}"));
         if let Some(schedule) = sim::playing() {

@@ -14,7 +14,9 @@ impl Stamped {
     /// I14: an entry holds a request or a change that some client has sent, unaltered.
     pub(super) fn check_origin(&self, workload: &Workload) -> Result<(), Broken> {
         let Self { key, body, .. } = self;
-        if let Some(change) = change_of(key, body).filter(|_| is_command(key)) {
+        if is_command(key)
+            && let Some(change) = change_of(key, body)
+        {
             hold!(workload.changes.contains(&change), "I14", "no client has sent {change:?}");
         }
         let is_sent = body.participants.is_empty() || workload.sent(key, body).is_some();
@@ -48,13 +50,14 @@ impl Checks {
 
     /// I15: a server has the limits and the backlogs of the reference ledger, and all in them can be read.
     pub(super) fn backlogs(&self, server: usize, ledger: &Ledger) -> Result<(), Broken> {
-        let (Some(data), id) = (self.data_at(ledger), server + 1) else { return Ok(()) };
+        let Some(data) = self.data_at(ledger) else { return Ok(()) };
+        let id = server + 1;
         let limits = ledger.data_limits().map(|limits| [limits.retain_data as u64, limits.backlog as u64]);
         hold!(limits == data.limits, "I15", "server {id} has the limits {limits:?}, not {:?}", data.limits);
-        for (of, registered) in &data.registered {
+        for (owner, registered) in &data.registered {
             let mut next = registered.start + 1;
             while next <= registered.last {
-                next = match of {
+                next = match owner {
                     Some(participant) => self.read(server, ledger, *participant, next, usize::MAX)?.0.next,
                     None => self.read_order(server, ledger, next)?,
                 };
@@ -72,22 +75,23 @@ impl Checks {
     }
 
     /// I31: no cursor needs a number that a server has skipped. A snapshot may leave out what is freed further on.
-    fn may_skip(&self, server: usize, ledger: &Ledger, of: Option<u32>, seq: u64) -> Result<(), Broken> {
-        let added_at = |data: &Data| data.registered.get(&of).map(|it| it.added_at);
+    fn may_skip(&self, server: usize, ledger: &Ledger, owner: Option<u32>, seq: u64) -> Result<(), Broken> {
+        let added_at = |data: &Data| data.registered.get(&owner).map(|it| it.added_at);
         let latest = &self.model.data;
         let is_kept = self.data_at(ledger).and_then(added_at) == added_at(latest)
-            && latest.registered.get(&of).is_some_and(|it| seq > it.start);
-        hold!(!is_kept, "I31", "server {} has not kept number {seq} of {of:?} for {:?}", server + 1, latest.cursors);
+            && latest.registered.get(&owner).is_some_and(|it| seq > it.start);
+        hold!(!is_kept, "I31", "server {} has not kept number {seq} of {owner:?} for {:?}", server + 1, latest.cursors);
         Ok(())
     }
 
-    /// Reads a page of the whole order, which has that number. Returns the next.
+    /// Reads a page of the whole order from number `from`, which must exist. Returns the number after the page.
     fn read_order(&self, server: usize, ledger: &Ledger, from: u64) -> Result<u64, Broken> {
-        let mut orders = Vec::new();
+        let mut checked = Vec::new();
         let page = ledger.read(Lookup::Order(OrderNo::new(from)), usize::MAX, |bytes| {
-            (orders.push(self.transaction(bytes)), true).1
+            checked.push(self.transaction(bytes));
+            true
         });
-        let orders = orders.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let orders = checked.into_iter().collect::<Result<Vec<_>, _>>()?;
         let is_next = page.next > from && orders.iter().copied().eq(page.from..page.next);
         hold!(is_next, "I31", "server {} reads the order from {from} as {page:?}, with {orders:?}", server + 1);
         if page.from > from {
@@ -118,6 +122,7 @@ impl Checks {
         checked.map_err(|broken| Broken { rule: "I15", what: format!("{}: {}", reads(), broken.what) })?;
         let registered = self.data_at(ledger).and_then(|data| data.registered.get(&Some(id)));
         let all = self.model.sequence(id, ledger.last_order().get());
+        // A participant that was forgotten has begun its sequence again, so only the end of `all` counts.
         let sequence = registered.map_or(all, |it| &all[all.len() - index(it.last + 1)..]);
         let rest = sequence.get(index(page.from)..).unwrap_or_default();
         let is_next = orders == rest[..rest.len().min(most).min(PAGE_RECORDS_MAX)];
@@ -138,10 +143,11 @@ impl Checks {
         let Ok(Some((read, []))) = TransactionView::split(bytes) else {
             return Err(Broken { rule: "I15", what: format!("{} bytes are no transaction", bytes.len()) });
         };
-        self.is_recorded(&read).map(|()| read.order.get())
+        self.is_recorded(&read)?;
+        Ok(read.order.get())
     }
 
-    /// The same for one that is parsed.
+    /// Checks a parsed transaction against the reference ledger.
     pub(crate) fn is_recorded(&self, read: &TransactionView<'_>) -> Result<(), Broken> {
         let parts: Vec<_> = read.parts().map(|(id, seq)| (id.get(), seq.get())).collect();
         self.record(read.order.get(), read.ts.get(), read.tx, &parts)?;

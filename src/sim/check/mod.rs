@@ -5,19 +5,19 @@
 //! originals, new deliveries with one list shared by all servers, and new answers with a reference ledger.
 //! **Invariants**: the reference data comes from the authors' replicas, never from what a receiver says about other
 //! servers.
-//! **Limits**: one instance at a time. **Not here**: checking datagrams (`sent`) and answers to clients (`replies`),
-//! data and backlogs (`data`), what users are told (`told`), the reference ledger (`model`).
+//! **Limits**: one instance at a time. **Not here**: checking frames (`frames`), datagrams (`sent`) and answers to
+//! clients (`replies`), data and backlogs (`data`), what users are told (`told`), the reference ledger (`model`).
 use std::collections::BTreeMap;
 
 use ordain_protocol::configuration::Configuration;
 use ordain_protocol::ledger::Limits;
 use ordain_protocol::replica::{Event, Replica, SnapshotReason};
 use ordain_server::order::Waiter;
-use ordain_types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, TxId};
-use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
+use ordain_types::{Epoch, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, StreamId, TxId};
+use ordain_wire::frame::Since;
 
 use self::provisional::Given;
-use super::model::data::{Data, is_command, placed_by};
+use super::model::data::{Data, placed_by};
 use super::model::{Body, Expected, Key, Model};
 use super::outbox::StepOutput;
 use super::workload::Workload;
@@ -42,6 +42,7 @@ macro_rules! hold {
 pub(super) use hold;
 
 mod data;
+mod frames;
 pub(crate) mod idempotency;
 pub(crate) mod in_order;
 mod paxos;
@@ -218,7 +219,8 @@ impl Checks {
 
     /// Records that the process of this server died. Its acknowledgements stay valid.
     pub(super) fn died(&mut self, server: usize) {
-        self.ended.push(std::mem::take(&mut self.views[server]).inc);
+        self.ended.push(self.views[server].inc);
+        self.views[server] = View::default();
     }
 
     /// Whether a process of this server has installed a configuration and is alive.
@@ -238,6 +240,7 @@ impl Checks {
                 server + 1,
                 self.configuration
             );
+            // The new instance has an order of its own, so the reference data begins anew.
             let inc = self.views[server].inc;
             let origin = self.model.origin;
             *self = Self { instances: self.instances, ..Self::new(self.limits) };
@@ -261,21 +264,21 @@ impl Checks {
         }
         self.entered.insert(configuration.epoch, *configuration);
         self.votes.new.push(configuration.epoch);
-        for of in configuration.rows() {
-            let at = self.row(of.stream);
+        for configured in configuration.rows() {
+            let at = self.row(configured.stream);
             let row = &mut self.rows[at];
             let placed = row.placed_frame();
             hold!(
-                of.base.get() >= placed,
+                configured.base.get() >= placed,
                 "I5",
                 "epoch {} has base {} for {}, of which frame {placed} is delivered",
                 configuration.epoch,
-                of.base,
-                of.stream
+                configured.base,
+                configured.stream
             );
-            if !of.open {
-                hold!(row.cut.is_none(), "I1", "{} is closed twice", of.stream);
-                row.cut = Some(of.base.get());
+            if !configured.open {
+                hold!(row.cut.is_none(), "I1", "{} is closed twice", configured.stream);
+                row.cut = Some(configured.base.get());
             }
         }
         Ok(())
@@ -334,7 +337,8 @@ impl Checks {
             return Ok(());
         };
         let installed = replica.counters().catch_ups + replica.counters().snapshots_taken;
-        let has_jumped = std::mem::replace(&mut self.views[server].installed, installed) != installed;
+        let has_jumped = self.views[server].installed != installed;
+        self.views[server].installed = installed;
         if has_jumped {
             self.views[server].whole = false;
             self.release(server);
@@ -344,6 +348,7 @@ impl Checks {
         if !replica.is_member() && !self.views[server].is_heir {
             return self.learner(server, replica, output, workload);
         }
+        // An heir begins in the epoch of its journal. Any other process may have passed several epochs in one step.
         let recovered = if self.views[server].is_heir { configuration.epoch.get() } else { 0 };
         let first = self.views[server].epoch.map_or(recovered, |epoch| epoch.get() + 1);
         for epoch in first..=configuration.epoch.get() {
@@ -416,20 +421,7 @@ impl Checks {
         let Some(configuration) = replica.configuration() else { return Ok(()) };
         let has_changed = !self.views[server].whole || !output.merged.is_empty();
         if !self.views[server].whole {
-            let reported = output.merged.len() as u64;
-            let restored = replica.ledger().delivered() - reported;
-            let last = self.order.get(index(restored)).map_or(0, |at| at.last);
-            let view = &mut self.views[server];
-            hold!(restored >= view.delivered as u64, "I6", "server {} goes back to entry {restored}", server + 1);
-            view.whole = true;
-            // Its last record and hash are compared below.
-            view.delivered = usize::try_from(restored).unwrap_or(usize::MAX);
-            view.last = last.saturating_sub(1);
-            let mut retained = (replica.ledger().retained_from().get()..last).map(OrderNo::new);
-            retained.try_for_each(|order| self.retained(replica, order))?;
-            if self.views[server].installed > 0 {
-                self.model.tally.runs_split_by_snapshots += u64::from(self.is_within_run(server));
-            }
+            self.continue_from_snapshot(server, replica, output)?;
         }
         for (stream, ts) in &output.merged {
             self.delivery(server, *stream, ts.get(), configuration, workload)?;
@@ -446,173 +438,26 @@ impl Checks {
         Ok(())
     }
 
-    /// I2 and I8 at the author: a new frame's timestamps are above all earlier ones in its stream, above every promise
-    /// and, while the stream is open, above everything delivered anywhere.
-    pub(crate) fn own_frames(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
-        let clock = replica.hlc().get();
-        hold!(clock >= self.views[server].clock, "hlc", "of server {} fell to {clock}", server + 1);
-        self.views[server].clock = clock;
-        for stream in replica.streams().iter().filter(|stream| stream.id.server.index() == server) {
-            let at = self.row(stream.id);
-            let row = &mut self.rows[at];
-            // Frames of an earlier incarnation were checked when it made them.
-            while (row.frames.len() as u64) < stream.store.len().get() {
-                let s = FrameNo::new(row.frames.len() as u64 + 1);
-                let frame = stream.store.bytes(s).and_then(|bytes| FrameView::parse(bytes).ok());
-                let Some(frame) = frame else {
-                    return Err(Broken { rule: "I2", what: format!("own frame {s} of {} cannot be read", stream.id) });
-                };
-                let named = frame.stream() == stream.id && frame.number() == s;
-                hold!(named, "I2", "frame {s} of {} names another", stream.id);
-                let first = frame.first_ts().get();
-                hold!(
-                    first > row.promised,
-                    "I8",
-                    "frame {s} of {} begins at {first}, though {} was promised",
-                    stream.id,
-                    row.promised
-                );
-                let mut offset = FRAME_HEAD_LEN;
-                while let Some((entry, next)) = EntryView::at(frame.bytes(), offset) {
-                    let data = EntryView::data_at(frame.bytes(), offset);
-                    let is_in_tail = ordain_wire::frame::head_of(frame.bytes(), offset).1 > 0;
-                    let since = Since::at(frame.bytes(), std::mem::replace(&mut offset, next));
-                    let ts = entry.ts.get();
-                    let before = row.entries.last().map_or(0, |entry| entry.ts);
-                    hold!(ts > before, "I2", "stream {}: {ts} after {before}", stream.id);
-                    let placed = self.order.last().map(|last| (last.ts, last.server));
-                    hold!(
-                        row.cut.is_some() || placed < Some((ts, server)),
-                        "I6",
-                        "server {} stamps {ts}, delivered is {placed:?}",
-                        server + 1
-                    );
-                    let participants = entry.participants.bytes().as_chunks::<4>().0;
-                    let key = (entry.principal.get(), entry.session, entry.request.get());
-                    self.has_stamped_data |= !data.is_empty() || is_command(&key);
-                    row.entries.push(Stamped {
-                        leaves: ordain_wire::frame::id_share(frame.bytes()).byte(),
-                        since,
-                        is_in_tail,
-                        ts,
-                        frame: s.get(),
-                        key,
-                        body: Body {
-                            tx: entry.tx,
-                            participants: participants.iter().map(|id| u32::from_le_bytes(*id)).collect(),
-                            data: data.into(),
-                        },
-                    });
-                }
-                row.frames.push(Frame { bytes: frame.bytes().into(), first_ts: first });
-                // Its author has held it, even if the same step has cut it off.
-                self.ever[server][at] = self.ever[server][at].max(s.get());
-            }
-        }
-        Ok(())
-    }
-
-    /// I2 at receivers: they hold exactly the author's frames, without a gap, and have truncated only delivered frames.
-    fn frames_held(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
-        for stream in replica.streams() {
-            let at = self.row(stream.id);
-            let row = &self.rows[at];
-            let view = &mut self.views[server];
-            let before = view.lens[at];
-            let len = stream.len().get();
-            let closed = stream.fin().is_some();
-            hold!(
-                len >= before || closed,
-                "I2",
-                "server {} held {before} frames of {}, now {len}",
-                server + 1,
-                stream.id
-            );
-            hold!(len <= row.frames.len() as u64, "I2", "server {} holds {len} frames of {}", server + 1, stream.id);
-            view.lens[at] = len;
-            if replica.is_member_or_heir() {
-                self.ever[server][at] = self.ever[server][at].max(len);
-            }
-            for s in before + 1..=len {
-                if let Some(bytes) = stream.store.bytes(FrameNo::new(s)) {
-                    let made = &row.frames[index(s)].bytes;
-                    hold!(*bytes == **made, "I2", "frame {s} of {} differs at server {}", stream.id, server + 1);
-                }
-            }
-            let dropped = stream.store.first().get() - 1;
-            hold!(
-                dropped < stream.head_frame().get(),
-                "R-DISCARD",
-                "server {} dropped {dropped} frames of {}; next is {}",
-                server + 1,
-                stream.id,
-                stream.head_frame()
-            );
-            if let (Some(fin), Some(cut)) = (stream.fin(), row.cut) {
-                hold!(fin.get() == cut, "I1", "server {} ends {} at {fin}, not {cut}", server + 1, stream.id);
-            }
-        }
-        Ok(())
-    }
-
-    /// I3: a server that has installed a configuration holds, or held, all its bases.
-    fn bases_held(&mut self, server: usize, configuration: &Configuration) -> Result<(), Broken> {
-        for of in configuration.rows() {
-            let at = self.row(of.stream);
-            let held = self.views[server].lens[at];
-            hold!(
-                held >= of.base.get(),
-                "I3",
-                "server {} is in epoch {} with {held} frames of {}, whose base is {}",
-                server + 1,
-                configuration.epoch,
-                of.stream,
-                of.base
-            );
-        }
-        Ok(())
-    }
-
-    /// R-TAKE: the promise that a server holds for a stream is below the first frame it lacks.
-    fn promises_held(&self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
-        for stream in replica.streams().iter().filter(|stream| stream.fin().is_none()) {
-            let row = self.rows.iter().rfind(|row| row.id == stream.id);
-            let next = usize::try_from(stream.len().get()).ok();
-            let next = row.zip(next).and_then(|(row, next)| row.frames.get(next));
-            hold!(
-                next.is_none_or(|next| next.first_ts > stream.promise().get()),
-                "R-TAKE",
-                "server {} holds {} frames of {} and a promise of {}; the next frame begins at {:?}",
-                server + 1,
-                stream.len(),
-                stream.id,
-                stream.promise(),
-                next.map(|next| next.first_ts)
-            );
-        }
-        Ok(())
-    }
-
-    /// I9: no acknowledgement is counted that its author did not make in this configuration.
-    fn acknowledgements(
+    /// Moves a process's view to where its ledger stood before this step's deliveries, and checks what it retains.
+    fn continue_from_snapshot(
         &mut self,
         server: usize,
         replica: &Replica<Waiter>,
-        configuration: &Configuration,
+        output: &StepOutput,
     ) -> Result<(), Broken> {
-        let Some(acks) = replica.acks() else { return Ok(()) };
-        for id in (0..configuration.servers()).filter_map(ServerId::from_index) {
-            for (counted, of) in acks.of(id).iter().zip(configuration.rows()) {
-                let at = self.row(of.stream);
-                let held = self.ever[id.index()][at];
-                hold!(
-                    counted.get() <= held,
-                    "I9",
-                    "server {} counts {counted} frames of {} for server {id}, which held {held}",
-                    server + 1,
-                    of.stream
-                );
-            }
+        let restored = replica.ledger().delivered() - output.merged.len() as u64;
+        let last = self.order.get(index(restored)).map_or(0, |placed| placed.last);
+        let view = &mut self.views[server];
+        hold!(restored >= view.delivered as u64, "I6", "server {} goes back to entry {restored}", server + 1);
+        view.whole = true;
+        view.delivered = usize::try_from(restored).unwrap_or(usize::MAX);
+        // The last record is left to `ledger`, which also compares its hash.
+        view.last = last.saturating_sub(1);
+        for order in replica.ledger().retained_from().get()..last {
+            self.retained(replica, OrderNo::new(order))?;
+        }
+        if self.views[server].installed > 0 && self.is_within_run(server) {
+            self.model.tally.runs_split_by_snapshots += 1;
         }
         Ok(())
     }
@@ -638,7 +483,8 @@ impl Checks {
                 server + 1
             );
         } else {
-            self.extend_order(server, row, ts, configuration, workload)?;
+            self.check_deliverable(server, row, ts, configuration)?;
+            self.extend_order(row, workload)?;
         }
         self.views[server].delivered += 1;
         let Placed { row, server: owner, ts, entry, .. } = self.order[at];
@@ -650,43 +496,43 @@ impl Checks {
         Ok(())
     }
 
-    /// Extends the common order with an entry that this server is the first to deliver.
-    fn extend_order(
+    /// Checks an entry that this server is the first to deliver. It must be the smallest that is stamped anywhere,
+    /// every other stream must have promised past it, and a majority must have held it.
+    fn check_deliverable(
         &mut self,
         server: usize,
         row: usize,
         ts: u64,
         configuration: &Configuration,
-        workload: &Workload,
     ) -> Result<(), Broken> {
         let next = |row: &Row| row.next().map(|entry| (entry.ts, row.id.server.index()));
         let smallest = self.rows.iter().filter_map(next).min();
-        let of = next(&self.rows[row]);
+        let head = next(&self.rows[row]);
         let stream = self.rows[row].id;
         hold!(
-            of.is_some_and(|of| of.0 == ts),
+            head.is_some_and(|(head_ts, _)| head_ts == ts),
             "I6",
-            "server {} delivers {ts} of {stream}; next in that is {of:?}",
+            "server {} delivers {ts} of {stream}; next in that is {head:?}",
             server + 1
         );
         hold!(
-            of == smallest,
+            head == smallest,
             "I6",
-            "server {} delivers {of:?} of {stream} before {smallest:?}, which is stamped and smaller",
+            "server {} delivers {head:?} of {stream} before {smallest:?}, which is stamped and smaller",
             server + 1
         );
         let owner = stream.server.index();
         let before = self.order.last().map(|last| (last.ts, last.server));
         hold!(before < Some((ts, owner)), "I6", "server {} delivers {ts} of {stream} after {before:?}", server + 1);
-        for of in configuration.rows().iter().filter(|of| of.open && of.stream.server.index() != server) {
-            let other = self.row(of.stream);
-            let promised = self.rows[other].promised.max(of.ts0.get());
+        for peer in configuration.rows().iter().filter(|peer| peer.open && peer.stream.server.index() != server) {
+            let other = self.row(peer.stream);
+            let promised = self.rows[other].promised.max(peer.ts0.get());
             hold!(
                 promised >= ts,
                 "R-DELIVER",
                 "server {} delivers {ts}; {} has promised {promised}",
                 server + 1,
-                of.stream
+                peer.stream
             );
         }
         let entry = &self.rows[row].entries[self.rows[row].placed];
@@ -694,6 +540,14 @@ impl Checks {
         let holders = self.ever.iter().filter(|ever| ever.get(row).is_some_and(|held| *held >= frame)).count();
         let servers = configuration.servers();
         hold!(holders * 2 > servers, "I5", "frame {frame} of {stream}: delivered, held by {holders} of {servers}");
+        Ok(())
+    }
+
+    /// Appends the next entry of a row to the common order, and delivers it to the reference ledger.
+    fn extend_order(&mut self, row: usize, workload: &Workload) -> Result<(), Broken> {
+        let entry = &self.rows[row].entries[self.rows[row].placed];
+        let ts = entry.ts;
+        let owner = self.rows[row].id.server.index();
         entry.check_origin(workload)?;
         let last = self.model.last();
         self.model.expect(entry.since.map(|since| last.saturating_sub(since.behind(OrderNo::new(last)))));
@@ -701,6 +555,7 @@ impl Checks {
         if matches!(outcome, Expected::Numbered(_) | Expected::Repeated(_)) {
             self.turns.check(&entry.key)?;
         }
+        // A late retry gets its place from a command, and that must keep its sender's order too.
         if let Some((key, _)) = placed_by(&entry.key, &entry.body).filter(|(key, _)| self.model.answer(key).is_some()) {
             self.turns.check(&key)?;
         }

@@ -29,11 +29,11 @@ pub(crate) struct Given {
 impl Checks {
     /// A server has delivered the entry of this request that was stamped `ts` in its own stream.
     pub(crate) fn own_delivered(&mut self, server: usize, inc: Incarnation, key: &Key, ts: u64) {
-        let is_it = |given: &&mut Given| {
-            let of = given.answer.record.as_ref().map(|record| record.0);
-            (given.server, given.inc, of) == (server, inc, Some(ts)) && plain(&given.answer.key) == *key
+        let is_for_entry = |given: &&mut Given| {
+            let answered_ts = given.answer.record.as_ref().map(|(ts, ..)| *ts);
+            (given.server, given.inc, answered_ts) == (server, inc, Some(ts)) && plain(&given.answer.key) == *key
         };
-        for given in self.given.iter_mut().filter(is_it) {
+        for given in self.given.iter_mut().filter(is_for_entry) {
             given.due = true;
         }
     }
@@ -60,16 +60,16 @@ impl Checks {
             self.given.push(Given { server, inc, answer: answer.clone(), due: false, ended: false });
         }
         for (_, key) in &output.confirmed {
-            let right = self.end(server, inc, key, workload);
+            let right = self.resolve(server, inc, key, workload);
             hold!(right == Some(true), STANDS, "server {} confirms {key:?}: {right:?}", server + 1);
         }
         for answer in output.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
-            let ended = self.end(server, inc, &answer.key, workload);
+            let ended = self.resolve(server, inc, &answer.key, workload);
             let corrects = answer.standing == Standing::Corrected;
             hold!(!corrects || ended.is_some(), "R-CONFIRM", "server {} corrects {answer:?}, never given", server + 1);
         }
         for (_, refused) in &output.refusals {
-            self.end(server, inc, &refused.key, workload);
+            self.resolve(server, inc, &refused.key, workload);
         }
         let left =
             self.given.iter().find(|given| (given.server, given.inc, given.due) == (server, inc, true) && !given.ended);
@@ -84,14 +84,10 @@ impl Checks {
 
     /// Marks the provisional answer of a delivered entry as resolved. Returns whether it was right; `None` if there was
     /// none.
-    fn end(&mut self, server: usize, inc: Incarnation, key: &RequestKey, workload: &Workload) -> Option<bool> {
-        let is_it = |given: &Given| given.due && !given.ended && given.answer.key == *key;
-        let at = self.given.iter().position(|given| (given.server, given.inc) == (server, inc) && is_it(given))?;
+    fn resolve(&mut self, server: usize, inc: Incarnation, key: &RequestKey, workload: &Workload) -> Option<bool> {
+        let is_open = |given: &Given| given.due && !given.ended && given.answer.key == *key;
+        let at = self.given.iter().position(|given| (given.server, given.inc) == (server, inc) && is_open(given))?;
         self.given[at].ended = true;
-        Some(self.is_right(&self.given[at].answer, workload))
-    }
-
-    fn is_right(&self, answer: &Answered, workload: &Workload) -> bool {
-        self.judge(answer, workload).is_ok()
+        Some(self.judge(&self.given[at].answer, workload).is_ok())
     }
 }

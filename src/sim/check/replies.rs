@@ -14,7 +14,7 @@ use crate::workload::{Attempt, Workload};
 
 /// Converts a request key to the reference ledger's form.
 pub(crate) fn plain(key: &RequestKey) -> Key {
-    (key.principal.get(), key.session, key.request.get())
+    Key { principal: key.principal.get(), session: key.session, request: key.request.get() }
 }
 
 /// What the client at this port has sent under a key, to which it gets a reply.
@@ -85,6 +85,7 @@ impl Checks {
         Ok(())
     }
 
+    /// Checks that a refusal has a cause, at a server that retains the numbers from `from` on.
     fn refusal(
         &self,
         server: usize,
@@ -101,10 +102,11 @@ impl Checks {
         let has_cause = match why {
             Refusal::Overloaded | Refusal::NotMember | Refusal::NoQuorum => !refused.is_final,
             Refusal::WindowExceeded => {
-                let left = self.model.answer(&key).is_some_and(|order| order < from) || workload.is_overtaken(&key);
+                let has_left_window =
+                    self.model.answer(&key).is_some_and(|order| order < from) || workload.is_overtaken(&key);
                 let is_late = since.is_some_and(|since| since.get() + 1 < from)
                     || (may_be_forbidden && self.numbers.has(body.tx));
-                (left || is_late || self.model.was_refused(&key, body.tx, why, 0)) && !refused.is_final
+                (has_left_window || is_late || self.model.was_refused(&key, body.tx, why, 0)) && !refused.is_final
             }
             Refusal::WrongInstance => self.instances > 1,
             _ if Cause::of(why, refused.detail) == Some(Cause::OutOfTurn) => is_in_order(&key) && !refused.is_final,

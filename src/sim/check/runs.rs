@@ -8,7 +8,7 @@ use super::Checks;
 use crate::Tally;
 
 impl Checks {
-    /// After a step that has delivered.
+    /// Counts a step whose delivery has stopped within a run, to wait for a promise.
     pub(super) fn count_wait_in_run(&mut self, replica: &Replica<Waiter>) {
         if let Blocked::Head { row, unpromised: 1.., .. } = replica.blocked()
             && let stream = &replica.streams()[row]

@@ -8,6 +8,15 @@ use ordain_wire::peer::{Accept, Accepted, PeerMessage, Report, messages};
 use super::{Broken, Checks, index};
 use crate::outbox::StepOutput;
 
+/// What the acknowledgements in a header stand for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Acks {
+    /// They are votes, which a journal must yield after a restart (I13).
+    Votes,
+    /// They say only what is held in memory.
+    Held,
+}
+
 impl Checks {
     /// Checks the datagrams of a step. A datagram that left in fragments is also checked whole, since its receiver acts
     /// on the promises and acknowledgements in it. A server sends all its fragments in one step, in order.
@@ -18,7 +27,8 @@ impl Checks {
             if let Some(Ok(PeerMessage::Path(PathMessage::Piece(piece)))) = messages(datagram).next() {
                 joined.extend_from_slice(piece.bytes);
                 if piece.part + 1 == piece.parts {
-                    self.datagram(server, &std::mem::take(&mut joined))?;
+                    self.datagram(server, &joined)?;
+                    joined.clear();
                 }
             }
         }
@@ -42,8 +52,8 @@ impl Checks {
                 server + 1
             );
             match message {
-                PeerMessage::Header(header) => self.header(server, &header, true)?,
-                PeerMessage::Held(held) => self.header(server, &held.0, false)?,
+                PeerMessage::Header(header) => self.header(server, &header, Acks::Votes)?,
+                PeerMessage::Held(held) => self.header(server, &held.0, Acks::Held)?,
                 PeerMessage::Accept(Accept { epoch, ballot, .. })
                 | PeerMessage::Accepted(Accepted { epoch, ballot, .. }) => {
                     self.voted[server].accepted = (epoch, ballot);
@@ -81,8 +91,8 @@ impl Checks {
         }
         let voted = &mut self.voted[server];
         voted.reported = (report.epoch, report.ballot);
-        if voted.acked.0 == report.epoch {
-            for (row, (len, acked)) in report.lens.as_slice().iter().zip(voted.acked.1).enumerate() {
+        if voted.acked_in == report.epoch {
+            for (row, (len, acked)) in report.lens.as_slice().iter().zip(voted.acked).enumerate() {
                 hold!(
                     len.get() >= acked,
                     "I4",
@@ -94,25 +104,24 @@ impl Checks {
         Ok(())
     }
 
-    fn header(&mut self, server: usize, header: &Header, is_vote: bool) -> Result<(), Broken> {
+    fn header(&mut self, server: usize, header: &Header, acks: Acks) -> Result<(), Broken> {
         let Some(configuration) = self.entered.get(&header.epoch).copied() else { return Ok(()) };
         hold!(header.from.index() == server, "I9", "server {} sends a header as {}", server + 1, header.from);
         let named = configuration.incarnation(header.from) == Some(header.inc);
         hold!(named || header.acks.is_empty(), "R-ACK", "server {} acknowledges unnamed", server + 1);
         let reported = self.views[server].reported.filter(|(epoch, _)| *epoch == header.epoch);
-        for (row, (acknowledged, of)) in header.acks.as_slice().iter().zip(configuration.rows()).enumerate() {
+        for (row, (acknowledged, configured)) in header.acks.as_slice().iter().zip(configuration.rows()).enumerate() {
             let reported = reported.map_or(u64::MAX, |(_, lens)| lens[row]);
             hold!(
                 acknowledged.get() <= reported,
                 "I4",
                 "server {} acknowledges {acknowledged} frames of {} in epoch {}, of which it had reported {reported}",
                 server + 1,
-                of.stream,
+                configured.stream,
                 header.epoch
             );
-            let at = self.row(of.stream);
+            let at = self.row(configured.stream);
             let view = &self.views[server];
-            let acked = &mut self.voted[server].acked;
             // The same step may then have entered a later configuration, which cut the stream. In that case check only
             // that the frames were made.
             let is_past = view.epoch.is_some_and(|epoch| epoch > header.epoch);
@@ -122,13 +131,15 @@ impl Checks {
                 "I4",
                 "server {} acknowledges {acknowledged} frames of {}, holds {held}",
                 server + 1,
-                of.stream
+                configured.stream
             );
-            if is_vote && acked.0 != header.epoch {
-                *acked = (header.epoch, [0; SERVERS_MAX]);
-            }
-            if is_vote {
-                acked.1[row] = acked.1[row].max(acknowledged.get());
+            if acks == Acks::Votes {
+                let voted = &mut self.voted[server];
+                if voted.acked_in != header.epoch {
+                    voted.acked_in = header.epoch;
+                    voted.acked = [0; SERVERS_MAX];
+                }
+                voted.acked[row] = voted.acked[row].max(acknowledged.get());
             }
         }
         let hash = self.hash(header.ordered.get());
@@ -145,15 +156,15 @@ impl Checks {
     }
 
     /// I8: no frame after `last` has a timestamp at or below the promise. Later frames are compared when made.
-    fn promise(&mut self, of: StreamId, last: FrameNo, promise: Timestamp) -> Result<(), Broken> {
-        let at = self.row(of);
+    fn promise(&mut self, stream: StreamId, last: FrameNo, promise: Timestamp) -> Result<(), Broken> {
+        let at = self.row(stream);
         let row = &mut self.rows[at];
-        hold!(last.get() <= row.frames.len() as u64, "I8", "a promise covers frame {last} of {of}, never made");
+        hold!(last.get() <= row.frames.len() as u64, "I8", "a promise covers frame {last} of {stream}, never made");
         let next = usize::try_from(last.get()).ok().and_then(|next| row.frames.get(next));
         hold!(
             next.is_none_or(|next| next.first_ts > promise.get()),
             "I8",
-            "{of} promised {promise} past frame {last}, the next begins at {:?}",
+            "{stream} promised {promise} past frame {last}, the next begins at {:?}",
             next.map(|next| next.first_ts)
         );
         row.promised = row.promised.max(promise.get());

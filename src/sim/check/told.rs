@@ -49,9 +49,10 @@ impl Checks {
         let parts: Vec<_> = place.parts().map(|part| (part.id.get(), part.seq.get())).collect();
         self.record(order, place.ts.get(), place.tx, &parts)?;
         for part in place.parts() {
-            // The server's retention was somewhere between these.
-            let [most, least] = [0, self.model.retained_from()]
-                .map(|from| self.model.history(part.id.get(), order, ask.depth.into(), from));
+            // The server's history ends where its retention did, which was not past the reference ledger's.
+            let history = |from| self.model.history(part.id.get(), order, ask.depth.into(), from);
+            let most = history(0);
+            let least = history(self.model.retained_from());
             let told: Vec<_> = part.history.iter().map(|(order, tx)| (order.get(), *tx)).collect();
             hold!(most.starts_with(&told) && told.starts_with(&least), "I20", "{place:?} has the history {most:?}");
         }
@@ -98,11 +99,14 @@ impl Checks {
 
     /// Checks each transaction with its data, and returns their records.
     fn contents(&self, batch: &Batch) -> Result<Vec<Record>, Broken> {
-        let checked = batch.iter().map(|it| {
-            let record = Record { order: it.order, ts: it.ts, tx: it.tx, parts: it.parts().collect() };
-            self.told_record(&record).and_then(|()| self.record_data(it.order, it.sender, it.data)).map(|()| record)
-        });
-        checked.collect()
+        let mut records = Vec::new();
+        for read in batch.iter() {
+            let record = Record { order: read.order, ts: read.ts, tx: read.tx, parts: read.parts().collect() };
+            self.told_record(&record)?;
+            self.record_data(read.order, read.sender, read.data)?;
+            records.push(record);
+        }
+        Ok(records)
     }
 
     fn told_record(&self, record: &Record) -> Result<(), Broken> {
@@ -150,8 +154,8 @@ impl Checks {
         Ok(())
     }
 
-    /// I18: the registrations that a call returns, of one cursor or of all, held at some moment of the call. When it
-    /// began, so many entries had been delivered anywhere. A list of several pages has a moment for each.
+    /// I18: the registrations that a call returns, of one cursor or of all, held at some moment of the call. `began` is
+    /// how many entries had been delivered anywhere at its start. A list of several pages has a moment for each.
     pub(crate) fn told_registered(&self, began: u64, id: Asked, states: &[BacklogState]) -> Result<(), Broken> {
         let is_asked = |other: &CursorId| match id {
             Asked::One(id) => id == *other,

@@ -21,6 +21,54 @@ const SECOND: u64 = 1_000_000_000;
 /// In place of a cell, it marks a change about a number before the backlog.
 const BEFORE: u64 = 1 << 63;
 
+/// The kinds of commands, as the upper half of their session's nonce has them.
+mod kind {
+    pub(super) const OFFER: u64 = 1;
+    pub(super) const ADD: u64 = 2;
+    pub(super) const REMOVE: u64 = 3;
+    pub(super) const ACK: u64 = 4;
+    pub(super) const CURSOR: u64 = 5;
+    pub(super) const REQUIRE: u64 = 6;
+    pub(super) const HEALTH: u64 = 7;
+    pub(super) const ARCHIVED: u64 = 8;
+    pub(super) const PLACE: u64 = 9;
+}
+
+/// The part of a sequence that follows one of its numbers.
+#[derive(Clone, Copy)]
+struct Suffix {
+    after: u64,
+    /// What it takes of a quota.
+    bytes: u64,
+    is_retained: bool,
+}
+
+/// Where a client wants a new cursor, and what its server has found there.
+#[derive(Clone, Copy)]
+struct WantedStart {
+    after: u64,
+    /// When the backlog was added in which the server found that number.
+    added_at: u64,
+    /// [`BEFORE`] plus how far the archives reach, if no backlog had the number.
+    cell: u64,
+}
+
+/// The numbers after which a cursor and its backlog begin.
+#[derive(Clone, Copy)]
+struct Start {
+    cursor: u64,
+    backlog: u64,
+}
+
+/// Whether a full backlog gets room.
+#[derive(Clone, Copy)]
+enum Room {
+    Made,
+    /// The archives, or a sign of life from another cursor, may yet make some.
+    Pending,
+    Denied,
+}
+
 /// A registered participant, or the whole order. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Registered {
@@ -28,8 +76,9 @@ pub(crate) struct Registered {
     changed_at: u64,
     pub(crate) quota: u64,
     pub(crate) last: u64,
-    /// Memory has all after this number, which takes so much.
+    /// Memory has all after this number.
     pub(crate) start: u64,
+    /// What that takes of the quota.
     used: u64,
     /// What lay up to here in the archives when a cursor asked for it may have been deleted just before.
     pub(crate) promised_after: u64,
@@ -50,8 +99,11 @@ pub(crate) struct Cursor {
 /// A cursor with its position, last number, bytes, quota and rule.
 pub(crate) type Shown = (CursorId, [u64; 5]);
 
-pub(crate) fn shown(it: &BacklogState) -> Shown {
-    (it.cursor, [it.acked.get(), it.last.get(), it.bytes, it.quota, it.drop_after.map_or(0, Span::get)])
+pub(crate) fn shown(state: &BacklogState) -> Shown {
+    (
+        state.cursor,
+        [state.acked.get(), state.last.get(), state.bytes, state.quota, state.drop_after.map_or(0, Span::get)],
+    )
 }
 
 pub(crate) fn owner(id: &CursorId) -> Option<u32> {
@@ -79,60 +131,67 @@ pub(crate) struct Data {
 }
 
 impl Data {
-    fn cursors_of(&self, of: Option<u32>) -> impl Iterator<Item = (&CursorId, &Cursor)> {
-        self.cursors.iter().filter(move |(id, _)| owner(id) == of)
+    fn cursors_of(&self, participant: Option<u32>) -> impl Iterator<Item = (&CursorId, &Cursor)> {
+        self.cursors.iter().filter(move |(id, _)| owner(id) == participant)
     }
 
-    pub(crate) fn slowest(&self, of: Option<u32>) -> Option<Cursor> {
-        self.cursors_of(of).map(|(_, it)| *it).min_by_key(|it| it.acked)
+    pub(crate) fn slowest(&self, participant: Option<u32>) -> Option<Cursor> {
+        self.cursors_of(participant).map(|(_, it)| *it).min_by_key(|it| it.acked)
     }
 
     pub(crate) fn shown(&self) -> impl Iterator<Item = Shown> {
-        self.cursors.iter().map(|(id, it)| {
+        self.cursors.iter().map(|(id, cursor)| {
             let Registered { last, quota, .. } = self.registered[&owner(id)];
-            (*id, [it.acked, last, it.used, quota, it.drop_after])
+            (*id, [cursor.acked, last, cursor.used, quota, cursor.drop_after])
         })
     }
 
     /// The numbers of a sequence that cursors need, and only the archives must have.
-    pub(crate) fn left_to_archives(&self, of: Option<u32>) -> std::ops::RangeInclusive<u64> {
-        let held = self.registered.get(&of).copied().unwrap_or_default();
-        self.slowest(of).map_or(0, |it| it.acked).max(held.promised_after) + 1..=held.start
+    pub(crate) fn left_to_archives(&self, participant: Option<u32>) -> std::ops::RangeInclusive<u64> {
+        let held = self.registered.get(&participant).copied().unwrap_or_default();
+        self.slowest(participant).map_or(0, |it| it.acked).max(held.promised_after) + 1..=held.start
     }
 
     /// Adds the next transaction of a sequence.
-    pub(super) fn append(&mut self, of: Option<u32>, bytes: u64, ts: u64) {
-        let Some(held) = self.registered.get_mut(&of) else { return };
-        for (_, it) in self.cursors.iter_mut().filter(|(id, _)| owner(id) == of) {
-            it.still_since = if it.acked == held.last { ts - self.paused } else { it.still_since };
-            it.used += bytes;
+    pub(super) fn append(&mut self, participant: Option<u32>, bytes: u64, ts: u64) {
+        let Some(held) = self.registered.get_mut(&participant) else { return };
+        for (_, cursor) in self.cursors.iter_mut().filter(|(id, _)| owner(id) == participant) {
+            // A cursor that has read everything begins to stand still only now.
+            if cursor.acked == held.last {
+                cursor.still_since = ts - self.paused;
+            }
+            cursor.used += bytes;
         }
-        held.last = held.last + 1;
-        held.used = held.used + bytes;
+        held.last += 1;
+        held.used += bytes;
     }
 
     /// An entry shows that the cluster serves.
     pub(super) fn tick(&mut self, ts: u64) {
         if self.is_extended {
-            let gap = ts - std::mem::replace(&mut self.served_at, ts);
-            self.paused += if gap > SECOND { gap } else { 0 };
+            let gap = ts - self.served_at;
+            self.served_at = ts;
+            // A longer silence may be an outage, which does not count against a cursor.
+            if gap > SECOND {
+                self.paused += gap;
+            }
         }
     }
 
-    /// Frees a backlog up to a number, after which there are so many bytes.
-    fn free(&mut self, of: Option<u32>, start: u64, used: u64) {
-        let Some(held) = self.registered.get_mut(&of).filter(|held| held.start < start) else { return };
+    /// Frees a backlog up to number `start`, which leaves `used` bytes in it.
+    fn free(&mut self, participant: Option<u32>, start: u64, used: u64) {
+        let Some(held) = self.registered.get_mut(&participant).filter(|held| held.start < start) else { return };
         held.start = start;
         held.used = used;
         held.full_since = None;
-        for (_, it) in self.cursors.iter_mut().filter(|(id, _)| owner(id) == of) {
-            it.used = it.used.min(used);
+        for (_, cursor) in self.cursors.iter_mut().filter(|(id, _)| owner(id) == participant) {
+            cursor.used = cursor.used.min(used);
         }
     }
 
-    fn follow_cursors(&mut self, of: Option<u32>) {
-        for it in self.slowest(of) {
-            self.free(of, it.acked, it.used);
+    fn follow_cursors(&mut self, participant: Option<u32>) {
+        if let Some(slowest) = self.slowest(participant) {
+            self.free(participant, slowest.acked, slowest.used);
         }
     }
 
@@ -159,16 +218,21 @@ impl Body {
 
 /// Whether the entry with this key is a command about data.
 pub(crate) const fn is_command(key: &Key) -> bool {
-    key.2 == 0 && key.1.created.get() == u64::MAX && !is_requirement(key)
+    key.request == 0 && key.session.created.get() == u64::MAX && !is_requirement(key)
 }
 
 /// Whether it puts a feature in force.
 pub(super) const fn is_requirement(key: &Key) -> bool {
-    key.2 == 0 && key.1.created.get() == u64::MAX && key.1.nonce >> 32 == 6
+    key.request == 0 && key.session.created.get() == u64::MAX && kind_of(key) == kind::REQUIRE
 }
 
+const fn kind_of(key: &Key) -> u64 {
+    key.session.nonce >> 32
+}
+
+/// The participant or the server that a command is about.
 fn subject(key: &Key) -> u32 {
-    u32::try_from(key.1.nonce % (1 << 32)).unwrap_or_default()
+    u32::try_from(key.session.nonce % (1 << 32)).unwrap_or_default()
 }
 
 fn words(tx: TxId) -> [u64; 2] {
@@ -182,19 +246,27 @@ fn long_words(body: &Body) -> [u64; 5] {
 
 /// The request that a command gives a place from the archives, and that place.
 pub(crate) fn placed_by(key: &Key, body: &Body) -> Option<(Key, u64)> {
-    let [principal, created, nonce, request, order] =
-        (is_command(key) && key.1.nonce >> 32 == 9).then(|| long_words(body))?;
-    Some(((principal, SessionId { created: Timestamp::new(created), nonce }, request), order))
+    if !is_command(key) || kind_of(key) != kind::PLACE {
+        return None;
+    }
+    let [principal, created, nonce, request, order] = long_words(body);
+    let session = SessionId { created: Timestamp::new(created), nonce };
+    Some((Key { principal, session, request }, order))
 }
 
 /// The cursor and the change that a command is for; `None` if no client has asked for it.
 pub(crate) fn change_of(key: &Key, body: &Body) -> Option<(CursorId, Change)> {
-    let tx = body.tx;
-    let change = match key.1.nonce >> 32 {
-        2 => Change::Add { quota: words(tx)[0], seen: key.0 },
-        3 => Change::Remove { seen: key.0 },
-        4 => Change::Ack { seq: ParticipantSeq::new(words(tx)[0]) },
-        5 if let Ok(Backlog { cursor: Some(id), action: Action::Change(change), .. }) = Backlog::read(&body.data) => {
+    // A command has no sender and no transaction, so those fields carry its arguments.
+    let [argument, _] = words(body.tx);
+    let seen = key.principal;
+    let change = match kind_of(key) {
+        kind::ADD => Change::Add { quota: argument, seen },
+        kind::REMOVE => Change::Remove { seen },
+        kind::ACK => Change::Ack { seq: ParticipantSeq::new(argument) },
+        kind::CURSOR => {
+            let Ok(Backlog { cursor: Some(id), action: Action::Change(change), .. }) = Backlog::read(&body.data) else {
+                return None;
+            };
             return Some((id, change));
         }
         _ => return None,
@@ -217,35 +289,42 @@ impl Model {
     /// Puts the smallest offers in force.
     pub(super) fn apply_offers(&mut self) {
         let limits = [0, 1].map(|at| self.data.offers.iter().flatten().map(|it| it[at]).min().unwrap_or(LEAST[at]));
-        self.tally.data_limits += u64::from(self.data.limits.replace(limits) != Some(limits));
+        self.tally.data_limits += u64::from(self.data.limits != Some(limits));
+        self.data.limits = Some(limits);
         self.drop_records();
     }
 
     pub(super) fn command(&mut self, key: &Key, body: &Body) {
         let tx = body.tx;
-        if key.1.nonce >> 32 == 1 {
-            let vacant = self.data.offers.iter_mut().enumerate().filter(|(server, _)| (key.0 >> server) & 1 == 1);
-            for (_, offer) in vacant {
-                *offer = None;
+        if kind_of(key) == kind::OFFER {
+            // In place of a principal, an offer has a bit for each server whose own offer no longer counts.
+            for (server, offer) in self.data.offers.iter_mut().enumerate() {
+                if (key.principal >> server) & 1 == 1 {
+                    *offer = None;
+                }
             }
             self.data.offers[subject(key) as usize] = Some(words(tx));
         }
         self.apply_offers();
         self.data.tick(self.time);
         let Some((id, change)) = change_of(key, body) else { return self.command_of_archives(key, body) };
-        self.data.named_at = self.data.named_at.or(id.is_named().then_some(self.delivered));
-        let added_at = if id.is_named() { words(tx)[0] } else { key.0 };
-        let cell = words(tx)[1];
+        if id.is_named() {
+            self.data.named_at.get_or_insert(self.delivered);
+        }
+        let [argument, cell] = words(tx);
+        let added_at = if id.is_named() { argument } else { key.principal };
         match change {
             Change::Add { quota, seen } => self.add(id, quota, seen, None, None),
             Change::AddCursor { quota, seen, after, drop_after } => {
-                self.add(id, quota, seen, after.map(|seq| [seq.get(), added_at, cell]), drop_after.map(Span::get));
+                let wanted = after.map(|seq| WantedStart { after: seq.get(), added_at, cell });
+                self.add(id, quota, seen, wanted, drop_after.map(Span::get));
             }
             Change::Remove { seen } => {
-                let changed_at = |it: &Cursor| {
-                    if self.data.is_extended { it.added_at } else { self.data.registered[&owner(&id)].changed_at }
-                };
-                if self.data.cursors.get(&id).is_some_and(|it| seen >= changed_at(it)) {
+                let Some(cursor) = self.data.cursors.get(&id) else { return };
+                let changed_at =
+                    if self.data.is_extended { cursor.added_at } else { self.data.registered[&owner(&id)].changed_at };
+                // A late duplicate must not remove what was added since (S103).
+                if seen >= changed_at {
                     self.remove(id);
                     self.tally.registrations += 1;
                 }
@@ -258,98 +337,136 @@ impl Model {
     /// Puts features in force.
     pub(super) fn require(&mut self, key: &Key) {
         let data = &mut self.data;
-        if ordain_wire::command::required_by(key.1).is_some_and(|it| it.has(Features::AFTER_8CEFF1D))
-            && !std::mem::replace(&mut data.is_extended, true)
-            && data.limits.is_some()
-        {
-            let usual = data.usual_quota(false);
-            data.served_at = self.time;
-            data.registered
-                .values_mut()
-                .for_each(|it| (it.changed_at, it.is_capped) = (self.delivered, it.quota != usual));
+        let extends = ordain_wire::command::required_by(key.session).is_some_and(|it| it.has(Features::AFTER_8CEFF1D));
+        if !extends || data.is_extended {
+            return;
+        }
+        data.is_extended = true;
+        if data.limits.is_none() {
+            return;
+        }
+        let usual = data.usual_quota(false);
+        data.served_at = self.time;
+        for registered in data.registered.values_mut() {
+            registered.changed_at = self.delivered;
+            // The older format does not say whether a quota was asked for. Any but the usual one is taken to be.
+            registered.is_capped = registered.quota != usual;
         }
     }
 
     fn command_of_archives(&mut self, key: &Key, body: &Body) {
-        match key.1.nonce >> 32 {
-            _ if !self.data.is_extended => {}
-            7 => {
-                let health = Health::ALL[usize::try_from(key.0).unwrap_or_default()];
-                self.data.is_archiving = health != Health::Off;
-                for (of, held) in self.data.registered.clone() {
-                    if health == Health::Full && self.data.slowest(of).is_some_and(|it| it.acked < held.start) {
-                        let _they_may_stay = self.drop_cursors(of, |it| it.acked < held.start);
-                    }
+        if !self.data.is_extended {
+            return;
+        }
+        match kind_of(key) {
+            kind::HEALTH => self.set_health(Health::ALL[usize::try_from(key.principal).unwrap_or_default()]),
+            kind::ARCHIVED => self.leave_to_archives(key, body),
+            _ => {
+                if let Some((request, order)) = placed_by(key, body) {
+                    self.note_place(request, order);
                 }
             }
-            8 => {
-                let of = (key.0 == 0).then(|| subject(key));
-                let [changed_at, start, through, ..] = long_words(body);
-                let is_current =
-                    |it: &Registered| (it.changed_at, it.start, it.is_capped) == (changed_at, start, false);
-                let place = self.places(of).find(|(seq, ..)| *seq == through);
-                if let Some((_, used, _)) = place
-                    && self.data.is_archiving
-                    && self.data.registered.get(&of).is_some_and(is_current)
-                {
-                    self.data.free(of, through, used);
-                    self.tally.left_to_archives += through - start;
-                }
-            }
-            _ => placed_by(key, body).into_iter().for_each(|(key, order)| self.note_place(key, order)),
         }
     }
 
-    /// Each place in a sequence from its end backwards: the number before it, the bytes after it, and whether all after
-    /// it is retained.
-    fn places(&self, of: Option<u32>) -> impl Iterator<Item = (u64, u64, bool)> {
-        let last = of.map_or(self.last(), |id| self.known.get(&id).copied().unwrap_or(0));
+    fn set_health(&mut self, health: Health) {
+        self.data.is_archiving = health != Health::Off;
+        if health != Health::Full {
+            return;
+        }
+        for (participant, held) in self.data.registered.clone() {
+            let needs_archives = |cursor: &Cursor| cursor.acked < held.start;
+            if self.data.slowest(participant).as_ref().is_some_and(needs_archives) {
+                // No transaction waits for the room, so nothing follows if the cursors stay.
+                self.drop_cursors(participant, needs_archives);
+            }
+        }
+    }
+
+    /// Frees what a majority has archived of a backlog, unless that has changed since the command was made.
+    fn leave_to_archives(&mut self, key: &Key, body: &Body) {
+        let participant = (key.principal == 0).then(|| subject(key));
+        let [changed_at, start, through, ..] = long_words(body);
+        let Some(held) = self.data.registered.get(&participant) else { return };
+        let is_current = held.changed_at == changed_at && held.start == start;
+        if !is_current || held.is_capped || !self.data.is_archiving {
+            return;
+        }
+        if let Some(rest) = self.suffix_after(participant, through) {
+            self.data.free(participant, through, rest.bytes);
+            self.tally.left_to_archives += through - start;
+        }
+    }
+
+    /// The last number of a sequence, counted from when it last began.
+    fn last_seq(&self, participant: Option<u32>) -> u64 {
+        participant.map_or(self.last(), |id| self.known.get(&id).copied().unwrap_or(0))
+    }
+
+    /// All suffixes of a sequence, beginning with the empty one.
+    fn suffixes(&self, participant: Option<u32>) -> impl Iterator<Item = Suffix> {
+        let last = self.last_seq(participant);
         let records = (0..=self.last()).rev().map_while(|order| Some((order, &self.record(order)?.body)));
-        let own = records.filter(move |(_, body)| of.is_none_or(|id| body.participants.contains(&id)));
-        let earlier = (0..last).rev().zip(own).scan(0, |used, (seq, (order, body))| {
-            *used += body.backlog_bytes();
-            Some((seq, *used, order >= self.retained_from()))
+        let own = records.filter(move |(_, body)| participant.is_none_or(|id| body.participants.contains(&id)));
+        let longer = (0..last).rev().zip(own).scan(0, |bytes, (after, (order, body))| {
+            *bytes += body.backlog_bytes();
+            Some(Suffix { after, bytes: *bytes, is_retained: order >= self.retained_from() })
         });
-        [(last, 0, true)].into_iter().chain(earlier)
+        std::iter::once(Suffix { after: last, bytes: 0, is_retained: true }).chain(longer)
     }
 
-    /// For a new cursor: where it starts, and where its backlog then does. `after` comes with the backlog in which its
-    /// server found it, and with how far the archives reach if it did not.
-    fn start(&self, of: Option<u32>, quota: u64, after: Option<[u64; 3]>) -> Option<[u64; 2]> {
-        let slowest = self.data.slowest(of);
-        let held = self.data.registered.get(&of);
-        let kept = held.map_or_else(|| self.places(of).next().unwrap_or_default().0, |held| held.start);
-        let Some([after, added_at, cell]) = after else {
-            let half = self.places(of).take_while(|(_, used, is_retained)| *is_retained && *used <= quota / 2).last();
-            return slowest.map(|it| [it.acked, kept]).or(half.map(|(seq, ..)| [seq, seq]));
+    fn suffix_after(&self, participant: Option<u32>, seq: u64) -> Option<Suffix> {
+        self.suffixes(participant).find(|suffix| suffix.after == seq)
+    }
+
+    /// Where a new cursor starts; `None` if what it wants cannot be kept for it.
+    fn start(&self, participant: Option<u32>, quota: u64, wanted: Option<WantedStart>) -> Option<Start> {
+        let slowest = self.data.slowest(participant);
+        let held = self.data.registered.get(&participant);
+        let kept = held.map_or(self.last_seq(participant), |held| held.start);
+        let Some(WantedStart { after, added_at, cell }) = wanted else {
+            if let Some(slowest) = slowest {
+                return Some(Start { cursor: slowest.acked, backlog: kept });
+            }
+            // The first cursor gets what is retained, up to half of its quota.
+            let half = self.suffixes(participant).take_while(|it| it.is_retained && it.bytes <= quota / 2).last()?;
+            return Some(Start { cursor: half.after, backlog: half.after });
         };
-        let archived = cell.checked_sub(BEFORE).filter(|_| self.data.is_extended);
+        let with_same_backlog = Start { cursor: after, backlog: kept };
         if after >= kept {
+            // What its server has found counts only if this is still the same backlog.
             let is_seen = held.is_some_and(|held| held.added_at == added_at && after <= held.last);
-            return (after == kept || is_seen).then_some([after, kept]);
+            return (after == kept || is_seen).then_some(with_same_backlog);
         }
-        if let Some(slowest) = slowest.filter(|it| it.acked < kept) {
-            return (slowest.acked <= after || archived.is_some()).then_some([after, kept]);
+        let archived = if self.data.is_extended { cell.checked_sub(BEFORE) } else { None };
+        if let Some(slowest) = slowest
+            && slowest.acked < kept
+        {
+            // The archives already keep all between that cursor and the backlog.
+            return (slowest.acked <= after || archived.is_some()).then_some(with_same_backlog);
         }
+        // The backlog must grow backwards by retained records, until it meets the archives or the cursor.
         let archived = archived.filter(|through| self.retained_from() <= through + 1);
-        let is_archived = |seq| archived.is_some_and(|through| self.order_of(of, seq) <= through);
-        let start = (after + 1..=kept).rev().find(|seq| is_archived(*seq)).unwrap_or(after);
-        let (_, used, is_retained) = self.places(of).find(|(seq, ..)| *seq == start)?;
-        (start == kept || (is_retained && used <= quota)).then_some([after, start])
+        let is_archived = |seq| archived.is_some_and(|through| self.order_of(participant, seq) <= through);
+        let backlog = (after + 1..=kept).rev().find(|seq| is_archived(*seq)).unwrap_or(after);
+        let suffix = self.suffix_after(participant, backlog)?;
+        let fits = backlog == kept || (suffix.is_retained && suffix.bytes <= quota);
+        fits.then_some(Start { cursor: after, backlog })
     }
 
-    /// The order number at a place of a sequence as it is now.
-    pub(crate) fn order_of(&self, of: Option<u32>, seq: u64) -> u64 {
-        let Some(id) = of else { return seq };
+    /// The order number of a sequence number, counted from when the sequence last began.
+    pub(crate) fn order_of(&self, participant: Option<u32>, seq: u64) -> u64 {
+        let Some(id) = participant else { return seq };
         let back = usize::try_from(self.known[&id] - seq).unwrap_or(usize::MAX);
         self.sequence(id, u64::MAX).iter().rev().nth(back).copied().unwrap_or(0)
     }
 
-    fn add(&mut self, id: CursorId, quota: u64, seen: u64, after: Option<[u64; 3]>, drop_after: Option<u64>) {
-        let of = owner(&id);
+    /// Adds a cursor, or changes its rule or its backlog's quota.
+    fn add(&mut self, id: CursorId, quota: u64, seen: u64, wanted: Option<WantedStart>, drop_after: Option<u64>) {
+        let participant = owner(&id);
         let old = self.data.cursors.get(&id).copied();
         let position = self.delivered;
-        let held = self.data.registered.get(&of).copied();
+        let held = self.data.registered.get(&participant).copied();
         let [_, limit] = self.data.limits.unwrap_or(LEAST);
         let usual = held.map_or(self.data.usual_quota(self.data.is_archiving), |held| held.quota);
         let before = held.unwrap_or(Registered {
@@ -365,47 +482,48 @@ impl Model {
         let others = self.data.registered.values().map(|other| other.quota).sum::<u64>() - before.quota;
         let fits = quota >= before.used.max(QUOTA_MIN) && (quota <= before.quota || others + quota <= limit);
         let drop_after = drop_after.unwrap_or(old.map_or(0, |old| old.drop_after));
-        let is_same = (quota, is_capped) == (before.quota, before.is_capped);
-        if (is_same && old.is_some_and(|old| old.drop_after == drop_after)) || seen < before.changed_at || !fits {
+        let has_same_quota = quota == before.quota && is_capped == before.is_capped;
+        let changes_nothing = has_same_quota && old.is_some_and(|old| old.drop_after == drop_after);
+        let is_overtaken = seen < before.changed_at;
+        if changes_nothing || is_overtaken || !fits {
             return;
         }
-        let Some([acked, start]) = old.map(|old| [old.acked, before.start]).or_else(|| self.start(of, quota, after))
-        else {
-            return;
+        let start = match old {
+            Some(old) => Some(Start { cursor: old.acked, backlog: before.start }),
+            None => self.start(participant, quota, wanted),
         };
-        let used = |from| self.places(of).find(|(seq, ..)| *seq == from).map_or(0, |(_, used, _)| used);
+        let Some(Start { cursor: acked, backlog: start }) = start else { return };
+
+        let used = |after| self.suffix_after(participant, after).map_or(0, |suffix| suffix.bytes);
         let now = self.time - self.data.paused;
-        let protected = self.data.slowest(of).map_or(start, |it| it.acked.min(start));
-        let new = Cursor {
-            added_at: position,
-            used: used(acked.max(start)),
-            acked,
-            drop_after,
-            still_since: now,
-            moved_at: 0,
-        };
-        let registered = Registered {
-            changed_at: if self.data.is_extended
-                && is_same
-                && old.is_none()
-                && self.data.slowest(of).is_some_and(|it| it.acked <= acked)
-            {
-                before.changed_at
-            } else {
-                position
+        let cursor = match old {
+            Some(old) => Cursor { drop_after, still_since: now, ..old },
+            None => Cursor {
+                added_at: position,
+                used: used(acked.max(start)),
+                acked,
+                drop_after,
+                still_since: now,
+                moved_at: if self.data.is_extended { now } else { 0 },
             },
-            last: self.places(of).next().unwrap_or_default().0,
+        };
+        let slowest = self.data.slowest(participant);
+        let protected = slowest.map_or(start, |slowest| slowest.acked.min(start));
+        // One more cursor that needs nothing new leaves the backlog as it is, so it overtakes no other change.
+        let only_joins = has_same_quota && old.is_none() && slowest.is_some_and(|slowest| slowest.acked <= acked);
+        let registered = Registered {
+            changed_at: if self.data.is_extended && only_joins { before.changed_at } else { position },
+            last: self.last_seq(participant),
             used: used(start),
             promised_after: before.promised_after.max(if acked < protected { protected } else { 0 }),
-            full_since: before.full_since.filter(|_| quota == before.quota),
+            full_since: if quota == before.quota { before.full_since } else { None },
             quota,
             start,
             is_capped,
             ..before
         };
-        let new = Cursor { moved_at: if self.data.is_extended { now } else { 0 }, ..new };
-        self.data.cursors.insert(id, old.map_or(new, |old| Cursor { drop_after, still_since: now, ..old }));
-        self.data.registered.insert(of, registered);
+        self.data.cursors.insert(id, cursor);
+        self.data.registered.insert(participant, registered);
         self.tally.registrations += 1;
         self.tally.cursors += u64::from(id.is_named() && old.is_none());
     }
@@ -420,36 +538,43 @@ impl Model {
         }
     }
 
-    /// `is_in_backlog` is what its server has found.
+    /// Moves a cursor forward to `seq`. `is_in_backlog` says whether the server that was asked found that number there.
     fn ack(&mut self, id: CursorId, added_at: u64, seq: u64, is_in_backlog: bool) {
         let Some(&held) = self.data.cursors.get(&id).filter(|it| it.added_at == added_at && it.acked < seq) else {
             return;
         };
-        let of = owner(&id);
+        let participant = owner(&id);
         let now = self.time - self.data.paused;
-        let start = self.data.registered[&of].start;
-        let place = self.places(of).find(|(at, ..)| *at == seq.max(start)).filter(|_| is_in_backlog || seq <= start);
-        let Some((_, used, _)) = place else { return };
+        let start = self.data.registered[&participant].start;
+        if seq > start && !is_in_backlog {
+            return;
+        }
+        let Some(Suffix { bytes: used, .. }) = self.suffix_after(participant, seq.max(start)) else { return };
         let moved_at = if self.data.is_extended { now } else { 0 };
         self.data.cursors.insert(id, Cursor { acked: seq, used, still_since: now, moved_at, ..held });
-        self.data.follow_cursors(of);
+        self.data.follow_cursors(participant);
         self.tally.acks += 1;
         self.tally.cursor_acks += u64::from(id.is_named());
     }
 
-    /// Drops the cursors that are in the way, if all of them may go. Otherwise says whether a sign of life would do.
-    fn drop_cursors(&mut self, of: Option<u32>, is_in_the_way: impl Fn(&Cursor) -> bool) -> Result<(), bool> {
+    /// Drops the cursors that are in the way, if all of them may go (R-DROP).
+    fn drop_cursors(&mut self, participant: Option<u32>, is_in_the_way: impl Fn(&Cursor) -> bool) -> Room {
         let data = &self.data;
         let now = self.time - self.data.paused;
-        let Registered { quota, last, .. } = data.registered[&of];
-        let (dropped, others): (Vec<_>, Vec<_>) = data.cursors_of(of).partition(|(_, it)| is_in_the_way(it));
-        if !dropped.iter().all(|(_, it)| (1..=now.saturating_sub(it.still_since)).contains(&it.drop_after)) {
-            return Err(false);
+        let Registered { quota, last, .. } = data.registered[&participant];
+        let (dropped, others): (Vec<_>, Vec<_>) = data.cursors_of(participant).partition(|(_, it)| is_in_the_way(it));
+        let is_overdue =
+            |cursor: &Cursor| cursor.drop_after > 0 && now.saturating_sub(cursor.still_since) >= cursor.drop_after;
+        if !dropped.iter().all(|(_, cursor)| is_overdue(cursor)) {
+            return Room::Denied;
         }
+        // A participant must keep a replica that is alive, and near the end of the sequence.
         let near: Vec<_> = others.into_iter().map(|(_, it)| it).filter(|it| 2 * it.used <= quota).collect();
-        let is_alive = |it: &&Cursor| !data.is_extended || it.acked == last || now.saturating_sub(it.moved_at) < SECOND;
-        if of.is_some() && !near.iter().any(is_alive) {
-            return Err(!near.is_empty());
+        let is_alive = |cursor: &&Cursor| {
+            !data.is_extended || cursor.acked == last || now.saturating_sub(cursor.moved_at) < SECOND
+        };
+        if participant.is_some() && !near.iter().any(is_alive) {
+            return if near.is_empty() { Room::Denied } else { Room::Pending };
         }
         let dropped: Vec<_> = dropped.into_iter().map(|(id, _)| *id).collect();
         self.data.dropped += dropped.len() as u64;
@@ -457,7 +582,7 @@ impl Model {
         for id in dropped {
             self.remove(id);
         }
-        Ok(())
+        Room::Made
     }
 
     /// The refusal by the first backlog that has no room for a transaction, and cannot drop the cursors in its way.
@@ -468,17 +593,22 @@ impl Model {
         let now = self.time - self.data.paused;
         let bytes = body.backlog_bytes();
         let participants = (0..).zip(&body.participants).map(|(at, id)| (Some(*id), Cause::Backlogged(at)));
-        for (of, cause) in participants.chain([(None, Cause::OrderBacklogged)]) {
-            let Some(held) = self.data.registered.get_mut(&of).filter(|it| it.used + bytes > it.quota) else {
+        for (participant, cause) in participants.chain([(None, Cause::OrderBacklogged)]) {
+            let Some(held) = self.data.registered.get_mut(&participant).filter(|it| it.used + bytes > it.quota) else {
                 continue;
             };
-            let is_early = self.data.is_extended && now - *held.full_since.get_or_insert(now) < 2 * SECOND;
+            let mut is_early = false;
+            if self.data.is_extended {
+                let full_since = *held.full_since.get_or_insert(now);
+                is_early = now - full_since < 2 * SECOND;
+            }
             let waits = is_early && self.data.is_archiving && !held.is_capped;
             let quota = held.quota;
-            match if waits { Err(true) } else { self.drop_cursors(of, |it| it.used + bytes > quota) } {
-                Ok(()) => {}
-                Err(true) if is_early => return Some(Expected::Refused(Refusal::Overloaded)),
-                Err(_) => return Some(Expected::Backlogged(cause)),
+            let room = if waits { Room::Pending } else { self.drop_cursors(participant, |it| it.used + bytes > quota) };
+            match room {
+                Room::Made => {}
+                Room::Pending if is_early => return Some(Expected::Refused(Refusal::Overloaded)),
+                Room::Pending | Room::Denied => return Some(Expected::Backlogged(cause)),
             }
         }
         None

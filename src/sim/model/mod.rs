@@ -16,15 +16,39 @@ use super::Tally;
 
 pub(super) mod data;
 
-/// Which request: principal, session, number.
-pub(super) type Key = (u64, SessionId, u64);
+/// Which request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    pub(super) principal: u64,
+    pub(super) session: SessionId,
+    pub(super) request: u64,
+}
+
+/// Without the names, since a violation must fit a screen.
+impl std::fmt::Debug for Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "({}, {:?}, {})", self.principal, self.session, self.request)
+    }
+}
 
 /// The request numbers of a chain (R-TURN).
 const CHAIN: u64 = 1 << 20;
 
 /// Whether a request keeps its sender's order.
 pub(super) const fn is_in_order(key: &Key) -> bool {
-    key.2 >> 56 == 0xfd
+    key.request >> 56 == 0xfd
+}
+
+/// The limits that an entry without participants carries in its session and its transaction id.
+fn limits_in(ts: u64, session: SessionId, tx: TxId) -> Option<Limits> {
+    Limits::of_entry(&Entry {
+        ts: Timestamp::new(ts),
+        principal: Default::default(),
+        session,
+        request: Default::default(),
+        tx,
+        participants: Default::default(),
+    })
 }
 
 /// What a request asks for.
@@ -69,7 +93,8 @@ struct Session {
     /// Whether it was ended or evicted. It cannot be created again, and its answers are kept only for comparison.
     ended: bool,
     /// The timestamp and position of its last entry.
-    used: (u64, u64),
+    last_ts: u64,
+    last_position: u64,
     highest: u64,
     outcomes: BTreeMap<u64, Result<u64, (Expected, Body)>>,
 }
@@ -158,14 +183,15 @@ impl Model {
         let mut parts = 0;
         let mut bytes = 0;
         let [retain_data, _] = self.data.limits.unwrap_or_default();
-        let is_too_much = |order: &u64| {
-            self.record(*order).is_some_and(|record| {
-                parts = parts + record.seqs.len();
-                bytes = bytes + record.body.retained_bytes();
-                parts > self.limits.retain_parts || bytes > retain_data
-            })
-        };
-        self.gone = (self.gone..=self.last()).rev().find(is_too_much).map_or(self.gone, |order| order + 1);
+        for order in (self.gone..=self.last()).rev() {
+            let Some(record) = self.record(order) else { continue };
+            parts += record.seqs.len();
+            bytes += record.body.retained_bytes();
+            if parts > self.limits.retain_parts || bytes > retain_data {
+                self.gone = order + 1;
+                return;
+            }
+        }
     }
 
     /// The record of a number.
@@ -181,7 +207,7 @@ impl Model {
 
     /// The number that answers a request, if one was given or found.
     pub(super) fn answer(&self, key: &Key) -> Option<u64> {
-        match self.sessions.get(&(key.0, key.1))?.outcomes.get(&key.2)? {
+        match self.sessions.get(&(key.principal, key.session))?.outcomes.get(&key.request)? {
             Ok(order) => Some(*order),
             Err(_) => None,
         }
@@ -190,7 +216,8 @@ impl Model {
     /// Whether a request may be answered with this number. Below its window, a request in order is found by its id, which
     /// can have got a second place from an attempt without a token (I12).
     pub(super) fn is_answer(&self, key: &Key, order: u64) -> bool {
-        let is_by_id = is_in_order(key) && self.answer(&(key.0, key.1, key.2 + WINDOW as u64 - 1)).is_some();
+        let end_of_window = Key { request: key.request + WINDOW as u64 - 1, ..*key };
+        let is_by_id = is_in_order(key) && self.answer(&end_of_window).is_some();
         let body = |order| self.record(order).map(|record| &record.body);
         self.answer(key).is_some_and(|own| own == order || (is_by_id && own < order && body(own) == body(order)))
     }
@@ -202,8 +229,8 @@ impl Model {
 
     /// Whether a session was ended or evicted, or has grown too old to begin.
     pub(super) fn has_ended(&self, key: &Key) -> bool {
-        let is_too_old = self.time.saturating_sub(key.1.created.get()) >= self.limits.session_ttl.get();
-        self.sessions.get(&(key.0, key.1)).map_or(is_too_old, |held| held.ended)
+        let is_too_old = self.time.saturating_sub(key.session.created.get()) >= self.limits.session_ttl.get();
+        self.sessions.get(&(key.principal, key.session)).map_or(is_too_old, |held| held.ended)
     }
 
     /// Whether a request with this transaction was ever refused for this reason on delivery.
@@ -223,7 +250,7 @@ impl Model {
     /// Delivers the next entry of the order. Its principal must leave `leaves` percent of the participant ids to
     /// others.
     pub(super) fn deliver(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Expected {
-        self.delivered = self.delivered + 1;
+        self.delivered += 1;
         self.time = ts;
         if !body.data.is_empty() {
             self.apply_offers();
@@ -232,89 +259,97 @@ impl Model {
         if leaves == 0 && outcome != Expected::Ended {
             self.introduced.clear();
         }
-        self.refusals.extend(match outcome {
-            Expected::Refused(why) => Some((key, body.tx, why, 0)),
-            Expected::Backlogged(cause) => Some((key, body.tx, Refusal::ParticipantsFull, cause.detail())),
-            _ => None,
-        });
+        let (why, detail) = match outcome {
+            Expected::Refused(why) => (why, 0),
+            Expected::Backlogged(cause) => (Refusal::ParticipantsFull, cause.detail()),
+            _ => return outcome,
+        };
+        self.refusals.insert((key, body.tx, why, detail));
         outcome
     }
 
     fn evaluate(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Expected {
-        let (principal, session, request) = key;
         if data::is_requirement(&key) {
             self.require(&key);
-            return Expected::Ended;
-        }
-        if data::is_command(&key) {
+        } else if data::is_command(&key) {
             self.command(&key, body);
-            return Expected::Ended;
+        } else if !body.participants.is_empty() {
+            return match self.enter(ts, key) {
+                Ok(()) => self.evaluate_in_session(ts, key, body, leaves),
+                Err(why) => Expected::Refused(why),
+            };
+        } else if key.request > 0 {
+            self.end_session(ts, key);
+        } else if key.session.created.get() == 0 {
+            self.forget_participants(key.session.nonce);
+        } else if let Some(limits) = limits_in(ts, key.session, body.tx) {
+            self.limit(limits);
         }
-        if body.participants.is_empty() && request == 0 && session.created.get() == 0 {
-            let through = session.nonce.min(self.retained_from() - 1);
-            self.known.retain(|id, _| {
-                self.sequences[id].last() > Some(&through) || self.data.registered.contains_key(&Some(*id))
-            });
-            self.introduced.retain(|id, _| self.known.contains_key(id));
-            return Expected::Ended;
+        Expected::Ended
+    }
+
+    fn end_session(&mut self, ts: u64, key: Key) {
+        if let Some(held) = self.sessions.get_mut(&(key.principal, key.session)) {
+            held.ended = true;
         }
-        if body.participants.is_empty() && request == 0 {
-            let principal = Default::default();
-            let request = Default::default();
-            let participants = Default::default();
-            let entry = Entry { ts: Timestamp::new(ts), principal, session, request, tx: body.tx, participants };
-            for limits in Limits::of_entry(&entry) {
-                self.limit(limits);
-            }
-            return Expected::Ended;
+        if !self.data.registered.is_empty() {
+            self.data.tick(ts);
         }
-        if body.participants.is_empty() {
-            self.sessions.entry((principal, session)).and_modify(|held| held.ended = true);
-            if !self.data.registered.is_empty() {
-                self.data.tick(ts);
-            }
-            return Expected::Ended;
-        }
-        self.enter(ts, key).map_or_else(Expected::Refused, |()| self.evaluate_in_session(ts, key, body, leaves))
+    }
+
+    /// Forgets the participants that are not registered, and that no record names which is retained or after `through`.
+    fn forget_participants(&mut self, through: u64) {
+        let through = through.min(self.retained_from() - 1);
+        self.known.retain(|id, _| {
+            self.sequences[id].last() > Some(&through) || self.data.registered.contains_key(&Some(*id))
+        });
+        self.introduced.retain(|id, _| self.known.contains_key(id));
     }
 
     /// Finds or begins the session of a request.
-    fn enter(&mut self, ts: u64, (principal, session, _): Key) -> Result<(), Refusal> {
+    fn enter(&mut self, ts: u64, key: Key) -> Result<(), Refusal> {
+        let Key { principal, session, .. } = key;
         let created = session.created.get();
         let known = self.sessions.get(&(principal, session));
         let too_old = created <= ts && ts - created >= self.limits.session_ttl.get();
-        if known.map_or(too_old || created.saturating_sub(ts) > 1_000_000_000, |held| held.ended) {
+        let too_new = created.saturating_sub(ts) > 1_000_000_000;
+        if known.map_or(too_old || too_new, |held| held.ended) {
             return Err(Refusal::SessionUnknown);
         }
-        if known.is_none() && !self.make_room_for_session(principal, ts) {
-            return Err(Refusal::SessionsFull);
+        if known.is_none() {
+            self.make_room_for_session(principal, ts)?;
         }
-        self.sessions.entry((principal, session)).or_default().used = (ts, self.delivered);
+        let held = self.sessions.entry((principal, session)).or_default();
+        held.last_ts = ts;
+        held.last_position = self.delivered;
         Ok(())
     }
 
+    /// R-TURN: whether a request keeps its sender's order, and its predecessor in the chain has no place.
+    fn is_out_of_turn(&self, key: Key) -> bool {
+        let has_predecessor = is_in_order(&key) && !key.request.is_multiple_of(CHAIN);
+        has_predecessor && self.answer(&Key { request: key.request - 1, ..key }).is_none()
+    }
+
     /// R-LATE: a session remembers a place that the archives have, if it is that request's turn.
-    fn note_place(&mut self, key @ (principal, session, request): Key, order: u64) {
-        let is_open = |held: &&mut Session| {
-            request > held.highest
-                || (!is_in_order(&key)
-                    && request + WINDOW as u64 > held.highest
-                    && !held.outcomes.contains_key(&request))
-        };
-        if self.enter(self.time, key).is_ok()
-            && (!is_in_order(&key)
-                || request.is_multiple_of(CHAIN)
-                || self.answer(&(principal, session, request - 1)).is_some())
-            && let Some(held) = self.sessions.get_mut(&(principal, session)).filter(is_open)
-        {
+    fn note_place(&mut self, key: Key, order: u64) {
+        let Key { principal, session, request } = key;
+        let entered = self.enter(self.time, key);
+        if entered.is_err() || self.is_out_of_turn(key) {
+            return;
+        }
+        let held = self.sessions.get_mut(&(principal, session)).expect("it was entered");
+        let fills_gap =
+            !is_in_order(&key) && request + WINDOW as u64 > held.highest && !held.outcomes.contains_key(&request);
+        if request > held.highest || fills_gap {
             held.highest = held.highest.max(request);
             held.outcomes.insert(request, Ok(order));
         }
     }
 
     fn evaluate_in_session(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Expected {
-        let (principal, session, request) = key;
-        let held = self.sessions.entry((principal, session)).or_default();
+        let Key { principal, session, request } = key;
+        let held = &self.sessions[&(principal, session)];
         let is_old = if is_in_order(&key) {
             request / CHAIN < held.highest / CHAIN
         } else {
@@ -323,10 +358,7 @@ impl Model {
         if is_old {
             return Expected::Refused(Refusal::WindowExceeded);
         }
-        if is_in_order(&key)
-            && !request.is_multiple_of(CHAIN)
-            && !matches!(held.outcomes.get(&(request - 1)), Some(Ok(_)))
-        {
+        if self.is_out_of_turn(key) {
             self.tally.out_of_turn += 1;
             return Expected::Refused(Refusal::RequestDiffers);
         }
@@ -346,30 +378,36 @@ impl Model {
             _ => {}
         }
         let outcome = self.number(ts, principal, body, leaves);
-        let outcomes = match outcome {
+        let remembered = match outcome {
             Expected::Numbered(order) | Expected::Repeated(order) => Ok(order),
+            // The session does not remember an overload, so that a retry is judged anew.
             Expected::Ended | Expected::Refused(Refusal::Overloaded) => return outcome,
             Expected::Refused(_) | Expected::Backlogged(_) => Err((outcome, body.clone())),
         };
         if let Some(held) = self.sessions.get_mut(&(principal, session)) {
             held.highest = held.highest.max(request);
-            held.outcomes.insert(request, outcomes);
+            held.outcomes.insert(request, remembered);
         }
         outcome
     }
 
-    /// At a limit, evicts the least recently used session that counts against it. Returns false if that is in use.
-    fn make_room_for_session(&mut self, principal: u64, ts: u64) -> bool {
-        let own = self.sessions.iter().filter(|((of, _), held)| *of == principal && !held.ended).count();
+    /// At a limit, evicts the least recently used session that counts against it, unless that is still in use.
+    fn make_room_for_session(&mut self, principal: u64, ts: u64) -> Result<(), Refusal> {
+        let own = self.sessions.iter().filter(|((owner, _), held)| *owner == principal && !held.ended).count();
         let has_share = own < self.limits.sessions_per_key;
         if has_share && self.sessions() < self.limits.sessions {
-            return true;
+            return Ok(());
         }
-        let counted = self.sessions.iter_mut().filter(|((of, _), held)| !held.ended && (has_share || *of == principal));
-        let Some(oldest) = counted.map(|(_, held)| held).min_by_key(|held| held.used) else { return false };
-        oldest.ended = ts - oldest.used.0 >= self.limits.session_ttl.get() + 1_000_000_000;
-        self.tally.sessions_evicted += u64::from(oldest.ended);
-        oldest.ended
+        let counted =
+            self.sessions.iter_mut().filter(|((owner, _), held)| !held.ended && (has_share || *owner == principal));
+        let oldest = counted.map(|(_, held)| held).min_by_key(|held| (held.last_ts, held.last_position));
+        let Some(oldest) = oldest else { return Err(Refusal::SessionsFull) };
+        if ts - oldest.last_ts < self.limits.session_ttl.get() + 1_000_000_000 {
+            return Err(Refusal::SessionsFull);
+        }
+        oldest.ended = true;
+        self.tally.sessions_evicted += 1;
+        Ok(())
     }
 
     fn number(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Expected {
@@ -378,6 +416,7 @@ impl Model {
             let same = self.record(order).is_some_and(|record| record.body == *body);
             return if same { Expected::Repeated(order) } else { Expected::Refused(Refusal::TxDiffers) };
         }
+        // R-ONCE: the first attempt may have a place that is forgotten, or it has one of which only the id is left.
         if self.since.is_some_and(|since| since < self.forgotten || known.is_some_and(|order| order > self.forgotten)) {
             return Expected::Refused(Refusal::WindowExceeded);
         }
@@ -392,6 +431,11 @@ impl Model {
         if new > 0 && own + new > (not_of_others * usize::from(100 - leaves)).div_ceil(100) {
             return Expected::Refused(Refusal::ParticipantsFull);
         }
+        Expected::Numbered(self.append(ts, principal, body))
+    }
+
+    /// Adds the record of a new transaction, and returns its number.
+    fn append(&mut self, ts: u64, principal: u64, body: &Body) -> u64 {
         let order = self.last() + 1;
         let mut seqs = Vec::with_capacity(body.participants.len());
         for id in &body.participants {
@@ -410,7 +454,7 @@ impl Model {
         self.tally.entries_with_data += u64::from(sender.is_some());
         self.records.push(Record { ts, body: body.clone(), sender, seqs });
         self.drop_records();
-        Expected::Numbered(order)
+        order
     }
 }
 
@@ -422,29 +466,24 @@ mod tests {
     fn a_retry_adds_no_record_and_another_body_is_refused() {
         let mut model = Model::new(Limits { participants: 3, retain_entries: 2, ..Limits::default() });
         let session = SessionId { created: Timestamp::new(5), nonce: 1 };
+        let key = |request| Key { principal: 1, session, request };
         let body = |tx, ids: &[u32]| Body { tx: TxId::new([tx; 16]), participants: ids.to_vec(), data: Rc::default() };
-        assert_eq!(model.deliver(6, (1, session, 1), &body(1, &[1, 2]), 0), Expected::Numbered(1));
-        assert_eq!(model.deliver(7, (1, session, 1), &body(1, &[1, 2]), 0), Expected::Repeated(1));
-        assert_eq!(model.deliver(8, (1, session, 1), &body(2, &[1, 2]), 0), Expected::Refused(Refusal::RequestDiffers));
-        assert_eq!(model.deliver(9, (1, session, 2), &body(1, &[1, 2]), 0), Expected::Repeated(1));
-        assert_eq!(model.deliver(10, (1, session, 3), &body(1, &[2]), 0), Expected::Refused(Refusal::TxDiffers));
-        assert_eq!(
-            model.deliver(11, (1, session, 4), &body(4, &[4, 5]), 0),
-            Expected::Refused(Refusal::ParticipantsFull)
-        );
-        assert_eq!(model.deliver(12, (1, session, 4), &body(5, &[2]), 0), Expected::Numbered(2));
-        assert_eq!(model.deliver(13, (1, session, 5), &body(6, &[2, 3]), 0), Expected::Numbered(3));
+        assert_eq!(model.deliver(6, key(1), &body(1, &[1, 2]), 0), Expected::Numbered(1));
+        assert_eq!(model.deliver(7, key(1), &body(1, &[1, 2]), 0), Expected::Repeated(1));
+        assert_eq!(model.deliver(8, key(1), &body(2, &[1, 2]), 0), Expected::Refused(Refusal::RequestDiffers));
+        assert_eq!(model.deliver(9, key(2), &body(1, &[1, 2]), 0), Expected::Repeated(1));
+        assert_eq!(model.deliver(10, key(3), &body(1, &[2]), 0), Expected::Refused(Refusal::TxDiffers));
+        assert_eq!(model.deliver(11, key(4), &body(4, &[4, 5]), 0), Expected::Refused(Refusal::ParticipantsFull));
+        assert_eq!(model.deliver(12, key(4), &body(5, &[2]), 0), Expected::Numbered(2));
+        assert_eq!(model.deliver(13, key(5), &body(6, &[2, 3]), 0), Expected::Numbered(3));
         assert_eq!(
             model.history(2, 3, 16, model.retained_from()),
             [(2, TxId::new([5; 16]))],
             "number 1 is past retention"
         );
+        assert_eq!(model.deliver(14, key(1), &body(1, &[1, 2]), 0), Expected::Refused(Refusal::WindowExceeded));
         assert_eq!(
-            model.deliver(14, (1, session, 1), &body(1, &[1, 2]), 0),
-            Expected::Refused(Refusal::WindowExceeded)
-        );
-        assert_eq!(
-            (model.answer(&(1, session, 4)), model.record(2).map(|record| record.seqs.clone())),
+            (model.answer(&key(4)), model.record(2).map(|record| record.seqs.clone())),
             (Some(2), Some(vec![2]))
         );
     }

@@ -89,7 +89,7 @@ fn s231_a_stateless_process_needs_no_spare() {
 /// A checkpoint takes several syncs.
 fn with_checkpoints(servers: usize, removed: Option<RemovedRule>) -> Sim {
     let mut sim = cluster(servers, Options { checkpoint_bytes: 12_000, ..ON }, removed);
-    for disk in sim.disks.iter_mut() {
+    for disk in &mut sim.disks {
         disk.room = Some(2_000);
     }
     sim
@@ -140,7 +140,7 @@ fn s232_servers_that_have_missed_their_turns_get_out_of_step() {
     sim.journal.checkpoint_bytes = 2_100;
     sim.cut_power();
     heal(&mut sim);
-    for disk in sim.disks.iter_mut() {
+    for disk in &mut sim.disks {
         disk.room = Some(2_000);
     }
     let order = |request| {

@@ -25,7 +25,8 @@ fn cluster(retain_data: usize, removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::fresh(3, removed);
     sim.features = sim.features.with(Features::PROFILES);
     sim.data_limits = Some(DataLimits::new(retain_data, QUOTA_MIN));
-    sim.capacity = (16, 600_000);
+    sim.inflight = 16;
+    sim.frame_bytes = 600_000;
     sim.form_with_disks()
 }
 
@@ -196,7 +197,10 @@ fn s104_without_the_check_the_backlog_overflows() {
 fn s105(removed: Option<RemovedRule>) -> Vec<(u64, Vec<u8>)> {
     let mut sim = with_full_backlog(4 * QUOTA_MIN, removed);
     let no_frames = |it: &Datagram| it.to != C || it.frames().is_empty();
-    let has_cells = |message: &PeerMessage<'_>| matches!(message, PeerMessage::Snap(snap) if rows(snap.rows).flatten().any(|row| matches!(row, Row::Cells(_))));
+    let has_cells = |message: &PeerMessage<'_>| match message {
+        PeerMessage::Snap(snap) => rows(snap.rows).flatten().any(|row| matches!(row, Row::Cells(_))),
+        _ => false,
+    };
     let no_cells = |it: &Datagram| no_frames(it) && !it.has(has_cells);
     sim.restart(C);
     sim.run_until(no_cells, |sim| sim.replicas[C].is_taking() && sim.epoch(A) > 0);

@@ -25,17 +25,21 @@ fn cluster(limits: DataLimits, journal: Options, removed: Option<RemovedRule>) -
     let mut sim = Sim::fresh(3, removed);
     sim.features = sim.features.with(Features::PROFILES);
     sim.data_limits = Some(limits);
-    sim.capacity = (16, 600_000);
+    sim.inflight = 16;
+    sim.frame_bytes = 600_000;
     sim.journal = journal;
     sim.form_with_disks()
 }
 
 /// Restarts one server with other limits, as a build that `lacks` some features.
 fn replace(sim: &mut Sim, server: usize, limits: DataLimits, lacks: Features) {
-    let usual = (sim.data_limits.replace(limits), sim.features);
+    let usual_limits = sim.data_limits;
+    let usual_features = sim.features;
+    sim.data_limits = Some(limits);
     sim.features = sim.features.without(lacks);
     sim.restart(server);
-    (sim.data_limits, sim.features) = usual;
+    sim.data_limits = usual_limits;
+    sim.features = usual_features;
     heal(sim);
     sim.run(A_WHILE, all);
 }
@@ -87,7 +91,9 @@ fn s140_a_quota_that_only_one_host_has_room_for_is_declined() {
 fn s141(journal: Options, c_lacks: Features, removed: Option<RemovedRule>) -> Sim {
     let mut sim = cluster(LARGE, journal, removed);
     replace(&mut sim, C, SMALL, c_lacks);
-    (1..=30).for_each(|request| _ = order(&mut sim, A, request));
+    for request in 1..=30 {
+        order(&mut sim, A, request);
+    }
     if !journal.is_on {
         for server in [A, B] {
             sim.stop_and_save(server);
@@ -148,7 +154,9 @@ fn s142_one_host_lowers_no_limit_below_what_is_in_use() {
     let mut sim = cluster(LARGE, IMPATIENT, None);
     change(&mut sim, A, add(64), all).unwrap();
     sim.data = vec![1; DATA_MAX];
-    (1..=6).for_each(|request| _ = order(&mut sim, A, request));
+    for request in 1..=6 {
+        order(&mut sim, A, request);
+    }
     offer(&mut sim, C, SMALL);
     assert_eq!((in_force(&sim), sim.replicas[C].ledger().records_len()), (DataLimits::new(64 << 10, 64 << 10), 6));
     for server in [A, B] {

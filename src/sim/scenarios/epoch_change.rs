@@ -20,7 +20,7 @@ fn s13(removed: Option<RemovedRule>) -> u64 {
     while sim.epoch(C) == 0 {
         sim.settle_if(|datagram| datagram.from != A && datagram.to != A);
     }
-    for datagram in late.iter() {
+    for datagram in &late {
         sim.deliver(datagram);
     }
     let of_a =
@@ -54,7 +54,9 @@ fn r_suspect_a_replay_does_not_prove_a_server_alive() {
         while !sim.queue.is_empty() {
             let datagram = sim.queue.remove(0);
             sim.deliver(&datagram);
-            kept.extend((datagram.to == A).then_some(datagram));
+            if datagram.to == A {
+                kept.push(datagram);
+            }
         }
     }
     assert!(kept.iter().any(|datagram| datagram.from == B) && kept.iter().any(|datagram| datagram.from == C));
@@ -64,7 +66,7 @@ fn r_suspect_a_replay_does_not_prove_a_server_alive() {
     for _ in 0..250 {
         sim.clocks[A] += 10_000_000;
         sim.heartbeat(A);
-        for datagram in kept.iter() {
+        for datagram in &kept {
             sim.deliver(datagram);
         }
         sim.queue.clear();

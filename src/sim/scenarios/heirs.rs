@@ -318,11 +318,11 @@ fn an_heir_whose_settings_differ_is_kept_out() {
 fn a_copy_that_runs_beside_the_member_changes_nothing() {
     let mut sim = cluster(3, IMPATIENT, None);
     order(&mut sim, B, 1);
-    let disk = sim.disks[B].cut_at(sim.disks[B].synced);
-    let mut copy = (sim.recovered(B, &disk).unwrap(), disk);
+    let mut disk = sim.disks[B].cut_at(sim.disks[B].synced);
+    let mut copy = sim.recovered(B, &disk).unwrap();
     let mut swap = |sim: &mut Sim| {
-        std::mem::swap(&mut sim.replicas[B], &mut copy.0);
-        std::mem::swap(&mut sim.disks[B], &mut copy.1);
+        std::mem::swap(&mut sim.replicas[B], &mut copy);
+        std::mem::swap(&mut sim.disks[B], &mut disk);
     };
     for ms in 0..1_500 {
         if ms >= 1_000 && ms % 10 == 0 {
@@ -330,18 +330,20 @@ fn a_copy_that_runs_beside_the_member_changes_nothing() {
         }
         let mut overheard = Vec::new();
         sim.step(|datagram| {
-            overheard.extend(((datagram.from, datagram.to) == (A, B)).then(|| datagram.clone()));
+            if datagram.from == A && datagram.to == B {
+                overheard.push(datagram.clone());
+            }
             true
         });
         swap(&mut sim);
         sim.sync(B);
         sim.turn(B);
-        for datagram in overheard.iter() {
+        for datagram in &overheard {
             sim.deliver(datagram);
         }
         swap(&mut sim);
     }
-    assert!(copy.0.is_heir() && copy.0.counters().ballots > 0, "{}", copy.0.changing());
+    assert!(copy.is_heir() && copy.counters().ballots > 0, "{}", copy.changing());
     assert_eq!([A, B, C].map(|server| (sim.epoch(server), sim.replicas[server].fence())), [(0, 0); 3]);
     assert_eq!(answers(&sim), (1..=51).map(|request| (request, u64::from(request))).collect::<Vec<_>>());
 }

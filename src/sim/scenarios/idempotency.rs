@@ -1,7 +1,6 @@
 //! Scenarios of retries that come late, and of first attempts that come last (R-ONCE).
 use ordain_protocol::ledger::Limits;
 use ordain_protocol::mutations::RemovedRule;
-use ordain_protocol::replica::Replica;
 use ordain_types::{OrderNo, Refusal, Span, TxId};
 use ordain_wire::Features;
 
@@ -13,7 +12,10 @@ const WIDE: Limits = Limits { retain_entries: 100, retain_parts: 64, ..LIMITS };
 const CANNOT_TELL: Result<u64, Refusal> = Err(Refusal::WindowExceeded);
 
 /// A cluster, and the last request number of its one session.
-struct Trial(Sim, u32);
+struct Trial {
+    sim: Sim,
+    last_request: u32,
+}
 
 impl Trial {
     fn new(limits: Limits, removed: Option<RemovedRule>) -> Self {
@@ -25,25 +27,28 @@ impl Trial {
         let mut sim = sim.form();
         sim.set_failure_timeout(Span::millis(100));
         sim.settle();
-        Self(sim, 0)
+        Self { sim, last_request: 0 }
     }
 
     /// Sends a new request for a transaction, and returns its number.
     fn send(&mut self, server: usize, tx: TxId, since: Option<u64>) -> u32 {
-        self.1 += 1;
-        self.0.since = since.map(OrderNo::new);
-        self.0.ask_for(server, tx, self.1.into(), self.1);
-        self.1
+        self.last_request += 1;
+        self.sim.since = since.map(OrderNo::new);
+        self.sim.ask_for(server, tx, self.last_request.into(), self.last_request);
+        self.last_request
     }
 
     fn reply(&self, request: u32) -> Result<u64, Refusal> {
-        let answer = self.0.answers.iter().find(|(waiter, _)| *waiter == request).map(|(_, order)| *order);
-        answer.ok_or_else(|| self.0.refusals.iter().find(|(waiter, _)| *waiter == request).expect("a reply").1.why)
+        let answer = self.sim.answers.iter().find(|(waiter, _)| *waiter == request).map(|(_, order)| *order);
+        answer.ok_or_else(|| {
+            let (_, refused) = self.sim.refusals.iter().find(|(waiter, _)| *waiter == request).expect("a reply");
+            refused.why
+        })
     }
 
     fn ask_if(&mut self, server: usize, tx: TxId, since: Option<u64>, arrives: Arrives) -> Result<u64, Refusal> {
         let request = self.send(server, tx, since);
-        self.0.settle_if(arrives);
+        self.sim.settle_if(arrives);
         self.reply(request)
     }
 
@@ -54,28 +59,25 @@ impl Trial {
     /// Orders other transactions, for clients that say nothing.
     fn others(&mut self, count: usize, arrives: Arrives) {
         for _ in 0..count {
-            self.ask_if(A, TxId::new((u128::from(self.1) << 8).to_le_bytes()), None, arrives).unwrap();
+            self.ask_if(A, TxId::new((u128::from(self.last_request) << 8).to_le_bytes()), None, arrives).unwrap();
         }
     }
 
     fn restart(&mut self, server: usize) {
-        self.0.restart(server);
-        let is_whole = (0..100).any(|_| {
-            self.0.settle();
-            self.0.replicas.iter().all(Replica::is_safe_to_stop)
-        });
+        self.sim.restart(server);
+        let is_whole = self.sim.settle_until_whole(100);
         assert!(is_whole, "server {} is kept out", server + 1);
     }
 
     /// Lets seconds pass, and returns whether the servers then check retries.
     fn checks_retries(&mut self) -> [bool; 3] {
         for _ in 0..20 {
-            self.0.settle();
+            self.sim.settle();
         }
         let stands =
-            |server: usize| (self.0.replicas[server].ledger().hash(), self.0.replicas[server].ledger().ids_from());
+            |server: usize| (self.sim.replicas[server].ledger().hash(), self.sim.replicas[server].ledger().ids_from());
         assert_eq!([stands(B), stands(C)], [stands(A); 2]);
-        [A, B, C].map(|server| self.0.replicas[server].ledger().checks_retries())
+        [A, B, C].map(|server| self.sim.replicas[server].ledger().checks_retries())
     }
 }
 
@@ -106,13 +108,13 @@ fn s70_ids_outlive_their_records_also_in_a_snapshot_and_go_when_the_limit_is_low
     assert_eq!(trial.ask(A, 'x', None), Ok(1));
     trial.others(80, |_| true);
     trial.restart(C);
-    assert_eq!(trial.0.replicas[C].ledger().retained_from().get(), 18);
+    assert_eq!(trial.sim.replicas[C].ledger().retained_from().get(), 18);
     assert_eq!((trial.ask(C, 'x', None), trial.ask(C, 'y', Some(0))), (CANNOT_TELL, Ok(82)));
-    trial.0.file = Some(FEW);
+    trial.sim.file = Some(FEW);
     for server in 0..3 {
         trial.restart(server);
     }
-    assert_eq!((trial.checks_retries(), trial.0.replicas[A].ledger().ids_from().get()), ([true; 3], 75));
+    assert_eq!((trial.checks_retries(), trial.sim.replicas[A].ledger().ids_from().get()), ([true; 3], 75));
     assert_eq!((trial.ask(B, 'x', Some(0)), trial.ask(B, 'y', Some(0))), (CANNOT_TELL, Ok(82)));
 }
 
@@ -121,13 +123,13 @@ fn s71(removed: Option<RemovedRule>, since: Option<u64>) -> Result<u64, Refusal>
     let without_c: Arrives = |datagram| datagram.from != C && datagram.to != C;
     let mut trial = Trial::new(FEW, removed);
     let first = trial.send(C, id('x'), since);
-    while trial.0.epoch(A) == 0 {
-        trial.0.settle_if(without_c);
+    while trial.sim.epoch(A) == 0 {
+        trial.sim.settle_if(without_c);
     }
     assert_eq!(trial.ask_if(A, id('x'), since, without_c), Ok(1));
     trial.others(8, without_c);
     assert_eq!(trial.checks_retries(), [true; 3]);
-    assert!(trial.0.replicas[C].counters().restamped > 0);
+    assert!(trial.sim.replicas[C].counters().restamped > 0);
     trial.reply(first)
 }
 
@@ -143,14 +145,14 @@ fn an_older_build_ends_the_rule_even_in_an_idle_cluster_and_the_last_upgrade_bri
     let mut trial = Trial::new(WIDE, None);
     assert_eq!(trial.ask(A, 'x', Some(0)), Ok(1));
     trial.others(70, |_| true);
-    let newer = trial.0.features;
-    trial.0.features = newer.without(Features::ONCE);
+    let newer = trial.sim.features;
+    trial.sim.features = newer.without(Features::ONCE);
     trial.restart(C);
-    assert_eq!((trial.checks_retries(), trial.0.replicas[A].ledger().ids_from().get()), ([false; 3], 8));
+    assert_eq!((trial.checks_retries(), trial.sim.replicas[A].ledger().ids_from().get()), ([false; 3], 8));
     assert_eq!((trial.ask(C, 'y', Some(0)), trial.ask(A, 'z', Some(70))), (Ok(72), Ok(73)));
     assert_eq!(trial.ask(A, 'x', Some(0)), CANNOT_TELL, "a new server checks the token when it receives the request");
     assert_eq!(trial.checks_retries(), [false; 3]);
-    trial.0.features = newer;
+    trial.sim.features = newer;
     trial.restart(C);
     assert_eq!(trial.checks_retries(), [true; 3]);
     assert_eq!((trial.ask(C, 'x', Some(0)), trial.ask(B, 'y', Some(0))), (CANNOT_TELL, Ok(72)));
@@ -160,13 +162,13 @@ fn an_older_build_ends_the_rule_even_in_an_idle_cluster_and_the_last_upgrade_bri
 #[test]
 fn limits_change_while_a_member_lacks_only_this_rule() {
     let mut trial = Trial::new(WIDE, None);
-    trial.0.features = trial.0.features.without(Features::ONCE);
+    trial.sim.features = trial.sim.features.without(Features::ONCE);
     trial.restart(C);
-    trial.0.file = Some(FEW);
+    trial.sim.file = Some(FEW);
     trial.restart(C);
-    trial.0.features = trial.0.features.with(Features::ONCE);
+    trial.sim.features = trial.sim.features.with(Features::ONCE);
     for server in [A, B] {
         trial.restart(server);
     }
-    assert_eq!((trial.checks_retries(), trial.0.replicas[A].ledger().limits()), ([false; 3], &FEW));
+    assert_eq!((trial.checks_retries(), trial.sim.replicas[A].ledger().limits()), ([false; 3], &FEW));
 }

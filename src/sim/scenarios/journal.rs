@@ -331,7 +331,7 @@ fn load(journal: Options, sync_ms: u32, features_of_c: Features) -> Load {
     sim.features = sim.features.and(features_of_c);
     sim.restart(C);
     heal(&mut sim);
-    for replica in sim.replicas.iter_mut() {
+    for replica in &mut sim.replicas {
         replica.set_insurance(Insurance::Measured);
     }
     let count = |sim: &Sim| {
@@ -346,7 +346,7 @@ fn load(journal: Options, sync_ms: u32, features_of_c: Features) -> Load {
             ask(&mut sim, ms as usize % 3, ms / 5);
         }
         sim.pass_if(|datagram| note_held(datagram, &mut held));
-        for disk in sim.disks.iter_mut() {
+        for disk in &mut sim.disks {
             disk.is_frozen = ms % sync_ms != 0;
         }
         sim.step(|datagram| note_held(datagram, &mut held));

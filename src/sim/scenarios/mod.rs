@@ -163,7 +163,7 @@ fn a_stopped_servers_last_promise_serves_until_the_clocks_pass_it() {
         sim.ask(A, tx, request);
         sim.settle_if(|datagram| datagram.from != C && datagram.to != C);
         assert_eq!((sim.order(A), sim.answers.len(), sim.refusals.len(), sim.epoch(A)), ("a", 1, 0, 0));
-        for clock in sim.clocks.iter_mut() {
+        for clock in &mut sim.clocks {
             *clock += 500_000;
         }
     }
@@ -449,7 +449,7 @@ fn s37_asked_again(removed: Option<RemovedRule>) -> Sim {
         sim.turn(A);
         sim.pass_if(|datagram| datagram.to != B || !datagram.has(|message| matches!(message, PeerMessage::Config(_))));
     }
-    for datagram in late.iter() {
+    for datagram in &late {
         sim.deliver(datagram);
     }
     sim

@@ -22,7 +22,7 @@ fn s98(mut sim: Sim, seed: u64, then: impl Fn(&mut Sim)) {
         let requests = next..next + rng.u32(1..16);
         for request in requests.clone() {
             ask(&mut sim, rng.usize(..servers), request);
-            for disk in sim.disks.iter_mut() {
+            for disk in &mut sim.disks {
                 disk.is_frozen = rng.bool();
             }
             sim.step(|_| rng.u8(..10) > 0);
@@ -33,7 +33,9 @@ fn s98(mut sim: Sim, seed: u64, then: impl Fn(&mut Sim)) {
         }
         sim.cut_power();
         then(&mut sim);
-        requests.clone().for_each(|request| _ = order(&mut sim, A, request));
+        for request in requests.clone() {
+            order(&mut sim, A, request);
+        }
         next = requests.end;
         let mut numbers: Vec<_> = answers(&sim).into_iter().map(|(_, order)| order).collect();
         numbers.sort_unstable();
@@ -143,7 +145,7 @@ fn s89(removed: Option<RemovedRule>) -> Sim {
 /// The number of one more request, while two servers stay away.
 fn s89_without(mut sim: Sim, away: [usize; 2]) -> Option<u64> {
     sim.down = away.to_vec();
-    for replica in sim.replicas.iter_mut() {
+    for replica in &mut sim.replicas {
         replica.set_patience(IMPATIENT.patience);
     }
     try_order(&mut sim, B, 6, LONG, all)
@@ -304,7 +306,7 @@ fn s99_an_heir_votes_only_once_the_saved_state_is_removed() {
         let mut sim = cluster(servers, OFF, None);
         order(&mut sim, A, 1);
         stop_and_start(&mut sim);
-        for disk in sim.disks.iter_mut() {
+        for disk in &mut sim.disks {
             disk.is_frozen = true;
         }
         assert_eq!(try_order(&mut sim, A, 2, LONG, is_no_vote), None);

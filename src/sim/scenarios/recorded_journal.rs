@@ -27,8 +27,10 @@ fn open(name: &str) -> Journal<Dir> {
 fn the_recorded_journal_with_data_recovers() {
     let mut journal = open("journal-v1-data");
     let mut sim = Sim::fresh(3, None);
-    // As below.
-    (0..20).for_each(|_| sim.restart(A));
+    // The recording used the first seeds, and a process must not have the incarnation of a predecessor.
+    for _ in 0..20 {
+        sim.restart(A);
+    }
     let now = sim.at(A).local;
     let replica = &mut sim.replicas[A];
     replica.set_journal(Options::default());
@@ -55,7 +57,9 @@ fn the_recorded_journal_of_version_1_recovers() {
 
     let mut sim = Sim::fresh(3, None);
     // The recording used the first seeds, and a process must not have the incarnation of a predecessor.
-    (0..10).for_each(|_| sim.restart(A));
+    for _ in 0..10 {
+        sim.restart(A);
+    }
     let now = sim.at(A).local;
     let replica = &mut sim.replicas[A];
     replica.set_journal(Options::default());

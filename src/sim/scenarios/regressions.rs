@@ -171,8 +171,9 @@ fn s244_an_heir_asks_for_a_snapshot_once_all_that_it_hears_lack_a_frame() {
 fn s257_a_decided_value_is_fetched_from_any_voter() {
     holds_only_with(RemovedRule::AskOneVoter, |removed| {
         let mut sim = cluster(5, ON, removed);
-        let arrives = |it: &Datagram| {
-            if it.to == C { !is_accept(it) } else { !it.has(|it| matches!(it, PeerMessage::Accepted(_))) }
+        let arrives = |datagram: &Datagram| match datagram.to {
+            C => !is_accept(datagram),
+            _ => !datagram.has(|message| matches!(message, PeerMessage::Accepted(_))),
         };
         sim.begin_change(B);
         sim.run(Span::millis(5), |it| arrives(it) && !it.has(|it| matches!(it, PeerMessage::Value(_))));

@@ -2,7 +2,7 @@
 use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Replica, SnapshotReason};
 use ordain_types::{Epoch, FrameNo, Span};
-use ordain_wire::peer::PeerMessage;
+use ordain_wire::peer::{PeerMessage, messages};
 
 use super::all_delivered;
 use crate::script::{A, B, C, D, Datagram, E, Sim};
@@ -333,12 +333,11 @@ fn s24(removed: Option<RemovedRule>) -> u64 {
             sim.heartbeat(server);
         }
         sim.pass_if(|datagram| {
-            datagram.has(|message| {
+            for message in messages(&datagram.body).flatten() {
                 if let (PeerMessage::Report(report), C) = (message, datagram.from) {
                     reported.get_or_insert(report.max_ts.get());
                 }
-                false
-            });
+            }
             datagram.from != B && datagram.to != B
         });
     }
@@ -375,7 +374,7 @@ fn replayed_requests_for_a_snapshot_begin_none_and_keep_nobody_out() {
                 sim.heartbeat(server);
             }
             if life == 1 {
-                for datagram in captured.iter() {
+                for datagram in &captured {
                     sim.deliver(datagram);
                 }
             }
@@ -386,7 +385,9 @@ fn replayed_requests_for_a_snapshot_begin_none_and_keep_nobody_out() {
                 }
                 true
             });
-            captured.extend(heard.into_iter().filter(|_| life == 0));
+            if life == 0 {
+                captured.extend(heard);
+            }
             rounds += 1;
             assert!(rounds < 100, "life {life}: {}", sim.replicas[A].changing());
         }
@@ -438,7 +439,7 @@ fn s53_servers_that_looked_for_another_instance_deliver_in_their_first() {
     sim.turn(A);
     for to in [B, C] {
         sim.pass(A, to);
-        for datagram in old.iter() {
+        for datagram in &old {
             sim.deliver(&Datagram { to, body: datagram.body.clone(), ..*datagram });
         }
         assert!(sim.replicas[to].is_taking());
@@ -471,10 +472,7 @@ fn r_removed_a_member_that_was_replaced_rejoins_as_a_new_incarnation() {
     sim.ask(A, 'a', 1);
     sim.pass_all();
     let recover = |sim: &mut Sim| {
-        let is_whole = (0..50).any(|_| {
-            sim.settle();
-            sim.replicas.iter().all(Replica::is_safe_to_stop)
-        });
+        let is_whole = sim.settle_until_whole(50);
         assert!(is_whole, "{}", sim.replicas[C].changing());
     };
     let second = sim.process(C, 3);

@@ -14,7 +14,8 @@ const D: Span = Span::millis(20);
 /// Three servers that suspect nobody yet. The rings of A are so many `times` as large as the others'.
 fn cluster(times: usize, removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::fresh(3, removed);
-    sim.capacity = (1_024, times * sim.capacity.1);
+    sim.inflight = 1_024;
+    sim.frame_bytes *= times;
     sim.restart(A);
     let mut sim = sim.form();
     sim.set_failure_timeout(Span::secs(10));
@@ -48,8 +49,8 @@ fn s48_delivered_frames_give_way_to_those_that_a_change_needs() {
     assert_eq!(s48(Some(RemovedRule::KeepDelivered)), None);
 }
 
-fn lacks_promises_of_c(it: &Datagram) -> bool {
-    it.to != B || (it.from == A && !it.has(|it| matches!(it, PeerMessage::Own(_))))
+fn lacks_promises_of_c(datagram: &Datagram) -> bool {
+    datagram.to != B || (datagram.from == A && !datagram.has(|message| matches!(message, PeerMessage::Own(_))))
 }
 
 /// For lack of C's promises, B falls so many frames `behind`. C dies, and A stamps all that it may.
@@ -79,9 +80,9 @@ fn s246_what_was_admitted_before_a_snapshot_is_not_forbidden() {
         let request = u64::from(RING) + 60;
         sim.ask_for(B, tx, request, 0);
         let mut has_begun = false;
-        let keeps_change_open = |it: &Datagram| {
-            has_begun |= it.has(|it| matches!(it, PeerMessage::Snap(_)));
-            lacks_promises_of_c(it) && (!has_begun || it.frames().is_empty())
+        let keeps_change_open = |datagram: &Datagram| {
+            has_begun |= datagram.has(|message| matches!(message, PeerMessage::Snap(_)));
+            lacks_promises_of_c(datagram) && (!has_begun || datagram.frames().is_empty())
         };
         sim.run_until(keeps_change_open, |sim| sim.replicas[B].counters().catch_ups == 1);
         sim.refusals.clear();
@@ -146,11 +147,11 @@ fn s271_a_deaf_source_costs_a_few_round_trips() {
     order_all(&mut sim, A, 1..=3 * RING);
     sim.down.clear();
     let deaf = std::cell::Cell::new(None);
-    let arrives = |it: &Datagram| {
-        if it.has(|message| matches!(message, PeerMessage::SnapRequest(_))) {
-            deaf.set(deaf.get().or(Some(it.to)));
+    let arrives = |datagram: &Datagram| {
+        if datagram.has(|message| matches!(message, PeerMessage::SnapRequest(_))) {
+            deaf.set(deaf.get().or(Some(datagram.to)));
         }
-        it.from != B || Some(it.to) != deaf.get()
+        datagram.from != B || Some(datagram.to) != deaf.get()
     };
     sim.run_until(arrives, |_| deaf.get().is_some());
     sim.run(Span::millis(100), arrives);

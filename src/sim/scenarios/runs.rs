@@ -19,7 +19,8 @@ fn consent(sim: &mut Sim, server: usize, consent: Consent) -> bool {
 fn cluster(removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::fresh(3, removed);
     sim.features = sim.features.with(Features::PROFILES);
-    sim.capacity = (32, 600_000);
+    sim.inflight = 32;
+    sim.frame_bytes = 600_000;
     let mut sim = sim.form_with_disks();
     assert!(consent(&mut sim, A, Consent::IfNew));
     sim
@@ -31,7 +32,8 @@ fn ask(sim: &mut Sim, server: usize, letters: &str, waiter: u32) -> Vec<usize> {
     let mut pieces = Vec::new();
     while let Some(head) = run.first() {
         let handled = sim.ask_run(server, &run, head.bytes()[0].into(), waiter);
-        pieces.push(run.drain(..handled).len());
+        run.drain(..handled);
+        pieces.push(handled);
     }
     sim.turn(server);
     pieces

@@ -13,10 +13,7 @@ const WIDER: Limits = Limits { retain_entries: 200, sessions: 20, participants: 
 fn restart(sim: &mut Sim, server: usize, file: Limits) -> bool {
     sim.file = Some(file);
     sim.restart(server);
-    (0..50).any(|_| {
-        sim.settle();
-        sim.replicas.iter().all(Replica::is_safe_to_stop)
-    })
+    sim.settle_until_whole(50)
 }
 
 fn in_force(sim: &Sim) -> Vec<Limits> {

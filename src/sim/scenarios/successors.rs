@@ -17,7 +17,7 @@ fn remains(sim: &Sim, servers: &[usize]) -> Remains {
     let one = |&server: &usize| {
         let disk = sim.disks[server].cut_at(sim.disks[server].synced);
         let from = disk.checkpoint().unwrap();
-        let mut read = |visit: &mut dyn FnMut(Record<'_>) -> bool| _ = disk.records(from).all(|(_, it)| visit(it));
+        let mut read = |visit: &mut dyn FnMut(Record<'_>) -> bool| disk.read(from, visit);
         Remains::of_journal(ServerId::from_index(server).unwrap(), u64::MAX, &mut read, &mut |_| true).unwrap()
     };
     servers.iter().map(one).reduce(|all, next| all.merge(next).unwrap()).unwrap()

@@ -13,9 +13,7 @@ impl Timed {
     /// Requests in one turn, so that they share a frame.
     fn ask_together(&mut self, server: usize) {
         for _ in 0..TOGETHER {
-            let waiter = u32::try_from(self.asked.len()).unwrap();
-            self.asked.push((self.now, server));
-            self.sim.ask_without_turn(server, Self::tx(waiter), u64::from(waiter) + 1, waiter);
+            self.ask_without_turn(server);
         }
         self.sim.turn(server);
         self.collect();
@@ -38,11 +36,11 @@ impl Timed {
     /// The sizes that `from` reported for its path to `to`, in order.
     fn found(&self, from: usize, to: usize) -> Vec<usize> {
         let to = ServerId::from_index(to).unwrap();
-        let of = |(at, event): &(usize, Event)| match event {
+        let size_in = |(at, event): &(usize, Event)| match event {
             Event::PathCarries { server, bytes, .. } if *at == from && *server == to => Some(*bytes),
             _ => None,
         };
-        self.sim.events.iter().filter_map(of).collect()
+        self.sim.events.iter().filter_map(size_in).collect()
     }
 }
 

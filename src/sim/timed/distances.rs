@@ -12,7 +12,8 @@ impl Timed {
     fn formed_apart(servers: usize, round_trip: impl Fn(usize, usize) -> u64) -> Self {
         let mut sim = Sim::fresh(servers, None);
         sim.features = Features::ALL;
-        sim.capacity = (8_192, 16 << 20);
+        sim.inflight = 8_192;
+        sim.frame_bytes = 16 << 20;
         sim.file = Some(Limits { retain_entries: 8_192, retain_parts: 8_192, ..LIMITS });
         for server in 0..servers {
             sim.restart(server);

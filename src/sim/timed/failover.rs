@@ -65,13 +65,13 @@ impl Timed {
     }
 
     /// The longest D of these.
-    pub(super) fn bound(&self, of: &[usize]) -> u64 {
-        of.iter().map(|server| self.sim.replicas[*server].bound().unwrap().get()).max().unwrap()
+    pub(super) fn bound(&self, servers: &[usize]) -> u64 {
+        servers.iter().map(|server| self.sim.replicas[*server].bound().unwrap().get()).max().unwrap()
     }
 
     /// The highest latency of any request sent to these servers.
-    pub(super) fn longest(&self, of: &[usize]) -> u64 {
-        self.took.iter().filter(|(server, _)| of.contains(server)).map(|(_, took)| *took).max().unwrap()
+    pub(super) fn longest(&self, servers: &[usize]) -> u64 {
+        self.took.iter().filter(|(server, _)| servers.contains(server)).map(|(_, took)| *took).max().unwrap()
     }
 
     fn has_quorum(&self) -> Vec<bool> {
@@ -427,7 +427,9 @@ fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
     let last = timed.sim.replicas[A].ledger().last_order();
     assert!(timed.sim.replicas.iter().all(|replica| replica.ledger().last_order() == last && !replica.is_lost()));
     // If all leave at once, none has a reason to stay.
-    (0..3).for_each(|server| timed.sim.replicas[server].drain());
+    for replica in &mut timed.sim.replicas {
+        replica.drain();
+    }
     timed.run(timed.now + 50 * MS);
     assert!((0..3).all(|server| stays(&timed, server) == Stays::No));
 }
@@ -466,7 +468,7 @@ fn an_exclusion_is_reported_with_its_own_wait_and_not_with_an_earlier_one() {
     assert!(timed.sim.replicas[A].counters().suspicions > 0 && timed.sim.epoch(A) == 0);
     timed.connect(C);
     timed.load(&[B], MS, 200 * MS);
-    for replica in timed.sim.replicas.iter_mut() {
+    for replica in &mut timed.sim.replicas {
         replica.set_insurance(Insurance::Fixed(long));
     }
     timed.lose(C);

@@ -30,7 +30,8 @@ struct Timed {
     /// By sender and receiver: longer datagrams are silently dropped.
     longest: Vec<Vec<usize>>,
     /// This percentage of the datagrams is lost. As many are duplicated, and as many are late.
-    faults: (u32, fastrand::Rng),
+    fault_percent: u32,
+    random: fastrand::Rng,
     flying: BTreeMap<(u64, u64), Datagram>,
     count: u64,
     /// By how much each server's clock is ahead; wraps.
@@ -55,7 +56,7 @@ impl Timed {
     /// Like `formed`, with existing servers.
     fn of(mut sim: Sim, delay: u64) -> Self {
         let servers = sim.replicas.len();
-        for replica in sim.replicas.iter_mut() {
+        for replica in &mut sim.replicas {
             replica.set_insurance(Insurance::Measured);
         }
         sim.wake_at = vec![0; servers];
@@ -64,7 +65,8 @@ impl Timed {
             now: 0,
             delay: vec![vec![Some(delay); servers]; servers],
             longest: vec![vec![usize::MAX; servers]; servers],
-            faults: (0, fastrand::Rng::with_seed(1)),
+            fault_percent: 0,
+            random: fastrand::Rng::with_seed(1),
             flying: BTreeMap::new(),
             count: 0,
             off: vec![0; servers],
@@ -98,10 +100,16 @@ impl Timed {
             if datagram.body.len() + ordain_wire::OVERHEAD > self.longest[datagram.from][datagram.to] {
                 continue;
             }
-            let [is_lost, is_twice, is_late] = [(); 3].map(|()| self.faults.1.u32(0..100) < self.faults.0);
-            let delay = delay + if is_late { self.faults.1.u64(0..=delay.min(MS)) } else { 0 };
+            let is_lost = self.random.u32(0..100) < self.fault_percent;
+            let is_twice = self.random.u32(0..100) < self.fault_percent;
+            let is_late = self.random.u32(0..100) < self.fault_percent;
+            let delay = delay + if is_late { self.random.u64(0..=delay.min(MS)) } else { 0 };
+            if is_lost {
+                continue;
+            }
+            let copies = if is_twice { 2 } else { 1 };
             let arrival = (self.now + delay).next_multiple_of(self.every[datagram.to].max(1));
-            for datagram in std::iter::repeat_n(datagram, usize::from(!is_lost) << u8::from(is_twice)) {
+            for datagram in std::iter::repeat_n(datagram, copies) {
                 self.count += 1;
                 self.flying.insert((self.runs_at(datagram.to, arrival), self.count), datagram);
             }
@@ -128,34 +136,45 @@ impl Timed {
         loop {
             let arrival = self.flying.first_key_value().map(|((at, _), _)| *at);
             let base = 10_000 * MS;
-            let wake = |(server, at): (usize, &u64)| (self.runs_at(server, at.saturating_sub(base)), server);
-            let (wake, server) = self.sim.wake_at.iter().enumerate().map(wake).min().unwrap();
+            let wakes = self.sim.wake_at.iter().enumerate();
+            let (wake, server) =
+                wakes.map(|(server, at)| (self.runs_at(server, at.saturating_sub(base)), server)).min().unwrap();
             let next = arrival.unwrap_or(u64::MAX).min(wake);
             if next > until {
-                break self.at(until);
+                self.at(until);
+                return;
             }
             self.at(next);
-            match self.flying.pop_first() {
-                Some(((at, _), datagram)) if at <= wake => {
-                    let waits = self.every[datagram.to] > 0 || self.stutter[datagram.to].is_some();
-                    let round = (at, 0)..(at + u64::from(waits), 0);
-                    let together = self.flying.extract_if(round, |_, other| other.to == datagram.to);
-                    let more: Vec<Datagram> = together.map(|(_, datagram)| datagram).collect();
-                    self.sim.deliver_all(std::iter::once(&datagram).chain(&more));
-                }
-                kept => {
-                    self.flying.extend(kept);
-                    self.sim.turn(server);
-                }
+            if arrival == Some(next) {
+                self.deliver_next();
+            } else {
+                self.sim.turn(server);
             }
             self.collect();
         }
     }
 
-    fn ask(&mut self, server: usize) {
+    /// Delivers the earliest datagram. A server that does not always run reads all that has waited for it in one turn.
+    fn deliver_next(&mut self) {
+        let ((at, _), first) = self.flying.pop_first().expect("one is in flight");
+        let server = first.to;
+        let mut batch = vec![first];
+        if self.every[server] > 0 || self.stutter[server].is_some() {
+            let together = self.flying.extract_if((at, 0)..(at + 1, 0), |_, other| other.to == server);
+            batch.extend(together.map(|(_, datagram)| datagram));
+        }
+        self.sim.deliver_all(&batch);
+    }
+
+    fn ask_without_turn(&mut self, server: usize) {
         let waiter = u32::try_from(self.asked.len()).unwrap();
         self.asked.push((self.now, server));
-        self.sim.ask_for(server, Self::tx(waiter), u64::from(waiter) + 1, waiter);
+        self.sim.ask_without_turn(server, Self::tx(waiter), u64::from(waiter) + 1, waiter);
+    }
+
+    fn ask(&mut self, server: usize) {
+        self.ask_without_turn(server);
+        self.sim.turn(server);
         self.collect();
     }
 
@@ -178,8 +197,8 @@ impl Timed {
         }
     }
 
-    fn counters(&self, of: impl Fn(&ordain_protocol::replica::Counters) -> u64) -> u64 {
-        self.sim.replicas.iter().map(|replica| of(replica.counters())).sum()
+    fn counters(&self, counter: impl Fn(&ordain_protocol::replica::Counters) -> u64) -> u64 {
+        self.sim.replicas.iter().map(|replica| counter(replica.counters())).sum()
     }
 }
 
@@ -249,9 +268,8 @@ fn s43_two_that_do_not_hear_each_other_cost_no_epoch_and_answers_come_within_d()
     assert!(timed.took.len() >= 990, "{} answers", timed.took.len());
     assert!(timed.counters(|counters| counters.frames_relayed) > 0);
     assert!(timed.sim.replicas.iter().all(|replica| replica.configuration().unwrap().epoch.get() == 0), "an epoch");
-    let longest = timed.took.iter().map(|(server, took)| (*took, *server)).max().unwrap();
-    let bound = bounds[longest.1];
-    assert!(longest.0 < bound, "{longest:?} of {bounds:?}");
+    let (longest, server) = timed.took.iter().map(|(server, took)| (*took, *server)).max().unwrap();
+    assert!(longest < bounds[server], "{longest} ns at index {server} of {bounds:?}");
 }
 
 /// S46: each peer has its own retransmission timeout, so frames to one distant peer are not all sent twice; at most 7
@@ -311,8 +329,7 @@ fn a_lost_frame_is_retransmitted_once_to_the_peer_that_lacks_it() {
     let mut timed = Timed::formed(3, 50 * US);
     timed.load(&[A], 500 * US, 500 * MS);
     timed.run(timed.now + 5 * MS);
-    let before = (timed.counters(|counters| counters.frames_again), timed.counters(|counters| counters.pulls_sent));
-    assert_eq!(before.0, 0, "nothing was late");
+    assert_eq!(timed.counters(|counters| counters.frames_again), 0, "nothing was late");
     timed.delay[A][B] = None;
     timed.ask(A);
     timed.delay[A][B] = Some(50 * US);
@@ -430,8 +447,8 @@ fn at_the_deadline_a_crash_costs_d_and_no_more() {
     let longest = timed.took[before..].iter().map(|(_, took)| *took).max().unwrap();
     // The change alone takes two round trips, 100 us.
     assert!((bound - 20 * US..=bound + 5 * US).contains(&longest), "{longest} ns of {bound}");
-    let ends = |of: fn(&ordain_protocol::replica::Counters) -> u64| timed.counters(of);
-    let given = ends(|counters| counters.provisional);
-    let confirmed = ends(|counters| counters.confirmed);
-    assert!(given > 1 && given == confirmed && ends(|counters| counters.misorders) == 0, "{given} {confirmed}");
+    let given = timed.counters(|counters| counters.provisional);
+    let confirmed = timed.counters(|counters| counters.confirmed);
+    assert!(given > 1 && given == confirmed, "{given} {confirmed}");
+    assert_eq!(timed.counters(|counters| counters.misorders), 0);
 }

@@ -12,7 +12,8 @@ const FULL: u32 = 22;
 /// A cluster with capacity for a heavy load, which knows its delays.
 fn large_cluster(servers: usize) -> Timed {
     let mut sim = Sim::fresh(servers, None);
-    sim.capacity = (8_192, 16 << 20);
+    sim.inflight = 8_192;
+    sim.frame_bytes = 16 << 20;
     for server in 0..servers {
         sim.restart(server);
     }
@@ -26,9 +27,7 @@ impl Timed {
     /// Gives a server the requests of so many full frames in one turn.
     fn burst(&mut self, server: usize, frames: u32) {
         for _ in 0..frames * FULL {
-            let waiter = u32::try_from(self.asked.len()).unwrap();
-            self.asked.push((self.now, server));
-            self.sim.ask_without_turn(server, Self::tx(waiter), u64::from(waiter) + 1, waiter);
+            self.ask_without_turn(server);
         }
         self.sim.turn(server);
         self.collect();

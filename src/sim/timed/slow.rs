@@ -19,7 +19,8 @@ impl Timed {
     fn warm(servers: usize, removed: Option<RemovedRule>, features: Features) -> Self {
         let mut sim = Sim::fresh(servers, removed);
         sim.features = features;
-        sim.capacity = (2_048, 1 << 20);
+        sim.inflight = 2_048;
+        sim.frame_bytes = 1 << 20;
         for server in 0..servers {
             sim.restart(server);
         }
@@ -39,10 +40,9 @@ impl Timed {
 
     /// From now on, a slow server keeps its stream.
     pub(super) fn wait_for_the_slowest(&mut self) {
-        self.sim
-            .replicas
-            .iter_mut()
-            .for_each(|replica| replica.set_slow_policy(Policy { margin: None, ..Policy::default() }));
+        for replica in &mut self.sim.replicas {
+            replica.set_slow_policy(Policy { margin: None, ..Policy::default() });
+        }
     }
 
     fn move_to(&mut self, server: usize, delay: u64) {
@@ -158,14 +158,21 @@ fn s80_it_returns_without_any_load_and_later_after_each_relapse() {
 fn nobody_is_set_aside_for_one_pause_one_bad_link_or_a_distance_that_all_share() {
     type Fault = fn(&mut Timed);
     let faults: [Fault; 4] = [
-        |timed| (timed.delay[A][C], timed.delay[C][A]) = (Some(FAR), Some(FAR)),
-        |timed| [A, B, C].into_iter().for_each(|server| timed.move_to(server, 4 * MS)),
+        |timed| {
+            timed.delay[A][C] = Some(FAR);
+            timed.delay[C][A] = Some(FAR);
+        },
+        |timed| {
+            for server in [A, B, C] {
+                timed.move_to(server, 4 * MS);
+            }
+        },
         |timed| timed.every = vec![3 * MS, 4 * MS, 5 * MS],
         |timed| timed.stutter[C] = Some((8 * SECOND, 3 * SECOND)),
     ];
-    for (at, removed) in faults.into_iter().enumerate() {
+    for (at, inject) in faults.into_iter().enumerate() {
         let mut timed = Timed::warm(3, None, Features::ALL);
-        removed(&mut timed);
+        inject(&mut timed);
         timed.load(&[A, B], MS, 20 * SECOND);
         assert_eq!(timed.counters(|counters| counters.set_asides), 0, "fault {at}");
     }
@@ -258,11 +265,9 @@ fn a_server_that_dies_while_set_aside_is_missed_and_its_successor_starts_afresh(
 fn a_server_that_cannot_keep_up_costs_speed_or_its_stream_as_the_setting_says() {
     for keeps_vote in [true, false] {
         let mut timed = Timed::warm(3, None, Features::ALL);
-        timed
-            .sim
-            .replicas
-            .iter_mut()
-            .for_each(|replica| replica.set_slow_policy(Policy { keeps_vote, ..Policy::default() }));
+        for replica in &mut timed.sim.replicas {
+            replica.set_slow_policy(Policy { keeps_vote, ..Policy::default() });
+        }
         for _ in 0..3_000 {
             timed.load(&[A], MS, MS);
             for (server, cost) in [(A, US), (B, US), (C, 50 * US)] {

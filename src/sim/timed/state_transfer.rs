@@ -16,7 +16,8 @@ fn after_crash(way: u64, set: impl FnOnce(&mut Sim)) -> Timed {
     let retain_entries = usize::try_from(RECORDS).unwrap();
     sim.file = Some(Limits { retain_entries, retain_parts: 8 * retain_entries, ..LIMITS });
     sim.features = Features::ALL;
-    sim.capacity = (8_192, FRAMES);
+    sim.inflight = 8_192;
+    sim.frame_bytes = FRAMES;
     set(&mut sim);
     for server in [A, B, C] {
         sim.restart(server);
@@ -24,9 +25,7 @@ fn after_crash(way: u64, set: impl FnOnce(&mut Sim)) -> Timed {
     let mut timed = Timed::of(sim.form(), 25 * US);
     while timed.sim.replicas[A].ledger().last_order().get() < RECORDS {
         for _ in 0..16 {
-            let waiter = u32::try_from(timed.asked.len()).unwrap();
-            timed.asked.push((timed.now, A));
-            timed.sim.ask_without_turn(A, Timed::tx(waiter), u64::from(waiter) + 1, waiter);
+            timed.ask_without_turn(A);
         }
         timed.sim.wake_at[A] = 0;
         timed.run(timed.now + 100 * US);
@@ -52,7 +51,7 @@ impl Timed {
             self.load(&[A], every, 1);
         }
         let took = self.now - begun;
-        self.faults.0 = 0;
+        self.fault_percent = 0;
         self.run(self.now + 100 * MS + 20 * way.unwrap());
         let [there, here] = [A, C].map(|server| self.sim.replicas[server].ledger());
         assert_eq!((here.last_order(), here.hash()), (there.last_order(), there.hash()));
@@ -70,7 +69,7 @@ impl Timed {
 fn loss_costs_a_rejoin_little() {
     let [none, some, much] = [0, 2, 10].map(|percent| {
         let mut timed = after_crash(100 * US, |_| {});
-        timed.faults.0 = percent;
+        timed.fault_percent = percent;
         let took = timed.rejoin(50 * US);
         let counters = timed.sim.replicas[C].counters();
         assert_eq!((counters.given_up, counters.snapshots_taken), (0, 1));
@@ -88,7 +87,7 @@ fn loss_costs_a_rejoin_little() {
 fn a_rejoin_ends_at_any_distance() {
     for (way, percent, every) in [(10, 0, 50), (10, 10, 50), (100, 0, 100), (100, 2, 500)] {
         let mut timed = after_crash(way * MS, |_| {});
-        timed.faults.0 = percent;
+        timed.fault_percent = percent;
         let round_trips = timed.rejoin(every * US) / (2 * way * MS);
         assert!(
             round_trips < if percent == 0 { 40 } else { 5 * 40 },
@@ -105,7 +104,7 @@ fn a_snapshot_passes_between_builds_in_both_directions() {
         let old = Features::ALL.without(Features::RANGES);
         let mut timed = after_crash(25 * US, |sim| sim.features = if old_gives { old } else { new });
         timed.sim.features = if old_gives { new } else { old };
-        timed.faults.0 = 1;
+        timed.fault_percent = 1;
         timed.rejoin(MS);
         assert_eq!(timed.sim.replicas[C].counters().snapshot_retransmits, 0);
     }
@@ -115,7 +114,10 @@ fn a_snapshot_passes_between_builds_in_both_directions() {
 /// clients are then slowed down for a part of the time.
 #[test]
 fn clients_are_slowed_down_only_while_the_transfer_needs_it() {
-    let mut timed = after_crash(5 * MS, |sim| (sim.has_flow, sim.capacity.1) = (true, 600_000));
+    let mut timed = after_crash(5 * MS, |sim| {
+        sim.has_flow = true;
+        sim.frame_bytes = 600_000;
+    });
     timed.sim.set_failure_timeout(Span::millis(100));
     let begun = timed.now;
     let mut braked = Vec::new();
@@ -125,7 +127,9 @@ fn clients_are_slowed_down_only_while_the_transfer_needs_it() {
         assert!(timed.now < begun + 10_000 * MS, "{:?}", timed.sim.replicas[C].counters());
         timed.load(&[A], 100 * US, MS);
         let is_copying = timed.sim.replicas[C].is_taking() || timed.sim.replicas[C].is_catching_up();
-        braked.extend(is_copying.then(|| [A, B].iter().any(|server| timed.sim.replicas[*server].flow().brakes())));
+        if is_copying {
+            braked.push([A, B].iter().any(|server| timed.sim.replicas[*server].flow().brakes()));
+        }
     }
     let releases = braked.windows(2).filter(|pair| pair[0] && !pair[1]).count();
     assert!(!braked[0] && releases > 0, "{braked:?}");

@@ -70,10 +70,10 @@ impl World {
         let Some(splits) = &mut self.splits else { return Some(datagram) };
         let may_begin = splits.source.is_none() && may_split && self.servers[server].replica.has_runs();
         let begins = |message| matches!(message, PeerMessage::SnapRequest(it) if it.id == 0 && it.from != 0);
-        if !((may_begin || is_holding)
+        let is_held = (may_begin || is_holding)
             && datagram.is_of_peer
-            && messages(datagram.body()).map_while(Result::ok).any(begins))
-        {
+            && messages(datagram.body()).map_while(Result::ok).any(begins);
+        if !is_held {
             return Some(datagram);
         }
         splits.held = Some(datagram);
@@ -99,15 +99,17 @@ impl World {
         let may_split = self.may_split();
         let Some(splits) = &mut self.splits else { return };
         let is_due = |(source, until)| source == server && (self.now >= until || self.checks.is_within_run(server));
-        if let Some(datagram) = splits.held.take_if(|_| splits.source.is_some_and(is_due)) {
+        if splits.source.is_some_and(is_due)
+            && let Some(datagram) = splits.held.take()
+        {
             let node = &mut self.servers[server];
-            let came = node.inbox.front().map_or(node.clock.wall(self.now), |(came, _)| *came);
-            node.inbox.push_front((came, datagram));
+            let arrived_at = node.inbox.front().map_or(node.clock.wall(self.now), |(arrived_at, _)| *arrived_at);
+            node.inbox.push_front((arrived_at, datagram));
         }
         if splits.may_mute && may_split && splits.held.is_none() && self.checks.has_new_run(server) {
             let until = self.now + MUTE_NS;
-            // The faults last until the last request is due.
             splits.may_mute = false;
+            // The faults last until the last request is due, so this keeps the cut from being healed early.
             self.workload.last_due = self.workload.last_due.max(until);
             for peer in 0..self.servers.len() {
                 self.network.cut(server, peer, until);

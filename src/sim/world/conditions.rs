@@ -52,6 +52,16 @@ struct File {
 }
 
 impl File {
+    /// Begins with these settings, and lets the servers' limits differ.
+    fn new(random: fastrand::Rng, settings: &mut Settings) -> Self {
+        settings.terms.settings = Few::from_slice(&settings.limits.words()).unwrap_or_default();
+        for (index, differs) in settings.differ[..LIMITS].iter_mut().enumerate() {
+            *differs = Differs::Limit(index);
+        }
+        let body_max = settings.body_max;
+        Self { random, limits: settings.limits, body_max, longest: body_max, next: 0, edits: 0 }
+    }
+
     fn edit(&mut self) {
         let random = &mut self.random;
         self.limits = Limits {
@@ -63,7 +73,7 @@ impl File {
         };
         self.body_max = [body_max(PAYLOAD_MIN), self.longest][random.usize(0..2)];
         self.next = 0;
-        self.edits = self.edits + 1;
+        self.edits += 1;
     }
 }
 
@@ -77,10 +87,10 @@ impl Conditions {
         let alone = random.usize(0..3 * schedule.servers);
         let cost_of = |index| if is_loaded && (alone >= schedule.servers || alone == index) { cost } else { 0 };
         let has_quota = can_be && fastrand::Rng::with_seed(!schedule.seed).u32(0..4) == 0;
-        settings.id_share = IdShare::percent(20).filter(|_| has_quota).unwrap_or(IdShare::ALL);
+        settings.id_share = if has_quota { IdShare::percent(20).unwrap_or(IdShare::ALL) } else { IdShare::ALL };
         settings.participant_ttl = has_quota.then_some(Span::millis(20));
         let releases = Releases::draw(&mut random, schedule.servers, can_be);
-        Self {
+        let mut conditions = Self {
             cost_ns: (0..schedule.servers).map(cost_of).collect(),
             slice: if can_be { [0, 1, 3, 16][random.usize(0..4)] } else { 0 },
             ends: can_be && random.bool(),
@@ -88,23 +98,13 @@ impl Conditions {
             releases,
             has_quota,
             file: None,
+        };
+        let wants_edits = can_be && random.u32(0..8) == 0;
+        // Older builds would keep reconfigured servers out.
+        if wants_edits && !conditions.is_upgrade && settings.servers > 1 {
+            conditions.file = Some(File::new(random, settings));
         }
-        .with_settings(can_be && random.u32(0..8) == 0, random, settings)
-    }
-
-    /// Enables changes of settings, except with older builds, which would keep reconfigured servers out.
-    fn with_settings(self, is_wanted: bool, random: fastrand::Rng, settings: &mut Settings) -> Self {
-        if !is_wanted || self.is_upgrade || settings.servers == 1 {
-            return self;
-        }
-        settings.terms.settings = Few::from_slice(&settings.limits.words()).unwrap_or_default();
-        for (at, differs) in settings.differ[..LIMITS].iter_mut().enumerate() {
-            *differs = Differs::Limit(at);
-        }
-        let limits = settings.limits;
-        let body_max = settings.body_max;
-        let longest = settings.body_max;
-        Self { file: Some(File { random, limits, body_max, longest, next: 0, edits: 0 }), ..self }
+        conditions
     }
 
     pub(super) const fn edits_settings(&self) -> bool {
@@ -172,10 +172,8 @@ impl World {
 
     /// Whether all servers have read the file and its limits are in force.
     pub(super) fn is_settled(&self) -> bool {
-        let goes_by = |file: &File| {
-            let limits = |server: &Server| *server.replica.ledger().limits() == file.limits;
-            file.next == self.servers.len() && self.servers.iter().all(limits)
-        };
-        self.conditions.file.as_ref().is_none_or(goes_by)
+        let Some(file) = &self.conditions.file else { return true };
+        let has_limits = |server: &Server| *server.replica.ledger().limits() == file.limits;
+        file.next == self.servers.len() && self.servers.iter().all(has_limits)
     }
 }

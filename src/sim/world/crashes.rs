@@ -13,6 +13,20 @@ use ordain_wire::Features;
 use super::{Event, World};
 use crate::check::{Broken, hold};
 
+/// How a process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Exit {
+    /// It has time to save its state, and to send its last datagrams.
+    Clean,
+    Killed,
+}
+
+impl Exit {
+    pub(super) fn draw(random: &mut fastrand::Rng) -> Self {
+        if random.bool() { Self::Clean } else { Self::Killed }
+    }
+}
+
 impl World {
     /// Kills a server for good, if a majority is left and all of it has installed; sometimes only sets its clock back.
     pub(super) fn crash(&mut self, server: usize) {
@@ -37,9 +51,9 @@ impl World {
         if self.must_serve(server) {
             return;
         }
-        if self.can_spare(server) || (!self.servers[server].dead && self.keeps_vote(server, false)) {
+        if self.can_spare(server) || (!self.servers[server].dead && self.keeps_vote(server, Exit::Killed)) {
             self.tally.crashes += 1;
-            self.end(server, false);
+            self.end(server, Exit::Killed);
         }
     }
 
@@ -69,15 +83,16 @@ impl World {
         if !has_ended && (!replica.is_draining() || replica.stays(now) != Stays::No) {
             return Ok(());
         }
-        if has_ended || self.rng.u32(0..if replica.is_drained() { 2 } else { 32 }) == 0 {
+        let one_in = if replica.is_drained() { 2 } else { 32 };
+        if has_ended || self.rng.u32(0..one_in) == 0 {
             let left = (0..self.servers.len())
                 .filter(|at| *at != server && (self.checks.is_living(*at) || self.is_up(*at)))
                 .count();
             let is_enough =
-                left * 2 > self.servers.len() || !self.checks.is_living(server) || self.keeps_vote(server, true);
+                left * 2 > self.servers.len() || !self.checks.is_living(server) || self.keeps_vote(server, Exit::Clean);
             hold!(is_enough, "R-LEAVE", "server {} ends, and {left} members are left", server + 1);
             self.tally.drains += 1;
-            self.end(server, true);
+            self.end(server, Exit::Clean);
         }
         Ok(())
     }
@@ -93,9 +108,10 @@ impl World {
         self.has_majority_without(server) && !self.servers[server].dead && !self.must_serve(server)
     }
 
-    pub(super) fn end(&mut self, server: usize, is_clean: bool) {
-        self.close_journal(server, is_clean);
-        self.close_archive(server, is_clean);
+    /// Ends a server's process, whatever the budget says, and plans its restart.
+    pub(super) fn end(&mut self, server: usize, exit: Exit) {
+        self.close_journal(server, exit);
+        self.close_archive(server, exit == Exit::Clean);
         self.servers[server].dead = true;
         self.servers[server].inbox.clear();
         self.add_counters(server);
@@ -106,14 +122,14 @@ impl World {
 
     /// Adds a process's counters to the tally.
     pub(super) fn add_counters(&mut self, server: usize) {
-        let life = &self.servers[server];
-        let counters = life.replica.counters();
-        self.tally.checkpoints += life.replica.journal_status(Default::default()).checkpoints;
-        if life.has_recovered {
+        let process = &self.servers[server];
+        let counters = process.replica.counters();
+        self.tally.checkpoints += process.replica.journal_status(Default::default()).checkpoints;
+        if process.has_recovered {
             // Counted in `recoveries`.
-        } else if life.is_restarted && counters.snapshots_taken > 0 {
+        } else if process.is_restarted && counters.snapshots_taken > 0 {
             self.tally.restored += 1;
-        } else if life.is_restarted && life.dead && !life.replica.is_member() {
+        } else if process.is_restarted && process.dead && !process.replica.is_member() {
             self.tally.ended_unrestored += 1;
         }
         self.tally.snapshots += counters.snapshots_taken;
@@ -140,7 +156,7 @@ impl World {
             self.conditions.configure(&mut settings);
         }
         settings.speaks = settings.speaks.and(self.conditions.releases.restart(me, seed));
-        if self.is_downgraded() {
+        if self.draw_downgrade() {
             settings.speaks = settings.speaks.without(Features::DATA);
             self.workload.may_lack_data = true;
         }
@@ -152,7 +168,8 @@ impl World {
         if let Some(replays) = &mut self.replays {
             // Only servers that check freshness learn addresses here.
             let may_move = self.healed_at.is_none() && !self.conditions.is_upgrade();
-            self.tally.moves += u64::from(replays.restart(server, may_move));
+            let has_moved = replays.restart(server, may_move);
+            self.tally.moves += u64::from(has_moved);
         }
         self.wake(server, self.now + 1_000);
         self.open_journal(server)

@@ -17,6 +17,7 @@ use super::users::load_replicas;
 use super::{Event, World};
 use crate::check::{Broken, hold};
 use crate::workload::Workload;
+use crate::world::crashes::Exit;
 use crate::{Faults, Schedule};
 
 const SALT: u64 = 0x6461_7461_0012;
@@ -30,8 +31,16 @@ pub(super) struct DataUse {
     /// The time within which the requests begin.
     span_ns: u64,
     pub(super) memory: Memory,
-    /// By server: the process at which a reader waits, its barrier, and how many entries were in the order when it came.
-    readers: [Option<(Incarnation, u64, u64)>; SERVERS_MAX],
+    /// The reader that waits at each server.
+    readers: [Option<WaitingReader>; SERVERS_MAX],
+}
+
+#[derive(Clone, Copy, Debug)]
+struct WaitingReader {
+    process: Incarnation,
+    barrier: u64,
+    /// How many entries were in the order when it arrived.
+    least: u64,
 }
 
 /// Whether a schedule has data. One that may lose its instance has none.
@@ -54,10 +63,11 @@ impl DataUse {
         // Archives tell each other what they have only every 100 ms.
         let least_ns = if schedule.faults == Faults::Production { 60_000_000 } else { 8_000_000 };
         let span_ns = workload.asks.iter().map(|ask| ask.start_ns).max().unwrap_or(0).max(least_ns);
-        if workload.clients <= 5 && random.u32(0..if schedule.faults == Faults::Production { 16 } else { 4 }) == 0 {
+        let long_one_in = if schedule.faults == Faults::Production { 16 } else { 4 };
+        if workload.clients <= 5 && random.u32(0..long_one_in) == 0 {
             // Enough to fill a backlog several times.
             *workload = Workload::draw(&mut random, Faults::Long);
-            for ask in workload.asks.iter_mut() {
+            for ask in &mut workload.asks {
                 ask.start_ns = random.u64(0..2 * span_ns);
             }
         }
@@ -78,13 +88,18 @@ impl World {
         let Some(DataUse { random, span_ns, .. }) = &mut self.data else { return };
         let mut random = random.fork();
         let span_ns = *span_ns;
-        for number in 0..[0, 2, 8, 16][random.usize(0..4)] {
-            self.add_operator(number, random.u64(0..if number < 2 { 4_000_000 } else { 2 * span_ns }));
+        let operators = [0, 2, 8, 16][random.usize(0..4)];
+        for number in 0..operators {
+            // The first two register participants, so they come early.
+            let latest_ns = if number < 2 { 4_000_000 } else { 2 * span_ns };
+            self.add_operator(number, random.u64(0..latest_ns));
         }
-        (0..WATCHED)
-            .map(Some)
-            .chain((random.u32(0..4) == 0).then_some(None))
-            .for_each(|id| self.add_subscriber(CursorId::unnamed(id.map(NodeId::new))));
+        for id in 0..WATCHED {
+            self.add_subscriber(CursorId::unnamed(Some(NodeId::new(id))));
+        }
+        if random.u32(0..4) == 0 {
+            self.add_subscriber(CursorId::unnamed(None));
+        }
         self.begin_replicas();
         self.begin_archives();
         self.enqueue(random.u64(0..2 * span_ns), Event::Upgrade);
@@ -103,16 +118,24 @@ impl World {
     /// I18 before a step: behind its barrier, a reader sees every entry that any server had delivered when it came. Operators
     /// notice only the few entries that change a registration, so now and then such a reader comes besides them.
     pub(super) fn check_barrier(&mut self, server: usize, now: Now) -> Result<(), Broken> {
-        let (Some(data), replica) = (&mut self.data, &mut self.servers[server].replica) else { return Ok(()) };
+        let Some(data) = &mut self.data else { return Ok(()) };
+        let replica = &mut self.servers[server].replica;
         let reader = &mut data.readers[server];
         let process = replica.sender().incarnation;
-        reader.take_if(|(at, ..)| *at != process);
+        if reader.is_some_and(|reader| reader.process != process) {
+            // Its barrier has ended with that process.
+            *reader = None;
+        }
         let may_come = self.healed_at.is_none() && replica.ledger().data_limits().is_some();
         if may_come && data.random.u32(0..100) == 0 && replica.supports_data(now).is_ok() {
-            reader.get_or_insert((process, replica.barriers().next(), self.checks.model.delivered));
+            let barrier = replica.barriers().next();
+            reader.get_or_insert(WaitingReader { process, barrier, least: self.checks.model.delivered });
             replica.append_barrier(now);
         }
-        if let Some((.., least)) = reader.take_if(|(_, barrier, _)| replica.barriers().is_passed(*barrier)) {
+        if let Some(WaitingReader { barrier, least, .. }) = *reader
+            && replica.barriers().is_passed(barrier)
+        {
+            *reader = None;
             let seen = replica.ledger().delivered();
             hold!(seen >= least, "I18", "a reader at server {} sees {seen} of {least} entries", server + 1);
         }
@@ -120,10 +143,10 @@ impl World {
     }
 
     /// Whether a server comes back as an older build. With a disk, that would not even read its journal.
-    pub(super) fn is_downgraded(&mut self) -> bool {
-        let mut ledgers = (0..self.servers.len()).filter(|at| !self.servers[*at].dead);
+    pub(super) fn draw_downgrade(&mut self) -> bool {
+        let mut running = (0..self.servers.len()).filter(|at| !self.servers[*at].dead);
         let is_in_force = self.checks.model.data.limits.is_some()
-            && ledgers.all(|at| self.servers[at].replica.ledger().data_limits().is_some() || self.is_fresh(at));
+            && running.all(|at| self.servers[at].replica.ledger().data_limits().is_some() || self.is_fresh(at));
         let can_be = is_in_force && self.disks.is_none() && self.healed_at.is_none();
         let is_downgraded = can_be && self.data.as_mut().is_some_and(|data| data.random.u32(0..6) == 0);
         self.tally.kept_out += u64::from(is_downgraded);
@@ -137,12 +160,21 @@ impl World {
     /// I16: from the first entry with data or a command, no older build has a configuration. So none is sent an entry or
     /// a row that it has to read and cannot.
     pub(super) fn check_older_builds(&self) -> Result<(), Broken> {
-        for (at, server) in self.servers.iter().enumerate().filter(|_| self.checks.has_stamped_data) {
-            let is_in = !server.dead && is_older(&server.replica) && !self.is_fresh(at);
-            hold!(!is_in, "I16", "data is in use, and server {} takes part as an older build", at + 1);
-            let lacks_cursors =
-                !server.dead && !server.replica.sender().supports(Features::CURSORS) && !self.is_fresh(at);
-            let is_behind = lacks_cursors && self.checks.model.data.named_at.is_some();
+        if !self.checks.has_stamped_data {
+            return Ok(());
+        }
+        for (at, server) in self.servers.iter().enumerate() {
+            if server.dead || self.is_fresh(at) {
+                continue;
+            }
+            hold!(
+                !is_older(&server.replica),
+                "I16",
+                "data is in use, and server {} takes part as an older build",
+                at + 1
+            );
+            let knows_cursors = server.replica.sender().supports(Features::CURSORS);
+            let is_behind = !knows_cursors && self.checks.model.data.named_at.is_some();
             hold!(!is_behind, "I16", "cursors have names, and server {} takes part as an older build", at + 1);
         }
         Ok(())
@@ -172,7 +204,7 @@ impl World {
         if is_due && self.checks.has_stamped_data {
             // It is kept out, so it counts as down already.
             self.tally.crashes += 1;
-            self.end(server, false);
+            self.end(server, Exit::Killed);
         } else if is_due && self.checks.instances > 0 {
             self.kill(server);
         }

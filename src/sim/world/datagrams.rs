@@ -80,7 +80,7 @@ struct BlackHole {
 pub(super) struct BlackHoles {
     is_on: bool,
     stays: bool,
-    of: [[Option<BlackHole>; SERVERS_MAX]; SERVERS_MAX],
+    links: [[Option<BlackHole>; SERVERS_MAX]; SERVERS_MAX],
 }
 
 impl BlackHoles {
@@ -89,14 +89,17 @@ impl BlackHoles {
         let can_be = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
         let is_on = can_be && random.u32(0..4) == 0;
         let stays = random.u32(0..4) > 0;
-        let often = random.u32(1..5);
-        let mut of = [[None; SERVERS_MAX]; SERVERS_MAX];
-        for link in of.iter_mut().flatten().filter(|_| is_on) {
+        let in_four = random.u32(1..5);
+        let mut links = [[None; SERVERS_MAX]; SERVERS_MAX];
+        if !is_on {
+            return Self { is_on, stays, links };
+        }
+        for link in links.iter_mut().flatten() {
             let carries = if random.bool() { random.usize(508..PAYLOAD_MIN) } else { random.usize(508..1_472) };
             let from = random.u64(0..100_000_000);
-            *link = (random.u32(0..4) < often).then_some(BlackHole { carries, from });
+            *link = (random.u32(0..4) < in_four).then_some(BlackHole { carries, from });
         }
-        Self { is_on, stays, of }
+        Self { is_on, stays, links }
     }
 
     pub(super) const fn are_drawn(&self) -> bool {
@@ -111,12 +114,12 @@ impl BlackHoles {
     /// Called when the other faults stop. An older build cannot detect black holes, so none may remain in an upgrade.
     pub(super) fn heal(&mut self, is_upgrade: bool) {
         if is_upgrade || !self.stays {
-            self.of = [[None; SERVERS_MAX]; SERVERS_MAX];
+            self.links = [[None; SERVERS_MAX]; SERVERS_MAX];
         }
     }
 
     fn drops(&self, from: usize, to: usize, bytes: usize, now: u64) -> bool {
-        self.of[from][to].is_some_and(|hole| bytes > hole.carries && now >= hole.from)
+        self.links[from][to].is_some_and(|hole| bytes > hole.carries && now >= hole.from)
     }
 }
 
@@ -129,14 +132,16 @@ impl World {
     /// Passes a server's datagram to the network.
     pub(super) fn send_datagram(&mut self, server: usize, to: SocketAddr, bytes: Rc<[u8]>) {
         let receiver = match Endpoint::at(to) {
-            Endpoint::User(user, port) => return self.send_to_user(server, (user, port), &bytes),
+            Endpoint::User(user, port) => return self.send_to_user(server, user, port, &bytes),
+            // What is sent to the address from before a move is lost.
             Endpoint::ForPeers(receiver, _) => Some(receiver).filter(|receiver| self.peer_address(*receiver) == to),
             Endpoint::Recorder => self.replays.as_mut().and_then(|replays| replays.passes_on(self.tally.steps)),
             Endpoint::ForClients(_) => None,
         };
         let datagram = Datagram { is_of_peer: true, source: self.peer_address(server), bytes, written: Some(self.now) };
-        if let Some(replays) =
-            self.replays.as_mut().filter(|_| self.output.checks_replays && to != Endpoint::Recorder.address())
+        if self.output.checks_replays
+            && to != Endpoint::Recorder.address()
+            && let Some(replays) = &mut self.replays
         {
             replays.record(&datagram);
         }

@@ -27,13 +27,25 @@ const LIVENESS_TRIPS: u64 = 100;
 /// The most that distances add to the time after the faults.
 pub(crate) const LIVENESS_MORE_NS: u64 = LIVENESS_TRIPS * FARTHEST;
 
+/// Where the servers stand.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    Equidistant,
+    TwoRegions,
+    Line,
+    /// Each direction of each link has a length of its own.
+    Uneven,
+}
+
 /// How far apart the servers of a schedule are.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Distances {
     /// The longest round trip; zero in a schedule without distances.
     round_trip: u64,
-    /// What a `marathon` and senders in order add to the time of the faults, and to the time after them.
-    pub(super) overtime: (u64, u64),
+    /// What a `marathon` adds to the time of the faults.
+    pub(super) more_faults_ns: u64,
+    /// What a marathon and senders in order add to the time after them.
+    pub(super) more_liveness_ns: u64,
 }
 
 impl Distances {
@@ -53,7 +65,7 @@ impl Distances {
         let choices = if is_upgrade { OF_OLDER_BUILDS } else { ROUND_TRIPS.len() };
         let drawn = Self { round_trip: ROUND_TRIPS[random.usize(0..choices)], ..Self::default() };
         drawn.lay_out(&mut random, schedule.servers, network);
-        for ask in workload.asks.iter_mut() {
+        for ask in &mut workload.asks {
             ask.start_ns = drawn.stretch(ask.start_ns);
         }
         settings.speaks = Features::ALL;
@@ -66,19 +78,20 @@ impl Distances {
         drawn
     }
 
-    /// Servers are equally far apart, or in two regions, or along a line, or each direction of each link differs.
+    /// Gives each link its distance.
     fn lay_out(self, random: &mut fastrand::Rng, servers: usize, network: &mut Network) {
         let way = self.round_trip / 2;
-        let shape = random.u32(0..4);
-        let spot = |_| if shape == 1 { way * random.u64(0..2) } else { random.u64(0..=way) };
+        let layout = [Layout::Equidistant, Layout::TwoRegions, Layout::Line, Layout::Uneven][random.u32(0..4) as usize];
+        let spot = |_| if layout == Layout::TwoRegions { way * random.u64(0..2) } else { random.u64(0..=way) };
+        // The clients have the last spot.
         let spots: Vec<u64> = (0..=servers).map(spot).collect();
         let are_clients_far = random.bool();
         for from in 0..servers {
             for to in (0..servers).filter(|to| *to != from) {
-                let distance = match shape {
-                    0 => way,
-                    1 | 2 => spots[from].abs_diff(spots[to]),
-                    _ => random.u64(0..=way),
+                let distance = match layout {
+                    Layout::Equidistant => way,
+                    Layout::TwoRegions | Layout::Line => spots[from].abs_diff(spots[to]),
+                    Layout::Uneven => random.u64(0..=way),
                 };
                 network.lengthen(from, to, distance);
             }
@@ -105,12 +118,12 @@ impl Distances {
     /// A sender in order learns of one refusal at a time, since its program decides how to go on (R-RESUME). Each takes
     /// a round trip to a server, and one among the servers.
     pub(super) const fn allow_for_resuming(&mut self) {
-        self.overtime.1 += self.trips(2);
+        self.more_liveness_ns += self.trips(2);
     }
 
     /// When the faults end at the latest.
     pub(super) const fn faults_end(self) -> u64 {
-        super::FAULTS_END_NS + self.trips(FAULTS_TRIPS) + self.overtime.0
+        super::FAULTS_END_NS + self.trips(FAULTS_TRIPS) + self.more_faults_ns
     }
 
     /// No request is first sent later than this, so that each has half of [`Self::liveness`] to be answered.
@@ -120,6 +133,6 @@ impl Distances {
 
     /// The time after the faults within which all must be done.
     pub(super) const fn liveness(self) -> u64 {
-        super::LIVENESS_NS + self.trips(LIVENESS_TRIPS) + self.overtime.1
+        super::LIVENESS_NS + self.trips(LIVENESS_TRIPS) + self.more_liveness_ns
     }
 }

@@ -26,18 +26,21 @@ pub(super) struct Memory {
 }
 
 /// The sizes of a server's ledger, and how many snapshots have replaced it.
-pub(super) type Allocated = (Limits, Option<DataLimits>, u64);
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Allocated {
+    room: Limits,
+    data: Option<DataLimits>,
+    snapshots: u64,
+}
 
 impl Memory {
     pub(super) fn draw(schedule: &Schedule) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ SALT);
         let all = ServerSet::all(schedule.servers);
-        let mut some = |one_in| {
-            let is_drawn = schedule.faults != Faults::None && random.u32(0..one_in) == 0;
-            if is_drawn { ServerSet::from_bits(random.u8(..) & all.bits()) } else { ServerSet::EMPTY }
-        };
+        let has_short = schedule.faults != Faults::None && random.u32(0..2) == 0;
+        let short = if has_short { ServerSet::from_bits(random.u8(..) & all.bits()) } else { ServerSet::EMPTY };
         let least = [DataLimits::new(0, 0); SERVERS_MAX];
-        Self { offers: least, most: least, short: some(2), without_profiles: ServerSet::EMPTY, always_up: all }
+        Self { offers: least, most: least, short, without_profiles: ServerSet::EMPTY, always_up: all }
     }
 }
 
@@ -46,8 +49,9 @@ impl World {
     #[cfg(test)]
     pub(crate) fn may_lack_memory(&self) -> bool {
         self.data.as_ref().map(|data| &data.memory).is_some_and(|Memory { offers, short, without_profiles, .. }| {
-            let lacks = |one: DataLimits| short.into_iter().any(|id| one.with(offers[id.index()], usize::min) != one);
-            without_profiles.into_iter().any(|id| lacks(offers[id.index()]))
+            let is_too_much =
+                |one: DataLimits| short.into_iter().any(|id| one.with(offers[id.index()], usize::min) != one);
+            without_profiles.into_iter().any(|id| is_too_much(offers[id.index()]))
         })
     }
 
@@ -68,7 +72,8 @@ impl World {
 
     fn allocated(&self, server: usize) -> Allocated {
         let replica = &self.servers[server].replica;
-        (*replica.ledger().room(), replica.ledger().data_capacity(), replica.counters().snapshots_taken)
+        let ledger = replica.ledger();
+        Allocated { room: *ledger.room(), data: ledger.data_capacity(), snapshots: replica.counters().snapshots_taken }
     }
 
     /// Begins a step. Returns what the server has, if its host has no more. A process that receives its first snapshot
@@ -87,18 +92,23 @@ impl World {
         let replica = &self.servers[server].replica;
         self.tally.memory_refused += std::mem::take(&mut self.output.memory_refused);
         hold!(!self.output.is_short || !replica.has_spare_ledger(), "I17", "server {} has a spare ledger", server + 1);
-        if let Some(before) = before.filter(|_| !replica.is_taking()) {
+        if let Some(before) = before
+            && !replica.is_taking()
+        {
             let now = self.allocated(server);
-            hold!(now == before || now.2 > before.2, "I17", "server {} grows from {before:?} to {now:?}", server + 1);
+            let is_replaced = now.snapshots > before.snapshots;
+            hold!(now == before || is_replaced, "I17", "server {} grows from {before:?} to {now:?}", server + 1);
         }
         let (Some(data), Some(configuration)) = (&mut self.data, replica.configuration()) else { return Ok(()) };
         let memory = &mut data.memory;
         // An older build tells no offer.
         let tells = |id| self.servers[ServerId::index(id)].replica.sender().supports(Features::PROFILES);
         memory.always_up = (memory.always_up & configuration.writers()).filter(tells);
-        let Some(limits) = replica.ledger().data_limits().filter(|_| memory.without_profiles.is_empty()) else {
+        if !memory.without_profiles.is_empty() {
+            // Such a build puts its own offer in force, whatever the others have.
             return Ok(());
-        };
+        }
+        let Some(limits) = replica.ledger().data_limits() else { return Ok(()) };
         for id in memory.always_up {
             let most = memory.most[id.index()];
             hold!(most.with(limits, usize::max) == most, "I17", "{limits:?} are in force; server {id} offers {most:?}");
@@ -121,8 +131,8 @@ impl World {
         let ledger = self.servers[0].replica.ledger();
         let (Some(data), Some(limits)) = (&self.data, ledger.data_limits()) else { return true };
         let offers = &data.memory.offers[..self.servers.len()];
-        let [least, most] =
-            [usize::min, usize::max].map(|choose| offers.iter().fold(offers[0], |all, one| all.with(*one, choose)));
+        let least = offers.iter().fold(offers[0], |least, offer| least.with(*offer, usize::min));
+        let most = offers.iter().fold(offers[0], |most, offer| most.with(*offer, usize::max));
         let is_in_use = ledger.data_retained() > least.retain_data && limits.retain_data <= most.retain_data;
         // `84588e9` writes its own offer whatever the quotas are, and nobody else overwrites it.
         let is_older_offer = |(server, offer): (&Server, &DataLimits)| {

@@ -110,7 +110,8 @@ enum Event {
     /// A server's datagram reaches a user's port.
     Reply {
         server: usize,
-        to: (usize, u16),
+        user: usize,
+        port: u16,
         bytes: Rc<[u8]>,
     },
     /// A user's program goes on.
@@ -157,6 +158,12 @@ impl Ord for Scheduled {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.at, self.made).cmp(&(other.at, other.made))
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    GoesOn,
+    Over,
 }
 
 /// A running schedule.
@@ -237,13 +244,13 @@ impl World {
         workload.may_lack_data = older != 0 || conditions.is_upgrade();
         let servers = (0..schedule.servers).filter_map(ServerId::from_index).map(|me| {
             let seed = rng.u64(..);
-            let lacks = if (older >> me.index()) & 1 == 1 { Features::DATA } else { Features::NOTHING };
+            let unsupported = if (older >> me.index()) & 1 == 1 { Features::DATA } else { Features::NOTHING };
             Settings {
                 me,
                 seed,
                 table_seed: seed,
                 frames: storms::frames(&settings, storm.is_some(), seed),
-                speaks: conditions.releases.of(me).and(settings.speaks).without(lacks),
+                speaks: conditions.releases.of(me).and(settings.speaks).without(unsupported),
                 ..settings.clone()
             }
         });
@@ -320,11 +327,16 @@ impl World {
         self.now
     }
 
+    /// Draws the remaining conditions, and starts the servers with these settings, the users and the faults.
     fn begin(&mut self, mut servers: Vec<Settings>) {
         self.checks_replays |= self.replays.is_some();
-        self.slow_disks = SlowDisks::draw(&self.schedule).filter(|_| self.disks.is_some());
-        // Senders then have a timeout, which the servers must be able to meet.
-        self.rights = Rights::draw(&self.schedule).filter(|_| self.slow_disks.is_none() && !self.distances.are_drawn());
+        if self.disks.is_some() {
+            self.slow_disks = SlowDisks::draw(&self.schedule);
+        }
+        // Where rights change, senders have a timeout, which the servers must be able to meet.
+        if self.slow_disks.is_none() && !self.distances.are_drawn() {
+            self.rights = Rights::draw(&self.schedule);
+        }
         let resolution =
             if self.is_production() { Resolution::draw_exact(&mut self.rng) } else { Resolution::draw(&mut self.rng) };
         self.consent_to_runs = bursts::draw_consent(self.schedule.seed, resolution.has_ties() && self.disks.is_some());
@@ -353,6 +365,11 @@ impl World {
             let at = self.rng.u64(0..2_000_000);
             self.wake(server, at);
         }
+        self.begin_faults();
+    }
+
+    /// Plans the first event of each kind of fault that the schedule has. Each event plans the next of its kind.
+    fn begin_faults(&mut self) {
         if self.schedule.faults != Faults::None {
             let at = self.rng.u64(0..4_000_000);
             self.enqueue(at, Event::Fault);
@@ -360,7 +377,9 @@ impl World {
         if self.disks.is_some() {
             self.tally.with_slow_disks = self.slow_disks.is_some().into();
             self.tally.with_disks = 1;
-            (0..self.servers.len()).try_for_each(|server| self.open_journal(server)).expect("the disks are empty");
+            for server in 0..self.servers.len() {
+                self.open_journal(server).expect("the disks are empty");
+            }
             // Disk faults are few, and most are skipped while no instance has formed, which takes some round trips.
             self.enqueue(4_000_000 + self.distances.trips(6), Event::Disk(DiskEvent::Fault));
         }
@@ -402,18 +421,19 @@ impl World {
     /// # Errors
     /// The invariant that does not hold.
     pub fn play(&mut self) -> Result<Tally, Broken> {
-        while !self.is_over()? {
+        while self.take_stock()? == Progress::GoesOn {
             let Some(Reverse(next)) = self.heap.pop() else {
                 return Err(self.stuck("nothing is left to happen"));
             };
             self.now = next.at;
             self.handle(next.what)?;
         }
-        (0..self.servers.len())
-            .filter(|at| !self.servers[*at].dead)
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|at| self.add_counters(at));
+        for server in 0..self.servers.len() {
+            // Those of a dead process were added when it ended.
+            if !self.servers[server].dead {
+                self.add_counters(server);
+            }
+        }
         self.tally.entries = self.checks.model.last() - self.checks.model.origin;
         self.tally.epochs = self.checks.epochs();
         self.tally.add(&self.checks.runs());
@@ -424,48 +444,55 @@ impl World {
         Ok(self.tally)
     }
 
-    /// Whether the schedule has come to its end; ends the faults when all requests are due.
-    fn is_over(&mut self) -> Result<bool, Broken> {
+    /// Looks at the schedule between two events, and ends the faults when all requests are due.
+    fn take_stock(&mut self) -> Result<Progress, Broken> {
         if self.schedule.restarts > 0 {
-            return Ok(self.now >= self.ends_at || (self.workload.open == 0 && self.checks.is_level()));
+            // Such a schedule may have lost its order, so nothing has to be answered.
+            let is_over = self.now >= self.ends_at || (self.workload.open == 0 && self.checks.is_level());
+            return Ok(if is_over { Progress::Over } else { Progress::GoesOn });
         }
         if self.lasting.is_some() {
-            return Ok(false);
+            // `prolong_faults` watches the time meanwhile.
+            return Ok(Progress::GoesOn);
         }
+        if self.is_at_rest() {
+            self.check_archives()?;
+            return Ok(Progress::Over);
+        }
+        let are_all_due = self.workload.unsent == 0 && self.now >= self.workload.last_due;
+        if let Some(healed_at) = self.healed_at {
+            self.check_liveness(healed_at)?;
+        } else if are_all_due || self.now >= self.distances.faults_end() {
+            self.heal();
+            self.draw_lasting_faults();
+        }
+        Ok(Progress::GoesOn)
+    }
+
+    /// Whether all is answered, and no server, user or operator has anything left to do.
+    fn is_at_rest(&self) -> bool {
         let all_back = || !self.schedule.faults.come_back() || (self.all_back() && !self.is_any_aside());
-        if self.workload.open == 0
+        self.workload.open == 0
             && self.checks.is_level()
             && all_back()
             && self.is_settled()
             && self.is_data_settled()
             && self.are_archives_filled()
             && self.are_hosts_replaced()
-        {
-            return self.check_archives().map(|()| true);
-        }
+    }
+
+    /// Checks that a schedule whose faults have ended has time and steps left.
+    fn check_liveness(&self, healed_at: u64) -> Result<(), Broken> {
         // Requests must be answered during a rolling restart. Only its end lets the servers come to rest.
-        let rolled_at = if self.workload.open == 0 { self.rolled_at } else { 0 };
-        match self.healed_at.map(|at| at.max(rolled_at)) {
-            None => {
-                if (self.workload.unsent == 0 && self.now >= self.workload.last_due)
-                    || self.now >= self.distances.faults_end()
-                {
-                    self.heal();
-                    self.draw_lasting_faults();
-                }
-            }
-            Some(at)
-                if self.now
-                    > at + self.distances.liveness() + self.time_for_slow_disks() + self.time_for_backlogs() =>
-            {
-                return Err(self.stuck("faults have ceased"));
-            }
-            Some(_) if self.tally.steps > STEPS_MAX + self.steps_for_slow_disks() => {
-                return Err(self.stuck("too many steps"));
-            }
-            Some(_) => {}
+        let since = if self.workload.open == 0 { healed_at.max(self.rolled_at) } else { healed_at };
+        let allowed_ns = self.distances.liveness() + self.time_for_slow_disks() + self.time_for_backlogs();
+        if self.now > since + allowed_ns {
+            return Err(self.stuck("faults have ceased"));
         }
-        Ok(false)
+        if self.tally.steps > STEPS_MAX + self.steps_for_slow_disks() {
+            return Err(self.stuck("too many steps"));
+        }
+        Ok(())
     }
 
     /// Every server is a member again.
@@ -475,9 +502,10 @@ impl World {
 
     fn is_back(&self, server: usize) -> bool {
         let Server { replica, dead, .. } = &self.servers[server];
-        !dead
-            && !replica.is_draining()
-            && if self.servers.len() == 1 { replica.is_member() } else { replica.is_safe_to_stop() }
+        if *dead || replica.is_draining() {
+            return false;
+        }
+        if self.servers.len() == 1 { replica.is_member() } else { replica.is_safe_to_stop() }
     }
 
     fn heal(&mut self) {
@@ -515,7 +543,7 @@ impl World {
                     self.step(server)?;
                 }
             }
-            Event::Reply { server, to, bytes } => self.reach_user(server, to, bytes),
+            Event::Reply { server, user, port, bytes } => self.reach_user(server, user, port, bytes),
             Event::User(user) => self.step_user(user)?,
             Event::Fault => self.fault(),
             Event::Restart { server } if self.stays_away(server) => self.enqueue(self.now + 50_000_000, what),
@@ -535,6 +563,26 @@ impl World {
     }
 }
 
+fn draw_failure_timeout(rng: &mut fastrand::Rng, schedule: &Schedule) -> Insurance {
+    if schedule.mode == Mode::Deadline {
+        return DEADLINES[rng.usize(0..DEADLINES.len())];
+    }
+    let choices = match schedule.faults {
+        Faults::None | Faults::Loss => return Insurance::Off,
+        Faults::Crash => 2..FAILURE_TIMEOUTS.len(),
+        Faults::All | Faults::Long | Faults::Far | Faults::Production => 0..FAILURE_TIMEOUTS.len(),
+    };
+    FAILURE_TIMEOUTS[rng.usize(choices)]
+}
+
+fn draw_frames_per_stream(rng: &mut fastrand::Rng, schedule: &Schedule) -> usize {
+    match schedule.faults {
+        Faults::Long => [4, 10, 40][rng.usize(0..3)],
+        Faults::None | Faults::Loss if schedule.mode == Mode::Quorum => [3, 8, 40][rng.usize(0..3)],
+        _ => 80,
+    }
+}
+
 /// Draws the servers' settings. Tables are small, so that they fill up and a schedule is cheap.
 pub(crate) fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
     let payload = [PAYLOAD_MIN, 640, 1_472][rng.usize(0..3)];
@@ -548,7 +596,6 @@ pub(crate) fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Set
         participants: [10, 64, 64, 64][rng.usize(0..4)],
     };
     let servers = schedule.servers;
-    let is_early = schedule.mode == Mode::Deadline;
     let terms = Terms { servers: u8::try_from(servers).unwrap_or(0), ..Terms::default() };
     Settings {
         me: ServerId::default(),
@@ -565,27 +612,13 @@ pub(crate) fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Set
         },
         ack_delay: [Span::micros(20), Span::micros(0), Span::micros(200)][rng.usize(0..3)],
         redundancy: if schedule.seed.is_multiple_of(8) { Redundancy::Always } else { Redundancy::Missing },
-        insurance: match schedule.faults {
-            _ if is_early => DEADLINES[rng.usize(0..DEADLINES.len())],
-            Faults::Crash => FAILURE_TIMEOUTS[rng.usize(2..FAILURE_TIMEOUTS.len())],
-            Faults::All | Faults::Long | Faults::Far | Faults::Production => {
-                FAILURE_TIMEOUTS[rng.usize(0..FAILURE_TIMEOUTS.len())]
-            }
-            Faults::None | Faults::Loss => Insurance::Off,
-        },
-        provisional_max: if is_early { [4, 64][rng.usize(0..2)] } else { 0 },
+        insurance: draw_failure_timeout(rng, schedule),
+        provisional_max: if schedule.mode == Mode::Deadline { [4, 64][rng.usize(0..2)] } else { 0 },
         eps: Span::default(),
         max_ahead: Span::millis(2),
         min_gap: Span::millis(50),
         inflight: [4, 64][rng.usize(0..2)],
-        frames: 2
-            * servers
-            * body_max
-            * match schedule.faults {
-                Faults::Long => [4, 10, 40][rng.usize(0..3)],
-                Faults::None | Faults::Loss if !is_early => [3, 8, 40][rng.usize(0..3)],
-                _ => 80,
-            },
+        frames: 2 * servers * body_max * draw_frames_per_stream(rng, schedule),
         limits,
         flow: flow::Settings::default(),
         speaks: Features::ALL,

@@ -16,6 +16,7 @@ use super::users::Call;
 use super::{Event, World};
 use crate::check::Broken;
 use crate::workload::{ASKS_MAX, Workload};
+use crate::world::crashes::Exit;
 use crate::{Faults, Schedule, Tally};
 
 const SALT: u64 = 0x7072_6f64;
@@ -141,7 +142,7 @@ impl World {
         self.tally.hosts_replaced += 1;
         self.tally.hosts_replaced_in_need += u64::from(is_in_need);
         self.tally.crashes += 1;
-        self.end(server, false);
+        self.end(server, Exit::Killed);
         self.replace_disk(server);
         self.replace_archive(server);
     }

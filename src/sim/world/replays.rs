@@ -10,15 +10,15 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordain_protocol::replica::Sender;
 use ordain_protocol::transport::anti_replay::Verdict;
 use ordain_types::{Incarnation, SERVERS_MAX};
 use ordain_wire::Features;
-use ordain_wire::anti_replay::{Mark, Postmark};
+use ordain_wire::anti_replay::Mark;
 
 use super::datagrams::{Datagram, Endpoint};
 use super::{Event, World};
 use crate::check::{Broken, hold};
+use crate::outbox::Judged;
 use crate::{Faults, Schedule};
 
 /// Datagrams kept of each type.
@@ -26,12 +26,19 @@ const KEPT: usize = 16;
 /// How much happens in the earlier instance.
 const EARLIER_STEPS: usize = 600;
 
+/// The instance in which a datagram was recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    Earlier,
+    Present,
+}
+
 /// A schedule's recorder.
 #[derive(Debug)]
 pub(super) struct Replays {
     random: fastrand::Rng,
-    /// By type of the first message, and by whether it is of this schedule.
-    kept: BTreeMap<(u8, bool), Vec<Datagram>>,
+    /// By type of the first message, and by instance.
+    kept: BTreeMap<(u8, Origin), Vec<Datagram>>,
     /// By server: the datagrams that its process has accepted, and how often it has moved.
     taken: [BTreeSet<(Incarnation, Mark)>; SERVERS_MAX],
     pub(super) moves: [u16; SERVERS_MAX],
@@ -59,10 +66,10 @@ impl Replays {
         }
         let mut replays = Self::new(random);
         for ((kind, _), mut datagrams) in earlier.replays?.kept {
-            for datagram in datagrams.iter_mut() {
+            for datagram in &mut datagrams {
                 datagram.written = None;
             }
-            replays.kept.insert((kind, false), datagrams);
+            replays.kept.insert((kind, Origin::Earlier), datagrams);
         }
         Some(replays)
     }
@@ -93,7 +100,8 @@ impl Replays {
     }
 
     pub(super) fn record(&mut self, datagram: &Datagram) {
-        let kept = self.kept.entry((datagram.body().first().copied().unwrap_or(0), true)).or_default();
+        let kind = datagram.body().first().copied().unwrap_or(0);
+        let kept = self.kept.entry((kind, Origin::Present)).or_default();
         if kept.len() == KEPT {
             // The first ones stay, so that some grow old.
             kept.swap_remove(self.random.usize(KEPT / 4..KEPT));
@@ -110,7 +118,8 @@ impl World {
         for _ in 0..4 {
             let server = random.usize(0..self.servers.len());
             let datagram = random.choice(kept.values()).and_then(|datagrams| random.choice(datagrams));
-            if let Some(datagram) = datagram.filter(|_| self.servers[server].replica.sender().supports(Features::FRESH))
+            if let Some(datagram) = datagram
+                && self.servers[server].replica.sender().supports(Features::FRESH)
             {
                 self.tally.replays += 1;
                 self.enqueue(self.now, Event::Arrive { server, datagram: datagram.clone() });
@@ -122,12 +131,8 @@ impl World {
     }
 
     /// Checks I10, after a server has read a datagram.
-    pub(super) fn check_verdict(
-        &mut self,
-        server: usize,
-        datagram: &Datagram,
-        (verdict, from, postmark): (Verdict, Sender, Postmark),
-    ) -> Result<(), Broken> {
+    pub(super) fn check_verdict(&mut self, server: usize, datagram: &Datagram, judged: Judged) -> Result<(), Broken> {
+        let Judged { verdict, from, postmark } = judged;
         let node = &self.servers[server];
         let id = server + 1;
         let recorder = Endpoint::Recorder.address();

@@ -37,9 +37,10 @@ impl World {
 
     /// The operator may edit the file, and has one server read it.
     pub(super) fn change_rights(&mut self) {
-        let Some(Rights { random, revoked }) = self.rights.as_mut().filter(|_| self.healed_at.is_none()) else {
+        if self.healed_at.is_some() {
             return;
-        };
+        }
+        let Some(Rights { random, revoked }) = &mut self.rights else { return };
         let client = random.usize(0..self.workload.clients);
         let server = random.usize(0..self.servers.len());
         let restarts = random.bool();
@@ -49,7 +50,10 @@ impl World {
             return self.enqueue(self.now + 300_000, Event::Rights);
         }
         if self.checks.ordered() > 0 {
-            if random.usize(0..self.servers.len()) == 0 && !revoked.remove(&client) {
+            let edits = random.usize(0..self.servers.len()) == 0;
+            if edits && revoked.contains(&client) {
+                revoked.remove(&client);
+            } else if edits {
                 revoked.insert(client);
                 self.workload.were_revoked.insert(client);
                 self.tally.revocations += 1;

@@ -128,9 +128,8 @@ impl World {
         }
     }
 
-    /// One turn of a server's loop, and all checks.
-    pub(super) fn step(&mut self, server: usize) -> Result<(), Broken> {
-        self.tally.steps += 1;
+    /// Sets up what the host allows a server in its next step.
+    fn prepare_output(&mut self, server: usize) {
         self.output.clear();
         self.output.slice = self.conditions.slice();
         self.output.cost = self.conditions.cost(server);
@@ -141,36 +140,57 @@ impl World {
             self.output.slice = 1;
         }
         self.poll_disk(server);
-        let allocated = self.limit_memory(server);
-        let now = self.servers[server].now(self.now);
-        self.check_barrier(server, now)?;
-        let node = &mut self.servers[server];
-        node.swap_output(&mut self.output);
-        for _ in 0..self.rng.usize(1..=node.batch_max) {
+    }
+
+    /// Lets a server read some of its queued datagrams.
+    fn receive_batch(&mut self, server: usize) -> Result<(), Broken> {
+        let count = self.rng.usize(1..=self.servers[server].batch_max);
+        for _ in 0..count {
             let Server { replica, host, inbox, .. } = &mut self.servers[server];
-            let Some((came, datagram)) = inbox.pop_front() else { break };
-            replica.receive(host, datagram.is_of_peer, datagram.source, came, &datagram.bytes);
+            let Some((arrived_at, datagram)) = inbox.pop_front() else { break };
+            replica.receive(host, datagram.is_of_peer, datagram.source, arrived_at, &datagram.bytes);
             if let Some(judged) = replica.tap::<StepOutput>().and_then(|output| output.judged.take()) {
                 self.check_verdict(server, &datagram, judged)?;
             }
         }
+        Ok(())
+    }
+
+    /// One turn of a server's loop, and all checks.
+    pub(super) fn step(&mut self, server: usize) -> Result<(), Broken> {
+        self.tally.steps += 1;
+        self.prepare_output(server);
+        let allocated = self.limit_memory(server);
+        let now = self.servers[server].now(self.now);
+        self.check_barrier(server, now)?;
+
+        self.servers[server].swap_output(&mut self.output);
+        self.receive_batch(server)?;
         let node = &mut self.servers[server];
-        let waits = !node.inbox.is_empty();
-        // Usually accurate, but a real loop may also expect input that does not come.
-        let again = node.replica.take_turns(&mut node.host, waits || chance(&mut self.rng, 50_000));
+        let has_input = !node.inbox.is_empty();
+        // A real loop may also expect input that does not come.
+        let expects_input = has_input || chance(&mut self.rng, 50_000);
+        let again = node.replica.take_turns(&mut node.host, expects_input);
         node.swap_output(&mut self.output);
         if node.cold_entries > 0 && node.replica.is_member() && !self.output.merged.is_empty() {
-            node.cold_entries = node.cold_entries - 1;
+            node.cold_entries -= 1;
             node.paused_until = self.now + self.rng.u64(0..10_000_000);
         }
         let time = node.replica.now(&node.host).clock;
-        self.tally.clock_references +=
-            u64::from(node.rate.check(node.replica.clock_role(), node.host.oscillator, time)?);
-        let at = node.clock.when(again.unwrap_or(now.local)).max(self.now + 1);
-        let at = if waits { self.now + self.rng.u64(500..10_000) } else { at.saturating_add(self.rng.u64(0..50_000)) };
+        let is_new_reference = node.rate.check(node.replica.clock_role(), node.host.oscillator, time)?;
+        self.tally.clock_references += u64::from(is_new_reference);
+
+        let next_step = if has_input {
+            self.now + self.rng.u64(500..10_000)
+        } else {
+            // A timer fires a little late.
+            let timer = node.clock.when(again.unwrap_or(now.local)).max(self.now + 1);
+            timer.saturating_add(self.rng.u64(0..50_000))
+        };
         let busy = node.host.monotonic.since(now.local);
         let mut sent = std::mem::take(&mut node.host.sent);
-        self.wake(server, at.max(self.now + busy.get()));
+        self.wake(server, next_step.max(self.now + busy.get()));
+
         self.checks.after(server, &self.servers[server].replica, &self.output, &self.workload)?;
         self.check_older_builds()?;
         self.check_memory(server, allocated)?;
@@ -185,7 +205,10 @@ impl World {
         self.feed_archive(server)?;
         self.check_checkpoints(server)?;
         self.tally.refusals += self.output.refusals.len() as u64;
-        sent.drain(..).try_for_each(|(to, bytes)| self.send_if_readable(server, to, bytes))?;
+        for (to, bytes) in sent.drain(..) {
+            self.send_if_readable(server, to, bytes)?;
+        }
+        // The host gets its buffer back, which saves an allocation in each step.
         self.servers[server].host.sent = sent;
         self.leave_if_free(server, now, again.is_none())
     }

@@ -33,7 +33,7 @@ impl Slowdowns {
         if !schedule.faults.is_general() || schedule.restarts > 0 || schedule.servers == 1 || random.u32(0..8) > 0 {
             return None;
         }
-        for ask in workload.asks.iter_mut() {
+        for ask in &mut workload.asks {
             ask.start_ns = ask.start_ns.max(random.u64(0..250_000_000));
         }
         let margin = Some(Span::micros(100));
@@ -69,9 +69,10 @@ impl World {
     }
 
     pub(super) fn slow_down(&mut self, what: Slowdown) {
-        let Some(Slowdowns { random, .. }) = self.slowdowns.as_mut().filter(|_| self.healed_at.is_none()) else {
+        if self.healed_at.is_some() {
             return;
-        };
+        }
+        let Some(Slowdowns { random, .. }) = &mut self.slowdowns else { return };
         match what {
             Slowdown::Begin => {
                 let victim = random.usize(0..self.servers.len());

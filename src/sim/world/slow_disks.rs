@@ -41,6 +41,7 @@ impl SlowDisks {
             return None;
         }
         let slowest = SYNCS[random.usize(0..SYNCS.len())];
+        // Beside the slowest disk, the others are all quick, all as slow, either of the two, or anything in between.
         let shape = random.usize(0..4);
         let of_others = |_| [0, slowest, slowest * random.u64(0..2), random.u64(0..slowest)][shape];
         let mut sync_ns: Vec<u64> = (0..schedule.servers).map(of_others).collect();
@@ -69,7 +70,7 @@ impl World {
 
     /// Retries that are much quicker than the disks only cost steps.
     pub(super) fn retry_delay_for_slow_disks(&self) -> u64 {
-        self.healed_at.map_or(0, |_| self.slowest_sync() / 4)
+        if self.healed_at.is_some() { self.slowest_sync() / 4 } else { 0 }
     }
 
     fn slowest_sync(&self) -> u64 {

@@ -24,6 +24,24 @@ pub(super) enum StormStep {
     Change { until: u64 },
 }
 
+/// Which of a server's datagrams are lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Direction {
+    Inbound,
+    Outbound,
+    Both,
+}
+
+impl Direction {
+    fn draw(random: &mut fastrand::Rng) -> Self {
+        match random.u8(1..4) {
+            1 => Self::Inbound,
+            2 => Self::Outbound,
+            _ => Self::Both,
+        }
+    }
+}
+
 /// Whether a schedule is stormy. If so, adapts its settings and requests, and returns the storm's generator.
 pub(super) fn draw(schedule: &Schedule, settings: &mut Settings, workload: &mut Workload) -> Option<fastrand::Rng> {
     let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x73_746f_726d);
@@ -36,7 +54,7 @@ pub(super) fn draw(schedule: &Schedule, settings: &mut Settings, workload: &mut 
     if schedule.faults == Faults::All {
         *workload = Workload::draw(&mut random, Faults::Long);
         let span = [40_000_000, 100_000_000, 250_000_000][random.usize(0..3)];
-        for ask in workload.asks.iter_mut() {
+        for ask in &mut workload.asks {
             ask.start_ns = random.u64(0..span);
         }
     }
@@ -51,7 +69,10 @@ pub(super) const fn frames(settings: &Settings, is_stormy: bool, seed: u64) -> u
 impl World {
     /// The storm goes on, until the faults end.
     pub(super) fn advance_storm(&mut self, step: StormStep) {
-        let Some(mut random) = self.storm.take_if(|_| self.healed_at.is_none()) else { return };
+        if self.healed_at.is_some() {
+            return;
+        }
+        let Some(mut random) = self.storm.take() else { return };
         match step {
             // Mostly wait until a majority can go on without the next victim.
             StormStep::Begin if !self.all_back() && random.u32(0..32) > 0 => {
@@ -70,7 +91,7 @@ impl World {
             }
             StormStep::Flap { victim, until } if self.now < until => {
                 let back = self.now + random.u64(200_000..15_000_000);
-                self.isolate(victim, random.u8(1..4), 1_000_000, back);
+                self.isolate(victim, Direction::draw(&mut random), 1_000_000, back);
                 self.enqueue(back + random.u64(100_000..5_000_000), Event::Storm(step));
             }
             StormStep::Change { until } if self.now < until => {
@@ -95,11 +116,11 @@ impl World {
         let until = self.now + random.u64(10_000_000..longest);
         match random.u32(0..4) {
             0 => self.enqueue(self.now, Event::Storm(StormStep::Flap { victim, until })),
-            1 => self.isolate(victim, random.u8(1..4), random.u32(300_000..1_000_000), until),
-            2 => self.isolate(victim, random.u8(1..4), 1_000_000, until),
+            1 => self.isolate(victim, Direction::draw(random), random.u32(300_000..1_000_000), until),
+            2 => self.isolate(victim, Direction::draw(random), 1_000_000, until),
             _ => {
                 // Its socket overflows, so most of what is sent meanwhile is lost.
-                self.isolate(victim, 1, 1_000_000, until);
+                self.isolate(victim, Direction::Inbound, 1_000_000, until);
                 self.pause(victim, until);
             }
         }
@@ -111,11 +132,11 @@ impl World {
         self.enqueue(end, Event::Storm(StormStep::End { victim }));
     }
 
-    /// Loses a share of the datagrams to a server (bit 1 of `ways`), from it (bit 2), or both.
-    fn isolate(&mut self, victim: usize, ways: u8, loss_ppm: u32, until: u64) {
+    /// Loses a share of the datagrams between a server and its peers.
+    fn isolate(&mut self, victim: usize, lossy: Direction, loss_ppm: u32, until: u64) {
         for other in (0..self.servers.len()).filter(|other| *other != victim) {
-            for (way, from, to) in [(1, other, victim), (2, victim, other)] {
-                if ways & way != 0 {
+            for (direction, from, to) in [(Direction::Inbound, other, victim), (Direction::Outbound, victim, other)] {
+                if lossy == direction || lossy == Direction::Both {
                     self.network.leak(from, to, loss_ppm, until);
                     self.tally.cuts += 1;
                 }

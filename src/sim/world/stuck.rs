@@ -18,15 +18,16 @@ impl World {
         lines.extend(self.unfinished().map(|what| format!("the schedule cannot end: {what}")));
         lines.extend(self.servers.iter().zip(1..).map(|(server, id)| format!("server {id}: {}", self.waits(server))));
         let open = self.workload.asks.iter().filter(|ask| !ask.is_done);
-        lines.extend(open.max_by_key(|ask| ask.tries).map(|ask| {
-            format!(
-                "{} requests are open; user {} has called {} times for one",
-                self.workload.open, ask.client, ask.tries
-            )
-        }));
+        if let Some(ask) = open.max_by_key(|ask| ask.tries) {
+            let count = self.workload.open;
+            lines
+                .push(format!("{count} requests are open; user {} has called {} times for one", ask.client, ask.tries));
+        }
         let users = self.waiting_users();
         lines.extend(users.iter().take(USERS_MAX).cloned());
-        lines.extend((users.len() > USERS_MAX).then(|| format!("{} more users wait", users.len() - USERS_MAX)));
+        if users.len() > USERS_MAX {
+            lines.push(format!("{} more users wait", users.len() - USERS_MAX));
+        }
         lines.extend(self.disks.iter().map(|disks| format!("{disks:?}")));
         lines.extend(self.slow_disks.iter().map(|disks| format!("{disks:?}")));
         lines.extend(self.archives.iter().map(|archives| format!("{archives:?}")));
@@ -50,27 +51,28 @@ impl World {
         .flatten()
     }
 
-    fn waits(&self, Server { replica, dead, host, .. }: &Server) -> String {
-        let lacks = |stream: &Stream| {
+    fn waits(&self, server: &Server) -> String {
+        let Server { replica, dead, host, .. } = server;
+        let missing_frames = |stream: &Stream| {
             let room = if stream.store.has_room(self.settings.body_max) { "" } else { " and room" };
             stream.missing().map(|(from, to)| format!(", {} lacks frames {from} to {to}{room}", stream.id))
         };
         let lacks_data = self.data.is_some() && replica.ledger().data_limits().is_none();
         let data =
             lacks_data.then(|| format!(", data is not in force: {:?}", replica.supports_data(replica.now(host))));
+        let state = if *dead {
+            "dead"
+        } else if replica.is_member() {
+            "member"
+        } else {
+            "no member"
+        };
         format!(
-            "{}, {} delivered, {} in flight, waits for {:?}{}; {}",
-            if *dead {
-                "dead"
-            } else if replica.is_member() {
-                "member"
-            } else {
-                "no member"
-            },
+            "{state}, {} delivered, {} in flight, waits for {:?}{}; {}",
             replica.ledger().delivered(),
             replica.under_way(),
             replica.blocked(),
-            replica.streams().iter().filter_map(lacks).chain(data).collect::<String>(),
+            replica.streams().iter().filter_map(missing_frames).chain(data).collect::<String>(),
             replica.changing(),
         )
     }

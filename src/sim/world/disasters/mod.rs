@@ -38,8 +38,15 @@ const REGISTERED: NodeId = NodeId::new(1);
 type Order = Vec<(Landmark, Vec<NodeId>)>;
 
 /// A participant's transactions, or all.
-fn sequence(order: &Order, of: Option<NodeId>) -> impl Iterator<Item = Landmark> {
-    order.iter().filter(move |(_, ids)| of.is_none_or(|id| ids.contains(&id))).map(|(landmark, _)| *landmark)
+fn sequence(order: &Order, participant: Option<NodeId>) -> impl Iterator<Item = Landmark> {
+    order.iter().filter(move |(_, ids)| participant.is_none_or(|id| ids.contains(&id))).map(|(landmark, _)| *landmark)
+}
+
+/// What an operator's restore promises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Restore {
+    Lossless,
+    MayLose,
 }
 
 /// A cluster and its users.
@@ -139,7 +146,8 @@ impl Disasters {
 
     /// Lets the senders make some calls, of which the last stay in flight. A link may be cut, so that a journal lags.
     fn order_some(&mut self) -> Result<(), Broken> {
-        let [from, to] = [(); 2].map(|()| self.rng.usize(0..self.servers.len()));
+        let from = self.rng.usize(0..self.servers.len());
+        let to = self.rng.usize(0..self.servers.len());
         self.network.cut(from, to, self.now + self.rng.u64(0..30 * MS));
         self.calls_left = self.rng.u32(1..30);
         for user in &mut self.users {
@@ -149,12 +157,13 @@ impl Disasters {
         self.pause(0..5 * MS)
     }
 
+    /// Cuts the power of all servers, and goes on by a restore, or by a rollback to these earlier disks and archives.
     fn strike(&mut self, snapshot: Vec<Memory>, archives: [ordain_archive::Memory; SERVERS_MAX]) -> Result<(), Broken> {
         let mut disks = self.cut_power();
         self.ended.push(self.order.clone());
         self.pause(110 * MS..300 * MS)?;
         self.rng.shuffle(&mut disks);
-        let some = self.rng.usize(1..=disks.len());
+        let survivors = self.rng.usize(1..=disks.len());
         let majority = majority_of(disks.len());
         let own = (disks.clone(), self.order.clone());
         let parents = self.parents.take();
@@ -166,12 +175,16 @@ impl Disasters {
                 let one = self.rng.usize(..old.len());
                 self.order = order;
                 self.has_branches = true;
-                self.restore(&old[one..=one], false, &branches)?
+                self.restore(&old[one..=one], Restore::MayLose, &branches)?
             }
             (kind @ 0..=2, _) => {
                 self.parents = Some(own);
-                let sources = [&disks[..some], &snapshot[some - 1..some], &disks[..some.max(majority)]][kind as usize];
-                self.restore(sources, kind == 2, &[])?
+                match kind {
+                    // Any number of hosts have survived, or only a backup, or a majority.
+                    0 => self.restore(&disks[..survivors], Restore::MayLose, &[])?,
+                    1 => self.restore(&snapshot[survivors - 1..survivors], Restore::MayLose, &[])?,
+                    _ => self.restore(&disks[..survivors.max(majority)], Restore::Lossless, &[])?,
+                }
             }
             _ => {
                 // No datagram is in transit for as long as a rollback takes.
@@ -199,11 +212,15 @@ impl Disasters {
     fn restore(
         &mut self,
         sources: &[Memory],
-        is_lossless: bool,
+        kind: Restore,
         branches: &[(Instance, Ancestry)],
     ) -> Result<Vec<Memory>, Broken> {
+        let is_lossless = kind == Restore::Lossless;
         let mut remains = self.remains(sources);
-        if let Some(remains) = remains.as_mut().filter(|_| !is_lossless && self.tally.rollbacks == 0 && self.rng.bool())
+        if let Some(remains) = &mut remains
+            && !is_lossless
+            && self.tally.rollbacks == 0
+            && self.rng.bool()
         {
             // It goes on with one host's archive, up to some number.
             let last = self.rng.u64(0..=self.order.len() as u64);
@@ -211,8 +228,10 @@ impl Disasters {
         }
         if self.rng.u32(0..3) == 0 {
             self.schedule.servers = SERVERS[self.rng.usize(0..SERVERS.len())];
-            // They need the new list.
-            self.users.iter_mut().for_each(|user| user.kill(self.now));
+            // Users must restart to read the new list of servers.
+            for user in &mut self.users {
+                user.kill(self.now);
+            }
         }
         self.instance = Instance::new(self.rng.u64(1..));
         let successor = remains
@@ -263,15 +282,22 @@ impl Disasters {
                 _ => {}
             }
         }
-        (0..self.servers.len()).try_for_each(|at| self.step_server(at))?;
+        for server in 0..self.servers.len() {
+            self.step_server(server)?;
+        }
         let mut users = std::mem::take(&mut self.users);
-        users.iter_mut().enumerate().try_for_each(|(at, user)| self.step_user(at, user))?;
+        for (index, user) in users.iter_mut().enumerate() {
+            self.step_user(index, user)?;
+        }
         self.users = users;
         Ok(())
     }
 
     fn send(&mut self, from: Endpoint, to: SocketAddr, bytes: &Rc<[u8]>) {
-        let host = |of| if let Endpoint::ForPeers(at, _) | Endpoint::ForClients(at) = of { at } else { OUTSIDE };
+        let host = |endpoint| match endpoint {
+            Endpoint::ForPeers(server, _) | Endpoint::ForClients(server) => server,
+            Endpoint::User(..) | Endpoint::Recorder => OUTSIDE,
+        };
         let to = Endpoint::at(to);
         for at in self.network.send(&mut self.rng, &mut self.tally, host(from), host(to), self.now) {
             self.sent += 1;

@@ -45,10 +45,10 @@ impl Disasters {
     pub(super) fn cut_power(&mut self) -> Vec<Memory> {
         self.instance = self.servers[0].roles.instance();
         let disks: Vec<_> = self.servers.drain(..).map(|server| server.disk).collect();
-        for disk in disks.iter() {
+        for disk in &disks {
             disk.cut_power(Loss::ALL[self.rng.usize(0..Loss::ALL.len())], &mut self.rng);
         }
-        for files in self.archives.iter() {
+        for files in &self.archives {
             files.cut_power(&mut self.rng);
         }
         disks
@@ -65,8 +65,8 @@ impl Disasters {
             let mut copy = Copy::of(files.clone()).expect("the disk is sound");
             let mut all = BTreeMap::new();
             for name in copy.names.clone().into_iter().filter(is_own) {
-                let mut note = |it: &TransactionView<'_>| {
-                    all.insert(it.order, Landmark::of(it.order, it.ts, it.tx));
+                let mut note = |read: &TransactionView<'_>| {
+                    all.insert(read.order, Landmark::of(read.order, read.ts, read.tx));
                     true
                 };
                 copy.read(name, &mut note).expect("the disk is sound");
@@ -80,8 +80,10 @@ impl Disasters {
             && all[0].iter().all(|it| self.order.iter().any(|(own, _)| own == it))
     }
 
-    pub(super) fn step_server(&mut self, at: usize) -> Result<(), Broken> {
-        let Some(server) = self.servers.get_mut(at).filter(|server| server.wake_at <= self.now) else { return Ok(()) };
+    pub(super) fn step_server(&mut self, index: usize) -> Result<(), Broken> {
+        let Some(server) = self.servers.get_mut(index).filter(|server| server.wake_at <= self.now) else {
+            return Ok(());
+        };
         server.sync(self.now);
         if server.roles.ledger().backlog(REGISTERED).is_none() && server.checked > 0 {
             let time = server.roles.now(&server.host);
@@ -92,17 +94,19 @@ impl Disasters {
         server.take_turn(self.now, &mut self.rng);
         for (to, bytes) in std::mem::take(&mut server.host.sent) {
             let is_reply = matches!(Endpoint::at(to), Endpoint::User(..));
-            self.send(if is_reply { Endpoint::ForClients(at) } else { Endpoint::ForPeers(at, 0) }, to, &bytes);
+            self.send(if is_reply { Endpoint::ForClients(index) } else { Endpoint::ForPeers(index, 0) }, to, &bytes);
         }
-        self.check_server(at)
+        self.check_server(index)
     }
 
-    fn check_server(&mut self, at: usize) -> Result<(), Broken> {
-        let Server { roles, checked, .. } = &mut self.servers[at];
+    fn check_server(&mut self, index: usize) -> Result<(), Broken> {
+        let Server { roles, checked, .. } = &mut self.servers[index];
         while let Some(record) = roles.ledger().record(OrderNo::new(*checked as u64 + 1)) {
             let landmark = Landmark::of(record.order(), record.ts(), record.tx());
             match self.order.get(*checked) {
-                Some((known, _)) => hold!(*known == landmark, "I7", "server {} has {landmark:?} for {known:?}", at + 1),
+                Some((known, _)) => {
+                    hold!(*known == landmark, "I7", "server {} has {landmark:?} for {known:?}", index + 1)
+                }
                 None => self.order.push((landmark, record.parts().map(|part| part.id).collect())),
             }
             *checked += 1;

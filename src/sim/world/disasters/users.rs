@@ -87,20 +87,24 @@ impl User {
     /// Ends its process. The next one goes on from what this has saved.
     pub(super) fn kill(&mut self, now: u64) {
         self.host.run(|| match &mut self.program {
-            Program::Sender(it) => (it.client, it.places) = Default::default(),
-            Program::Participant(it) => it.feed = None,
+            Program::Sender(sender) => {
+                sender.client = None;
+                sender.places.clear();
+            }
+            Program::Participant(participant) => participant.feed = None,
         });
-        self.host.sent = Default::default();
-        self.host.received = Default::default();
+        self.host.sent.clear();
+        self.host.received.clear();
         self.port += 1;
         self.wake(now);
     }
 
     pub(super) fn is_done(&self, order: &Order) -> bool {
         match &self.program {
-            Program::Sender(it) => it.client.as_ref().is_none_or(|client| client.in_flight() == 0),
-            Program::Participant(it) => {
-                it.feed.as_ref().is_some_and(Subscription::is_acked) && it.landmarks().eq(sequence(order, it.id))
+            Program::Sender(sender) => sender.client.as_ref().is_none_or(|client| client.in_flight() == 0),
+            Program::Participant(participant) => {
+                participant.feed.as_ref().is_some_and(Subscription::is_acked)
+                    && participant.landmarks().eq(sequence(order, participant.id))
             }
         }
     }
@@ -152,12 +156,12 @@ impl Disasters {
     }
 
     /// Returns how long it sleeps.
-    fn step_participant(&mut self, it: &mut Participant) -> Result<u64, Broken> {
-        let saved = it.applied.last().map_or(Bookmark::START, |(_, bookmark)| *bookmark);
-        let feed = it.feed.get_or_insert_with(|| {
-            it.opened_in = self.tally.restores;
+    fn step_participant(&mut self, participant: &mut Participant) -> Result<u64, Broken> {
+        let saved = participant.applied.last().map_or(Bookmark::START, |(_, bookmark)| *bookmark);
+        let feed = participant.feed.get_or_insert_with(|| {
+            participant.opened_in = self.tally.restores;
             let saved = saved.to_string().parse().expect("a bookmark can be read");
-            self.connector().subscribe(it.id, saved).expect("the bookmark is its own")
+            self.connector().subscribe(participant.id, saved).expect("the bookmark is its own")
         });
         let read = feed.next_batch(self.rng.usize(1..8), Span::default());
         let read = read.and_then(|batch| feed.acknowledge(batch.bookmark()).map(|()| batch));
@@ -168,10 +172,13 @@ impl Disasters {
                 for tx in batch.iter() {
                     hold!(tx.data == content(tx.tx).1, "I14", "{tx:?} has data that nobody has sent");
                     let landmark = Landmark::of(tx.order, tx.ts, tx.tx);
-                    it.applied.push((landmark, tx.bookmark()));
-                    self.applied.extend((it.id == Some(REGISTERED)).then_some(landmark));
+                    participant.applied.push((landmark, tx.bookmark()));
+                    if participant.id == Some(REGISTERED) {
+                        self.applied.push(landmark);
+                    }
                 }
-                let is_one = it.is_within(&self.order) || self.ended.iter().any(|order| it.is_within(order));
+                let is_one =
+                    participant.is_within(&self.order) || self.ended.iter().any(|order| participant.is_within(order));
                 hold!(is_one, "I30", "after {saved}, a participant gets {batch:?} of another history");
                 return Ok(sleep);
             }
@@ -179,31 +186,35 @@ impl Disasters {
             Err(SubscriptionError::RolledBack { seen, .. }) if self.tally.rollbacks > 0 => OrderNo::new(seen.get() - 1),
             // A subscription names what it has fetched, which may be more than was taken. Only a bookmark must be accepted.
             Err(SubscriptionError::OtherInstance { .. })
-                if self.has_branches && it.opened_in < self.tally.restores && it.is_within(&self.order) =>
+                if self.has_branches
+                    && participant.opened_in < self.tally.restores
+                    && participant.is_within(&self.order) =>
             {
-                it.feed = None;
+                participant.feed = None;
                 return Ok(0);
             }
             Err(SubscriptionError::OtherInstance { .. }) if self.has_branches => {
-                OrderNo::new(it.landmarks().last().map_or(0, |last| last.order.get() - 1))
+                OrderNo::new(participant.landmarks().last().map_or(0, |last| last.order.get() - 1))
             }
             Err(error) => return Err(Broken { rule: "I30", what: format!("{saved} is told: {error}") }),
         };
-        hold!(!it.is_within(&self.order), "I30", "{saved} is said to be lost after {kept}, but is not");
+        hold!(!participant.is_within(&self.order), "I30", "{saved} is said to be lost after {kept}, but is not");
         self.tally.losses_told += 1;
-        it.applied.retain(|(landmark, _)| landmark.order <= kept);
-        it.feed = None;
+        // As the manual says, it undoes what is lost, and subscribes again from there.
+        participant.applied.retain(|(landmark, _)| landmark.order <= kept);
+        participant.feed = None;
         Ok(0)
     }
 
     /// Makes one call at most: a new one with or without a token, or a retry. Returns how long it sleeps.
-    fn step_sender(&mut self, it: &mut Sender) -> Result<u64, Broken> {
+    fn step_sender(&mut self, sender: &mut Sender) -> Result<u64, Broken> {
         let options = Options { in_flight_max: 4, timeout: Span::secs(3_600), ..Options::default() };
-        let client = it.client.get_or_insert_with(|| self.connector().client(options).expect("the options are valid"));
+        let client =
+            sender.client.get_or_insert_with(|| self.connector().client(options).expect("the options are valid"));
         let new = TxId::new(self.rng.u128(..).to_le_bytes());
         let call = match self.rng.u32(0..4) {
             _ if self.calls_left == 0 => None,
-            0 => self.rng.choice(&it.saved).map(|(tx, (token, _))| (*tx, Some(*token))),
+            0 => self.rng.choice(&sender.saved).map(|(tx, (token, _))| (*tx, Some(*token))),
             1 => client.try_retry_token().map(|token| (new, Some(token))),
             _ => Some((new, None)),
         };
@@ -217,11 +228,15 @@ impl Disasters {
             match submitted {
                 Ok(_) => {
                     self.calls_left -= 1;
-                    it.saved.extend(token.filter(|_| tx == new).map(|token| (tx, (token, None))));
+                    if let Some(token) = token
+                        && tx == new
+                    {
+                        sender.saved.insert(tx, (token, None));
+                    }
                 }
                 Err(SendError::Submit(SubmitError::Full | SubmitError::NoSession)) => {}
                 Err(SendError::Submit(SubmitError::InstanceChanged(running))) if self.has_branches => {
-                    it.places.clear();
+                    sender.places.clear();
                     client.accept_instance(running);
                 }
                 Err(error) => hold!(false, "I30", "{tx} with {token:?} is not submitted: {error}"),
@@ -229,39 +244,42 @@ impl Disasters {
         }
         while client.drive().expect("a simulated socket does not fail") {}
         let sleep = client.deadline().get().saturating_sub(BOOT_NS + self.now);
-        while let Some(mut sent) = it.client.as_mut().and_then(Client::next_sent) {
+        while let Some(mut sent) = sender.client.as_mut().and_then(Client::next_sent) {
             sent.result = sent.result.map_err(SendError::into_latest);
-            self.on_result(it, &sent)?;
+            self.on_result(sender, &sent)?;
         }
         Ok(if self.calls_left > 0 { sleep.min(self.rng.u64(0..4 * MS)) } else { sleep })
     }
 
     /// Whether the order has the landmark of the token that the client keeps for a transaction.
-    fn has_landmark_of(&self, it: &Sender, tx: TxId) -> bool {
-        let token = it.client.as_ref().and_then(|client| client.retry_token_of(tx));
+    fn has_landmark_of(&self, sender: &Sender, tx: TxId) -> bool {
+        let token = sender.client.as_ref().and_then(|client| client.retry_token_of(tx));
         let landmark = token.and_then(|token| Landmark::parse(token.to_string().rsplit_once('-')?.1));
         landmark.is_none_or(|landmark| sequence(&self.order, None).any(|own| own == landmark))
     }
 
-    fn on_result(&mut self, it: &mut Sender, Sent { tx, result, .. }: &Sent) -> Result<(), Broken> {
+    fn on_result(&mut self, sender: &mut Sender, Sent { tx, result, .. }: &Sent) -> Result<(), Broken> {
         let was_rolled_back = self.tally.rollbacks > 0;
         let running = match result {
             Ok(place) => {
                 let order = place.order;
-                let before = it.places.insert(place.order, *tx).unwrap_or(*tx);
+                let before = sender.places.insert(place.order, *tx).unwrap_or(*tx);
                 hold!(before == *tx, "I30", "number {order} is given to {before} and to {tx}");
-                let first = it.saved.get_mut(tx).map_or(order, |(_, first)| *first.get_or_insert(order));
+                let first = sender.saved.get_mut(tx).map_or(order, |(_, first)| *first.get_or_insert(order));
                 // A token from before the snapshot cannot show a rollback.
                 hold!(first == order || was_rolled_back, "I30", "{tx} had number {first}, and its retry gets {order}");
                 return Ok(());
             }
             Err(SendError::Backlogged(_)) => return Ok(()),
             // The snapshot lies between the token's landmark and its number.
-            Err(SendError::Order(OrderError::WindowExceeded)) if was_rolled_back && self.has_landmark_of(it, *tx) => {
+            Err(SendError::Order(OrderError::WindowExceeded))
+                if was_rolled_back && self.has_landmark_of(sender, *tx) =>
+            {
                 return Ok(());
             }
             Err(SendError::BeyondCut { cut, running, .. }) if !cut.is_lossless || was_rolled_back => {
-                let is_known = it.saved.get(tx).and_then(|(_, first)| *first).is_some_and(|first| first <= cut.order);
+                let is_known =
+                    sender.saved.get(tx).and_then(|(_, first)| *first).is_some_and(|first| first <= cut.order);
                 hold!(!is_known || was_rolled_back, "I30", "{tx} is known at {cut}, and does not get its place");
                 running
             }
@@ -270,8 +288,8 @@ impl Disasters {
             Err(error) => return Err(Broken { rule: "I30", what: format!("{tx} is told: {error}") }),
         };
         self.tally.losses_told += 1;
-        it.places.clear();
-        if let Some(client) = &mut it.client {
+        sender.places.clear();
+        if let Some(client) = &mut sender.client {
             client.accept_instance(*running);
         }
         Ok(())
@@ -281,5 +299,7 @@ impl Disasters {
 /// A transaction's participants and data. Some span two pages.
 fn content(tx: TxId) -> (&'static [NodeId], Vec<u8>) {
     let [who, long, ..] = tx.bytes();
-    ([&IDS[..1], &IDS[1..], &IDS[..]][usize::from(who % 3)], tx.bytes().repeat([0, 1, 2, 40][usize::from(long % 4)]))
+    let participants = [&IDS[..1], &IDS[1..], &IDS[..]][usize::from(who % 3)];
+    let repeats = [0, 1, 2, 40][usize::from(long % 4)];
+    (participants, tx.bytes().repeat(repeats))
 }

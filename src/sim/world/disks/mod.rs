@@ -27,6 +27,7 @@ use super::slow_disks::SlowDisks;
 use super::{Event, World};
 use crate::check::{Broken, hold};
 use crate::outbox::StepOutput;
+use crate::world::crashes::Exit;
 use crate::{Faults, Schedule};
 
 /// Files are small, so that they are filled, released and reused.
@@ -115,7 +116,7 @@ struct Process {
 /// The disks of a schedule that has some.
 pub(super) struct Disks {
     random: fastrand::Rng,
-    of: Vec<Disk>,
+    by_server: Vec<Disk>,
     /// Of four processes, so many have the journal on.
     on_of_four: u32,
     room: usize,
@@ -133,7 +134,7 @@ pub(super) struct Disks {
 
 impl std::fmt::Debug for Disks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let each = self.of.iter().map(|disk| (disk.process.is_on, disk.holds_vote, disk.lies, disk.slowest_ns));
+        let each = self.by_server.iter().map(|disk| (disk.process.is_on, disk.holds_vote, disk.lies, disk.slowest_ns));
         write!(f, "disks (on, holds its vote, lies, ns) {:?}", each.collect::<Vec<_>>())
     }
 }
@@ -152,7 +153,7 @@ impl Disks {
         // Slow disks would take hundreds of syncs through a tiny ring. And a server stays away, so journals are trusted.
         let is_slow = SlowDisks::draw(schedule).is_some();
         Some(Self {
-            of: (0..schedule.servers).map(disk).collect(),
+            by_server: (0..schedule.servers).map(disk).collect(),
             on_of_four: if is_production { 4 } else { [4, 4, 4, 4, 3, 2, 0][random.usize(0..7)] },
             room: [3_000, 10_000, 1 << 20][if is_slow { 2 } else { random.usize(0..3) }],
             checkpoint_bytes: [500, 4_000, 1 << 20][random.usize(0..3)],
@@ -169,9 +170,13 @@ impl Disks {
 
 const SALT: u64 = 0x6469_736b_0032;
 
+fn records_in(bytes: &[u8]) -> impl Iterator<Item = Record<'_>> {
+    std::iter::successors(Record::split(bytes), |(_, rest)| Record::split(rest)).map(|(record, _)| record)
+}
+
 impl World {
     fn disk(&self, server: usize) -> Option<&Disk> {
-        self.disks.as_ref().map(|disks| &disks.of[server])
+        self.disks.as_ref().map(|disks| &disks.by_server[server])
     }
 
     #[cfg(test)]
@@ -194,14 +199,14 @@ impl World {
     pub(super) fn is_up(&self, server: usize) -> bool {
         let is_stopping = !self.servers[server].dead && self.servers[server].replica.is_draining();
         match self.disk(server) {
-            Some(disk) => disk.holds_vote && (!is_stopping || self.keeps_vote(server, true)),
+            Some(disk) => disk.holds_vote && (!is_stopping || self.keeps_vote(server, Exit::Clean)),
             None => self.checks.is_living(server) && !is_stopping,
         }
     }
 
     /// Whether a server's vote survives the end of its process. An older build saves nothing, and counts no heirs.
-    pub(super) fn keeps_vote(&self, server: usize, is_clean: bool) -> bool {
-        let keeps = |process: &Process| if process.is_on { process.is_in_journal } else { is_clean };
+    pub(super) fn keeps_vote(&self, server: usize, exit: Exit) -> bool {
+        let keeps = |process: &Process| if process.is_on { process.is_in_journal } else { exit == Exit::Clean };
         self.disk(server).is_some_and(|disk| disk.holds_vote && keeps(&disk.process))
             && self.servers.iter().all(|it| it.dead || knows_journals(it))
     }
@@ -225,8 +230,9 @@ impl World {
 
     /// The faults end.
     pub(super) fn heal_disks(&mut self) {
-        let (patience, Some(disks)) = (self.patience(), &mut self.disks) else { return };
-        for disk in disks.of.iter_mut() {
+        let patience = self.patience();
+        let Some(disks) = &mut self.disks else { return };
+        for disk in &mut disks.by_server {
             disk.frozen_until = 0;
         }
         for server in &mut self.servers {
@@ -237,15 +243,15 @@ impl World {
 
     /// A disk syncs nothing before `until`.
     pub(super) fn freeze_disk(&mut self, server: usize, until: u64) {
-        for disks in &mut self.disks {
-            disks.of[server].frozen_until = until;
+        if let Some(disks) = &mut self.disks {
+            disks.by_server[server].frozen_until = until;
         }
     }
 
     /// Gives a server that is down an empty journal and an empty state directory.
     pub(super) fn replace_disk(&mut self, server: usize) {
         let Some(disks) = &mut self.disks else { return };
-        let disk = &mut disks.of[server];
+        let disk = &mut disks.by_server[server];
         disk.files = Memory::default();
         disk.state = StateDir { is_empty: true, ..StateDir::default() };
         disk.holds_vote = false;
@@ -253,18 +259,18 @@ impl World {
 
     /// Whether every disk is in its place, and none is set back.
     pub(super) fn are_disks_honest(&self) -> bool {
-        self.disks.iter().flat_map(|disks| &disks.of).all(|disk| !disk.lies && disk.unmounted.is_none())
+        self.disks.iter().flat_map(|disks| &disks.by_server).all(|disk| !disk.lies && disk.unmounted.is_none())
     }
 
     /// A new process opens its journal, as a real server does. Checks I13.
     pub(super) fn open_journal(&mut self, server: usize) -> Result<(), Broken> {
-        let (patience, Some(disks)) = (self.patience(), &mut self.disks) else { return Ok(()) };
-        let has_peers = disks.of.len() > 1;
-        let disk = &mut disks.of[server];
+        let patience = self.patience();
+        let Some(disks) = &mut self.disks else { return Ok(()) };
+        let has_peers = disks.by_server.len() > 1;
+        let disk = &mut disks.by_server[server];
         let node = &mut self.servers[server];
-        let is_on = disks.random.u32(0..4) < disks.on_of_four;
+        let is_on = disks.random.u32(0..4) < disks.on_of_four && knows_journals(node);
         let me = ServerId::from_index(server).unwrap_or_default();
-        let is_on = is_on && knows_journals(node);
         node.replica.set_journal(Options { is_on, checkpoint_bytes: disks.checkpoint_bytes, patience });
         node.replica.set_checkpoint_room(2 * disks.checkpoint_bytes);
         disk.files.fail_after(None);
@@ -281,7 +287,9 @@ impl World {
         let start = match started {
             Ok(start) => start,
             Err(refusal) => {
-                hold!(self.mount(server), "I13", "server {me} does not start: {refusal}");
+                // Only a missing disk is a reason to refuse. The operator mounts it, and starts the server again.
+                let was_unmounted = self.mount(server);
+                hold!(was_unmounted, "I13", "server {me} does not start: {refusal}");
                 return self.open_journal(server);
             }
         };
@@ -311,15 +319,15 @@ impl World {
     }
 
     /// A process ends. If its journal is off or has failed, a clean stop saves its state.
-    pub(super) fn close_journal(&mut self, server: usize, is_clean: bool) {
-        let keeps_vote = self.keeps_vote(server, is_clean);
-        let Some(Disks { of, random, .. }) = &mut self.disks else { return };
-        let disk = &mut of[server];
+    pub(super) fn close_journal(&mut self, server: usize, exit: Exit) {
+        let keeps_vote = self.keeps_vote(server, exit);
+        let Some(Disks { by_server, random, .. }) = &mut self.disks else { return };
+        let disk = &mut by_server[server];
         let node = &mut self.servers[server];
         disk.holds_vote = keeps_vote;
-        disk.life = disk.life + 1;
+        disk.life += 1;
         let mut saved = StepOutput { journal_room: usize::MAX, ..StepOutput::default() };
-        let saves = is_clean && knows_journals(node) && (!disk.process.is_on || disk.process.has_failed);
+        let saves = exit == Exit::Clean && knows_journals(node) && (!disk.process.is_on || disk.process.has_failed);
         if saves && node.replica.configuration().is_some() {
             let synced = disk.process.writer.as_ref().map(Writer::synced).unwrap_or_default();
             let stopping = Stopping::new(&node.replica, disk.process.read, synced, disk.state.remembered);
@@ -327,13 +335,13 @@ impl World {
             if self.checks.is_living(server) {
                 self.checks.own_frames(server, &node.replica).expect("the frame that saving closes is like any other");
             }
-            let records = std::iter::successors(Record::split(&saved.journal), |(_, rest)| Record::split(rest));
-            match stopping.save(disk.files.clone(), random, |append| {
-                for (Record { kind, body }, _) in records {
+            let outcome = stopping.save(disk.files.clone(), random, |append| {
+                for Record { kind, body } in records_in(&saved.journal) {
                     append(&kind.head(body), body);
                 }
                 has_state
-            }) {
+            });
+            match outcome {
                 Ok(Saved::InPlace { mark, .. }) => disk.state.follow(mark),
                 Ok(other) => assert!(
                     !has_state || disk.process.has_other_files || disk.unmounted.is_some(),
@@ -348,7 +356,7 @@ impl World {
     /// Before a step: tells the replica what its disk has done.
     pub(super) fn poll_disk(&mut self, server: usize) {
         let Some(disks) = &self.disks else { return };
-        let process = &disks.of[server].process;
+        let process = &disks.by_server[server].process;
         let node = &mut self.servers[server];
         node.replica.on_journal_synced(node.clock.read(self.now).local, process.synced);
         if process.has_failed {
@@ -358,14 +366,16 @@ impl World {
         self.output.journal_room = disks.room - unsynced;
     }
 
-    /// After a step: passes its records to the disk, and notes where the server's vote is.
-    pub(super) fn feed_disk(&mut self, server: usize) -> Result<(), Broken> {
-        let Some(disks) = &mut self.disks else { return Ok(()) };
-        let disk = &mut disks.of[server];
+    /// Notes whether a server's vote exists after a step, and whether its journal has it.
+    fn locate_vote(&mut self, server: usize) {
+        let Some(disks) = &mut self.disks else { return };
+        let disk = &mut disks.by_server[server];
         let node = &self.servers[server];
         let process = &mut disk.process;
         let incarnation = node.replica.sender().incarnation;
-        if std::mem::replace(&mut process.incarnation, incarnation) != incarnation {
+        if process.incarnation != incarnation {
+            // The process has discarded its state, and begins again.
+            process.incarnation = incarnation;
             process.is_in_journal = false;
             process.was_synced = false;
             disk.holds_vote = false;
@@ -382,6 +392,15 @@ impl World {
             disk.holds_vote = true;
             disk.lies = disk.lies && !process.is_on && disk.files.clone().list().is_ok_and(|files| !files.is_empty());
         }
+    }
+
+    /// After a step: passes its records to the disk, updates the state directory, and checks what it says of journals.
+    pub(super) fn feed_disk(&mut self, server: usize) -> Result<(), Broken> {
+        self.locate_vote(server);
+        let Some(disks) = &mut self.disks else { return Ok(()) };
+        let disk = &mut disks.by_server[server];
+        let node = &self.servers[server];
+        let process = &mut disk.process;
         let is_new = disk
             .unmounted
             .as_ref()
@@ -426,9 +445,10 @@ impl World {
     }
 
     fn start_write(&mut self, server: usize) {
-        let Some(Disks { of, random, .. }) = &mut self.disks else { return };
-        let Disk { process, life, slowest_ns, .. } = &mut of[server];
-        if !process.unwritten.is_empty() && !process.has_failed && !std::mem::replace(&mut process.is_busy, true) {
+        let Some(Disks { by_server, random, .. }) = &mut self.disks else { return };
+        let Disk { process, life, slowest_ns, .. } = &mut by_server[server];
+        if !process.unwritten.is_empty() && !process.has_failed && !process.is_busy {
+            process.is_busy = true;
             let at = self.now + random.u64(1..*slowest_ns / 4);
             let life = *life;
             self.enqueue(at, Event::Disk(DiskEvent::Write { server, life }));
@@ -439,72 +459,84 @@ impl World {
         match event {
             DiskEvent::Fault => self.disk_fault(),
             DiskEvent::Mount => self.mount_all()?,
-            // Since the disk failed, another server may have stopped, counting on the vote in this process.
-            DiskEvent::Repair { server, life }
-                if self.disk(server).is_some_and(|disk| disk.life == life)
-                    && !self.servers[server].dead
-                    && !self.has_majority_without(server)
-                    && !self.is_repair_overdue() =>
-            {
-                self.enqueue(self.now + 10_000_000, Event::Disk(event));
-            }
             DiskEvent::Write { server, life }
             | DiskEvent::Sync { server, life, .. }
             | DiskEvent::Tear { server, life }
-            | DiskEvent::Repair { server, life } => {
-                self.on_event_of(server, life, event);
+            | DiskEvent::Repair { server, life }
+                if self.disk(server).is_none_or(|disk| disk.life != life) =>
+            {
+                // The process that it was meant for has ended.
             }
+            DiskEvent::Write { server, .. } | DiskEvent::Sync { server, .. } if self.is_frozen(server) => {
+                self.enqueue(self.now + 5_000_000, Event::Disk(event));
+            }
+            DiskEvent::Write { server, life } => self.write_journal(server, life),
+            DiskEvent::Sync { server, bytes, .. } => self.sync_journal(server, bytes),
+            DiskEvent::Tear { .. } if self.healed_at.is_some() => {}
+            DiskEvent::Tear { server, .. } => self.kill(server),
+            DiskEvent::Repair { server, life } => self.repair_disk(server, life),
         }
         Ok(())
     }
 
-    fn on_event_of(&mut self, server: usize, life: u32, event: DiskEvent) {
-        let Some(Disks { of, random, .. }) = self.disks.as_mut().filter(|disks| disks.of[server].life == life) else {
-            return;
-        };
-        let Disk { files, process, slowest_ns, frozen_until, .. } = &mut of[server];
-        match event {
-            DiskEvent::Repair { .. } | DiskEvent::Fault | DiskEvent::Mount => {
-                files.fail_after(None);
-                let is_clean = random.bool();
-                self.tally.crashes += 1;
-                self.end(server, is_clean);
-            }
-            DiskEvent::Tear { .. } if self.healed_at.is_some() => {}
-            DiskEvent::Tear { .. } => self.kill(server),
-            _ if self.now < *frozen_until => self.enqueue(self.now + 5_000_000, Event::Disk(event)),
-            DiskEvent::Write { .. } => {
-                let records = std::mem::take(&mut process.unwritten);
-                process.written += records.len() as u64;
-                process.has_failed |= process.writer.as_mut().is_some_and(|writer| writer.write(&records).is_err());
-                let delay = self.slow_disks.as_mut().map_or(0, |slow| slow.delay(server, self.now));
-                self.tally.slow_syncs += u64::from(delay > 0);
-                let at = self.now + delay + random.u64(1..*slowest_ns);
-                let bytes = process.written;
-                let mut written = std::iter::successors(Record::split(&records), |(_, rest)| Record::split(rest));
-                if written.any(|(record, _)| record.kind == Kind::CheckpointAfterGap) && random.bool() {
-                    let at = self.now + random.u64(1..2 * *slowest_ns);
-                    self.enqueue(at, Event::Disk(DiskEvent::Tear { server, life }));
-                }
-                self.enqueue(at, Event::Disk(DiskEvent::Sync { server, life, bytes }));
-            }
-            DiskEvent::Sync { bytes, .. } => {
-                // With the journal off, the only record asks for the removal of the files.
-                let done = match &mut process.writer {
-                    Some(writer) => writer.sync().and_then(|()| writer.recycle().map(drop)),
-                    None => files.clear(),
-                };
-                process.has_failed = process.has_failed || done.is_err();
-                process.is_busy = false;
-                if !process.has_failed {
-                    process.synced = bytes;
-                }
-                self.start_write(server);
-                if self.servers[server].wake_at > self.now + 2_000 {
-                    self.wake(server, self.now + 2_000);
-                }
-            }
+    fn is_frozen(&self, server: usize) -> bool {
+        self.disk(server).is_some_and(|disk| self.now < disk.frozen_until)
+    }
+
+    /// Writes the records that wait, and plans their sync.
+    fn write_journal(&mut self, server: usize, life: u32) {
+        let Some(Disks { by_server, random, .. }) = &mut self.disks else { return };
+        let Disk { process, slowest_ns, .. } = &mut by_server[server];
+        let records = std::mem::take(&mut process.unwritten);
+        process.written += records.len() as u64;
+        if let Some(writer) = &mut process.writer {
+            let written = writer.write(&records);
+            process.has_failed |= written.is_err();
         }
+        let delay = self.slow_disks.as_mut().map_or(0, |slow| slow.delay(server, self.now));
+        self.tally.slow_syncs += u64::from(delay > 0);
+        let sync_at = self.now + delay + random.u64(1..*slowest_ns);
+        let bytes = process.written;
+        let ends_gap = records_in(&records).any(|record| record.kind == Kind::CheckpointAfterGap);
+        if ends_gap && random.bool() {
+            let tear_at = self.now + random.u64(1..2 * *slowest_ns);
+            self.enqueue(tear_at, Event::Disk(DiskEvent::Tear { server, life }));
+        }
+        self.enqueue(sync_at, Event::Disk(DiskEvent::Sync { server, life, bytes }));
+    }
+
+    /// Ends the sync of a process's first `bytes`, and wakes it.
+    fn sync_journal(&mut self, server: usize, bytes: u64) {
+        let Some(disks) = &mut self.disks else { return };
+        let Disk { files, process, .. } = &mut disks.by_server[server];
+        // With the journal off, the only record asks for the removal of the files.
+        let done = match &mut process.writer {
+            Some(writer) => writer.sync().and_then(|()| writer.recycle().map(drop)),
+            None => files.clear(),
+        };
+        process.has_failed |= done.is_err();
+        process.is_busy = false;
+        if !process.has_failed {
+            process.synced = bytes;
+        }
+        self.start_write(server);
+        if self.servers[server].wake_at > self.now + 2_000 {
+            self.wake(server, self.now + 2_000);
+        }
+    }
+
+    fn repair_disk(&mut self, server: usize, life: u32) {
+        // Since the disk failed, another server may have stopped, counting on the vote in this process.
+        let is_needed = !self.servers[server].dead && !self.has_majority_without(server);
+        if is_needed && !self.is_repair_overdue() {
+            self.enqueue(self.now + 10_000_000, Event::Disk(DiskEvent::Repair { server, life }));
+            return;
+        }
+        let Some(disks) = &mut self.disks else { return };
+        disks.by_server[server].files.fail_after(None);
+        let exit = Exit::draw(&mut disks.random);
+        self.tally.crashes += 1;
+        self.end(server, exit);
     }
 
     fn disk_fault(&mut self) {
@@ -518,8 +550,11 @@ impl World {
         let is_far = disks.is_far;
         let has_lies = disks.has_lies;
         let unmounts = disks.has_mounts && !disks.has_lies && random.bool();
-        let is_taken = disks.unmounted() > 0 || (unmounts && self.unmount(server, &mut random));
-        let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return };
+        let mut has_mount_accident = disks.unmounted() > 0;
+        if unmounts && !has_mount_accident {
+            has_mount_accident = self.unmount(server, &mut random);
+        }
+        let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.by_server[server]) else { return };
         let weights = [
             (Fault::PowerCutOfAll, 4),
             (Fault::PowerCut, 5),
@@ -529,7 +564,7 @@ impl World {
             (Fault::SpoiltJournal, 3),
         ];
         match self.swarm.pick(&mut random, &weights) {
-            _ if is_taken => {}
+            _ if has_mount_accident => {}
             // Far schedules have time for few faults, and one accident of mounts may take all of it.
             _ if is_far && random.bool() => self.cut_power(u32::MAX, &mut random),
             _ if has_lies && random.u32(0..3) == 0 => self.spoil_journal(server, &mut random),
@@ -545,16 +580,20 @@ impl World {
             Some(Fault::SpoiltJournal) => self.spoil_journal(server, &mut random),
             _ => {}
         }
-        for disk in
-            self.disks.iter_mut().filter(|disks| disks.has_lies || disks.has_mounts).flat_map(|disks| &mut disks.of)
-        {
-            // Mostly an old one: only a backup of an earlier epoch can be exposed.
+        self.take_backups(&mut random);
+        let pause = [3_000_000, 30_000_000, 120_000_000][random.usize(0..3)];
+        self.enqueue(self.now + self.distances.stretch(random.u64(1..pause)), Event::Disk(DiskEvent::Fault));
+    }
+
+    /// Copies journals, in the schedules that may set one back.
+    fn take_backups(&mut self, random: &mut fastrand::Rng) {
+        let Some(disks) = self.disks.as_mut().filter(|disks| disks.has_lies || disks.has_mounts) else { return };
+        for disk in &mut disks.by_server {
+            // Most backups stay old, since only one of an earlier epoch can be exposed.
             if disk.backup.is_none() || random.u32(0..8) == 0 {
                 disk.backup = Some(disk.files.copy());
             }
         }
-        let pause = [3_000_000, 30_000_000, 120_000_000][random.usize(0..3)];
-        self.enqueue(self.now + self.distances.stretch(random.u64(1..pause)), Event::Disk(DiskEvent::Fault));
     }
 
     /// Cuts the power of the servers in a bit mask, as far as the budget allows.
@@ -562,7 +601,9 @@ impl World {
         let mut count = 0;
         for server in (0..self.servers.len()).filter(|server| servers & (1 << server) != 0) {
             self.kill(server);
-            if let Some(disk) = self.disk(server).filter(|_| self.servers[server].dead) {
+            if self.servers[server].dead
+                && let Some(disk) = self.disk(server)
+            {
                 disk.files.cut_power(Loss::ALL[random.usize(0..Loss::ALL.len())], random);
                 count += 1;
             }
@@ -574,7 +615,8 @@ impl World {
     /// Stops all servers, as `ordain stop --all` does, if a majority keeps its vote.
     fn stop_all(&mut self) {
         let all = 0..self.servers.len();
-        let keeps = |at: &usize| if self.servers[*at].dead { self.is_up(*at) } else { self.keeps_vote(*at, true) };
+        let keeps =
+            |at: &usize| if self.servers[*at].dead { self.is_up(*at) } else { self.keeps_vote(*at, Exit::Clean) };
         if all.clone().filter(keeps).count() * 2 > all.len() {
             self.tally.stops_of_all += 1;
             for server in all {
@@ -585,8 +627,11 @@ impl World {
     }
 
     fn fail_disk(&mut self, server: usize, random: &mut fastrand::Rng) {
-        let can_spare = self.can_spare(server);
-        let Some(disk) = self.disks.as_mut().filter(|_| can_spare).map(|disks| &mut disks.of[server]) else { return };
+        if !self.can_spare(server) {
+            return;
+        }
+        let Some(disks) = &mut self.disks else { return };
+        let disk = &mut disks.by_server[server];
         disk.files.fail_after(Some(random.u64(0..6)));
         disk.holds_vote = false;
         disk.process.is_doomed = true;
@@ -602,15 +647,18 @@ impl World {
             return;
         }
         self.kill(server);
-        let Some(Disks { of, has_lies, .. }) = &mut self.disks else { return };
-        let may_lie = *has_lies && !of.iter().any(|disk| disk.lies);
-        let disk = &mut of[server];
+        let Some(Disks { by_server, has_lies, .. }) = &mut self.disks else { return };
+        let may_lie = *has_lies && !by_server.iter().any(|disk| disk.lies);
+        let disk = &mut by_server[server];
         disk.holds_vote = false;
-        disk.lies = disk.lies || may_lie;
-        disk.files = disk.backup.take().filter(|_| may_lie).unwrap_or_default();
+        disk.lies |= may_lie;
+        let backup = disk.backup.take();
+        disk.files = if may_lie { backup.unwrap_or_default() } else { Memory::default() };
         // Mostly a backup of the whole host, which the lineage cannot expose.
         let is_whole_host = random.u32(0..10) > 0;
-        disk.state.lineage.take_if(|_| may_lie && is_whole_host);
+        if may_lie && is_whole_host {
+            disk.state.lineage = None;
+        }
         disk.files.cut_power(Loss::Nothing, random);
         if may_lie && random.u32(0..4) == 0 {
             disk.files.edit(|files| {

@@ -11,6 +11,7 @@ use ordain_protocol::membership::instance_loss::STATELESS_TTL;
 
 use super::{DiskEvent, Disks, Event, StateDir, World};
 use crate::check::{Broken, hold};
+use crate::world::crashes::Exit;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -45,26 +46,31 @@ fn mark_of(files: &Memory) -> Option<Mark> {
 
 impl Disks {
     pub(super) fn unmounted(&self) -> usize {
-        self.of.iter().filter(|disk| disk.unmounted.is_some()).count()
+        self.by_server.iter().filter(|disk| disk.unmounted.is_some()).count()
     }
 }
 
 impl World {
-    /// Returns false unless every server has its vote, and would keep it through a stop.
+    /// Takes the files of one server away, or those of a majority. Returns whether it did: every server must have its
+    /// vote, and keep it through a stop.
     pub(super) fn unmount(&mut self, first: usize, random: &mut fastrand::Rng) -> bool {
         let count = self.servers.len();
-        let is_well = |at| self.is_up(at) && self.keeps_vote(at, true) && self.remembered(at) != Default::default();
+        let is_well =
+            |at| self.is_up(at) && self.keeps_vote(at, Exit::Clean) && self.remembered(at) != Default::default();
         if !(0..count).all(is_well) {
             return false;
         }
         let victims = if count == 1 || random.bool() { random.usize(count / 2 + 1..=count) } else { 1 };
         let kinds = [Kind::JournalMissing, Kind::StateMissing, Kind::Unreadable, Kind::Swapped, Kind::Restored];
-        let kind = kinds[random.usize(0..if victims * 2 > count { 3 } else { kinds.len() })];
+        // A majority only ever lacks its files. It never gets wrong ones.
+        let possible = if victims * 2 > count { 3 } else { kinds.len() };
+        let kind = kinds[random.usize(0..possible)];
         for server in (first..first + victims).map(|at| at % count) {
-            self.end_process(server, random.bool() || !self.keeps_vote(server, false));
-            let Some(Disks { of, .. }) = &mut self.disks else { break };
-            let others = of[(server + 1) % count].files.copy();
-            let disk = &mut of[server];
+            let exit = if random.bool() || !self.keeps_vote(server, Exit::Killed) { Exit::Clean } else { Exit::Killed };
+            self.end_process(server, exit);
+            let Some(Disks { by_server, .. }) = &mut self.disks else { break };
+            let others = by_server[(server + 1) % count].files.copy();
+            let disk = &mut by_server[server];
             disk.files.cut_power(Loss::ALL[random.usize(0..Loss::ALL.len())], random);
             disk.unmounted = Some(Unmounted { kind, files: disk.files.clone(), state: disk.state });
             disk.holds_vote = false;
@@ -78,33 +84,36 @@ impl World {
                 Kind::Swapped => disk.files = others,
                 Kind::Restored => {
                     let id = |files: &Memory| mark_of(files).map(|mark| mark.journal);
-                    let copy = disk.backup.take().inspect(|copy| copy.cut_power(Loss::All, random));
+                    let copy = disk.backup.take();
+                    if let Some(copy) = &copy {
+                        copy.cut_power(Loss::All, random);
+                    }
                     disk.files =
                         copy.filter(|copy| id(copy).is_some() && id(copy) == id(&disk.files)).unwrap_or_default();
                     disk.unmounted = None;
                 }
             }
         }
-        *match kind {
-            Kind::JournalMissing | Kind::StateMissing => &mut self.tally.disks_missing,
-            Kind::Unreadable => &mut self.tally.disks_unreadable,
-            Kind::Swapped | Kind::Restored => &mut self.tally.disks_swapped,
-        } += 1;
+        match kind {
+            Kind::JournalMissing | Kind::StateMissing => self.tally.disks_missing += 1,
+            Kind::Unreadable => self.tally.disks_unreadable += 1,
+            Kind::Swapped | Kind::Restored => self.tally.disks_swapped += 1,
+        }
         let longest = [60_000_000, 200_000_000, 1_000_000_000][random.usize(0..3)];
         self.enqueue(self.now + random.u64(1..longest), Event::Disk(DiskEvent::Mount));
         true
     }
 
-    fn end_process(&mut self, server: usize, is_clean: bool) {
+    fn end_process(&mut self, server: usize, exit: Exit) {
         if !self.servers[server].dead {
             self.tally.crashes += 1;
-            self.end(server, is_clean);
+            self.end(server, exit);
         }
     }
 
     /// Gives a server its files back, under its process if it runs. Returns whether it had lacked them.
     pub(super) fn mount(&mut self, server: usize) -> bool {
-        let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return false };
+        let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.by_server[server]) else { return false };
         let Some(Unmounted { kind, files, state }) = disk.unmounted.take() else { return false };
         files.set_unreadable(false);
         disk.files = files;
@@ -120,31 +129,26 @@ impl World {
     /// The operator mounts or repairs all disks, and restarts their servers. Checks that no stop harms what it finds.
     pub(super) fn mount_all(&mut self) -> Result<(), Broken> {
         let Some(disks) = &mut self.disks else { return Ok(()) };
-        let is_outage = disks.unmounted() * 2 > disks.of.len();
+        let is_outage = disks.unmounted() * 2 > disks.by_server.len();
         let mut random = disks.random.fork();
         if is_outage {
             disks.was_lost_until = self.now + STATELESS_TTL.get() + self.distances.trips(1);
         }
         for server in 0..self.servers.len() {
-            let others = (0..self.servers.len()).filter(|at| *at != server && self.is_up(*at)).count();
-            let is_needed = !is_outage && others * 2 <= self.servers.len();
+            let is_needed = !is_outage && !self.has_majority_without(server);
             let is_clean = !self.servers[server].dead && (is_needed || random.bool());
-            let keeps_vote = is_clean && self.keeps_vote(server, true);
-            if self.disk(server).is_none_or(|disk| disk.unmounted.is_none()) {
-                continue;
-            } else if is_needed && !keeps_vote {
+            let keeps_vote = is_clean && self.keeps_vote(server, Exit::Clean);
+            let Some(unmounted) = self.disk(server).and_then(|disk| disk.unmounted.as_ref()) else { continue };
+            let is_unread = unmounted.kind != Kind::Unreadable;
+            if is_needed && !keeps_vote {
                 // The mount would hide a vote that the budget cannot spare.
                 self.enqueue(self.now + 10_000_000, Event::Disk(DiskEvent::Mount));
                 continue;
             }
-            let is_unread = self
-                .disk(server)
-                .and_then(|disk| disk.unmounted.as_ref())
-                .is_some_and(|it| it.kind != Kind::Unreadable);
             self.mount(server);
             let before = self.disk(server).filter(|_| is_unread).and_then(|disk| mark_of(&disk.files));
-            self.end_process(server, is_clean);
-            let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { break };
+            self.end_process(server, if is_clean { Exit::Clean } else { Exit::Killed });
+            let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.by_server[server]) else { break };
             disk.holds_vote = keeps_vote;
             let is_kept = disk.files.asides().iter().chain([&disk.files]).any(|files| mark_of(files) == before);
             hold!(

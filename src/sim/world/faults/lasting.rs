@@ -6,6 +6,7 @@
 use ordain_types::LocalTime;
 
 use crate::check::Broken;
+use crate::world::crashes::Exit;
 use crate::world::{Event, World};
 
 /// One in so many schedules has faults that stay.
@@ -73,7 +74,8 @@ impl World {
         if running.any(|it| it.replica.journal_status(LocalTime::default()).waits_for_one_more.is_some()) {
             lasting.waited_at = self.now;
         }
-        let patience = self.patience().filter(|_| lasting.waited_at >= lasting.since).unwrap_or_default().get();
+        let has_waited = lasting.waited_at >= lasting.since;
+        let patience = if has_waited { self.patience().unwrap_or_default().get() } else { 0 };
         if self.now > lasting.since + self.distances.liveness() + patience + self.time_for_backlogs() {
             return Err(
                 self.stuck(&format!("a majority is sound beside {:?} at probe {}", lasting.defects, lasting.probes))
@@ -87,44 +89,61 @@ impl World {
                 self.heal();
                 return Ok(());
             }
-            lasting.probes = lasting.probes + 1;
-            lasting.since = self.now;
-            self.workload.add(&mut lasting.random, 1, 1);
-            self.hand_out(self.workload.asks.len() - 1);
-            // A restart from its journal leaves a server sound.
-            let server = lasting.random.usize(0..2 * self.servers.len());
-            if server < self.servers.len() && self.keeps_vote(server, false) {
-                self.kill(server);
-            }
+            self.probe(&mut lasting);
         }
-        let Lasting { random, defects, .. } = &mut lasting;
-        let pause = self.distances.stretch(random.u64(1_000_000..40_000_000));
+        let pause = self.distances.stretch(lasting.random.u64(1_000_000..40_000_000));
+        self.repeat_defects(&mut lasting, pause);
+        self.lasting = Some(lasting);
+        self.enqueue(self.now + pause, Event::Lasting);
+        Ok(())
+    }
+
+    /// Adds the next request that the majority must answer.
+    fn probe(&mut self, lasting: &mut Lasting) {
+        lasting.probes += 1;
+        lasting.since = self.now;
+        self.workload.add(&mut lasting.random, 1, 1);
+        self.hand_out(self.workload.asks.len() - 1);
+        // A restart from its journal leaves a server sound, so half of the probes come with one.
+        let server = lasting.random.usize(0..2 * self.servers.len());
+        if server < self.servers.len() && self.keeps_vote(server, Exit::Killed) {
+            self.kill(server);
+        }
+    }
+
+    /// Lets the defects that come and go strike once more, for most of `pause`.
+    fn repeat_defects(&mut self, lasting: &mut Lasting, pause: u64) {
+        let Lasting { random, defects, .. } = lasting;
         for &(server, defect) in defects.iter() {
             let until = self.now + random.u64(pause / 2..pause);
             match defect {
-                Defect::Flaps => self
-                    .links_of(server)
-                    .filter(|_| random.u32(0..4) > 0)
-                    .for_each(|(from, to)| self.network.cut(from, to, until)),
+                Defect::Flaps => {
+                    for (from, to) in self.links_of(server) {
+                        if random.u32(0..4) > 0 {
+                            self.network.cut(from, to, until);
+                        }
+                    }
+                }
                 Defect::Vanishes(at) if at <= self.now => {
-                    self.links_of(server).for_each(|(from, to)| self.network.leak(from, to, CUT, u64::MAX))
+                    for (from, to) in self.links_of(server) {
+                        self.network.leak(from, to, CUT, u64::MAX);
+                    }
                 }
                 Defect::Stutters => self.pause(server, until),
                 Defect::Crashes if random.u32(0..4) == 0 => self.kill(server),
                 _ => {}
             }
         }
-        self.lasting = Some(lasting);
-        self.enqueue(self.now + pause, Event::Lasting);
-        Ok(())
     }
 
     /// Picks a majority that has its votes and is not asked to stop, if there is one, and breaks the others.
-    fn break_minority(&mut self, Lasting { random, defects, since, .. }: &mut Lasting) {
+    fn break_minority(&mut self, lasting: &mut Lasting) {
+        let Lasting { random, defects, since, .. } = lasting;
         let is_sound =
             |at: &usize| self.is_up(*at) && (self.servers[*at].dead || !self.servers[*at].replica.is_draining());
         let mut servers: Vec<_> = (0..self.servers.len()).collect();
         random.shuffle(&mut servers);
+        // Those that are unsound already come first, and so fall to the minority.
         servers.sort_by_key(is_sound);
         let (minority, majority) = servers.split_at(servers.len() / 2);
         if !majority.iter().all(is_sound) || !self.are_disks_honest() {
@@ -148,6 +167,7 @@ impl World {
                 Defect::Vanishes(self.now + random.u64(0..300_000_000)),
                 Defect::DiskHangs,
             ];
+            // The last defect needs a disk.
             let possible = all.len() - usize::from(self.disks.is_none());
             random.shuffle(&mut all[..possible]);
             defects.extend(all[..random.usize(1..=3)].iter().map(|defect| (server, *defect)));

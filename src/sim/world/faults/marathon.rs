@@ -30,12 +30,10 @@ impl World {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ 0x6c6f_6e67);
         let is_slow = self.distances.are_drawn() || self.slow_disks.is_some() || self.storm.is_some();
         let can_be = self.schedule.faults.is_general() && self.schedule.restarts == 0 && resolution.is_true();
-        // Few schedules have disks, and they need their share.
-        if random.u32(0..ONE_IN) > u32::from(self.disks.is_some())
-            || !can_be
-            || is_slow
-            || self.conditions.edits_settings()
-        {
+        // Few schedules have disks, so those are drawn twice as often.
+        let chances = if self.disks.is_some() { 2 } else { 1 };
+        let is_drawn = random.u32(0..ONE_IN) < chances;
+        if !is_drawn || !can_be || is_slow || self.conditions.edits_settings() {
             return;
         }
         for settings in first.iter_mut().chain([&mut self.settings]) {
@@ -47,7 +45,8 @@ impl World {
             settings.participant_ttl.get_or_insert(Span::millis(200));
         }
         self.checks = Checks::new(self.settings.limits);
-        self.distances.overtime = (SPAN_NS - FAULTS_END_NS, EVICTION_NS);
+        self.distances.more_faults_ns = SPAN_NS - FAULTS_END_NS;
+        self.distances.more_liveness_ns = EVICTION_NS;
         for _ in 0..random.u32(24..48) {
             let at = random.u64(0..SPAN_NS);
             let count = random.usize(1..160);
@@ -57,7 +56,9 @@ impl World {
             let is_alone = (SPAN_NS / 4..SPAN_NS * 3 / 4).contains(&at);
             for ask in &mut self.workload.asks[before..] {
                 ask.start_ns = at;
-                ask.client = if is_alone { 0 } else { ask.client };
+                if is_alone {
+                    ask.client = 0;
+                }
             }
         }
         self.tally.marathons = 1;

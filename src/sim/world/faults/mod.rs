@@ -22,9 +22,11 @@ impl World {
         }
         let server = self.rng.usize(0..self.servers.len());
         let is_long = self.schedule.faults == Faults::Long && self.rng.usize(0..2) == 1;
-        let until =
-            self.now + self.distances.stretch(self.rng.u64(200_000..if is_long { 300_000_000 } else { 20_000_000 }));
-        if let Some(server) = self.flapping.filter(|_| self.rng.bool()) {
+        let longest_ns = if is_long { 300_000_000 } else { 20_000_000 };
+        let until = self.now + self.distances.stretch(self.rng.u64(200_000..longest_ns));
+        if let Some(server) = self.flapping
+            && self.rng.bool()
+        {
             self.pause(server, until);
             let again = until + self.distances.stretch(self.rng.u64(100_000..10_000_000));
             self.enqueue(again, Event::Fault);

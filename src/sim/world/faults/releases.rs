@@ -42,7 +42,10 @@ impl Releases {
     pub(crate) fn draw(random: &mut fastrand::Rng, servers: usize, may_be_older: bool) -> Self {
         let oldest = if may_be_older { random.usize(0..10).min(BUILDS.len() - 1) } else { BUILDS.len() - 1 };
         let mut builds = [Features::ALL; SERVERS_MAX];
-        builds[..servers].fill_with(|| BUILDS[if random.bool() { oldest } else { random.usize(oldest..BUILDS.len()) }]);
+        for build in &mut builds[..servers] {
+            let release = if random.bool() { oldest } else { random.usize(oldest..BUILDS.len()) };
+            *build = BUILDS[release];
+        }
         builds[random.usize(0..servers)] = BUILDS[oldest];
         Self(builds)
     }
@@ -130,7 +133,7 @@ impl World {
 
     pub(crate) fn begin_releases(&mut self) {
         let released = self.conditions.releases.without(Features::PROFILES);
-        for data in &mut self.data {
+        if let Some(data) = &mut self.data {
             data.memory.without_profiles = released;
         }
         self.tally.with_releases = (!released.is_empty()).into();

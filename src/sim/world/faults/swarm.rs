@@ -33,7 +33,11 @@ impl Swarm {
     /// Turns on about half of the faults, three quarters, or seven eighths. The network loses the others.
     pub(crate) fn draw(schedule: &Schedule, network: &mut Network) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x73_7761_726d);
-        let swarm = Self((0..random.u32(1..=3)).fold(0, |on, _| on | random.u32(..)));
+        let mut swarm = Self(0);
+        for _ in 0..random.u32(1..=3) {
+            // Each round turns on half of those that are still off.
+            swarm.0 |= random.u32(..);
+        }
         network.keep_faults(swarm.has(Fault::Loss), swarm.has(Fault::Duplicate), swarm.has(Fault::Straggler));
         swarm
     }

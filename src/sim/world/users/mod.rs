@@ -45,6 +45,7 @@ use super::{Event, World};
 use crate::Faults;
 use crate::check::Broken;
 use crate::net::OUTSIDE;
+use crate::world::crashes::Exit;
 
 /// What the users' clocks show when a schedule begins.
 const BOOT_NS: u64 = 1 << 40;
@@ -95,12 +96,14 @@ impl Process {
         local.get().saturating_sub(BOOT_NS).div_ceil(self.speed)
     }
 
-    /// Drops an object of the library. What that sends is lost unless the end `is_clean`.
-    fn close<T>(&mut self, object: T, is_clean: bool) {
+    /// Drops an object of the library. What that sends is lost if the process is killed.
+    fn close<T>(&mut self, object: T, exit: Exit) {
         let sent = self.host.sent.len();
         self.host.suspend = None;
         self.host.run(|| drop(object));
-        self.host.sent.truncate(if is_clean { usize::MAX } else { sent });
+        if exit == Exit::Killed {
+            self.host.sent.truncate(sent);
+        }
     }
 }
 
@@ -108,10 +111,10 @@ impl Process {
 impl Drop for User {
     fn drop(&mut self) {
         match &mut self.program {
-            Program::Sender(sender) => self.process.close(sender.client.take(), false),
-            Program::Subscriber(subscriber) => self.process.close(subscriber.feed.take(), false),
-            Program::Operator(operator) => self.process.close(operator.running.take(), false),
-            Program::Outcomes(party) => self.process.close(party.outcomes.take(), false),
+            Program::Sender(sender) => self.process.close(sender.client.take(), Exit::Killed),
+            Program::Subscriber(subscriber) => self.process.close(subscriber.feed.take(), Exit::Killed),
+            Program::Operator(operator) => self.process.close(operator.running.take(), Exit::Killed),
+            Program::Outcomes(party) => self.process.close(party.outcomes.take(), Exit::Killed),
         }
     }
 }
@@ -183,9 +186,12 @@ impl World {
 
     /// The faults end, so those who are away come back.
     pub(super) fn heal_users(&mut self) {
-        for at in 0..self.users.all.len() {
-            if self.users.all[at].as_mut().is_some_and(|user| std::mem::take(&mut user.process.away_until) > self.now) {
-                self.wake_user(at, self.now);
+        for index in 0..self.users.all.len() {
+            let Some(user) = &mut self.users.all[index] else { continue };
+            let was_away = user.process.away_until > self.now;
+            user.process.away_until = 0;
+            if was_away {
+                self.wake_user(index, self.now);
             }
         }
     }
@@ -232,7 +238,7 @@ impl World {
     }
 
     /// A server sends a datagram to a user.
-    pub(super) fn send_to_user(&mut self, server: usize, (user, port): (usize, u16), bytes: &Rc<[u8]>) {
+    pub(super) fn send_to_user(&mut self, server: usize, user: usize, port: u16, bytes: &Rc<[u8]>) {
         let Some(to) = self.users.all[user].as_deref_mut().filter(|to| to.process.port == port) else { return };
         if let Program::Subscriber(subscriber) = &mut to.program
             && self.servers[server].replica.is_member()
@@ -244,11 +250,11 @@ impl World {
             return;
         }
         for at in self.arrivals(server, OUTSIDE) {
-            self.enqueue(at, Event::Reply { server, to: (user, port), bytes: Rc::clone(bytes) });
+            self.enqueue(at, Event::Reply { server, user, port, bytes: Rc::clone(bytes) });
         }
     }
 
-    pub(super) fn reach_user(&mut self, server: usize, (user, port): (usize, u16), bytes: Rc<[u8]>) {
+    pub(super) fn reach_user(&mut self, server: usize, user: usize, port: u16, bytes: Rc<[u8]>) {
         if let Some(to) = self.users.all[user].as_mut().filter(|to| to.process.port == port) {
             to.process.host.received.push_back((Endpoint::ForClients(server).address(), bytes));
             let soon = self.now + self.rng.u64(0..20_000);
@@ -257,8 +263,11 @@ impl World {
     }
 
     /// Runs a user's program until it waits.
-    pub(super) fn step_user(&mut self, at: usize) -> Result<(), Broken> {
-        let Some(mut user) = self.users.all[at].take_if(|user| user.process.wake_at == self.now) else { return Ok(()) };
+    pub(super) fn step_user(&mut self, index: usize) -> Result<(), Broken> {
+        // An event for any other time than `wake_at` is stale.
+        let Some(mut user) = self.users.all[index].take_if(|user| user.process.wake_at == self.now) else {
+            return Ok(());
+        };
         let User { process, program } = &mut *user;
         process.host.monotonic = LocalTime::new(BOOT_NS + self.now * process.speed);
         process.wake_at = u64::MAX;
@@ -268,8 +277,8 @@ impl World {
             Program::Operator(operator) => self.step_operator(process, operator),
             Program::Outcomes(party) => self.step_party(process, party),
         }?;
-        self.users.all[at] = Some(user);
-        self.wake_user(at, next.max(self.now + 5_000));
+        self.users.all[index] = Some(user);
+        self.wake_user(index, next.max(self.now + 5_000));
         Ok(())
     }
 
@@ -303,19 +312,23 @@ impl World {
             }
             if bytes.len() > process.carries {
                 self.tally.too_long += 1;
-                continue;
-            }
-            let datagram = Datagram::of_user(source, Rc::clone(&bytes), self.now);
-            for at in self.arrivals(OUTSIDE, server) {
-                self.enqueue(at, Event::Arrive { server, datagram: datagram.clone() });
-            }
-            if self.is_unlucky(64) {
-                let at = self.now + self.rng.u64(0..10_000_000);
-                let server = self.rng.usize(0..self.servers.len());
-                self.enqueue(at, Event::Arrive { server, datagram });
+            } else {
+                self.send_to_server(server, Datagram::of_user(source, Rc::clone(&bytes), self.now));
             }
         }
         Ok(())
+    }
+
+    /// Passes a user's datagram to the network. Now and then, a copy reaches any server.
+    fn send_to_server(&mut self, server: usize, datagram: Datagram) {
+        for at in self.arrivals(OUTSIDE, server) {
+            self.enqueue(at, Event::Arrive { server, datagram: datagram.clone() });
+        }
+        if self.is_unlucky(64) {
+            let at = self.now + self.rng.u64(0..10_000_000);
+            let server = self.rng.usize(0..self.servers.len());
+            self.enqueue(at, Event::Arrive { server, datagram });
+        }
     }
 
     /// Now and then, a copy of a change reaches any server when it is long out of date (S103).

@@ -36,26 +36,38 @@ pub(super) enum Returned {
     Transactions(Lookup, Page, Batch),
 }
 
+/// What an operator does when its call has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Next {
+    Finish,
+    Repeat,
+}
+
 impl Call {
     fn make(self, mut reader: Reader) -> Result<Returned, RegistryError> {
         Ok(match self {
             Self::Add(id, options) => {
-                Returned::Registered(Asked::One(id), vec![Registry::from(reader).add_cursor(id, options)?])
+                let state = Registry::from(reader).add_cursor(id, options)?;
+                Returned::Registered(Asked::One(id), vec![state])
             }
             Self::Ack(id, seq) => {
-                Returned::Registered(Asked::One(id.into()), vec![Registry::from(reader).ack(id, seq)?])
+                let state = Registry::from(reader).ack(id, seq)?;
+                Returned::Registered(Asked::One(id.into()), vec![state])
             }
             Self::Remove(id) => {
-                Registry::from(reader).remove_cursor(id).map(|()| Returned::Registered(Asked::One(id), Vec::new()))?
+                Registry::from(reader).remove_cursor(id)?;
+                Returned::Registered(Asked::One(id), Vec::new())
             }
             Self::List => Returned::Registered(Asked::Unnamed, Registry::from(reader).list()?),
             Self::Cursors => Returned::Registered(Asked::All, Registry::from(reader).cursors()?),
             Self::Page(lookup) => {
                 let mut records = Vec::new();
-                Returned::Records(lookup, reader.page(lookup, 64, &mut records)?, records)
+                let page = reader.page(lookup, 64, &mut records)?;
+                Returned::Records(lookup, page, records)
             }
             Self::Read(lookup) => {
-                reader.read(lookup, 8).map(|(batch, page)| Returned::Transactions(lookup, page, batch))?
+                let (batch, page) = reader.read(lookup, 8)?;
+                Returned::Transactions(lookup, page, batch)
             }
         })
     }
@@ -63,10 +75,13 @@ impl Call {
     /// Whether this is a state in which the call has done its work.
     fn is_met_by(self, state: &BacklogState) -> bool {
         match self {
-            Self::Add(_, it) => {
-                it.quota.is_none_or(|quota| {
-                    if quota == NO_QUOTA { state.is_archived } else { state.quota == quota.next_multiple_of(64) }
-                }) && it.drop_after.is_none_or(|span| state.drop_after == Some(span))
+            Self::Add(_, options) => {
+                let has_quota = match options.quota {
+                    None => true,
+                    Some(NO_QUOTA) => state.is_archived,
+                    Some(quota) => state.quota == quota.next_multiple_of(64),
+                };
+                has_quota && options.drop_after.is_none_or(|span| state.drop_after == Some(span))
             }
             Self::Ack(_, seq) => state.acked >= seq,
             _ => true,
@@ -112,6 +127,7 @@ impl World {
             1 => Lookup::Participant(id, ParticipantSeq::new(1)),
             _ => Lookup::Tx(self.workload.asks[self.rng.usize(0..self.workload.asks.len())].body.tx),
         };
+        // Of four operators, two add a participant, one removes one, and one reads or acknowledges.
         match (number % 4, self.rng.usize(0..7)) {
             (2, _) => Call::Remove(id.into()),
             (3, 0) => Call::Ack(id, ParticipantSeq::new(self.applied(id.get()))),
@@ -131,31 +147,38 @@ impl World {
         }
     }
 
+    /// Starts a process that makes the call.
+    fn start_call(&mut self, process: &mut Process, operator: &mut Operator, call: Call) {
+        self.bind(process);
+        operator.began = self.checks.model.delivered;
+        operator.tries += 1;
+        process.host.suspend = Some(suspend);
+        // A reader that may choose always begins with the first server.
+        let server = ServerId::from_index(self.rng.usize(0..self.servers.len())).filter(|_| operator.tries == 1);
+        let timeout = if server.is_some() { Span::millis(30 * process.speed) } else { NO_TIMEOUT };
+        let reader = process.host.run(|| Reader::open_with(&process.connector, server, timeout));
+        let reader = Box::new(reader.expect("the server exists"));
+        operator.running = Some(Running::new(move || call.make(*reader)));
+    }
+
     /// Returns when its next step is due.
-    pub(super) fn step_operator(&mut self, process: &mut Process, it: &mut Operator) -> Result<u64, Broken> {
-        let call = *it.call.get_or_insert_with(|| self.draw_call(it.number));
-        let running = it.running.get_or_insert_with(|| {
-            self.bind(process);
-            it.began = self.checks.model.delivered;
-            it.tries = it.tries + 1;
-            process.host.suspend = Some(suspend);
-            // A reader that may choose always begins with the first server.
-            let server = ServerId::from_index(self.rng.usize(0..self.servers.len())).filter(|_| it.tries == 1);
-            let timeout = if server.is_some() { Span::millis(30 * process.speed) } else { NO_TIMEOUT };
-            let reader = process.host.run(|| Reader::open_with(&process.connector, server, timeout));
-            let reader = Box::new(reader.expect("the server exists"));
-            Running::new(move || call.make(*reader))
-        });
+    pub(super) fn step_operator(&mut self, process: &mut Process, operator: &mut Operator) -> Result<u64, Broken> {
+        let call = *operator.call.get_or_insert_with(|| self.draw_call(operator.number));
+        if operator.running.is_none() {
+            self.start_call(process, operator, call);
+        }
+        let running = operator.running.as_mut().expect("it was started");
         let step = process.host.run(|| running.resume());
         self.transmit(process, |_, _| Ok(()))?;
-        match step {
+        let next = match step {
             CoroutineResult::Yield(until) => return Ok(process.when(until)),
-            CoroutineResult::Return(result) => it.is_done = self.on_outcome(call, it.began, result)?,
-        }
-        it.running = None;
+            CoroutineResult::Return(result) => self.on_outcome(call, operator.began, result)?,
+        };
+        operator.is_done = next == Next::Finish;
+        operator.running = None;
         process.port = 0;
         self.tally.operator_calls += 1;
-        Ok(if it.is_done { u64::MAX } else { self.now + self.retry_pause(it.tries) })
+        Ok(if operator.is_done { u64::MAX } else { self.now + self.retry_pause(operator.tries) })
     }
 
     /// Checks what a page skips as gone.
@@ -167,8 +190,8 @@ impl World {
         }
     }
 
-    /// Checks how a call has ended. Returns false if it is to be repeated.
-    fn on_outcome(&mut self, call: Call, began: u64, result: Result<Returned, RegistryError>) -> Result<bool, Broken> {
+    /// Checks how a call has ended.
+    fn on_outcome(&mut self, call: Call, began: u64, result: Result<Returned, RegistryError>) -> Result<Next, Broken> {
         match (result, call) {
             (Ok(Returned::Registered(id, states)), _) => {
                 hold!(states.iter().all(|state| call.is_met_by(state)), "I22", "{call:?} returns {states:?}");
@@ -186,19 +209,21 @@ impl World {
                 self.checks.told_registered(began, Asked::One(id.into()), &[])?
             }
             (Err(RegistryError::NoCursor(id)), _) => self.checks.told_registered(began, Asked::One(id), &[])?,
-            (Err(RegistryError::Gone(seq) | RegistryError::StartAhead(seq)), Call::Add(_, it))
-                if it.after == Some(seq) => {}
+            (Err(RegistryError::Gone(seq) | RegistryError::StartAhead(seq)), Call::Add(_, options))
+                if options.after == Some(seq) => {}
             // A member may stay an older build to the end.
             (Err(RegistryError::Unsupported), Call::Add(id, _))
                 if id.is_named() && self.checks.model.data.named_at.is_none_or(|at| at > began) => {}
-            (Err(RegistryError::NoArchive), Call::Add(_, it)) if it.quota == Some(NO_QUOTA) => {}
+            (Err(RegistryError::NoArchive), Call::Add(_, options)) if options.quota == Some(NO_QUOTA) => {}
             (Err(RegistryError::NoMemory { .. } | RegistryError::QuotaTooSmall { .. }), Call::Add(..)) => {}
             (Err(RegistryError::PastTheEnd { .. }), Call::Ack(id, _)) if self.checks.model.was_forgotten(id.get()) => {}
-            (Err(RegistryError::Unsupported), _) if self.workload.may_lack_data => return Ok(false),
+            (Err(RegistryError::Unsupported), _) if self.workload.may_lack_data => return Ok(Next::Repeat),
             (Err(RegistryError::Undecided | RegistryError::Query(QueryError::Unreachable)), _)
-            | (Err(RegistryError::Query(QueryError::NotMember(_) | QueryError::Overloaded(_))), _) => return Ok(false),
+            | (Err(RegistryError::Query(QueryError::NotMember(_) | QueryError::Overloaded(_))), _) => {
+                return Ok(Next::Repeat);
+            }
             (Err(error), _) => hold!(false, "I22", "{call:?} fails: {error}"),
         }
-        Ok(true)
+        Ok(Next::Finish)
     }
 }

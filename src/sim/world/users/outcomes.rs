@@ -10,6 +10,7 @@ use ordain_types::{NodeId, Span, TxId};
 use super::{NO_TIMEOUT, Process, Program, World};
 use crate::check::{Broken, hold};
 use crate::model::Model;
+use crate::world::crashes::Exit;
 
 /// How many questions a schedule has at most.
 const QUESTIONS: u32 = 12;
@@ -79,53 +80,58 @@ impl World {
     }
 
     /// Returns when its next step is due.
-    pub(super) fn step_party(&mut self, process: &mut Process, it: &mut Party) -> Result<u64, Broken> {
+    pub(super) fn step_party(&mut self, process: &mut Process, party: &mut Party) -> Result<u64, Broken> {
         let is_needed = |program: &Program| matches!(program, Program::Outcomes(other) if !other.is_done());
-        if self.healed_at.is_some() && it.is_done() && !self.users.programs().any(is_needed) {
+        if self.healed_at.is_some() && party.is_done() && !self.users.programs().any(is_needed) {
             return Ok(u64::MAX);
         }
         let mut wanted = Vec::new();
-        if it.outcomes.is_none() || self.is_unlucky(60) {
-            process.close(it.outcomes.take(), false);
+        if party.outcomes.is_none() || self.is_unlucky(60) {
+            process.close(party.outcomes.take(), Exit::Killed);
             self.bind(process);
             let opened =
-                process.host.run(|| process.connector.outcomes((it.role != Role::Asker).then_some(PARTICIPANT)));
-            it.outcomes = Some(opened.expect("the cluster is valid"));
-            wanted.extend(std::mem::take(&mut it.open).into_values());
+                process.host.run(|| process.connector.outcomes((party.role != Role::Asker).then_some(PARTICIPANT)));
+            party.outcomes = Some(opened.expect("the cluster is valid"));
+            // The new process asks again what its predecessor had left open.
+            wanted.extend(std::mem::take(&mut party.open).into_values());
         }
         let model = &self.checks.model;
-        let asks = it.role == Role::Asker && it.left > 0 && self.healed_at.is_none();
+        let asks = party.role == Role::Asker && party.left > 0 && self.healed_at.is_none();
         if asks && model.last() > model.origin {
-            let orders = [BEYOND, model.last(), model.last(), it.random.u64(model.origin + 1..=model.last())];
-            wanted.push((orders[it.random.usize(0..orders.len())], it.random.u8(0..3)));
-            it.left -= 1;
+            let orders = [BEYOND, model.last(), model.last(), party.random.u64(model.origin + 1..=model.last())];
+            wanted.push((orders[party.random.usize(0..orders.len())], party.random.u8(0..3)));
+            party.left -= 1;
         }
-        let due = process.host.run(|| self.run_party(it, wanted))?;
+        let due = process.host.run(|| self.run_party(party, wanted))?;
         self.transmit(process, |_, _| Ok(()))?;
         if self.is_unlucky(40) {
-            process.away_until = self.now + it.random.u64(0..self.span_ns());
+            process.away_until = self.now + party.random.u64(0..self.span_ns());
         }
         Ok(process.when(due).min(if asks { self.now + LOOK_EVERY_NS } else { u64::MAX }))
     }
 
-    fn run_party(&mut self, it: &mut Party, wanted: Vec<(u64, u8)>) -> Result<ordain_types::LocalTime, Broken> {
+    fn run_party(&mut self, party: &mut Party, wanted: Vec<(u64, u8)>) -> Result<ordain_types::LocalTime, Broken> {
         let model = &self.checks.model;
-        let role = it.role;
-        let outcomes = it.outcomes.as_mut().expect("it was opened");
+        let role = party.role;
+        let outcomes = party.outcomes.as_mut().expect("it was opened");
         for (order, number) in wanted {
             let id = outcomes.ask(&ticket(model, role, order), PARTICIPANT, number, NO_TIMEOUT);
-            it.open.insert(id.expect("the ticket names the participant"), (order, number));
+            party.open.insert(id.expect("the ticket names the participant"), (order, number));
         }
         outcomes.poll(Span::default()).expect("a simulated socket does not fail");
         while let Some((id, told)) = outcomes.next_outcome() {
-            let asked = it.open.remove(&id);
+            let asked = party.open.remove(&id);
             let told = told.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
             let is_true = asked.is_some_and(|(order, number)| match &told {
                 Ok(text) => *text == outcome(Role::Replica, order, number),
                 Err(error) => order == BEYOND && matches!(error, OutcomeError::Lost),
             });
             hold!(is_true, "I33", "the outcome {asked:?} is said to be {told:?}");
-            *if told.is_ok() { &mut self.tally.outcomes } else { &mut self.tally.lost_tickets } += 1;
+            if told.is_ok() {
+                self.tally.outcomes += 1;
+            } else {
+                self.tally.lost_tickets += 1;
+            }
         }
         loop {
             let (order, number) = match (outcomes.next_question(), role) {

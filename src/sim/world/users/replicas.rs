@@ -20,8 +20,11 @@ fn are_drawn(schedule: &Schedule) -> bool {
 
 /// Lets even a few requests fill the replicas' backlog, and slowly enough for a live one to keep up.
 pub(in crate::world) fn load_replicas(schedule: &Schedule, workload: &mut Workload, span_ns: u64) {
+    if !are_drawn(schedule) {
+        return;
+    }
     let mut random = fastrand::Rng::with_seed(schedule.seed.wrapping_add(SALT));
-    for ask in workload.asks.iter_mut().take(if are_drawn(schedule) { 40 } else { 0 }) {
+    for ask in workload.asks.iter_mut().take(40) {
         ask.body.data = ask.body.data.iter().copied().chain([0; DATA_MAX]).take(DATA_MAX).collect();
         if !ask.body.participants.contains(&REPLICATED) {
             ask.body.participants[0] = REPLICATED;
@@ -41,8 +44,8 @@ impl World {
         }
         let mut random = fastrand::Rng::with_seed(!self.schedule.seed ^ SALT);
         let span_ns = self.span_ns();
-        let of = random.bool().then_some(NodeId::new(REPLICATED));
-        let cursors = ["one", "dead", "two"].map(|name| CursorId::new(of, name).expect("the name is valid"));
+        let participant = random.bool().then_some(NodeId::new(REPLICATED));
+        let cursors = ["one", "dead", "two"].map(|name| CursorId::new(participant, name).expect("the name is valid"));
         for (number, id) in cursors.into_iter().cycle().take(random.usize(3..6)).enumerate() {
             let options = updated!(
                 CursorOptions::default(),

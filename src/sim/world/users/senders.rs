@@ -19,6 +19,7 @@ use crate::check::{Broken, hold};
 use crate::model::Key;
 use crate::net::OUTSIDE;
 use crate::workload::Attempt;
+use crate::world::crashes::Exit;
 use crate::{Mode, STANDS};
 
 /// How long a sender waits after `SessionsFull`, as the servers advise. No session expires sooner, and each refusal is an
@@ -71,9 +72,19 @@ impl std::fmt::Debug for Sender {
         write!(f, "{} due, {} in flight", self.due.len(), self.calls.len())?;
         let Some(client) = &self.client else { return f.write_str(", no client") };
         write!(f, ", {} retries", client.counters().machine.retries)?;
-        self.preferred.iter().try_for_each(|server| write!(f, ", prefers server {server}"))?;
-        let traits = [(!client.is_ready(), "no session"), (self.is_hasty, "hasty"), (self.turn.is_some(), "in order")];
-        traits.iter().filter(|(applies, _)| *applies).try_for_each(|(_, words)| write!(f, ", {words}"))
+        if let Some(server) = self.preferred {
+            write!(f, ", prefers server {server}")?;
+        }
+        if !client.is_ready() {
+            f.write_str(", no session")?;
+        }
+        if self.is_hasty {
+            f.write_str(", hasty")?;
+        }
+        if self.turn.is_some() {
+            f.write_str(", in order")?;
+        }
+        Ok(())
     }
 }
 
@@ -105,12 +116,12 @@ impl World {
 
     /// Gives the senders the requests of the workload from this index on.
     pub(in crate::world) fn hand_out(&mut self, first: usize) {
-        for at in first..self.workload.asks.len() {
-            let client = self.workload.asks[at].client;
-            let start_ns = self.workload.asks[at].start_ns;
+        for ask in first..self.workload.asks.len() {
+            let client = self.workload.asks[ask].client;
+            let start_ns = self.workload.asks[ask].start_ns;
             if let Some(User { program: Program::Sender(sender), .. }) = self.users.all[client].as_deref_mut() {
                 let start = start_ns + if sender.has_begun { self.now } else { 0 };
-                sender.due.insert((start, at));
+                sender.due.insert((start, ask));
                 if sender.has_begun {
                     self.workload.note_due(start);
                 }
@@ -142,12 +153,14 @@ impl World {
         self.drive(process, sender)?;
         loop {
             self.submit_due(process, sender)?;
-            if !self.drive(process, sender)? {
+            // A result may make room for another request, or make its own due again.
+            let has_results = self.drive(process, sender)?;
+            if !has_results {
                 break;
             }
         }
         if sender.is_idle() && self.conditions.ends_sessions() {
-            process.close(sender.client.take(), true);
+            process.close(sender.client.take(), Exit::Clean);
             self.transmit(process, |_, _| Ok(()))?;
         }
         let next = sender.due.range((self.now + 1, 0)..).next().filter(|_| sender.has_begun);
@@ -158,7 +171,7 @@ impl World {
     /// Kills its process, if it has one, and starts another, which retries all that was in flight.
     fn restart_sender(&mut self, process: &mut Process, sender: &mut Sender) {
         self.tally.client_restarts += u64::from(sender.client.is_some());
-        process.close(sender.client.take(), false);
+        process.close(sender.client.take(), Exit::Killed);
         sender.due.extend(std::mem::take(&mut sender.calls).into_values().map(|call| (self.now, call.ask)));
         self.bind(process);
         sender.is_hasty = self.is_unlucky(4);
@@ -167,11 +180,13 @@ impl World {
         sender.preferred = ServerId::from_index(rng.usize(0..self.servers.len())).filter(|_| rng.u32(0..4) == 0);
         let options = Options {
             in_flight_max: [8, 64, 64, 128][rng.usize(0..4)],
-            // A forbidden request stays undecided for as long as a server that got it is silent.
-            timeout: match () {
-                () if sender.is_hasty => true_ms(rng.u64(2..30)),
-                () if self.rights.is_some() => true_ms(500),
-                () => NO_TIMEOUT,
+            timeout: if sender.is_hasty {
+                true_ms(rng.u64(2..30))
+            } else if self.rights.is_some() {
+                // A forbidden request stays undecided for as long as a server that got it is silent.
+                true_ms(500)
+            } else {
+                NO_TIMEOUT
             },
             choice: sender.preferred.map_or(Choice::Spread, Choice::Server),
             insist: rng.u32(0..3) > 0,
@@ -209,7 +224,12 @@ impl World {
     /// Submits the requests that are due, until the client applies backpressure.
     fn submit_due(&mut self, process: &mut Process, sender: &mut Sender) -> Result<(), Broken> {
         let Sender { client: Some(client), due, calls, has_begun, turn, .. } = sender else { return Ok(()) };
-        if client.is_ready() && !std::mem::replace(has_begun, true) {
+        if !*has_begun {
+            if !client.is_ready() {
+                return Ok(());
+            }
+            // Its first session is open, and the times of its requests count from now.
+            *has_begun = true;
             let last = self.distances.last_start().max(self.now);
             *due = due.iter().map(|(start_ns, ask)| ((self.now + start_ns).min(last), *ask)).collect();
             for (at, _) in due.iter() {
@@ -217,16 +237,19 @@ impl World {
             }
         }
         let mut from = (0, 0);
-        while let Some(&(when, at)) = due.range(from..).next().filter(|(when, _)| *when <= self.now && *has_begun) {
-            from = (when, at + 1);
-            let tx = self.workload.asks[at].body.tx;
+        while let Some(&(when, index)) = due.range(from..).next()
+            && when <= self.now
+        {
+            from = (when, index + 1);
+            let tx = self.workload.asks[index].body.tx;
             if calls.contains_key(&tx) {
+                // It stays due until the other call for this transaction has ended.
                 continue;
             }
             let Some(token) = self.workload.token(tx, || process.host.run(|| client.try_retry_token())) else { break };
-            let ask = &self.workload.asks[at];
+            let ask = &self.workload.asks[index];
             let participants: Vec<_> = ask.body.participants.iter().copied().map(NodeId::new).collect();
-            let request = Ask { tx, participants: &participants, depth: ask.depth, user: at as u64 };
+            let request = Ask { tx, participants: &participants, depth: ask.depth, user: index as u64 };
             let data = &ask.body.data;
             let submitted = process.host.run(|| match token {
                 Some(token) => client.try_send_with(token, &request, data),
@@ -234,11 +257,11 @@ impl World {
             });
             match submitted.map_err(SendError::into_latest) {
                 Ok(handle) => {
-                    due.remove(&(when, at));
+                    due.remove(&(when, index));
                     calls.insert(
                         tx,
                         Call {
-                            ask: at,
+                            ask: index,
                             handle,
                             floor: self.checks.answered,
                             retained_from: self.checks.model.retained_from(),
@@ -248,19 +271,19 @@ impl World {
                         },
                     );
                     *turn = turn.map(|last| Turn { call: last.call + 1, is_resumed: false, ..last });
-                    self.workload.note_call(at, process.port, token.is_some());
+                    self.workload.note_call(index, process.port, token.is_some());
                     self.tally.calls += 1;
                 }
                 Err(SendError::OutOfTurn) if let Some(turn) = turn.as_mut() => {
                     turn.is_resumed = client.resume();
-                    from = (when, at);
+                    from = (when, index);
                     self.tally.resumes += 1;
                 }
                 Err(SendError::Submit(SubmitError::Full | SubmitError::NoSession)) => break,
                 Err(SendError::Submit(SubmitError::InstanceChanged(to))) if self.checks.instances > 1 => {
                     client.accept_instance(to);
                     self.workload.lose_token(tx);
-                    from = (when, at);
+                    from = (when, index);
                 }
                 Err(error) => hold!(false, "I19", "{request:?} is not submitted: {error}"),
             }
@@ -282,7 +305,9 @@ impl World {
         self.transmit(process, |world, message| world.note_attempt(port, calls, message))?;
         let results = std::iter::from_fn(|| client.next_sent().map(of_latest_attempt)).collect::<Vec<_>>();
         let in_flight = client.in_flight();
-        results.iter().try_for_each(|sent| self.on_result(sender, sent))?;
+        for sent in &results {
+            self.on_result(sender, sent)?;
+        }
         hold!(in_flight == sender.calls.len(), "I19", "{in_flight} are in flight of {:?}", sender.calls);
         let is_late = |sent: &Sent| matches!(sent.result, Err(SendError::Order(OrderError::Deadline(_))));
         // A short timeout is a fault like the others, and ends with them.
@@ -301,7 +326,11 @@ impl World {
         let (ToServer::Request(request) | ToServer::Send(SendView { request, .. })) = &message.content else {
             return Ok(());
         };
-        let key = (message.envelope.principal.get(), message.session, request.request.get());
+        let key = Key {
+            principal: message.envelope.principal.get(),
+            session: message.session,
+            request: request.request.get(),
+        };
         let Some(call) = calls.get_mut(&request.tx) else {
             return Err(Broken { rule: "I19", what: format!("{key:?} is sent for {}, which has ended", request.tx) });
         };
@@ -313,9 +342,10 @@ impl World {
             let depth = ask.depth;
             let attempt = Attempt { client, port, body, depth, floor: call.floor, since: message.since };
             hold!(self.workload.attempts(&key).is_empty(), "I19", "{key:?} is used again, for {attempt:?}");
-            match call.turn {
-                Some(turn) => _ = self.checks.turns.open.insert(key, turn),
-                None => self.send_twin(message.envelope, key, &attempt),
+            if let Some(turn) = call.turn {
+                self.checks.turns.open.insert(key, turn);
+            } else {
+                self.send_twin(message.envelope, key, &attempt);
             }
             self.workload.note_attempt(key, attempt);
         }
@@ -330,7 +360,8 @@ impl World {
         };
         let is_done = match &sent.result {
             Ok(place) if place.provisional => {
-                hold!(call.provisional.replace(place.clone()).is_none(), "I19", "{sent:?} is reported twice");
+                hold!(call.provisional.is_none(), "I19", "{sent:?} is reported twice");
+                call.provisional = Some(place.clone());
                 sender.calls.insert(sent.tx, call);
                 return Ok(());
             }
@@ -350,8 +381,12 @@ impl World {
             Err(error) => {
                 self.checks.told_no_place(&call.keys, error, &self.workload)?;
                 self.tally.without_place += 1;
-                matches!(error, SendError::Backlogged(_) | SendError::OrderBacklogged)
-                    || !(error.may_mend() || matches!(error, SendError::DataUnsupported | SendError::OutOfTurn))
+                match error {
+                    // A backlog may stay full to the end of the schedule.
+                    SendError::Backlogged(_) | SendError::OrderBacklogged => true,
+                    SendError::DataUnsupported | SendError::OutOfTurn => false,
+                    _ => !error.may_mend(),
+                }
             }
         };
         if let Some((mut early, place)) = call.provisional.zip(sent.result.as_ref().ok()) {
@@ -368,13 +403,14 @@ impl World {
         }
         if is_done || (is_out_of_turn && sender.leaves_rest) {
             self.workload.finish(call.ask);
-        } else if is_out_of_turn {
-            sender.due.insert((self.now, call.ask));
-        } else if matches!(sent.result, Err(SendError::Order(OrderError::SessionsFull))) {
-            sender.due.insert((self.now + SESSIONS_FULL_NS, call.ask));
-        } else {
-            sender.due.insert((self.now + self.retry_pause(self.workload.asks[call.ask].tries), call.ask));
+            return Ok(());
         }
+        let pause = match sent.result {
+            Err(SendError::OutOfTurn) => 0,
+            Err(SendError::Order(OrderError::SessionsFull)) => SESSIONS_FULL_NS,
+            _ => self.retry_pause(self.workload.asks[call.ask].tries),
+        };
+        sender.due.insert((self.now + pause, call.ask));
         Ok(())
     }
 

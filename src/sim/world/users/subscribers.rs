@@ -16,6 +16,7 @@ use crate::check::told::Asked;
 use crate::check::{Broken, hold};
 use crate::model::Model;
 use crate::model::data::owner;
+use crate::world::crashes::Exit;
 
 /// A reader of one participant's sequence, or of the whole order.
 pub(super) struct Subscriber {
@@ -89,96 +90,115 @@ impl World {
         self.users.programs().find_map(seq).unwrap_or(0)
     }
 
+    /// Starts a process, which knows only the bookmark that its predecessor has saved.
+    fn start_subscriber(&mut self, process: &mut Process, subscriber: &mut Subscriber) {
+        self.bind(process);
+        let saved = subscriber.saved.to_string().parse().expect("a bookmark can be read");
+        let feed = process.host.run(|| process.connector.subscribe_at(subscriber.cursor, saved));
+        subscriber.began = self.checks.model.delivered;
+        subscriber.feed = Some(feed.expect("the bookmark is its own"));
+        subscriber.acknowledged = 0;
+        subscriber.confirmed = 0;
+        subscriber.may_be_unregistered = false;
+        subscriber.server = None;
+    }
+
     /// Returns when its next step is due.
-    pub(super) fn step_subscriber(&mut self, process: &mut Process, it: &mut Subscriber) -> Result<u64, Broken> {
-        if it.has_given_up(&self.checks.model) {
+    pub(super) fn step_subscriber(
+        &mut self,
+        process: &mut Process,
+        subscriber: &mut Subscriber,
+    ) -> Result<u64, Broken> {
+        if subscriber.has_given_up(&self.checks.model) {
             return Ok(u64::MAX);
         }
-        let Some(feed) = &mut it.feed else {
-            self.bind(process);
-            let saved = it.saved.to_string().parse().expect("a bookmark can be read");
-            let feed = process.host.run(|| process.connector.subscribe_at(it.cursor, saved));
-            it.began = self.checks.model.delivered;
-            it.feed = Some(feed.expect("the bookmark is its own"));
-            it.acknowledged = Default::default();
-            it.confirmed = Default::default();
-            it.may_be_unregistered = Default::default();
-            it.server = Default::default();
+        let Some(feed) = &mut subscriber.feed else {
+            self.start_subscriber(process, subscriber);
             return Ok(self.now);
         };
         // Only a new process is certain to have heard of its registration.
-        let is_unsure = it.may_be_unregistered && self.checks.model.data.cursors.contains_key(&it.cursor);
+        let is_unsure =
+            subscriber.may_be_unregistered && self.checks.model.data.cursors.contains_key(&subscriber.cursor);
         let most = self.rng.usize(1..=32);
         let mut ends = self.is_unlucky(if is_unsure { 4 } else { 100 });
         match process.host.run(|| feed.next_batch(most, Span::default())) {
-            Ok(batch) => self.apply(process, it, &batch)?,
+            Ok(batch) => self.apply(process, subscriber, &batch)?,
             Err(SubscriptionError::Gone { next, oldest }) => {
-                self.checks.told_gone(it.id, it.saved.position().seq.get(), next.get()..oldest.get())?;
-                self.check_gone(it.id, next.get()..oldest.get())?;
-                it.saved = Position::new(feed.position().instance, ParticipantSeq::new(oldest.get() - 1)).into();
+                self.checks.told_gone(
+                    subscriber.id,
+                    subscriber.saved.position().seq.get(),
+                    next.get()..oldest.get(),
+                )?;
+                self.check_gone(subscriber.id, next.get()..oldest.get())?;
+                subscriber.saved =
+                    Position::new(feed.position().instance, ParticipantSeq::new(oldest.get() - 1)).into();
                 self.tally.gaps_reported += 1;
                 ends = true;
             }
-            Err(SubscriptionError::NoCursor(id)) if id == it.cursor && id.is_named() => {
-                self.checks.told_registered(it.began, Asked::One(id), &[])?;
+            Err(SubscriptionError::NoCursor(id)) if id == subscriber.cursor && id.is_named() => {
+                self.checks.told_registered(subscriber.began, Asked::One(id), &[])?;
                 if self.is_unlucky(2) {
                     self.add_call(
-                        Call::Add(id, CursorOptions::default().with_after(it.saved.position().seq)),
+                        Call::Add(id, CursorOptions::default().with_after(subscriber.saved.position().seq)),
                         self.now + 1,
                     );
                 }
                 ends = true;
             }
-            Err(error) => hold!(false, "I21", "the subscriber {it:?} is told: {error}"),
+            Err(error) => hold!(false, "I21", "the subscriber {subscriber:?} is told: {error}"),
         }
         if ends {
-            process.close(it.feed.take(), self.rng.bool());
+            process.close(subscriber.feed.take(), Exit::draw(&mut self.rng));
             self.tally.client_restarts += 1;
         }
         self.transmit(process, |_, message| {
             if let ToServer::Backlog(backlog) = message.content
                 && let Action::Change(Change::Ack { seq }) = backlog.action
             {
-                let is_own = backlog.subject() == it.cursor && seq.get() <= it.acknowledged;
-                hold!(is_own, "I22", "{seq} is acknowledged for the subscriber {it:?}");
+                let is_own = backlog.subject() == subscriber.cursor && seq.get() <= subscriber.acknowledged;
+                hold!(is_own, "I22", "{seq} is acknowledged for the subscriber {subscriber:?}");
             }
             Ok(())
         })?;
         if self.is_unlucky(24) {
             process.away_until = self.now + self.rng.u64(0..self.span_ns());
         }
-        let sleep = it.feed.as_ref().map_or(0, |feed| process.host.run(|| feed.sleep_max().as_nanos()));
+        let sleep = subscriber.feed.as_ref().map_or(0, |feed| process.host.run(|| feed.sleep_max().as_nanos()));
         Ok(process.when(process.host.monotonic.plus(Span::new(u64::try_from(sleep).unwrap_or(u64::MAX)))))
     }
 
     /// Checks a batch, saves its bookmark, and mostly acknowledges it.
-    fn apply(&mut self, process: &mut Process, it: &mut Subscriber, batch: &Batch) -> Result<(), Broken> {
-        self.checks.told_batch(it.id, it.seq(), batch)?;
-        if let Some(id) = it.id.filter(|_| !batch.is_empty()) {
-            self.read_at_any_member(id, it.seq() + 1)?;
+    fn apply(&mut self, process: &mut Process, subscriber: &mut Subscriber, batch: &Batch) -> Result<(), Broken> {
+        self.checks.told_batch(subscriber.id, subscriber.seq(), batch)?;
+        if let Some(id) = subscriber.id
+            && !batch.is_empty()
+        {
+            self.read_at_any_member(id, subscriber.seq() + 1)?;
         }
         self.tally.read += batch.len() as u64;
-        let ledger = self.servers[it.server.unwrap_or_default().index()].replica.ledger();
+        let ledger = self.servers[subscriber.server.unwrap_or_default().index()].replica.ledger();
         self.tally.read_past_retention += batch.iter().filter(|tx| tx.order < ledger.retained_from()).count() as u64;
-        it.saved = batch.bookmark();
-        let (seq, Some(feed)) = (it.seq(), &mut it.feed) else { return Ok(()) };
+        subscriber.saved = batch.bookmark();
+        let seq = subscriber.seq();
+        let Some(feed) = &mut subscriber.feed else { return Ok(()) };
         if let Some(server) = feed.server() {
-            self.tally.failovers += u64::from(it.server.replace(server).is_some_and(|before| before != server));
+            self.tally.failovers += u64::from(subscriber.server.is_some_and(|before| before != server));
+            subscriber.server = Some(server);
         }
-        if it.confirmed < it.acknowledged && feed.is_acked() {
-            it.confirmed = it.acknowledged;
-            if it.cursor != CursorId::unnamed(None) && !it.may_be_unregistered {
-                self.checks.told_acknowledged(it.cursor, it.confirmed)?;
+        if subscriber.confirmed < subscriber.acknowledged && feed.is_acked() {
+            subscriber.confirmed = subscriber.acknowledged;
+            if subscriber.cursor != CursorId::unnamed(None) && !subscriber.may_be_unregistered {
+                self.checks.told_acknowledged(subscriber.cursor, subscriber.confirmed)?;
                 self.tally.acks_confirmed += 1;
             }
         }
         if feed.is_ack_due() || (!batch.is_empty() && !self.is_unlucky(3)) {
-            let taken = process.host.run(|| feed.acknowledge(it.saved));
+            let taken = process.host.run(|| feed.acknowledge(subscriber.saved));
             hold!(taken.is_ok(), "I22", "the bookmark of a batch cannot be acknowledged: {taken:?}");
-            it.acknowledged = seq;
+            subscriber.acknowledged = seq;
             // Nothing is in force without a cursor.
-            if it.may_be_unregistered && feed.is_acked() {
-                it.confirmed = seq;
+            if subscriber.may_be_unregistered && feed.is_acked() {
+                subscriber.confirmed = seq;
             }
         }
         Ok(())

@@ -26,7 +26,8 @@ impl World {
             return;
         }
         let mut twin = Attempt { port: PORT, since: None, ..real.clone() };
-        key.1.nonce ^= self.rng.u64(0..2);
+        // Half of the twins keep the real request's session.
+        key.session.nonce ^= self.rng.u64(0..2);
         if twin.body.data.is_empty() || self.rng.bool() {
             twin.body.tx = TxId::new(self.rng.u128(..).to_le_bytes());
         } else {
@@ -35,7 +36,7 @@ impl World {
         let identity = Identity::derive(&ClusterKey::PUBLIC, &name_of(twin.client)).expect("the name is valid");
         let ids: Vec<u8> = twin.body.participants.iter().flat_map(|id| id.to_le_bytes()).collect();
         for (retry, latest) in [(false, 300_000), (true, 40_000_000)] {
-            let request = RequestNo::new(key.2);
+            let request = RequestNo::new(key.request);
             let participants = Participants::new(&ids);
             let request = RequestView { request, tx: twin.body.tx, depth: twin.depth, retry, participants };
             let mut bytes = [0; PAYLOAD_DEFAULT];
@@ -44,8 +45,10 @@ impl World {
                 [] => request.put(&mut body),
                 data => SendView::new(request, data).put(&mut body),
             };
-            let len = fits.map(|()| body.len()).expect("a request fits a datagram");
-            let len = seal_client(&mut bytes, &ClientEnvelope { session: key.1, ..envelope }, len, identity.key());
+            fits.expect("a request fits a datagram");
+            let body_len = body.len();
+            let len =
+                seal_client(&mut bytes, &ClientEnvelope { session: key.session, ..envelope }, body_len, identity.key());
             let at = self.now + self.rng.u64(0..latest);
             let server = self.rng.usize(0..self.servers.len());
             let datagram = Datagram::of_user(Endpoint::User(twin.client, PORT).address(), bytes[..len].into(), at);
