@@ -84,10 +84,19 @@ impl Disk {
         let mut rest = &self.bytes[from..];
         std::iter::from_fn(move || {
             let at = self.bytes.len() - rest.len();
-            let record;
-            (record, rest) = Record::split(rest)?;
+            let (record, after) = Record::split(rest)?;
+            rest = after;
             Some((at, record))
         })
+    }
+
+    /// Passes the records from this position on to `visit`, until that returns false.
+    pub(super) fn read(&self, from: usize, visit: &mut dyn FnMut(Record<'_>) -> bool) {
+        for (_, record) in self.records(from) {
+            if !visit(record) {
+                return;
+            }
+        }
     }
 
     pub(super) fn count(&self, kind: Kind) -> usize {
@@ -109,7 +118,9 @@ impl Disk {
     /// Where recovery begins, if there is a state.
     pub(super) fn checkpoint(&self) -> Option<usize> {
         let mut last = LastCheckpoint::default();
-        self.records(0).for_each(|(at, record)| last.note(record.kind, at));
+        for (at, record) in self.records(0) {
+            last.note(record.kind, at);
+        }
         last.position()
     }
 }
@@ -215,8 +226,10 @@ pub(super) struct Sim {
     pub(super) slice: Option<u32>,
     /// The share of participant ids for servers that start from now on.
     pub(super) id_share: IdShare,
-    /// How many requests new processes may have in flight, and their bytes for frames.
-    pub(super) capacity: (usize, usize),
+    /// How many requests new processes may have in flight.
+    pub(super) inflight: usize,
+    /// Their memory for frames.
+    pub(super) frame_bytes: usize,
     /// Whether new processes have flow control.
     pub(super) has_flow: bool,
     /// The order number that requests name from now on (R-ONCE).
@@ -286,7 +299,8 @@ impl Sim {
             is_building: false,
             slice: None,
             id_share: IdShare::ALL,
-            capacity: (16, 60_000),
+            inflight: 16,
+            frame_bytes: 60_000,
             has_flow: false,
             since: None,
             data: Vec::new(),
@@ -310,7 +324,9 @@ impl Sim {
     pub(super) fn formed_with(servers: usize, file: Limits) -> Self {
         let mut sim = Self::fresh(servers, None);
         sim.file = Some(file);
-        (0..servers).for_each(|server| sim.restart(server));
+        for server in 0..servers {
+            sim.restart(server);
+        }
         sim.form()
     }
 
@@ -333,10 +349,11 @@ impl Sim {
 
     pub(super) fn form(mut self) -> Self {
         let servers = self.replicas.len();
-        let sim = &mut self;
-        (0..servers).for_each(|server| sim.turn(server));
-        sim.pass_all();
-        assert!(sim.replicas.iter().all(Replica::is_member), "bootstrap succeeds without loss");
+        for server in 0..servers {
+            self.turn(server);
+        }
+        self.pass_all();
+        assert!(self.replicas.iter().all(Replica::is_member), "bootstrap succeeds without loss");
         self
     }
 
@@ -344,8 +361,12 @@ impl Sim {
         self.lives += 1;
         let mut settings = self.file.and_then(|limits| Few::from_slice(&limits.words())).unwrap_or_default();
         let mut differ = [Differs::Never; SETTINGS_MAX];
-        (0..settings.len()).for_each(|at| differ[at] = Differs::Limit(at));
-        self.shared_setting.into_iter().for_each(|value| settings.push(value).unwrap());
+        for (index, differs) in differ[..settings.len()].iter_mut().enumerate() {
+            *differs = Differs::Limit(index);
+        }
+        if let Some(value) = self.shared_setting {
+            settings.push(value).unwrap();
+        }
         let mut replica = Replica::new(Settings {
             me: ServerId::from_index(index).unwrap(),
             servers,
@@ -361,8 +382,8 @@ impl Sim {
             eps: Span::default(),
             max_ahead: Span::millis(2),
             min_gap: Span::millis(50),
-            inflight: self.capacity.0,
-            frames: self.capacity.1,
+            inflight: self.inflight,
+            frames: self.frame_bytes,
             limits: self.file.unwrap_or(LIMITS),
             id_share: self.id_share,
             participant_ttl: None,
@@ -373,7 +394,9 @@ impl Sim {
             remembered: self.remembered,
             plant: self.removed.map_or(Mutation::NONE, Mutation::new),
         });
-        self.data_limits.into_iter().for_each(|limits| replica.reserve_data(limits));
+        if let Some(limits) = self.data_limits {
+            replica.reserve_data(limits);
+        }
         replica.set_journal(self.journal);
         replica
     }
@@ -381,7 +404,8 @@ impl Sim {
     /// Replaces a server's process with a stateless one.
     pub(super) fn restart(&mut self, server: usize) {
         let servers = self.replicas.len();
-        (self.replicas[server], self.disks[server]) = (self.process(server, servers), Disk::default());
+        self.replicas[server] = self.process(server, servers);
+        self.disks[server] = Disk::default();
     }
 
     pub(super) fn at(&self, server: usize) -> Now {
@@ -390,7 +414,8 @@ impl Sim {
     }
 
     fn with(&mut self, server: usize, act: impl FnOnce(&mut Replica<u32>, Now, &mut Output)) {
-        let (now, disk) = (self.at(server), std::mem::take(&mut self.disks[server]));
+        let now = self.at(server);
+        let disk = std::mem::take(&mut self.disks[server]);
         let mut output = Output {
             disk,
             is_short: self.is_short,
@@ -424,7 +449,9 @@ impl Sim {
     /// Advances all clocks.
     pub(super) fn wait(&mut self, span: Span) {
         self.local += span.get();
-        self.clocks.iter_mut().for_each(|clock| *clock += span.get());
+        for clock in &mut self.clocks {
+            *clock += span.get();
+        }
     }
 
     /// Runs a server's turn one heartbeat later, so that it sends a header.
@@ -452,13 +479,17 @@ impl Sim {
 
     /// The same for a run that begins with number `request`. Returns how many requests were handled.
     pub(super) fn ask_run(&mut self, server: usize, run: &[TxId], request: u64, waiter: u32) -> usize {
-        let (participants, mut tail, mut len, mut taken) =
-            (Self::request(run[0], request).participants, [0; 4_096], 0, 0);
+        let participants = Self::request(run[0], request).participants;
+        let mut tail = [0; 4_096];
+        let mut len = 0;
+        let mut taken = 0;
         for &tx in &run[1..] {
             len += TailEntry { tx, participants, data: &self.data }.write(&mut tail[len..]).unwrap();
         }
-        let (tx, tail) = (run[0], Tail::new(&tail[..len], run.len() - 1));
-        let (since, data) = (self.since, self.data.clone());
+        let tx = run[0];
+        let tail = Tail::new(&tail[..len], run.len() - 1);
+        let since = self.since;
+        let data = self.data.clone();
         self.with(server, |replica, now, output| {
             let head = Submission::new(Self::request(tx, request), since, &data);
             taken = replica.submit(now, &head, tail, waiter, output);
@@ -469,7 +500,9 @@ impl Sim {
     /// A request whose principal lacks the right.
     pub(super) fn ask_without_right(&mut self, server: usize, tx: TxId, request: u64) {
         let new = Submission::new(Self::request(tx, request), None, &[]);
-        self.with(server, |replica, _, output| _ = replica.forbid(&new, 0, output));
+        self.with(server, |replica, _, output| {
+            replica.forbid(&new, 0, output);
+        });
     }
 
     fn request(tx: TxId, number: u64) -> Request<'static> {
@@ -514,7 +547,9 @@ impl Sim {
     pub(super) fn pass(&mut self, from: usize, to: usize) {
         let datagrams = self.take(from, to);
         assert!(!datagrams.is_empty(), "nothing is queued from server {} to {}", from + 1, to + 1);
-        datagrams.iter().for_each(|datagram| self.deliver(datagram));
+        for datagram in &datagrams {
+            self.deliver(datagram);
+        }
     }
 
     /// Drops all queued datagrams from one server to another.
@@ -558,10 +593,23 @@ impl Sim {
         }
     }
 
+    /// Settles until all servers say that one may be stopped. Returns whether they do so within these rounds.
+    pub(super) fn settle_until_whole(&mut self, rounds: usize) -> bool {
+        for _ in 0..rounds {
+            self.settle();
+            if self.replicas.iter().all(Replica::is_safe_to_stop) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Sets D on all servers, so that silent servers are suspected from now on.
     pub(super) fn set_failure_timeout(&mut self, bound: Span) {
         self.bound = Some(bound);
-        self.replicas.iter_mut().for_each(|replica| replica.set_insurance(Insurance::Fixed(bound)));
+        for replica in &mut self.replicas {
+            replica.set_insurance(Insurance::Fixed(bound));
+        }
     }
 
     /// The epoch that a server has installed.
@@ -597,7 +645,9 @@ impl Sim {
     /// Starts all servers anew with the present settings and a D of 20 ms, and lets them form an instance.
     pub(super) fn form_with_disks(mut self) -> Self {
         self.bound = Some(Span::millis(20));
-        (0..self.replicas.len()).for_each(|server| self.restart(server));
+        for server in 0..self.replicas.len() {
+            self.restart(server);
+        }
         self.run(Span::millis(20), |_| true);
         self.remembered = self.replicas[A].remembered();
         assert!(self.replicas.iter().all(Replica::is_member) && self.remembered != Instance::NONE);
@@ -626,7 +676,7 @@ impl Sim {
     pub(super) fn recovered(&mut self, server: usize, disk: &Disk) -> Result<Replica<u32>, RecoveryError> {
         let mut replica = self.process(server, self.replicas.len());
         if let Some(from) = disk.checkpoint() {
-            let read = |visit: &mut dyn FnMut(Record<'_>) -> bool| _ = disk.records(from).all(|(_, it)| visit(it));
+            let read = |visit: &mut dyn FnMut(Record<'_>) -> bool| disk.read(from, visit);
             let found = replica.recover(LocalTime::new(self.local), read, |_| !self.is_short)?;
             assert_eq!((found.last_order, found.is_heir), (replica.ledger().last_order(), replica.is_heir()));
         }
@@ -644,7 +694,9 @@ impl Sim {
     /// Reboots all servers at once. No datagram survives.
     pub(super) fn cut_power(&mut self) {
         self.queue.clear();
-        (0..self.replicas.len()).for_each(|server| self.reboot(server));
+        for server in 0..self.replicas.len() {
+            self.reboot(server);
+        }
     }
 
     /// R-SAVE: stops a server whose journal is off. Its state replaces what is on its disk.
@@ -667,7 +719,9 @@ impl Sim {
     }
 
     pub(super) fn run(&mut self, span: Span, mut arrives: impl FnMut(&Datagram) -> bool) {
-        (0..span.get() / Self::STEP.get()).for_each(|_| self.step(&mut arrives));
+        for _ in 0..span.get() / Self::STEP.get() {
+            self.step(&mut arrives);
+        }
     }
 
     /// Runs until `is_done`, which must take less than 3 s.

@@ -100,38 +100,50 @@ impl Workload {
         let participants = [3, 8, 40][rng.usize(0..3)];
         let most = [1, 3, 3, 12][rng.usize(0..4)].min(participants);
         for at in self.asks.len()..self.asks.len() + count {
-            let mut body = Body { tx: tx(rng, at), participants: some(rng, participants, most), data: Rc::default() };
-            if let Some(other) = rng.choice(&self.asks).filter(|_| super::net::chance(rng, self.odd_ppm)) {
+            let mut body =
+                Body { tx: tx(rng, at), participants: draw_participants(rng, participants, most), data: Rc::default() };
+            if let Some(other) = rng.choice(&self.asks)
+                && super::net::chance(rng, self.odd_ppm)
+            {
                 body.tx = other.body.tx;
                 if rng.u32(0..3) == 0 {
                     body.participants.clone_from(&other.body.participants);
                 }
             }
-            let (client, depth) = (rng.usize(0..self.clients), u8::try_from(rng.usize(0..=HISTORY_MAX)).unwrap_or(0));
+            let client = rng.usize(0..self.clients);
+            let depth = u8::try_from(rng.usize(0..=HISTORY_MAX)).unwrap_or(0);
             self.asks.push(Ask { client, body, depth, start_ns: rng.u64(0..span_ns), tries: 0, is_done: false });
         }
-        (self.open, self.unsent) = (self.open + count, self.unsent + count);
+        self.open += count;
+        self.unsent += count;
     }
 
     /// Lets one or two clients submit many similar requests at the moment of an earlier one. A few repeat a transaction.
     pub(super) fn add_bursts(&mut self, rng: &mut fastrand::Rng) {
         let Some(like) = rng.choice(&self.asks) else { return };
-        let (client, start_ns, data, depth) = (like.client, like.start_ns, Rc::clone(&like.body.data), rng.u8(0..3));
-        let (clients, longest) = (rng.usize(1..=2), data.len().min([40, 250][rng.usize(0..2)]));
+        let client = like.client;
+        let start_ns = like.start_ns;
+        let data = Rc::clone(&like.body.data);
+        let depth = rng.u8(0..3);
+        let clients = rng.usize(1..=2);
+        let longest = data.len().min([40, 250][rng.usize(0..2)]);
         let count = [4, 10, 20, 40][rng.usize(0..4)];
         for at in self.asks.len()..self.asks.len() + count {
             // Those with a saved token name different numbers, which ends a run.
             let mut id = tx(rng, at).bytes();
             id[8] |= 1;
             let data = data[..rng.usize(longest.min(1)..=longest)].into();
-            let mut body = Body { tx: TxId::new(id), participants: some(rng, 12, 4), data };
-            if let Some(other) = rng.choice(&self.asks).filter(|_| super::net::chance(rng, self.odd_ppm)) {
+            let mut body = Body { tx: TxId::new(id), participants: draw_participants(rng, 12, 4), data };
+            if let Some(other) = rng.choice(&self.asks)
+                && super::net::chance(rng, self.odd_ppm)
+            {
                 body = if rng.bool() { other.body.clone() } else { Body { tx: other.body.tx, ..body } };
             }
             let client = (client + at % clients) % self.clients;
             self.asks.push(Ask { client, body, depth, start_ns, tries: 0, is_done: false });
         }
-        (self.open, self.unsent) = (self.open + count, self.unsent + count);
+        self.open += count;
+        self.unsent += count;
     }
 
     /// Lets any clients repeat the earliest transactions that have a saved token, at times within `late_ns`.
@@ -157,7 +169,8 @@ impl Workload {
     /// Gives requests data, and makes many name a participant below `watched`. Some repeat an earlier transaction,
     /// with the same data or with other data.
     pub(super) fn add_data(&mut self, rng: &mut fastrand::Rng, watched: u32) {
-        let (least, of_four) = ([1, 1, 700, DATA_MAX][rng.usize(0..4)], [1, 3, 4, 4][rng.usize(0..4)]);
+        let least = [1, 1, 700, DATA_MAX][rng.usize(0..4)];
+        let of_four = [1, 3, 4, 4][rng.usize(0..4)];
         for at in 0..self.asks.len() {
             let (earlier, [ask, ..]) = self.asks.split_at_mut(at) else { return };
             let len =
@@ -169,7 +182,9 @@ impl Workload {
             if rng.bool() && !ask.body.participants.contains(&id) {
                 ask.body.participants[0] = id;
             }
-            if let Some(other) = rng.choice(earlier.iter()).filter(|_| rng.u32(0..12) == 0) {
+            if let Some(other) = rng.choice(earlier.iter())
+                && rng.u32(0..12) == 0
+            {
                 ask.body = other.body.clone();
                 data = other.body.data.to_vec();
                 match (rng.u32(0..3), rng.choice(data.iter_mut())) {
@@ -201,15 +216,21 @@ impl Workload {
 
     /// A request has got the time at which it is due.
     pub(super) fn note_due(&mut self, at: u64) {
-        (self.unsent, self.last_due) = (self.unsent - 1, self.last_due.max(at));
+        self.unsent -= 1;
+        self.last_due = self.last_due.max(at);
     }
 
     /// The client at this port has accepted a request.
     pub(super) fn note_call(&mut self, at: usize, port: u16, has_token: bool) {
-        let (tx, kept) = (self.asks[at].body.tx, Token::Kept(port, at));
+        let tx = self.asks[at].body.tx;
+        let kept = Token::Kept(port, at);
         self.asks[at].tries += 1;
-
-        if !has_token && *self.tokens.entry(tx).or_insert(kept) != kept {
+        if has_token {
+            return;
+        }
+        // Without a saved token, only a repeat of the same request through the same client is idempotent.
+        let first = *self.tokens.entry(tx).or_insert(kept);
+        if first != kept {
             self.lose_token(tx);
         }
     }
@@ -235,11 +256,10 @@ impl Workload {
     }
 
     /// Whether the session has sent a request that pushes this one out of its window.
-    pub(super) fn is_overtaken(&self, &(principal, session, request): &Key) -> bool {
-        self.attempts
-            .range((principal, session, request + WINDOW as u64)..=(principal, session, u64::MAX))
-            .next()
-            .is_some()
+    pub(super) fn is_overtaken(&self, key: &Key) -> bool {
+        let first = Key { request: key.request + WINDOW as u64, ..*key };
+        let last = Key { request: u64::MAX, ..*key };
+        self.attempts.range(first..=last).next().is_some()
     }
 
     /// A request has its final result.
@@ -260,7 +280,7 @@ fn tx(rng: &mut fastrand::Rng, at: usize) -> TxId {
 }
 
 /// Some distinct participants out of `space`, at most `most`.
-fn some(rng: &mut fastrand::Rng, space: usize, most: usize) -> Vec<u32> {
+fn draw_participants(rng: &mut fastrand::Rng, space: usize, most: usize) -> Vec<u32> {
     let mut ids: Vec<u32> = (0..space).filter_map(|id| u32::try_from(id).ok()).collect();
     rng.shuffle(&mut ids);
     ids.truncate(rng.usize(1..=most));

@@ -14,7 +14,8 @@ const D: Span = Span::millis(20);
 /// Three servers that suspect nobody yet. The rings of A are so many `times` as large as the others'.
 fn cluster(times: usize, removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::fresh(3, removed);
-    sim.capacity = (1_024, times * sim.capacity.1);
+    sim.inflight = 1_024;
+    sim.frame_bytes *= times;
     sim.restart(A);
     let mut sim = sim.form();
     sim.set_failure_timeout(Span::secs(10));
@@ -48,8 +49,8 @@ fn s48_delivered_frames_give_way_to_those_that_a_change_needs() {
     assert_eq!(s48(Some(RemovedRule::KeepDelivered)), None);
 }
 
-fn lacks_promises_of_c(it: &Datagram) -> bool {
-    it.to != B || (it.from == A && !it.has(|it| matches!(it, PeerMessage::Own(_))))
+fn lacks_promises_of_c(datagram: &Datagram) -> bool {
+    datagram.to != B || (datagram.from == A && !datagram.has(|message| matches!(message, PeerMessage::Own(_))))
 }
 
 /// For lack of C's promises, B falls so many frames `behind`. C dies, and A stamps all that it may.
@@ -59,7 +60,9 @@ fn fall_behind(behind: u32, removed: Option<RemovedRule>) -> Sim {
         assert_eq!(try_order(&mut sim, A, request, LONG, lacks_promises_of_c), Some(request.into()));
     }
     sim.down.push(C);
-    (1..=2 * RING).for_each(|more| ask(&mut sim, A, behind + more));
+    for more in 1..=2 * RING {
+        ask(&mut sim, A, behind + more);
+    }
     sim.set_failure_timeout(D);
     sim
 }
@@ -72,12 +75,14 @@ fn s49(behind: u32, removed: Option<RemovedRule>) -> Option<(u64, u64)> {
 #[test]
 fn s246_what_was_admitted_before_a_snapshot_is_not_forbidden() {
     for (removed, told) in [(None, Refusal::NotMember), (Some(RemovedRule::ForbidAdmitted), Refusal::Malformed)] {
-        let (mut sim, tx, request) = (fall_behind(RING - 1, removed), TxId::new([b'x'; 16]), u64::from(RING) + 60);
+        let mut sim = fall_behind(RING - 1, removed);
+        let tx = TxId::new([b'x'; 16]);
+        let request = u64::from(RING) + 60;
         sim.ask_for(B, tx, request, 0);
         let mut has_begun = false;
-        let keeps_change_open = |it: &Datagram| {
-            has_begun |= it.has(|it| matches!(it, PeerMessage::Snap(_)));
-            lacks_promises_of_c(it) && (!has_begun || it.frames().is_empty())
+        let keeps_change_open = |datagram: &Datagram| {
+            has_begun |= datagram.has(|message| matches!(message, PeerMessage::Snap(_)));
+            lacks_promises_of_c(datagram) && (!has_begun || datagram.frames().is_empty())
         };
         sim.run_until(keeps_change_open, |sim| sim.replicas[B].counters().catch_ups == 1);
         sim.refusals.clear();
@@ -102,7 +107,9 @@ fn s49_one_that_is_further_behind_needs_a_snapshot_and_no_memory() {
 fn s49_larger(removed: Option<RemovedRule>) -> Option<(u64, u64)> {
     let mut sim = cluster(4, removed);
     sim.down.push(C);
-    (1..=RING + 10).for_each(|request| ask(&mut sim, A, request));
+    for request in 1..=RING + 10 {
+        ask(&mut sim, A, request);
+    }
     sim.set_failure_timeout(Span::millis(200));
     sim.replicas[A].set_insurance(Insurance::Fixed(Span::millis(2)));
     cost_of(&mut sim, 1, all)
@@ -117,7 +124,9 @@ fn s49_a_ring_grows_to_match_a_peers_however_often_ballots_change() {
 /// S160. B misses more frames than its ring holds, so the promises in A's headers do not count there.
 fn s160(removed: Option<RemovedRule>) -> u64 {
     let mut sim = cluster(4, removed);
-    (1..=RING + 10).for_each(|request| ask(&mut sim, A, request));
+    for request in 1..=RING + 10 {
+        ask(&mut sim, A, request);
+    }
     sim.pass_if(|datagram| datagram.to != B);
     sim.run(LONG, |datagram| !datagram.has(|message| matches!(message, PeerMessage::Own(_))));
     sim.replicas[B].ledger().delivered()
@@ -138,11 +147,11 @@ fn s271_a_deaf_source_costs_a_few_round_trips() {
     order_all(&mut sim, A, 1..=3 * RING);
     sim.down.clear();
     let deaf = std::cell::Cell::new(None);
-    let arrives = |it: &Datagram| {
-        if it.has(|message| matches!(message, PeerMessage::SnapRequest(_))) {
-            deaf.set(deaf.get().or(Some(it.to)));
+    let arrives = |datagram: &Datagram| {
+        if datagram.has(|message| matches!(message, PeerMessage::SnapRequest(_))) {
+            deaf.set(deaf.get().or(Some(datagram.to)));
         }
-        it.from != B || Some(it.to) != deaf.get()
+        datagram.from != B || Some(datagram.to) != deaf.get()
     };
     sim.run_until(arrives, |_| deaf.get().is_some());
     sim.run(Span::millis(100), arrives);

@@ -37,17 +37,23 @@ impl World {
 
     /// The operator may edit the file, and has one server read it.
     pub(super) fn change_rights(&mut self) {
-        let Some(Rights { random, revoked }) = self.rights.as_mut().filter(|_| self.healed_at.is_none()) else {
+        if self.healed_at.is_some() {
             return;
-        };
-        let (client, server) = (random.usize(0..self.workload.clients), random.usize(0..self.servers.len()));
-        let (restarts, next) = (random.bool(), self.now + random.u64(1..12_000_000));
+        }
+        let Some(Rights { random, revoked }) = &mut self.rights else { return };
+        let client = random.usize(0..self.workload.clients);
+        let server = random.usize(0..self.servers.len());
+        let restarts = random.bool();
+        let next = self.now + random.u64(1..12_000_000);
         // Mostly wait for a moment at which it matters.
         if self.servers[server].replica.under_way() < 2 && random.u32(0..32) > 0 {
             return self.enqueue(self.now + 300_000, Event::Rights);
         }
         if self.checks.ordered() > 0 {
-            if random.usize(0..self.servers.len()) == 0 && !revoked.remove(&client) {
+            let edits = random.usize(0..self.servers.len()) == 0;
+            if edits && revoked.contains(&client) {
+                revoked.remove(&client);
+            } else if edits {
                 revoked.insert(client);
                 self.workload.were_revoked.insert(client);
                 self.tally.revocations += 1;

@@ -40,7 +40,9 @@ impl SlowDisks {
         if random.u32(0..ONE_IN) > 0 || schedule.faults != Faults::All {
             return None;
         }
-        let (slowest, shape) = (SYNCS[random.usize(0..SYNCS.len())], random.usize(0..4));
+        let slowest = SYNCS[random.usize(0..SYNCS.len())];
+        // Beside the slowest disk, the others are all quick, all as slow, either of the two, or anything in between.
+        let shape = random.usize(0..4);
         let of_others = |_| [0, slowest, slowest * random.u64(0..2), random.u64(0..slowest)][shape];
         let mut sync_ns: Vec<u64> = (0..schedule.servers).map(of_others).collect();
         sync_ns[random.usize(0..schedule.servers)] = slowest;
@@ -68,7 +70,7 @@ impl World {
 
     /// Retries that are much quicker than the disks only cost steps.
     pub(super) fn retry_delay_for_slow_disks(&self) -> u64 {
-        self.healed_at.map_or(0, |_| self.slowest_sync() / 4)
+        if self.healed_at.is_some() { self.slowest_sync() / 4 } else { 0 }
     }
 
     fn slowest_sync(&self) -> u64 {
@@ -84,7 +86,8 @@ impl World {
     pub(super) fn crash_beside_slow_disks(&mut self) {
         let Some(slow) = &mut self.slow_disks else { return };
         let server = slow.random.usize(0..self.servers.len());
-        (slow.absent, slow.begins_at) = (Some(server), 0);
+        slow.absent = Some(server);
+        slow.begins_at = 0;
         self.kill(server);
     }
 
