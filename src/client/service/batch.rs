@@ -41,6 +41,21 @@ pub(super) fn find_ids(store: &mut dyn Store, calls: &Batch) -> Result<HashMap<i
     Ok(found.into_iter().map(|id| (id.key, id)).collect())
 }
 
+/// The earlier calls that these, which are yet to be applied, may repeat.
+pub(super) fn find_originals(store: &mut dyn Store, calls: &Batch) -> Result<HashMap<i64, StoredId>, StoreError> {
+    let originals = find_ids(store, calls)?;
+    let newest = originals.values().map(|id| id.order).max();
+    // A store notices another writer only when it writes, and the vote on a repeat comes before that. It would reject a
+    // call as a repeat of itself, and so stop every replica that has applied the call.
+    if let Some(newest) = newest
+        && calls.iter().next().is_some_and(|first| first.order <= newest)
+    {
+        let text = format!("another process has applied transaction {newest} to this store; give each replica its own");
+        return Err(text.into());
+    }
+    Ok(originals)
+}
+
 #[derive(Debug)]
 pub(super) struct OpenBatch {
     /// After the last finished call. While the batch is not open, that is committed.

@@ -11,7 +11,7 @@ use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span};
 use super::answers::Answers;
 use super::attempt::{Attempt, LONG_WAIT, Next, Program, Turn};
 use super::audit::{Audit, UNSETTLED_MAX};
-use super::batch::{OpenBatch, find_ids};
+use super::batch::{OpenBatch, find_originals};
 use super::error::ServeError;
 use super::peers::report_stop;
 use super::settings::{Progress, Settings};
@@ -308,7 +308,7 @@ impl Replica {
         let calls = self.calls.take(BATCH_MAX)?;
         if !calls.is_empty() {
             // Without these calls, the replica could not go on.
-            self.batch.originals = find_ids(store, &calls).inspect_err(|_| self.has_stopped = true)?;
+            self.batch.originals = find_originals(store, &calls).inspect_err(|_| self.has_stopped = true)?;
             self.hand = Some(Hand { calls, index: 0, offset: 0 });
         }
         Ok(())

@@ -13,6 +13,7 @@ import signal
 import sqlite3
 import subprocess
 import sys
+import threading
 import time
 import uuid
 from pathlib import Path
@@ -118,6 +119,27 @@ def test_autocommit_and_a_second_replica_on_one_database_are_refused(cluster, co
                 calls += 1
                 assert client.call(uuid.uuid4(), [1], b"x") == b"%d" % calls
             assert "another process" in str((first if first.done() else second).exception())
+
+
+@pytest.mark.parametrize("connect", ["sqlite"], indirect=True)
+def test_a_call_that_another_process_has_stored_is_not_taken_for_a_repeat(cluster, connect):
+    may_look_up = threading.Event()
+    may_look_up.set()
+
+    def delay_lookup(statement):
+        if "WHERE id_hash IN" in statement:
+            may_look_up.wait(60)
+
+    slow_db = connect()
+    slow_db.set_trace_callback(delay_lookup)
+    with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, slow_db, count) as slow:
+        assert client.call(uuid.uuid4(), [1], b"x") == b"1"
+        may_look_up.clear()
+        with replica(cluster, connect(), count, name="b"):
+            assert client.call(uuid.uuid4(), [1], b"x") == b"2"
+            may_look_up.set()
+            assert "another process has applied transaction" in str(slow.exception(60))
+            assert client.call(uuid.uuid4(), [1], b"x") == b"3"
 
 
 def test_a_database_of_another_participant_or_with_a_commit_of_the_function_is_refused(cluster, connect):
