@@ -6,11 +6,11 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
-use ordain_disk::DirectFile;
+use ordain_disk::{DirectFile, hand_over};
 use ordain_os::sandbox;
 
 use crate::files::Files;
@@ -87,9 +87,11 @@ impl Dir {
             TryLockError::Error(cause) => cause,
         })?;
         // Its own name must survive a power cut too, but a server need not be allowed to read the parent.
-        File::open(self.path.join("..")).map_or(Ok(()), |parent| parent.sync_all())?;
-        if is_new {
-            hand_over(&dir, &self.path.join(".."));
+        if let Ok(parent) = File::open(self.path.join("..")) {
+            parent.sync_all()?;
+            if is_new {
+                hand_over(&dir, &parent);
+            }
         }
         self.lock = Some(dir);
         Ok(())
@@ -132,14 +134,6 @@ fn index_of(handles: &[(Name, DirectFile)], name: &Name) -> Option<usize> {
     handles.iter().position(|(open, _)| open == name)
 }
 
-/// What root creates in the directory of a service must stay usable for that. Nobody else may give a file away.
-fn hand_over(file: &File, dir: &Path) {
-    if let (Ok(0), Ok(dir)) = (file.metadata().map(|it| it.uid()), fs::metadata(dir)) {
-        // If this fails the file stays with root, and the service's error names it.
-        _ = fchown(file, Some(dir.uid()), Some(dir.gid()));
-    }
-}
-
 impl Files for Dir {
     fn list(&mut self) -> io::Result<Vec<Name>> {
         if !self.is_read_only {
@@ -171,7 +165,7 @@ impl Files for Dir {
 
     fn create(&mut self, name: &Name) -> io::Result<()> {
         let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(self.path_of(name))?;
-        hand_over(&file, &self.path);
+        hand_over(&file, &File::open(&self.path)?);
         self.writing.push((*name, DirectFile::new(file)));
         self.has_new_name = true;
         Ok(())

@@ -13,10 +13,11 @@ mod tests;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, fchown};
 
 use memmap2::{Advice, MmapMut};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::unistd::geteuid;
 use ordain_os::sandbox;
 
 /// Direct writes begin and end at multiples of this.
@@ -215,6 +216,16 @@ impl DirectFile {
             self.route = route;
         }
         Ok(())
+    }
+}
+
+/// Gives what root has created to the owner of its directory, so that the service can still use it.
+pub fn hand_over(created: &File, directory: &File) {
+    if geteuid().is_root()
+        && let Ok(owner) = directory.metadata()
+    {
+        // Some file systems have no owners. If the service is then denied, its error names the fix.
+        _ = fchown(created, Some(owner.uid()), Some(owner.gid()));
     }
 }
 

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,8 +20,8 @@ use nix::fcntl::{
     FallocateFlags, OFlag, PosixFadviseAdvice, fallocate, openat, posix_fadvise, posix_fallocate, renameat,
 };
 use nix::sys::stat::Mode;
-use nix::unistd::{UnlinkatFlags, Whence, geteuid, lseek, unlinkat};
-use ordain_disk::DirectFile;
+use nix::unistd::{UnlinkatFlags, Whence, lseek, unlinkat};
+use ordain_disk::{DirectFile, hand_over};
 use ordain_hist::time::utc;
 use ordain_os::{clock, sandbox};
 
@@ -502,12 +502,5 @@ fn make_new_directory(path: &Path) -> io::Result<()> {
             hand_over(&open_directory(path, libc::O_NOFOLLOW)?, &above);
             above.sync_all()
         }
-    }
-}
-
-fn hand_over(created: &File, directory: &File) {
-    if geteuid().is_root() {
-        // Some file systems have no owners. If the service is then denied, its error names the fix.
-        _ = directory.metadata().and_then(|found| fchown(created, Some(found.uid()), Some(found.gid())));
     }
 }
