@@ -343,10 +343,10 @@ impl Storage for Dir {
         Ok(())
     }
 
-    fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()> {
+    fn write(&mut self, file: u64, offset: u32, pieces: &[&[u8]]) -> io::Result<()> {
         let direct = &mut self.file(file)?.direct;
         direct.seek(offset.into())?;
-        direct.append(bytes)
+        pieces.iter().try_for_each(|piece| direct.append(piece))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! The headers of files and blocks, in format version 1. `docs/reference/journal-format.md` has the tables.
 
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 pub(super) const VERSION: u32 = 1;
 /// The number of a new journal's first file.
@@ -67,20 +67,20 @@ pub(super) struct BlockHeader {
 }
 
 impl BlockHeader {
-    /// Replaces the contents of `block` by a block that is padded to whole sectors. Returns its checksum.
-    pub(super) fn encode(&self, journal: u64, records: &[u8], sector: u32, block: &mut Vec<u8>) -> u64 {
-        block.clear();
-        // The checksum comes first, and is filled in last.
-        for field in [0, self.previous, self.sequence, self.synced, self.nonce, self.at.file] {
-            block.extend_from_slice(&field.to_le_bytes());
-        }
-        block.extend_from_slice(&self.at.offset.to_le_bytes());
-        block.extend_from_slice(&self.len.to_le_bytes());
-        block.extend_from_slice(records);
-        let checksum = xxh3_64_with_seed(&block[8..], journal);
-        block[..8].copy_from_slice(&checksum.to_le_bytes());
-        block.resize(block_len(records.len(), sector) as usize, 0);
-        checksum
+    /// The bytes that stand before `records` in their block, and the block's checksum.
+    pub(super) fn encode(&self, journal: u64, records: &[u8]) -> ([u8; BLOCK_HEADER_LEN], u64) {
+        let mut header = [0; BLOCK_HEADER_LEN];
+        let words = [self.previous, self.sequence, self.synced, self.nonce, self.at.file];
+        header[8..48].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
+        header[48..52].copy_from_slice(&self.at.offset.to_le_bytes());
+        header[52..].copy_from_slice(&self.len.to_le_bytes());
+
+        let mut hasher = Xxh3::with_seed(journal);
+        hasher.update(&header[8..]);
+        hasher.update(records);
+        let checksum = hasher.digest();
+        header[..8].copy_from_slice(&checksum.to_le_bytes());
+        (header, checksum)
     }
 
     /// The header in `bytes`, if it belongs at this position. Its checksum is not verified yet.

@@ -163,7 +163,8 @@ impl Storage for Memory {
         Ok(())
     }
 
-    fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()> {
+    fn write(&mut self, file: u64, offset: u32, pieces: &[&[u8]]) -> io::Result<()> {
+        let bytes = pieces.concat();
         let (sectors, rest) = bytes.as_chunks::<SECTOR>();
         assert!(rest.is_empty() && offset.is_multiple_of(Self::SECTOR), "only whole sectors are written");
         self.step(|disk| {

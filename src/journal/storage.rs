@@ -25,8 +25,9 @@ pub trait Storage {
     /// Fills `bytes` from a file.
     fn read(&mut self, file: u64, offset: u32, bytes: &mut [u8]) -> io::Result<()>;
 
-    /// Writes whole sectors within a file's length. May also overwrite the sectors after them with zeros.
-    fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()>;
+    /// Writes pieces that together are whole sectors, within a file's length. May also overwrite the sectors after them
+    /// with zeros.
+    fn write(&mut self, file: u64, offset: u32, pieces: &[&[u8]]) -> io::Result<()>;
 
     /// Makes all writes outlive this process. Until then, or until a sync, they may be gathered in its memory.
     fn flush(&mut self) -> io::Result<()> {

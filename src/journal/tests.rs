@@ -88,8 +88,8 @@ impl<S: Storage, F: FnMut(Sync) -> io::Result<bool>> Storage for Hooked<S, F> {
     fn read(&mut self, file: u64, offset: u32, bytes: &mut [u8]) -> io::Result<()> {
         self.0.read(file, offset, bytes)
     }
-    fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()> {
-        self.0.write(file, offset, bytes)
+    fn write(&mut self, file: u64, offset: u32, pieces: &[&[u8]]) -> io::Result<()> {
+        self.0.write(file, offset, pieces)
     }
     fn sync(&mut self, file: u64) -> io::Result<()> {
         if self.1(Sync::File)? { self.0.sync(file) } else { Ok(()) }

@@ -156,7 +156,8 @@ pub struct Writer<S> {
     is_sealed: bool,
     has_failed: bool,
     padding: u64,
-    block: Vec<u8>,
+    /// One sector, to pad blocks with.
+    zeros: Vec<u8>,
 }
 
 impl<S: Storage> Writer<S> {
@@ -201,7 +202,7 @@ impl<S: Storage> Writer<S> {
             is_sealed: true,
             has_failed: false,
             padding,
-            block: Vec::new(),
+            zeros: vec![0; S::SECTOR as usize],
             files,
             tail,
         })
@@ -390,12 +391,15 @@ impl<S: Storage> Writer<S> {
         let Tail { at, previous, sequence, .. } = self.tail;
         let len = u32::try_from(records.len()).expect("at most `PAYLOAD_MAX`");
         let header = BlockHeader { previous, sequence, synced: self.synced.blocks, nonce: self.tail.writer, at, len };
-        self.tail.previous = header.encode(self.files.journal, records, S::SECTOR, &mut self.block);
+        let (header, checksum) = header.encode(self.files.journal, records);
+        let padded_len = block_len(records.len(), S::SECTOR);
+        let zeros = &self.zeros[..(padded_len - len) as usize - header.len()];
+        self.tail.previous = checksum;
         self.tail.sequence += 1;
-        self.tail.at.offset += block_len(records.len(), S::SECTOR);
+        self.tail.at.offset += padded_len;
         assert!(self.tail.at.offset <= self.files.len_of(at.file), "a block lies within its file");
-        self.padding += (self.block.len() - records.len()) as u64;
+        self.padding += u64::from(padded_len - len);
         self.is_sealed = records.is_empty();
-        self.files.storage.write(at.file, at.offset, &self.block)
+        self.files.storage.write(at.file, at.offset, &[&header, records, zeros])
     }
 }
