@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
-use ordain_disk::{DirectFile, hand_over};
+use ordain_disk::{Buffer, DirectFile, hand_over};
 use ordain_os::sandbox;
 
 use crate::files::Files;
@@ -31,6 +31,8 @@ pub struct Dir {
     has_new_name: bool,
     writing: Vec<(Name, DirectFile)>,
     reading: Vec<(Name, DirectFile)>,
+    /// That of the file that was closed last.
+    spare_buffer: Buffer,
 }
 
 impl Dir {
@@ -47,6 +49,7 @@ impl Dir {
             has_new_name: false,
             writing: Vec::new(),
             reading: Vec::new(),
+            spare_buffer: Buffer::default(),
         }
     }
 
@@ -125,7 +128,10 @@ impl Dir {
     }
 
     fn forget(&mut self, name: &Name) {
-        self.writing.retain(|(open, _)| open != name);
+        if let Some(index) = index_of(&self.writing, name) {
+            let (_, file) = self.writing.remove(index);
+            self.spare_buffer = file.into_buffer();
+        }
         self.reading.retain(|(open, _)| open != name);
     }
 }
@@ -166,7 +172,8 @@ impl Files for Dir {
     fn create(&mut self, name: &Name) -> io::Result<()> {
         let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(self.path_of(name))?;
         hand_over(&file, &File::open(&self.path)?);
-        self.writing.push((*name, DirectFile::new(file)));
+        let buffer = std::mem::take(&mut self.spare_buffer);
+        self.writing.push((*name, DirectFile::with_buffer(file, buffer)));
         self.has_new_name = true;
         Ok(())
     }

@@ -36,6 +36,10 @@ enum Route {
     Cached,
 }
 
+/// Memory that one file hands on to the next, since a new huge page can take milliseconds.
+#[derive(Debug, Default)]
+pub struct Buffer(Option<MmapMut>);
+
 /// A file that gathers what is appended to it. Bytes that are not flushed are lost when it is dropped.
 #[derive(Debug)]
 pub struct DirectFile {
@@ -58,10 +62,16 @@ impl DirectFile {
         Self { file, route: Route::Cached, is_direct_refused: false, buffer: None, offset: 0, pending: 0..0 }
     }
 
-    /// Closes the file and goes on with another. It keeps its buffer, since a new huge page can take milliseconds.
+    /// The same, with the buffer of an earlier file.
     #[must_use]
-    pub fn followed_by(self, file: File) -> Self {
-        Self { buffer: self.buffer, ..Self::new(file) }
+    pub fn with_buffer(file: File, buffer: Buffer) -> Self {
+        Self { buffer: buffer.0, ..Self::new(file) }
+    }
+
+    /// Closes the file.
+    #[must_use]
+    pub fn into_buffer(self) -> Buffer {
+        Buffer(self.buffer)
     }
 
     /// The file, for what is neither a read nor a write.

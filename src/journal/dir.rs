@@ -199,7 +199,7 @@ impl Dir {
         let is_reused = self.reused.remove(&number);
         let written = if is_reused { len } else { 0 };
         let direct = match self.current.take() {
-            Some(previous) => previous.direct.followed_by(file),
+            Some(previous) => DirectFile::with_buffer(file, previous.direct.into_buffer()),
             None => DirectFile::new(file),
         };
         Ok(self.current.insert(Current { number, direct, len, written }))
