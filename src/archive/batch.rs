@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use ordain_types::prefetch::prefetch_ahead;
 use ordain_wire::transaction::TransactionView;
 
 use crate::chain::Mark;
@@ -51,6 +52,7 @@ impl Batch {
 
     #[inline]
     pub fn push(&mut self, transaction: &[u8]) {
+        prefetch_ahead(&self.bytes, self.bytes.len(), CHECK_LEN + transaction.len());
         self.bytes.extend_from_slice(&[0; CHECK_LEN]);
         self.bytes.extend_from_slice(transaction);
     }
@@ -65,6 +67,7 @@ impl Batch {
         while let Some(len) = format::record_len(&self.bytes[start..])
             && let Some(order) = self.bytes[start + CHECK_LEN..].first_chunk()
         {
+            prefetch_ahead(&self.bytes, start, len);
             records.push(Record { order: u64::from_le_bytes(*order), span: start..start + len });
             start += len;
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use ordain_os::clock;
 use ordain_types::Span;
+use ordain_types::prefetch::prefetch_ahead;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use super::error::JournalError;
@@ -121,9 +122,14 @@ impl Link {
     /// Appends one record, for which there must be room.
     #[inline]
     pub fn append(&mut self, head: &[u8], body: &[u8]) {
+        let len = head.len() + body.len();
+        // An empty chunk only shows where the ring is written next.
+        if let Ok(mut next) = self.ring.write_chunk_uninit(0) {
+            prefetch_ahead(next.as_mut_slices().0, 0, len);
+        }
         self.ring.push_entire_slice(head).expect("there is room");
         self.ring.push_entire_slice(body).expect("there is room");
-        self.appended += (head.len() + body.len()) as u64;
+        self.appended += len as u64;
     }
 
     /// Hands the appended records to the thread. Makes a system call only if that has to be woken.

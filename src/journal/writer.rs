@@ -8,6 +8,7 @@ use std::io;
 use std::path::Path;
 
 use ordain_protocol::journal::record::{LastCheckpoint, Record};
+use ordain_types::prefetch::prefetch_ahead;
 
 use super::error::JournalError;
 use super::format::{BLOCK_HEADER_LEN, BlockHeader, FIRST_FILE, FileHeader, PAYLOAD_MAX, Position, VERSION, block_len};
@@ -241,7 +242,9 @@ impl<S: Storage> Writer<S> {
                 let mut len = 0;
                 while let Some((record, after)) = Record::split(&fitting[len..]) {
                     writer.tail.note(record, RecordPosition { block: writer.tail.at, offset: len });
-                    len = fitting.len() - after.len();
+                    let end = fitting.len() - after.len();
+                    prefetch_ahead(fitting, len, end - len);
+                    len = end;
                 }
                 writer.put_block(&rest[..len])?;
                 rest = &rest[len..];

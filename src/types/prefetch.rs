@@ -30,12 +30,20 @@ pub fn prefetch_item<T>(items: &[T], index: usize) {
 /// Starts to load about `len` bytes from `at` on, which may lie beyond `bytes`. Only x86-64 can do so.
 #[inline(always)]
 #[doc(hidden)]
-pub fn prefetch_bytes(bytes: &[u8], at: usize, len: usize) {
+pub fn prefetch_bytes<Byte>(bytes: &[Byte], at: usize, len: usize) {
     for pair in 0..len.div_ceil(128) {
         let start = bytes.as_ptr().cast::<i8>().wrapping_add(at).wrapping_add(pair << 7);
         line(start);
         line(start.wrapping_add(64));
     }
+}
+
+/// For a pass through memory that is in no cache. After `len` bytes at `at`, it starts to load as many a page further on.
+#[inline(always)]
+#[doc(hidden)]
+pub fn prefetch_ahead<Byte>(bytes: &[Byte], at: usize, len: usize) {
+    const PAGE: usize = 4096;
+    prefetch_bytes(bytes, at.wrapping_add(PAGE), len.min(PAGE));
 }
 
 #[inline(always)]

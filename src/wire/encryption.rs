@@ -16,6 +16,7 @@ use aes_gcm_siv::aead::inout::InOutBuf;
 use aes_gcm_siv::aes::Aes128Enc;
 use aes_gcm_siv::{AeadInOut as _, AesGcmSiv, KeyInit as _};
 use ordain_types::Principal;
+use ordain_types::prefetch::prefetch_bytes;
 
 use super::address_validation::{FLAGS_AT, PROVES};
 use super::aegis;
@@ -311,6 +312,8 @@ impl Cipher {
             }
             Nonce::Aegis(nonce) => {
                 plain.copy_from_slice(sealed.body);
+                // Under load, the next datagram lies right behind this one. It loads while the cipher runs.
+                prefetch_bytes(sealed.body, plain.len(), plain.len());
                 self.1.open(envelope, plain, &nonce, sealed.mac)?;
             }
         }

@@ -173,7 +173,12 @@ impl<W: Copy> Replica<W> {
         let frame = bytes.get(held.range()).unwrap_or_default();
         if first_offset == FRAME_HEAD_LEN {
             self.ledger.warm_frame(frame);
-            prefetch_bytes(frame, frame.len(), frame.len());
+            let stream = &self.streams[row];
+            if let Some(next) = stream.store.held(stream.head_frame().next()) {
+                let next_frame = bytes.get(next.range()).unwrap_or_default();
+                self.ledger.warm_later_frame(next_frame);
+                prefetch_bytes(next_frame, next_frame.len(), next_frame.len());
+            }
         }
         let format = Format::of(frame);
         let mut in_tails = 0;

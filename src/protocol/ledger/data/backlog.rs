@@ -11,7 +11,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use ordain_types::prefetch::prefetch_item;
+use ordain_types::prefetch::{prefetch_bytes, prefetch_item};
 use ordain_types::{NodeId, OrderNo, Timestamp};
 use ordain_wire::command::REGISTERED_MAX;
 use ordain_wire::snapshot::{BacklogRow, CELL, Cap, CursorRow, Mark};
@@ -24,7 +24,7 @@ pub(super) const BACKLOG_SLOTS: usize = 2 * REGISTERED_MAX;
 const TAG_LEN: usize = 4;
 /// The bytes of a transaction in one cell.
 const CELL_PAYLOAD: usize = CELL - TAG_LEN;
-/// How many cells ahead of a write are prefetched.
+/// How many cells ahead of a write or a read are prefetched.
 const AHEAD: usize = 16;
 
 pub(super) type Cell = [u8; CELL];
@@ -290,7 +290,9 @@ impl Backlogs {
             return None;
         }
         let mut cells = backlog.slots(mark.cell).map(|slot| &self.arena[slot][TAG_LEN..]).peekable();
-        let len = len_of(cells.peek()?.first_chunk()?);
+        let first = *cells.peek()?;
+        let len = len_of(first.first_chunk()?);
+        prefetch_bytes(first, AHEAD * CELL, len);
         let bytes = buf.get_mut(..len)?;
         let (whole, rest) = bytes.as_chunks_mut::<CELL_PAYLOAD>();
         for (piece, cell) in whole.iter_mut().zip(&mut cells) {

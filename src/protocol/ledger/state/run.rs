@@ -18,6 +18,8 @@ use crate::ledger::tx_index::{Scalar, Search};
 
 /// How many entries ahead a line of the index is prefetched.
 const AHEAD: u64 = 8;
+/// With this much data in each, an Ethernet frame has at most twice [`AHEAD`] entries.
+const LONG_DATA: usize = 64;
 
 impl Ledger {
     /// Delivers a transaction, and entries of its tail. Returns the verdict of the last; all before it got new numbers.
@@ -163,6 +165,25 @@ impl Ledger {
     #[inline]
     pub(crate) fn warm_answers(&self, order: OrderNo) {
         self.records.warm_histories(order);
+    }
+
+    /// Prefetches the index for a frame that is delivered later, if it has long data. Such a frame has few entries, which
+    /// would reach the index before the lines that [`Ledger::warm_frame`] asks for.
+    #[inline(never)]
+    pub(crate) fn warm_later_frame(&self, frame: &[u8]) {
+        let mut entries = Entries::of(frame);
+        while let Some((head, data)) = entries.next_with_data()
+            && data.len() >= LONG_DATA
+        {
+            self.records.warm(head.tx);
+            if entries.is_in_tail() {
+                let mut tail = entries.tail();
+                for entry in &mut tail {
+                    self.records.warm(entry.tx);
+                }
+                entries.catch_up(&tail);
+            }
+        }
     }
 
     /// As [`Ledger::warm`], for the frame that is delivered next.
