@@ -18,7 +18,7 @@
 // | `retry_token` | the token that makes a late retry idempotent |
 // | `trace` | one JSON line for each request, as `ordain verify` reads it |
 // | `stop` | stops all servers of a cluster over the network |
-// | `duration`, `random` | durations as text; random bits |
+// | `duration`, `random`, `short_list` | durations as text; random bits; a list without an allocation |
 
 #[doc(hidden)]
 pub mod channel;
@@ -40,6 +40,7 @@ mod random;
 pub mod retry_token;
 pub mod sans_io;
 mod service;
+mod short_list;
 pub mod stop;
 #[doc(hidden)]
 pub mod subscription;

@@ -18,6 +18,7 @@ use super::pieces::Pieces;
 use super::ticket::Ticket;
 use super::watch::Watches;
 use crate::outbox::Outbox;
+use crate::short_list::ShortList;
 use crate::warnings::{WARN_AFTER, WARN_EVERY};
 
 const BURST: usize = 1_024;
@@ -31,7 +32,7 @@ const PAUSE_EACH_NS: u64 = 100_000;
 #[derive(Debug, Default)]
 struct Open {
     subject: Subject,
-    participants: Vec<NodeId>,
+    participants: ShortList<NodeId>,
     due: LocalTime,
     deadline: LocalTime,
     /// When it first left, or began to wait for an unasked result. From then on it has a timer.
@@ -291,6 +292,7 @@ impl Questions {
             self.sent_in_burst = 0;
         }
         let longest = Span::new((ROUND_NS / self.servers as u64).max(self.open.len() as u64 * PAUSE_EACH_NS));
+        let mut named = Vec::new();
         while self.due() <= now {
             let Some(id) = self.pop_next() else { break };
             let Some(open) = self.open.get_mut(&id) else { break };
@@ -305,7 +307,8 @@ impl Questions {
                 continue;
             }
             let asker = Asker { id, ..Asker::EXTENDED };
-            let named = Vec::from_iter(open.participants.iter().flat_map(|id| id.get().to_le_bytes()));
+            named.clear();
+            named.extend(open.participants.iter().flat_map(|id| id.get().to_le_bytes()));
             outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &named });
             if open.is_watched {
                 open.is_watched = false;

@@ -8,3 +8,5 @@ pub(super) const PAUSE_MIN: Span = Span::millis(20);
 pub(super) const RENEW_PAUSE_MAX: Span = Span::millis(500);
 
 pub(super) const OPEN_MAX: usize = 1 << 20;
+/// The most that a responder keeps of each: outcomes, waiting askers, and questions for the program.
+pub(super) const KEPT_MAX: usize = 16_384;

@@ -7,7 +7,7 @@
 //! | `sides`, `asker`, `responder` | the logic, without I/O |
 //! | `watch` | results that come without a question |
 //! | `pieces` | joins a long outcome |
-//! | `id_map` | the maps of these |
+//! | `id_map`, `recent` | the maps of these |
 //! | `limits` | their backoff, and how many questions may be open |
 //! | `ticket`, `error` | what the caller gets |
 
@@ -18,6 +18,7 @@ pub(crate) mod error;
 pub(crate) mod id_map;
 mod limits;
 mod pieces;
+mod recent;
 mod responder;
 pub(crate) mod sides;
 #[cfg(test)]

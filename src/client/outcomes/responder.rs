@@ -4,19 +4,16 @@
 //! **Limits**: [`KEPT_MAX`] each of outcomes, waiting askers, and questions for the program. Askers repeat what is dropped.
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span};
 use ordain_wire::data::relay::{Asker, BYTES_MAX, OUTCOME_MAX, Piece, Relay, Subject, Verb};
-use ordain_wire::history::Landmark;
 
 use super::error::OutcomeError;
-use super::id_map::IdMap;
-use super::limits::{PAUSE_MIN, RENEW_PAUSE_MAX};
+use super::limits::{KEPT_MAX, PAUSE_MIN, RENEW_PAUSE_MAX};
+use super::recent::{Key, Recent};
 use super::ticket::Ticket;
 use super::watch::Watchers;
 use crate::outbox::Outbox;
 
-const KEPT_MAX: usize = 16_384;
 /// How long an asker that does not repeat its question is taken to wait.
 const WAITER_TTL: Span = Span::secs(3);
 
@@ -31,22 +28,6 @@ pub struct Question {
     pub number: u8,
 }
 
-/// Names one outcome of one transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Key {
-    order: OrderNo,
-    number: u8,
-    /// The landmark's stamp, since another history may have given the same order number.
-    stamp: u64,
-}
-
-impl Key {
-    fn new(landmark: Landmark, number: u8) -> Self {
-        let stamp = if Fix::MatchTicket.is_undone() { 0 } else { landmark.stamp };
-        Self { order: landmark.order, number, stamp }
-    }
-}
-
 #[derive(Debug)]
 struct Waiter {
     server: ServerId,
@@ -57,7 +38,6 @@ struct Waiter {
 
 #[derive(Debug)]
 struct Given {
-    key: Key,
     ticket: Ticket,
     bytes: Vec<u8>,
     is_failure: bool,
@@ -89,10 +69,7 @@ impl Given {
 #[derive(Debug, Default)]
 pub(super) struct Responder {
     pub(super) id: NodeId,
-    /// The recent outcomes, each at its count modulo [`KEPT_MAX`], and where to find them.
-    given: Vec<Given>,
-    count: usize,
-    index: IdMap<Key, usize>,
+    given: Recent<Given>,
     pub(super) watchers: Watchers,
     waiters: BTreeMap<(Key, Asker), Waiter>,
     pub(super) questions: BTreeSet<Question>,
@@ -125,27 +102,26 @@ impl Responder {
             return Err(OutcomeError::TooLong(outcome.len()));
         }
         let key = Key::new(ticket.landmark, number);
-        if let Some(&slot) = self.index.get(&key) {
-            let given = &self.given[slot];
+        if let Some(given) = self.given.get_mut(key) {
             let is_same = given.bytes == outcome && given.is_failure == is_failure;
             return if is_same { Ok(()) } else { Err(OutcomeError::Changed) };
         }
-        let mut given = Given { key, ticket: ticket.clone(), bytes: outcome.to_vec(), is_failure, is_sent: false };
+        let mut given = Given { ticket: ticket.clone(), bytes: outcome.to_vec(), is_failure, is_sent: false };
         self.questions.remove(&Question { order: ticket.landmark.order, number });
-        self.publish(now, &mut given, outbox);
-        self.remember(given);
+        self.publish(now, key, &mut given, outbox);
+        self.given.insert(key, given);
         Ok(())
     }
 
     /// Sends a new outcome to those who wait for it. A call's result also goes to its sender, if that watches.
-    fn publish(&mut self, now: LocalTime, given: &mut Given, outbox: &mut Outbox) {
-        let is_result = given.key.number == 0 && given.ticket.participants.first() == Some(&self.id);
+    fn publish(&mut self, now: LocalTime, key: Key, given: &mut Given, outbox: &mut Outbox) {
+        let is_result = key.number == 0 && given.ticket.participants.first() == Some(&self.id);
         let mut watcher = match given.ticket.sender {
             Some(sender) if is_result => self.watchers.destination(now, sender),
             _ => None,
         };
-        while let Some((&(key, asker), waiter)) = self.waiters.range((given.key, Asker::default())..).next()
-            && key == given.key
+        while let Some((&(awaited, asker), waiter)) = self.waiters.range((key, Asker::default())..).next()
+            && awaited == key
         {
             given.answer(waiter, asker, outbox);
             // A watcher that has also asked needs no second copy.
@@ -155,24 +131,9 @@ impl Responder {
             self.waiters.remove(&(key, asker));
         }
         if let Some((server, asker)) = watcher {
-            let subject = Subject { participant: self.id, landmark: given.ticket.landmark, number: given.key.number };
+            let subject = Subject { participant: self.id, landmark: given.ticket.landmark, number: key.number };
             given.send(subject, server, asker, outbox);
         }
-    }
-
-    /// Keeps an outcome for repeated questions, in place of the oldest if there is no room.
-    fn remember(&mut self, given: Given) {
-        let key = given.key;
-        let slot = self.count % KEPT_MAX;
-        if let Some(oldest) = self.given.get_mut(slot) {
-            self.index.remove(&oldest.key);
-            *oldest = given;
-        } else {
-            self.given.push(given);
-        }
-        self.index.insert(key, slot);
-        self.count = self.count.wrapping_add(1);
-        debug_assert_eq!(self.index.len(), self.given.len(), "each outcome is kept once");
     }
 
     pub(super) fn on_question(&mut self, now: LocalTime, server: ServerId, question: &Relay<'_>, outbox: &mut Outbox) {
@@ -180,8 +141,7 @@ impl Responder {
         let waiter =
             Waiter { server, subject, readable: Participants::new(bytes).get(0), expires: now.plus(WAITER_TTL) };
         let key = Key::new(subject.landmark, subject.number);
-        if let Some(&slot) = self.index.get(&key) {
-            let given = &mut self.given[slot];
+        if let Some(given) = self.given.get_mut(key) {
             if given.is_sent {
                 outbox.note_repeat(now);
             }

@@ -9,6 +9,7 @@ use ordain_types::{NodeId, OrderNo, PARTICIPANTS_MAX, Principal, Timestamp, TxId
 use ordain_wire::history::Landmark;
 
 use super::error::OutcomeError;
+use crate::short_list::ShortList;
 use crate::subscription::batch::Transaction;
 use crate::tx_host::place::Place;
 
@@ -18,7 +19,7 @@ use crate::tx_host::place::Place;
 pub struct Ticket {
     pub(crate) landmark: Landmark,
     pub(super) sender: Option<Principal>,
-    pub(crate) participants: Vec<NodeId>,
+    pub(crate) participants: ShortList<NodeId>,
 }
 
 impl Ticket {

@@ -189,7 +189,7 @@ impl Turn<'_> {
         let shards = own_vote.map_or(&self.attempt.shards, |(_, vote)| &vote.shards);
         let verdicts = Verdicts {
             own: self.settings.service,
-            participants: ticket.participants.clone(),
+            participants: ticket.participants.to_vec(),
             commits_together: !shards.is_empty(),
             received: self.attempt.received.clone(),
             given: None,

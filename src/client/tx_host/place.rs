@@ -1,7 +1,7 @@
 //! The result of a request, and the place in it, as owned values.
 //!
-//! **Why flat.** The histories of all participants share one list, so that a place takes two allocations however many
-//! participants it has.
+//! **Why flat.** The histories of all participants share one list, so that a place takes at most two allocations however
+//! many participants it has.
 
 use ordain_types::{
     Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span, Timestamp,
@@ -13,6 +13,7 @@ use super::error::OrderError;
 use super::send_error::SendError;
 use crate::outcomes::error::OutcomeError;
 use crate::sans_io::types::{Completion, Early, End, Handle, Proof};
+use crate::short_list::ShortList;
 use crate::trace::line::{Earlier, Line, Outcome, Part};
 
 /// A transaction's place: its number in the total order, and its number in the sequence of each participant.
@@ -29,7 +30,7 @@ pub struct Place {
     /// Whether the place and its histories may still be corrected. Only ever set with
     /// [`Provisional::PassOn`](crate::Provisional::PassOn), which says what you may do with such a place.
     pub provisional: bool,
-    parts: Vec<Part>,
+    parts: ShortList<Part>,
     history: Vec<(OrderNo, TxId)>,
 }
 
@@ -48,21 +49,21 @@ impl Place {
     /// Copies the place out of an answer.
     fn of(tx: TxId, view: &AnswerView<'_>) -> Self {
         let head = view.head();
-        let mut parts = Vec::with_capacity(usize::from(view.total()));
         let mut history = Vec::new();
         for part in view.parts() {
-            let before = history.len();
             history.extend(part.history.iter());
-            let depth = u8::try_from(history.len() - before).unwrap_or(u8::MAX);
-            parts.push(Part { id: part.id, seq: part.seq, depth });
         }
+        let parts = view.parts().map(|part| {
+            let depth = u8::try_from(part.history.len()).unwrap_or(u8::MAX);
+            Part { id: part.id, seq: part.seq, depth }
+        });
         Self {
             tx,
             instance: head.instance,
             order: head.order,
             ts: head.ts,
             provisional: head.provisional,
-            parts,
+            parts: parts.collect(),
             history,
         }
     }
