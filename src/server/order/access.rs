@@ -16,12 +16,15 @@ fn admitted(replica: &Replica<Waiter>) -> u64 {
 impl Order {
     #[inline]
     pub(super) fn take_rights(&mut self, now: LocalTime) {
-        if self.out.guard.is_changing()
-            && let Some(_held_until_readers_let_go) = self.out.guard.change(now, admitted(&self.replica))
-        {
-            self.out.forget_late_retries();
-            self.give_readers_their_rights();
+        if !self.out.guard.is_changing() {
+            return;
         }
+        let Some(old_rights) = self.out.guard.change(now, admitted(&self.replica)) else { return };
+        self.out.forget_late_retries();
+        self.give_readers_their_rights();
+        // The supervisor frees them once this thread lets go. If the readers still shared their list then, this thread
+        // would have to free it.
+        drop(old_rights);
     }
 
     /// They are more than `read.allowed`: a service's replicas may also read its votes.
@@ -61,10 +64,12 @@ pub(super) fn judge(
     };
     let is_granted_by = |rights: &Rights| objection(rights).is_none();
     if !out.guard.may_forbid(now, principal, is_granted_by, admitted(replica), wide(replica.under_way())) {
+        // The rights are changing, so an earlier attempt may yet be ordered. The client gets no answer, and retries.
         return Access::Denied;
     }
     out.forbidden_packet = slot.arrival().packet;
-    if !replica.forbid(new, waiter, out) {
+    let is_refused = replica.forbid(new, waiter, out);
+    if !is_refused {
         return Access::Submit;
     }
     out.guard.denials.note(now, principal, waiter.reply.address, why);

@@ -24,31 +24,41 @@ use crate::time::sealer::Sealer;
 /// Maximum number of challenges and responses queued in one turn.
 const REPLIES_MAX: usize = 64;
 
-/// Sealed replies that wait, each with its socket, address and length.
-pub(super) struct Replies(Vec<((SocketId, SocketAddr), [u8; OVERHEAD + REPLY_MAX], usize)>);
+/// A challenge or a response, ready to be sent.
+struct Sealed {
+    socket: SocketId,
+    to: SocketAddr,
+    bytes: [u8; OVERHEAD + REPLY_MAX],
+    len: usize,
+}
+
+impl Sealed {
+    /// A reply is sealed when it is made, not when it is sent, because the receiver drops datagrams that were marked
+    /// before a response.
+    fn new(
+        socket: SocketId,
+        to: SocketAddr,
+        reply: &Reply,
+        clock_view: &ClockView,
+        marker: &mut Marker,
+        sealer: &Sealer,
+    ) -> Self {
+        let body = reply.body();
+        let mut bytes = [0; OVERHEAD + REPLY_MAX];
+        bytes[ENVELOPE_LEN..][..body.len()].copy_from_slice(body);
+        let len = sealer.seal(clock_view, marker, &mut bytes, reply.sender, Some(reply.to), body.len());
+        Self { socket, to, bytes, len }
+    }
+}
+
+/// The replies that wait for the next turn.
+pub(super) struct Replies {
+    queue: Vec<Sealed>,
+}
 
 impl Replies {
     pub(super) fn new() -> Self {
-        Self(Vec::with_capacity(REPLIES_MAX))
-    }
-
-    /// Queues a reply, or returns false if `most` are queued. Seals it at once, because the receiver drops datagrams
-    /// marked before an answer.
-    fn push(
-        &mut self,
-        most: usize,
-        to: (SocketId, SocketAddr),
-        reply: &Reply,
-        (clock_view, marker, sealer): (&ClockView, &mut Marker, &Sealer),
-    ) -> bool {
-        if self.0.len() >= most {
-            return false;
-        }
-        let (mut datagram, body) = ([0; OVERHEAD + REPLY_MAX], reply.body());
-        datagram[ENVELOPE_LEN..][..body.len()].copy_from_slice(body);
-        let len = sealer.seal(clock_view, marker, &mut datagram, reply.sender, Some(reply.to), body.len());
-        self.0.push((to, datagram, len));
-        true
+        Self { queue: Vec::with_capacity(REPLIES_MAX) }
     }
 }
 
@@ -67,41 +77,48 @@ impl Order {
         Self { generation, ..self }
     }
 
-    /// Whether a datagram may reach the replica or the clock (R-FRESH).
+    /// Returns whether a datagram may reach the replica or the clock, and challenges or answers its sender (R-FRESH).
     #[inline]
-    pub(super) fn is_fresh(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
+    pub(super) fn check_fresh(&mut self, now: LocalTime, arrival: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
         if self.out.tap.as_ref().is_some_and(|tap| !tap.checks_replays()) {
             return true;
         }
-        let (verdict, ref reply) = self.out.anti_replay.judge_at(now, self.out.me, || self.replica.sender(), got);
-        let verdict = self.out.tap.as_mut().map_or(verdict, |tap| tap.verdict(got, verdict));
-        reply.as_ref().inspect(|reply| self.reply(socket, got.source, reply));
+        let (verdict, ref reply) = self.out.anti_replay.judge_at(now, self.out.me, || self.replica.sender(), arrival);
+        let verdict = self.out.tap.as_mut().map_or(verdict, |tap| tap.verdict(arrival, verdict));
+        if let Some(reply) = reply {
+            self.queue_check(socket, arrival.source, reply);
+        }
         match verdict {
             Verdict::Fresh | Verdict::Checked => {}
             Verdict::Stale => self.out.metrics.peer_stale.add(1),
             Verdict::Met => self.replica.greet_again(),
-            Verdict::Restored => self.restored(Some(got.from.server), got.postmark.mark.sent.get()),
+            Verdict::Restored => self.restored(Some(arrival.from.server), arrival.postmark.mark.sent.get()),
         }
         verdict == Verdict::Fresh
     }
 
-    /// Whether the sender of a fresh datagram has proved that it is reachable at the source address.
+    /// Returns whether the sender of a fresh datagram has proved that it is reachable at the source address. If not, it
+    /// may be challenged there.
     #[inline]
-    pub(super) fn is_at_source(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
-        if self.out.peers[got.from.server.index()] == Some(got.source) {
+    pub(super) fn check_source(&mut self, now: LocalTime, arrival: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
+        if self.out.peers[arrival.from.server.index()] == Some(arrival.source) {
             return true;
         }
-        let (receives, question) = self.out.anti_replay.receives_at(now, self.replica.sender(), got);
-        question.inspect(|question| self.reply(socket, got.source, question));
-        receives
+        let (is_reachable, challenge) = self.out.anti_replay.receives_at(now, self.replica.sender(), arrival);
+        if let Some(challenge) = &challenge {
+            self.queue_check(socket, arrival.source, challenge);
+        }
+        is_reachable
     }
 
-    fn reply(&mut self, socket: SocketId, to: SocketAddr, reply: &Reply) {
+    fn queue_check(&mut self, socket: SocketId, to: SocketAddr, reply: &Reply) {
         let out = &mut self.out;
         let most = if out.peers[reply.to.index()] == Some(to) { REPLIES_MAX } else { REPLIES_MAX / 2 };
-        let has_room =
-            self.replies.push(most, (socket, to), reply, (&out.clock_view, out.anti_replay.marker(), &out.sealer));
-        out.metrics.checks_dropped.add(u64::from(!has_room));
+        if self.replies.queue.len() >= most {
+            out.metrics.checks_dropped.add(1);
+            return;
+        }
+        self.replies.queue.push(Sealed::new(socket, to, reply, &out.clock_view, out.anti_replay.marker(), &out.sealer));
     }
 
     /// Begins a turn: checks whether the virtual machine was restored, and sends the challenges and responses.
@@ -111,26 +128,32 @@ impl Order {
         }
         let Self { out, replies, replica, .. } = self;
         out.anti_replay.renew(now, replica.sender(), |marker, reply| {
-            if let Some(to) = out.peers[reply.to.index()].filter(|to| *to != NOWHERE) {
-                let to = (out.sources.of(reply.to.index()), to);
-                let has_room = replies.push(REPLIES_MAX, to, reply, (&out.clock_view, marker, &out.sealer));
-                out.metrics.checks_dropped.add(u64::from(!has_room));
+            let Some(to) = out.peers[reply.to.index()].filter(|to| *to != NOWHERE) else { return };
+            if replies.queue.len() >= REPLIES_MAX {
+                out.metrics.checks_dropped.add(1);
+                return;
             }
+            let socket = out.sources.socket_for(reply.to.index());
+            replies.queue.push(Sealed::new(socket, to, reply, &out.clock_view, marker, &out.sealer));
         });
-        for ((socket, to), datagram, len) in &replies.0 {
-            let sent = io.send_alone(*socket, *to, &mut |buffer| {
-                buffer[..*len].copy_from_slice(&datagram[..*len]);
-                *len
+        debug_assert!(replies.queue.len() <= REPLIES_MAX);
+        for reply in &replies.queue {
+            let sent = io.send_alone(reply.socket, reply.to, &mut |buffer| {
+                buffer[..reply.len].copy_from_slice(&reply.bytes[..reply.len]);
+                reply.len
             });
-            out.metrics.checks_dropped.add(u64::from(sent.is_err()));
+            if sent.is_err() {
+                out.metrics.checks_dropped.add(1);
+            }
         }
-        replies.0.clear();
+        replies.queue.clear();
     }
 
     /// R-RESTORED. The kernel's randomness may be restored, too; `news` is a number that the snapshot does not hold.
     #[cold]
     fn restored(&mut self, witness: Option<ServerId>, news: impl Hash) {
         let seed = RandomState::new().hash_one((getrandom::u64().ok(), news, clock::monotonic().get()));
+        // What is queued comes from the state that was rolled back, and may contradict what peers have got since.
         self.out.waiting.clear();
         self.out.to_unknown = None;
         self.replica.restored(witness, seed, &mut self.out);

@@ -19,7 +19,12 @@ impl Order {
 
     #[inline]
     pub(super) fn take_keys(&mut self) {
-        if self.new_keys.pop_batch(1, |new| new.take().into_iter().for_each(|keys| self.keys = keys)) > 0 {
+        let taken = self.new_keys.pop_batch(1, |slot| {
+            if let Some(keys) = slot.take() {
+                self.keys = keys;
+            }
+        });
+        if taken > 0 {
             self.use_keys();
         }
     }
@@ -37,21 +42,24 @@ impl Order {
         let opened = if is_encrypted(got.data) { self.keys.decrypt(got.data, plain) } else { self.keys.open(got.data) };
         let reason = match opened {
             Ok((envelope, _)) if envelope.from == self.out.me => DropReason::Own,
-            Ok(opened) => {
-                return (self.encryption == Encryption::Off || self.admits(opened.0.from, got.data)).then_some(opened);
+            Ok((envelope, body)) => {
+                let is_admitted = self.encryption == Encryption::Off || self.check_encryption(envelope.from, got.data);
+                return is_admitted.then_some((envelope, body));
             }
             Err(reason) => reason,
         };
         self.out.metrics.peer_dropped[reason.index()].add(1);
-        let peer = self.out.peers.iter().position(|peer| *peer == Some(got.from));
-        if let Some(at) = peer.filter(|_| reason == DropReason::Tag) {
-            self.out.metrics.peer_unverified[at].add(1);
+        // A wrong tag from a peer's address suggests that the peer has another key, which the operator should learn.
+        if reason == DropReason::Tag
+            && let Some(peer) = self.out.peers.iter().position(|peer| *peer == Some(got.from))
+        {
+            self.out.metrics.peer_unverified[peer].add(1);
         }
         None
     }
 
-    /// Whether a server that encrypts reads this authentic datagram.
-    fn admits(&mut self, from: ServerId, datagram: &[u8]) -> bool {
+    /// Returns whether a server that encrypts reads this authentic datagram. Notes which peers must be sent clear text.
+    fn check_encryption(&mut self, from: ServerId, datagram: &[u8]) -> bool {
         self.out.metrics.peer_unencrypted[from.index()].add((!is_encrypted(datagram)).into());
         if self.encryption == Encryption::Required {
             return is_encrypted(datagram);

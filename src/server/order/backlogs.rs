@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use ordain_protocol::replica::Outbox as _;
-use ordain_types::{Instance, LocalTime, OrderNo, Refusal, RequestNo, Span, Timestamp};
+use ordain_types::{Instance, LocalTime, OrderNo, Principal, Refusal, RequestNo, Span, Timestamp};
 use ordain_wire::client::Refused;
 use ordain_wire::command::{Change, Declined};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
@@ -52,6 +52,12 @@ impl Pending {
     fn is_routine(&self) -> bool {
         self.is_of_subscriber && matches!(self.message.action, Action::Change(Change::Ack { seq }) if seq.get() == 0)
     }
+
+    fn is_of_same_client(&self, other: &Self) -> bool {
+        let own = &self.waiter.reply;
+        let other = &other.waiter.reply;
+        own.principal == other.principal && own.session == other.session && own.address == other.address
+    }
 }
 
 /// A show or a list, and the barrier that it waits for.
@@ -81,41 +87,51 @@ impl WaitingReads {
         self.reads.is_empty()
     }
 
-    /// Lets a read wait for `barrier`, or for that of its earlier attempt. Returns false if there is no room.
-    fn add(&mut self, now: LocalTime, pending: Pending, barrier: u64) -> bool {
-        let client = |of: &Pending| (of.waiter.reply.principal, of.waiter.reply.session, of.waiter.reply.address);
+    /// Lets a read wait for `barrier`, or for that of its earlier attempt.
+    fn add(&mut self, now: LocalTime, pending: Pending, barrier: u64) -> Result<(), Refusal> {
         let new = Read { pending, barrier, since: now, is_answered: false };
-        if let Some(read) = self.reads.iter_mut().find(|read| client(&read.pending) == client(&pending)) {
+        if let Some(read) = self.reads.iter_mut().find(|read| read.pending.is_of_same_client(&pending)) {
             *read = match pending.message.id.wrapping_sub(read.pending.message.id) {
+                // This is a copy of the attempt that waits.
                 0 => Read { barrier: read.barrier, since: read.since, ..new },
+                // This is a later attempt of the same read, which began before the earlier barrier.
                 1..Backlog::IDS_APART => Read { barrier: read.barrier, ..new },
                 _ => new,
             };
-            return true;
+            return Ok(());
         }
-        let is_own = |read: &&Read| read.pending.waiter.reply.principal == pending.waiter.reply.principal;
-        let is_full =
-            |reads: &[Read]| reads.len() == WAITING_MAX || reads.iter().filter(is_own).count() >= WAITING_MAX / 4;
-        if is_full(&self.reads) {
+        let principal = pending.waiter.reply.principal;
+        if self.is_full_for(principal) {
+            // Answered reads are kept only in case their replies were missed.
             self.reads.retain(|read| !read.is_answered);
         }
-        let has_room = !is_full(&self.reads);
-        self.reads.extend(has_room.then_some(new));
-        self.refused += u64::from(!has_room);
-        has_room
+        if self.is_full_for(principal) {
+            self.refused += 1;
+            return Err(Refusal::Overloaded);
+        }
+        self.reads.push(new);
+        debug_assert!(self.reads.len() <= WAITING_MAX);
+        Ok(())
+    }
+
+    fn is_full_for(&self, principal: Principal) -> bool {
+        let of_principal = self.reads.iter().filter(|read| read.pending.waiter.reply.principal == principal);
+        self.reads.len() == WAITING_MAX || of_principal.count() >= WAITING_MAX / 4
     }
 }
 
 impl Order {
-    /// Answers the BACKLOGs that the readers have taken in this turn. Returns whether there were any: an entry may have
-    /// been appended, which only the next turn sends.
+    /// Answers the BACKLOGs that the readers have taken in this turn. Returns whether an entry may have been appended,
+    /// which only the next turn sends.
     pub(super) fn serve_backlogs(&mut self, now: Now) -> bool {
-        let mut has_served = false;
+        let mut may_have_appended = false;
         while let Some((landmark, fit)) = self.readers.next_misfit() {
-            has_served |= self.may_number() && self.replica.note_fit(now, landmark, fit);
+            if self.may_number() {
+                may_have_appended |= self.replica.note_fit(now, landmark, fit);
+            }
         }
         while let Some(pending) = self.readers.next_backlog() {
-            has_served = true;
+            may_have_appended = true;
             match self.why_not_backlog(now, &pending) {
                 Some(reason) => self.refuse_backlog(pending.waiter, reason),
                 None if pending.is_routine() || !self.is_read(&pending.message) => self.answer_backlog(now, &pending),
@@ -123,12 +139,21 @@ impl Order {
             }
         }
         if self.readers.past_the_end().has_waiting() {
-            let supported = self.replica.supports_data(now);
-            let barriers = (supported != Err(Declined::Unsupported)).then(|| self.replica.barriers());
-            let is_needed = self.readers.past_the_end().poll(barriers);
-            has_served |= is_needed && supported.is_ok() && self.may_number() && self.replica.append_barrier(now);
+            may_have_appended |= self.poll_past_the_end(now);
         }
-        self.finish_reads(now) || has_served
+        may_have_appended |= self.finish_reads(now);
+        may_have_appended
+    }
+
+    /// Advances the readers that have asked past the end. Returns whether it has appended a barrier for them.
+    fn poll_past_the_end(&mut self, now: Now) -> bool {
+        let supported = self.replica.supports_data(now);
+        let barriers = (supported != Err(Declined::Unsupported)).then(|| self.replica.barriers());
+        let is_needed = self.readers.past_the_end().poll(barriers);
+        if !is_needed || supported.is_err() || !self.may_number() {
+            return false;
+        }
+        self.replica.append_barrier(now)
     }
 
     /// A subscriber takes it for a fact that its named cursor is missing, so that reply waits for a barrier too.
@@ -144,10 +169,15 @@ impl Order {
 
     fn begin_read(&mut self, now: Now, pending: Pending) {
         match self.replica.supports_data(now) {
-            Ok(()) if self.waiting_reads.add(now.local, pending, self.replica.barriers().next()) => {}
+            Ok(()) => {
+                let barrier = self.replica.barriers().next();
+                if let Err(reason) = self.waiting_reads.add(now.local, pending, barrier) {
+                    self.refuse_backlog(pending.waiter, reason);
+                }
+            }
             // Nobody is registered while a member is that old, and it may not be able to read a barrier.
             Err(Declined::Unsupported) => self.answer_backlog(now, &pending),
-            _ => self.refuse_backlog(pending.waiter, Refusal::Overloaded),
+            Err(_) => self.refuse_backlog(pending.waiter, Refusal::Overloaded),
         }
     }
 
@@ -155,22 +185,30 @@ impl Order {
     #[inline(never)]
     fn finish_reads(&mut self, now: Now) -> bool {
         let mut reads = std::mem::take(&mut self.waiting_reads.reads);
-        reads.retain_mut(|read| {
-            let (waited, refusal) = (now.local.since(read.since), self.why_not_backlog(now, &read.pending));
-            match refusal {
-                _ if read.is_answered => {}
-                Some(reason) => self.refuse_backlog(read.pending.waiter, reason),
-                None if self.replica.barriers().is_passed(read.barrier) => {
-                    self.answer_backlog(now, &read.pending);
-                    read.is_answered = true;
-                }
-                None => {}
-            }
-            refusal.is_none() && waited < KEEP && (!read.is_answered || waited >= LATE)
-        });
+        reads.retain_mut(|read| self.poll_read(now, read));
         let is_awaited = reads.iter().any(|read| !read.is_answered);
         self.waiting_reads.reads = reads;
-        is_awaited && self.replica.append_barrier(now)
+        if !is_awaited {
+            return false;
+        }
+        self.replica.append_barrier(now)
+    }
+
+    /// Answers or refuses a waiting read if its time has come. Returns whether to keep it.
+    fn poll_read(&mut self, now: Now, read: &mut Read) -> bool {
+        if let Some(reason) = self.why_not_backlog(now, &read.pending) {
+            if !read.is_answered {
+                self.refuse_backlog(read.pending.waiter, reason);
+            }
+            return false;
+        }
+        if !read.is_answered && self.replica.barriers().is_passed(read.barrier) {
+            self.answer_backlog(now, &read.pending);
+            read.is_answered = true;
+        }
+        let waited = now.local.since(read.since);
+        let was_answered_in_time = read.is_answered && waited < LATE;
+        !was_answered_in_time && waited < KEEP
     }
 
     fn why_not_backlog(&self, now: Now, pending: &Pending) -> Option<Refusal> {
@@ -200,15 +238,14 @@ impl Order {
         self.replica.ledger().growth_for_add(cursor, add).is_some_and(|bytes| !self.out.has_memory(bytes))
     }
 
-    #[inline(never)]
-    fn answer_backlog(&mut self, now: Now, pending: &Pending) {
-        let Pending { waiter, message: message @ Backlog { id, action, .. }, next, .. } = *pending;
-        let (cursor, participant, is_long) =
-            (message.subject(), message.subject().participant(), message.cursor.is_some());
-        let (principal, rights) = (waiter.reply.principal, Arc::clone(&self.out.guard.rights));
-        let may_see = |participant| rights.may_see(principal, participant);
-        let lacks = |right| (!rights.to(right).names(principal, participant)).then_some(right);
-        let missing = match action {
+    /// The right that a principal would need for this message, and does not have.
+    fn missing_right(&self, principal: Principal, message: &Backlog) -> Option<Right> {
+        let rights = &self.out.guard.rights;
+        let cursor = message.subject();
+        let participant = cursor.participant();
+        let unless_held = |right| (!rights.to(right).names(principal, participant)).then_some(right);
+        match message.action {
+            // A list leaves out what the principal may not see.
             Action::List => None,
             Action::EnableVotes if participant.is_some_and(|id| rights.may_respond(principal, id)) => None,
             Action::EnableVotes => Some(Right::Act),
@@ -216,45 +253,78 @@ impl Order {
                 None
             }
             // Acknowledging 0 changes nothing: that is how a subscription asks what is in force.
-            Action::Change(Change::Ack { seq }) if seq.get() > 0 => lacks(Right::Act),
-            Action::Show | Action::Change(Change::Ack { .. }) => (!may_see(participant)).then_some(Right::Read),
-            _ => lacks(Right::Admin),
-        };
-        let declined = match action {
-            _ if let Some(right) = missing => {
-                self.out.guard.denials.note(now.local, principal, waiter.reply.address, Why::Lacks(right, participant));
-                Some(Declined::Forbidden)
+            Action::Change(Change::Ack { seq }) if seq.get() > 0 => unless_held(Right::Act),
+            Action::Show | Action::Change(Change::Ack { .. }) => {
+                (!rights.may_see(principal, participant)).then_some(Right::Read)
             }
-            Action::List | Action::Show => None,
-            Action::EnableVotes => self.replica.require_votes(now).err(),
-            Action::Change(_) if waiter.reply.trust != Trust::Proved => Some(Declined::Forbidden),
-            // The client asks again.
-            Action::Change(Change::Add { .. } | Change::AddCursor { .. }) if self.prepare_for_cursors(now).is_err() => {
-                None
+            _ => unless_held(Right::Admin),
+        }
+    }
+
+    #[inline(never)]
+    fn answer_backlog(&mut self, now: Now, pending: &Pending) {
+        let result = self.act_on_backlog(now, pending);
+        self.send_backlogs(pending, result.err());
+    }
+
+    /// Begins what a BACKLOG asks for. `Ok` does not say that it is done: the client sees that from the state.
+    fn act_on_backlog(&mut self, now: Now, pending: &Pending) -> Result<(), Declined> {
+        let client = &pending.waiter.reply;
+        if let Some(right) = self.missing_right(client.principal, &pending.message) {
+            let why = Why::Lacks(right, pending.message.subject().participant());
+            self.out.guard.denials.note(now.local, client.principal, client.address, why);
+            return Err(Declined::Forbidden);
+        }
+        match pending.message.action {
+            Action::List | Action::Show => Ok(()),
+            Action::EnableVotes => self.replica.require_votes(now),
+            // From an address that is not validated, it may be the replay of an old change.
+            Action::Change(_) if client.trust != Trust::Proved => Err(Declined::Forbidden),
+            Action::Change(change) => self.begin_change(now, pending, change),
+            _ => Err(Declined::Unsupported),
+        }
+    }
+
+    fn begin_change(&mut self, now: Now, pending: &Pending, change: Change) -> Result<(), Declined> {
+        let cursor = pending.message.subject();
+        if let Change::Add { .. } | Change::AddCursor { .. } = change {
+            if self.prepare_for_cursors(now).is_err() {
+                // The reply shows that nothing has changed, so the client asks again.
+                return Ok(());
             }
-            // Once it is ordered, a server without the memory could deliver nothing more.
-            Action::Change(add @ (Change::Add { .. } | Change::AddCursor { .. })) if self.lacks_memory(cursor, add) => {
-                Some(Declined::NoMemory)
+            if self.lacks_memory(cursor, change) {
+                // Once it is ordered, a server without the memory could deliver nothing more.
+                return Err(Declined::NoMemory);
             }
-            Action::Change(change) => {
-                let archived = next.map(|(order, ts)| self.in_archive(order, ts));
-                match self.replica.change_cursor(now, cursor, change, archived) {
-                    Err(Declined::NotRegistered) if pending.is_routine() => None,
-                    Err(Declined::Gone) if next.is_some_and(|(order, _)| self.awaits_archives(order)) => {
-                        Some(Declined::NotNow)
-                    }
-                    changed => changed.err(),
-                }
+        }
+        let archived = pending.next.map(|(order, ts)| self.in_archive(order, ts));
+        match self.replica.change_cursor(now, cursor, change, archived) {
+            Err(Declined::NotRegistered) if pending.is_routine() => Ok(()),
+            Err(Declined::Gone) if pending.next.is_some_and(|(order, _)| self.awaits_archives(order)) => {
+                Err(Declined::NotNow)
             }
-            _ => Some(Declined::Unsupported),
-        };
+            result => result,
+        }
+    }
+
+    /// Replies with the state of the cursors that a BACKLOG is about.
+    fn send_backlogs(&mut self, pending: &Pending, declined: Option<Declined>) {
         let Self { replica, out, .. } = self;
+        let waiter = pending.waiter;
+        let Backlog { id, action, .. } = pending.message;
+        let cursor = pending.message.subject();
+        let participant = cursor.participant();
+        // Only a client that sends the long form can read the names of cursors.
+        let is_long = pending.message.cursor.is_some();
+        let rights = Arc::clone(&out.guard.rights);
+        let may_see = |participant| rights.may_see(waiter.reply.principal, participant);
         let ledger = replica.ledger();
         let limits = replica.data_limits_or_offer();
         let is_shown = action != Action::List && declined != Some(Declined::Forbidden);
-        let lacks_name =
+        // A default quota of 0 tells the client that the participant has cursors, but only named ones.
+        let needs_name =
             is_shown && !cursor.is_named() && ledger.backlog(cursor).is_none() && ledger.slowest(participant).is_some();
-        let default_quota = if lacks_name { 0 } else { ledger.default_quota(limits) };
+        let default_quota = if needs_name { 0 } else { ledger.default_quota(limits) };
         let free_quota = wide(limits.backlog).saturating_sub(ledger.quotas());
         let head = BacklogsHead::from_parts(id, declined, ledger.delivered(), default_quota, free_quota);
         out.reply(waiter, replica.instance(), 0, |body| {

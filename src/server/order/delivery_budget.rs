@@ -35,6 +35,7 @@ pub(crate) const fn slots(parts: usize, depth: usize) -> usize {
     parts.div_ceil(if each == 0 { 1 } else { each })
 }
 
+/// The deliveries of one turn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Slice {
     /// How long a turn may deliver.
@@ -70,13 +71,18 @@ impl Slice {
             self.begin(now);
         }
         let has_room = |entries: &u32| rings.iter_mut().all(|ring| ring.has_room(*entries as usize * LONGEST_ANSWER));
-        let more = match [CHECK_EVERY - delivered % CHECK_EVERY, 1].into_iter().find(has_room) {
+        let fitting = [CHECK_EVERY - delivered % CHECK_EVERY, 1].into_iter().find(has_room);
+        let more = match fitting {
             Some(entries) if self.has_time(delivered) => entries,
             Some(_) => 0,
-            None => u32::from(self.is_stuck(now)),
+            // The order must not stand still for a stuck ingress, so it goes on one entry at a time.
+            None if self.is_stuck(now) => 1,
+            None => 0,
         };
-        (self.delivered, self.allowed) = (delivered + more.min(1), delivered + more);
-        more > 0
+        self.allowed = delivered + more;
+        let goes_on = more > 0;
+        self.delivered = delivered + u32::from(goes_on);
+        goes_on
     }
 
     /// Counts entries that were delivered together with the one that was allowed.
@@ -87,18 +93,20 @@ impl Slice {
 
     /// Lets the simulator decide whether there is time for another entry, given those delivered.
     pub(crate) fn overrule(&mut self, has_time: impl FnOnce(u32) -> bool) {
-        (self.allowed, self.most) = (0, Span::new(if has_time(self.delivered) { u64::MAX } else { 0 }));
+        self.allowed = 0;
+        self.most = Span::new(if has_time(self.delivered) { u64::MAX } else { 0 });
     }
 
     /// Starts a turn, before its first entry is delivered.
     fn begin(&mut self, now: LocalTime) {
-        (self.delivered, self.began) = (0, clock::monotonic());
+        self.delivered = 0;
+        self.began = clock::monotonic();
         if self.full_since.is_some_and(|since| now < since) {
             self.full_since = None;
         }
     }
 
-    /// Whether there is time for another entry after `delivered` entries.
+    /// Call this when the rings have room. Returns whether there is time for another entry after `delivered` entries.
     #[inline]
     fn has_time(&mut self, delivered: u32) -> bool {
         self.full_since = None;
@@ -107,7 +115,8 @@ impl Slice {
 
     /// Call this when the ring is full. Returns whether it has been full for so long that its reader must be stuck.
     fn is_stuck(&mut self, now: LocalTime) -> bool {
-        now.since(*self.full_since.get_or_insert(now)) >= TIMEOUT
+        let full_since = *self.full_since.get_or_insert(now);
+        now.since(full_since) >= TIMEOUT
     }
 
     /// Ends the turn. Returns its duration and the number of entries delivered; `None` if there were none.
@@ -131,10 +140,16 @@ mod tests {
     fn entries_are_delivered_exactly_while_the_longest_answer_fits() {
         for used in (0..1_024).step_by(31) {
             let (ring, _reader) = ordain_engine::link::local_link(1_024);
-            let (mut rings, mut slice, mut delivered) = ([ring], Slice::new(Span::secs(3_600)), 0);
-            (0..used).for_each(|_| rings[0].push_with(|_| ()).unwrap());
+            let mut rings = [ring];
+            let mut slice = Slice::new(Span::secs(3_600));
+            let mut delivered = 0;
+            for _ in 0..used {
+                rings[0].push_with(|_| ()).unwrap();
+            }
             while slice.goes_on(delivered, LocalTime::new(1), &mut rings) {
-                (0..LONGEST_ANSWER).for_each(|_| rings[0].push_with(|_| ()).unwrap());
+                for _ in 0..LONGEST_ANSWER {
+                    rings[0].push_with(|_| ()).unwrap();
+                }
                 delivered += 1;
             }
             assert_eq!((delivered as usize, slice.delivered), ((1_024 - used) / LONGEST_ANSWER, delivered));
@@ -143,7 +158,8 @@ mod tests {
 
     #[test]
     fn a_full_ring_is_waited_for_and_not_for_ever() {
-        let (mut slice, at) = (Slice::new(SLICE), |ms| LocalTime::new(1).plus(Span::millis(ms)));
+        let mut slice = Slice::new(SLICE);
+        let at = |ms| LocalTime::new(1).plus(Span::millis(ms));
         slice.begin(at(0));
         assert!(!slice.is_stuck(at(0)) && !slice.is_stuck(at(99)) && slice.is_stuck(at(100)));
         assert!(slice.has_time(0));

@@ -5,7 +5,7 @@
 //! **Not here**: keeping it out, which the replica does (`protocol::membership::rejoin`).
 use std::net::SocketAddr;
 
-use ordain_protocol::replica::Sender;
+use ordain_protocol::replica::{Now, Sender};
 use ordain_stats::warnings::SecondProcess;
 use ordain_types::{Incarnation, Instance, LocalTime, Span};
 
@@ -30,7 +30,8 @@ impl Claim {
     /// Notes such a datagram. Returns whether its sender runs beside the member, which was last `heard` then.
     fn note(&mut self, member: Incarnation, heard: LocalTime, now: LocalTime) -> bool {
         if member != self.member || now.since(self.last) >= SILENCE {
-            (self.member, self.first) = (member, now);
+            self.member = member;
+            self.first = now;
         }
         self.last = now;
         heard.since(self.first) >= TOGETHER && now.since(heard) < TOGETHER
@@ -40,7 +41,17 @@ impl Claim {
 impl Order {
     /// Handles a fresh datagram that did not prove a member alive.
     #[inline(never)]
-    pub(super) fn note_claim(&mut self, from: Sender, source: SocketAddr, now: LocalTime) {
+    pub(super) fn note_non_member(&mut self, from: Sender, source: SocketAddr, now: Now) {
+        if self.replica.is_voting_heir(now, from) {
+            // Its server counts as heard both ways: heirs take no part in the echoes that show a one-way fault.
+            self.out.metrics.heard_ns[from.server.index()].set(now.local.get());
+            self.out.metrics.hears_ns[from.server.index()].set(now.local.get());
+        } else {
+            self.note_claim(from, source, now.local);
+        }
+    }
+
+    fn note_claim(&mut self, from: Sender, source: SocketAddr, now: LocalTime) {
         // A member of another cluster sends here because this server has taken over one of its addresses.
         if ![Instance::NONE, self.replica.instance()].contains(&from.instance) {
             return;
@@ -48,7 +59,8 @@ impl Order {
         let member = self.replica.configuration().and_then(|held| held.incarnation(from.server));
         let Some(member) = member.filter(|member| *member != from.incarnation) else { return };
         let claim = &mut self.claims[from.server.index()];
-        if claim.note(member, claim.member_heard, now) {
+        let is_second = claim.note(member, claim.member_heard, now);
+        if is_second {
             SecondProcess::publish(from.server, source, now, &self.out.metrics);
         }
     }
@@ -61,7 +73,8 @@ mod tests {
     #[test]
     fn restarts_are_no_second_process() {
         let at = |ms: u64| LocalTime::new(1 << 40).plus(Span::millis(ms));
-        let (mut claim, [one, two]) = (Claim::default(), [1, 2].map(Incarnation::new));
+        let mut claim = Claim::default();
+        let [one, two] = [1, 2].map(Incarnation::new);
         assert!(
             !claim.note(one, at(0), at(10)) && !claim.note(one, at(20), at(700)),
             "a late datagram of the dead one"

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
 use ordain_engine::affinity::{Placement, place, shorten_slice};
-use ordain_engine::ring::{Consumer, Producer, ring};
+use ordain_engine::ring::{Consumer, Full, Producer, ring};
 use ordain_engine::worker::{Waiting, WorkerConfig};
 use ordain_os::net::Socket;
 use ordain_os::net::offload::{self, BYTES_MAX, GsoLimit, Segments};
@@ -30,8 +30,15 @@ pub(crate) const BYTES: usize = SLOTS * (size_of::<Batch>() + BYTES_MAX);
 /// From so many datagrams in a turn on, they are handed over.
 const BULK: usize = 4;
 
-/// The index of a socket, the source address if the kernel is not to pick it, and the destination.
-pub(super) type Route = (usize, Option<IpAddr>, SocketAddr);
+/// How a datagram gets to one peer.
+#[derive(Clone, Copy)]
+pub(super) struct Route {
+    /// The index of the socket.
+    pub(super) socket: usize,
+    /// The source address, if the kernel is not to pick it.
+    pub(super) source: Option<IpAddr>,
+    pub(super) to: SocketAddr,
+}
 
 /// Datagrams for the same peers.
 struct Batch {
@@ -43,8 +50,12 @@ struct Batch {
 
 impl Default for Batch {
     fn default() -> Self {
-        let (routes, keys, segments) = Default::default();
-        Self { routes, keys, segments, bytes: vec![0; BYTES_MAX].into() }
+        Self {
+            routes: [None; SERVERS_MAX],
+            keys: None,
+            segments: Segments::default(),
+            bytes: vec![0; BYTES_MAX].into(),
+        }
     }
 }
 
@@ -69,15 +80,20 @@ impl Egress {
     pub(crate) fn spawn(config: WorkerConfig, sockets: &[Socket]) -> io::Result<(Self, Placement)> {
         let duplicate = |socket: &Socket| Ok((socket.plain().try_clone()?, GsoLimit::new(socket.gathers())));
         let sockets = sockets.iter().map(duplicate).collect::<io::Result<_>>()?;
-        let ((ring, batches), shared) = (ring(SLOTS), Arc::<Shared>::default());
-        let (sender, (tell, placed)) =
-            (Sender { sockets, shared: Arc::clone(&shared) }, std::sync::mpsc::sync_channel(1));
+        let (ring, batches) = ring(SLOTS);
+        let shared = Arc::<Shared>::default();
+        let sender = Sender { sockets, shared: Arc::clone(&shared) };
+        let (tell, placed) = std::sync::mpsc::sync_channel(1);
         let thread = thread::Builder::new().name(config.name).spawn(move || {
             shorten_slice();
-            let _the_start_may_have_failed = tell.send(place(config.cpu, config.fifo));
+            let placement = place(config.cpu, config.fifo);
+            // Nobody listens if the start has failed meanwhile.
+            let _ = tell.send(placement);
             sender.run(batches, config.waiting);
         })?;
-        Ok((Self { ring, pushed: 0, shared, thread: Some(thread) }, placed.recv().map_err(io::Error::other)?))
+        let egress = Self { ring, pushed: 0, shared, thread: Some(thread) };
+        let placement = placed.recv().map_err(io::Error::other)?;
+        Ok((egress, placement))
     }
 
     /// Whether a turn with so many datagrams hands them over.
@@ -87,25 +103,29 @@ impl Egress {
         count >= BULK || (count > 0 && self.shared.sent.load(Ordering::Acquire) < self.pushed)
     }
 
-    /// Queues a batch, or returns false if the ring is full.
+    /// Queues a batch.
     pub(super) fn push(
         &mut self,
         routes: [Option<Route>; SERVERS_MAX],
         keys: Option<aegis::Keys>,
         segments: Segments,
         bytes: &[u8],
-    ) -> bool {
-        let pushed = self.ring.push_with(|batch| {
-            (batch.routes, batch.keys, batch.segments) = (routes, keys, segments);
+    ) -> Result<(), Full> {
+        self.ring.push_with(|batch| {
+            batch.routes = routes;
+            batch.keys = keys;
+            batch.segments = segments;
             batch.bytes[..bytes.len()].copy_from_slice(bytes);
-        });
-        self.pushed += u64::from(pushed.is_ok());
-        pushed.is_ok()
+        })?;
+        self.pushed += 1;
+        Ok(())
     }
 
     /// Wakes the thread. Returns how many datagrams the kernel has refused since the last call.
     pub(super) fn flush(&self) -> u64 {
-        self.thread.iter().for_each(|thread| thread.thread().unpark());
+        if let Some(handle) = &self.thread {
+            handle.thread().unpark();
+        }
         self.shared.failed.swap(0, Ordering::Relaxed)
     }
 }
@@ -115,7 +135,10 @@ impl Drop for Egress {
         // Release: pairs with `Sender::run`, so that it sees the last batch.
         self.shared.ends.store(true, Ordering::Release);
         self.flush();
-        drop(self.thread.take().map(JoinHandle::join));
+        if let Some(handle) = self.thread.take() {
+            // A panic of the thread has been reported already.
+            let _ = handle.join();
+        }
     }
 }
 
@@ -135,7 +158,8 @@ impl Sender {
         loop {
             // Acquire: pairs with `drop`. Release: pairs with `Egress::takes`.
             let ends = self.shared.ends.load(Ordering::Acquire);
-            if batches.pop_batch(1, |batch| self.send(batch)) > 0 {
+            let sent = batches.pop_batch(1, |batch| self.send(batch));
+            if sent > 0 {
                 self.shared.sent.fetch_add(1, Ordering::Release);
                 last_busy = clock::monotonic();
             } else if ends {
@@ -150,22 +174,30 @@ impl Sender {
 
     /// A datagram that fails is lost, and the protocol repairs that.
     fn send(&mut self, batch: &mut Batch) {
-        let (Segments { count, len, .. }, bytes) = (batch.segments, &mut batch.bytes[..batch.segments.bytes]);
-        bytes.chunks_mut(len).for_each(|datagram| finish(batch.keys.as_ref(), datagram));
-        for (socket, source, to) in batch.routes.into_iter().flatten() {
+        let Segments { count, len, .. } = batch.segments;
+        let bytes = &mut batch.bytes[..batch.segments.bytes];
+        for datagram in bytes.chunks_mut(len) {
+            finish(batch.keys.as_ref(), datagram);
+        }
+        for Route { socket, source, to } in batch.routes.into_iter().flatten() {
             let (socket, limit) = &mut self.sockets[socket];
             let mut is_refused = false;
             if count > 1 && len < limit.below(clock::monotonic) {
                 let Err(error) = route::send_batch(socket, source, to, bytes, len) else { continue };
                 is_refused = error.raw_os_error().is_some_and(offload::is_refusal);
             }
-            let failed =
-                bytes.chunks(len).filter(|datagram| route::send(socket, source, to, datagram).is_err()).count();
+            let mut failed = 0;
+            for datagram in bytes.chunks(len) {
+                if route::send(socket, source, to, datagram).is_err() {
+                    failed += 1;
+                }
+            }
             if failed == 0 && is_refused {
+                // The kernel takes them one by one, so it is batches of this length that it refuses.
                 limit.refused(len, clock::monotonic());
             }
             // Relaxed: it is only a count.
-            self.shared.failed.fetch_add(failed as u64, Ordering::Relaxed);
+            self.shared.failed.fetch_add(failed, Ordering::Relaxed);
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::sync::mpsc;
 
 use ordain_journal::thread::Link;
-use ordain_protocol::replica::{Now, Replica, Sender};
+use ordain_protocol::replica::Replica;
 use ordain_types::{LocalTime, Span};
 
 use super::{Order, OrderSetup, Out, Waiter};
@@ -13,6 +13,20 @@ use crate::startup::recovery::Started;
 
 /// After so long without a delivery, the position of the last one is worth a sync of its own.
 const IDLE: Span = Span::millis(100);
+
+/// How far the journal's thread has got.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct SyncState {
+    synced_bytes: u64,
+    has_failed: bool,
+}
+
+impl SyncState {
+    #[inline]
+    fn of(link: &Link) -> Self {
+        Self { synced_bytes: link.synced(), has_failed: link.has_failed() }
+    }
+}
 
 /// What is left of the role after its last turn.
 pub(crate) struct LastState {
@@ -24,7 +38,9 @@ impl Order {
     /// Creates the role around a replica that has read its journal. Its last state goes to `ended`.
     pub(crate) fn resume(setup: OrderSetup, started: Started, ended: mpsc::Sender<LastState>) -> Self {
         let mut order = Self::with_replica(setup, started.replica);
-        (order.out.journal, order.out.builder, order.ended) = (started.link, started.builder, Some(ended));
+        order.out.journal = started.link;
+        order.out.builder = started.builder;
+        order.ended = Some(ended);
         order.out.metrics.journal_in_memory.set(started.is_in_memory.into());
         if let Some(recovered) = started.recovered {
             order.clock.not_before(recovered.max_ts);
@@ -36,20 +52,20 @@ impl Order {
     /// Whether a sync has finished or failed that the replica has not heard of.
     #[inline]
     pub(super) fn has_journal_news(&self) -> bool {
-        self.out.journal.as_ref().is_some_and(|link| (link.synced(), link.has_failed()) != self.journal_seen)
+        self.out.journal.as_ref().is_some_and(|link| SyncState::of(link) != self.journal_seen)
     }
 
     #[inline(never)]
     pub(super) fn take_journal_news(&mut self, now: LocalTime) {
         let Out { journal: Some(link), metrics, .. } = &mut self.out else { return };
-        let (synced, has_failed) = (link.synced(), link.has_failed());
-        self.journal_seen = (synced, has_failed);
+        let state = SyncState::of(link);
+        self.journal_seen = state;
         self.replica.on_journal_padding(link.padding());
-        self.replica.on_journal_synced(now, synced);
-        if has_failed {
+        self.replica.on_journal_synced(now, state.synced_bytes);
+        if state.has_failed {
             self.replica.on_journal_failed();
         }
-        metrics.journal_bytes.set(synced);
+        metrics.journal_bytes.set(state.synced_bytes);
         while let Some(took) = link.next_sync_time() {
             metrics.journal_syncs.add(1);
             metrics.journal_sync_ns.record(took.get());
@@ -59,28 +75,19 @@ impl Order {
     /// Makes the journal of an idle or stopping server show all that it has delivered.
     pub(super) fn journal_delivered_when_idle(&mut self, now: LocalTime) {
         let delivered = self.replica.ledger().delivered();
-        if delivered != self.delivered.0 {
-            self.delivered = (delivered, now);
+        if delivered != self.delivered {
+            self.delivered = delivered;
+            self.delivered_since = now;
         }
-        if now.since(self.delivered.1) >= IDLE || self.replica.ends_order() && self.replica.is_draining() {
+        let is_idle = now.since(self.delivered_since) >= IDLE;
+        if is_idle || (self.replica.ends_order() && self.replica.is_draining()) {
             self.replica.journal_delivered();
         }
     }
 
-    /// If the sender is an heir that votes, counts its server as heard and returns true.
-    #[inline(never)]
-    pub(super) fn note_heir(&self, from: Sender, now: Now) -> bool {
-        let (is_heir, at, metrics) = (self.replica.is_voting_heir(now, from), from.server.index(), &self.out.metrics);
-        if is_heir {
-            // Heirs take no part in the echoes that would show a one-way fault.
-            metrics.heard_ns[at].set(now.local.get());
-            metrics.hears_ns[at].set(now.local.get());
-        }
-        is_heir
-    }
-
     pub(super) fn publish_journal(&self, now: LocalTime) {
-        let (status, metrics) = (self.replica.journal_status(now), &self.out.metrics);
+        let status = self.replica.journal_status(now);
+        let metrics = &self.out.metrics;
         metrics.journal_state.set(status.health as u64);
         metrics.journal_unsynced_bytes.set(status.unsynced_bytes);
         metrics.journal_unsynced_ns.set(status.unsynced_for.get());
@@ -88,7 +95,7 @@ impl Order {
         metrics.journal_checkpointing.set(status.is_checkpointing.into());
         metrics.journal_durable.set(status.durable.bits().into());
         metrics.journal_no_vote.set(status.no_vote.bits().into());
-        // Its peers' journals are probably in memory too, and it cannot see that.
+        // If this journal is in memory, the peers' journals probably are too, which this server cannot see.
         metrics.survives_power_cut.set((status.survives_power_cut && metrics.journal_in_memory.get() == 0).into());
         if let Some(cut) = self.replica.ledger().ancestry().parent() {
             metrics.parent.set(cut.parent.get());

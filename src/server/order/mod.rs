@@ -1,6 +1,6 @@
 //! The role `order`: runs the replica on the peer socket, to completion.
 //!
-//! - `runs` passes clients' requests to the replica.
+//! - `requests` takes clients' requests; `runs` passes their transactions to the replica, if `access` allows them.
 //! - `outbox` takes the replica's output; `delivery_budget` limits how long one turn delivers.
 //! - `peer_queue` sends the datagrams to peers, or hands them to the thread `egress`.
 //! - `authenticate` and `anti_replay` check peers' datagrams; `duplicate_id` notices a second process with a member's id.
@@ -28,40 +28,37 @@ use ordain_engine::stop::Stop;
 use ordain_engine::vm_generation::Generation;
 use ordain_engine::waker::Sleeper;
 use ordain_engine::worker::{Now as EngineNow, Role, Turn};
-use ordain_journal::thread::Link;
 use ordain_keys::accepted::PeerKeys;
 use ordain_keys::aes_mac::{self, MacChoice};
 use ordain_protocol::epoch_change::Stays;
 use ordain_protocol::log::stream::Stream;
-use ordain_protocol::replica::{Consent, Event, Now, Replica, Sender, Settings, Stamps, To};
+use ordain_protocol::replica::{Consent, Event, Now, Replica, Sender, Settings, Stamps};
 use ordain_protocol::replication::blocked::Blocked;
-use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_protocol::slow_servers::Policy;
 use ordain_protocol::transport::anti_replay::{AntiReplay, Arrival};
-use ordain_stats::cells::Run;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
-use ordain_types::{Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW};
+use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::anti_replay::Postmark;
 use ordain_wire::archive::ArchiveMessage;
-use ordain_wire::client::OpenedSession;
 use ordain_wire::encryption::Encryption;
-use ordain_wire::{Features, PAYLOAD_MAX, PeerEnvelope, since};
+use ordain_wire::{Features, PAYLOAD_MAX, PeerEnvelope};
 
-use self::delivery_budget::{LONGEST_ANSWER, Slice};
+use self::delivery_budget::Slice;
 use self::journal::LastState;
+use self::outbox::Out;
 use self::peer_resolver::{At, PeerAddresses};
 use self::queries::{ReadRules, ReaderLink, Readers, Source, Standing};
 pub(super) use self::source_addresses::PeerSocket;
 use self::source_addresses::Sources;
 use self::wait_timing::Waits;
 use super::key_rotation::{NewKeys, Reload};
-use super::messages::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Want};
+use super::messages::{Done, Outgoing, Reply, RequestSlot, SavedInstance};
 use super::rights::guard::Guard;
 use super::supervisor::DRAIN_MAX;
 use super::time::rx_timestamps::ReceiveStamps;
 use super::time::sealer::Sealer;
-use super::time::{self, ClockView, Timekeeper, UNTRUSTED};
+use super::time::{self, Timekeeper, UNTRUSTED};
 
 mod access;
 mod anti_replay;
@@ -79,6 +76,7 @@ pub mod peer_resolver;
 mod publish_metrics;
 pub mod queries;
 pub(super) mod relay;
+mod requests;
 mod runs;
 #[doc(hidden)]
 pub mod simulated;
@@ -95,14 +93,12 @@ pub const ENDS_ORDER: u64 = 2;
 /// trip. Servers that get their signals together notice them within the minimum, and so hear of each other.
 const LINGER: Span = Span::millis(100);
 const LINGER_MAX: Span = Span::secs(1);
-/// Maximum number of requests taken in one turn, so that peers' datagrams are read in between.
-const TAKE_MAX: usize = 1_024;
 /// Maximum interval between turns, even when idle. The service manager treats a server without turns as dead.
 pub const TURN_EVERY: Span = Span::millis(100);
-/// Number of requests taken between two checks of the free space for answers.
-const TOGETHER: usize = 8;
 /// Unread datagrams are assumed to be no older than this.
 const BACKLOG_MAX: Span = Span::millis(100);
+/// As the time of the next turn: without delay.
+const AT_ONCE: LocalTime = LocalTime::new(0);
 
 /// The destination of an answer: the ingress and the client.
 #[derive(Clone, Copy, Debug)]
@@ -165,12 +161,32 @@ pub struct OrderSetup {
     pub slice: Span,
 }
 
-/// What decides whether a request of this turn reaches the replica.
+/// The wait of a server that was asked to stop, and that the order no longer needs.
 #[derive(Clone, Copy)]
-struct Rules {
-    /// The instance is saved on disk, so numbers may be assigned.
-    may_number: bool,
-    payload_max: usize,
+struct Linger {
+    since: LocalTime,
+    /// It is not needed because all servers stop.
+    ends_order: bool,
+}
+
+/// What a step of a turn has done.
+#[derive(Clone, Copy)]
+struct Step {
+    /// How many datagrams, entries or pages it has handled.
+    work: usize,
+    /// When it needs the next turn.
+    wake: LocalTime,
+}
+
+/// What the readers need of a turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Demand {
+    /// There is no subscriber and no request.
+    None,
+    /// They can do with delayed acknowledgements.
+    Relaxed,
+    /// The replica must have its peers acknowledge at once (R-QUIET).
+    Prompt,
 }
 
 /// The role.
@@ -194,70 +210,17 @@ pub struct Order {
     received: LocalTime,
     clock: Timekeeper,
     addresses: PeerAddresses,
-    /// After a stop request: since when the order does not need this server, and whether that is because all stop.
-    free_since: Option<(LocalTime, bool)>,
+    linger: Option<Linger>,
     published: publish_metrics::Published,
     claims: [duplicate_id::Claim; SERVERS_MAX],
     replies: anti_replay::Replies,
     generation: Option<Generation>,
-    /// What the replica knows of the journal's thread: the synced bytes, and whether it has failed.
-    journal_seen: (u64, bool),
+    /// What the replica knows of the journal's thread.
+    journal_seen: journal::SyncState,
     /// How many entries are delivered, and since when.
-    delivered: (u64, LocalTime),
+    delivered: u64,
+    delivered_since: LocalTime,
     ended: Option<mpsc::Sender<LastState>>,
-}
-
-/// Where the replica's output goes: datagrams wait here until the turn sends them.
-struct Out {
-    /// Each queued datagram's destination, whether it probes the path MTU, and its start and end in `bytes`.
-    waiting: Vec<(To, bool, usize, usize)>,
-    bytes: Box<[u8]>,
-    /// The longest datagram, and the thread that sends them under load, if there is one.
-    payload_max: usize,
-    egress: Option<egress::Egress>,
-    sealer: Sealer,
-    macs: MacChoice,
-    peers: [Option<SocketAddr>; SERVERS_MAX],
-    sources: Sources,
-    replies: Vec<Outlet<Outgoing>>,
-    events: Producer<Option<Event>>,
-    metrics: Owner<metrics::Order>,
-    me: ServerId,
-    others: ServerSet,
-    /// The instance that answers carry.
-    instance: Instance,
-    /// The lost instance, if any. Refusals name it.
-    lost: Instance,
-    /// The packet that `forbidden` is about to answer.
-    forbidden_packet: u32,
-    /// The peer heard last in this turn, which gets each datagram first. At light load it wrote the frame that is being
-    /// acknowledged and its client is waiting, so it should wake before the other peers.
-    heard: u32,
-    /// The turn's time.
-    now: LocalTime,
-    /// Cluster time.
-    clock_view: ClockView,
-    /// Whether a datagram came from a second process of a running server.
-    second: bool,
-    /// The peers whose path MTU is lower than configured.
-    narrow: ServerSet,
-    /// The index, socket and destination of a queued datagram that goes to an address of no known server.
-    to_unknown: Option<(usize, SocketId, SocketAddr)>,
-    /// Extra busy-wait time per ordered entry.
-    slow: Span,
-    /// The turn's cluster time. It is set while the replica delivers, when answers are for entries just ordered.
-    delivering: Option<Timestamp>,
-    slice: Slice,
-    waits: Waits,
-    relays: Box<relay::Relays>,
-    anti_replay: AntiReplay<SocketAddr>,
-    journal: Option<Link>,
-    /// The first is there if this server's archive is on, and the second also if only a peer's is.
-    feed: Option<Box<archive::feed::Feed>>,
-    late: Option<archive::retries::LateRetries>,
-    builder: Option<spare_ledger::LedgerBuilder>,
-    guard: Guard,
-    tap: Option<Box<dyn simulated::Tap>>,
 }
 
 impl Order {
@@ -298,7 +261,8 @@ impl Order {
         let OrderSetup { done, stop, slow, slice, .. } = setup;
         let clock = Timekeeper::new(clock, peers, keys.current());
         let (requests, replies, readers) = setup.gates.into_iter().map(|to| (to.asked, to.told, to.desk)).collect();
-        let (me, servers) = (settings.me, settings.servers);
+        let me = settings.me;
+        let servers = settings.servers;
         replica.set_clock(false, Span::default());
         replica.consent_to_runs(Consent::IfNew);
         let out = Out {
@@ -318,10 +282,10 @@ impl Order {
             instance: Instance::NONE,
             lost: Instance::NONE,
             forbidden_packet: 0,
-            heard: 0,
+            last_heard: 0,
             now: LocalTime::default(),
             clock_view: clock.dial(),
-            second: false,
+            is_second_process: false,
             narrow: ServerSet::EMPTY,
             to_unknown: None,
             slow,
@@ -355,69 +319,59 @@ impl Order {
             received: LocalTime::default(),
             clock,
             addresses: setup.whereabouts,
-            free_since: None,
+            linger: None,
             published: publish_metrics::Published::default(),
             claims: Default::default(),
             replies: anti_replay::Replies::new(),
             generation: None,
-            journal_seen: (0, false),
-            delivered: Default::default(),
+            journal_seen: journal::SyncState::default(),
+            delivered: 0,
+            delivered_since: LocalTime::default(),
             ended: None,
         }
     }
 
     /// Switches to a peer's new address, if one has moved.
     fn set_address(&mut self, moved: Option<At>, now: LocalTime) {
-        let Some((at, address)) = moved else { return };
-        self.out.peers[at] = Some(address);
-        self.out.sources.aim(at, address.ip(), now);
-        self.clock.place(at, address);
+        let Some((index, address)) = moved else { return };
+        self.out.peers[index] = Some(address);
+        self.out.sources.aim(index, address.ip(), now);
+        self.clock.place(index, address);
     }
 
-    fn has_requests(&self) -> bool {
-        self.requests.iter().any(|ring| !ring.is_empty())
+    /// Takes what other threads have changed since the last turn: keys, rights and addresses. Also looks at the clock.
+    #[inline(always)]
+    fn take_changes(&mut self, now: EngineNow, io: &mut dyn Io) {
+        self.take_keys();
+        self.take_rights(now.local);
+        self.clock.look(now);
+        let moved = self.addresses.looked_up(now.local);
+        self.set_address(moved, now.local);
+        self.out.sources.apply(io, &mut self.clock);
     }
 
-    fn take_requests(&mut self, now: Now) -> usize {
-        let rules = Rules { may_number: self.may_number(), payload_max: self.payload_max };
-        let Self { replica, out, requests, .. } = self;
-        out.instance = replica.instance();
-        out.lost = if replica.is_lost() { replica.instance() } else { Instance::NONE };
-        if rules.may_number {
-            replica.poll_runs(now);
+    /// Gives the replica its turn, in which it closes frames and delivers entries, and sends what that has queued.
+    #[inline(always)]
+    fn run_replica(&mut self, now: Now, has_more_input: bool, io: &mut dyn Io) -> Step {
+        self.out.delivering = Some(now.clock);
+        let wake = self.replica.begin_turn(now, has_more_input, &mut self.out);
+        // The journal goes before anything is sent, because the disk takes longer than the network.
+        self.out.flush_journal();
+        let mut work = 0;
+        if !has_more_input {
+            work += self.hurry(io);
         }
-        let (mut taken, mut arrivals) = (0, Run::default());
-        for (ingress, ring) in requests.iter_mut().enumerate() {
-            let depth = wide(ring.len());
-            if let (Some(last), Some(most)) =
-                (out.metrics.asked_depth.get(ingress), out.metrics.asked_high.get(ingress))
-            {
-                last.set(depth);
-                most.raise(depth);
-            }
-            let ingress = u8::try_from(ingress).unwrap_or(u8::MAX);
-            let mut left = ring.len().min(TAKE_MAX);
-            // Take small batches, as long as the reply ring could hold an immediate answer to every request.
-            while left > 0
-                && let Some(replies) = out.replies.get_mut(usize::from(ingress))
-            {
-                let most = [TOGETHER, 1].into_iter().find(|most| replies.has_room(most * LONGEST_ANSWER));
-                let got = ring.pop_weighted(most.unwrap_or(0).min(left), |slot| {
-                    arrivals.add_n(slot.at, slot.count().into(), |at, count| {
-                        waited(replica, now.local.since(at), count, out)
-                    });
-                    take(replica, now, slot, Waiter { ingress, reply: slot.reply }, rules, out);
-                    slot.count().into()
-                });
-                if got == 0 {
-                    break;
-                }
-                (left, taken) = (left.saturating_sub(got), taken + got);
-            }
+        let wake = self.replica.end_turn(now, wake, &mut self.out);
+        self.out.flush_journal();
+        self.out.narrow = ServerSet::from_bits(self.replica.narrow_paths());
+        self.out.delivering = None;
+        self.out.waits.end_turn(now.clock, &self.out.metrics);
+        if let Some((busy, delivered)) = self.out.slice.end() {
+            self.replica.note_work(busy, delivered);
+            work += usize::try_from(delivered).unwrap_or(0);
         }
-        arrivals.end(|at, count| waited(replica, now.local.since(at), count, out));
-        out.metrics.under_way_high.raise(wide(replica.under_way()));
-        taken
+        work += self.out.send(io);
+        Step { work, wake }
     }
 
     /// At very light load, sends the turn's frames and headers at once, so that peers wake while this server finishes
@@ -433,9 +387,20 @@ impl Order {
         sent
     }
 
-    /// Returns the work done, and when more is due. `is_prompt`: the replica was told of the readers before its turn.
+    #[inline(always)]
+    fn readers_demand(&self, now: LocalTime) -> Demand {
+        if self.readers.is_idle() {
+            Demand::None
+        } else if self.readers.needs_prompt_acks(now) {
+            Demand::Prompt
+        } else {
+            Demand::Relaxed
+        }
+    }
+
+    /// Serves a few readers. `demand` is what they needed before the replica's turn.
     #[inline(never)]
-    fn serve_readers(&mut self, now: Now, is_prompt: bool) -> (usize, LocalTime) {
+    fn serve_readers(&mut self, now: Now, demand: Demand) -> Step {
         let replica = &self.replica;
         let standing = Standing {
             instance: replica.instance(),
@@ -443,23 +408,28 @@ impl Order {
             is_stalled: !replica.has_quorum(now) || replica.is_catching_up() || replica.steps_aside(),
             is_draining: replica.is_draining(),
         };
-        let stale_until = if is_prompt { replica.catches_up_until(now.local) } else { Some(now.local) };
-        let served = self.readers.turn(Source { ledger: replica.ledger(), standing, stale_until }, now.local);
+        let stale_until = match demand {
+            Demand::Prompt => replica.catches_up_until(now.local),
+            // The replica was not told of any reader, so a query waits for the next turn, which tells it.
+            Demand::None | Demand::Relaxed => Some(now.local),
+        };
+        let (work, wake) = self.readers.turn(Source { ledger: replica.ledger(), standing, stale_until }, now.local);
         if self.readers.has_backups() {
             self.readers.serve_backups(&mut self.replica, now.local);
         }
-        served
+        Step { work, wake }
     }
 
     /// Handles a peer's clock datagram. Ignores one from another instance, or sent by another cluster by mistake.
     #[inline(never)]
-    fn clock_datagram(&mut self, from: Sender, body: &[u8], came: ReceiveStamps) {
-        let mine = self.replica.sender();
-        let known = mine.instance != Instance::NONE && from.instance == mine.instance;
-        if !known || !self.clock.has_peer(from.server) {
+    fn clock_datagram(&mut self, from: Sender, body: &[u8], stamps: ReceiveStamps) {
+        let own = self.replica.sender();
+        let is_same_instance = own.instance != Instance::NONE && from.instance == own.instance;
+        if !is_same_instance || !self.clock.has_peer(from.server) {
             return;
         }
-        if self.clock.datagram(from, mine, self.out.anti_replay.marker(), body, came) {
+        let is_accepted = self.clock.datagram(from, own, self.out.anti_replay.marker(), body, stamps);
+        if is_accepted {
             self.out.clock_view = self.clock.dial();
         } else {
             self.out.metrics.clock_refused.add(1);
@@ -481,12 +451,12 @@ impl Order {
         self.replica.set_clock(self.out.clock_view.is_trusted(), self.clock.pairwise_among(now, writers));
         let told = self.clock.tell_wall(now, self.replica.sender(), &mut self.out);
         // What is queued leaves with the next turn.
-        if told.is_empty() { again } else { LocalTime::default() }
+        if told.is_empty() { again } else { AT_ONCE }
     }
 
     /// The time up to which all input has been read: now, or the arrival of the last datagram read if more input is
     /// pending. That input may be on other sockets, so the result is at most [`BACKLOG_MAX`] ago.
-    fn heard(&self, now: EngineNow, more_input: bool) -> LocalTime {
+    fn read_until(&self, now: EngineNow, more_input: bool) -> LocalTime {
         if !more_input {
             return now.read;
         }
@@ -508,18 +478,27 @@ impl Order {
         let is_needed = self.replica.stays(now) != Stays::No;
         self.out.metrics.needed.set(u64::from(is_needed));
         if is_needed {
-            self.free_since = None;
+            self.linger = None;
             return false;
         }
         // When all turn out to stop, linger anew: the others must hear from this server after that.
         let ends_order = self.replica.ends_order();
-        self.free_since.take_if(|(_, ended)| *ended != ends_order);
-        let free_since = self.free_since.get_or_insert((now.local, ends_order)).0;
-        let since = now.local.since(free_since.plus(self.replica.max_round_trip(now.local)));
-        let complete = self.replica.streams().iter().all(Stream::is_complete);
-        let is_quiet = complete && self.replica.blocked() == Blocked::Nothing;
-        let linger = if is_quiet { LINGER } else { LINGER_MAX };
-        since >= if self.replica.is_drained() { linger } else { DRAIN_MAX }
+        let since = match self.linger {
+            Some(linger) if linger.ends_order == ends_order => linger.since,
+            _ => now.local,
+        };
+        self.linger = Some(Linger { since, ends_order });
+        let waited = now.local.since(since.plus(self.replica.max_round_trip(now.local)));
+        waited >= self.linger_time()
+    }
+
+    /// How long a server that is free to end waits, beyond a round trip.
+    fn linger_time(&self) -> Span {
+        if !self.replica.is_drained() {
+            return DRAIN_MAX;
+        }
+        let is_complete = self.replica.streams().iter().all(Stream::is_complete);
+        if is_complete && self.replica.blocked() == Blocked::Nothing { LINGER } else { LINGER_MAX }
     }
 
     #[cold]
@@ -542,79 +521,9 @@ impl Order {
     }
 }
 
+/// A count, as the value of a metric.
 fn wide(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
-}
-
-/// Records how long `count` requests have waited in their ring.
-fn waited(replica: &mut Replica<Waiter>, wait: Span, count: u32, out: &Out) {
-    out.metrics.ring_wait_ns.record_n(wait.get(), count.into());
-    replica.flow().all_waited(wait, count);
-}
-
-/// Handles one client request, or a run of them.
-#[inline(always)]
-fn take(
-    replica: &mut Replica<Waiter>,
-    now: Now,
-    slot: &RequestSlot,
-    waiter: Waiter,
-    Rules { may_number, payload_max }: Rules,
-    out: &mut Out,
-) {
-    match slot.want {
-        Want::End if may_number => replica.end_session(now, slot.reply.principal, slot.reply.session),
-        Want::End => {}
-        Want::Relay if !may_number => {}
-        _ if !may_number => refuse(replica, slot, waiter, out),
-        Want::Open => open(replica, now, slot, waiter, payload_max, out),
-        Want::Relay => out.on_relay(replica, now, slot.payload(), waiter),
-        Want::Place => runs::submit(replica, now, slot, waiter, out),
-    }
-}
-
-/// Refuses requests because this server is not a member yet, or no longer.
-fn refuse(replica: &mut Replica<Waiter>, slot: &RequestSlot, waiter: Waiter, out: &mut Out) {
-    let Reply { principal, session, .. } = slot.reply;
-    let request = if slot.want == Want::Open { RequestNo::default() } else { slot.request() };
-    for request in (0..slot.count()).map(|steps| RequestNo::new(request.get() + u64::from(steps))) {
-        replica.turn_away(RequestKey { principal, session, request }, waiter, out);
-    }
-}
-
-fn open(
-    replica: &mut Replica<Waiter>,
-    now: Now,
-    slot: &RequestSlot,
-    mut waiter: Waiter,
-    payload_max: usize,
-    out: &mut Out,
-) {
-    let Some(session) = replica.open_session(now).filter(|_| !replica.is_lost()) else {
-        return refuse(replica, slot, waiter, out);
-    };
-    let sender = replica.sender();
-    let servers = replica.configuration().map_or(0, |held| u8::try_from(held.servers()).unwrap_or(0));
-    let message = OpenedSession {
-        nonce: slot.number,
-        session,
-        window: u16::try_from(WINDOW).unwrap_or(u16::MAX),
-        payload_max: u16::try_from(payload_max).unwrap_or(u16::MAX),
-        // Credits travel in the envelope. Version 1 clients do not read them there, and their excess is refused.
-        credit: u32::MAX,
-        server: sender.server.id(),
-        servers,
-    };
-    replica.flow().name(now.local, slot.reply.principal, slot.payload());
-    let grant = replica.flow().grant_of(slot.reply.principal);
-    if slot.reply.extras.reads_since() {
-        waiter.reply.session = since::as_session(replica.last_given());
-    }
-    let history = slot.landmark().map(|asked| replica.history_for(now, slot.instance, *asked));
-    out.reply(waiter, sender.instance, grant, |body| {
-        let fits = history.map_or(Ok(()), |it| it.put(body, replica.ledger().ancestry())).and(message.put(body));
-        debug_assert!(fits.is_ok(), "an OPENED fits every slot");
-    });
 }
 
 impl Order {
@@ -623,59 +532,90 @@ impl Order {
     fn on_opened(&mut self, now: EngineNow, got: &Received<'_>, envelope: PeerEnvelope, body: &[u8]) {
         let speaks = Features::of(got.data);
         let from = Sender { server: envelope.from, incarnation: envelope.inc, instance: envelope.instance, speaks };
-        let came = ReceiveStamps { kernel: got.stamp, device: got.device_stamp };
-        let (engine, age) = (now, self.clock.age(came, now));
-        let (postmark, since) =
-            (Postmark::of(got.data, &envelope), LocalTime::new(now.local.get().saturating_sub(age.get())));
-        let arrival = Arrival { from, postmark, source: got.from, came: since, body };
-        if !self.is_fresh(now.local, &arrival, got.socket) {
+        let host_stamps = ReceiveStamps { kernel: got.stamp, device: got.device_stamp };
+        let age = self.clock.age(host_stamps, now);
+        let postmark = Postmark::of(got.data, &envelope);
+        let received_at = LocalTime::new(now.local.get().saturating_sub(age.get()));
+        let arrival = Arrival { from, postmark, source: got.from, came: received_at, body };
+        if !self.check_fresh(now.local, &arrival, got.socket) {
             return;
         }
         if Timekeeper::is_its(body) {
-            return self.clock_datagram(from, body, came);
+            self.clock_datagram(from, body, host_stamps);
         } else if ArchiveMessage::is_in(body) {
-            return self.archive_datagram(from, body, arrival.came);
+            self.archive_datagram(from, body, received_at);
+        } else {
+            self.replica_datagram(now, got, envelope, &arrival, age);
         }
+    }
+
+    /// Gives the replica a fresh datagram that has waited here for `age`, and notes what it shows of its sender.
+    #[inline(always)]
+    fn replica_datagram(
+        &mut self,
+        engine: EngineNow,
+        got: &Received<'_>,
+        envelope: PeerEnvelope,
+        arrival: &Arrival<'_, SocketAddr>,
+        age: Span,
+    ) {
+        let from = arrival.from;
+        let peer = envelope.from;
         self.received = arrival.came;
-        self.out.macs.note(now.local, from.server, from.features());
-        self.out.sealer.note(from.server, from.features());
-        let at = envelope.from.index();
-        self.out.sources.on_datagram(envelope.from, got.socket, got.from, from.features(), now.local);
+        self.out.macs.note(engine.local, peer, from.features());
+        self.out.sealer.note(peer, from.features());
+        self.out.sources.on_datagram(peer, got.socket, got.from, from.features(), engine.local);
+
         let clock_view = self.clock.dial();
-        let now = Now { clock: clock_view.at(now.oscillator), local: now.local, heard: now.local };
+        let now = Now { clock: clock_view.at(engine.oscillator), local: engine.local, heard: engine.local };
         let received = if age == Span::default() { now.clock } else { clock_view.ago(engine.oscillator, age) };
         let stamps = Stamps { sent: envelope.sent, received };
-        self.out.heard = envelope.from.byte().into();
-        let waiting = self.out.waiting.len();
-        let lives = self.replica.datagram(now, from, stamps, body, &mut self.out);
-        // Before the first configuration, `lives` is true for every datagram and proves nothing.
-        let is_news = lives && self.replica.configuration().is_some();
-        if self.is_at_source(now.local, &arrival, got.socket) {
-            let moved = self.addresses.came(got.from, (envelope.from, envelope.inc, envelope.sent), is_news, now.local);
+        self.out.last_heard = peer.byte().into();
+        let queued_before = self.out.waiting.len();
+        let proves_alive = self.replica.datagram(now, from, stamps, arrival.body, &mut self.out);
+
+        // Before the first configuration, the replica says that of every datagram, so it must not move a peer.
+        let is_news = proves_alive && self.replica.configuration().is_some();
+        if self.check_source(now.local, arrival, got.socket) {
+            let moved = self.addresses.came(got.from, (peer, envelope.inc, envelope.sent), is_news, now.local);
             self.set_address(moved, now.local);
         }
-        if lives {
+        if proves_alive {
             self.clock.note_release(from);
-            self.clock.heard(engine, envelope.from, envelope.inc, envelope.sent, envelope.eps_ns);
-            let metrics = &self.out.metrics;
-            metrics.heard_ns[at].set(now.local.get());
-            self.claims[at].member_heard = now.local;
-            // Nobody echoes an heir.
-            let hears = if self.replica.is_heir() { now.local } else { self.replica.last_heard_by(envelope.from) };
-            metrics.hears_ns[at].set(hears.get());
+            self.clock.heard(engine, peer, envelope.inc, envelope.sent, envelope.eps_ns);
+            self.note_member(peer, now.local);
+            // A one-way delay is the difference of two clocks, so both must be good.
             if clock_view.is_trusted() && envelope.eps_ns != UNTRUSTED {
-                metrics.delay_ns[at].record(received.since(envelope.sent).get());
+                self.out.metrics.delay_ns[peer.index()].record(received.since(envelope.sent).get());
             }
-        } else if !self.note_heir(from, now) {
-            self.note_claim(from, got.from, now.local);
+        } else {
+            self.note_non_member(from, got.from, now);
         }
-        if self.out.peers[at].is_none() && self.out.waiting.len() > waiting {
-            // A server that is not in this configuration gets the reply at its source address. At most once per turn,
-            // as for a second process.
-            self.out.to_unknown.get_or_insert((waiting, got.socket, got.from));
+        self.answer_stranger(peer, got, queued_before);
+    }
+
+    /// Records that a member is alive, and when it last heard this server.
+    #[inline(always)]
+    fn note_member(&mut self, peer: ServerId, now: LocalTime) {
+        let metrics = &self.out.metrics;
+        metrics.heard_ns[peer.index()].set(now.get());
+        self.claims[peer.index()].member_heard = now;
+        // Nobody echoes an heir, and that must not look like a one-way fault.
+        let heard_by_peer = if self.replica.is_heir() { now } else { self.replica.last_heard_by(peer) };
+        metrics.hears_ns[peer.index()].set(heard_by_peer.get());
+    }
+
+    /// Answers at the source address of a datagram, if ordinary replies would not reach its sender. That is done once
+    /// in a turn at most. The replica's reply, if any, has the index `reply` in the queue.
+    #[inline(always)]
+    fn answer_stranger(&mut self, peer: ServerId, got: &Received<'_>, reply: usize) {
+        let is_unlisted = self.out.peers[peer.index()].is_none();
+        if is_unlisted && self.out.waiting.len() > reply && self.out.to_unknown.is_none() {
+            self.out.to_unknown = Some(outbox::Redirect { index: reply, socket: got.socket, to: got.from });
         }
-        if std::mem::take(&mut self.out.second) {
-            self.out.send_exclusion(self.replica.sender(), envelope.from, got.socket, got.from);
+        if self.out.is_second_process {
+            self.out.is_second_process = false;
+            self.out.send_exclusion(self.replica.sender(), peer, got.socket, got.from);
         }
     }
 }
@@ -686,6 +626,7 @@ impl Role for Order {
     }
 
     fn datagram(&mut self, now: EngineNow, got: Received<'_>) {
+        // The body may borrow this buffer, while its handler needs all of `self`.
         let mut plain = std::mem::take(&mut self.plain);
         if let Some((envelope, body)) = self.open(&got, &mut plain) {
             self.on_opened(now, &got, envelope, body);
@@ -704,22 +645,21 @@ impl Role for Order {
     fn end(mut self: Box<Self>) {
         self.finish_archive();
         if let Some(ended) = self.ended {
-            let _nobody_may_want_it = ended.send(LastState { replica: self.replica, link: self.out.journal });
+            // This fails only if nobody waits for the state.
+            let _ = ended.send(LastState { replica: self.replica, link: self.out.journal });
         }
     }
 
-    fn turn(&mut self, now: EngineNow, more_input: bool, io: &mut dyn Io) -> Turn {
-        let began = now;
-        self.take_keys();
-        self.take_rights(now.local);
-        self.clock.look(began);
-        let moved = self.addresses.looked_up(now.local);
-        self.set_address(moved, now.local);
-        self.out.sources.apply(io, &mut self.clock);
-        let now =
-            Now { clock: self.clock.dial().at(now.oscillator), local: now.local, heard: self.heard(now, more_input) };
+    fn turn(&mut self, began: EngineNow, more_input: bool, io: &mut dyn Io) -> Turn {
+        self.take_changes(began, io);
+        let clock = self.clock.dial().at(began.oscillator);
+        let now = Now { clock, local: began.local, heard: self.read_until(began, more_input) };
         if self.stop.is_requested() {
-            if self.stop.is_with_all() { self.replica.drain_with_all() } else { self.replica.drain() }
+            if self.stop.is_with_all() {
+                self.replica.drain_with_all();
+            } else {
+                self.replica.drain();
+            }
         }
         self.out.now = now.local;
         self.poll_anti_replay(now.local, io);
@@ -729,52 +669,46 @@ impl Role for Order {
         if self.has_archive_news() {
             self.take_archive_news(now);
         }
+
         let taken = self.take_requests(now);
-        let more = more_input || self.has_requests();
+        let has_more_input = more_input || self.has_requests();
         if self.replica.under_way() > 0 {
             self.out.waits.look(now.clock, &self.replica);
         }
-        let has_readers = !self.readers.is_idle();
-        let is_prompt = has_readers && self.readers.needs_prompt_acks(now.local);
-        if is_prompt {
+        let demand = self.readers_demand(now.local);
+        if demand == Demand::Prompt {
             self.replica.note_reader(now.local);
         }
-        self.out.delivering = Some(now.clock);
-        let wake = self.replica.begin_turn(now, more, &mut self.out);
-        // Before anything is sent: the disk takes longer than the network.
-        self.out.flush_journal();
-        let hurried = if more { 0 } else { self.hurry(io) };
-        let wake = self.replica.end_turn(now, wake, &mut self.out);
-        self.out.flush_journal();
-        self.out.narrow = ServerSet::from_bits(self.replica.narrow_paths());
-        self.out.delivering = None;
-        self.out.waits.end_turn(now.clock, &self.out.metrics);
-        let delivered = self.out.slice.end();
-        if let Some((busy, count)) = delivered {
-            self.replica.note_work(busy, count);
-        }
-        let sent = hurried + self.out.send(io);
-        // After the protocol, so that no reader delays a frame that is ready.
-        let (read, wake_readers) = if has_readers {
-            self.serve_readers(now, is_prompt)
-        } else {
-            (0, if self.readers.has_requests() { now.local } else { LocalTime::NEVER })
+        let mut protocol = self.run_replica(now, has_more_input, io);
+
+        // Readers come after the protocol, so that none delays a frame that is ready.
+        let readers = match demand {
+            Demand::Relaxed | Demand::Prompt => self.serve_readers(now, demand),
+            // The first request has come during this turn.
+            Demand::None if self.readers.has_requests() => Step { work: 0, wake: now.local },
+            Demand::None => Step { work: 0, wake: LocalTime::NEVER },
         };
-        let has_backlogs = read > 0 || !self.waiting_reads.is_empty();
-        let wake = if has_backlogs && self.serve_backlogs(now) { LocalTime::default() } else { wake };
+        if readers.work > 0 || !self.waiting_reads.is_empty() {
+            let may_have_appended = self.serve_backlogs(now);
+            if may_have_appended {
+                protocol.wake = AT_ONCE;
+            }
+        }
+
         let wake_archive = self.poll_archive(now, began.oscillator);
         let wake_clock = self.poll_clock(began);
-        let wake = wake.min(wake_archive).min(wake_clock).min(self.publish_when_due(began, now));
+        let wake_metrics = self.publish_when_due(began, now);
         if self.is_done(now) {
             return self.finish(began, now);
         }
         self.out.replies.iter_mut().for_each(Outlet::flush);
         self.out.metrics.turns.add(1);
-        let wake = wake.min(wake_readers).min(now.local.plus(TURN_EVERY));
-        let delivered = delivered.map_or(0, |(_, count)| usize::try_from(count).unwrap_or(0));
-        // These two ask for the next turn at once only after they have queued something.
-        let queued = usize::from(wake_archive.min(wake_clock) == LocalTime::default());
-        Turn::new(taken + sent + read + delivered + queued, if more { LocalTime::default() } else { wake })
+
+        // These two ask for the next turn at once only after they have queued something, which counts as work.
+        let wake_background = wake_archive.min(wake_clock);
+        let work = taken + protocol.work + readers.work + usize::from(wake_background == AT_ONCE);
+        let wake = protocol.wake.min(readers.wake).min(wake_background).min(wake_metrics);
+        Turn::new(work, if has_more_input { AT_ONCE } else { wake.min(now.local.plus(TURN_EVERY)) })
     }
 }
 

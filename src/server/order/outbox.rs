@@ -4,12 +4,18 @@
 use std::net::SocketAddr;
 
 use ordain_engine::backend::SocketId;
+use ordain_engine::link::Outlet;
+use ordain_engine::ring::Producer;
 use ordain_journal::thread::Link;
+use ordain_keys::aes_mac::MacChoice;
 use ordain_os::clock;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::{Answer, Event, LedgerPlan, Outbox, Refused, Sender, Standing, To};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{Cause, Instance, Refusal, ServerId, Span, StreamId, Timestamp};
+use ordain_protocol::transport::anti_replay::AntiReplay;
+use ordain_stats::file::Owner;
+use ordain_stats::metrics;
+use ordain_types::{Cause, Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Confirmed, Refused as RefusedMessage};
@@ -17,18 +23,95 @@ use ordain_wire::path::PathMessage;
 use ordain_wire::peer::SettingsMismatch;
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, aegis};
 
-use super::delivery_budget::{CHECK_EVERY, slots};
+use super::delivery_budget::{CHECK_EVERY, Slice, slots};
 use super::simulated::Tap;
-use super::{OUT_MAX, Out, Waiter};
+use super::source_addresses::Sources;
+use super::wait_timing::Waits;
+use super::{OUT_MAX, Waiter, archive, egress, relay, spare_ledger};
 use crate::messages::{Outgoing, REPLY_MAX, Trust};
+use crate::rights::guard::Guard;
 use crate::startup::memory_check;
+use crate::time::ClockView;
 use crate::time::sealer::Sealer;
+
+/// A datagram that waits to be sent.
+#[derive(Clone, Copy)]
+pub(super) struct Queued {
+    pub(super) to: To,
+    /// It probes the path MTU, so it must leave by itself.
+    pub(super) is_probe: bool,
+    /// Where it lies in [`Out::bytes`].
+    pub(super) start: usize,
+    pub(super) end: usize,
+}
+
+/// Sends one queued datagram to an address of no known server.
+#[derive(Clone, Copy)]
+pub(super) struct Redirect {
+    /// Its index in [`Out::waiting`].
+    pub(super) index: usize,
+    pub(super) socket: SocketId,
+    pub(super) to: SocketAddr,
+}
+
+/// Where the replica's output goes: datagrams wait here until the turn sends them.
+pub(super) struct Out {
+    pub(super) waiting: Vec<Queued>,
+    pub(super) bytes: Box<[u8]>,
+    /// The longest datagram, and the thread that sends them under load, if there is one.
+    pub(super) payload_max: usize,
+    pub(super) egress: Option<egress::Egress>,
+    pub(super) sealer: Sealer,
+    pub(super) macs: MacChoice,
+    pub(super) peers: [Option<SocketAddr>; SERVERS_MAX],
+    pub(super) sources: Sources,
+    pub(super) replies: Vec<Outlet<Outgoing>>,
+    pub(super) events: Producer<Option<Event>>,
+    pub(super) metrics: Owner<metrics::Order>,
+    pub(super) me: ServerId,
+    pub(super) others: ServerSet,
+    /// The instance that answers carry.
+    pub(super) instance: Instance,
+    /// The lost instance, if any. Refusals name it.
+    pub(super) lost: Instance,
+    /// The packet that `forbidden` is about to answer.
+    pub(super) forbidden_packet: u32,
+    /// The peer heard last in this turn, which gets each datagram first. At light load it wrote the frame that is being
+    /// acknowledged and its client is waiting, so it should wake before the other peers.
+    pub(super) last_heard: u32,
+    /// The turn's time.
+    pub(super) now: LocalTime,
+    /// Cluster time.
+    pub(super) clock_view: ClockView,
+    /// Whether a datagram came from a second process of a running server.
+    pub(super) is_second_process: bool,
+    /// The peers whose path MTU is lower than configured.
+    pub(super) narrow: ServerSet,
+    pub(super) to_unknown: Option<Redirect>,
+    /// Extra busy-wait time per ordered entry.
+    pub(super) slow: Span,
+    /// The turn's cluster time. It is set while the replica delivers, when answers are for entries just ordered.
+    pub(super) delivering: Option<Timestamp>,
+    pub(super) slice: Slice,
+    pub(super) waits: Waits,
+    pub(super) relays: Box<relay::Relays>,
+    pub(super) anti_replay: AntiReplay<SocketAddr>,
+    pub(super) journal: Option<Link>,
+    /// It exists if this server's archive is on.
+    pub(super) feed: Option<Box<archive::feed::Feed>>,
+    /// It exists if any server's archive is on.
+    pub(super) late: Option<archive::retries::LateRetries>,
+    pub(super) builder: Option<spare_ledger::LedgerBuilder>,
+    pub(super) guard: Guard,
+    pub(super) tap: Option<Box<dyn Tap>>,
+}
 
 impl Outbox<Waiter> for Out {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
         let Some(space) = self.body_space(body.len()) else {
             self.show(|tap| tap.datagram(to, sender, body));
-            return self.metrics.peer_out_full.add(1);
+            self.metrics.peer_out_full.add(1);
+            return;
         };
         space.copy_from_slice(body);
         self.datagram_in_place(to, sender, body.len());
@@ -37,11 +120,15 @@ impl Outbox<Waiter> for Out {
     #[inline]
     fn body_space(&mut self, len: usize) -> Option<&mut [u8]> {
         let start = self.queued_bytes();
-        let slot = self.bytes.get_mut(start..start + OVERHEAD + len).filter(|_| self.waiting.len() < OUT_MAX)?;
+        let slot = self.bytes.get_mut(start..start + OVERHEAD + len)?;
+        if self.waiting.len() >= OUT_MAX {
+            return None;
+        }
         Some(&mut slot[ENVELOPE_LEN..][..len])
     }
 
     fn datagram_in_place(&mut self, to: To, sender: Sender, body_len: usize) {
+        debug_assert!(self.waiting.len() < OUT_MAX, "`body_space` has found room");
         let start = self.queued_bytes();
         let slot = &mut self.bytes[start..];
         let body = &slot[ENVELOPE_LEN..][..body_len];
@@ -51,10 +138,11 @@ impl Outbox<Waiter> for Out {
         let is_probe = PathMessage::is_probe(body);
         let sender = Sender { speaks: sender.speaks.with(self.macs.offer()).with(self.sealer.offer), ..sender };
         // Where a path's size matters, nothing may make a datagram longer than the replica has planned.
-        let has_room = !is_probe
+        let has_room_for_nonce = !is_probe
             && self.narrow.is_empty()
             && OVERHEAD + aegis::NONCE_LEN + body_len <= self.payload_max.min(slot.len());
-        let len = if has_room && self.sealer.wants_aegis(sender, to.one(), body_len) {
+        let len = if has_room_for_nonce && self.sealer.wants_aegis(sender, to.one(), body_len) {
+            // Whichever thread sends it encrypts it.
             Sealer::begin_aegis(&self.clock_view, self.anti_replay.marker(), slot, sender, to.one(), body_len)
         } else if let Some(key) = self.macs.key(to.one(), body_len)
             && self.sealer.cipher(to.one()).is_none()
@@ -64,7 +152,7 @@ impl Outbox<Waiter> for Out {
         } else {
             self.sealer.seal(&self.clock_view, self.anti_replay.marker(), slot, sender, to.one(), body_len)
         };
-        self.waiting.push((to, is_probe, start, start + len));
+        self.waiting.push(Queued { to, is_probe, start, end: start + len });
     }
 
     #[inline(always)]
@@ -89,6 +177,7 @@ impl Outbox<Waiter> for Out {
     fn answer_run(&mut self, mut waiter: Waiter, answer: &Answer<'_>, count: u32) {
         self.show(|tap| tap.answer_run(waiter.into(), &{ *answer }, count));
         if self.delivering.is_some() {
+            // The request has just been ordered, so it was no replay, and its address may be sent the whole answer.
             waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
         }
         let Some(record) = answer.record() else {
@@ -104,20 +193,22 @@ impl Outbox<Waiter> for Out {
         let Some(replies) = self.replies.get_mut(usize::from(waiter.ingress)) else { return };
         // Queue the whole answer or nothing: a client that gets only a part requests all of it again.
         let mut has_room = replies.has_room(slots(usize::from(record.total()), usize::from(answer.depth)));
-        let mut next = (0, 0);
-        while has_room && next.0 < count {
+        let mut next = RunPosition { answer: 0, part: 0 };
+        while has_room && next.answer < count {
             let pushed = replies.push_with(
                 #[inline(always)]
                 |slot| {
-                    (slot.reply, slot.instance, slot.grant, slot.at) =
-                        (waiter.reply, answer.instance, answer.grant, self.now);
+                    slot.reply = waiter.reply;
+                    slot.instance = answer.instance;
+                    slot.grant = answer.grant;
+                    slot.at = self.now;
                     next = put_answers(slot, answer, next, count);
                 },
             );
             has_room = pushed.is_ok();
         }
         if !has_room {
-            self.metrics.answer_dropped.add((count - next.0).into());
+            self.metrics.answer_dropped.add((count - next.answer).into());
         }
     }
 
@@ -144,7 +235,8 @@ impl Outbox<Waiter> for Out {
         match Cause::of(refused.why, refused.detail) {
             Some(Cause::Forbidden) => {
                 self.metrics.write_forbidden.add(1);
-                // R-RIGHTS: it says nothing of later attempts, which may meet other rights.
+                // R-RIGHTS: a later attempt may meet other rights. So the refusal names the packet that it answers,
+                // and is final only for a client that numbers none.
                 message.retry_after_us = self.forbidden_packet;
                 message.is_final &= self.forbidden_packet == 0;
             }
@@ -170,7 +262,9 @@ impl Outbox<Waiter> for Out {
     fn merged_tail(&mut self, stream: StreamId, head: Timestamp, count: u32) {
         self.slice.add(count);
         if self.slow > Span::default() {
-            (1..=count).for_each(|steps| self.slow_down(stream, head.plus(Span::new(steps.into()))));
+            for steps in 1..=count {
+                self.slow_down(stream, head.plus(Span::new(steps.into())));
+            }
         }
     }
 
@@ -188,7 +282,10 @@ impl Outbox<Waiter> for Out {
     }
 
     fn has_memory(&mut self, bytes: usize) -> bool {
-        self.tap.as_mut().map_or_else(|| memory_check::check(bytes, &[]).is_ok(), |tap| tap.has_memory(bytes))
+        match &mut self.tap {
+            Some(tap) => tap.has_memory(bytes),
+            None => memory_check::check(bytes, &[]).is_ok(),
+        }
     }
 
     fn build_ledger(&mut self, plan: &LedgerPlan) -> Option<Box<Ledger>> {
@@ -207,7 +304,11 @@ impl Outbox<Waiter> for Out {
 
     #[inline]
     fn journal_room(&self) -> usize {
-        self.journal.as_ref().map_or_else(|| self.tap.as_ref().map_or(0, |tap| tap.journal_room()), Link::room)
+        match (&self.journal, &self.tap) {
+            (Some(link), _) => link.room(),
+            (None, Some(tap)) => tap.journal_room(),
+            (None, None) => 0,
+        }
     }
 
     #[inline]
@@ -220,42 +321,56 @@ impl Outbox<Waiter> for Out {
 
     fn event(&mut self, event: Event) {
         self.show(|tap| tap.event(event));
-        self.second |= matches!(event, Event::PeerNotNamed { is_second: true, .. });
+        if let Event::PeerNotNamed { is_second: true, .. } = event {
+            self.is_second_process = true;
+        }
         if self.events.push(Some(event)).is_err() {
             self.metrics.event_dropped.add(1);
         }
     }
 }
 
-/// Fills a slot with the answers to a run of `count` requests, from part `part` of answer `at` on. Returns where the
-/// next slot goes on.
+/// A position in the answers to a run.
+#[derive(Clone, Copy)]
+struct RunPosition {
+    answer: u32,
+    part: u8,
+}
+
+/// Fills a slot with the answers to a run of `count` requests, from `next` on. Returns where the next slot goes on.
 #[inline(always)]
-fn put_answers(slot: &mut Outgoing, first: &Answer<'_>, (mut at, mut part): (u32, u8), count: u32) -> (u32, u8) {
+fn put_answers(slot: &mut Outgoing, first: &Answer<'_>, mut next: RunPosition, count: u32) -> RunPosition {
     let kind = if first.standing == Standing::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
-    let (instance, provisional) = (first.instance, first.standing == Standing::Provisional);
-    (slot.len, slot.count) = (0, 0);
-    while at < count
+    let instance = first.instance;
+    let provisional = first.standing == Standing::Provisional;
+    slot.len = 0;
+    slot.count = 0;
+    while next.answer < count
         && let Some(space) = slot.bytes[slot.len..].first_chunk_mut::<REPLY_MAX>()
     {
-        let (answer, mut body) = (first.later(at), BodyWriter::new(space));
+        let answer = first.later(next.answer);
+        let mut body = BodyWriter::new(space);
         let record = answer.record().expect("it is newer than the first");
         let head =
             AnswerHead { request: answer.key.request, order: answer.order, ts: record.ts(), instance, provisional };
-        let parts = (part..record.total()).map(
+        let parts = (next.part..record.total()).map(
             #[inline(always)]
             |index| {
                 let part = record.part_at(index);
                 (part.id, part.seq, answer.history(part))
             },
         );
-        part = put_parts(&mut body, kind, &head, part..record.total(), parts).expect("a part fits every message");
-        (slot.len, slot.count) = (slot.len + body.len(), slot.count.wrapping_add(1));
-        if part < record.total() {
+        next.part =
+            put_parts(&mut body, kind, &head, next.part..record.total(), parts).expect("a part fits every message");
+        slot.len += body.len();
+        slot.count = slot.count.wrapping_add(1);
+        if next.part < record.total() {
+            // The message is full, so this answer continues in the next slot.
             break;
         }
-        (at, part) = (at + 1, 0);
+        next = RunPosition { answer: next.answer + 1, part: 0 };
     }
-    (at, part)
+    next
 }
 
 /// The client's port, by which a [`Tap`] knows it.
@@ -268,7 +383,7 @@ impl From<Waiter> for u32 {
 
 impl Out {
     fn queued_bytes(&self) -> usize {
-        self.waiting.last().map_or(0, |(.., end)| *end)
+        self.waiting.last().map_or(0, |last| last.end)
     }
 
     /// Shows output to the simulator, if that runs this server.
@@ -286,7 +401,8 @@ impl Out {
     fn slow_down(&mut self, stream: StreamId, ts: Timestamp) {
         if let Some(tap) = &mut self.tap {
             tap.merged(stream, ts);
-            return self.slice.overrule(|delivered| tap.goes_on(delivered));
+            self.slice.overrule(|delivered| tap.goes_on(delivered));
+            return;
         }
         let until = clock::monotonic().plus(self.slow);
         while clock::monotonic() < until {
@@ -314,7 +430,8 @@ impl Out {
                 slot.at = self.now;
                 let mut body = BodyWriter::new(&mut slot.bytes[..REPLY_MAX]);
                 write(&mut body);
-                (slot.len, slot.count) = (body.len(), 1);
+                slot.len = body.len();
+                slot.count = 1;
             },
         );
         if pushed.is_err() {
@@ -330,7 +447,7 @@ impl Out {
         if self.to_unknown.is_some() || self.peers.get(server.index()).copied().flatten() == Some(from) {
             return;
         }
-        self.to_unknown = Some((self.waiting.len(), socket, from));
+        self.to_unknown = Some(Redirect { index: self.waiting.len(), socket, to: from });
         let mut bytes = [0; HEAD_LEN + SettingsMismatch::LEN];
         let mut body = BodyWriter::new(&mut bytes);
         let fits = SettingsMismatch { mine: 0, yours: 0, index: SettingsMismatch::SECOND }.put(&mut body);

@@ -8,6 +8,8 @@ use ordain_os::net::offload::Segments;
 use ordain_protocol::replica::To;
 use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
 
+use super::egress::Route;
+use super::outbox::Queued;
 use super::peer_resolver::NOWHERE;
 use super::{Out, wide};
 use crate::time::sealer::finish;
@@ -19,10 +21,12 @@ impl Out {
         self.metrics.out_high.raise(wide(count));
         let hands_over = self.egress.as_ref().is_some_and(|egress| egress.takes(count));
         let first = if hands_over { self.hand_over(io) } else { 0 };
-        (first..count).for_each(|at| self.send_one(at, io));
+        for index in first..count {
+            self.send_one(index, io);
+        }
         self.waiting.clear();
         self.to_unknown = None;
-        self.heard = 0;
+        self.last_heard = 0;
         count
     }
 
@@ -32,25 +36,28 @@ impl Out {
 
     /// Through which socket and to which address a queued datagram goes to a peer.
     #[inline]
-    fn route(&self, at: usize, index: usize) -> Option<(SocketId, SocketAddr)> {
-        let to_unknown = self.to_unknown.filter(|(which, ..)| *which == at).map(|(_, socket, to)| (socket, to));
-        let route = to_unknown.or_else(|| self.peers[index].map(|peer| (self.sources.of(index), peer)));
-        route.filter(|(_, address)| *address != NOWHERE)
+    fn route(&self, index: usize, peer: usize) -> Option<(SocketId, SocketAddr)> {
+        let (socket, address) = match self.to_unknown {
+            Some(redirect) if redirect.index == index => (redirect.socket, redirect.to),
+            _ => (self.sources.socket_for(peer), self.peers[peer]?),
+        };
+        (address != NOWHERE).then_some((socket, address))
     }
 
     #[inline]
-    fn send_one(&mut self, at: usize, io: &mut dyn Io) {
-        let (to, is_probe, start, end) = self.waiting[at];
+    fn send_one(&mut self, index: usize, io: &mut dyn Io) {
+        let Queued { to, is_probe, start, end } = self.waiting[index];
         finish(self.sealer.aegis(), &mut self.bytes[start..end]);
         let datagram = &self.bytes[start..end];
         // Rotate the set, so that the peer heard last comes first.
-        let mut left = self.recipients(to).bits().rotate_right(self.heard);
+        let mut left = self.recipients(to).bits().rotate_right(self.last_heard);
         let mut is_queued = false;
         while left != 0 {
-            let index = ((left.trailing_zeros() + self.heard) % u8::BITS) as usize;
+            let peer = ((left.trailing_zeros() + self.last_heard) % u8::BITS) as usize;
+            // Clear the lowest bit, which is this peer's.
             left &= left - 1;
-            let Some(server) = ServerId::from_index(index) else { continue };
-            let Some((socket, address)) = self.route(at, index) else { continue };
+            let Some(server) = ServerId::from_index(peer) else { continue };
+            let Some((socket, address)) = self.route(index, peer) else { continue };
             let mut fill = |buffer: &mut [u8]| {
                 buffer[..datagram.len()].copy_from_slice(datagram);
                 datagram.len()
@@ -69,34 +76,56 @@ impl Out {
         }
     }
 
+    /// Whether a queued datagram may be one of several that the kernel gets at once for `to`.
+    #[inline(always)]
+    fn may_batch(&self, index: usize, to: To) -> bool {
+        let queued = self.waiting[index];
+        let is_usual = !queued.is_probe && self.to_unknown.is_none_or(|redirect| redirect.index != index);
+        queued.to == to && is_usual && (self.narrow & self.recipients(to)).is_empty()
+    }
+
+    /// The longest batch that begins with the queued datagram `first`.
+    #[inline(always)]
+    fn batch_from(&self, first: usize) -> Segments {
+        let Queued { to, start, end, .. } = self.waiting[first];
+        let mut segments = Segments::of(end - start, self.may_batch(first, to));
+        for (index, queued) in self.waiting.iter().enumerate().skip(first + 1) {
+            if !self.may_batch(index, to) {
+                break;
+            }
+            let is_added = segments.add(queued.end - queued.start);
+            if !is_added {
+                break;
+            }
+        }
+        segments
+    }
+
     /// Hands over datagrams in batches for as long as the ring takes them, and returns their number.
     #[inline(never)]
     fn hand_over(&mut self, io: &mut dyn Io) -> usize {
         let Some(mut egress) = self.egress.take() else { return 0 };
         // What an earlier round of this turn has queued must leave first.
         io.hurry();
-        let mut at = 0;
-        while let Some(&(to, _, start, end)) = self.waiting.get(at) {
-            let may_batch = |at: usize| {
-                let (other, is_probe, ..) = self.waiting[at];
-                let is_usual = !is_probe && self.to_unknown.is_none_or(|(which, ..)| which != at);
-                other == to && is_usual && (self.narrow & self.recipients(to)).is_empty()
-            };
-            let mut segments = Segments::of(end - start, may_batch(at));
-            let mut later = self.waiting.iter().enumerate().skip(at + 1);
-            while later.next().is_some_and(|(at, (.., start, end))| may_batch(at) && segments.add(end - start)) {}
+        let mut next = 0;
+        while let Some(&Queued { to, start, .. }) = self.waiting.get(next) {
+            let segments = self.batch_from(next);
             let mut routes = [None; SERVERS_MAX];
-            for index in self.recipients(to).into_iter().map(ServerId::index) {
-                routes[index] = self.route(at, index).map(|(socket, to)| (socket.index(), io.source(socket), to));
+            for peer in self.recipients(to).into_iter().map(ServerId::index) {
+                if let Some((socket, to)) = self.route(next, peer) {
+                    routes[peer] = Some(Route { socket: socket.index(), source: io.source(socket), to });
+                }
             }
-            if !egress.push(routes, self.sealer.aegis().copied(), segments, &self.bytes[start..][..segments.bytes]) {
+            let bytes = &self.bytes[start..][..segments.bytes];
+            if egress.push(routes, self.sealer.aegis().copied(), segments, bytes).is_err() {
                 break;
             }
-            at += usize::from(segments.count);
+            next += usize::from(segments.count);
         }
-        self.metrics.peer_out_full.add(egress.flush());
-        self.metrics.peer_handed_over.add(wide(at));
+        let refused = egress.flush();
+        self.metrics.peer_out_full.add(refused);
+        self.metrics.peer_handed_over.add(wide(next));
         self.egress = Some(egress);
-        at
+        next
     }
 }

@@ -47,9 +47,10 @@ impl PeerAddresses {
         lives: bool,
         now: LocalTime,
     ) -> Option<At> {
-        let (at, from) = (server.index(), self.known.came(from, (server, process, sent), lives, now)?);
-        let _the_log_is_full = self.moved.push(Some((at, from)));
-        Some((at, from))
+        let address = self.known.came(from, (server, process, sent), lives, now)?;
+        // If the ring is full, the move is not logged.
+        let _ = self.moved.push(Some((server.index(), address)));
+        Some((server.index(), address))
     }
 
     /// Returns the next silent server that gets a different address after a lookup. It alternates between the address
@@ -58,9 +59,9 @@ impl PeerAddresses {
         while !self.found.is_empty() {
             let mut found = None;
             self.found.pop_batch(1, |slot| found = slot.take());
-            let Some((at, address)) = found else { continue };
-            if let Some(next) = self.known.looked_up(at, address, now) {
-                return Some((at, next));
+            let Some((index, address)) = found else { continue };
+            if let Some(next) = self.known.looked_up(index, address, now) {
+                return Some((index, next));
             }
         }
         None
@@ -84,10 +85,18 @@ pub struct PeerResolver {
 /// Creates both parts. `names` lists all servers by index. `peers` has the peers' addresses, or [`NOWHERE`] if unknown.
 #[must_use]
 pub fn track_peers(names: Resolver, peers: [Option<SocketAddr>; SERVERS_MAX]) -> (PeerAddresses, PeerResolver) {
-    let ((found_in, found), (moved_in, moved)) = (ring(UPDATES_MAX), ring(UPDATES_MAX));
+    let (found_in, found) = ring(UPDATES_MAX);
+    let (moved_in, moved) = ring(UPDATES_MAX);
     let known = Addresses::new(peers);
-    let (look_up_at, nameless, moved_to) = Default::default();
-    let resolver = PeerResolver { names, peers, found: found_in, moved, look_up_at, nameless, moved_to };
+    let resolver = PeerResolver {
+        names,
+        peers,
+        found: found_in,
+        moved,
+        look_up_at: LocalTime::default(),
+        nameless: ServerSet::EMPTY,
+        moved_to: [None; SERVERS_MAX],
+    };
     (PeerAddresses { known, found, moved: moved_in }, resolver)
 }
 
@@ -100,67 +109,80 @@ impl PeerResolver {
 
     /// Logs servers that have moved, and starts lookups for silent servers.
     pub fn look(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
-        let Self { names, peers, found, moved, .. } = self;
-        moved.pop_batch(UPDATES_MAX, |slot| {
-            let Some((at, address)) = slot.take() else { return };
-            if peers[at].replace(address) != Some(address) {
-                info!("server {} is at {address} now", at + 1);
-                self.moved_to[at] = Some(address);
-                names.look_up(at);
+        self.log_moves();
+        while let Some((index, result)) = self.names.next(Duration::ZERO) {
+            match result {
+                Ok(address) => self.on_resolved(index, address),
+                Err(cause) => self.on_unresolved(index, &cause, stats),
+            }
+        }
+        if now >= self.look_up_at {
+            self.look_up_at = now.plus(LOOK_UP_EVERY);
+            self.look_up_silent(metrics, now);
+        }
+    }
+
+    fn log_moves(&mut self) {
+        self.moved.pop_batch(UPDATES_MAX, |slot| {
+            let Some((index, address)) = slot.take() else { return };
+            if self.peers[index] != Some(address) {
+                info!("server {} is at {address} now", index + 1);
+                self.peers[index] = Some(address);
+                self.moved_to[index] = Some(address);
+                self.names.look_up(index);
             }
         });
-        while let Some((at, address)) = names.next(Duration::ZERO) {
-            let server = ServerId::from_index(at).unwrap_or_default();
-            match address {
-                Ok(address) => {
-                    self.nameless.remove(server);
-                    if let Some(heard) = self.moved_to[at].take() {
-                        log_if_unnamed(names, at, heard);
-                        continue;
-                    }
-                    if !peers[at].replace(address).is_some_and(|before| names.known(at).contains(&before)) {
-                        info!("server {}: its name {} leads to {address} now", at + 1, names.host(at));
-                    }
-                    // If the ring is full, a later lookup repeats the result.
-                    let _later = found.push(Some((at, address)));
-                }
-                Err(cause) => {
-                    let text = format!(
-                        "server {}: its name {} has no address here ({cause}); the others go on, and it is looked up again \
-                         until that server is heard",
-                        at + 1,
-                        names.host(at)
-                    );
-                    stats.note(&format!("peer_name.{}", at + 1), &text);
-                    if !self.nameless.contains(server) {
-                        warn!("{text}");
-                    }
-                    self.nameless.insert(server);
-                }
-            }
-        }
-        if now < self.look_up_at {
+    }
+
+    fn on_resolved(&mut self, index: usize, address: SocketAddr) {
+        self.nameless.remove(ServerId::from_index(index).unwrap_or_default());
+        if let Some(heard) = self.moved_to[index].take() {
+            // This lookup was only for comparison. The server stays where it was heard.
+            log_if_unnamed(&self.names, index, heard);
             return;
         }
-        self.look_up_at = now.plus(LOOK_UP_EVERY);
-        let heard = metrics.order.heard_ns.each_ref().map(|heard| heard.get());
-        for (at, _) in peers.iter().enumerate().filter(|(_, peer)| peer.is_some()) {
-            if now.since(LocalTime::new(heard[at])) >= SILENT {
-                names.look_up(at);
+        let before = self.peers[index].replace(address);
+        if !before.is_some_and(|before| self.names.known(index).contains(&before)) {
+            info!("server {}: its name {} leads to {address} now", index + 1, self.names.host(index));
+        }
+        // If the ring is full, a later lookup repeats the result.
+        let _ = self.found.push(Some((index, address)));
+    }
+
+    fn on_unresolved(&mut self, index: usize, cause: &impl std::fmt::Display, stats: &mut StatsFile) {
+        let text = format!(
+            "server {}: its name {} has no address here ({cause}); the others go on, and it is looked up again \
+             until that server is heard",
+            index + 1,
+            self.names.host(index)
+        );
+        stats.note(&format!("peer_name.{}", index + 1), &text);
+        let server = ServerId::from_index(index).unwrap_or_default();
+        if !self.nameless.contains(server) {
+            warn!("{text}");
+        }
+        self.nameless.insert(server);
+    }
+
+    fn look_up_silent(&mut self, metrics: &RoleMetrics, now: LocalTime) {
+        for (index, peer) in self.peers.iter().enumerate() {
+            let last_heard = LocalTime::new(metrics.order.heard_ns[index].get());
+            if peer.is_some() && now.since(last_heard) >= SILENT {
+                self.names.look_up(index);
             }
         }
     }
 }
 
 /// Logs it if a server sends from an address that its name does not have here. Only servers can follow it there.
-fn log_if_unnamed(names: &Resolver, at: usize, heard: SocketAddr) {
-    if !names.known(at).contains(&heard) {
+fn log_if_unnamed(names: &Resolver, index: usize, heard: SocketAddr) {
+    if !names.known(index).contains(&heard) {
         info!(
             "server {}: its host {} leads to {} here, but it sends from {}; if clients do not reach it, give the name the \
              same addresses on all hosts",
-            at + 1,
-            names.host(at),
-            listed(names.known(at)),
+            index + 1,
+            names.host(index),
+            listed(names.known(index)),
             heard.ip()
         );
     }

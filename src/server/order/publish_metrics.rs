@@ -25,6 +25,7 @@ const PUBLISH_EVERY: Span = Span::millis(25);
 /// How old they get at most. The default heartbeat comes sooner, so this causes no wake-up.
 const STALE_MAX: Span = Span::millis(50);
 
+/// How many dropped cursors are logged at a time.
 const DROPPED_AT_ONCE: usize = 32;
 
 /// What was last published, and when.
@@ -69,7 +70,16 @@ impl Order {
     fn publish(&mut self, now: EngineNow) {
         self.publish_flow(now.local);
         self.publish_journal(now.local);
-        let (replica, metrics) = (&self.replica, &self.out.metrics);
+        self.publish_standing();
+        self.publish_timing(now);
+        self.publish_readers();
+        self.publish_peers();
+    }
+
+    /// Publishes this server's role in the cluster, and whether it may be stopped.
+    fn publish_standing(&mut self) {
+        let replica = &self.replica;
+        let metrics = &self.out.metrics;
         metrics.state.set(state(replica, self.stop.is_requested()).number());
         metrics.ordered.set(replica.ledger().last_order().get());
         metrics.instance.set(replica.instance().get());
@@ -85,6 +95,12 @@ impl Order {
         metrics.safe_to_stop.set(u64::from(self.published.is_safe && custody == Custody::Safe));
         metrics.all_caught_up.set(u64::from(self.published.is_safe && custody != Custody::Fetching));
         metrics.publish_counters(replica.counters());
+    }
+
+    /// Publishes the delay bound with its parts, and the state of the clock.
+    fn publish_timing(&mut self, now: EngineNow) {
+        let replica = &self.replica;
+        let metrics = &self.out.metrics;
         let parts = replica.bound_parts();
         metrics.d_ns.set(replica.bound().unwrap_or(parts.d).get());
         metrics.d_hops_ns.set(parts.hops.unwrap_or_default().get());
@@ -95,35 +111,48 @@ impl Order {
         metrics.eps_ns.set(replica.eps().get());
         self.clock.publish(now, metrics);
         metrics.clock_known.set(u64::from(self.clock.is_known()));
+    }
+
+    fn publish_readers(&mut self) {
+        self.out.relays.sweep(self.out.now);
+        let metrics = &self.out.metrics;
         let read = self.readers.counters();
         metrics.followers.set(wide(self.readers.subscribers()));
-        metrics.responders.set(wide(self.out.relays.sweep(self.out.now)));
+        metrics.responders.set(wide(self.out.relays.responders()));
         metrics.queries.set(read.queries);
         metrics.query_refused.set(read.refused + self.waiting_reads.refused);
         metrics.pages_followed.set(read.pages_followed);
         metrics.subscription_restarts.set(read.restarts);
         metrics.follower_silent.set(read.silent);
+    }
+
+    /// Publishes what this server knows of each server and its stream.
+    fn publish_peers(&self) {
+        let replica = &self.replica;
+        let metrics = &self.out.metrics;
         let mut known_until = None;
         for stream in replica.streams().iter().filter(|stream| stream.fin().is_none()) {
-            let (at, promise) = (stream.id.server.index(), stream.promise());
-            metrics.stream_frames[at].set(stream.len().get());
-            metrics.stream_promise_ns[at].set(promise.get());
+            let index = stream.id.server.index();
+            let promise = stream.promise();
+            metrics.stream_frames[index].set(stream.len().get());
+            metrics.stream_promise_ns[index].set(promise.get());
             known_until = Some(known_until.map_or(promise, |least: Timestamp| least.min(promise)));
         }
         metrics.known_until_ns.set(known_until.map_or(0, Timestamp::get));
-        for (at, cell) in metrics.path_bytes.iter().enumerate().take(self.out.others.len() + 1) {
-            let server = ServerId::from_index(at).unwrap_or_default();
+        for (index, cell) in metrics.path_bytes.iter().enumerate().take(self.out.others.len() + 1) {
+            let server = ServerId::from_index(index).unwrap_or_default();
             cell.set(wide(replica.carried_to(server)));
-            metrics.set_aside[at].set(Slow::code(replica.why_set_aside(server)).into());
-            metrics.given_up_for[at].set(replica.given_up_for(server).map_or(0, |what| what as u64));
-            metrics.response_ns[at].set(replica.response_of(server).get());
+            metrics.set_aside[index].set(Slow::code(replica.why_set_aside(server)).into());
+            metrics.given_up_for[index].set(replica.given_up_for(server).map_or(0, |what| what as u64));
+            metrics.response_ns[index].set(replica.response_of(server).get());
         }
         let awaited: ServerSet = replica.awaited().collect();
         metrics.awaited.set(if replica.configuration().is_some() { 0 } else { awaited.bits().into() });
     }
 
     fn publish_retention(&self, clock: Timestamp) {
-        let (ledger, metrics) = (self.replica.ledger(), &self.out.metrics);
+        let ledger = self.replica.ledger();
+        let metrics = &self.out.metrics;
         let now = clock.max(ledger.time());
         let [records, ids] = ledger.oldest().map(|oldest| oldest.map_or(0, |ts| now.since(ts).get().max(1)));
         metrics.retention_ns.set(records);
@@ -133,8 +162,10 @@ impl Order {
 
     #[inline(never)]
     fn publish_usage(&self, now: Now) {
-        let (ledger, metrics) = (self.replica.ledger(), &self.out.metrics);
-        let (limits, (sessions, of_one)) = (ledger.limits(), ledger.sessions_in_use(now.clock));
+        let ledger = self.replica.ledger();
+        let metrics = &self.out.metrics;
+        let limits = ledger.limits();
+        let (sessions, of_one) = ledger.sessions_in_use(now.clock);
         let (ids, ids_limit) = ledger.largest_quota(self.replica.id_share(now));
         for (gauge, value) in [
             (&metrics.records_used, ledger.records_len()),
@@ -155,7 +186,8 @@ impl Order {
 
     #[inline(never)]
     fn publish_backlogs(&self, clock: Timestamp) {
-        let (ledger, metrics) = (self.replica.ledger(), &self.out.metrics);
+        let ledger = self.replica.ledger();
+        let metrics = &self.out.metrics;
         let limits = ledger.data_limits();
         metrics.runs_in_force.set(self.replica.has_runs().into());
         metrics.data_in_force.set(u64::from(limits.is_some()));
@@ -175,9 +207,11 @@ impl Order {
 
     /// Names each dropped cursor in the log, a few at a time, since the ring to the log is short.
     fn publish_dropped_cursors(&mut self) {
-        let (ledger, out) = (self.replica.ledger(), &mut self.out);
-        let (mut logged, all) = (ledger.dropped_cursors().0, ledger.dropped_after(out.metrics.cursors_dropped.get()));
-        for (count, last) in all.take(DROPPED_AT_ONCE) {
+        let ledger = self.replica.ledger();
+        let out = &mut self.out;
+        let (mut logged, _) = ledger.dropped_cursors();
+        let unlogged = ledger.dropped_after(out.metrics.cursors_dropped.get());
+        for (count, last) in unlogged.take(DROPPED_AT_ONCE) {
             out.event(Event::CursorsDropped { last });
             logged = count;
         }
@@ -186,7 +220,8 @@ impl Order {
 
     fn publish_flow(&mut self, now: LocalTime) {
         let limits = self.replica.ledger().limits().words();
-        let (flow, metrics) = (self.replica.flow(), &self.out.metrics);
+        let flow = self.replica.flow();
+        let metrics = &self.out.metrics;
         let view = flow.view();
         metrics.flow_window.set(if flow.is_on() { u64::from(view.window) } else { u64::MAX });
         metrics.flow_target_ns.set(view.target.get());
@@ -202,11 +237,11 @@ impl Order {
         self.published.shares = now;
         let mut askers = [Asker::default(); SHARES];
         flow.largest(&mut askers);
-        for (at, asker) in askers.iter().enumerate() {
-            metrics.share_under_way[at].set(u64::from(asker.under_way));
-            metrics.share_part[at].set(u64::from(asker.part));
+        for (index, asker) in askers.iter().enumerate() {
+            metrics.share_under_way[index].set(u64::from(asker.under_way));
+            metrics.share_part[index].set(u64::from(asker.part));
             for (part, word) in asker.name.as_chunks::<8>().0.iter().enumerate() {
-                metrics.share_name[at * NAME_WORDS + part].set(u64::from_le_bytes(*word));
+                metrics.share_name[index * NAME_WORDS + part].set(u64::from_le_bytes(*word));
             }
         }
     }
@@ -214,14 +249,17 @@ impl Order {
 
 /// This server's state, as far as it knows.
 fn state(replica: &Replica<Waiter>, is_stopping: bool) -> State {
-    match (replica.not_named(), replica.is_member()) {
-        _ if replica.is_lost() => State::Lost,
-        (Some(_), _) => State::Learner,
-        _ if replica.is_heir() => State::Learner,
-        (None, true) if is_stopping => State::Draining,
-        (None, true) if replica.fence() != 0 => State::Fenced,
-        (None, true) => State::Member,
-        (None, false) if replica.is_in_configuration() => State::Fenced,
-        (None, false) => State::NoQuorum,
+    if replica.is_lost() {
+        State::Lost
+    } else if replica.not_named().is_some() || replica.is_heir() {
+        State::Learner
+    } else if !replica.is_member() {
+        if replica.is_in_configuration() { State::Fenced } else { State::NoQuorum }
+    } else if is_stopping {
+        State::Draining
+    } else if replica.fence() != 0 {
+        State::Fenced
+    } else {
+        State::Member
     }
 }

@@ -7,6 +7,7 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 
+use ordain_engine::ring::Full;
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, Participants, Principal, Span};
 use ordain_wire::PAYLOAD_MIN;
@@ -64,65 +65,83 @@ impl Routes {
         self.rows.binary_search_by_key(&key, Route::key)
     }
 
-    fn of(&self, id: NodeId) -> Range<usize> {
-        self.rows.partition_point(|row| row.participant < Some(id))
-            ..self.rows.partition_point(|row| row.participant <= Some(id))
+    /// The indices of a participant's responders.
+    fn of_participant(&self, id: NodeId) -> Range<usize> {
+        let start = self.rows.partition_point(|row| row.participant < Some(id));
+        let end = self.rows.partition_point(|row| row.participant <= Some(id));
+        start..end
     }
 
-    /// Adds or renews a route. Returns false if there is no room.
-    fn note(&mut self, now: LocalTime, participant: Option<NodeId>, to: Waiter, own: Asker) -> bool {
+    /// Adds or renews a route.
+    fn note(&mut self, now: LocalTime, participant: Option<NodeId>, to: Waiter, own: Asker) -> Result<(), Full> {
         let route = Route { participant, to, expires: now.plus(TTL), is_extended: own.nonce == Asker::EXTENDED.nonce };
         match self.find(route.key()) {
-            Ok(at) => self.rows[at] = route,
-            Err(at) if self.rows.len() < self.most && self.of_principal.get(&to.reply.principal) < self.most / 2 => {
-                self.rows.insert(at, route);
+            Ok(index) => self.rows[index] = route,
+            Err(index) if self.rows.len() < self.most && self.of_principal.get(&to.reply.principal) < self.most / 2 => {
+                self.rows.insert(index, route);
                 self.of_principal.add(to.reply.principal);
             }
-            Err(_) => return false,
+            Err(_) => return Err(Full),
         }
-        true
+        Ok(())
     }
 
     fn sweep(&mut self, now: LocalTime) {
-        self.rows.extract_if(.., |row| row.expires <= now).for_each(|row| self.of_principal.remove(&row.key().1));
+        for expired in self.rows.extract_if(.., |row| row.expires <= now) {
+            self.of_principal.remove(&expired.to.reply.principal);
+        }
     }
+}
+
+/// The hashes of an outcome that has passed, and of its subject.
+#[derive(Clone, Copy, Default)]
+struct Passed {
+    subject: u64,
+    outcome: u64,
 }
 
 pub(crate) struct Relays {
     askers: Routes,
     responders: Routes,
     sweep_at: LocalTime,
-    /// Hashes of subjects and of their outcomes.
-    passed: Box<[(u64, u64)]>,
+    passed: Box<[Passed]>,
 }
 
 impl Relays {
     pub(crate) const BYTES: usize =
-        (ASKERS_MAX + RESPONDERS_MAX) * size_of::<(Route, Principal, usize)>() + COMPARED * size_of::<(u64, u64)>();
+        (ASKERS_MAX + RESPONDERS_MAX) * size_of::<(Route, Principal, usize)>() + COMPARED * size_of::<Passed>();
 
     pub(super) fn new() -> Box<Self> {
-        let (askers, responders) = (Routes::new(ASKERS_MAX), Routes::new(RESPONDERS_MAX));
-        Box::new(Self { askers, responders, sweep_at: LocalTime::default(), passed: vec![(0, 0); COMPARED].into() })
+        Box::new(Self {
+            askers: Routes::new(ASKERS_MAX),
+            responders: Routes::new(RESPONDERS_MAX),
+            sweep_at: LocalTime::default(),
+            passed: vec![Passed::default(); COMPARED].into(),
+        })
     }
 
-    /// Forgets silent clients, and returns the number of responders.
-    pub(super) fn sweep(&mut self, now: LocalTime) -> usize {
+    /// Forgets silent clients.
+    pub(super) fn sweep(&mut self, now: LocalTime) {
         if now >= self.sweep_at {
             self.sweep_at = now.plus(SWEEP_EVERY);
             self.askers.sweep(now);
             self.responders.sweep(now);
         }
+    }
+
+    pub(super) fn responders(&self) -> usize {
         self.responders.rows.len()
     }
 
-    /// Whether another outcome has lately passed for the same subject.
-    fn differs(&mut self, outcome: &Relay<'_>) -> bool {
+    /// Remembers an outcome. Returns whether another has lately passed for the same subject.
+    fn note_outcome(&mut self, outcome: &Relay<'_>) -> bool {
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
         let piece = Piece::read(outcome.bytes).ok().filter(|_| outcome.verb == Verb::Piece);
         let digest = piece.map_or_else(|| hasher.hash_one(outcome.bytes), |piece| piece.digest);
-        let new = (hasher.hash_one(outcome.subject), digest);
-        let old = std::mem::replace(&mut self.passed[usize::try_from(new.0 % COMPARED as u64).unwrap_or(0)], new);
-        old.0 == new.0 && old.1 != new.1
+        let new = Passed { subject: hasher.hash_one(outcome.subject), outcome: digest };
+        let index = usize::try_from(new.subject % COMPARED as u64).unwrap_or(0);
+        let old = std::mem::replace(&mut self.passed[index], new);
+        old.subject == new.subject && old.outcome != new.outcome
     }
 }
 
@@ -132,9 +151,11 @@ impl Out {
     #[inline(never)]
     pub(super) fn on_relay(&mut self, replica: &mut Replica<Waiter>, now: Now, payload: &[u8], from: Waiter) {
         let (Ok(message), Trust::Proved) = (Relay::read(payload), from.reply.trust) else {
-            return self.metrics.outcomes_refused.add(1);
+            self.metrics.outcomes_refused.add(1);
+            return;
         };
-        let (id, landmark) = (message.subject.participant, message.subject.landmark);
+        let id = message.subject.participant;
+        let landmark = message.subject.landmark;
         let fit = if Fix::RelayOwnHistory.is_undone() { Fit::Held } else { replica.ledger().fit(landmark) };
         // A lost ticket is no sign of a rollback: it may be from beyond the cut of a restore.
         if fit == Fit::Ahead {
@@ -142,63 +163,81 @@ impl Out {
         }
         // An unasked outcome may overtake its transaction's delivery here. Its caller has the landmark from the order.
         let is_valid = fit == Fit::Held || (fit == Fit::Ahead && message.asker.id == 0);
-        let reply = match message.verb {
+        match message.verb {
             Verb::Ask => self.pass_question(message, fit, from),
-            Verb::Watch => return self.pass_watch(message, from),
+            Verb::Watch => self.pass_watch(message, from),
+            // All other verbs are those of a responder.
             _ if !self.guard.rights.may_respond(from.reply.principal, id) => {
                 self.deny(from, Right::Act, id);
-                Some(Verb::MayNotAct)
+                self.tell(from, Verb::MayNotAct, message);
             }
-            Verb::Listen if self.relays.responders.note(now.local, Some(id), from, message.asker) => Some(Verb::Listen),
-            Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Watched if is_valid => {
-                return self.pass_answer(message);
-            }
-            _ => return self.metrics.outcomes_refused.add(1),
-        };
-        if let Some(verb) = reply {
-            self.relay(from, Relay { verb, bytes: &[], ..message });
+            Verb::Listen => match self.relays.responders.note(now.local, Some(id), from, message.asker) {
+                Ok(()) => self.tell(from, Verb::Listen, message),
+                Err(Full) => self.metrics.outcomes_refused.add(1),
+            },
+            Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Watched if is_valid => self.pass_answer(message),
+            _ => self.metrics.outcomes_refused.add(1),
         }
     }
 
-    /// Returns what to tell the asker, if anything.
-    fn pass_question(&mut self, question: Relay<'_>, fit: Fit, from: Waiter) -> Option<Verb> {
-        let (id, principal, rights) = (question.subject.participant, from.reply.principal, &self.guard.rights);
+    /// Gives the sender of a message this server's own reply.
+    fn tell(&mut self, sender: Waiter, verb: Verb, message: Relay<'_>) {
+        self.relay(sender, Relay { verb, bytes: &[], ..message });
+    }
+
+    fn pass_question(&mut self, question: Relay<'_>, fit: Fit, from: Waiter) {
+        let id = question.subject.participant;
+        let principal = from.reply.principal;
+        let rights = &self.guard.rights;
         let readable = Participants::new(question.bytes).iter().find(|id| rights.to(Right::Read).names(principal, *id));
         if readable.is_none() && !rights.to(Right::Write).names(principal, id) {
             self.deny(from, Right::Read, id);
-            return Some(Verb::Forbidden);
+            self.tell(from, Verb::Forbidden, question);
+            return;
         }
-        if fit == Fit::Lost || !self.relays.askers.note(self.now, None, from, question.asker) {
+        if fit == Fit::Lost {
             self.metrics.outcomes_refused.add(1);
-            return (fit == Fit::Lost).then_some(Verb::Lost);
+            self.tell(from, Verb::Lost, question);
+            return;
         }
+        if self.relays.askers.note(self.now, None, from, question.asker).is_err() {
+            // The answer could not find its way back. The asker tries again, perhaps at another server.
+            self.metrics.outcomes_refused.add(1);
+            return;
+        }
+        // The responder gets only an id that the asker may read, and checks that it belongs to the transaction.
         let readable = readable.map(|id| id.get().to_le_bytes());
         let is_passed = self.pass_to_responders(Relay { bytes: readable.as_slice().as_flattened(), ..question }, from);
         self.metrics.outcomes_asked.add(1);
-        self.metrics.outcomes_unattended.add((!is_passed).into());
-        (!is_passed).then_some(Verb::Unattended)
+        if !is_passed {
+            self.metrics.outcomes_unattended.add(1);
+            self.tell(from, Verb::Unattended, question);
+        }
     }
 
-    /// A watch only saves questions, so nobody is told if it is dropped. It would reach only some of a crowd.
+    /// A watch only saves questions, so nobody is told if it is dropped.
     fn pass_watch(&mut self, watch: Relay<'_>, from: Waiter) {
         let id = watch.subject.participant;
-        if self.guard.rights.to(Right::Write).names(from.reply.principal, id)
-            && self.relays.responders.of(id).len() <= REPLICAS_MAX
-            && self.relays.askers.note(self.now, None, from, Asker::EXTENDED)
-        {
+        let may_write = self.guard.rights.to(Right::Write).names(from.reply.principal, id);
+        let reaches_all = self.relays.responders.of_participant(id).len() <= REPLICAS_MAX;
+        if !may_write || !reaches_all {
+            return;
+        }
+        if self.relays.askers.note(self.now, None, from, Asker::EXTENDED).is_ok() {
             self.pass_to_responders(watch, from);
         }
     }
 
     /// Returns whether any has got it.
     fn pass_to_responders(&mut self, message: Relay<'_>, from: Waiter) -> bool {
-        let (id, mut is_passed) = (message.subject.participant, false);
+        let id = message.subject.participant;
+        let mut is_passed = false;
         let asker = Asker { principal: from.reply.principal, nonce: from.reply.session.nonce, id: message.asker.id };
-        let all = self.relays.responders.of(id);
+        let all = self.relays.responders.of_participant(id);
         let dice = BuildHasherDefault::<DefaultHasher>::new().hash_one((self.now.get(), asker.id));
         let first = if all.len() > REPLICAS_MAX { usize::try_from(dice % all.len() as u64).unwrap_or(0) } else { 0 };
-        for at in all.clone().skip(first).chain(all.take(first)).take(REPLICAS_MAX) {
-            let Route { mut to, is_extended, .. } = self.relays.responders.rows[at];
+        for index in all.clone().skip(first).chain(all.take(first)).take(REPLICAS_MAX) {
+            let Route { mut to, is_extended, .. } = self.relays.responders.rows[index];
             // An asker that repeats its question asks for short datagrams. The loss may have been on this path too.
             if usize::from(from.reply.room) == PAYLOAD_MIN {
                 to.reply.room = from.reply.room;
@@ -213,20 +252,29 @@ impl Out {
 
     fn pass_answer(&mut self, answer: Relay<'_>) {
         let is_outcome = matches!(answer.verb, Verb::Outcome | Verb::Piece);
-        if is_outcome && self.relays.differs(&answer) {
-            self.metrics.outcomes_differed.add(1);
-            self.metrics.differing_participant.set(answer.subject.participant.get().into());
-            self.metrics.differing_order.set(answer.subject.landmark.order.get());
+        if is_outcome {
+            let differs = self.relays.note_outcome(&answer);
+            if differs {
+                self.metrics.outcomes_differed.add(1);
+                self.metrics.differing_participant.set(answer.subject.participant.get().into());
+                self.metrics.differing_order.set(answer.subject.landmark.order.get());
+            }
         }
         let route = self.relays.askers.find((None, answer.asker.principal, answer.asker.nonce));
-        let route = route.ok().map(|at| &self.relays.askers.rows[at]);
+        let route = route.ok().map(|index| &self.relays.askers.rows[index]);
         let to = route.filter(|route| route.is_extended || !answer.verb.is_extended()).map(|route| route.to);
-        if let Some(to) = to {
-            self.relay(to, answer);
-        }
+        let Some(to) = to else {
+            self.metrics.outcomes_refused.add(1);
+            return;
+        };
+        self.relay(to, answer);
+        // An outcome in pieces counts once.
         let is_first = answer.verb != Verb::Piece || Piece::read(answer.bytes).is_ok_and(|piece| piece.index == 0);
-        self.metrics.outcomes_relayed.add((to.is_some() && is_outcome && is_first).into());
-        self.metrics.outcomes_refused.add((to.is_none() || answer.verb == Verb::Forbidden).into());
+        if is_outcome && is_first {
+            self.metrics.outcomes_relayed.add(1);
+        } else if answer.verb == Verb::Forbidden {
+            self.metrics.outcomes_refused.add(1);
+        }
     }
 
     fn deny(&mut self, Waiter { reply, .. }: Waiter, right: Right, id: NodeId) {
@@ -237,7 +285,8 @@ impl Out {
     fn relay(&mut self, to: Waiter, message: Relay<'_>) {
         // It may be for another ingress than the one in which its request has room.
         if !self.replies.get_mut(usize::from(to.ingress)).is_some_and(|ring| ring.has_room(1)) {
-            return self.metrics.outcomes_refused.add(1);
+            self.metrics.outcomes_refused.add(1);
+            return;
         }
         self.reply(to, self.instance, 0, |body| {
             let fits = message.put(body);
@@ -260,8 +309,9 @@ mod tests {
 
     #[test]
     fn routes_are_limited_for_each_principal_and_expire() {
-        let (mut routes, start) = (Routes::new(40), LocalTime::default());
-        let mut note = |who, nonce| routes.note(start, None, client(who, nonce), Asker::EXTENDED);
+        let mut routes = Routes::new(40);
+        let start = LocalTime::default();
+        let mut note = |who, nonce| routes.note(start, None, client(who, nonce), Asker::EXTENDED).is_ok();
         assert_eq!([1, 2, 3].map(|who| (0..30).filter(|nonce| note(who, *nonce)).count()), [20, 20, 0]);
         assert!(note(1, 0), "a renewal needs no room");
         routes.sweep(start.plus(TTL));

@@ -1,5 +1,7 @@
 //! Passes a run of requests to the replica (R-RUN). Wherever it is split, the next request is the head of the rest.
-
+//!
+//! **Why `&{ *head }`.** Rare paths get a copy of the head. Its own address is then never taken, so the usual path can
+//! keep it in registers.
 use ordain_protocol::replica::{Consent, Now, Replica, Request, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{OrderNo, Participants, RequestNo};
@@ -23,20 +25,26 @@ impl Order {
     }
 }
 
+/// Submits all requests of a slot, in as few parts as their rights and the replica allow.
 #[inline(always)]
 pub(super) fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: Waiter, out: &mut Out) {
     let RequestSlot { reply: Reply { principal, session, .. }, tx, depth, instance, is_retry, .. } = *slot;
-    let (request, participants) = (slot.request(), Participants::new(slot.payload()));
-    let request = Request { principal, session, request, tx, participants, depth, instance, is_retry };
+    let participants = Participants::new(slot.payload());
+    let request = Request { principal, session, request: slot.request(), tx, participants, depth, instance, is_retry };
     let (data, mut tail, digests) = slot.run();
     let mut head = Submission::new(request, slot.since, data);
     head.digests = digests;
     loop {
         let taken = submit_part(replica, now, slot, &head, tail.clone(), waiter, out);
-        let Some(next) = (taken < tail.most()).then(|| tail.nth(taken)).flatten() else { return };
+        if taken >= tail.most() {
+            return;
+        }
+        let Some(next) = tail.nth(taken) else { return };
         head.request.request = RequestNo::new(head.request.request.get() + 1 + taken as u64);
         head.digests = head.digests.after(1 + taken);
-        (head.request.tx, head.request.participants, head.data) = (next.tx, next.participants, next.data);
+        head.request.tx = next.tx;
+        head.request.participants = next.participants;
+        head.data = next.data;
     }
 }
 
@@ -59,35 +67,43 @@ fn submit_part(
         return 0;
     }
     if slot.arrival().is_overtaken && !out.guard.admits_overtaken(principal) {
+        // A later attempt may have been forbidden under the old rights, and then this one must not be ordered.
         return 0;
     }
     if let Some(&landmark) = slot.landmark() {
         if let Some(cut) = slot.cut() {
-            // This kind is judged for each transaction.
+            // A restore may have lost some transactions of the run and kept others, so each is judged by itself.
             tail.limit(0);
             if let Some(after) = search_before_cut(replica, &{ *head }, cut, out) {
-                // Unless the archive has its place, it comes here again, and its landmark is checked then.
-                if access::judge(replica, now.local, &{ *head }, slot, waiter, out) == Access::Submit {
+                // If the archive does not have it, it is submitted again, and its landmark is checked then.
+                let access = access::judge(replica, now.local, &{ *head }, slot, waiter, out);
+                if access == Access::Submit {
                     out.hold_late_retry(replica, slot, &{ *head }, after, waiter);
                 }
                 return 0;
             }
         }
-        if !replica.check_landmark(now, &{ *head }, landmark, waiter, out) {
+        let fits = replica.check_landmark(now, &{ *head }, landmark, waiter, out);
+        if !fits {
             return 0;
         }
     }
     let writers = out.guard.rights.to(Right::Write);
     // Only a head can name a reserved id, since ingress ends a run before such a request.
     if votes::any_reserved(head.request.participants) || !writers.permits_naming(principal, head.request.participants) {
-        if access::judge(replica, now.local, &{ *head }, slot, waiter, out) == Access::Denied {
+        let access = access::judge(replica, now.local, &{ *head }, slot, waiter, out);
+        if access == Access::Denied {
             return 0;
         }
         tail.limit(0);
     } else if !writers.is_open() {
-        tail.limit(tail.clone().take_while(|it| writers.permits_naming(principal, it.participants)).count());
+        // The first request that is not permitted becomes the next head, and is judged then.
+        let permitted = tail.clone().take_while(|it| writers.permits_naming(principal, it.participants)).count();
+        tail.limit(permitted);
     }
-    if let Some(since) = slot.since.filter(|since| since.get() < replica.ledger().retained_from().get().wrapping_sub(1))
+    // R-LATE: the ledger has forgotten entries since the first attempt, so only an archive knows if that was ordered.
+    if let Some(since) = slot.since
+        && since.get() < replica.ledger().retained_from().get().wrapping_sub(1)
         && out.late.is_some()
     {
         std::hint::cold_path();
@@ -96,7 +112,8 @@ fn submit_part(
             return 0;
         }
         // Any of the others may be late.
-        tail.limit(tail.clone().take_while(|it| replica.ledger().is_unknown_since(it.tx, since)).count());
+        let certainly_new = tail.clone().take_while(|it| replica.ledger().is_unknown_since(it.tx, since)).count();
+        tail.limit(certainly_new);
     }
     replica.submit(now, head, tail, waiter, out)
 }

@@ -87,10 +87,14 @@ impl Roles {
         depth: usize,
         tap: impl Tap,
     ) -> Self {
-        let (done, stop, payload_max) = (Done::default(), Stop::new(), settings.body_max + OVERHEAD);
+        let done = Done::default();
+        let stop = Stop::new();
+        let payload_max = settings.body_max + OVERHEAD;
         let replies = (LONGEST_ANSWER + depth).next_power_of_two();
-        let ((requests, asked), (told, replies)) = (local_link(depth), local_link(replies));
-        let ((queries, inquiries), (sheets, pages)) = (local_link(depth), local_link(4));
+        let (requests, asked) = local_link(depth);
+        let (told, replies) = local_link(replies);
+        let (queries, inquiries) = local_link(depth);
+        let (sheets, pages) = local_link(4);
         let ingress = IngressSetup {
             socket: CLIENTS,
             keys: ClientKeys::new(keyring),
@@ -130,8 +134,11 @@ impl Roles {
             slow: Span::new(1),
             slice: SLICE,
         };
-        let (mut order, ingress) = host
-            .run(|| (Order::new(order).with_encryption(encryption), Ingress::new(ingress).with_encryption(encryption)));
+        let (mut order, ingress) = host.run(|| {
+            let order = Order::new(order).with_encryption(encryption);
+            let ingress = Ingress::new(ingress).with_encryption(encryption);
+            (order, ingress)
+        });
         let (new_rights, incoming) = ring(1);
         order.out.guard = Guard::new(Arc::new(Rights::of_writers(writers)), incoming, Default::default());
         order.out.tap = Some(Box::new(tap));
@@ -156,7 +163,10 @@ impl Roles {
 
     /// Reloads `write.allowed`. Returns false while the last reload is not in force.
     pub fn reload(&mut self, writers: Allowed) -> bool {
-        !self.order.out.guard.is_changing() && self.new_rights.push(Some(Arc::new(Rights::of_writers(writers)))).is_ok()
+        if self.order.out.guard.is_changing() {
+            return false;
+        }
+        self.new_rights.push(Some(Arc::new(Rights::of_writers(writers)))).is_ok()
     }
 
     /// Ends clock synchronization, and makes the server trust this time, however wrong it is.
@@ -186,18 +196,25 @@ impl Roles {
 
     /// Reads a datagram that came at `stamp`, by the wall clock, to the port for peers or to that for clients.
     pub fn receive(&mut self, host: &mut Host, is_of_peer: bool, from: SocketAddr, stamp: Timestamp, data: &[u8]) {
-        let (now, socket) = (engine_now(host), if is_of_peer { PEERS } else { CLIENTS });
+        let now = engine_now(host);
+        let socket = if is_of_peer { PEERS } else { CLIENTS };
         let got = Received { socket, from, stamp: Some(stamp), device_stamp: None, data };
         host.run(|| if is_of_peer { self.order.datagram(now, got) } else { self.ingress.datagram(now, got) });
     }
 
     /// Gives both roles a turn. Returns when the next is due; `None` once the process ends.
     pub fn take_turns(&mut self, host: &mut Host, more_input: bool) -> Option<LocalTime> {
-        let (Self { order, ingress, sockets, .. }, now) = (self, engine_now(host));
-        let turns = host.run(|| [order.turn(now, more_input, sockets), ingress.turn(now, more_input, sockets)]);
+        let Self { order, ingress, sockets, .. } = self;
+        let now = engine_now(host);
+        let (order_turn, ingress_turn) = host.run(|| {
+            let order_turn = order.turn(now, more_input, sockets);
+            let ingress_turn = ingress.turn(now, more_input, sockets);
+            (order_turn, ingress_turn)
+        });
+        // In a real server, the supervisor saves the instance.
         order.saved_instance.set(order.replica.remembered());
-        let wake = if order.has_requests() { now.local } else { turns[0].wake.min(turns[1].wake) };
-        (!turns[0].finished).then_some(wake)
+        let wake = if order.has_requests() { now.local } else { order_turn.wake.min(ingress_turn.wake) };
+        (!order_turn.finished).then_some(wake)
     }
 }
 

@@ -39,7 +39,7 @@ impl Source {
 #[derive(Debug)]
 pub(super) struct Sources {
     sockets: Vec<PeerSocket>,
-    of: [Source; SERVERS_MAX],
+    by_peer: [Source; SERVERS_MAX],
     /// Whether there is more than one address to send from.
     has_choice: bool,
     /// The peers whose release cannot reassemble fragments, so that long datagrams need IP fragmentation.
@@ -51,33 +51,36 @@ pub(super) struct Sources {
 impl Sources {
     /// Sends to everybody through one socket.
     pub(super) const fn new(socket: SocketId) -> Self {
-        let of = [Source { socket, is_ipv4: true, last_used: None }; SERVERS_MAX];
-        Self { sockets: Vec::new(), of, has_choice: false, older: ServerSet::EMPTY, is_changed: false }
+        let by_peer = [Source { socket, is_ipv4: true, last_used: None }; SERVERS_MAX];
+        Self { sockets: Vec::new(), by_peer, has_choice: false, older: ServerSet::EMPTY, is_changed: false }
     }
 
     pub(super) fn set_sockets(&mut self, sockets: Vec<PeerSocket>, peers: &[Option<SocketAddr>]) {
         self.has_choice = sockets.len() > 1 || sockets.iter().any(|socket| socket.address.is_unspecified());
         self.sockets = sockets;
-        for (at, peer) in peers.iter().enumerate() {
-            peer.inspect(|peer| self.aim(at, peer.ip(), LocalTime::default()));
+        for (index, peer) in peers.iter().enumerate() {
+            if let Some(peer) = peer {
+                self.aim(index, peer.ip(), LocalTime::default());
+            }
         }
     }
 
     #[inline]
-    pub(super) const fn of(&self, at: usize) -> SocketId {
-        self.of[at].socket
+    pub(super) const fn socket_for(&self, index: usize) -> SocketId {
+        self.by_peer[index].socket
     }
 
     /// Records a peer's new address.
-    pub(super) fn aim(&mut self, at: usize, peer: IpAddr, now: LocalTime) {
-        let source = &mut self.of[at];
+    pub(super) fn aim(&mut self, index: usize, peer: IpAddr, now: LocalTime) {
+        let source = &mut self.by_peer[index];
         if source.is_ipv4 == peer.is_ipv4() && source.is_in_use(now) {
             return;
         }
         let here = || self.sockets.iter().filter(|socket| socket.is_here);
-        let least = here().map(|socket| unlike(socket.address, peer)).min();
-        let nearest = || here().filter(|socket| Some(unlike(socket.address, peer)) == least);
-        // A silent peer may not reach the source either. The time picks among equals, out of step with its addresses.
+        let least = here().map(|socket| distance(socket.address, peer)).min();
+        let nearest = || here().filter(|socket| Some(distance(socket.address, peer)) == least);
+        // A peer may be silent because it cannot reach our source, so equally near ones are all tried. The time picks
+        // one, since a counter could keep step with the peer's addresses and miss the pair that works.
         let pick = usize::try_from(now.get() >> 10).unwrap_or(0).checked_rem(nearest().count());
         let socket = pick.and_then(|pick| nearest().nth(pick)).map_or(source.socket, |socket| socket.id);
         *source = Source { socket, is_ipv4: peer.is_ipv4(), last_used: None };
@@ -94,7 +97,8 @@ impl Sources {
         features: Features,
         now: LocalTime,
     ) {
-        let (at, is_older) = (peer.index(), !features.has(Features::PATHS));
+        let index = peer.index();
+        let is_older = !features.has(Features::PATHS);
         if is_older != self.older.contains(peer) {
             self.older = if is_older { self.older.with(peer) } else { self.older.without(peer) };
             self.is_changed = true;
@@ -102,30 +106,36 @@ impl Sources {
         if !self.has_choice {
             return;
         }
-        let source = &mut self.of[at];
+        let source = &mut self.by_peer[index];
         if source.socket != socket && source.is_ipv4 == from.is_ipv4() && !source.is_in_use(now) {
-            (source.socket, self.is_changed) = (socket, true);
+            source.socket = socket;
+            self.is_changed = true;
             // On a socket bound to all addresses, this is the best guess for peers that have not sent yet.
             let is_guess = |other: &&mut Source| other.last_used.is_none() && other.socket.get() == socket.get();
-            self.of.iter_mut().filter(is_guess).for_each(|other| other.socket = socket);
+            for other in self.by_peer.iter_mut().filter(is_guess) {
+                other.socket = socket;
+            }
         }
-        if self.of[at].socket == socket {
-            self.of[at].last_used = Some(now);
+        if self.by_peer[index].socket == socket {
+            self.by_peer[index].last_used = Some(now);
         }
     }
 
     /// Passes changes on to the sockets, and to the clock, which sends through a socket of its own.
     #[inline]
     pub(super) fn apply(&mut self, io: &mut dyn Io, clock: &mut Timekeeper) {
-        if std::mem::take(&mut self.is_changed) {
-            self.sockets.iter().for_each(|socket| io.allow_fragments(socket.id, !self.older.is_empty()));
-            clock.send_from(self.of.map(|source| io.source(source.socket)));
+        if self.is_changed {
+            self.is_changed = false;
+            for socket in self.sockets.iter() {
+                io.allow_fragments(socket.id, !self.older.is_empty());
+            }
+            clock.send_from(self.by_peer.map(|source| io.source(source.socket)));
         }
     }
 }
 
 /// How much two addresses differ: first by family, then by the number of bits after their common prefix.
-fn unlike(own: IpAddr, peer: IpAddr) -> u32 {
+fn distance(own: IpAddr, peer: IpAddr) -> u32 {
     match (own, peer) {
         (IpAddr::V4(own), IpAddr::V4(peer)) => u32::BITS - (own.to_bits() ^ peer.to_bits()).leading_zeros(),
         (IpAddr::V6(own), IpAddr::V6(peer)) => u128::BITS - (own.to_bits() ^ peer.to_bits()).leading_zeros(),
@@ -144,13 +154,14 @@ mod tests {
         let own = ["10.7.0.1", "10.8.0.1", "fd00::1", "10.8.0.3"].map(|text| text.parse::<IpAddr>().unwrap());
         let sockets =
             (0..).zip(own).map(|(at, address)| PeerSocket { id: SocketId::new(at), address, is_here: at < 3 });
-        let (mut sources, peer) = (Sources::new(SocketId::new(0)), "10.8.0.2:1".parse().unwrap());
+        let mut sources = Sources::new(SocketId::new(0));
+        let peer = "10.8.0.2:1".parse().unwrap();
         sources.set_sockets(sockets.collect(), &[None, Some(peer), "[fd00::3]:1".parse().ok()]);
-        assert_eq!([1, 2].map(|at| sources.of(at).get()), [1, 2]);
+        assert_eq!([1, 2].map(|at| sources.socket_for(at).get()), [1, 2]);
         let mut last_used = |socket, ms: u64| {
             let now = LocalTime::default().plus(Span::millis(5_000 + ms));
             sources.on_datagram(ServerId::from_index(1).unwrap(), SocketId::new(socket), peer, Features::ALL, now);
-            sources.of(1).get()
+            sources.socket_for(1).get()
         };
         assert_eq!(
             [last_used(0, 0), last_used(1, 10), last_used(0, 900), last_used(1, 1_800), last_used(1, 1_900)],

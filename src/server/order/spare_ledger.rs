@@ -27,14 +27,17 @@ pub(crate) struct LedgerBuilder {
 
 impl LedgerBuilder {
     pub(crate) fn spawn() -> io::Result<Self> {
-        let ((jobs, waiting), (done, built)) = (mpsc::sync_channel(JOBS_MAX), mpsc::sync_channel(1));
+        let (jobs, waiting) = mpsc::sync_channel(JOBS_MAX);
+        let (done, built) = mpsc::sync_channel(1);
         thread::Builder::new().name("memory".to_owned()).spawn(move || {
             for job in waiting {
                 match job {
                     Job::Build(plan) => {
                         let ledger = Box::new(plan.build());
-                        let _only_speed_suffers = huge_pages::advise();
-                        let _the_server_may_have_ended = done.send(ledger);
+                        // Without huge pages, the ledger is only slower.
+                        let _ = huge_pages::advise();
+                        // This fails only if the server has ended.
+                        let _ = done.send(ledger);
                     }
                     Job::Free(ledger) => {
                         drop(ledger);
@@ -48,11 +51,17 @@ impl LedgerBuilder {
 
     /// Has a ledger built, unless one is being built. Returns it once it is ready.
     pub(super) fn build(&mut self, plan: &LedgerPlan) -> Option<Box<Ledger>> {
-        self.is_building = self.is_building || self.jobs.try_send(Job::Build(*plan)).is_ok();
-        self.built.try_recv().ok().inspect(|_| self.is_building = false)
+        if !self.is_building {
+            // If the queue is full, the next call tries again.
+            self.is_building = self.jobs.try_send(Job::Build(*plan)).is_ok();
+        }
+        let ledger = self.built.try_recv().ok()?;
+        self.is_building = false;
+        Some(ledger)
     }
 
     pub(super) fn free(&self, ledger: Box<Ledger>) {
-        let _else_freed_here = self.jobs.try_send(Job::Free(ledger));
+        // If the queue is full, the job comes back, and the ledger is freed here.
+        let _ = self.jobs.try_send(Job::Free(ledger));
     }
 }

@@ -96,7 +96,7 @@ impl Waits {
         if let Some(frame) = own.store.held(acks.decided(row)) {
             self.fronts.held.reach(frame.last_ts, now, head);
         }
-        let others = open().filter(|(at, _)| *at != row).map(|(_, stream)| stream.promise());
+        let others = open().filter(|(other, _)| *other != row).map(|(_, stream)| stream.promise());
         if let Some(promise) = others.min() {
             self.fronts.promised.reach(promise, now, head);
         }
@@ -117,14 +117,14 @@ impl Waits {
 
 impl Fronts {
     fn record(&mut self, ts: Timestamp, count: u32, now: Timestamp, metrics: &Order) {
-        let (majority, promise) = self.of(ts, now);
+        let (majority, promise) = self.waits_of(ts, now);
         metrics.order_ns.record_n(now.since(ts).get(), count.into());
         metrics.majority_wait_ns.record_n(majority.get(), count.into());
         metrics.promise_wait_ns.record_n(promise.get(), count.into());
     }
 
     /// How long an entry waited for a majority, and then for promises. Progress without a mark happened in this turn.
-    fn of(&mut self, ts: Timestamp, now: Timestamp) -> (Span, Span) {
+    fn waits_of(&mut self, ts: Timestamp, now: Timestamp) -> (Span, Span) {
         let held = self.held.passed(ts).unwrap_or(now).max(ts);
         let promised = self.promised.passed(ts).unwrap_or(held);
         (held.since(ts), promised.since(held))
@@ -148,12 +148,12 @@ mod tests {
         let mut waits = Fronts::default();
         waits.held.reach(at(100), at(130), at(100));
         waits.promised.reach(at(105), at(170), at(100));
-        assert_eq!(waits.of(at(100), at(180)), us(30, 40), "10 us more it waited for its turn");
+        assert_eq!(waits.waits_of(at(100), at(180)), us(30, 40), "10 us more it waited for its turn");
         // The same promise already covered the next entry, but a majority held that entry only later.
         waits.held.reach(at(104), at(190), at(104));
-        assert_eq!(waits.of(at(104), at(190)), us(86, 0));
+        assert_eq!(waits.waits_of(at(104), at(190)), us(86, 0));
         // The acknowledgement and the promise arrive in the turn that delivers the entry.
-        assert_eq!(waits.of(at(300), at(300)), us(0, 0));
+        assert_eq!(waits.waits_of(at(300), at(300)), us(0, 0));
     }
 
     #[test]
@@ -161,17 +161,19 @@ mod tests {
         let mut waits = Fronts::default();
         // A majority holds each entry 10 us after its stamp; one server promises nothing for a long time.
         let last = 4 * MARKS as u64;
-        (1..=last).for_each(|n| waits.held.reach(at(20 * n), at(20 * n + 10), at(20)));
+        for n in 1..=last {
+            waits.held.reach(at(20 * n), at(20 * n + 10), at(20));
+        }
         let end = at(20 * last + 1_000);
         waits.promised.reach(at(20 * last), end, at(20));
         for n in 1..=last {
-            let (held, promised) = waits.of(at(20 * n), end);
+            let (held, promised) = waits.waits_of(at(20 * n), end);
             assert!(held <= Span::micros(10), "{n}: {held:?}");
             assert_eq!(Span::new(held.get() + promised.get()), end.since(at(20 * n)), "{n}");
         }
         // Afterwards, advances are recorded separately again.
         waits.held.reach(at(30_000), at(30_005), at(30_000));
         waits.promised.reach(at(30_000), at(30_009), at(30_000));
-        assert_eq!(waits.of(at(30_000), at(30_009)), us(5, 4));
+        assert_eq!(waits.waits_of(at(30_000), at(30_009)), us(5, 4));
     }
 }

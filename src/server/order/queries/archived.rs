@@ -83,7 +83,7 @@ impl Parked {
 /// What the archive says about a request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Archived {
-    /// That of the reader's last transaction.
+    /// The landmark of the transaction at the reader's last position.
     pub(super) landmark: Option<Landmark>,
     /// The transaction after the number in a change.
     pub(super) next: Option<(OrderNo, Timestamp)>,
@@ -100,13 +100,14 @@ fn first<T>(
 ) -> Result<Option<T>, Unread> {
     let mut seen = None;
     let page = cache.read(source.ledger, lookup, 1, |bytes| {
-        seen = TransactionView::split(bytes).ok().flatten().map(|(it, _)| see(&it));
+        seen = TransactionView::split(bytes).ok().flatten().map(|(transaction, _)| see(&transaction));
+        // One is enough.
         false
     })?;
     Ok(if page.gone_below { None } else { seen })
 }
 
-/// Has the beginning of a lookup read. Fails only while the archive's thread is at that.
+/// Makes sure that the beginning of a lookup is in the cache. Fails only while the archive's thread reads it.
 fn await_read(cache: &mut Cache, source: Source<'_>, lookup: Lookup) -> Result<(), Unread> {
     match cache.read(source.ledger, lookup, 1, |_| false) {
         Err(Unread::Pending) => Err(Unread::Pending),
@@ -122,7 +123,8 @@ impl Readers {
     /// Chunks have come, so all that wait try again.
     pub(in crate::order) fn on_chunks(&mut self) {
         self.parked.due = self.parked.waiting.len();
-        if std::mem::take(&mut self.pager.has_blocked) {
+        if self.pager.has_blocked {
+            self.pager.has_blocked = false;
             self.table.update_all(Subscriber::unblock);
         }
     }
@@ -140,12 +142,14 @@ impl Readers {
         let Some(lookup) = lookup else { return self.consult_for_change(source, slot) };
         let is_renewal = |id| {
             let known = self.table.find(Key::new(link, &slot.reply, Some(slot.reply.session)));
-            known.is_some_and(|at| self.table.get(at).id == id)
+            known.is_some_and(|row| self.table.get(row).id == id)
         };
-        let is_pushed = match slot.reading {
-            Some(Reading::Subscribe(it)) if it.cancel || is_renewal(it.id) => return Ok(found),
-            reading => matches!(reading, Some(Reading::Subscribe(_) | Reading::Follow(_))),
-        };
+        // A subscription that goes on was checked when it began.
+        if let Some(Reading::Subscribe(message)) = slot.reading
+            && (message.cancel || is_renewal(message.id))
+        {
+            return Ok(found);
+        }
         if !cache.is_concerned(source.ledger, lookup) {
             return Ok(found);
         }
@@ -159,7 +163,7 @@ impl Readers {
                 Ok(landmark) => landmark,
             };
         }
-        if is_pushed {
+        if let Some(Reading::Subscribe(_) | Reading::Follow(_)) = slot.reading {
             // An empty first page would tell the subscriber that it is served well, and end its search for a gap.
             await_read(cache, source, lookup)?;
         } else {

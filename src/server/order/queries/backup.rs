@@ -38,21 +38,17 @@ impl Readers {
         slot: &QuerySlot,
         request: Backup,
         now: LocalTime,
-    ) -> Option<Refused> {
+    ) -> Result<(), Refused> {
         if Some(slot.reply.principal) != self.backups.operator {
-            self.denials.note(
-                now,
-                slot.reply.principal,
-                slot.reply.address,
-                Why::Rule("a backup needs the cluster key"),
-            );
-            return Some(FORBIDDEN);
+            let why = Why::Rule("a backup needs the cluster key");
+            self.denials.note(now, slot.reply.principal, slot.reply.address, why);
+            return Err(FORBIDDEN);
         }
         if slot.reply.trust != Trust::Proved {
-            return Some(FORBIDDEN);
+            return Err(FORBIDDEN);
         }
         self.backups.taken.push((link, *slot, request));
-        None
+        Ok(())
     }
 
     #[inline]
@@ -71,9 +67,12 @@ impl Readers {
                 let rows = replica.on_backup(now, slot.reply.session, request, buffer);
                 rows.map_err(|why| refused(why, Some(RETRY_AFTER_US)))
             });
-            self.counters.queries += u64::from(is_served);
-            self.counters.refused += u64::from(!is_served);
+            if is_served {
+                self.counters.queries += 1;
+            } else {
+                self.counters.refused += 1;
+            }
         }
-        self.pager.links.iter_mut().for_each(|link| link.sheets.flush());
+        self.pager.flush();
     }
 }

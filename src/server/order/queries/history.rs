@@ -2,6 +2,7 @@
 //!
 //! **Invariants**: such a reader gets no transaction and no subscription, and its acknowledgement frees nothing.
 //! **Not here**: the verdict (`protocol::ledger`).
+use ordain_protocol::ledger::Seen;
 use ordain_types::{Cut, Instance, NodeId, updated};
 use ordain_wire::data::read::{Cursor, Transactions};
 use ordain_wire::history::{Fit, Landmark};
@@ -12,8 +13,8 @@ use super::{Readers, Source};
 use crate::messages::{QuerySlot, Reading};
 
 /// The participant whose sequence a request is about; `None` for the whole order.
-fn participant_of(reading: Reading, of: Option<Lookup>) -> Option<NodeId> {
-    match (reading, of) {
+fn participant_of(reading: Reading, lookup: Option<Lookup>) -> Option<NodeId> {
+    match (reading, lookup) {
         (Reading::Backlog(backlog), _) => backlog.subject().participant(),
         (_, Some(Lookup::Participant(id, _))) => Some(id),
         _ => None,
@@ -21,9 +22,58 @@ fn participant_of(reading: Reading, of: Option<Lookup>) -> Option<NodeId> {
 }
 
 /// How far a reader of another instance shares this one's order, if that reader can follow a successor.
-pub(super) fn cut_for(source: Source<'_>, slot: &QuerySlot, of: Option<Lookup>) -> Option<Cut> {
+pub(super) fn cut_for(source: Source<'_>, slot: &QuerySlot, lookup: Option<Lookup>) -> Option<Cut> {
     let seen = slot.seen.filter(|_| ![Instance::NONE, source.standing.instance].contains(&slot.instance))?;
-    source.ledger.cut_for_reader(slot.instance, participant_of(slot.reading?, of), seen)
+    source.ledger.cut_for_reader(slot.instance, participant_of(slot.reading?, lookup), seen)
+}
+
+/// A reader that is told about the history, and not served.
+#[derive(Clone, Copy)]
+pub(super) struct Misfit {
+    seen: Seen,
+    fit: Fit,
+    /// Where the reader's instance and this one part, if they differ.
+    cut: Option<Cut>,
+}
+
+/// Returns `None` if the reader is to be served. `archived` is what the archive has at its position.
+pub(super) fn misfit(
+    source: Source<'_>,
+    slot: &QuerySlot,
+    lookup: Option<Lookup>,
+    archived: Option<Landmark>,
+) -> Option<Misfit> {
+    let seen = slot.seen?;
+    let reading = slot.reading?;
+    if matches!(reading, Reading::Subscribe(subscribe) if subscribe.cancel) {
+        return None;
+    }
+    let cut = cut_for(source, slot, lookup);
+    let fit = match source.ledger.fit_of_reader(participant_of(reading, lookup), seen, cut) {
+        // The ledger no longer has that transaction to compare, but the archive shows another one there.
+        Fit::Held if archived.is_some_and(|own| own != seen.landmark) => Fit::Lost,
+        fit => fit,
+    };
+    if fit == Fit::Held && cut.is_none() {
+        return None;
+    }
+    Some(Misfit { seen, fit, cut })
+}
+
+/// An empty page, by which this looks like a server that lags. `None` if the request is not for transactions.
+fn lagging_page(
+    source: Source<'_>,
+    slot: &QuerySlot,
+    lookup: Option<Lookup>,
+    seen: Seen,
+) -> Option<Transactions<'static>> {
+    let (id, from, spent) = match slot.reading? {
+        Reading::Subscribe(subscribe) => (subscribe.id, subscribe.from, subscribe.spent),
+        Reading::Read(read) => (read.query.id, Cursor::new(seen.seq.get().saturating_add(1), 0), 0),
+        _ => return None,
+    };
+    let end = end_of(source.ledger, lookup?).min(seen.seq.get());
+    Some(updated!(Transactions::default(), id, from, next = from, end, spent))
 }
 
 impl Readers {
@@ -32,51 +82,30 @@ impl Readers {
         self.misfits.pop()
     }
 
-    /// Returns false if the reader fits, and is to be served. `archived`: what the archive has at its position.
     pub(super) fn answer_misfit(
         &mut self,
         source: Source<'_>,
         link: usize,
         slot: &QuerySlot,
-        of: Option<Lookup>,
-        archived: Option<Landmark>,
-    ) -> bool {
-        let (Some(seen), Some(reading)) = (slot.seen, slot.reading) else { return false };
-        if matches!(reading, Reading::Subscribe(subscribe) if subscribe.cancel) {
-            return false;
-        }
-        let cut = cut_for(source, slot, of);
-        let fit = source.ledger.fit_of_reader(participant_of(reading, of), seen, cut);
-        let fit = if fit == Fit::Held && archived.is_some_and(|own| own != seen.landmark) { Fit::Lost } else { fit };
+        lookup: Option<Lookup>,
+        misfit: Misfit,
+    ) {
+        let Misfit { seen, fit, cut } = misfit;
         if cut.is_none() {
-            if fit == Fit::Held {
-                return false;
-            }
+            // The reader has seen something in this very instance that is not here, which the replica must learn.
             self.misfits.push((seen.landmark, fit));
+            if fit == Fit::Ahead
+                && let Some(page) = lagging_page(source, slot, lookup, seen)
+            {
+                self.pager.send_transactions(source, link, slot.reply, page);
+                return;
+            }
         }
-        let page = match reading {
-            Reading::Subscribe(it) => Some((it.id, it.from, it.spent)),
-            Reading::Read(it) => Some((it.query.id, Cursor::new(seen.seq.get().saturating_add(1), 0), 0)),
-            _ => None,
-        };
-        // To the reader, this is a server that lags.
-        if let (Some((id, from, spent)), Some(lookup), Fit::Ahead, None) = (page, of, fit, cut) {
-            let end = end_of(source.ledger, lookup).min(seen.seq.get());
-            let head = updated!(Transactions::default(), id, from, next = from, end, spent);
-            self.pager.send_transactions(source, link, slot.reply, head);
-        } else {
-            // A reader follows only an instance whose ancestry names its own.
-            let known = source.ledger.ancestry();
-            let branch = cut.filter(|cut| !known.has(cut.parent));
-            let ancestry = branch.map_or(*known, |cut| known.with_branch(cut.parent, cut.order));
-            self.pager.send_history(
-                source,
-                link,
-                slot.reply,
-                &source.ledger.history_for(seen.landmark, fit),
-                &ancestry,
-            );
-        }
-        true
+        // A reader follows only an instance whose ancestry names its own.
+        let known = source.ledger.ancestry();
+        let branch = cut.filter(|cut| !known.has(cut.parent));
+        let ancestry = branch.map_or(*known, |cut| known.with_branch(cut.parent, cut.order));
+        let history = source.ledger.history_for(seen.landmark, fit);
+        self.pager.send_history(source, link, slot.reply, &history, &ancestry);
     }
 }

@@ -33,6 +33,7 @@ use self::pages::{CUTS_MAX, Pager};
 use self::past_the_end::PastTheEnd;
 use self::subscriber::{Key, Subscriber};
 use self::table::Table;
+use super::AT_ONCE;
 use super::archive::cache::Unread;
 use super::backlogs::Pending;
 use crate::config::acl::Allowed;
@@ -79,7 +80,11 @@ const FULL: Refused = refused(Refusal::Overloaded, Some(1_000_000));
 
 /// A refusal of a reader: final, or with the microseconds after which to ask again.
 const fn refused(reason: Refusal, retry_after_us: Option<u32>) -> Refused {
-    let (is_final, retry_after_us) = if let Some(after) = retry_after_us { (false, after) } else { (true, 0) };
+    let is_final = retry_after_us.is_none();
+    let retry_after_us = match retry_after_us {
+        Some(after) => after,
+        None => 0,
+    };
     Refused { request: RequestNo::new(0), retry_after_us, reason, is_final, detail: 0 }
 }
 
@@ -153,6 +158,41 @@ impl Default for ReadRules {
     }
 }
 
+/// Measures whether the order is [`BUSY`].
+#[derive(Debug, Default)]
+struct Load {
+    period_ends: LocalTime,
+    /// The last order number when the period began.
+    last_before: u64,
+    /// Whether the period before this one was busy.
+    is_busy: bool,
+}
+
+impl Load {
+    #[inline]
+    fn note(&mut self, last: u64, now: LocalTime) {
+        if now < self.period_ends {
+            return;
+        }
+        // After a time without readers, the count spans many periods and says nothing.
+        let is_recent = now < self.period_ends.plus(PERIOD);
+        self.is_busy = is_recent && last.saturating_sub(self.last_before) >= BUSY;
+        self.period_ends = now.plus(PERIOD);
+        self.last_before = last;
+    }
+}
+
+/// The records that a request is for, if it reads any.
+fn lookup_of(reading: Reading) -> Option<Lookup> {
+    match reading {
+        Reading::Query(query) => Some(query.lookup),
+        Reading::Read(read) => Some(read.query.lookup),
+        Reading::Follow(follow) => Some(Lookup::Order(follow.from)),
+        Reading::Subscribe(subscribe) => Some(subscribe.lookup()),
+        Reading::Backlog(_) | Reading::Backup(_) => None,
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Readers {
     pager: Pager,
@@ -172,8 +212,7 @@ pub(crate) struct Readers {
     standing: Standing,
     /// Until when readers count as active: some have queried, or were sent something.
     active_until: LocalTime,
-    /// When the current period ends, the last order number at its start, and whether the one before was busy.
-    period: (LocalTime, u64, bool),
+    load: Load,
     counters: ReadCounters,
 }
 
@@ -192,7 +231,7 @@ impl Readers {
             parked: Parked::new(),
             standing: Standing::default(),
             active_until: LocalTime::default(),
-            period: Default::default(),
+            load: Load::default(),
             counters: ReadCounters::default(),
         }
     }
@@ -231,8 +270,7 @@ impl Readers {
     /// Whether the readers that there are need the peers to acknowledge at once (R-QUIET). That costs every entry, so
     /// idle subscribers do without it while the order is busy: delayed acknowledgements then come often enough.
     pub(crate) fn needs_prompt_acks(&self, now: LocalTime) -> bool {
-        let (.., is_busy) = self.period;
-        !is_busy || self.table.is_empty() || self.held.is_some() || now < self.active_until
+        !self.load.is_busy || self.table.is_empty() || self.held.is_some() || now < self.active_until
     }
 
     pub(crate) const fn counters(&self) -> ReadCounters {
@@ -241,10 +279,7 @@ impl Readers {
 
     /// Serves a few readers. Returns the number of requests and pages handled, and when more work is due.
     pub(crate) fn turn(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
-        let (last, (ends, began, _)) = (source.ledger.last_order().get(), self.period);
-        if now >= ends {
-            self.period = (now.plus(PERIOD), last, now < ends.plus(PERIOD) && last.saturating_sub(began) >= BUSY);
-        }
+        self.load.note(source.ledger.last_order().get(), now);
         if self.standing != source.standing {
             self.standing = source.standing;
             self.table.update_all(Subscriber::notify);
@@ -254,7 +289,7 @@ impl Readers {
         let (taken, take_at) = if self.has_requests() { self.take(source, now) } else { (0, LocalTime::NEVER) };
         let (sent, send_at) = self.push(source, now, pages);
         if taken + sent > 0 {
-            self.pager.links.iter_mut().for_each(|link| link.sheets.flush());
+            self.pager.flush();
         }
         (taken + sent, take_at.min(send_at))
     }
@@ -268,68 +303,88 @@ impl Readers {
             };
             // What a subscriber lacks is pushed later, so it need not wait.
             let is_query = !matches!(slot.reading, Some(Reading::Subscribe(_) | Reading::Backup(_)));
-            let no_room = (!self.pager.has_room(link, CUTS_MAX)).then(|| now.plus(RETRY_AFTER));
-            if let Some(until) = source.stale_until.filter(|_| is_query).or(no_room) {
+            let room_at = if self.pager.has_room(link, CUTS_MAX) { None } else { Some(now.plus(RETRY_AFTER)) };
+            let fresh_at = if is_query { source.stale_until } else { None };
+            if let Some(until) = fresh_at.or(room_at) {
                 self.held = Some((link, slot));
                 return (taken, until);
             }
             if is_query {
                 self.active_until = now.plus(PERIOD);
             }
-            if let Some(refused) = self.serve(source, link, &slot, now) {
+            if let Err(refused) = self.serve(source, link, &slot, now) {
                 self.counters.refused += 1;
                 self.pager.refuse(source, link, slot.reply, &refused);
             }
         }
-        (PAGES_A_TURN, if self.has_requests() { LocalTime::default() } else { LocalTime::NEVER })
+        (PAGES_A_TURN, if self.has_requests() { AT_ONCE } else { LocalTime::NEVER })
     }
 
     /// The next request, from each ingress in turn.
     fn pop(&mut self) -> Option<(usize, QuerySlot)> {
         let links = &mut self.pager.links;
-        (0..links.len()).find_map(|_| {
+        for _ in 0..links.len() {
             self.link = (self.link + 1) % links.len();
             let mut popped = None;
             links[self.link].inquiries.pop_batch(1, |slot| popped = Some((self.link, *slot)));
-            popped
-        })
+            if popped.is_some() {
+                return popped;
+            }
+        }
+        None
+    }
+
+    /// Checks that this server can serve a request, and that its principal may read what it asks for.
+    fn admit(
+        &mut self,
+        source: Source<'_>,
+        slot: &QuerySlot,
+        lookup: Option<Lookup>,
+        now: LocalTime,
+    ) -> Result<(), Refused> {
+        // The reader of an ancestor is not refused for its instance: it will be told where that was cut.
+        let expected = match history::cut_for(source, slot, lookup) {
+            Some(_) => source.standing.instance,
+            None => slot.instance,
+        };
+        // The last survivor of a lost instance is no member, but must still give a backup.
+        if let Some(refused) = source.standing.refusal(expected)
+            && !matches!(slot.reading, Some(Reading::Backup(_)))
+        {
+            return Err(refused);
+        }
+        let reply = &slot.reply;
+        if let Some(lookup) = lookup
+            && !self.rules.allowed.permits(reply.principal, lookup, source.ledger)
+        {
+            let id = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
+            self.denials.note(now, reply.principal, reply.address, Why::Lacks(Right::Read, id));
+            return Err(FORBIDDEN);
+        }
+        Ok(())
     }
 
     /// Handles one request, or returns why not.
-    fn serve(&mut self, source: Source<'_>, link: usize, slot: &QuerySlot, now: LocalTime) -> Option<Refused> {
-        let (reply, reading) = (slot.reply, slot.reading?);
-        let lookup = match reading {
-            Reading::Query(query) => Some(query.lookup),
-            Reading::Read(read) => Some(read.query.lookup),
-            Reading::Follow(follow) => Some(Lookup::Order(follow.from)),
-            Reading::Subscribe(subscribe) => Some(subscribe.lookup()),
-            Reading::Backlog(_) | Reading::Backup(_) => None,
-        };
-        let expected = history::cut_for(source, slot, lookup).map_or(slot.instance, |_| source.standing.instance);
-        if let Some(refused) = source.standing.refusal(expected)
-            && !matches!(reading, Reading::Backup(_))
-        {
-            return Some(refused);
-        }
-        if let Some(lookup) = lookup.filter(|of| !self.rules.allowed.permits(reply.principal, *of, source.ledger)) {
-            let id = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
-            self.denials.note(now, reply.principal, reply.address, Why::Lacks(Right::Read, id));
-            return Some(FORBIDDEN);
-        }
+    fn serve(&mut self, source: Source<'_>, link: usize, slot: &QuerySlot, now: LocalTime) -> Result<(), Refused> {
+        let Some(reading) = slot.reading else { return Ok(()) };
+        let reply = slot.reply;
+        let lookup = lookup_of(reading);
+        self.admit(source, slot, lookup, now)?;
         let archived = match self.consult_archive(source, link, slot, lookup) {
-            Ok(archived) if archived.is_forbidden => return Some(FORBIDDEN),
+            Ok(archived) if archived.is_forbidden => return Err(FORBIDDEN),
             Ok(archived) => archived,
-            Err(Unread::Elsewhere) if self.pager.cache.has_archive() => return Some(ELSEWHERE),
-            Err(Unread::Elsewhere) => return Some(NO_ARCHIVE),
+            Err(Unread::Elsewhere) if self.pager.cache.has_archive() => return Err(ELSEWHERE),
+            Err(Unread::Elsewhere) => return Err(NO_ARCHIVE),
             Err(Unread::Pending) => {
                 if self.parked.push(link, slot, now).is_err() {
                     self.counters.refused += 1;
                 }
-                return None;
+                return Ok(());
             }
         };
-        if self.answer_misfit(source, link, slot, lookup, archived.landmark) {
-            return None;
+        if let Some(misfit) = history::misfit(source, slot, lookup, archived.landmark) {
+            self.answer_misfit(source, link, slot, lookup, misfit);
+            return Ok(());
         }
         match reading {
             Reading::Query(query) => self.pager.answer_query(source, link, reply, &query),
@@ -340,11 +395,11 @@ impl Readers {
             // Its reply leaves out or declines each participant that the principal may not read.
             Reading::Backlog(backlog) => {
                 self.backlogs.push(Pending::new(link, slot, backlog, archived.next));
-                return None;
+                return Ok(());
             }
         }
         self.counters.queries += 1;
-        None
+        Ok(())
     }
 
     fn follow(
@@ -354,11 +409,12 @@ impl Readers {
         reply: Reply,
         follow: &Follow,
         now: LocalTime,
-    ) -> Option<Refused> {
-        let at = self.table.find(Key::new(link, &reply, None));
-        let known = at.map(|at| self.table.get(at));
+    ) -> Result<(), Refused> {
+        let row = self.table.find(Key::new(link, &reply, None));
+        let known = row.map(|row| self.table.get(row));
+        // A FOLLOW without credit ends the subscription.
         let new = (follow.credit > 0).then(|| Subscriber::after_follow(known, source, link, reply, follow, now));
-        self.replace(at, new)
+        self.replace(row, new)
     }
 
     fn subscribe(
@@ -368,35 +424,40 @@ impl Readers {
         reply: Reply,
         message: &Subscribe,
         now: LocalTime,
-    ) -> Option<Refused> {
+    ) -> Result<(), Refused> {
         if reply.trust != Trust::Proved {
+            // It may be a replay, so it gets one page, and neither starts nor ends a subscription.
             if !message.cancel {
-                Subscriber::after_subscribe(None, source, link, reply, message, now).send(&mut self.pager, source, now);
+                let mut once = Subscriber::after_subscribe(None, source, link, reply, message, now);
+                once.send(&mut self.pager, source, now);
                 self.counters.queries += 1;
             }
-            return None;
+            return Ok(());
         }
-        let at = self.table.find(Key::new(link, &reply, Some(reply.session)));
-        let known = at.map(|at| self.table.get(at));
+        let row = self.table.find(Key::new(link, &reply, Some(reply.session)));
+        let known = row.map(|row| self.table.get(row));
         if known.is_some_and(|known| message.id.wrapping_sub(known.id).cast_signed() < 0) {
-            return None;
+            // The subscriber has restarted since it sent this.
+            return Ok(());
         }
         let new = (!message.cancel).then(|| Subscriber::after_subscribe(known, source, link, reply, message, now));
-        self.replace(at, new)
+        self.replace(row, new)
     }
 
-    /// Replaces a subscription; `None` is the lack of one, before or after.
-    fn replace(&mut self, at: Option<usize>, new: Option<Subscriber>) -> Option<Refused> {
+    /// Replaces the subscription in `row`. Without a row this adds one, and without `new` it removes one.
+    fn replace(&mut self, row: Option<usize>, new: Option<Subscriber>) -> Result<(), Refused> {
         if let Some(new) = &new {
-            let known = at.map(|at| self.table.get(at));
+            let known = row.map(|row| self.table.get(row));
             let has_slot = known.is_some_and(Subscriber::has_slot);
             if !has_slot && !self.table.has_slot_for(new.reply.principal, self.rules.followers_per_key) {
-                return Some(FULL);
+                return Err(FULL);
             }
-            self.counters.restarts += u64::from(known.is_some_and(|known| known.id != new.id));
+            if known.is_some_and(|known| known.id != new.id) {
+                self.counters.restarts += 1;
+            }
         }
-        self.table.replace(at, new);
-        None
+        self.table.replace(row, new);
+        Ok(())
     }
 
     /// Sends up to `most` pages to the subscribers that are due, first to those that have waited longest. Returns the
@@ -404,35 +465,40 @@ impl Readers {
     fn push(&mut self, source: Source<'_>, now: LocalTime, most: usize) -> (usize, LocalTime) {
         let mut handled = 0;
         loop {
-            let (due, at) = self.table.first_due();
+            let (due, row) = self.table.first_due();
             if due > now {
                 return (handled, due);
             }
             if handled == most {
-                return (handled, LocalTime::default());
+                return (handled, AT_ONCE);
             }
-            if !self.pager.has_room(self.table.get(at).link, 1) {
+            if !self.pager.has_room(self.table.get(row).link, 1) {
                 return (handled, now.plus(RETRY_AFTER));
             }
-            self.push_to(at, source, now);
+            self.push_to(row, source, now);
             handled += 1;
         }
     }
 
     #[inline(never)]
-    fn push_to(&mut self, at: usize, source: Source<'_>, now: LocalTime) {
-        let subscriber = self.table.get(at);
+    fn push_to(&mut self, row: usize, source: Source<'_>, now: LocalTime) {
+        let subscriber = self.table.get(row);
         if now >= subscriber.expires {
-            self.counters.silent += u64::from(subscriber.has_slot());
-            return self.table.replace(Some(at), None);
+            if subscriber.has_slot() {
+                self.counters.silent += 1;
+            }
+            self.table.remove(row);
+            return;
         }
         if let Some(refused) = source.standing.refusal(subscriber.instance) {
             self.counters.refused += 1;
             self.pager.refuse(source, subscriber.link, subscriber.reply, &refused);
-            return self.table.replace(Some(at), None);
+            self.table.remove(row);
+            return;
         }
         self.counters.pages_followed += 1;
-        if self.table.update(at, |subscriber| subscriber.send(&mut self.pager, source, now)) {
+        let has_advanced = self.table.update(row, |subscriber| subscriber.send(&mut self.pager, source, now));
+        if has_advanced {
             self.active_until = now.plus(PERIOD);
         }
     }

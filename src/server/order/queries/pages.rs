@@ -52,12 +52,20 @@ pub(super) struct Pager {
 
 impl Pager {
     pub(super) fn new(links: Vec<ReaderLink>, page_max: usize) -> Self {
-        let (bytes, past_the_end) = (vec![0; page_max].into(), PastTheEnd::new());
+        let bytes = vec![0; page_max].into();
+        let past_the_end = PastTheEnd::new();
         Self { links, bytes, len: 0, past_the_end, cache: Cache::default(), has_blocked: false }
     }
 
     pub(super) fn has_room(&mut self, link: usize, pages: usize) -> bool {
         self.links[link].sheets.has_room(pages)
+    }
+
+    /// Tells the ingresses of the pages that are queued.
+    pub(super) fn flush(&mut self) {
+        for link in &mut self.links {
+            link.sheets.flush();
+        }
     }
 
     /// The longest message that reaches a reader.
@@ -77,9 +85,11 @@ impl Pager {
     /// Queues the message that `write` puts into a slot. It gets the page that is being built, and returns a length.
     fn send(&mut self, source: Source<'_>, link: usize, to: Reply, write: impl FnOnce(&mut [u8], &[u8]) -> usize) {
         let page_max = self.page_max(&to);
-        let page = &self.bytes[..std::mem::take(&mut self.len)];
+        let page = &self.bytes[..self.len];
+        self.len = 0;
         let pushed = self.links[link].sheets.push_with(|slot| {
-            (slot.reply, slot.instance) = (to, source.standing.instance);
+            slot.reply = to;
+            slot.instance = source.standing.instance;
             slot.len = write(&mut slot.bytes[..page_max], page);
         });
         debug_assert!(pushed.is_ok(), "the caller checked for space");
@@ -111,7 +121,9 @@ impl Pager {
                 Err(refused) => refused.put(&mut body),
             };
             debug_assert!(fits.is_ok(), "it was built to fit");
-            (slot.len, slot.reply, slot.instance) = (body.len(), to, instance);
+            slot.len = body.len();
+            slot.reply = to;
+            slot.instance = instance;
         });
         reply.is_ok() && pushed.is_ok()
     }
@@ -134,10 +146,12 @@ impl Pager {
 
     /// Sends the page for a QUERY, or several pages if its only record does not fit into one.
     pub(super) fn answer_query(&mut self, source: Source<'_>, link: usize, mut to: Reply, query: &Query) {
-        let (mut query, mut part) = (*query, 0);
+        let mut query = *query;
+        let mut part = 0;
         for _ in 0..CUTS_MAX {
             let Ok(filled) = self.send_records(source, link, to, &query, part) else { return };
-            (query.lookup, part) = (query.lookup.at(filled.page.next), filled.part);
+            query.lookup = query.lookup.at(filled.page.next);
+            part = filled.part;
             if part == 0 {
                 return;
             }
@@ -158,17 +172,25 @@ impl Pager {
         let page_max = self.page_max(&to);
         let mut writer = RecordsWriter::message(&mut self.bytes[..page_max], query.id);
         let filled = if self.cache.is_concerned(source.ledger, query.lookup) {
-            let (mut cut, mut first) = (None, part);
+            // The part at which the page became full, if it did.
+            let mut cut = None;
+            let mut first_part = part;
             let page = self.cache.read(source.ledger, query.lookup, query.limit.into(), |bytes| {
-                let record = TransactionView::split(bytes).ok().flatten();
-                cut = record.map_or(Some(0), |(it, _)| put_record(&mut writer, &it, std::mem::take(&mut first)));
+                let Ok(Some((transaction, _))) = TransactionView::split(bytes) else {
+                    cut = Some(0);
+                    return false;
+                };
+                cut = put_record(&mut writer, &transaction, first_part);
+                first_part = 0;
                 cut.is_none()
             })?;
             if page.gone_below && part > 0 {
-                // The part was one of another record.
+                // The record that `part` refers to is gone, so the page must begin with a whole one.
                 return self.send_records(source, link, to, query, 0);
             }
-            Filled { count: writer.count(), len: writer.finish(&page), page, part: cut.unwrap_or(0), looked: 0 }
+            let count = writer.count();
+            let len = writer.finish(&page);
+            Filled { count, len, page, part: cut.unwrap_or(0), looked: 0 }
         } else {
             source.ledger.page(query.lookup, part, query.limit, writer)
         };
@@ -181,8 +203,8 @@ impl Pager {
     }
 
     /// Sends a page without records, which only gives a position.
-    pub(super) fn send_position(&mut self, source: Source<'_>, link: usize, to: Reply, id: u32, at: &Page) {
-        self.send(source, link, to, |slot, _| RecordsWriter::message(slot, id).finish(at));
+    pub(super) fn send_position(&mut self, source: Source<'_>, link: usize, to: Reply, id: u32, position: &Page) {
+        self.send(source, link, to, |slot, _| RecordsWriter::message(slot, id).finish(position));
     }
 
     pub(super) fn answer_read(&mut self, source: Source<'_>, link: usize, to: Reply, read: &Read) {
@@ -202,32 +224,41 @@ impl Pager {
         let room = self.page_max(to) - HEAD_LEN - Transactions::HEAD_LEN;
         // The first and the last may be there only in part.
         let most = usize::from(limit).min(room / transaction_len(1, 0) + 2);
-        let (mut len, mut skipped, mut cut) = (0, 0, 0);
+        let mut len = 0;
+        // Where the page begins in its first transaction, and where it ends in its last if that does not fit.
+        let mut skipped = 0;
+        let mut cut = 0;
         let page = self.cache.read(ledger, lookup, most, |whole| {
             let start = if len == 0 && usize::from(offset) < whole.len() { offset } else { 0 };
             let rest = &whole[usize::from(start)..];
             let count = rest.len().min(room - len);
             self.bytes[len..len + count].copy_from_slice(&rest[..count]);
-            (len, skipped) = (len + count, skipped + start);
+            len += count;
+            skipped += start;
             if count < rest.len() {
                 cut = start + u16::try_from(count).unwrap_or(0);
             }
             count == rest.len()
         })?;
         if page.gone_below && skipped > 0 {
-            // The offset was into another transaction.
+            // The transaction that `offset` refers to is gone, so the page must begin with a whole one.
             return self.fill(ledger, to, &Read::new(read.query, 0));
         }
         self.len = len;
-        let (from, next) = (Cursor::new(page.from, skipped), Cursor::new(page.next, cut));
-        let (more, gone_below, end) = (page.more, page.gone_below, end_of(ledger, lookup));
+        let from = Cursor::new(page.from, skipped);
+        let next = Cursor::new(page.next, cut);
+        let more = page.more;
+        let gone_below = page.gone_below;
+        let end = end_of(ledger, lookup);
         Ok((updated!(Transactions::default(), id, more, gone_below, from, next, end), len))
     }
 
     /// Sends the page that was just built, or else an empty one.
     pub(super) fn send_transactions(&mut self, source: Source<'_>, link: usize, to: Reply, head: Transactions<'_>) {
-        let may_lag = head.from.number > head.end.max(1) && !self.past_the_end.is_certain(&to, head.from.number);
-        let (stalled, draining) = (source.standing.is_stalled || may_lag || head.stalled, source.standing.is_draining);
+        let is_past_the_end = head.from.number > head.end.max(1);
+        let may_lag = is_past_the_end && !self.past_the_end.is_certain(&to, head.from.number);
+        let stalled = source.standing.is_stalled || may_lag || head.stalled;
+        let draining = source.standing.is_draining;
         self.send(source, link, to, |slot, bytes| {
             let mut body = BodyWriter::new(slot);
             let fits = updated!(head, stalled, draining, bytes).put(&mut body);

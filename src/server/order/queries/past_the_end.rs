@@ -19,6 +19,7 @@ const QUESTIONS: usize = 2 * super::SUBSCRIBERS_MAX;
 enum State {
     AskedOnce,
     NeedsBarrier,
+    /// It waits for this barrier.
     Behind(u64),
     Certain,
 }
@@ -39,13 +40,16 @@ impl PastTheEnd {
         Self { questions: VecDeque::with_capacity(QUESTIONS), secret: RandomState::new(), has_waiting: false }
     }
 
-    /// Whether no server had got as far as `from` when this reader first asked for it.
+    /// Notes a question. Returns whether no server had got as far as `from` when this reader first asked for it.
     #[cold]
     pub(super) fn is_certain(&mut self, reader: &Reply, from: u64) -> bool {
         let key = self.secret.hash_one((reader.address, reader.principal, reader.session, from));
-        match self.questions.iter_mut().find(|(of, _)| *of == key) {
+        match self.questions.iter_mut().find(|(known, _)| *known == key) {
             Some((_, State::Certain)) => return true,
-            Some((_, state @ State::AskedOnce)) => (*state, self.has_waiting) = (State::NeedsBarrier, true),
+            Some((_, state @ State::AskedOnce)) => {
+                *state = State::NeedsBarrier;
+                self.has_waiting = true;
+            }
             Some(_) => {}
             None => {
                 self.questions.truncate(QUESTIONS - 1);
@@ -84,7 +88,9 @@ mod tests {
 
     #[test]
     fn only_a_repeated_question_costs_a_barrier_and_none_is_certain_before_that() {
-        let (mut asked, reader, barriers) = (PastTheEnd::new(), Reply::default(), Barriers::default());
+        let mut asked = PastTheEnd::new();
+        let reader = Reply::default();
+        let barriers = Barriers::default();
         assert!(!asked.is_certain(&reader, 5) && !asked.is_certain(&reader, 6) && !asked.has_waiting());
         for _ in 0..3 {
             assert!(!asked.is_certain(&reader, 6) && asked.has_waiting() && asked.poll(Some(&barriers)));

@@ -30,11 +30,16 @@ const BLOCKED: Span = Span::millis(50);
 
 /// What identifies a subscription. That of a FOLLOW has no session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Key(usize, SocketAddr, Principal, Option<SessionId>);
+pub(super) struct Key {
+    link: usize,
+    address: SocketAddr,
+    principal: Principal,
+    session: Option<SessionId>,
+}
 
 impl Key {
     pub(super) const fn new(link: usize, reply: &Reply, session: Option<SessionId>) -> Self {
-        Self(link, reply.address, reply.principal, session)
+        Self { link, address: reply.address, principal: reply.principal, session }
     }
 }
 
@@ -105,7 +110,9 @@ impl Subscriber {
     fn resume(mut self, known: Option<&Self>, from: Cursor) -> Self {
         self.next = from.max(Cursor::new(1, 0));
         if let Some(known) = known {
-            (self.next, self.sent, self.paced) = (self.next.max(known.next), known.sent, known.paced);
+            self.next = self.next.max(known.next);
+            self.sent = known.sent;
+            self.paced = known.paced;
         }
         self
     }
@@ -120,15 +127,15 @@ impl Subscriber {
         now: LocalTime,
     ) -> Self {
         let from = follow.from.get().max(1);
-        let goes_on = known.filter(|known| known.id == follow.id);
+        let continued = known.filter(|known| known.id == follow.id);
         let page_end =
-            goes_on.and_then(|known| if let Kind::Records { page_end } = known.kind { page_end } else { None });
+            continued.and_then(|known| if let Kind::Records { page_end } = known.kind { page_end } else { None });
         if known.is_some_and(Self::has_slot) || page_end == Some(from) {
             reply.trust = Trust::Proved;
         }
         let new =
             Self::new(source, link, reply, follow.id, Lookup::Order(follow.from), Kind::Records { page_end }, now);
-        Self { until: from.saturating_add(follow.credit.into()), ..new }.resume(goes_on, Cursor::new(from, 0))
+        Self { until: from.saturating_add(follow.credit.into()), ..new }.resume(continued, Cursor::new(from, 0))
     }
 
     /// The subscription after a SUBSCRIBE, which starts, renews or restarts it.
@@ -141,11 +148,12 @@ impl Subscriber {
         now: LocalTime,
     ) -> Self {
         let lookup = message.lookup().at(0);
-        let goes_on = known.filter(|known| known.id == message.id && known.lookup == lookup);
-        let kind =
-            goes_on.map_or(Kind::Transactions { spent: message.spent, probes: TAIL_PROBES.len() }, |known| known.kind);
-        let until = message.spent.saturating_add(message.credit.into()).max(goes_on.map_or(0, |known| known.until));
-        Self { until, ..Self::new(source, link, reply, message.id, lookup, kind, now) }.resume(goes_on, message.from)
+        let continued = known.filter(|known| known.id == message.id && known.lookup == lookup);
+        let kind = continued
+            .map_or(Kind::Transactions { spent: message.spent, probes: TAIL_PROBES.len() }, |known| known.kind);
+        // A renewal that was overtaken must not take credit back.
+        let until = message.spent.saturating_add(message.credit.into()).max(continued.map_or(0, |known| known.until));
+        Self { until, ..Self::new(source, link, reply, message.id, lookup, kind, now) }.resume(continued, message.from)
     }
 
     pub(super) fn key(&self) -> Key {
@@ -166,7 +174,8 @@ impl Subscriber {
     }
 
     fn block(&mut self, pager: &mut Pager, now: LocalTime) {
-        (self.blocked_until, pager.has_blocked) = (now.plus(BLOCKED), true);
+        self.blocked_until = now.plus(BLOCKED);
+        pager.has_blocked = true;
     }
 
     /// How many records could be sent now, as far as the sequence and the credit go.
@@ -198,70 +207,99 @@ impl Subscriber {
     pub(super) fn send(&mut self, pager: &mut Pager, source: Source<'_>, now: LocalTime) -> bool {
         let before = self.next;
         self.unblock();
-        (self.full, self.end) = (pager.full(), end_of(source.ledger, self.lookup));
+        self.full = pager.full();
+        self.end = end_of(source.ledger, self.lookup);
         self.kind = match self.kind {
             Kind::Records { page_end } => {
-                Kind::Records { page_end: self.send_records(pager, source, now).or(page_end) }
+                let new_end = self.send_records(pager, source, now);
+                Kind::Records { page_end: new_end.or(page_end) }
             }
-            Kind::Transactions { spent, probes } => self.send_transactions(pager, source, (spent, probes), now),
+            Kind::Transactions { spent, probes } => self.send_transactions(pager, source, spent, probes, now),
         };
         if self.next.offset > 0 {
+            // The rest of a record that was cut does not wait for more.
             self.full = 0;
         }
-        // One without a slot gets a single page for each request, which must not be an empty one.
-        (self.sent, self.awaits_reply) = (now, !self.has_slot() && self.blocked_until > now);
+        self.sent = now;
+        // A subscriber without a slot gets one page per request. If the archive has held that up, it is still owed.
+        self.awaits_reply = !self.has_slot() && self.blocked_until > now;
         self.next != before
     }
 
     /// Returns where the page ends, if it completes a record.
     fn send_records(&mut self, pager: &mut Pager, source: Source<'_>, now: LocalTime) -> Option<u64> {
-        let (from, part) = (self.next.number, u8::try_from(self.next.offset).unwrap_or(0));
+        let from = self.next.number;
+        let part = u8::try_from(self.next.offset).unwrap_or(0);
         self.paced = now.plus(GATHER);
         let limit = u16::try_from(self.until.saturating_sub(from)).unwrap_or(u16::MAX);
         if limit == 0 {
-            let at = Page { more: from < self.end, gone_below: false, from, next: from };
-            pager.send_position(source, self.link, self.reply, self.id, &at);
+            let position = Page { more: from < self.end, gone_below: false, from, next: from };
+            pager.send_position(source, self.link, self.reply, self.id, &position);
             return None;
         }
         let query = Query { id: self.id, limit, lookup: self.lookup.at(from) };
-        let sent =
-            pager.send_records(source, self.link, self.reply, &query, part).inspect_err(|_| self.block(pager, now));
-        if sent == Err(Unread::Elsewhere) {
-            pager.refuse(source, self.link, self.reply, &ELSEWHERE);
-        }
-        let filled = sent.ok()?;
+        let filled = match pager.send_records(source, self.link, self.reply, &query, part) {
+            Ok(filled) => filled,
+            Err(unread) => {
+                self.block(pager, now);
+                if unread == Unread::Elsewhere {
+                    pager.refuse(source, self.link, self.reply, &ELSEWHERE);
+                }
+                return None;
+            }
+        };
         // A subscriber that is past the end gets no records and keeps its position.
         self.next = Cursor::new(from.max(filled.page.next), filled.part.into());
         (filled.page.next > from).then_some(filled.page.next)
+    }
+
+    /// Decides when the page after `page` may follow. That one was asked for at `from`.
+    fn set_pace(&mut self, from: Cursor, page: &Transactions<'_>, now: LocalTime) {
+        if page.more {
+            self.full = 0;
+            return;
+        }
+        // A quiet time saves up for no more than one burst.
+        let earliest = LocalTime::new(now.get().saturating_sub((BURST - 1) * PACE.get()));
+        let pace = if page.next.number > from.number + 1 { PACE } else { PACE_OF_ONE };
+        self.paced = self.paced.clamp(earliest, now).plus(pace);
     }
 
     fn send_transactions(
         &mut self,
         pager: &mut Pager,
         source: Source<'_>,
-        (mut spent, mut probes): (u64, usize),
+        mut spent: u64,
+        mut probes: usize,
         now: LocalTime,
     ) -> Kind {
-        let (id, at, end) = (self.id, self.next, self.end);
-        let mut head = updated!(Transactions::default(), id, more = at.number < end, from = at, next = at, end);
-        let read = Read::new(Query { id, limit: u16::MAX, lookup: self.lookup.at(at.number) }, at.offset);
-        let filled = (self.waiting() > 0).then(|| pager.fill(source.ledger, &self.reply, &read));
-        if let Some(Err(unread)) = filled {
-            self.block(pager, now);
-            (head.stalled, head.more) = (unread == Unread::Elsewhere, unread == Unread::Pending);
-            if !head.stalled && !self.awaits_reply {
-                return Kind::Transactions { spent, probes };
-            }
-        } else if let Some(Ok((filled, len))) = filled {
-            head = filled;
-            spent = spent.saturating_add(if len == 0 { 0 } else { len as u64 + PAGE_CHARGE });
-            (self.next, probes) = (head.next, 0);
-            if head.more {
-                self.full = 0;
-            } else {
-                let earliest = LocalTime::new(now.get().saturating_sub((BURST - 1) * PACE.get()));
-                let pace = if head.next.number > at.number + 1 { PACE } else { PACE_OF_ONE };
-                self.paced = self.paced.clamp(earliest, now).plus(pace);
+        let Self { id, next: from, end, .. } = *self;
+        let mut head = updated!(Transactions::default(), id, more = from.number < end, from, next = from, end);
+        if self.waiting() > 0 {
+            let read = Read::new(Query { id, limit: u16::MAX, lookup: self.lookup.at(from.number) }, from.offset);
+            match pager.fill(source.ledger, &self.reply, &read) {
+                Ok((filled, len)) => {
+                    head = filled;
+                    if len > 0 {
+                        spent = spent.saturating_add(len as u64 + PAGE_CHARGE);
+                    }
+                    probes = 0;
+                    self.next = head.next;
+                    self.set_pace(from, &head, now);
+                }
+                Err(Unread::Elsewhere) => {
+                    // This makes the subscriber turn to another server.
+                    head.stalled = true;
+                    head.more = false;
+                    self.block(pager, now);
+                }
+                Err(Unread::Pending) => {
+                    head.more = true;
+                    self.block(pager, now);
+                    if !self.awaits_reply {
+                        return Kind::Transactions { spent, probes };
+                    }
+                }
             }
         } else if TAIL_PROBES.get(probes).is_some_and(|pause| now >= self.sent.plus(*pause)) {
             probes += 1;

@@ -52,13 +52,17 @@ impl Chains {
     }
 
     fn insert(&mut self, bucket: usize, row: usize) {
-        self.next[row] = std::mem::replace(&mut self.first[bucket], u16::try_from(row).unwrap_or(NONE));
+        self.next[row] = self.first[bucket];
+        self.first[bucket] = u16::try_from(row).unwrap_or(NONE);
     }
 
     fn remove(&mut self, bucket: usize, row: usize) {
         let before = self.rows(bucket).take_while(|other| *other != row).last();
         let next = self.next[row];
-        *before.map_or(&mut self.first[bucket], |before| &mut self.next[before]) = next;
+        match before {
+            Some(before) => self.next[before] = next,
+            None => self.first[bucket] = next,
+        }
     }
 }
 
@@ -68,10 +72,13 @@ struct Timers(Box<[(LocalTime, usize)]>);
 
 impl Timers {
     fn set(&mut self, row: usize, due: LocalTime) {
-        let (mut node, mut earliest) = (ROWS + row, (due, row));
+        let mut node = ROWS + row;
+        let mut earliest = (due, row);
         while node > 0 && self.0[node] != earliest {
             self.0[node] = earliest;
-            (node, earliest) = (node / 2, earliest.min(self.0[node ^ 1]));
+            let sibling = node ^ 1;
+            earliest = earliest.min(self.0[sibling]);
+            node /= 2;
         }
     }
 }
@@ -130,12 +137,12 @@ impl Table {
         self.slots_used < SUBSCRIBERS_MAX && self.of_principal.get(&principal.get()) < per_key
     }
 
-    pub(super) fn get(&self, at: usize) -> &Subscriber {
-        &self.rows[at]
+    pub(super) fn get(&self, row: usize) -> &Subscriber {
+        &self.rows[row]
     }
 
     pub(super) fn find(&self, key: Key) -> Option<usize> {
-        self.by_key.rows(bucket(self.secret.hash_one(key))).find(|at| self.rows[*at].key() == key)
+        self.by_key.rows(bucket(self.secret.hash_one(key))).find(|row| self.rows[*row].key() == key)
     }
 
     /// The subscriber that is due first, and when; never, if there is none.
@@ -144,39 +151,42 @@ impl Table {
     }
 
     /// Changes a subscriber, but not who it is or what it follows.
-    pub(super) fn update<R>(&mut self, at: usize, change: impl FnOnce(&mut Subscriber) -> R) -> R {
-        let result = change(&mut self.rows[at]);
-        self.timers.set(at, self.rows[at].due());
+    pub(super) fn update<R>(&mut self, row: usize, change: impl FnOnce(&mut Subscriber) -> R) -> R {
+        let result = change(&mut self.rows[row]);
+        self.timers.set(row, self.rows[row].due());
         result
     }
 
     #[inline(never)]
     pub(super) fn update_all(&mut self, change: impl Fn(&mut Subscriber)) {
-        (0..self.rows.len()).for_each(|at| self.update(at, &change));
+        for row in 0..self.rows.len() {
+            self.update(row, &change);
+        }
     }
 
     pub(super) fn retain(&mut self, stays: impl Fn(&Subscriber) -> bool) {
-        for at in (0..self.rows.len()).rev() {
-            if !stays(&self.rows[at]) {
-                self.remove(at);
+        for row in (0..self.rows.len()).rev() {
+            if !stays(&self.rows[row]) {
+                self.remove(row);
             }
         }
     }
 
-    /// Removes the subscriber `at`, and adds `new`, which has the same key. Rows may move.
-    pub(super) fn replace(&mut self, at: Option<usize>, new: Option<Subscriber>) {
-        if let (Some(at), Some(new)) = (at, new)
-            && self.bucket_of(&self.rows[at]) == self.bucket_of(&new)
+    /// Removes the subscriber in `row`, and adds `new`, which has the same key. Rows may move.
+    pub(super) fn replace(&mut self, row: Option<usize>, new: Option<Subscriber>) {
+        if let (Some(row), Some(new)) = (row, new)
+            && self.bucket_of(&self.rows[row]) == self.bucket_of(&new)
         {
-            return self.update(at, |subscriber| *subscriber = new);
+            self.update(row, |subscriber| *subscriber = new);
+            return;
         }
-        if let Some(at) = at {
-            self.remove(at);
+        if let Some(row) = row {
+            self.remove(row);
         }
         let Some(new) = new else { return };
         if !new.has_slot()
             && self.rows.len() - self.slots_used == UNPROVED_MAX
-            && let Some(oldest) = self.by_sequence.rows(UNPROVED).min_by_key(|at| self.rows[*at].expires)
+            && let Some(oldest) = self.by_sequence.rows(UNPROVED).min_by_key(|row| self.rows[*row].expires)
         {
             self.remove(oldest);
         }
@@ -184,19 +194,21 @@ impl Table {
             self.slots_used += 1;
             self.of_principal.add(new.reply.principal.get());
         }
+        debug_assert!(self.slots_used <= SUBSCRIBERS_MAX && self.rows.len() < ROWS, "the caller checked for a slot");
         self.rows.push(new);
         self.index(self.rows.len() - 1);
     }
 
-    fn remove(&mut self, at: usize) {
+    /// Removes a subscriber. The last one moves into its row.
+    pub(super) fn remove(&mut self, row: usize) {
         let last = self.rows.len() - 1;
         self.unindex(last);
-        if at < last {
-            self.unindex(at);
+        if row < last {
+            self.unindex(row);
         }
-        let removed = self.rows.swap_remove(at);
-        if at < last {
-            self.index(at);
+        let removed = self.rows.swap_remove(row);
+        if row < last {
+            self.index(row);
         }
         if removed.has_slot() {
             self.slots_used -= 1;
@@ -204,18 +216,18 @@ impl Table {
         }
     }
 
-    fn index(&mut self, at: usize) {
-        let subscriber = &self.rows[at];
-        self.by_key.insert(bucket(self.secret.hash_one(subscriber.key())), at);
-        self.by_sequence.insert(self.bucket_of(subscriber), at);
-        self.timers.set(at, subscriber.due());
+    fn index(&mut self, row: usize) {
+        let subscriber = &self.rows[row];
+        self.by_key.insert(bucket(self.secret.hash_one(subscriber.key())), row);
+        self.by_sequence.insert(self.bucket_of(subscriber), row);
+        self.timers.set(row, subscriber.due());
     }
 
-    fn unindex(&mut self, at: usize) {
-        let subscriber = &self.rows[at];
-        self.by_key.remove(bucket(self.secret.hash_one(subscriber.key())), at);
-        self.by_sequence.remove(self.bucket_of(subscriber), at);
-        self.timers.set(at, LocalTime::NEVER);
+    fn unindex(&mut self, row: usize) {
+        let subscriber = &self.rows[row];
+        self.by_key.remove(bucket(self.secret.hash_one(subscriber.key())), row);
+        self.by_sequence.remove(self.bucket_of(subscriber), row);
+        self.timers.set(row, LocalTime::NEVER);
     }
 
     fn bucket_of(&self, subscriber: &Subscriber) -> usize {
@@ -241,12 +253,14 @@ impl Table {
         }
         let entries = usize::try_from(last.abs_diff(seen)).unwrap_or(usize::MAX);
         // Asking the ledger for each subscriber is cheaper if they are few, and the only way after a snapshot.
-        let touched = if seen < last && entries <= self.rows.len() { self.walk(ledger, seen, last) } else { None };
-        let touched = touched.unwrap_or_else(|| {
-            self.update_all(|subscriber| subscriber.end = end_of(ledger, subscriber.lookup));
-            self.rows.len()
-        });
-        touched.max(entries)
+        if seen < last
+            && entries <= self.rows.len()
+            && let Some(touched) = self.walk(ledger, seen, last)
+        {
+            return touched.max(entries);
+        }
+        self.update_all(|subscriber| subscriber.end = end_of(ledger, subscriber.lookup));
+        self.rows.len().max(entries)
     }
 
     /// Updates the subscribers of the records after `seen`. Returns how many of them follow a participant; `None` if a
@@ -273,11 +287,12 @@ impl Table {
     #[inline(never)]
     fn grow(&mut self, bucket: usize, participant: Option<NodeId>, last: u64) -> usize {
         let mut count = 0;
-        for at in self.by_sequence.rows(bucket) {
-            let subscriber = &mut self.rows[at];
-            if !matches!(subscriber.lookup, Lookup::Participant(id, _) if Some(id) != participant) {
+        for row in self.by_sequence.rows(bucket) {
+            let subscriber = &mut self.rows[row];
+            let only_shares_bucket = matches!(subscriber.lookup, Lookup::Participant(id, _) if Some(id) != participant);
+            if !only_shares_bucket {
                 subscriber.end = last + 1;
-                self.timers.set(at, subscriber.due());
+                self.timers.set(row, subscriber.due());
                 count += 1;
             }
         }

@@ -59,7 +59,8 @@ impl Fixture {
         let readers =
             Readers::new(vec![ReaderLink { inquiries: queries, sheets: outlet }], PAYLOAD, ReadRules::default());
         let mut ledger = Ledger::new(Limits { retain_entries, ..Limits::laptop() });
-        let (server, limits) = (ServerId::from_index(0).unwrap(), DataLimits::LAPTOP);
+        let server = ServerId::from_index(0).unwrap();
+        let limits = DataLimits::LAPTOP;
         ledger
             .deliver_command(Timestamp::new(0), Some(Command::Offer { server, limits, vacant: ServerSet::default() }));
 
@@ -149,7 +150,9 @@ fn only(got: &[Got]) -> (Vec<u64>, Page) {
 fn queries_are_answered_a_few_a_turn_and_wait_while_the_ring_is_full() {
     let mut fixture = Fixture::new(1_000);
     fixture.deliver(100);
-    (0..200).for_each(|port| fixture.query(port, Lookup::Order(OrderNo::new(u64::from(port)))));
+    for port in 0..200 {
+        fixture.query(port, Lookup::Order(OrderNo::new(u64::from(port))));
+    }
     let (got, wake) = fixture.turn();
     assert_eq!((got.len(), wake), (PAGES_A_TURN, LocalTime::default()));
     // Ingress sleeps.
@@ -338,7 +341,8 @@ fn wide_record_in_short_datagrams_comes_in_two() {
     fixture.readers = {
         let (ask, queries) = local_link(QUERY_SLOTS);
         let (outlet, pages) = local_link(PAGE_SLOTS);
-        (fixture.ask, fixture.pages) = (ask, pages);
+        fixture.ask = ask;
+        fixture.pages = pages;
         Readers::new(vec![ReaderLink { inquiries: queries, sheets: outlet }], PAYLOAD_MIN, ReadRules::default())
     };
     let ids: Vec<[u8; 4]> = (0..64_u32).map(u32::to_le_bytes).collect();

@@ -17,7 +17,8 @@ struct Sent {
 }
 
 fn subscription(participant: u32, from: u64) -> Subscribe {
-    let (participant, from) = (Some(NodeId::new(participant)), Cursor::new(from, 0));
+    let participant = Some(NodeId::new(participant));
+    let from = Cursor::new(from, 0);
     updated!(Subscribe::default(), id = 5, participant, from, credit = 1 << 30)
 }
 
@@ -25,7 +26,8 @@ fn subscription(participant: u32, from: u64) -> Subscribe {
 fn orders(pages: &[Sent]) -> Vec<u64> {
     assert!(pages.windows(2).all(|pair| pair[0].head.next == pair[1].head.from), "{pages:?}");
     let bytes: Vec<u8> = pages.iter().flat_map(|page| page.bytes.clone()).collect();
-    let (mut rest, mut orders) = (&bytes[..], Vec::new());
+    let mut rest = &bytes[..];
+    let mut orders = Vec::new();
     while !rest.is_empty() {
         let (tx, after) = TransactionView::split(rest).unwrap().unwrap();
         assert!(tx.data.iter().all(|byte| *byte == tx.order.get().to_le_bytes()[0]));
@@ -50,7 +52,8 @@ impl Fixture {
 
     /// What one turn sends, and when the next is due.
     fn step(&mut self) -> (Vec<Sent>, LocalTime) {
-        let (wake, mut all) = (self.serve(), Vec::new());
+        let wake = self.serve();
+        let mut all = Vec::new();
         self.pages.pop_batch(PAGE_SLOTS, |slot| {
             let room = if slot.reply.room == 0 { PAYLOAD } else { slot.reply.room.into() };
             assert!(slot.len <= body_max(room));
@@ -106,7 +109,8 @@ fn longest_transactions_are_read_page_by_page_on_the_narrowest_path() {
     let sequence = Lookup::Participant(NodeId::new(9), ParticipantSeq::new(1));
     let lookups = [(Lookup::Order(OrderNo::new(1)), 3), (sequence, 3), (Lookup::Tx(entry(1).tx), 1)];
     for (lookup, count) in lookups {
-        let (mut at, mut pages) = (Cursor::new(1, 0), Vec::<Sent>::new());
+        let mut at = Cursor::new(1, 0);
+        let mut pages = Vec::<Sent>::new();
         while pages.last().is_none_or(|page| page.head.more) {
             let read = Read::new(Query { id: 3, limit: 2, lookup: lookup.at(at.number) }, at.offset);
             let reply = Reply { room: u16::try_from(PAYLOAD_MIN).unwrap(), ..reply(1) };
@@ -125,7 +129,9 @@ fn longest_transactions_are_read_page_by_page_on_the_narrowest_path() {
 #[test]
 fn offset_is_ignored_beyond_its_transaction_and_past_retention() {
     let mut fixture = Fixture::new(100);
-    (0..150).for_each(|_| fixture.order(&[1], 10));
+    for _ in 0..150 {
+        fixture.order(&[1], 10);
+    }
     for (from, offset, first, gone_below) in [(60, 5_000, 60, false), (3, 20, 51, true)] {
         fixture.subscribe(1, updated!(subscription(1, 0), id = offset.into(), from = Cursor::new(from, offset)));
         let pages = fixture.settle();
@@ -138,7 +144,9 @@ fn offset_is_ignored_beyond_its_transaction_and_past_retention() {
 #[test]
 fn credit_bounds_what_is_sent_and_only_a_higher_id_sends_again() {
     let mut fixture = Fixture::new(1_000);
-    (0..200).for_each(|n| fixture.order(&[1 + n % 2, 7], 300));
+    for n in 0..200 {
+        fixture.order(&[1 + n % 2, 7], 300);
+    }
     let mut message = updated!(subscription(2, 1), credit = 10_000);
     let mut pages = Vec::<Sent>::new();
     while pages.last().is_none_or(|page| page.head.more) {
@@ -149,7 +157,8 @@ fn credit_bounds_what_is_sent_and_only_a_higher_id_sends_again() {
             got.iter().filter(|page| !page.bytes.is_empty()).map(|page| page.bytes.len() as u64 + PAGE_CHARGE).sum();
         let last = got.last().unwrap().head;
         assert!(cost < 10_000 + PAYLOAD as u64 + PAGE_CHARGE && last.spent == message.spent + cost, "{cost}");
-        (message.from, message.spent) = (last.next, last.spent);
+        message.from = last.next;
+        message.spent = last.spent;
         pages.extend(got);
     }
     assert_eq!(orders(&pages), (2..=200).step_by(2).collect::<Vec<_>>());
@@ -171,10 +180,14 @@ fn a_burst_is_pushed_at_once_then_pages_gather_and_probes_follow_the_last() {
     fixture.subscribe(1, subscription(1, 1));
     assert_eq!(fixture.settle().len(), 1);
     for page in 1..=BURST {
-        (0..2).for_each(|_| fixture.order(&[1], 10));
+        for _ in 0..2 {
+            fixture.order(&[1], 10);
+        }
         assert_eq!(orders(&fixture.step().0), [2 * page - 1, 2 * page]);
     }
-    (0..2).for_each(|_| fixture.order(&[1], 10));
+    for _ in 0..2 {
+        fixture.order(&[1], 10);
+    }
     for (pause, count) in [(PACE, 2), (TAIL_PROBES[0], 0), (TAIL_PROBES[1], 0)] {
         let (sent, wake) = fixture.step();
         assert_eq!((sent.len(), wake), (0, fixture.now.plus(pause)));
@@ -205,7 +218,9 @@ fn subscriber_ahead_of_the_server_keeps_its_position() {
     fixture.subscribe(1, subscription(1, 3));
     let [page] = fixture.settle().try_into().unwrap();
     assert_eq!((page.head.next, page.head.end), (Cursor::new(3, 0), 1));
-    (0..4).for_each(|_| fixture.order(&[1], 0));
+    for _ in 0..4 {
+        fixture.order(&[1], 0);
+    }
     assert_eq!(orders(&fixture.settle()), [3, 4]);
 }
 
@@ -214,11 +229,15 @@ fn subscriber_ahead_of_the_server_keeps_its_position() {
 fn an_entry_reaches_the_subscribers_of_its_participants_in_its_turn_and_no_others() {
     let mut fixture = Fixture::new(1_000);
     let most = u16::try_from(SUBSCRIBERS_MAX).unwrap();
-    (0..most).for_each(|port| fixture.subscribe(port, subscription((port / 2).into(), 1)));
+    for port in 0..most {
+        fixture.subscribe(port, subscription((port / 2).into(), 1));
+    }
     assert_eq!((fixture.settle().len(), fixture.readers.subscribers()), (SUBSCRIBERS_MAX, SUBSCRIBERS_MAX));
     fixture.subscribe(most, subscription(1, 1));
     assert_eq!(fixture.settle()[0].refusal, Some(Refusal::Overloaded));
-    (0..most).step_by(3).for_each(|port| fixture.subscribe(port, updated!(subscription(0, 1), cancel = true)));
+    for port in (0..most).step_by(3) {
+        fixture.subscribe(port, updated!(subscription(0, 1), cancel = true));
+    }
     fixture.settle();
     for first in (0..most).step_by(PAGE_SLOTS) {
         let ports = first..first + u16::try_from(PAGE_SLOTS).unwrap();
@@ -249,7 +268,9 @@ fn subscribers_are_told_unasked_that_the_server_stalls_drains_or_is_no_member() 
 #[test]
 fn unvalidated_address_gets_one_page_and_no_slot() {
     let mut fixture = Fixture::new(1_000);
-    (0..100).for_each(|_| fixture.order(&[1], 100));
+    for _ in 0..100 {
+        fixture.order(&[1], 100);
+    }
     fixture.subscribe(UNPROVED, subscription(1, 1));
     assert_eq!((fixture.settle().len(), fixture.readers.is_idle()), (1, true));
 }

@@ -1,0 +1,171 @@
+//! Takes clients' requests from the rings of the ingresses, and opens their sessions.
+//!
+//! **Invariants**: a request is taken only while its answer would fit the ring back. None gets a number or a session
+//! before the instance is saved on disk.
+//! **Limits**: [`TAKE_MAX`] requests of each ingress in a turn. **Not here**: transactions (`runs`).
+use ordain_protocol::replica::{Now, Replica};
+use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_stats::cells::Run;
+use ordain_types::{Instance, RequestNo, Span, WINDOW};
+use ordain_wire::client::OpenedSession;
+use ordain_wire::since;
+
+use super::delivery_budget::LONGEST_ANSWER;
+use super::{Order, Out, Waiter, runs, wide};
+use crate::messages::{Reply, RequestSlot, Want};
+
+/// Maximum number of requests taken in one turn, so that peers' datagrams are read in between.
+const TAKE_MAX: usize = 1_024;
+/// Number of requests taken between two checks of the free space for answers.
+const TOGETHER: usize = 8;
+
+/// What decides whether a request of this turn reaches the replica.
+#[derive(Clone, Copy)]
+struct Rules {
+    /// The instance is saved on disk, so numbers may be assigned.
+    may_number: bool,
+    payload_max: usize,
+}
+
+impl Order {
+    #[inline]
+    pub(super) fn has_requests(&self) -> bool {
+        self.requests.iter().any(|ring| !ring.is_empty())
+    }
+
+    /// Passes waiting requests to the replica, and returns their number.
+    #[inline]
+    pub(super) fn take_requests(&mut self, now: Now) -> usize {
+        let rules = Rules { may_number: self.may_number(), payload_max: self.payload_max };
+        let Self { replica, out, requests, .. } = self;
+        out.instance = replica.instance();
+        out.lost = if replica.is_lost() { replica.instance() } else { Instance::NONE };
+        if rules.may_number {
+            replica.poll_runs(now);
+        }
+        let mut taken = 0;
+        // Requests that arrived together share one record in the histogram.
+        let mut arrivals = Run::default();
+        for (ingress, ring) in requests.iter_mut().enumerate() {
+            record_depth(ingress, ring.len(), out);
+            let ingress = u8::try_from(ingress).unwrap_or(u8::MAX);
+            let mut left = ring.len().min(TAKE_MAX);
+            // Take small batches, as long as the reply ring could hold an immediate answer to every request.
+            while left > 0
+                && let Some(replies) = out.replies.get_mut(usize::from(ingress))
+            {
+                let batch = [TOGETHER, 1].into_iter().find(|count| replies.has_room(count * LONGEST_ANSWER));
+                let popped = ring.pop_weighted(batch.unwrap_or(0).min(left), |slot| {
+                    arrivals.add_n(slot.at, slot.count().into(), |arrived_at, count| {
+                        record_wait(replica, now.local.since(arrived_at), count, out);
+                    });
+                    take(replica, now, slot, Waiter { ingress, reply: slot.reply }, rules, out);
+                    slot.count().into()
+                });
+                if popped == 0 {
+                    break;
+                }
+                // A run is taken whole, so it may exceed what was left.
+                left = left.saturating_sub(popped);
+                taken += popped;
+            }
+        }
+        arrivals.end(|arrived_at, count| record_wait(replica, now.local.since(arrived_at), count, out));
+        out.metrics.under_way_high.raise(wide(replica.under_way()));
+        taken
+    }
+}
+
+/// Records how many requests wait in the ring of an ingress.
+#[inline(always)]
+fn record_depth(ingress: usize, depth: usize, out: &Out) {
+    if let Some(latest) = out.metrics.asked_depth.get(ingress)
+        && let Some(highest) = out.metrics.asked_high.get(ingress)
+    {
+        latest.set(wide(depth));
+        highest.raise(wide(depth));
+    }
+}
+
+/// Records how long `count` requests have waited in their ring.
+fn record_wait(replica: &mut Replica<Waiter>, wait: Span, count: u32, out: &Out) {
+    out.metrics.ring_wait_ns.record_n(wait.get(), count.into());
+    replica.flow().all_waited(wait, count);
+}
+
+/// Handles one client request, or a run of them.
+#[inline(always)]
+fn take(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    slot: &RequestSlot,
+    waiter: Waiter,
+    Rules { may_number, payload_max }: Rules,
+    out: &mut Out,
+) {
+    match slot.want {
+        Want::End if may_number => replica.end_session(now, slot.reply.principal, slot.reply.session),
+        // These two have no refusal: a session expires anyway, and an asker repeats its question.
+        Want::End => {}
+        Want::Relay if !may_number => {}
+        _ if !may_number => refuse(replica, slot, waiter, out),
+        Want::Open => open(replica, now, slot, waiter, payload_max, out),
+        Want::Relay => out.on_relay(replica, now, slot.payload(), waiter),
+        Want::Place => runs::submit(replica, now, slot, waiter, out),
+    }
+}
+
+/// Refuses requests because this server is not a member yet, or no longer.
+fn refuse(replica: &mut Replica<Waiter>, slot: &RequestSlot, waiter: Waiter, out: &mut Out) {
+    let Reply { principal, session, .. } = slot.reply;
+    let request = if slot.want == Want::Open { RequestNo::default() } else { slot.request() };
+    for steps in 0..slot.count() {
+        let request = RequestNo::new(request.get() + u64::from(steps));
+        replica.turn_away(RequestKey { principal, session, request }, waiter, out);
+    }
+}
+
+/// Opens a session, and tells the client.
+fn open(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    slot: &RequestSlot,
+    mut waiter: Waiter,
+    payload_max: usize,
+    out: &mut Out,
+) {
+    let session = match replica.open_session(now) {
+        Some(session) if !replica.is_lost() => session,
+        _ => {
+            refuse(replica, slot, waiter, out);
+            return;
+        }
+    };
+    let sender = replica.sender();
+    let servers = replica.configuration().map_or(0, |held| u8::try_from(held.servers()).unwrap_or(0));
+    let message = OpenedSession {
+        nonce: slot.number,
+        session,
+        window: u16::try_from(WINDOW).unwrap_or(u16::MAX),
+        payload_max: u16::try_from(payload_max).unwrap_or(u16::MAX),
+        // Credits travel in the envelope. Version 1 clients do not read them there, and their excess is refused.
+        credit: u32::MAX,
+        server: sender.server.id(),
+        servers,
+    };
+    replica.flow().name(now.local, slot.reply.principal, slot.payload());
+    let grant = replica.flow().grant_of(slot.reply.principal);
+    if slot.reply.extras.reads_since() {
+        // The message names the session, so that field of the envelope is free to carry the latest order number.
+        waiter.reply.session = since::as_session(replica.last_given());
+    }
+    let history = slot.landmark().map(|asked| replica.history_for(now, slot.instance, *asked));
+    out.reply(waiter, sender.instance, grant, |body| {
+        if let Some(history) = history {
+            let fits = history.put(body, replica.ledger().ancestry());
+            debug_assert!(fits.is_ok(), "a HISTORY fits every slot");
+        }
+        let fits = message.put(body);
+        debug_assert!(fits.is_ok(), "an OPENED fits every slot");
+    });
+}
