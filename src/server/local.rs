@@ -75,13 +75,15 @@ impl LocalCluster {
             is_ready = cluster.is_ready();
             !matches!(is_ready, Ok(false))
         });
-        is_ready?.then_some(cluster).ok_or(LocalError::NotReady)
+        if is_ready? { Ok(cluster) } else { Err(LocalError::NotReady) }
     }
 
     fn is_ready(&self) -> Result<bool, LocalError> {
         let mut ready = true;
         for server in &self.servers {
-            ready &= server.keep().map_err(StartError::from)? && server.knows_time();
+            // No supervisor runs here, so this is what saves each server's instance.
+            let is_saved = server.keep().map_err(StartError::from)?;
+            ready &= is_saved && server.knows_time();
         }
         Ok(ready)
     }
@@ -89,8 +91,7 @@ impl LocalCluster {
     /// Where the servers listen for clients, server 1 first.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        self.config.servers().iter().map(|server| at(server.client_port)).collect()
+        self.config.servers().iter().map(|server| SocketAddr::from((Ipv4Addr::LOCALHOST, server.client_port))).collect()
     }
 
     /// The identity of the client called `name`, with a key that this cluster accepts.
@@ -127,10 +128,12 @@ impl Drop for LocalCluster {
 }
 
 fn end(servers: Vec<Assembly>) {
-    servers.iter().for_each(|server| server.stop.force());
+    for server in servers.iter() {
+        server.stop.force();
+    }
     for worker in servers.into_iter().flat_map(|server| server.cores) {
         // A worker that panicked has already reported it.
-        let _ended = worker.join();
+        let _ = worker.join();
     }
 }
 
@@ -155,7 +158,8 @@ mod tests {
 
     #[test]
     fn cluster_starts_beside_another_and_leaves_nothing() {
-        let (one, two) = (LocalCluster::start(1).unwrap(), LocalCluster::start(3).unwrap());
+        let one = LocalCluster::start(1).unwrap();
+        let two = LocalCluster::start(3).unwrap();
         assert_eq!((one.addresses().len(), two.addresses().len()), (1, 3));
         assert!(two.addresses().iter().all(|address| !one.addresses().contains(address)));
         assert_eq!(one.config.settings().ledger.retain_entries, LocalCluster::RETAINED);

@@ -143,7 +143,8 @@ pub struct RequestSlot {
     pub is_retry: bool,
     has_landmark: bool,
     /// Where in `bytes` the data ends, and the tail.
-    ends: [u16; 2],
+    data_end: u16,
+    tail_end: u16,
     /// An order number from before the transaction's first attempt, if the client named one.
     pub(crate) since: Option<OrderNo>,
     len: u16,
@@ -173,7 +174,8 @@ impl Default for RequestSlot {
             since: None,
             at: LocalTime::default(),
             len: 0,
-            ends: [0; 2],
+            data_end: 0,
+            tail_end: 0,
             count: 1,
             is_overtaken: false,
             packet: 0,
@@ -215,7 +217,8 @@ impl RequestSlot {
 
     #[inline(always)]
     pub(crate) const fn set_arrival(&mut self, arrival: Arrival) {
-        (self.packet, self.is_overtaken) = (arrival.packet, arrival.is_overtaken);
+        self.packet = arrival.packet;
+        self.is_overtaken = arrival.is_overtaken;
     }
 
     /// What the request carries, by its [kind](Want), in wire format.
@@ -229,7 +232,9 @@ impl RequestSlot {
         let len = bytes.len().min(SLOT_BYTES);
         self.bytes[..len].copy_from_slice(&bytes[..len]);
         self.len = u16::try_from(len).unwrap_or(0);
-        (self.count, self.ends) = (1, [self.len; 2]);
+        self.count = 1;
+        self.data_end = self.len;
+        self.tail_end = self.len;
     }
 
     /// Copies the data behind the participants, and lets `tail` fill the rest. That returns its requests and bytes.
@@ -240,8 +245,11 @@ impl RequestSlot {
         if !data.is_empty() {
             own.copy_from_slice(data);
         }
-        let (end, (more, len)) = (SLOT_BYTES - rest.len(), tail(rest));
-        (self.count, self.ends) = (1 + more as u8, [end as u16, (end + len) as u16]);
+        let data_end = SLOT_BYTES - rest.len();
+        let (tail_count, tail_len) = tail(rest);
+        self.count = 1 + tail_count as u8;
+        self.data_end = data_end as u16;
+        self.tail_end = (data_end + tail_len) as u16;
         if !data.is_empty() {
             self.add_digests(data);
         }
@@ -249,19 +257,19 @@ impl RequestSlot {
 
     #[inline(never)]
     fn add_digests(&mut self, data: &[u8]) {
-        let (run, free) = self.bytes.split_at_mut(self.ends[1].into());
+        let (run, free) = self.bytes.split_at_mut(self.tail_end.into());
         let Some((head, others)) = free.as_chunks_mut().0.split_first_mut() else { return };
         *head = digest(Participants::new(&run[..self.len.into()]), data).to_ne_bytes();
-        for (place, entry) in others.iter_mut().zip(Tail::new(&run[self.ends[0].into()..], usize::MAX)) {
-            *place = digest(entry.participants, entry.data).to_ne_bytes();
+        for (space, entry) in others.iter_mut().zip(Tail::new(&run[self.data_end.into()..], usize::MAX)) {
+            *space = digest(entry.participants, entry.data).to_ne_bytes();
         }
     }
 
     /// The first request's data, the other requests, and the digests of all.
     #[inline(always)]
     pub(crate) fn run(&self) -> (&[u8], Tail<'_>, Digests<'_>) {
-        let (run, rest) = self.bytes.split_at(self.ends[1].into());
-        let (head, tail) = run.split_at(self.ends[0].into());
+        let (run, rest) = self.bytes.split_at(self.tail_end.into());
+        let (head, tail) = run.split_at(self.data_end.into());
         let data = &head[self.len.into()..];
         (data, Tail::new(tail, usize::from(self.count) - 1), Digests::new(if data.is_empty() { &[] } else { rest }))
     }
@@ -295,7 +303,8 @@ pub struct Outgoing {
 
 impl Default for Outgoing {
     fn default() -> Self {
-        let (instance, at) = (Instance::NONE, LocalTime::default());
+        let instance = Instance::NONE;
+        let at = LocalTime::default();
         Self { reply: Reply::default(), instance, grant: 0, count: 1, at, len: 0, bytes: [0; MESSAGE_MAX] }
     }
 }

@@ -70,8 +70,8 @@ impl Traffic {
 
 #[derive(Clone, Copy, Default)]
 struct Account {
-    came: Traffic,
-    went: Traffic,
+    received: Traffic,
+    sent: Traffic,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -101,18 +101,32 @@ impl<T: Copy + Default, const ROWS: usize> Table<T, ROWS> {
         self.sets[Self::set_of(hash)].iter_mut().find(|row| row.hash == hash && now < row.until)
     }
 
-    /// Finds or makes a row, and keeps it for `ttl`. In a full set, the principal with the most rows loses its oldest.
+    /// Finds or makes a row, and keeps it for `ttl`.
     fn keep(&mut self, hash: u64, principal: Principal, now: LocalTime, ttl: Span) -> &mut T {
         let set = &mut self.sets[Self::set_of(hash)];
-        let at = set.iter().position(|row| row.hash == hash && now < row.until).unwrap_or_else(|| {
-            let of_others = |at: usize| set.iter().filter(|row| row.principal != set[at].principal).count();
-            let at = (0..WAYS).min_by_key(|&at| (now < set[at].until, of_others(at), set[at].until)).unwrap_or(0);
-            self.evicted += u64::from(now < set[at].until);
-            set[at] = Row { hash, principal, ..Row::default() };
-            at
-        });
-        set[at].until = now.plus(ttl);
-        &mut set[at].value
+        let way = match set.iter().position(|row| row.hash == hash && now < row.until) {
+            Some(way) => way,
+            None => {
+                let way = Self::victim(set, now);
+                if now < set[way].until {
+                    self.evicted += 1;
+                }
+                set[way] = Row { hash, principal, ..Row::default() };
+                way
+            }
+        };
+        set[way].until = now.plus(ttl);
+        &mut set[way].value
+    }
+
+    /// The row to reuse: one that has expired, or else the oldest of the principal with the most rows in the set.
+    fn victim(set: &[Row<T>; WAYS], now: LocalTime) -> usize {
+        let worth = |row: &Row<T>| {
+            let is_live = now < row.until;
+            let rows_of_others = set.iter().filter(|other| other.principal != row.principal).count();
+            (is_live, rows_of_others, row.until)
+        };
+        (0..WAYS).min_by_key(|&way| worth(&set[way])).unwrap_or(0)
     }
 }
 
@@ -133,7 +147,8 @@ impl Addresses {
     pub(super) const BYTES: usize = PROOFS * size_of::<Row<ReplayWindow>>() + ACCOUNTS * size_of::<Row<Account>>();
 
     pub(super) fn new() -> Self {
-        let (secret, refill_at) = (RandomState::new(), LocalTime::default());
+        let secret = RandomState::new();
+        let refill_at = LocalTime::default();
         let last_id = secret.hash_one(0) >> 1;
         Self { secret, last_id, last: None, proofs: Table::new(), accounts: Table::new(), reserve: 0, refill_at }
     }
@@ -146,16 +161,19 @@ impl Addresses {
             Purpose::Account => (3, 0),
         };
         // Whole words in one piece cost half as much as field after field. The length tells the two families apart.
-        let (what, who, port) = (period << 2 | kind, caller.principal.get(), u64::from(caller.address.port()) << 32);
+        let what = period << 2 | kind;
+        let who = caller.principal.get();
+        let port = u64::from(caller.address.port()) << 32;
         let mut hasher = self.secret.build_hasher();
         match caller.address {
-            SocketAddr::V4(at) => {
-                hasher.write([what, who, port | u64::from(at.ip().to_bits())].map(u64::to_ne_bytes).as_flattened());
+            SocketAddr::V4(address) => {
+                hasher
+                    .write([what, who, port | u64::from(address.ip().to_bits())].map(u64::to_ne_bytes).as_flattened());
             }
-            SocketAddr::V6(at) => {
-                let words = [what, who, port | u64::from(at.scope_id()), at.flowinfo().into()];
+            SocketAddr::V6(address) => {
+                let words = [what, who, port | u64::from(address.scope_id()), address.flowinfo().into()];
                 hasher.write(words.map(u64::to_ne_bytes).as_flattened());
-                hasher.write(&at.ip().octets());
+                hasher.write(&address.ip().octets());
             }
         }
         hasher.finish()
@@ -177,6 +195,7 @@ impl Addresses {
         let is_good = [now, before].into_iter().any(|then| self.cookie(caller, then) == cookie);
         if is_good {
             let window = self.proofs.keep(self.hash(Purpose::Proved, caller), caller.principal, now, PROOF_TTL);
+            // A renewal keeps its connection, so that the datagrams in flight stay valid.
             if window.id == 0 {
                 self.last_id += 1;
                 *window = ReplayWindow::new(self.last_id);
@@ -189,7 +208,11 @@ impl Addresses {
     fn proof_row(&mut self, caller: Caller, now: LocalTime) -> Option<&mut Row<ReplayWindow>> {
         let hash = match &self.last {
             Some((last, hash)) if *last == caller => *hash,
-            _ => self.last.insert((caller, self.hash(Purpose::Proved, caller))).1,
+            _ => {
+                let hash = self.hash(Purpose::Proved, caller);
+                self.last = Some((caller, hash));
+                hash
+            }
         };
         self.proofs.find(hash, now)
     }
@@ -209,9 +232,9 @@ impl Addresses {
     }
 
     /// Credits a datagram of a client that answers no CHALLENGE.
-    pub(super) fn came(&mut self, caller: Caller, len: usize, now: LocalTime) {
+    pub(super) fn credit(&mut self, caller: Caller, len: usize, now: LocalTime) {
         let account = self.accounts.keep(self.hash(Purpose::Account, caller), caller.principal, now, ACCOUNT_TTL);
-        account.came = account.came.with(len);
+        account.received = account.received.with(len);
     }
 
     /// Whether a datagram of `len` bytes may go to this caller. If so, it is accounted for.
@@ -224,29 +247,40 @@ impl Addresses {
             self.proofs.keep(ordered, caller.principal, now, PROOF_TTL);
             return true;
         }
-        self.proofs.find(ordered, now).is_some()
-            || self.debit(caller, len, now)
-            || (trust == Trust::Reserve && self.draw_on_reserve(now))
+        if self.proofs.find(ordered, now).is_some() {
+            // A new request from this address was ordered lately, which no replay achieves.
+            return true;
+        }
+        let is_covered = self.debit(caller, len, now);
+        if !is_covered && trust == Trust::Reserve {
+            return self.draw_on_reserve(now);
+        }
+        is_covered
     }
 
+    /// Charges a datagram to the caller's account if that covers it, and returns whether it does.
     fn debit(&mut self, caller: Caller, len: usize, now: LocalTime) -> bool {
         let Some(row) = self.accounts.find(self.hash(Purpose::Account, caller), now) else { return false };
-        let (came, went) = (row.value.came, row.value.went.with(len));
-        let is_covered = went.datagrams <= came.datagrams || went.bytes <= FACTOR * came.bytes;
+        let received = row.value.received;
+        let sent = row.value.sent.with(len);
+        let is_covered = sent.datagrams <= received.datagrams || sent.bytes <= FACTOR * received.bytes;
         if is_covered {
             // Extra datagrams within the byte limit are not counted, so the next request can still get its one reply.
-            row.value.went = Traffic { datagrams: went.datagrams.min(came.datagrams), ..went };
+            row.value.sent = Traffic { datagrams: sent.datagrams.min(received.datagrams), ..sent };
         }
         is_covered
     }
 
     fn draw_on_reserve(&mut self, now: LocalTime) -> bool {
         if now >= self.refill_at {
-            (self.reserve, self.refill_at) = (RESERVE, now.plus(Span::secs(1)));
+            self.reserve = RESERVE;
+            self.refill_at = now.plus(Span::secs(1));
         }
-        let has_some = self.reserve > 0;
-        self.reserve -= u32::from(has_some);
-        has_some
+        if self.reserve == 0 {
+            return false;
+        }
+        self.reserve -= 1;
+        true
     }
 }
 
@@ -271,7 +305,8 @@ pub(super) mod tests {
 
     #[test]
     fn cookie_is_good_for_one_caller_one_process_and_a_short_time() {
-        let (mut addresses, me) = (Addresses::new(), caller(1, 1));
+        let mut addresses = Addresses::new();
+        let me = caller(1, 1);
         let cookie = addresses.cookie(me, NOW);
         assert!(!addresses.prove(caller(1, 2), cookie, NOW));
         assert!(!addresses.prove(caller(2, 1), cookie, NOW));
@@ -297,7 +332,8 @@ pub(super) mod tests {
 
     #[test]
     fn proof_is_renewed_before_it_expires() {
-        let (mut addresses, me) = (Addresses::new(), caller(1, 1));
+        let mut addresses = Addresses::new();
+        let me = caller(1, 1);
         prove(&mut addresses, me, NOW);
         let ages = [Span::secs(299), RENEW_AFTER, PROOF_TTL].map(|age| addresses.proof(me, NOW.plus(age)));
         assert_eq!(ages, [ProofAge::Fresh, ProofAge::Ageing, ProofAge::Missing]);
@@ -319,10 +355,12 @@ pub(super) mod tests {
 
     #[test]
     fn neither_replays_nor_a_greedy_principal_push_out_a_proof() {
-        let (mut addresses, me, later) = (Addresses::new(), caller(1, 1), NOW.plus(Span::secs(1)));
+        let mut addresses = Addresses::new();
+        let me = caller(1, 1);
+        let later = NOW.plus(Span::secs(1));
         prove(&mut addresses, me, NOW);
         for port in 2..65_000 {
-            addresses.came(caller(1, port), 100, later);
+            addresses.credit(caller(1, port), 100, later);
             prove(&mut addresses, caller(2, port), later);
         }
         assert_eq!(addresses.proof(me, later), ProofAge::Fresh);
@@ -331,11 +369,12 @@ pub(super) mod tests {
 
     #[test]
     fn unproved_address_gets_one_datagram_for_one_or_three_times_its_bytes() {
-        let (mut addresses, me) = (Addresses::new(), caller(1, 1));
+        let mut addresses = Addresses::new();
+        let me = caller(1, 1);
         assert_eq!(sent(&mut addresses, me, Trust::Unproved, 60), 0);
-        addresses.came(me, 1_000, NOW);
+        addresses.credit(me, 1_000, NOW);
         assert_eq!(sent(&mut addresses, me, Trust::Unproved, 100), 30);
-        addresses.came(me, 76, NOW);
+        addresses.credit(me, 76, NOW);
         assert_eq!(sent(&mut addresses, me, Trust::Unproved, 1_472), 1);
         assert!(addresses.may_send(me, Trust::Ordered, 1_472, NOW));
         assert_eq!(sent(&mut addresses, me, Trust::Unproved, 1_472), 1_000);

@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 
 use ordain_engine::backend::SocketId;
-use ordain_types::{Refusal, RequestNo};
+use ordain_types::{Refusal, RequestNo, SessionId};
 use ordain_wire::address_validation::{AddressProof, Challenge, proves};
 use ordain_wire::bulk::Extras;
 use ordain_wire::client::{ToServer, parse_to_server};
@@ -23,19 +23,33 @@ use super::connection::Seen;
 use crate::messages::{Reply, Trust};
 use crate::rights::denials::Why;
 
+/// What becomes of an authentic datagram.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Read,
+    Drop,
+}
+
+/// Whether a body asks for a transaction to be ordered.
+fn has_requests(body: &[u8], session: SessionId) -> bool {
+    let Ok(mut messages) = parse_to_server(body, session) else { return false };
+    messages.any(|(_, message)| matches!(message, ToServer::Request(_) | ToServer::Send(_)))
+}
+
 impl Ingress {
     pub(crate) fn with_encryption(mut self, encryption: Encryption) -> Self {
         self.packets.announce(encryption);
         Self { encryption, ..self }
     }
 
-    pub(super) fn receive(&mut self, datagram: &[u8], address: SocketAddr, came_at: SocketId) {
+    pub(super) fn receive(&mut self, datagram: &[u8], address: SocketAddr, socket: SocketId) {
+        // The body may borrow this buffer, while its handler needs all of `self`.
         let mut plain = std::mem::take(&mut self.plain);
-        self.open(datagram, address, came_at, &mut plain);
+        self.open(datagram, address, socket, &mut plain);
         self.plain = plain;
     }
 
-    fn open(&mut self, datagram: &[u8], address: SocketAddr, came_at: SocketId, plain: &mut [u8]) {
+    fn open(&mut self, datagram: &[u8], address: SocketAddr, socket: SocketId, plain: &mut [u8]) {
         let is_encrypted = is_encrypted(datagram);
         let opened = if is_encrypted { self.keys.decrypt(datagram, plain) } else { self.keys.open(datagram) };
         let (opened, key) = match opened {
@@ -44,112 +58,169 @@ impl Ingress {
         };
         let (Opened::Body(envelope, _) | Opened::OtherVersion(envelope, _)) = opened;
         let ClientEnvelope { principal, session, .. } = envelope;
-        let (caller, generation) = (Caller { address, principal }, self.keys.generation());
+        let caller = Caller { address, principal };
+        let generation = self.keys.generation();
         let room = self.path_mtus.limit(address.ip(), room_of(datagram), self.now).unwrap_or(0);
         let encrypts = is_encrypted || (self.encryption != Encryption::Off && can_encrypt(datagram));
         let replies = if encrypts { Encryption::On } else { Encryption::Off };
-        let (socket, extras) = (came_at.into(), Extras::default().with(replies));
-        let reply = Reply { address, principal, key, generation, session, room, socket, extras, ..Reply::default() };
+        let extras = Extras::default().with(replies);
+        let reply = Reply {
+            address,
+            principal,
+            key,
+            generation,
+            session,
+            room,
+            socket: socket.into(),
+            extras,
+            ..Reply::default()
+        };
         let Opened::Body(_, body) = opened else {
             self.metrics.client_dropped[DropReason::Version.index()].add(1);
-            self.addresses.came(caller, datagram.len(), self.now);
-            return self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
-        };
-        if self.encryption != Encryption::Off && !is_encrypted && !self.admits_in_clear(caller, reply, body) {
+            self.addresses.credit(caller, datagram.len(), self.now);
+            self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
             return;
+        };
+        if self.encryption != Encryption::Off && !is_encrypted {
+            let verdict = self.on_clear_text(caller, reply, body);
+            if verdict == Verdict::Drop {
+                return;
+            }
         }
         if let Some(proof) = AddressProof::of(body) {
-            return self.on_proof(caller, proof, came_at, plain);
+            self.on_proof(caller, proof, socket, plain);
+            return;
         }
         if !proves(datagram) {
+            // This client answers no CHALLENGE. It is served, but sent only as much as its account covers.
             self.metrics.unproved_datagrams.add(1);
-            self.addresses.came(caller, datagram.len(), self.now);
-            return self.body(&envelope, body, reply, self.now);
+            self.addresses.credit(caller, datagram.len(), self.now);
+            self.read_body(&envelope, body, reply, self.now);
+            return;
         }
         let age = self.addresses.proof(caller, self.now);
         if age != ProofAge::Fresh {
             self.challenge(caller, reply);
         }
         if age == ProofAge::Missing {
-            return self.metrics.held_dropped.add(self.unvalidated.hold(caller, datagram, self.now));
+            let evicted = self.unvalidated.hold(caller, datagram, self.now);
+            self.metrics.held_dropped.add(evicted);
+            return;
         }
-        let seen = match Packet::of(session, body) {
-            Some(packet) => self.addresses.connection(caller, self.now).map_or(Seen::Unknown, |it| it.insert(packet)),
-            None if serial::identity(datagram).is_none_or(|mac| self.duplicates.is_new(mac, self.now)) => Seen::Never,
-            None => Seen::Before,
+        let verdict = match self.remember(caller, session, datagram, body) {
+            Seen::Never => Verdict::Read,
+            Seen::Before => {
+                self.metrics.client_duplicates.add(1);
+                Verdict::Drop
+            }
+            Seen::Unknown => self.on_unconnected(caller, reply, body),
         };
-        if seen == Seen::Before {
-            self.metrics.client_duplicates.add(1);
-        } else if seen == Seen::Never || self.admits_unconnected(caller, reply, body) {
+        if verdict == Verdict::Read {
             let extras = Extras::of(datagram).with(replies);
-            self.body_in_turn(&envelope, body, Reply { trust: Trust::Proved, extras, ..reply });
+            self.read_or_queue(&envelope, body, Reply { trust: Trust::Proved, extras, ..reply });
         }
     }
 
-    /// Tells a client its connection, because its datagram may be a copy. Returns whether that is read all the same:
-    /// only requests must not be read twice.
-    #[cold]
-    fn admits_unconnected(&mut self, caller: Caller, reply: Reply, body: &[u8]) -> bool {
-        if let Some((packet, window)) = Packet::of(reply.session, body).zip(self.addresses.connection(caller, self.now))
-            && self.connections.last().is_none_or(|(_, last)| last.id != window.id || last.answers > packet.number)
-        {
-            let (id, highest, process) = (window.id, window.highest, self.about.started_ns);
-            if self.connections.len() < self.connections.capacity() {
-                self.connections.push((reply, Connection { id, answers: packet.number, highest, process }));
-            } else {
-                self.metrics.client_out_full.add(1);
-            }
+    /// Remembers a datagram from a validated address, and returns whether it had been seen.
+    #[inline(always)]
+    fn remember(&mut self, caller: Caller, session: SessionId, datagram: &[u8], body: &[u8]) -> Seen {
+        if let Some(packet) = Packet::of(session, body) {
+            return match self.addresses.connection(caller, self.now) {
+                Some(window) => window.insert(packet),
+                None => Seen::Unknown,
+            };
         }
-        let mut messages = parse_to_server(body, reply.session).into_iter().flatten();
-        let has_requests = messages.any(|(_, it)| matches!(it, ToServer::Request(_) | ToServer::Send(_)));
-        self.metrics.client_unconnected.add(has_requests.into());
-        !has_requests
+        // Without a serial number, a copy cannot be told from a retry.
+        let Some(mac) = serial::identity(datagram) else { return Seen::Never };
+        let is_new = self.duplicates.insert(mac, self.now);
+        if is_new { Seen::Never } else { Seen::Before }
+    }
+
+    /// Handles a datagram that may be a copy. Only requests must not be read twice, so other messages are read.
+    #[cold]
+    fn on_unconnected(&mut self, caller: Caller, reply: Reply, body: &[u8]) -> Verdict {
+        self.tell_connection(caller, reply, body);
+        if has_requests(body, reply.session) {
+            self.metrics.client_unconnected.add(1);
+            return Verdict::Drop;
+        }
+        Verdict::Read
+    }
+
+    /// Queues a CONNECTION, which tells a client the id under which to send again.
+    fn tell_connection(&mut self, caller: Caller, reply: Reply, body: &[u8]) {
+        let Some(packet) = Packet::of(reply.session, body) else { return };
+        let Some(window) = self.addresses.connection(caller, self.now) else { return };
+        // One is enough for a burst of datagrams, if it answers the earliest.
+        if self.connections.last().is_some_and(|(_, last)| last.id == window.id && last.answers <= packet.number) {
+            return;
+        }
+        if self.connections.len() == self.connections.capacity() {
+            self.metrics.client_out_full.add(1);
+            return;
+        }
+        let connection = Connection {
+            id: window.id,
+            answers: packet.number,
+            highest: window.highest,
+            process: self.about.started_ns,
+        };
+        self.connections.push((reply, connection));
     }
 
     #[cold]
     fn on_dropped(&mut self, datagram: &[u8], address: SocketAddr, reason: DropReason) {
         self.metrics.client_dropped[reason.index()].add(1);
-        if let Some(principal) = claimed_principal(datagram).filter(|_| reason == DropReason::Tag) {
+        if reason == DropReason::Tag
+            && let Some(principal) = claimed_principal(datagram)
+        {
             self.denials.note(self.now, principal, address, Why::Key);
         }
     }
 
-    /// Whether a server that encrypts reads these messages, which came in clear. Every client begins in clear, and
-    /// learns better from the reply.
+    /// Handles a datagram in clear at a server that encrypts. Every client begins in clear, and learns from the reply
+    /// that it should encrypt.
     #[inline(never)]
-    fn admits_in_clear(&mut self, caller: Caller, reply: Reply, body: &[u8]) -> bool {
-        let is_required = self.encryption == Encryption::Required;
-        let mut messages = parse_to_server(body, reply.session).into_iter().flatten().map(|(_, message)| message);
+    fn on_clear_text(&mut self, caller: Caller, reply: Reply, body: &[u8]) -> Verdict {
         if !reply.extras.encrypts() {
-            self.metrics.client_unencrypted.add(1);
-            if let Some(ToServer::Open(open)) = messages.next() {
-                self.denials.learn_name(self.now, reply.principal, reply.address, open.name);
-            }
-            if is_required {
-                self.deny(reply, "encryption is required, and its client cannot encrypt; upgrade it");
-                self.addresses.came(caller, OVERHEAD + body.len(), self.now);
-                self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
-            } else {
-                self.denials.note(self.now, reply.principal, reply.address, Why::InClear);
-            }
-            return !is_required;
+            return self.on_client_without_encryption(caller, reply, body);
         }
-        if is_required && messages.any(|message| matches!(message, ToServer::Request(_) | ToServer::Send(_))) {
+        if self.encryption == Encryption::Required && has_requests(body, reply.session) {
             // The client learns from the CHALLENGE, and encrypts its retry.
             self.metrics.client_unencrypted.add(1);
             self.challenge(caller, reply);
-            return false;
+            return Verdict::Drop;
         }
-        true
+        Verdict::Read
+    }
+
+    fn on_client_without_encryption(&mut self, caller: Caller, reply: Reply, body: &[u8]) -> Verdict {
+        self.metrics.client_unencrypted.add(1);
+        // The log should name the client, even if its OPEN gets no further than this.
+        if let Ok(mut messages) = parse_to_server(body, reply.session)
+            && let Some((_, ToServer::Open(open))) = messages.next()
+        {
+            self.denials.learn_name(self.now, reply.principal, reply.address, open.name);
+        }
+        if self.encryption != Encryption::Required {
+            self.denials.note(self.now, reply.principal, reply.address, Why::InClear);
+            return Verdict::Read;
+        }
+        self.deny(reply, "encryption is required, and its client cannot encrypt; upgrade it");
+        self.addresses.credit(caller, OVERHEAD + body.len(), self.now);
+        self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
+        Verdict::Drop
     }
 
     fn challenge(&mut self, caller: Caller, reply: Reply) {
         let challenge = Challenge { cookie: self.addresses.cookie(caller, self.now) };
+        // One is enough for a burst of datagrams.
         if self.challenges.last().is_some_and(|(_, last)| *last == challenge) {
             return;
         }
         if self.challenges.len() == self.challenges.capacity() {
-            return self.metrics.client_out_full.add(1);
+            self.metrics.client_out_full.add(1);
+            return;
         }
         self.metrics.challenges.add(1);
         self.challenges.push((reply, challenge));
@@ -157,8 +228,10 @@ impl Ingress {
 
     /// A bad cookie gets no new CHALLENGE: behind a NAT that changes the port each time, the exchange would never end.
     fn on_proof(&mut self, caller: Caller, proof: AddressProof, socket: SocketId, plain: &mut [u8]) {
-        if !self.addresses.prove(caller, proof.cookie, self.now) {
-            return self.metrics.proofs_refused.add(1);
+        let is_good = self.addresses.prove(caller, proof.cookie, self.now);
+        if !is_good {
+            self.metrics.proofs_refused.add(1);
+            return;
         }
         // The caller is validated now, so none of its datagrams is held again meanwhile.
         let mut unvalidated = std::mem::take(&mut self.unvalidated);

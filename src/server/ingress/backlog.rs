@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use ordain_types::LocalTime;
 use ordain_wire::ClientEnvelope;
 
-use super::heavy_hitters::LEFT;
+use super::heavy_hitters::RESERVE_ONE_IN;
 use super::{Ingress, requests_max};
 use crate::messages::Reply;
 
@@ -18,7 +18,7 @@ use crate::messages::Reply;
 struct Waiting {
     envelope: ClientEnvelope,
     reply: Reply,
-    came: LocalTime,
+    received_at: LocalTime,
     start: usize,
     len: usize,
 }
@@ -43,26 +43,29 @@ impl Backlog {
         self.waiting.is_empty()
     }
 
-    /// Returns false if the queue is full.
-    fn push(&mut self, envelope: ClientEnvelope, body: &[u8], reply: Reply, came: LocalTime) -> bool {
-        if self.waiting.len() * self.stride == self.bodies.len() || body.len() > self.stride {
-            return false;
-        }
+    fn has_room(&self, body_len: usize) -> bool {
+        self.waiting.len() * self.stride < self.bodies.len() && body_len <= self.stride
+    }
+
+    fn push(&mut self, envelope: ClientEnvelope, body: &[u8], reply: Reply, received_at: LocalTime) {
+        debug_assert!(self.has_room(body.len()));
         let start = self.waiting.back().map_or(0, |last| (last.start + self.stride) % self.bodies.len());
         self.bodies[start..][..body.len()].copy_from_slice(body);
-        self.waiting.push_back(Waiting { envelope, reply, came, start, len: body.len() });
-        true
+        self.waiting.push_back(Waiting { envelope, reply, received_at, start, len: body.len() });
     }
 }
 
 impl Ingress {
     /// Reads a body from a validated address, now or when the ring has space. A light sender does not wait behind the
     /// others.
-    pub(super) fn body_in_turn(&mut self, envelope: &ClientEnvelope, body: &[u8], reply: Reply) {
-        let waits = !(self.backlog.is_empty() && self.has_space_for(body.len()))
-            && self.heavy_hitters.is_heavy(reply.principal);
-        if !(waits && self.backlog.push(*envelope, body, reply, self.now)) {
-            self.body(envelope, body, reply, self.now);
+    pub(super) fn read_or_queue(&mut self, envelope: &ClientEnvelope, body: &[u8], reply: Reply) {
+        let fits_now = self.backlog.is_empty() && self.has_space_for(body.len());
+        let should_wait = !fits_now && self.heavy_hitters.is_heavy(reply.principal);
+        if should_wait && self.backlog.has_room(body.len()) {
+            self.backlog.push(*envelope, body, reply, self.now);
+        } else {
+            // Requests that do not fit the ring are refused there.
+            self.read_body(envelope, body, reply, self.now);
         }
     }
 
@@ -71,9 +74,15 @@ impl Ingress {
         if self.backlog.is_empty() {
             return 0;
         }
-        let (mut backlog, mut count) = (std::mem::take(&mut self.backlog), 0);
+        let mut backlog = std::mem::take(&mut self.backlog);
+        let mut count = 0;
         while let Some(first) = backlog.waiting.pop_front_if(|first| self.has_space_for(first.len)) {
-            self.body(&first.envelope, &backlog.bodies[first.start..][..first.len], first.reply, first.came);
+            self.read_body(
+                &first.envelope,
+                &backlog.bodies[first.start..][..first.len],
+                first.reply,
+                first.received_at,
+            );
             count += 1;
         }
         self.backlog = backlog;
@@ -82,7 +91,8 @@ impl Ingress {
 
     /// Whether the ring takes all requests that a body of this length can hold, or is empty.
     fn has_space_for(&mut self, body_len: usize) -> bool {
-        let (capacity, requests) = (self.requests.ring().capacity(), requests_max(body_len));
-        self.requests.has_room((capacity / LEFT + requests).min(capacity))
+        let capacity = self.requests.ring().capacity();
+        let requests = requests_max(body_len);
+        self.requests.has_room((capacity / RESERVE_ONE_IN + requests).min(capacity))
     }
 }

@@ -40,22 +40,26 @@ impl ReplayWindow {
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "the two halves")]
     pub(super) fn insert(&mut self, packet: Packet) -> Seen {
-        let (ahead, behind) = (packet.number.saturating_sub(self.highest), self.highest.saturating_sub(packet.number));
+        let ahead = packet.number.saturating_sub(self.highest);
+        let behind = self.highest.saturating_sub(packet.number);
         if packet.connection != self.id || behind >= WINDOW {
             let is_taken = packet.connection != 0 && Fix::CheckConnection.is_undone();
             return if is_taken { Seen::Never } else { Seen::Unknown };
         }
-        let seen =
-            if ahead < WINDOW { (u128::from(self.seen[1]) << 64 | u128::from(self.seen[0])) << ahead } else { 0 };
-        let with = seen | 1 << behind;
-        (self.highest, self.seen) = (self.highest + ahead, [with as u64, (with >> 64) as u64]);
-        if with == seen && !Fix::DropDuplicates.is_undone() { Seen::Before } else { Seen::Never }
+        let old = u128::from(self.seen[1]) << 64 | u128::from(self.seen[0]);
+        // Slide the window up to this packet, if it is the newest.
+        let before = if ahead < WINDOW { old << ahead } else { 0 };
+        let after = before | 1 << behind;
+        self.highest += ahead;
+        self.seen = [after as u64, (after >> 64) as u64];
+        if after == before && !Fix::DropDuplicates.is_undone() { Seen::Before } else { Seen::Never }
     }
 
     /// Notes that a datagram's requests are passed on now. Returns whether those of a later one went first.
     #[inline]
     pub(super) fn pass_on(&mut self, packet: Packet) -> bool {
         if packet.connection != self.id {
+            // Its window is gone, so nothing shows that it was not overtaken.
             return true;
         }
         self.passed_on = self.passed_on.max(packet.number);
@@ -69,9 +73,12 @@ mod tests {
 
     #[test]
     fn each_number_is_new_once_in_any_order_and_only_under_its_id() {
-        let (mut window, mut random) = (ReplayWindow::new(7), fastrand::Rng::with_seed(1));
+        let mut window = ReplayWindow::new(7);
+        let mut random = fastrand::Rng::with_seed(1);
         let mut packets: Vec<_> = (1..2_000).map(|number| Packet { connection: 7, number }).collect();
-        packets.chunks_mut(128).for_each(|chunk| random.shuffle(chunk));
+        for chunk in packets.chunks_mut(128) {
+            random.shuffle(chunk);
+        }
         for (at, packet) in packets.iter().enumerate() {
             assert_eq!(window.insert(Packet { connection: 8, ..*packet }), Seen::Unknown);
             assert_eq!(window.insert(*packet), Seen::Never);

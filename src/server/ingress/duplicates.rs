@@ -39,7 +39,9 @@ impl Duplicates {
     pub(super) const BYTES: usize = DATAGRAMS * size_of::<Seen>() + BUCKETS * size_of::<usize>();
 
     pub(super) fn new() -> Self {
-        let (ring, buckets) = (vec![Seen::default(); DATAGRAMS].into(), vec![0; BUCKETS].into());
+        let ring = vec![Seen::default(); DATAGRAMS].into();
+        let buckets = vec![0; BUCKETS].into();
+        // Tickets begin so high that the 0 of an empty bucket counts as overwritten.
         Self { ring, buckets, next: DATAGRAMS + 1, factor: RandomState::new().hash_one(0) | 1 }
     }
 
@@ -48,9 +50,9 @@ impl Duplicates {
         usize::try_from(mac.wrapping_mul(self.factor) >> (u64::BITS - BUCKETS.ilog2())).unwrap_or(0)
     }
 
-    /// Whether no datagram with this MAC is remembered. From now on one is.
+    /// Remembers a datagram's MAC. Returns whether it is new.
     #[inline]
-    pub(super) fn is_new(&mut self, mac: u64, now: LocalTime) -> bool {
+    pub(super) fn insert(&mut self, mac: u64, now: LocalTime) -> bool {
         let bucket = self.bucket(mac);
         let mut ticket = self.buckets[bucket];
         while self.next - ticket <= DATAGRAMS {
@@ -73,12 +75,14 @@ mod tests {
 
     #[test]
     fn exactly_the_last_datagrams_are_remembered_and_not_for_ever() {
-        let (mut duplicates, now, mut random) = (Duplicates::new(), LocalTime::new(1), fastrand::Rng::with_seed(1));
+        let mut duplicates = Duplicates::new();
+        let now = LocalTime::new(1);
+        let mut random = fastrand::Rng::with_seed(1);
         let macs: Vec<u64> = (0..3 * DATAGRAMS).map(|_| random.u64(..)).collect();
-        assert!(macs.iter().all(|mac| duplicates.is_new(*mac, now)));
+        assert!(macs.iter().all(|mac| duplicates.insert(*mac, now)));
         let (forgotten, last) = macs.split_at(2 * DATAGRAMS);
-        assert!(!last.iter().any(|mac| duplicates.is_new(*mac, now)));
-        assert!(duplicates.is_new(forgotten[forgotten.len() - 1], now));
-        assert!(duplicates.is_new(last[DATAGRAMS - 1], now.plus(REMEMBERED)));
+        assert!(!last.iter().any(|mac| duplicates.insert(*mac, now)));
+        assert!(duplicates.insert(forgotten[forgotten.len() - 1], now));
+        assert!(duplicates.insert(last[DATAGRAMS - 1], now.plus(REMEMBERED)));
     }
 }

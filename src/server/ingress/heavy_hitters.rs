@@ -12,36 +12,38 @@ const COUNTS: usize = 256;
 /// When the total reaches this many bytes, all counters are halved.
 const REMEMBERED: usize = 64 << 10;
 /// A principal is a heavy sender if it sent more than one in this many bytes.
-const MANY: usize = 16;
+const HEAVY_ONE_IN: usize = 16;
 /// One in this many ring slots is reserved for the other principals.
-pub(crate) const LEFT: usize = 8;
+pub(crate) const RESERVE_ONE_IN: usize = 8;
 
 /// The bytes that came recently, by principal.
 #[derive(Debug)]
 pub(crate) struct HeavyHitters {
-    metrics: [usize; COUNTS],
-    all: usize,
+    bytes: [usize; COUNTS],
+    total: usize,
 }
 
 impl HeavyHitters {
     pub(crate) const fn new() -> Self {
-        Self { metrics: [0; COUNTS], all: 0 }
+        Self { bytes: [0; COUNTS], total: 0 }
     }
 
     /// Counts a datagram's body of `len` bytes. Returns whether its principal is a heavy sender.
     #[inline]
     pub(crate) fn note(&mut self, principal: Principal, len: usize) -> bool {
-        if self.all >= REMEMBERED {
-            self.metrics.iter_mut().for_each(|count| *count /= 2);
-            self.all = self.metrics.iter().copied().fold(0, usize::wrapping_add);
+        if self.total >= REMEMBERED {
+            for count in &mut self.bytes {
+                *count /= 2;
+            }
+            self.total = self.bytes.iter().copied().fold(0, usize::wrapping_add);
         }
-        self.metrics[counter_of(principal)] += len;
-        self.all += len;
+        self.bytes[counter_of(principal)] += len;
+        self.total += len;
         self.is_heavy(principal)
     }
 
     pub(crate) fn is_heavy(&self, principal: Principal) -> bool {
-        self.metrics[counter_of(principal)] > self.all / MANY
+        self.bytes[counter_of(principal)] > self.total / HEAVY_ONE_IN
     }
 }
 

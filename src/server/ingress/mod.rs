@@ -32,7 +32,7 @@ use ordain_stats::cells::Run;
 use ordain_stats::digest::Digest;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
-use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, Span};
+use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span};
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{is_monitor, principal_id};
 use ordain_wire::bytes::HEAD_LEN;
@@ -50,7 +50,7 @@ use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, Full, OVERHEAD, PAYLOA
 use self::address_validation::{Addresses, Caller};
 use self::backlog::Backlog;
 use self::duplicates::Duplicates;
-use self::heavy_hitters::{HeavyHitters, LEFT};
+use self::heavy_hitters::{HeavyHitters, RESERVE_ONE_IN};
 use self::path_mtu::PathMtus;
 use self::query_quota::QueryRing;
 use self::reassembly::Reassembly;
@@ -101,7 +101,7 @@ pub const LOOKS_MAX: usize = 8;
 const DATAGRAMS: usize = 256 + 64;
 /// Maximum number of messages taken from the ring in one turn.
 const TAKE_MAX: usize = 4_096;
-const PROGRAM: [u16; 3] = [
+const PROGRAM_VERSION: [u16; 3] = [
     number(env!("CARGO_PKG_VERSION_MAJOR")),
     number(env!("CARGO_PKG_VERSION_MINOR")),
     number(env!("CARGO_PKG_VERSION_PATCH")),
@@ -175,7 +175,7 @@ impl About {
             nonce: look.nonce,
             server: self.server.id(),
             servers: u8::try_from(self.servers).unwrap_or(0),
-            version: PROGRAM,
+            version: PROGRAM_VERSION,
             started_ns: self.started_ns,
             now_ns: now.get(),
             figures: &packed[..len],
@@ -192,7 +192,7 @@ impl About {
 #[derive(Clone, Copy)]
 struct Source {
     instance: Instance,
-    came: LocalTime,
+    received_at: LocalTime,
     /// The size limit that the client states.
     limit: Option<u16>,
     /// Its principal may not use the last slots of the ring.
@@ -241,7 +241,8 @@ pub struct Ingress {
     narrow: Option<(SocketAddr, LocalTime)>,
     looks: Vec<(Reply, Look)>,
     /// Buffers for one status reply and for its metrics.
-    status_buffers: [Box<[u8]>; 2],
+    status_reply: Box<[u8]>,
+    status_metrics: Box<[u8]>,
 }
 
 impl Ingress {
@@ -281,7 +282,8 @@ impl Ingress {
             about: setup.about,
             narrow: None,
             looks: Vec::with_capacity(LOOKS_MAX),
-            status_buffers: [(); 2].map(|()| vec![0; PAYLOAD_MAX].into_boxed_slice()),
+            status_reply: vec![0; PAYLOAD_MAX].into(),
+            status_metrics: vec![0; PAYLOAD_MAX].into(),
         }
     }
 
@@ -305,7 +307,21 @@ impl Ingress {
         self.refusals.push((reply, Refused { request, retry_after_us, reason, is_final: !overloaded, detail }));
     }
 
-    fn body(&mut self, envelope: &ClientEnvelope, body: &[u8], from: Reply, came: LocalTime) {
+    /// Notes in a datagram's connection that its requests are passed on now.
+    #[inline(always)]
+    fn note_arrival(&mut self, session: SessionId, body: &[u8], from: &Reply) -> Arrival {
+        let Some(packet) = wire_connection::Packet::of(session, body) else { return Arrival::default() };
+        let caller = Caller { address: from.address, principal: from.principal };
+        let is_overtaken = match self.addresses.connection(caller, self.now) {
+            Some(window) => window.pass_on(packet),
+            // The connection is forgotten, so nothing shows that it was not.
+            None => true,
+        };
+        Arrival { packet: packet.short_number(), is_overtaken }
+    }
+
+    /// Handles the messages of an authentic datagram.
+    fn read_body(&mut self, envelope: &ClientEnvelope, body: &[u8], from: Reply, received_at: LocalTime) {
         if from.key == KeySlot::Old {
             usage::note_old(envelope.principal, self.now, &self.metrics);
         }
@@ -316,37 +332,40 @@ impl Ingress {
             return;
         };
         if is_monitor(from.principal) {
-            return messages.for_each(|(session, message)| self.monitor(Reply { session, ..from }, &message));
+            for (session, message) in messages {
+                self.monitor(Reply { session, ..from }, &message);
+            }
+            return;
         }
         let is_heavy = self.heavy_hitters.note(from.principal, body.len());
-        let arrival = wire_connection::Packet::of(envelope.session, body).map_or_else(Arrival::default, |packet| {
-            let caller = Caller { address: from.address, principal: from.principal };
-            let is_overtaken = self.addresses.connection(caller, self.now).is_none_or(|it| it.pass_on(packet));
-            Arrival { packet: packet.short_number(), is_overtaken }
-        });
+        let arrival = self.note_arrival(envelope.session, body, &from);
         while let Some((session, message)) = messages.next() {
-            let (reply, since, landmark) = (Reply { session, ..from }, messages.since(), messages.landmark());
-            let source = Source { instance: envelope.instance, came, limit, is_heavy, landmark, arrival };
+            let reply = Reply { session, ..from };
+            let since = messages.since();
+            let landmark = messages.landmark();
+            let source = Source { instance: envelope.instance, received_at, limit, is_heavy, landmark, arrival };
             match message {
                 ToServer::Open(open) => self.on_open(reply, open.nonce, open.name, Some(source)),
                 ToServer::Request(request) => self.on_request(reply, &request, &[], &mut messages, source),
                 ToServer::Send(send) => self.on_send(reply, &send, &mut messages, source),
                 ToServer::Fault(fault) => {
-                    self.metrics.data_too_long.add((fault.fault == Fault::DataTooLong).into());
+                    if fault.fault == Fault::DataTooLong {
+                        self.metrics.data_too_long.add(1);
+                    }
                     self.refuse(reply, fault.request, Refusal::Malformed, fault.fault.code());
                 }
                 // Nothing to free: a session takes no memory until one of its requests is ordered.
                 ToServer::Close => {}
                 ToServer::Stop(stop) => self.on_stop(reply, stop.word),
-                ToServer::Backup(backup) => self.on_query(reply, (source, since), Reading::Backup(backup)),
+                ToServer::Backup(backup) => self.on_query(reply, source, since, Reading::Backup(backup)),
                 ToServer::Look(look) => self.on_look(reply, look),
                 ToServer::Relay(relay) => self.on_relay(reply, relay, source),
                 ToServer::End => self.on_end(reply),
-                ToServer::Query(query) => self.on_query(reply, (source, since), Reading::Query(query)),
-                ToServer::Follow(follow) => self.on_query(reply, (source, since), Reading::Follow(follow)),
-                ToServer::Backlog(backlog) => self.on_query(reply, (source, since), Reading::Backlog(backlog)),
-                ToServer::Read(read) => self.on_query(reply, (source, since), Reading::Read(read)),
-                ToServer::Subscribe(start) => self.on_query(reply, (source, since), Reading::Subscribe(start)),
+                ToServer::Query(query) => self.on_query(reply, source, since, Reading::Query(query)),
+                ToServer::Follow(follow) => self.on_query(reply, source, since, Reading::Follow(follow)),
+                ToServer::Backlog(backlog) => self.on_query(reply, source, since, Reading::Backlog(backlog)),
+                ToServer::Read(read) => self.on_query(reply, source, since, Reading::Read(read)),
+                ToServer::Subscribe(start) => self.on_query(reply, source, since, Reading::Subscribe(start)),
             }
         }
     }
@@ -359,20 +378,23 @@ impl Ingress {
         request: &RequestView<'_>,
         data: &[u8],
         next: &mut ToServerMessages<'_>,
-        of: Source,
+        source: Source,
     ) {
-        if !request.retry && (of.limit.is_some() || self.narrow.is_some()) {
-            self.note_size_limit(reply.address, of.limit);
+        if !request.retry && (source.limit.is_some() || self.narrow.is_some()) {
+            self.note_size_limit(reply.address, source.limit);
         }
-        let reserved = if of.is_heavy { (self.requests.ring().capacity() / LEFT).saturating_sub(1) } else { 0 };
-        let Some(most) = self.requests.room(reserved + RUN_MAX).checked_sub(reserved + 1) else {
-            return self.refuse(reply, request.request, Refusal::Overloaded, 0);
+        let reserved =
+            if source.is_heavy { (self.requests.ring().capacity() / RESERVE_ONE_IN).saturating_sub(1) } else { 0 };
+        // The head takes one slot, and its tail may take those that are not reserved for other principals.
+        let Some(tail_max) = self.requests.room(reserved + RUN_MAX).checked_sub(reserved + 1) else {
+            self.refuse(reply, request.request, Refusal::Overloaded, 0);
+            return;
         };
         self.requests.push_weighted(
             #[inline(always)]
             |slot| {
                 slot.reply = reply;
-                if request.retry && of.limit.is_none_or(|limit| limit > SAFE_PAYLOAD) {
+                if request.retry && source.limit.is_none_or(|limit| limit > SAFE_PAYLOAD) {
                     // The first answer may have been lost because its datagram was too long.
                     slot.reply.room = SAFE_PAYLOAD;
                 }
@@ -382,18 +404,19 @@ impl Ingress {
                 }
                 slot.want = Want::Place;
                 slot.number = request.request.get();
-                slot.at = of.came;
+                slot.at = source.received_at;
                 slot.tx = request.tx;
                 slot.depth = request.depth;
                 slot.is_retry = request.retry;
                 slot.since = next.since();
-                slot.set_landmark(of.landmark);
-                slot.set_arrival(of.arrival);
-                slot.instance = of.instance;
+                slot.set_landmark(source.landmark);
+                slot.set_arrival(source.arrival);
+                slot.instance = source.instance;
                 slot.set_payload(request.participants.bytes());
                 slot.set_run(data, |space| {
                     if next.is_at_request() {
-                        runs::take_tail((&{ *request }, data), next, most, space)
+                        // The call gets a copy, so that a lone request can stay in registers.
+                        runs::take_tail(&{ *request }, data, next, tail_max, space)
                     } else {
                         (0, 0)
                     }
@@ -406,7 +429,8 @@ impl Ingress {
     #[inline(never)]
     fn on_send(&mut self, reply: Reply, send: &SendView<'_>, next: &mut ToServerMessages<'_>, source: Source) {
         if send.is_whole() {
-            return self.on_request(reply, &send.request, send.bytes, next, source);
+            self.on_request(reply, &send.request, send.bytes, next, source);
+            return;
         }
         let mut reassembly = std::mem::take(&mut self.reassembly);
         let mut arrival = source.arrival;
@@ -436,11 +460,11 @@ impl Ingress {
     /// Records the size limit that a client states in a first attempt. In a retry, the limit may be only a precaution.
     fn note_size_limit(&mut self, address: SocketAddr, limit: Option<u16>) {
         match (limit, self.narrow) {
-            (Some(limit), Some((of, since))) if of == address && self.now.since(since) >= NARROW_FOR => {
+            (Some(limit), Some((client, since))) if client == address && self.now.since(since) >= NARROW_FOR => {
                 self.metrics.narrow_client_bytes.set(limit.into());
             }
             (Some(_), None) => self.narrow = Some((address, self.now)),
-            (None, Some((of, _))) if of == address => self.narrow = None,
+            (None, Some((client, _))) if client == address => self.narrow = None,
             _ => {}
         }
     }
@@ -469,8 +493,8 @@ impl Ingress {
             slot.reply = reply;
             slot.want = Want::Open;
             slot.number = nonce;
-            slot.instance = source.map_or(Instance::NONE, |of| of.instance);
-            slot.set_landmark(source.and_then(|of| of.landmark));
+            slot.instance = source.map_or(Instance::NONE, |source| source.instance);
+            slot.set_landmark(source.and_then(|source| source.landmark));
             slot.at = self.now;
             slot.set_payload(name.as_bytes());
         });
@@ -486,6 +510,7 @@ impl Ingress {
             self.metrics.client_dropped[DropReason::Principal.index()].add(1);
             return;
         }
+        // A recorded STOP must not work later, so its word holds the time at which it was issued.
         if word != 0 && self.stop_word().wrapping_sub(word) < STOP_WORD_TTL.get() {
             self.stop.request_with_all();
         }
@@ -500,32 +525,44 @@ impl Ingress {
     /// END: best effort. If the ring is full, the session expires by itself.
     fn on_end(&mut self, reply: Reply) {
         let pushed = self.requests.push_with(|slot| {
-            (slot.reply, slot.want, slot.at) = (reply, Want::End, self.now);
+            slot.reply = reply;
+            slot.want = Want::End;
+            slot.at = self.now;
             slot.set_payload(&[]);
         });
-        self.metrics.client_out_full.add(u64::from(pushed.is_err()));
+        if pushed.is_err() {
+            self.metrics.client_out_full.add(1);
+        }
     }
 
     /// RELAY shares the ring with requests, under the same limits.
     #[cold]
     #[inline(never)]
-    fn on_relay(&mut self, reply: Reply, relay: Relay<'_>, of: Source) {
+    fn on_relay(&mut self, reply: Reply, relay: Relay<'_>, source: Source) {
         let mut bytes = [0; HEAD_LEN + Relay::LEN_MAX];
         let mut body = BodyWriter::new(&mut bytes);
-        let reserved = if of.is_heavy { self.requests.ring().capacity() / LEFT } else { 1 };
-        let fits = relay.put(&mut body).is_ok() && self.requests.has_room(reserved);
-        let fill = |slot: &mut RequestSlot| {
-            (slot.reply, slot.want, slot.at) = (reply, Want::Relay, of.came);
+        let reserved = if source.is_heavy { self.requests.ring().capacity() / RESERVE_ONE_IN } else { 1 };
+        let encoded = relay.put(&mut body);
+        if encoded.is_err() || !self.requests.has_room(reserved) {
+            self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
+            return;
+        }
+        let pushed = self.requests.push_with(|slot| {
+            slot.reply = reply;
+            slot.want = Want::Relay;
+            slot.at = source.received_at;
             slot.set_payload(&body.bytes()[HEAD_LEN..]);
-        };
-        if !fits || self.requests.push_with(fill).is_err() {
+        });
+        if pushed.is_err() {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
         }
     }
 
-    fn on_query(&mut self, reply: Reply, (of, since): (Source, Option<OrderNo>), reading: Reading) {
-        let seen = of.landmark.zip(since).map(|(landmark, seq)| Seen { seq: ParticipantSeq::new(seq.get()), landmark });
-        if !self.queries.push(QuerySlot { reply, instance: of.instance, reading: Some(reading), seen }) {
+    fn on_query(&mut self, reply: Reply, source: Source, since: Option<OrderNo>, reading: Reading) {
+        let seen =
+            source.landmark.zip(since).map(|(landmark, seq)| Seen { seq: ParticipantSeq::new(seq.get()), landmark });
+        let pushed = self.queries.push(QuerySlot { reply, instance: source.instance, reading: Some(reading), seen });
+        if pushed.is_err() {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
         }
     }
@@ -544,34 +581,41 @@ impl Ingress {
             packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
             packets.send_all(&mut send);
         };
-        challenges.drain(..).for_each(|(reply, challenge)| send_alone(reply, &|body| challenge.put(body)));
-        connections.drain(..).for_each(|(reply, connection)| send_alone(reply, &|body| connection.put(body)));
+        for (reply, challenge) in challenges.drain(..) {
+            send_alone(reply, &|body| challenge.put(body));
+        }
+        for (reply, connection) in connections.drain(..) {
+            send_alone(reply, &|body| connection.put(body));
+        }
         count
     }
 
+    /// Sends this role's own replies, and then the answers and pages of `order`. Returns their number.
     fn send_replies(&mut self, io: &mut dyn Io) -> usize {
         let stop_sender = self.stop_sender.take().map(|reply| {
+            // The word 0 confirms that the server is stopping.
             let word = if self.stop.is_with_all() { 0 } else { self.stop_word().max(1) };
             (reply, StopWord { word })
         });
-        let Self {
-            packets, replies, pages, refusals, keys, metrics, now, about, looks, status_buffers, addresses, ..
-        } = self;
+        let Self { packets, replies, pages, refusals, keys, metrics, now, about, looks, addresses, .. } = self;
         metrics.addresses_evicted.set(addresses.evicted());
         let mut send = |packet: &mut Packet| {
+            if packet.len == 0 {
+                return;
+            }
             let caller = Caller { address: packet.address, principal: packet.envelope.principal };
-            if packet.len > 0
-                && !addresses.may_send(caller, packet.trust, OVERHEAD + packet.extras.nonce_len() + packet.len, *now)
-            {
+            let len = OVERHEAD + packet.extras.nonce_len() + packet.len;
+            if addresses.may_send(caller, packet.trust, len, *now) {
+                packet.send(io, keys, metrics);
+            } else {
                 metrics.unproved_withheld.add(1);
                 packet.len = 0;
             }
-            packet.send(io, keys, metrics);
         };
         let mut count = refusals.len() + looks.len();
-        let [message, packed] = status_buffers;
         for (reply, look) in looks.drain(..) {
-            packets.add(&reply, Instance::NONE, 0, about.answer(&look, *now, message, packed), &mut send);
+            let status = about.answer(&look, *now, &mut self.status_reply, &mut self.status_metrics);
+            packets.add(&reply, Instance::NONE, 0, status, &mut send);
         }
         if let Some((reply, word)) = stop_sender {
             let mut bytes = [0; REPLY_MAX];
@@ -587,6 +631,7 @@ impl Ingress {
             debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
             packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
         }
+
         let waiting = replies.len() as u64;
         metrics.told_depth.set(waiting);
         metrics.told_high.raise(waiting);
@@ -613,7 +658,8 @@ impl Role for Ingress {
     }
 
     fn datagram(&mut self, now: Now, got: Received<'_>) {
-        (self.now, self.has_received) = (now.local, true);
+        self.now = now.local;
+        self.has_received = true;
         self.sockets |= 1_u64.wrapping_shl(got.socket.get().into());
         self.receive(got.data, got.from, got.socket);
     }
@@ -625,7 +671,8 @@ impl Role for Ingress {
 
     fn turn(&mut self, now: Now, _: bool, io: &mut dyn Io) -> Turn {
         // Most turns of a worker that also runs `order` are for a peer's datagram.
-        if !std::mem::take(&mut self.has_received) && !self.may_have_work() {
+        let has_received = std::mem::take(&mut self.has_received);
+        if !has_received && !self.may_have_work() {
             self.metrics.told_depth.set(0);
             return Turn::IDLE;
         }
@@ -637,7 +684,9 @@ impl Role for Ingress {
         let read = self.read_backlog();
         self.requests.flush();
         self.queries.flush();
-        let sent = self.send_challenges(io) + self.send_replies(io);
+        let mut sent = self.send_challenges(io);
+        sent += self.send_replies(io);
+        // `done` is read before the rings, so that they cannot get a last reply after they were found empty.
         if self.stop.is_requested() && self.done.is_set() && self.replies.is_empty() && self.pages.is_empty() {
             return Turn::FINISHED;
         }

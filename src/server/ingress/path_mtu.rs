@@ -38,9 +38,9 @@ impl PathMtus {
     }
 
     pub(super) fn note(&mut self, host: IpAddr, bytes: usize, now: LocalTime) {
-        let (at, hash) = self.find(host);
+        let (index, hash) = self.find(host);
         self.until = now.plus(TTL);
-        self.rows[at] = Row { hash, until: self.until, bytes: u16::try_from(bytes).unwrap_or(u16::MAX) };
+        self.rows[index] = Row { hash, until: self.until, bytes: u16::try_from(bytes).unwrap_or(u16::MAX) };
     }
 
     /// The longest datagram for a client that has `stated` this limit itself.
@@ -49,8 +49,11 @@ impl PathMtus {
         if now >= self.until {
             return stated;
         }
-        let (at, hash) = self.find(host);
-        let known = Some(self.rows[at]).filter(|row| row.hash == hash && now < row.until);
-        known.map(|row| row.bytes).into_iter().chain(stated).min()
+        let (index, hash) = self.find(host);
+        let row = self.rows[index];
+        if row.hash != hash || now >= row.until {
+            return stated;
+        }
+        Some(stated.map_or(row.bytes, |stated| stated.min(row.bytes)))
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use ordain_engine::link::Outlet;
+use ordain_engine::ring::Full;
 
 use crate::messages::{QuerySlot, Reading, Trust};
 use crate::tally::Tally;
@@ -39,22 +40,26 @@ impl QueryRing {
         Self { senders: VecDeque::with_capacity(most), waiting: Tally::new(most), outlet, per_key }
     }
 
-    /// Queues a query for `order`. Returns false if its principal's quota or the ring is full.
-    pub(super) fn push(&mut self, query: QuerySlot) -> bool {
+    /// Queues a query for `order`, unless its principal's quota or the ring is full.
+    pub(super) fn push(&mut self, query: QuerySlot) -> Result<(), Full> {
+        // What `order` has taken meanwhile no longer counts against its sender.
         let taken = self.senders.len().saturating_sub(self.outlet.ring().len());
-        self.senders.drain(..taken).for_each(|sender| self.waiting.remove(&sender));
+        for sender in self.senders.drain(..taken) {
+            self.waiting.remove(&sender);
+        }
         let (class, quota) = match query.reading {
             _ if query.reply.trust != Trust::Proved => (Class::Unvalidated, self.per_key),
             Some(Reading::Subscribe(_) | Reading::Backlog(_)) => (Class::Subscribe, self.outlet.ring().capacity() / 2),
             _ => (Class::Query, self.per_key),
         };
         let sender = (query.reply.principal.get(), class);
-        let is_pushed = self.waiting.get(&sender) < quota && self.outlet.push(query).is_ok();
-        if is_pushed {
-            self.senders.push_back(sender);
-            self.waiting.add(sender);
+        if self.waiting.get(&sender) >= quota {
+            return Err(Full);
         }
-        is_pushed
+        self.outlet.push(query).map_err(|_| Full)?;
+        self.senders.push_back(sender);
+        self.waiting.add(sender);
+        Ok(())
     }
 
     pub(super) fn flush(&mut self) {
@@ -77,7 +82,7 @@ mod tests {
         let mut queries = QueryRing::new(local_link(QUERY_SLOTS).0, 64);
         let mut taken = |trust, reading| {
             let slot = QuerySlot { reply: Reply { trust, ..Reply::default() }, reading, ..QuerySlot::default() };
-            (0..2_000).filter(|_| queries.push(slot)).count()
+            (0..2_000).filter(|_| queries.push(slot).is_ok()).count()
         };
         let subscribe = Some(Reading::Subscribe(Subscribe::default()));
         assert_eq!([taken(Trust::Proved, subscribe), taken(Trust::Unproved, subscribe)], [1_024, 64]);
@@ -90,7 +95,7 @@ mod tests {
         let mut queries = QueryRing::new(outlet, 4);
         let mut taken = |principal, trust| {
             let reply = Reply { principal: Principal::new(principal), trust, ..Reply::default() };
-            (0..20).filter(|_| queries.push(QuerySlot { reply, ..QuerySlot::default() })).count()
+            (0..20).filter(|_| queries.push(QuerySlot { reply, ..QuerySlot::default() }).is_ok()).count()
         };
         assert_eq!([taken(1, Trust::Proved), taken(2, Trust::Unproved), taken(2, Trust::Proved)], [4; 3]);
         assert_eq!(order.pop_batch(3, |_| {}), 3);

@@ -77,10 +77,12 @@ impl Reassembly {
         piece: &SendView<'a>,
         is_overtaken: &mut bool,
     ) -> Option<SendView<'a>> {
-        let (&Reply { session, principal, address, .. }, RequestView { request, tx, .. }) = (from, piece.request);
-        let at = self.slot_for(Key { request, session, principal, address, tx, total: piece.total });
+        let Reply { session, principal, address, .. } = *from;
+        let RequestView { request, tx, .. } = piece.request;
+        let index = self.slot_for(Key { request, session, principal, address, tx, total: piece.total });
         self.pieces += 1;
-        let (partial, range) = (&mut self.partials[at], piece.offset..piece.offset + piece.bytes.len());
+        let partial = &mut self.partials[index];
+        let range = piece.offset..piece.offset + piece.bytes.len();
         partial.used = self.pieces;
         partial.is_retry |= piece.request.retry;
         partial.is_overtaken |= *is_overtaken;
@@ -89,24 +91,30 @@ impl Reassembly {
         if partial.present[..piece.total].contains(&false) {
             return None;
         }
-        (partial.key, *is_overtaken) = (None, partial.is_overtaken);
+        partial.key = None;
+        *is_overtaken = partial.is_overtaken;
         Some(SendView::new(RequestView { retry: partial.is_retry, ..piece.request }, &partial.data[..piece.total]))
     }
 
     /// The slot of this request, which is begun if it has none.
     fn slot_for(&mut self, key: Key) -> usize {
-        if let Some(at) = self.partials.iter().position(|partial| partial.key == Some(key)) {
-            return at;
+        if let Some(index) = self.partials.iter().position(|partial| partial.key == Some(key)) {
+            return index;
         }
-        let is_own = |partial: &Partial| partial.key.is_some_and(|of| of.principal == key.principal);
+        let is_own = |partial: &Partial| partial.key.is_some_and(|other| other.principal == key.principal);
         let has_many = self.partials.iter().filter(|partial| is_own(partial)).count() >= REQUESTS / 4;
+        // Take a free slot; else, if the principal has many, one of its own; and among those the least recently used.
         let worth = |partial: &Partial| (partial.key.is_some(), has_many && !is_own(partial), partial.used);
-        let at = (0..REQUESTS).min_by_key(|at| worth(&self.partials[*at])).unwrap_or(0);
-        let partial = &mut self.partials[at];
-        self.evicted += u64::from(partial.key.replace(key).is_some());
-        (partial.is_retry, partial.is_overtaken) = (false, false);
+        let index = (0..REQUESTS).min_by_key(|index| worth(&self.partials[*index])).unwrap_or(0);
+        let partial = &mut self.partials[index];
+        if partial.key.is_some() {
+            self.evicted += 1;
+        }
+        partial.key = Some(key);
+        partial.is_retry = false;
+        partial.is_overtaken = false;
         partial.present.fill(false);
-        at
+        index
     }
 }
 
@@ -121,7 +129,8 @@ mod tests {
     }
 
     fn pieces(number: u64, retry: bool, data: &[u8], each: usize) -> Vec<SendView<'_>> {
-        let (request, participants) = (RequestNo::new(number), Participants::new(&[1, 0, 0, 0]));
+        let request = RequestNo::new(number);
+        let participants = Participants::new(&[1, 0, 0, 0]);
         let request = RequestView { request, tx: TxId::default(), depth: 0, retry, participants };
         SendView::new(request, data).pieces(SendView::new(request, &[]).payload_len() + each).collect()
     }
@@ -129,7 +138,9 @@ mod tests {
     #[test]
     fn pieces_of_differently_cut_attempts_join_in_any_order_and_are_used_once() {
         let data: Vec<u8> = (0..=250).cycle().take(DATA_MAX).collect();
-        let (mut table, first, second) = (Reassembly::new(), pieces(1, false, &data, 400), pieces(1, true, &data, 300));
+        let mut table = Reassembly::new();
+        let first = pieces(1, false, &data, 400);
+        let second = pieces(1, true, &data, 300);
         for piece in [first[2], second[0], second[0], second[2]] {
             assert_eq!(table.add(&from(1), &piece, &mut false), None);
         }
@@ -142,7 +153,8 @@ mod tests {
 
     #[test]
     fn a_request_is_overtaken_if_any_of_its_pieces_is() {
-        let (mut table, halves) = (Reassembly::new(), pieces(1, false, b"ab", 1));
+        let mut table = Reassembly::new();
+        let halves = pieces(1, false, b"ab", 1);
         for first in [true, false] {
             let mut is_overtaken = false;
             assert!(table.add(&from(1), &halves[0], &mut { first }).is_none());
@@ -152,7 +164,8 @@ mod tests {
 
     #[test]
     fn a_principal_that_completes_nothing_evicts_only_its_own() {
-        let (mut table, modest) = (Reassembly::new(), pieces(1, false, b"ab", 1));
+        let mut table = Reassembly::new();
+        let modest = pieces(1, false, b"ab", 1);
         assert_eq!(table.add(&from(1), &modest[0], &mut false), None);
         for number in 1..=1_000 {
             assert_eq!(table.add(&from(2), &pieces(number, false, b"xy", 1)[0], &mut false), None);

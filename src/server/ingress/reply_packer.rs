@@ -53,11 +53,18 @@ pub(super) struct Packets {
 
 impl Packet {
     fn begin(&mut self, reply: &Reply, instance: Instance, longest: usize) {
-        (self.body_max, self.is_narrow) = (longest - reply.extras.nonce_len(), false);
-        (self.address, self.key, self.trust) = (reply.address, reply.key, reply.trust);
+        self.body_max = longest - reply.extras.nonce_len();
+        self.is_narrow = false;
+        self.address = reply.address;
+        self.key = reply.key;
+        self.trust = reply.trust;
         self.envelope = ClientEnvelope { instance, principal: reply.principal, session: reply.session };
-        (self.session, self.extras, self.socket) = (reply.session, reply.extras, reply.socket.into());
-        (self.generation, self.grant, self.len) = (reply.generation, 0, 0);
+        self.session = reply.session;
+        self.extras = reply.extras;
+        self.socket = reply.socket.into();
+        self.generation = reply.generation;
+        self.grant = 0;
+        self.len = 0;
     }
 
     /// Lowers the size limit to what the client's path carries. Every message fits the smallest possible limit.
@@ -67,7 +74,8 @@ impl Packet {
         }
         let body = body_max(usize::from(limit).max(PAYLOAD_MIN)) - self.extras.nonce_len();
         if body < self.body_max {
-            (self.body_max, self.is_narrow) = (body, true);
+            self.body_max = body;
+            self.is_narrow = true;
         }
     }
 
@@ -80,7 +88,8 @@ impl Packet {
         }
     }
 
-    /// Appends messages, preceded by a session switch if needed. Only answers are parted. Returns how many bytes fitted.
+    /// Appends messages, preceded by a session switch if needed. Returns how many bytes fitted: all or none, but
+    /// a run of answers may be split between two of them.
     #[inline(always)]
     fn append(&mut self, session: SessionId, messages: &[u8], body_max: usize) -> usize {
         let switch = if session == self.session { 0 } else { HEAD_LEN + size_of::<SessionId>() };
@@ -91,23 +100,20 @@ impl Packet {
         }
         let free = &mut self.bytes[ENVELOPE_LEN + self.len..][..switch + message.len()];
         let (head, rest) = free.split_at_mut(switch);
-        let fits = switch == 0 || put_session(&mut BodyWriter::new(head), &mut self.session, session).is_ok();
-        debug_assert!(fits, "the space is of its size");
+        if switch > 0 {
+            let fits = put_session(&mut BodyWriter::new(head), &mut self.session, session);
+            debug_assert!(fits.is_ok(), "the space is of its size");
+        }
         self.len += switch + message.len();
         rest.copy_from_slice(message);
         message.len()
     }
 
-    pub(super) fn send(&mut self, io: &mut dyn Io, keys: &mut ClientKeys, metrics: &metrics::Ingress) {
-        if self.len == 0 {
-            return;
-        }
-        let Some(slot) = keys.slot_now(self.envelope.principal, self.key, self.generation) else {
-            self.len = 0;
-            return metrics.invalid_key_withheld.add(1);
-        };
+    /// Encrypts the datagram or gives it a tag, and returns its length.
+    #[inline(always)]
+    fn seal(&mut self, keys: &mut ClientKeys, slot: KeySlot, metrics: &metrics::Ingress) -> usize {
         let notice = Notice { grant: self.grant, ends_sessions: true };
-        let len = if self.extras.encrypts() {
+        if self.extras.encrypts() {
             metrics.client_encrypted.add(1);
             let cipher = keys.cipher(self.envelope.principal, slot);
             let head = (notice, self.offer, self.extras);
@@ -119,7 +125,20 @@ impl Packet {
             metrics.client_aes_tags.add(u64::from(aes.is_some()));
             let seal = Seal { key: &key, aes: aes.map(|aes| aes as &dyn AesMac), offer: self.offer };
             seal.for_client(&mut self.bytes, &self.envelope, notice, self.len)
+        }
+    }
+
+    pub(super) fn send(&mut self, io: &mut dyn Io, keys: &mut ClientKeys, metrics: &metrics::Ingress) {
+        if self.len == 0 {
+            return;
+        }
+        let Some(slot) = keys.slot_now(self.envelope.principal, self.key, self.generation) else {
+            // The client's key was revoked or retired after its request came.
+            metrics.invalid_key_withheld.add(1);
+            self.len = 0;
+            return;
         };
+        let len = self.seal(keys, slot, metrics);
         let mut fill = |buffer: &mut [u8]| {
             buffer[..len].copy_from_slice(&self.bytes[..len]);
             len
@@ -176,9 +195,27 @@ impl Packets {
 
     /// Tells clients about this setting from now on.
     pub(super) fn announce(&mut self, encryption: Encryption) {
-        self.open.iter_mut().for_each(|packet| packet.offer = packet.offer.with(encryption));
+        for packet in &mut self.open {
+            packet.offer = packet.offer.with(encryption);
+        }
     }
 
+    /// Begins a datagram for another client, and returns its index.
+    #[inline]
+    fn begin(&mut self, reply: &Reply, instance: Instance, send: &mut impl FnMut(&mut Packet)) -> usize {
+        if self.used == OPEN_MAX {
+            // Send the oldest datagram early and reuse its slot.
+            send(&mut self.open[0]);
+            self.open.rotate_left(1);
+            self.used -= 1;
+        }
+        let index = self.used;
+        self.open[index].begin(reply, instance, self.body_max);
+        self.used += 1;
+        index
+    }
+
+    /// Adds messages to their client's datagram. Passes that to `send` whenever it is full.
     #[inline(always)]
     pub(super) fn add(
         &mut self,
@@ -188,23 +225,16 @@ impl Packets {
         mut messages: &[u8],
         send: &mut impl FnMut(&mut Packet),
     ) {
-        // A replay can cause a reply in clear, which no other must join. The nonce's length tells the cipher.
+        // A replay can cause a reply in clear, which encrypted ones must not join. The nonce's length tells the cipher.
         let same = |packet: &Packet| {
             (packet.address, packet.envelope.principal, packet.key) == (reply.address, reply.principal, reply.key)
                 && packet.extras.nonce_len() == reply.extras.nonce_len()
         };
-        let at = self.open[..self.used].iter().position(same).unwrap_or_else(|| {
-            if self.used == OPEN_MAX {
-                // Send the oldest datagram early and reuse its slot.
-                send(&mut self.open[0]);
-                self.open.rotate_left(1);
-                self.used -= 1;
-            }
-            self.open[self.used].begin(reply, instance, self.body_max);
-            self.used += 1;
-            self.used - 1
-        });
-        let packet = &mut self.open[at];
+        let index = match self.open[..self.used].iter().position(same) {
+            Some(index) => index,
+            None => self.begin(reply, instance, send),
+        };
+        let packet = &mut self.open[index];
         if instance != Instance::NONE {
             packet.envelope.instance = instance;
         }
@@ -216,10 +246,13 @@ impl Packets {
             let len = packet.append(reply.session, messages, limit);
             if len > 0 {
                 packet.trust = packet.trust.max(reply.trust);
-                packet.grant = if grant == 0 { packet.grant } else { grant };
+                if grant != 0 {
+                    packet.grant = grant;
+                }
             }
             if len == messages.len() || packet.len == 0 {
-                return debug_assert!(len == messages.len(), "a message fits an empty datagram");
+                debug_assert!(len == messages.len(), "a message fits an empty datagram");
+                return;
             }
             messages = &messages[len..];
             packet.fill_up();

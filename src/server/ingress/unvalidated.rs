@@ -47,7 +47,9 @@ impl Unvalidated {
             if waits && self.entries.len() < DATAGRAMS_MAX && self.bytes.len() + datagram.len() <= BYTES_MAX {
                 break;
             }
-            lost += u64::from(waits);
+            if waits {
+                lost += 1;
+            }
             self.bytes.drain(..oldest.len);
             self.entries.pop_front();
         }
@@ -60,10 +62,13 @@ impl Unvalidated {
     pub(super) fn release(&mut self, caller: Caller, now: LocalTime, mut take: impl FnMut(&[u8])) {
         let mut start = 0;
         for entry in &mut self.entries {
-            if entry.caller.take_if(|of| *of == caller).is_some() && now < entry.until {
-                self.whole.clear();
-                self.whole.extend(self.bytes.range(start..start + entry.len));
-                take(&self.whole);
+            if entry.caller == Some(caller) {
+                entry.caller = None;
+                if now < entry.until {
+                    self.whole.clear();
+                    self.whole.extend(self.bytes.range(start..start + entry.len));
+                    take(&self.whole);
+                }
             }
             start += entry.len;
         }

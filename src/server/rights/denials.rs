@@ -23,8 +23,7 @@ const SLOTS: usize = 128;
 const RECENT: usize = 16;
 const REPEAT_AFTER: Span = Span::secs(1);
 const PERIOD: Span = Span::secs(60);
-/// Lines in a period: about valid keys, about invalid keys of known names, and about unknown ids, which anybody can make
-/// up. Each has its own limit, so that garbage hides no client.
+/// Lines in a period, for each [`Class`]. Each has its own limit, so that garbage hides no client.
 const LINES_MAX: [usize; 3] = [32, 16, 4];
 /// The most names that are remembered. When more come, all are learnt anew.
 const NAMES_MAX: usize = 65_536;
@@ -49,14 +48,44 @@ impl Why {
     }
 }
 
+/// How much is known of a client that is denied.
+#[derive(Clone, Copy)]
+enum Class {
+    ValidKey,
+    /// Its key is invalid, but the id that it claims has a name.
+    KnownName,
+    /// Anybody can make such an id up.
+    UnknownId,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Denial {
+    principal: Principal,
+    address: SocketAddr,
+    why: Why,
+}
+
+impl Denial {
+    const fn case(&self) -> Case {
+        Case { principal: self.principal, host: self.address.ip(), why: Some(self.why.kind()) }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Note {
-    Denied(Principal, SocketAddr, Why),
+    Denied(Denial),
     /// A principal's name, padded with spaces.
     Name([u8; NAME_MAX]),
 }
 
-type Case = (Principal, IpAddr, Option<Why>);
+/// What notes that repeat each other have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Case {
+    principal: Principal,
+    host: IpAddr,
+    /// `None` for the note of a name.
+    why: Option<Why>,
+}
 
 /// A role's end. Nobody reads the default.
 #[derive(Debug)]
@@ -74,18 +103,23 @@ impl Default for Denials {
 impl Denials {
     #[cold]
     pub(crate) fn note(&mut self, now: LocalTime, principal: Principal, address: SocketAddr, why: Why) {
-        self.push(now, (principal, address.ip(), Some(why.kind())), Note::Denied(principal, address, why));
+        let denial = Denial { principal, address, why };
+        self.push(now, denial.case(), Note::Denied(denial));
     }
 
     #[cold]
     pub(crate) fn learn_name(&mut self, now: LocalTime, principal: Principal, address: SocketAddr, name: &str) {
         let padded = std::array::from_fn(|at| name.as_bytes().get(at).copied().unwrap_or(b' '));
-        self.push(now, (principal, address.ip(), None), Note::Name(padded));
+        self.push(now, Case { principal, host: address.ip(), why: None }, Note::Name(padded));
     }
 
     fn push(&mut self, now: LocalTime, case: Case, note: Note) {
-        let recent = &mut self.recent[usize::from(case.0.get().to_le_bytes()[0]) % RECENT];
-        if recent.is_none_or(|(last, until)| last != case || now >= until) && self.ring.push(Some(note)).is_ok() {
+        let recent = &mut self.recent[usize::from(case.principal.get().to_le_bytes()[0]) % RECENT];
+        if recent.is_some_and(|(last, until)| last == case && now < until) {
+            return;
+        }
+        // If the ring is full, the case is not remembered, so its next occurrence tries again.
+        if self.ring.push(Some(note)).is_ok() {
             *recent = Some((case, now.plus(REPEAT_AFTER)));
         }
     }
@@ -123,14 +157,16 @@ impl DenialLog {
         now: LocalTime,
     ) -> Vec<String> {
         if self.names.len() > NAMES_MAX {
-            (self.names, self.learnt) = Default::default();
+            self.names.clear();
+            self.learnt = None;
         }
-        let (mut denied, mut lines) = (Vec::new(), Vec::new());
+        let mut denied = Vec::new();
+        let mut lines = Vec::new();
         // The rings of `order` are linked last and read first, so a name is known by the time of its refusal.
         for ring in self.rings.iter_mut().rev() {
             ring.pop_batch(SLOTS, |note| match *note {
                 Some(Note::Name(name)) => self.names.extend(with_id(String::from_utf8_lossy(&name).trim())),
-                Some(Note::Denied(principal, address, why)) => denied.push((principal, address, why)),
+                Some(Note::Denied(denial)) => denied.push(denial),
                 None => {}
             });
         }
@@ -139,17 +175,27 @@ impl DenialLog {
         }
         self.learn_names(config, keys);
         if now >= self.period_ends {
-            (self.logged, self.period_ends) = (Default::default(), now.plus(PERIOD));
+            self.logged = Default::default();
+            self.period_ends = now.plus(PERIOD);
         }
-        for (principal, address, why) in denied {
-            let (name, case) = (self.names.get(&principal), (principal, address.ip(), Some(why.kind())));
-            let class = if why == Why::Key { 1 + usize::from(name.is_none()) } else { 0 };
-            if self.logged[class].len() == LINES_MAX[class] {
-                metrics.denials_unlogged.add((!self.logged[class].contains(&case)).into());
-            } else if self.logged[class].insert(case) {
-                let name = name.cloned().unwrap_or_else(|| format!("id {:016x}", principal.get()));
-                lines.push(line(&name, address, why, keys));
+        for denial in denied {
+            let name = self.names.get(&denial.principal);
+            let class = match (denial.why, name) {
+                (Why::Key, Some(_)) => Class::KnownName,
+                (Why::Key, None) => Class::UnknownId,
+                _ => Class::ValidKey,
+            };
+            let logged = &mut self.logged[class as usize];
+            if logged.contains(&denial.case()) {
+                continue;
             }
+            if logged.len() == LINES_MAX[class as usize] {
+                metrics.denials_unlogged.add(1);
+                continue;
+            }
+            logged.insert(denial.case());
+            let name = name.cloned().unwrap_or_else(|| format!("id {:016x}", denial.principal.get()));
+            lines.push(line(&name, denial.address, denial.why, keys));
         }
         lines
     }
@@ -158,9 +204,10 @@ impl DenialLog {
         let path = config.principals_path();
         let version = path.metadata().and_then(|file| Ok((file.modified()?, file.len())));
         let version = version.unwrap_or((SystemTime::UNIX_EPOCH, 0));
-        if self.learnt.replace(version) == Some(version) {
+        if self.learnt == Some(version) {
             return;
         }
+        self.learnt = Some(version);
         let listed = known_names(config);
         let names = listed.split_whitespace().take(NAMES_MAX / 2).chain(keys.revoked()).chain([LOCAL]);
         self.names.extend(names.filter_map(with_id));
@@ -199,13 +246,20 @@ mod tests {
     fn garbage_neither_fills_the_log_nor_hides_a_revoked_client() {
         const ONE: &str = "[[server]]\nid = 1\nhost = \"127.0.0.1\"\npeer_port = 7100\nclient_port = 7101\n";
         let config = Config::parse("ordain.toml".as_ref(), ONE, &[]).unwrap();
-        let (keys, metrics) = (Keyring::new(ClusterKey::PUBLIC).revoke("a").unwrap(), Owner::<Supervisor>::in_memory());
-        let (mut log, address) = (DenialLog::default(), SocketAddr::from(([127, 0, 0, 1], 9)));
-        let (mut role, mut lines) = (log.link(), Vec::new());
+        let keys = Keyring::new(ClusterKey::PUBLIC).revoke("a").unwrap();
+        let metrics = Owner::<Supervisor>::in_memory();
+        let mut log = DenialLog::default();
+        let address = SocketAddr::from(([127, 0, 0, 1], 9));
+        let mut role = log.link();
+        let mut lines = Vec::new();
         for second in 0..120 {
             let now = LocalTime::new(Span::secs(second).get());
-            (0..50).for_each(|id| role.note(now, Principal::new(second * 50 + id), address, Why::Key));
-            (0..500).for_each(|_| role.note(now, Principal::of("a").unwrap(), address, Why::Key));
+            for id in 0..50 {
+                role.note(now, Principal::new(second * 50 + id), address, Why::Key);
+            }
+            for _ in 0..500 {
+                role.note(now, Principal::of("a").unwrap(), address, Why::Key);
+            }
             lines.extend(log.poll(&config, &keys, &metrics, now));
         }
         assert_eq!(lines.iter().filter(|line| line.contains("principal a at 127.0.0.1:9")).count(), 2);

@@ -26,6 +26,7 @@ pub(crate) struct Guard {
     incoming: Consumer<Option<Arc<Rights>>>,
     /// The next rights, and when they come into force.
     next: Option<(Arc<Rights>, LocalTime)>,
+    /// Until when copies of the last forbidden request may be on their way.
     copies_until: LocalTime,
     /// How many requests had been admitted at the last change.
     admitted_before: Option<u64>,
@@ -68,9 +69,12 @@ impl Guard {
 
     /// Puts new rights in force once that is safe, and then returns the old ones.
     pub(crate) fn change(&mut self, now: LocalTime, admitted: u64) -> Option<Arc<Rights>> {
-        self.incoming.pop_batch(1, |new| self.next = new.take().map(|new| (new, self.copies_until)));
-        let (new, _) = self.next.take_if(|(_, at)| now >= *at)?;
-        (self.admitted_before, self.forbidden_before) = (Some(admitted), self.forbidden);
+        self.incoming.pop_batch(1, |slot| {
+            self.next = slot.take().map(|new| (new, self.copies_until));
+        });
+        let (new, _) = self.next.take_if(|(_, in_force_at)| now >= *in_force_at)?;
+        self.admitted_before = Some(admitted);
+        self.forbidden_before = self.forbidden;
         Some(std::mem::replace(&mut self.rights, new))
     }
 
@@ -90,7 +94,7 @@ impl Guard {
         self.forbidden_before |= bit(principal);
     }
 
-    /// Whether a request that lacks a right may be told so now. Requests in flight end in their order.
+    /// Notes a request that lacks a right, and returns whether it may be told so now.
     pub(crate) fn may_forbid(
         &mut self,
         now: LocalTime,
@@ -99,6 +103,8 @@ impl Guard {
         admitted: u64,
         in_flight: u64,
     ) -> bool {
+        // Requests end in the order of their admission. If no more are in flight than were admitted since the change,
+        // all from before it have ended.
         if self.admitted_before.is_some_and(|before| in_flight <= admitted.saturating_sub(before)) {
             self.admitted_before = None;
         }

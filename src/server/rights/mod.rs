@@ -43,7 +43,12 @@ impl Right {
     /// The setting that grants it.
     #[must_use]
     pub const fn setting(self) -> &'static str {
-        ["write.allowed", "read.allowed", "act.allowed", "admin.allowed"][self as usize]
+        match self {
+            Self::Write => "write.allowed",
+            Self::Read => "read.allowed",
+            Self::Act => "act.allowed",
+            Self::Admin => "admin.allowed",
+        }
     }
 
     /// Each right, and its setting as it is written.
@@ -54,12 +59,15 @@ impl Right {
 
 /// The principals in the lists of rights, and those that `ordain keygen` has recorded, with spaces between.
 pub(crate) fn known_names(config: &Config) -> String {
-    let (mut names, mut bytes) = (String::new(), Vec::new());
+    let mut names = String::new();
     for (_, row) in Right::rows(config) {
         names.extend(acl::entries(&row.value).filter_map(acl::name_in).flat_map(|name| [name, " "]));
     }
-    let _often_absent =
-        regular::open(&config.principals_path()).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    // The file is often absent, and names only make the log easier to read. So whatever can be read is used.
+    let mut bytes = Vec::new();
+    if let Ok(file) = regular::open(&config.principals_path()) {
+        let _ = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
+    }
     names + &decode(&bytes).unwrap_or_default()
 }
 
@@ -104,7 +112,8 @@ impl Rights {
     }
 
     pub(crate) fn may_respond(&self, principal: Principal, id: NodeId) -> bool {
-        if Fix::SeparateResponders.is_undone() { self.to(Right::Read) } else { &self.responders }.names(principal, id)
+        let responders = if Fix::SeparateResponders.is_undone() { self.to(Right::Read) } else { &self.responders };
+        responders.names(principal, id)
     }
 
     /// The same at servers that give this right alike.

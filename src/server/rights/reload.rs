@@ -30,9 +30,11 @@ pub(crate) struct RightsReload {
 /// Reads the file again. One that is cut short, or from before the lists, must not open the cluster.
 pub(crate) fn read(before: &Config) -> Result<Config, String> {
     let after = Config::load(before.path(), &before.overrides).map_err(|faults| faults.to_string())?;
-    for ((_, was), (_, is)) in Right::rows(before).zip(Right::rows(&after)) {
-        if is.origin == Origin::Default && was.value != is.value {
-            let (path, key, default) = (after.path().display(), is.key, is.value);
+    for ((_, old), (_, new)) in Right::rows(before).zip(Right::rows(&after)) {
+        if new.origin == Origin::Default && old.value != new.value {
+            let path = after.path().display();
+            let key = new.key;
+            let default = new.value;
             return Err(format!(
                 "{path}: it no longer sets {key}; copy the newest file here, or set it to `{default}`"
             ));
@@ -55,36 +57,47 @@ impl RightsReload {
 
     /// Passes the rights of `config` on, and returns what to add to the reload's answer.
     pub(crate) fn take(&mut self, config: Config) -> String {
-        let (new, mut said) = (Arc::new(Rights::new(config.settings())), String::new());
+        let new = Arc::new(Rights::new(config.settings()));
+        let mut remarks = String::new();
         for (right, row) in Right::rows(&config) {
             if new.digest(right) != self.rights.digest(right) {
-                said += &format!("; {} reloaded", row.key);
+                remarks += &format!("; {} reloaded", row.key);
             } else if row.origin == Origin::Set {
-                said += &format!("; {} was set at the start, which overrides the file", row.key);
+                remarks += &format!("; {} was set at the start, which overrides the file", row.key);
             }
         }
-        if let Some(outlet) = self.to_order.as_mut().filter(|_| new != self.rights) {
+        if new != self.rights
+            && let Some(outlet) = &mut self.to_order
+        {
             // The ring is empty: a reload ends only once `order` has taken the rights.
             drop(outlet.push(Some(Arc::clone(&new))));
             outlet.flush();
             self.old = Some(std::mem::replace(&mut self.rights, new));
         }
         self.config = Arc::new(config);
-        said
+        remarks
     }
 
     /// Returns whether the newest rights are in force.
     pub(crate) fn poll(&mut self, metrics: &Supervisor) -> bool {
-        if self.old.take_if(|old| Arc::strong_count(old) == 1).is_some() || self.since.is_none() {
+        let is_taken = self.old.as_ref().is_some_and(|old| Arc::strong_count(old) == 1);
+        if is_taken {
+            // `order` has let go of the old rights, so they are freed on this thread.
+            self.old = None;
+        }
+        if is_taken || self.since.is_none() {
             self.since = Some(clock::monotonic());
-            metrics
-                .rights_digest
-                .iter()
-                .zip(Right::ALL)
-                .for_each(|(gauge, right)| gauge.set(self.rights.digest(right)));
+            for (gauge, right) in metrics.rights_digest.iter().zip(Right::ALL) {
+                gauge.set(self.rights.digest(right));
+            }
         }
         metrics.rights_age_ns.set(self.since.map_or(0, |since| clock::monotonic().since(since).get()));
-        self.to_order.iter().filter(|_| self.old.is_some()).for_each(Outlet::wake);
+        if self.old.is_some()
+            && let Some(outlet) = &self.to_order
+        {
+            // The change may have had to wait, and `order` sets no timer for it.
+            outlet.wake();
+        }
         self.old.is_none()
     }
 }
