@@ -96,7 +96,8 @@ impl Allowed {
         if typed::is(text, "all") {
             return Ok(Self::default());
         }
-        let (mut ranges, mut before) = (Vec::new(), "");
+        let mut ranges = Vec::new();
+        let mut before = "";
         for (number, entry) in (1..).zip(entries(text)) {
             let wrong = |why: String| format!("entry {number}, `{entry}`: {why}");
             let (name, ids) = entry.split_once('=').ok_or_else(|| wrong(why_no_entry(entry, before)))?;
@@ -182,12 +183,13 @@ impl Allowed {
 type Ranges = [(Principal, RangeInclusive<u32>)];
 
 fn ranges_of(all: &Ranges, principal: Principal) -> &Ranges {
-    let from_own = &all[all.partition_point(|(of, _)| of.get() < principal.get())..];
-    &from_own[..from_own.partition_point(|(of, _)| *of == principal)]
+    let from_own = &all[all.partition_point(|(owner, _)| owner.get() < principal.get())..];
+    &from_own[..from_own.partition_point(|(owner, _)| *owner == principal)]
 }
 
 fn contains(own: &Ranges, id: NodeId) -> bool {
-    own.get(own.partition_point(|(_, ids)| *ids.end() < id.get())).is_some_and(|(_, ids)| ids.contains(&id.get()))
+    let candidate = own.partition_point(|(_, ids)| *ids.end() < id.get());
+    own.get(candidate).is_some_and(|(_, ids)| ids.contains(&id.get()))
 }
 
 #[inline(never)]
@@ -229,12 +231,18 @@ pub fn range(text: &str) -> Result<RangeInclusive<u32>, String> {
     {
         return Ok(first..=last);
     }
+    Err(why_no_range(text))
+}
+
+/// Guesses what was meant by a text that is no range, and says how to write that.
+fn why_no_range(text: &str) -> String {
     let ends = text.split(['-', '\u{2013}', '.', '=']).filter(|end| !end.is_empty());
-    Err(match ends.map(|end| end.trim().parse::<u32>()).collect::<Vec<_>>()[..] {
+    let ends: Vec<_> = ends.map(|end| end.trim().parse::<u32>()).collect();
+    match ends[..] {
         [Ok(a), Ok(b)] => format!("write the range `{text}` as `{}..{}`", a.min(b), a.max(b)),
         _ if text.contains('=') => "put a comma between principals".to_owned(),
         _ => format!("`{text}` is not `all`, an id up to {}, or a range like 7..9; join ids with +", u32::MAX),
-    })
+    }
 }
 
 impl Field for Allowed {

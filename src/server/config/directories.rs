@@ -52,8 +52,8 @@ impl Directory {
     /// Why this and another directory on the same host cannot both be used.
     fn clash(&self, other: &Self) -> Option<String> {
         // A journal and an archive each lock their directory. The state is locked by a file, so it may be beside one.
-        let is_state = [self, other].map(|dir| dir.purpose == Purpose::State);
-        if is_state[0] != is_state[1] || real_path(&self.path) != real_path(&other.path) {
+        let is_only_one_state = (self.purpose == Purpose::State) != (other.purpose == Purpose::State);
+        if is_only_one_state || real_path(&self.path) != real_path(&other.path) {
             return None;
         }
         let fix = if self.purpose == other.purpose { "put {id} into it" } else { "give each a directory of its own" };

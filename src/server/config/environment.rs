@@ -7,7 +7,7 @@ use super::schema::{SETTINGS, nearest};
 
 pub(super) const PREFIX: &str = "ORDAIN_SET_";
 
-/// The overrides of this process's environment, and then `flags`, which so win.
+/// The overrides of this process's environment, followed by `flags`. Later ones win.
 #[must_use]
 pub fn overrides(flags: &[String]) -> Vec<String> {
     let all = std::env::vars_os().map(|(name, value)| format!("{}={}", name.display(), value.display()));
@@ -31,11 +31,12 @@ pub(super) fn key(variable: &str) -> Result<String, Box<ConfigFault>> {
         return Ok(name.replacen('_', ".", 2));
     }
     let names: Vec<String> = SETTINGS.iter().map(|setting| setting.key.replace('.', "_")).collect();
-    names.iter().position(|known| *known == name).map(|at| SETTINGS[at].key.to_owned()).ok_or_else(|| {
-        let nearest =
-            nearest(&name, names.iter().map(String::as_str)).map(|name| format!("{PREFIX}{}", name.to_uppercase()));
-        ConfigFault::UnknownKey { place: ValueSource::Variable(variable.to_owned()), key: name, nearest }.into()
-    })
+    if let Some(index) = names.iter().position(|known| *known == name) {
+        return Ok(SETTINGS[index].key.to_owned());
+    }
+    let nearest =
+        nearest(&name, names.iter().map(String::as_str)).map(|name| format!("{PREFIX}{}", name.to_uppercase()));
+    Err(ConfigFault::UnknownKey { place: ValueSource::Variable(variable.to_owned()), key: name, nearest }.into())
 }
 
 #[cfg(test)]

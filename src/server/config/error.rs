@@ -74,7 +74,7 @@ pub enum ConfigFault {
         message: String,
     },
     /// An unknown key.
-    #[error("{place}: unknown key `{key}`; {}", nearest.as_ref().map_or_else(|| "`ordain config show FILE` lists the known keys".to_owned(), |nearest| format!("the nearest known key is `{nearest}`")))]
+    #[error("{place}: unknown key `{key}`; {}", advise_key(nearest.as_deref()))]
     UnknownKey {
         /// Where.
         place: ValueSource,
@@ -230,6 +230,13 @@ pub enum ConfigFault {
     },
 }
 
+fn advise_key(nearest: Option<&str>) -> String {
+    match nearest {
+        Some(nearest) => format!("the nearest known key is `{nearest}`"),
+        None => "`ordain config show FILE` lists the known keys".to_owned(),
+    }
+}
+
 impl ConfigFault {
     /// True if the system denied access.
     #[must_use]
@@ -276,8 +283,9 @@ impl From<ConfigFault> for Faults {
 
 impl fmt::Display for Faults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (first, more) = (self.0.first(), self.0.len().saturating_sub(1));
-        first.map_or(Ok(()), |first| first.fmt(f))?;
+        let Some((first, others)) = self.0.split_first() else { return Ok(()) };
+        first.fmt(f)?;
+        let more = others.len();
         if more > 0 {
             write!(f, " (and {more} more: `ordain config check FILE` lists all)")?;
         }

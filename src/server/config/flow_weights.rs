@@ -3,8 +3,6 @@
 //! `billing=4, reports=2`: under overload `billing` gets four times what a principal gets that is not named, `reports`
 //! twice as much. `none`: all get the same.
 //! **Limits**: [`NAMES_MAX`] names; weights from 1 to [`WEIGHT_MAX`]. **Not here**: how shares are enforced (`flow`).
-use std::fmt::Write as _;
-
 use ordain_types::{Principal, typed};
 use ordain_wire::auth::principal_id;
 
@@ -27,7 +25,8 @@ fn pairs(text: &str) -> Option<Vec<(&str, u16)>> {
     let mut found: Vec<(&str, u16)> = Vec::new();
     for one in typed::list(text) {
         let (name, weight) = one.split_once('=')?;
-        let (name, weight) = (name.trim(), weight.trim().parse().ok()?);
+        let name = name.trim();
+        let weight = weight.trim().parse().ok()?;
         let is_new = found.iter().all(|(other, _)| *other != name);
         if !is_new || !(1..=WEIGHT_MAX).contains(&weight) || principal_id(name).is_err() || found.len() == NAMES_MAX {
             return None;
@@ -40,12 +39,8 @@ fn pairs(text: &str) -> Option<Vec<(&str, u16)>> {
 /// Normalises a list of weights to its form in the file; `None` if it is invalid.
 #[must_use]
 pub fn written(text: &str) -> Option<String> {
-    let mut written = String::new();
-    for (name, weight) in pairs(text)? {
-        let comma = if written.is_empty() { "" } else { ", " };
-        let _always_ok = write!(written, "{comma}{name}={weight}");
-    }
-    Some(if written.is_empty() { "none".to_owned() } else { written })
+    let entries: Vec<String> = pairs(text)?.iter().map(|(name, weight)| format!("{name}={weight}")).collect();
+    Some(if entries.is_empty() { "none".to_owned() } else { entries.join(", ") })
 }
 
 impl Field for Weights {

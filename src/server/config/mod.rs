@@ -2,6 +2,7 @@
 //!
 //! - [`schema`] declares every setting once; [`template`] and `reference` generate `ordain.toml` and
 //!   `docs/reference/settings.md` from it.
+//! - `reader` takes the file and the overrides apart; `constraints` refuses settings that do not go together.
 //! - [`value`] and [`units`] parse values; [`error`] has the errors, each with its fix.
 //! - [`server_list`], [`thread_map`], [`acl`] and [`flow_weights`] parse the structured settings.
 //! - [`directories`] lists a server's directories, and finds those that cannot be used together.
@@ -20,11 +21,13 @@
 //! **Not here**: key files (`keys`), names resolved to addresses (`server_list`).
 
 pub mod acl;
+mod constraints;
 mod defaults;
 pub mod directories;
 pub mod environment;
 pub mod error;
 pub mod flow_weights;
+mod reader;
 #[cfg(test)]
 mod reference;
 pub mod schema;
@@ -42,16 +45,13 @@ use ordain_keys::keyring::Keyring;
 use ordain_keys::{KeyError, regular};
 use ordain_protocol::ledger::{DataLimits, Limits};
 use ordain_stats::file_name;
-use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW, typed};
+use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use ordain_wire::auth::ClusterKey;
-use ordain_wire::encryption::Encryption;
-use toml::de::{DeTable, DeValue};
 
-use self::defaults::Defaults;
-use self::error::{ConfigFault, Faults, ValueSource};
-use self::schema::{Auth, SETTINGS, Scope, Settings, find, nearest};
-use self::server_list::{Server, ServerRows};
-use self::value::{Kind, Value, Wrong, is_loopback, literal};
+use self::error::{ConfigFault, Faults};
+use self::schema::{Auth, SETTINGS, Scope, Settings, find};
+use self::server_list::Server;
+use self::value::{Kind, Value};
 use super::startup::permissions::explain_public;
 
 /// Maximum size of a configuration file.
@@ -107,13 +107,6 @@ pub struct Config {
     pub(crate) overrides: Vec<String>,
 }
 
-/// One value as the user wrote it, not yet parsed.
-pub(super) struct Written {
-    pub(super) key: String,
-    pub(super) text: String,
-    pub(super) place: ValueSource,
-}
-
 impl Config {
     /// Reads and validates a file, with overrides of the form `section.key=value`. Later overrides win.
     ///
@@ -152,9 +145,7 @@ impl Config {
     /// # Errors
     /// Everything that is wrong with it.
     pub fn parse(path: &Path, text: &str, overrides: &[String]) -> Result<Self, Faults> {
-        let reader =
-            Reader { path, text, faults: Faults::default(), written: Vec::new(), servers: ServerRows::default() };
-        reader.read(overrides)
+        reader::read(path, text, overrides)
     }
 
     /// The file.
@@ -269,7 +260,10 @@ impl Config {
 
     fn own_dir(&self, setting: &Path, id: ServerId) -> PathBuf {
         let dir = with_id(setting, id);
-        dir.strip_prefix("{state_dir}").map_or_else(|_| self.resolve(&dir), |rest| self.state_dir(id).join(rest))
+        match dir.strip_prefix("{state_dir}") {
+            Ok(rest) => self.state_dir(id).join(rest),
+            Err(_) => self.resolve(&dir),
+        }
     }
 
     /// Where a server keeps its stats file.
@@ -329,7 +323,7 @@ fn as_number(value: &Value) -> u64 {
 }
 
 fn first_word(hash: &blake3::Hash) -> u64 {
-    hash.as_bytes().iter().take(8).rev().fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
+    u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
 /// The settings that servers compare or announce to each other, by name, in the same order on every server.
@@ -365,326 +359,14 @@ impl SharedSettings {
     /// theirs), or `None`. A missing or extra value is reported under the name `count`.
     #[must_use]
     pub fn difference(&self, theirs: &[u64]) -> Option<(&'static str, u64, u64)> {
-        let pairs = self.pairs.iter().zip(theirs);
-        let differs =
-            pairs.map(|((name, ours), theirs)| (*name, *ours, *theirs)).find(|(_, ours, theirs)| ours != theirs);
+        for (&(name, ours), &theirs) in self.pairs.iter().zip(theirs) {
+            if ours != theirs {
+                return Some((name, ours, theirs));
+            }
+        }
         let ours = self.pairs.len() as u64;
         let theirs = theirs.len() as u64;
-        differs.or_else(|| (ours != theirs).then_some(("count", ours, theirs)))
-    }
-}
-
-struct Reader<'t> {
-    path: &'t Path,
-    text: &'t str,
-    faults: Faults,
-    written: Vec<Written>,
-    servers: ServerRows,
-}
-
-impl Reader<'_> {
-    fn read(mut self, overrides: &[String]) -> Result<Config, Faults> {
-        self.file()?;
-        overrides.iter().for_each(|text| self.set(text));
-        let values = self.values();
-        let Self { path, mut faults, servers, .. } = self;
-        let servers = servers.check(path, &mut faults);
-        let settings = Settings::from_values(values.iter().map(|(value, _)| value));
-        let config = Config { path: path.to_owned(), settings, servers, values, overrides: overrides.to_vec() };
-        if faults.is_empty() {
-            check_constraints(path, &config.values, &mut faults);
-            check_fault_injection(path, &config.values, &mut faults);
-            check_journal_dir(&config, &mut faults);
-            check_encryption(&config, &mut faults);
-            check_archive(&config, &mut faults);
-        }
-        if faults.is_empty() { Ok(config) } else { Err(faults) }
-    }
-
-    /// Takes the file apart into written values and server entries.
-    fn file(&mut self) -> Result<(), Faults> {
-        let table = DeTable::parse(self.text).map_err(|error| {
-            let at = error.span().map(|span| span.start);
-            ConfigFault::Syntax {
-                place: at.map_or_else(|| ValueSource::File(self.path.to_owned()), |at| self.source_at(at)),
-                message: at
-                    .and_then(|at| odd_character(self.text, at))
-                    .unwrap_or_else(|| error.message().replace('\n', " ")),
-            }
-        })?;
-        let mut entries: Vec<_> = table.get_ref().iter().collect();
-        entries.sort_by_key(|(key, _)| key.span().start);
-        for (key, value) in entries {
-            let name = key.get_ref().as_ref();
-            let at = key.span().start;
-            match value.get_ref() {
-                _ if name == "server" => self.server_list(at, value.get_ref()),
-                DeValue::Table(section) => self.section(name, at, section),
-                value => self.value(name, at, value),
-            }
-        }
-        Ok(())
-    }
-
-    fn section(&mut self, name: &str, at: usize, section: &DeTable<'_>) {
-        let sections = || SETTINGS.iter().map(|setting| setting.section).filter(|section| !section.is_empty());
-        if !sections().any(|section| section == name) {
-            let nearest = nearest(name, sections().chain(["server"])).map(str::to_owned);
-            self.faults.push(ConfigFault::UnknownKey { place: self.source_at(at), key: name.to_owned(), nearest });
-            return;
-        }
-        let mut entries: Vec<_> = section.iter().collect();
-        entries.sort_by_key(|(key, _)| key.span().start);
-        for (key, value) in entries {
-            let (key, at) = (format!("{name}.{}", key.get_ref()), key.span().start);
-            match value.get_ref() {
-                DeValue::Table(inner) if sections().any(|section| section == key) => self.section(&key, at, inner),
-                value => self.value(&key, at, value),
-            }
-        }
-    }
-
-    fn value(&mut self, key: &str, at: usize, value: &DeValue<'_>) {
-        let place = self.source_at(at);
-        match (scalar(value), find(key)) {
-            (Some(text), _) => self.written.push(Written { key: key.to_owned(), text, place }),
-            (None, None) => self.faults.push(unknown(key, place)),
-            (None, Some((_, setting))) => {
-                let expected = setting.kind.allowed();
-                self.faults.push(ConfigFault::Shape { place, key: key.to_owned(), found: value.type_str(), expected });
-            }
-        }
-    }
-
-    fn server_list(&mut self, at: usize, value: &DeValue<'_>) {
-        let misshapen = |place, value: &DeValue<'_>| {
-            let expected = "each server as an entry of its own, headed [[server]]".to_owned();
-            ConfigFault::Shape { place, key: "server".to_owned(), found: value.type_str(), expected }
-        };
-        let DeValue::Array(list) = value else { return self.faults.push(misshapen(self.source_at(at), value)) };
-        for entry in list.iter() {
-            let place = self.source_at(entry.span().start);
-            let DeValue::Table(table) = entry.get_ref() else {
-                self.faults.push(misshapen(place, entry.get_ref()));
-                continue;
-            };
-            let keys = table.iter().map(|(key, value)| {
-                let place = self.source_at(key.span().start);
-                (key.get_ref().to_string(), scalar(value.get_ref()).ok_or(value.get_ref().type_str()), place)
-            });
-            self.servers.add(place, keys.collect(), &mut self.faults);
-        }
-    }
-
-    /// Parses one `--set section.key=value`, or an environment variable with its value.
-    fn set(&mut self, text: &str) {
-        let Some((key, value)) = text.split_once('=') else {
-            self.faults.push(ConfigFault::Override(text.to_owned()));
-            return;
-        };
-        let key = key.trim();
-        let value = typed::value(value).to_owned();
-        let (key, place) = match key.starts_with(environment::PREFIX).then(|| environment::key(key)) {
-            None => (key.to_lowercase(), ValueSource::Set),
-            Some(Ok(named)) => (named, ValueSource::Variable(key.to_owned())),
-            Some(Err(fault)) => return self.faults.push(*fault),
-        };
-        if let Some(why) = environment::leftover(&value, &place) {
-            let (allowed, mend) =
-                ("the value alone, or in one pair of quotes".to_owned(), "remove the rest".to_owned());
-            let why = Wrong::Form(why.to_owned());
-            return self.faults.push(ConfigFault::Value { place, key, value: literal(&value), why, allowed, mend });
-        }
-        match key.strip_prefix("server.") {
-            Some(rest) => self.servers.set(rest, &value, place, &mut self.faults),
-            None => self.written.push(Written { key, text: value, place }),
-        }
-    }
-
-    /// The value in force for each row of the table. An invalid value is recorded as an error and the default stays.
-    fn values(&mut self) -> Vec<(Value, Origin)> {
-        let mut found: Vec<Option<(Value, Origin)>> = vec![None; SETTINGS.len()];
-        let defaults = Defaults::selected_by(|key| {
-            self.written.iter().rfind(|written| written.key == key).map(|written| written.text.as_str())
-        });
-        for Written { key, text, place } in std::mem::take(&mut self.written) {
-            let Some((index, setting)) = find(&key) else {
-                self.faults.push(unknown(&key, place));
-                continue;
-            };
-            let value = match setting.kind.read_like(&text, setting.default) {
-                Ok(value) => value,
-                Err(why) => {
-                    let value = literal(&text);
-                    let allowed = setting.kind.allowed();
-                    let mend = format!("the default is {}", literal(defaults.of(setting)));
-                    self.faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
-                    continue;
-                }
-            };
-            let origin = match place {
-                ValueSource::Line(_, line) => Origin::File(line),
-                ValueSource::Variable(name) => Origin::Variable(name),
-                _ => Origin::Set,
-            };
-            found[index] = Some((value, origin));
-        }
-        let in_force = SETTINGS.iter().zip(found).map(|(setting, found)| {
-            let text = defaults.of(setting);
-            let origin = if defaults.is_laptop && setting.laptop.is_some() { Origin::Profile } else { Origin::Default };
-            found
-                .unwrap_or_else(|| (setting.kind.parse(text).expect("a test reads every default of the table"), origin))
-        });
-        in_force.collect()
-    }
-
-    fn source_at(&self, offset: usize) -> ValueSource {
-        let before = self.text.as_bytes().iter().take(offset);
-        ValueSource::Line(self.path.to_owned(), 1 + before.filter(|byte| **byte == b'\n').count())
-    }
-}
-
-/// Looks for a look-alike character on a line that failed to parse. Word processors and web pages insert these.
-fn odd_character(text: &str, at: usize) -> Option<String> {
-    let start = text.get(..at)?.rfind('\n').map_or(0, |newline| newline + 1);
-    let line = text.get(start..)?.lines().next()?.split('#').next()?;
-    let (column, c) = line.chars().enumerate().find(|(_, c)| !c.is_ascii() && !c.is_alphanumeric())?;
-    let instead = match c {
-        '\u{201c}'..='\u{201f}' | '\u{2033}' | '\u{ab}' | '\u{bb}' => "a straight quote, \"",
-        '\u{2018}'..='\u{201b}' | '\u{2032}' => "a straight quote, '",
-        c if c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}') => "a plain space",
-        _ => return None,
-    };
-    Some(format!("character {} of the line is U+{:04X}: write {instead}", column + 1, u32::from(c)))
-}
-
-/// Pairs of settings in which the first must not exceed the second.
-const ORDERED: &[(&str, &str)] = &[
-    ("ledger.sessions_per_key", "ledger.sessions"),
-    ("ledger.retain_entries", "ledger.retain_parts"),
-    ("bound.floor", "bound.ceil"),
-];
-
-fn check_constraints(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
-    for (key, bound) in ORDERED {
-        let (Some((low, lower)), Some((high, upper))) = (find(key), find(bound)) else { continue };
-        let (value, origin) = &values[low];
-        let (most, _) = &values[high];
-        let (Value::Number(number), Value::Number(limit)) = (value, most) else { continue };
-        if number > limit {
-            let place = source_of(path, origin);
-            let value = lower.kind.show(value);
-            let most = upper.kind.show(most);
-            faults.push(ConfigFault::Above { place, key: lower.key, value, bound: upper.key, most });
-        }
-    }
-}
-
-/// Rejects fault-injection settings unless their section is explicitly enabled.
-fn check_fault_injection(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
-    for (section, switch) in [("clock.test", "clock.test.enabled"), ("engine.test", "engine.test.enabled")] {
-        if find(switch).is_some_and(|(at, _)| values[at].0 == Value::Number(1)) {
-            continue;
-        }
-        for (setting, (value, origin)) in SETTINGS.iter().zip(values).filter(|(row, _)| row.section == section) {
-            if setting.kind.show(value) != setting.default {
-                let place = source_of(path, origin);
-                let value = setting.kind.show(value);
-                faults.push(ConfigFault::NotAloud { place, key: setting.key, value, aloud: switch });
-            }
-        }
-    }
-}
-
-impl Config {
-    /// The error if two servers of one host have the same journal directory. A state directory has its own lock.
-    #[must_use]
-    pub fn shared_journal(&self) -> Option<ConfigFault> {
-        let dir = &self.settings.journal.dir;
-        let servers = self.servers();
-        let shares = |(a, b): &(&Server, &Server)| a.is_beside(b) && self.journal_dir(a.id) == self.journal_dir(b.id);
-        let pair = servers.iter().flat_map(|a| servers.iter().map(move |b| (a, b))).find(shares);
-        let (a, b) = pair.filter(|_| !dir.starts_with("{state_dir}"))?;
-        let place = source_of(&self.path, &self.values[find("journal.dir")?.0].1);
-        Some(ConfigFault::SharedJournal { place, dir: dir.clone(), ids: [a.id.id(), b.id.id()] })
-    }
-}
-
-/// Rejects a file that gives two servers the same journal directory. `--set` holds for one process only.
-fn check_journal_dir(config: &Config, faults: &mut Faults) {
-    let is_in_file = |fault: &ConfigFault| !matches!(fault, ConfigFault::SharedJournal { place: ValueSource::Set, .. });
-    if let Some(fault) = config.shared_journal().filter(is_in_file) {
-        faults.push(fault);
-    }
-}
-
-/// Rejects an archive that is too small for a few files, or that two servers of one host would share.
-fn check_archive(config: &Config, faults: &mut Faults) {
-    let archive = &config.settings.archive;
-    let servers = config.servers();
-    let mut reject = |key: &str, why: &str, mend: &str| {
-        let Some((at, setting)) = find(key) else { return };
-        let place = source_of(&config.path, &config.values[at].1);
-        let value = literal(&setting.kind.show(&config.values[at].0));
-        let key = key.to_owned();
-        let why = Wrong::Form(why.to_owned());
-        let allowed = setting.kind.allowed();
-        let mend = mend.to_owned();
-        faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
-    };
-    if (1..1 << 20).contains(&archive.size) {
-        reject("archive.size", "an archive needs at least 1MiB", "write a unit, as in 100GiB, or 0 for no archive");
-    }
-    let is_in_file = find("archive.dir").is_some_and(|(at, _)| matches!(config.values[at].1, Origin::File(_)));
-    let shares = |a: &Server, b: &Server| a.is_beside(b) && config.archive_dir(a.id) == config.archive_dir(b.id);
-    if is_in_file
-        && !archive.dir.starts_with("{state_dir}")
-        && servers.iter().any(|a| servers.iter().any(|b| shares(a, b)))
-    {
-        reject("archive.dir", "servers on one host would share it", "put {id} into it");
-    }
-}
-
-impl Server {
-    /// Whether another server with a higher id is on the same host.
-    fn is_beside(&self, other: &Self) -> bool {
-        self.id < other.id && (self.host == other.host || (is_loopback(&self.host) && is_loopback(&other.host)))
-    }
-}
-
-/// Rejects encryption with the key that everybody knows.
-fn check_encryption(config: &Config, faults: &mut Faults) {
-    let cluster = &config.settings.cluster;
-    if cluster.auth == Auth::None
-        && cluster.encryption != Encryption::Off
-        && let Some((at, _)) = find("encryption")
-    {
-        faults.push(ConfigFault::EncryptionWithoutKey(source_of(&config.path, &config.values[at].1)));
-    }
-}
-
-fn source_of(path: &Path, origin: &Origin) -> ValueSource {
-    match origin {
-        Origin::File(line) => ValueSource::Line(path.to_owned(), *line),
-        Origin::Set => ValueSource::Set,
-        Origin::Variable(name) => ValueSource::Variable(name.clone()),
-        Origin::Default | Origin::Profile => ValueSource::File(path.to_owned()),
-    }
-}
-
-fn unknown(key: &str, place: ValueSource) -> ConfigFault {
-    let nearest = nearest(key, SETTINGS.iter().map(|setting| setting.key)).map(str::to_owned);
-    ConfigFault::UnknownKey { place, key: key.to_owned(), nearest }
-}
-
-/// One value as text; `None` for lists, tables and dates.
-fn scalar(value: &DeValue<'_>) -> Option<String> {
-    match value {
-        DeValue::String(text) => Some(text.to_string()),
-        DeValue::Integer(number) => Some(number.to_string()),
-        DeValue::Float(number) => Some(number.as_str().to_owned()),
-        DeValue::Boolean(flag) => Some(flag.to_string()),
-        _ => None,
+        (ours != theirs).then_some(("count", ours, theirs))
     }
 }
 
@@ -827,7 +509,7 @@ mod tests {
         );
         assert!(faults(ONE, &["bound.ceil=250us", "bound.floor=251us"])[0].starts_with("--set: bound.floor = 251us"));
         assert!(parse(ONE, &["bound.ceil=300us", "bound.floor=300us"]).is_ok());
-        for (key, bound) in ORDERED {
+        for (key, bound) in constraints::ORDERED {
             let number = |key| {
                 find(key)
                     .is_some_and(|(_, setting)| matches!(setting.kind.parse(setting.default), Some(Value::Number(_))))

@@ -104,7 +104,8 @@ fn page() -> String {
     ));
     let mut body = String::new();
     for (name, help) in SECTIONS {
-        let (title, help) = (if name.is_empty() { "General" } else { name }, help.concat());
+        let title = if name.is_empty() { "General" } else { name };
+        let help = help.concat();
         body += &format!("\n## {title}\n{}", paragraph(&help));
         body.extend(SETTINGS.iter().filter(|setting| setting.section == *name).map(entry));
     }

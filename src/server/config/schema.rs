@@ -93,8 +93,8 @@ choice! {
 
 impl Field for Encryption {
     fn from_value(value: &Value) -> Option<Self> {
-        let is_named = |of: &Self| matches!(value, Value::Word(word) if word == Self::WORDS[*of as usize]);
-        [Self::Off, Self::On, Self::Required].into_iter().find(is_named)
+        let Value::Word(word) = value else { return None };
+        [Self::Off, Self::On, Self::Required].into_iter().find(|choice| word == Self::WORDS[*choice as usize])
     }
 }
 
@@ -613,16 +613,19 @@ pub fn find(key: &str) -> Option<(usize, &'static Setting)> {
 /// The known key or section most similar to `key`, if one is close enough.
 #[must_use]
 pub fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
-    let last = |key: &str| key.rsplit('.').next().map(str::to_owned);
+    let name = |key: &str| key.rsplit('.').next().map(str::to_owned);
     let section = |key: &str| key.rsplit_once('.').map(|(section, _)| section.to_owned());
     let switch = key.strip_suffix(".enabled").map(|section| format!("{section}.on"));
-    let closeness = |candidate: &'k str| {
-        let is_renamed = last(candidate) == last(key) || switch.as_deref() == Some(candidate);
-        let distance = if is_renamed { 1 } else { strsim::levenshtein(candidate, key) };
-        ((distance, section(candidate) != section(key)), candidate)
+    let distance = |candidate: &str| {
+        // The right name in the wrong section, or `enabled` for `on`, counts like one typing error.
+        let is_renamed = name(candidate) == name(key) || switch.as_deref() == Some(candidate);
+        if is_renamed { 1 } else { strsim::levenshtein(candidate, key) }
     };
-    let ((least, _), nearest) = known.into_iter().map(closeness).min_by_key(|(distance, _)| *distance)?;
-    (least <= (key.len() / 3).max(2)).then_some(nearest)
+    // Among equally near keys, one of the same section wins.
+    let nearest =
+        known.into_iter().min_by_key(|candidate| (distance(candidate), section(candidate) != section(key)))?;
+    let distance_max = (key.len() / 3).max(2);
+    (distance(nearest) <= distance_max).then_some(nearest)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use ordain_types::{SERVERS_MAX, ServerId, Span};
 
 use super::error::{ConfigFault, Faults, ValueSource};
 use super::schema::nearest;
-use super::value::{Kind, Value, Wrong, literal};
+use super::value::{Kind, Value, Wrong, is_loopback, literal};
 use crate::startup::listen_addresses::is_here;
 
 /// Where one server listens.
@@ -45,6 +45,11 @@ impl Server {
     pub fn client_address(&self) -> io::Result<SocketAddr> {
         resolve(&self.host, self.client_port)
     }
+
+    /// Whether another server with a higher id is on the same host.
+    pub(super) fn is_beside(&self, other: &Self) -> bool {
+        self.id < other.id && (self.host == other.host || (is_loopback(&self.host) && is_loopback(&other.host)))
+    }
 }
 
 /// How long a name service may take to answer before its names count as having no address yet.
@@ -66,12 +71,14 @@ const ONE_FAMILY: &str = "servers reach each other in one family only: give ever
 
 /// The cause and the fix, if names that were looked up have no family of addresses in common.
 pub fn mixed_families(names: &Resolver) -> Option<String> {
-    let only = |is_ipv6: bool| {
-        let has_only = |known: &[SocketAddr]| !known.is_empty() && known.iter().all(|at| at.is_ipv6() == is_ipv6);
-        let at = (0..SERVERS_MAX).find(|at| has_only(names.known(*at)))?;
-        Some(format!("server {} ({}) has only {}", at + 1, names.host(at), listed(names.known(at))))
+    let server_with_only = |is_of_family: fn(&SocketAddr) -> bool| {
+        let has_only = |known: &[SocketAddr]| !known.is_empty() && known.iter().all(is_of_family);
+        let index = (0..SERVERS_MAX).find(|index| has_only(names.known(*index)))?;
+        Some(format!("server {} ({}) has only {}", index + 1, names.host(index), listed(names.known(index))))
     };
-    Some(format!("IPv4 and IPv6 are mixed: {}, and {}; {ONE_FAMILY}", only(false)?, only(true)?))
+    let ipv4 = server_with_only(SocketAddr::is_ipv4)?;
+    let ipv6 = server_with_only(SocketAddr::is_ipv6)?;
+    Some(format!("IPv4 and IPv6 are mixed: {ipv4}, and {ipv6}; {ONE_FAMILY}"))
 }
 
 /// Whether a host is written as an IPv6 address; `None` for a name.
@@ -82,17 +89,21 @@ fn is_ipv6(host: &str) -> Option<bool> {
 /// Which server runs here: the one of `id`, or the only one whose address can be bound here.
 pub(crate) fn whoami(path: &Path, servers: &[Server], id: Option<u8>) -> Result<ServerId, Faults> {
     if let Some(id) = id {
-        let found = servers.iter().find(|server| server.id.id() == id);
-        let missing = || ConfigFault::NoSuchId { path: path.to_owned(), id, servers: servers.len() };
-        return Ok(found.map(|server| server.id).ok_or_else(missing)?);
+        return match servers.iter().find(|server| server.id.id() == id) {
+            Some(server) => Ok(server.id),
+            None => Err(ConfigFault::NoSuchId { path: path.to_owned(), id, servers: servers.len() }.into()),
+        };
     }
-    let (mut here, mut unresolved, mut names) = (Vec::new(), None, names(servers, |_| 0));
+    let mut here = Vec::new();
+    let mut unresolved = None;
+    let mut names = names(servers, |_| 0);
     for (server, address) in servers.iter().zip(names.all(LOOKUP_TIMEOUT)) {
         match address {
             Ok(_) if names.known(server.id.index()).iter().copied().any(is_here) => here.push(server.id),
             Ok(_) => {}
             Err(source) => {
-                let (id, host) = (server.id.id(), server.host.clone());
+                let id = server.id.id();
+                let host = server.host.clone();
                 unresolved = Some(ConfigFault::Resolve { path: path.to_owned(), id, host, source });
             }
         }
@@ -120,11 +131,16 @@ struct Entry {
     /// In the order of [`KEYS`].
     values: [Option<Value>; KEYS.len()],
     /// Whether a value was present but invalid. It is then not also reported as missing.
-    wrong: bool,
+    has_wrong_value: bool,
 }
 
-/// One key of an entry: its name, its text (or the type it has instead), and where it is.
-pub(crate) type ServerKey = (String, Result<String, &'static str>, ValueSource);
+/// One key of an entry.
+pub(crate) struct ServerKey {
+    pub(crate) name: String,
+    /// Its value; or its type, if that is no single value.
+    pub(crate) text: Result<String, &'static str>,
+    pub(crate) place: ValueSource,
+}
 
 /// The entries as written, before they are checked.
 #[derive(Default)]
@@ -132,25 +148,26 @@ pub(crate) struct ServerRows(Vec<Entry>);
 
 impl ServerRows {
     pub(crate) fn add(&mut self, place: ValueSource, keys: Vec<ServerKey>, faults: &mut Faults) {
-        let mut entry = Entry { place, values: [const { None }; KEYS.len()], wrong: false };
-        for (name, text, place) in keys {
+        let mut entry = Entry { place, values: [const { None }; KEYS.len()], has_wrong_value: false };
+        for ServerKey { name, text, place } in keys {
             let full = format!("server.{name}");
             let Some((index, (_, kind))) = KEYS.iter().enumerate().find(|(_, (key, _))| *key == name) else {
                 let nearest = nearest(&name, KEYS.iter().map(|(key, _)| *key)).map(|key| format!("server.{key}"));
                 faults.push(ConfigFault::UnknownKey { place, key: full, nearest });
                 continue;
             };
-            match text.map(|text| (kind.read(&text), text)) {
-                Ok((Ok(value), _)) => entry.values[index] = Some(value),
-                Ok((Err(why), text)) => {
-                    entry.wrong = true;
-                    faults.push(wrong_value(place, full, &text, kind, why));
-                }
-                Err(found) => {
-                    entry.wrong = true;
-                    faults.push(ConfigFault::Shape { place, key: full, found, expected: kind.allowed() });
-                }
-            }
+            let fault = match text {
+                Ok(text) => match kind.read(&text) {
+                    Ok(value) => {
+                        entry.values[index] = Some(value);
+                        continue;
+                    }
+                    Err(why) => wrong_value(place, full, &text, kind, why),
+                },
+                Err(found) => ConfigFault::Shape { place, key: full, found, expected: kind.allowed() },
+            };
+            entry.has_wrong_value = true;
+            faults.push(fault);
         }
         self.0.push(entry);
     }
@@ -159,6 +176,7 @@ impl ServerRows {
     pub(crate) fn set(&mut self, rest: &str, text: &str, place: ValueSource, faults: &mut Faults) {
         let full = format!("server.{rest}");
         let (id, name) = rest.split_once('.').unwrap_or((rest, ""));
+        // The first key is the id, which selects the entry and so cannot be set.
         let key = KEYS.iter().enumerate().skip(1).find(|(_, (key, _))| *key == name);
         let number = id.parse().ok().map(Value::Number);
         let entry = self.0.iter_mut().find(|entry| number.is_some() && entry.values[0] == number);
@@ -188,22 +206,19 @@ impl ServerRows {
                 faults.push(ConfigFault::ServerId { place: entry.place, id, problem, servers: count });
                 continue;
             }
-            let is_mixed =
-                |other: &&Server| is_ipv6(&other.host).zip(is_ipv6(&server.host)).is_some_and(|(a, b)| a != b);
-            if let Some(other) = servers.iter().find(|other| is_ipv6(&other.host).is_some()).filter(is_mixed) {
-                let why = Wrong::Form(format!("IPv4 and IPv6 are mixed: server {} is at {}", other.id, other.host));
-                let (place, key, value) = (entry.place.clone(), "server.host".to_owned(), literal(&server.host));
-                let (allowed, mend) = ("an address of the same family, or a name".to_owned(), ONE_FAMILY.to_owned());
-                faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
+            if let Some(other) = of_other_family(&server, &servers) {
+                faults.push(ConfigFault::Value {
+                    place: entry.place.clone(),
+                    key: "server.host".to_owned(),
+                    value: literal(&server.host),
+                    why: Wrong::Form(format!("IPv4 and IPv6 are mixed: server {} is at {}", other.id, other.host)),
+                    allowed: "an address of the same family, or a name".to_owned(),
+                    mend: ONE_FAMILY.to_owned(),
+                });
             }
-            let taken = |port: u16| {
-                let of = |other: &Server| other.peer_port == port || other.client_port == port;
-                servers.iter().any(|other| other.host == server.host && of(other))
-            };
-            let ports = [server.peer_port, server.client_port];
-            let own_clash = (ports[0] == ports[1]).then_some(ports[0]);
-            if let Some(port) = own_clash.or_else(|| ports.into_iter().find(|port| taken(*port))) {
-                let (id, host) = (server.id.id(), server.host.clone());
+            if let Some(port) = port_used_twice(&server, &servers) {
+                let id = server.id.id();
+                let host = server.host.clone();
                 faults.push(ConfigFault::Port { place: entry.place, id, host, port });
             }
             servers.push(server);
@@ -213,12 +228,29 @@ impl ServerRows {
     }
 }
 
+/// The first of the `earlier` servers whose host is an address, if that of `server` is one of the other family.
+fn of_other_family<'s>(server: &Server, earlier: &'s [Server]) -> Option<&'s Server> {
+    let own = is_ipv6(&server.host)?;
+    let first = earlier.iter().find(|other| is_ipv6(&other.host).is_some())?;
+    (is_ipv6(&first.host) != Some(own)).then_some(first)
+}
+
+fn port_used_twice(server: &Server, earlier: &[Server]) -> Option<u16> {
+    if server.peer_port == server.client_port {
+        return Some(server.peer_port);
+    }
+    let is_taken = |port: &u16| {
+        earlier.iter().any(|other| other.host == server.host && [other.peer_port, other.client_port].contains(port))
+    };
+    [server.peer_port, server.client_port].into_iter().find(is_taken)
+}
+
 impl Entry {
     /// The server and its id as written, if everything is there.
     fn server(&self, faults: &mut Faults) -> Option<(u64, Server)> {
         let absent = KEYS.iter().zip(&self.values).find(|(_, value)| value.is_none());
         if let Some(((key, _), _)) = absent {
-            if !self.wrong {
+            if !self.has_wrong_value {
                 faults.push(ConfigFault::ServerKey { place: self.place.clone(), key });
             }
             return None;

@@ -13,14 +13,18 @@ use super::schema::{Scope, find};
 /// For each of [`SharedSettings::pairs`], what happens if servers have different values.
 #[must_use]
 pub fn differences(shared: &SharedSettings) -> [Differs; SETTINGS_MAX] {
-    let (mut differ, mut limits) = ([Differs::Never; SETTINGS_MAX], 0..);
-    for (to, (name, _)) in differ.iter_mut().zip(shared.pairs()) {
-        *to = match find(name).map(|(_, setting)| setting.scope) {
-            Some(Scope::Told) => Differs::Freely,
-            // The settings table lists the limits in the same order as the ledger.
-            Some(Scope::Agreed) => Differs::Limit(limits.next().unwrap_or(usize::MAX)),
-            _ => Differs::Never,
-        };
+    let mut differ = [Differs::Never; SETTINGS_MAX];
+    let mut next_limit = 0;
+    for (differs, (name, _)) in differ.iter_mut().zip(shared.pairs()) {
+        match find(name).map(|(_, setting)| setting.scope) {
+            Some(Scope::Told) => *differs = Differs::Freely,
+            Some(Scope::Agreed) => {
+                // The settings table lists the limits in the same order as the ledger.
+                *differs = Differs::Limit(next_limit);
+                next_limit += 1;
+            }
+            _ => {}
+        }
     }
     differ
 }
@@ -28,10 +32,10 @@ pub fn differences(shared: &SharedSettings) -> [Differs; SETTINGS_MAX] {
 /// Publishes this server's configured settings as metrics. `order` publishes the ledger limits in force; all other
 /// settings are in force here at once.
 pub fn publish(shared: &SharedSettings, metrics: &Order) {
-    for (at, key) in CHANGEABLE.iter().enumerate() {
+    for (index, key) in CHANGEABLE.iter().enumerate() {
         let offered = shared.pairs().iter().find(|(name, _)| name == key).map_or(0, |(_, value)| *value);
-        metrics.settings_offered[at].set(offered);
-        metrics.settings_in_force[at].set(if at < LIMITS { 0 } else { offered });
+        metrics.settings_offered[index].set(offered);
+        metrics.settings_in_force[index].set(if index < LIMITS { 0 } else { offered });
     }
 }
 
@@ -47,7 +51,8 @@ mod tests {
     fn ledger_limits_are_found_by_index() {
         const ONE: &str = "[[server]]\nid = 1\nhost = \"127.0.0.1\"\npeer_port = 7100\nclient_port = 7101\n";
         let config = Config::parse(std::path::Path::new("ordain.toml"), ONE, &[]).unwrap();
-        let (shared, limits) = (config.shared(), config.ledger_limits().words());
+        let shared = config.shared();
+        let limits = config.ledger_limits().words();
         let metrics = Owner::<Order>::in_memory();
         publish(&shared, &metrics);
         let differ = differences(&shared);

@@ -88,18 +88,11 @@ pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
         if name.is_empty() {
             comment(&mut out, help);
         } else {
-            // Older releases refuse even the empty sections.
-            let is_set = set.iter().any(|(key, _)| key.split_once('.').is_some_and(|(section, _)| section == *name));
-            let is_unused = ["journal", "archive"].contains(name) && !is_set;
-            let mark = if is_unused { "# " } else { "" };
-            line(&mut out, format_args!("{mark}[{name}] #{}", help.concat()));
-            if is_unused {
-                out.push_str(
-                    "# To use this section, remove the `#` before its name too. Releases without it refuse the name.\n",
-                );
-            }
+            section_head(&mut out, name, help, set);
         }
-        shown.into_iter().for_each(|setting| write_setting(&mut out, setting, value(setting), defaults));
+        for setting in shown {
+            write_setting(&mut out, setting, value(setting), defaults);
+        }
         if name.is_empty() {
             servers(&mut out, entries);
         }
@@ -110,13 +103,29 @@ pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
 /// The text of a file with another value for `section.name`, and nothing else changed. `None` if it does not set that.
 #[must_use]
 pub fn with_value(text: &str, key: &str, value: &str) -> Option<String> {
-    let ((section, name), table) = (key.split_once('.')?, toml::de::DeTable::parse(text).ok()?);
+    let (section, name) = key.split_once('.')?;
+    let table = toml::de::DeTable::parse(text).ok()?;
     let span = table.get_ref().get(section)?.get_ref().as_table()?.get(name)?.span();
     Some(format!("{}{}{}", text.get(..span.start)?, literal(value), text.get(span.end..)?))
 }
 
+fn section_head(out: &mut String, name: &str, help: &[&str], set: &[(&str, &str)]) {
+    let is_set = set.iter().any(|(key, _)| key.split_once('.').is_some_and(|(section, _)| section == name));
+    // Older releases refuse these sections even if they are empty.
+    if ["journal", "archive"].contains(&name) && !is_set {
+        line(out, format_args!("# [{name}] #{}", help.concat()));
+        out.push_str(
+            "# To use this section, remove the `#` before its name too. Releases without it refuse the name.\n",
+        );
+    } else {
+        line(out, format_args!("[{name}] #{}", help.concat()));
+    }
+}
+
 fn comment(out: &mut String, help: &[&str]) {
-    help.iter().for_each(|text| line(out, format_args!("#{text}")));
+    for text in help.iter() {
+        line(out, format_args!("#{text}"));
+    }
 }
 
 /// Writes one setting with the default of this file's profile, and notes the other profile's default.
@@ -143,7 +152,8 @@ fn servers(out: &mut String, entries: &[Entry]) {
     );
     out.push_str("# port: servers send their clock requests from an ephemeral one.\n");
     for (index, Entry { host, peer_port, client_port }) in entries.iter().enumerate() {
-        let (id, host) = (index + 1, quoted(host));
+        let id = index + 1;
+        let host = quoted(host);
         line(
             out,
             format_args!(

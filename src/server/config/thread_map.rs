@@ -77,9 +77,17 @@ impl Map {
         let threads: Vec<WorkerPlan> = text.split('|').map(worker).collect::<Option<_>>()?;
         let (mut egress, workers): (Vec<_>, Vec<_>) = threads.into_iter().partition(|thread| thread.roles.is_empty());
         let count = |part| workers.iter().flat_map(|worker| &worker.roles).filter(|role| **role == part).count();
-        let alone = workers.iter().all(|worker| worker.roles.len() == 1 || !worker.roles.contains(&Part::House));
-        let counts = (count(Part::Order), count(Part::Ingress), count(Part::House), egress.len());
-        (alone && matches!(counts, (1, 1..=INGRESS_MAX, 0 | 1, 0 | 1))).then(|| Self { workers, egress: egress.pop() })
+        let is_house_alone =
+            workers.iter().all(|worker| worker.roles.len() == 1 || !worker.roles.contains(&Part::House));
+        let is_valid = is_house_alone
+            && count(Part::Order) == 1
+            && (1..=INGRESS_MAX).contains(&count(Part::Ingress))
+            && count(Part::House) <= 1
+            && egress.len() <= 1;
+        if !is_valid {
+            return None;
+        }
+        Some(Self { workers, egress: egress.pop() })
     }
 
     /// The thread `egress`, if there is one.
@@ -110,14 +118,18 @@ impl Map {
     }
 }
 
+fn parse_cpu(text: &str) -> Option<usize> {
+    // `parse` would also take a leading `+`, which here joins roles.
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok().filter(|cpu| *cpu <= CPU_MAX)
+}
+
 fn worker(text: &str) -> Option<WorkerPlan> {
     let (roles, cpu) = match text.split_once('@') {
         None => (text, None),
-        Some((roles, cpu)) => {
-            let cpu = cpu.trim();
-            let digits = !cpu.is_empty() && cpu.bytes().all(|byte| byte.is_ascii_digit());
-            (roles, Some(cpu.parse().ok().filter(|cpu| digits && *cpu <= CPU_MAX)?))
-        }
+        Some((roles, cpu)) => (roles, Some(parse_cpu(cpu.trim())?)),
     };
     if roles.trim() == EGRESS {
         return Some(WorkerPlan { roles: Vec::new(), cpu });
@@ -130,10 +142,19 @@ fn worker(text: &str) -> Option<WorkerPlan> {
 
 impl fmt::Display for Map {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, worker) in self.workers.iter().chain(self.egress()).enumerate() {
-            let names = worker.roles.iter().map(|role| role.name()).chain(worker.roles.is_empty().then_some(EGRESS));
-            write!(f, "{}{}", if at == 0 { "" } else { " | " }, names.collect::<Vec<_>>().join("+"))?;
-            worker.cpu.map_or(Ok(()), |cpu| write!(f, "@{cpu}"))?;
+        for (index, worker) in self.workers.iter().chain(self.egress()).enumerate() {
+            if index > 0 {
+                f.write_str(" | ")?;
+            }
+            if worker.roles.is_empty() {
+                f.write_str(EGRESS)?;
+            } else {
+                let names: Vec<_> = worker.roles.iter().map(|role| role.name()).collect();
+                f.write_str(&names.join("+"))?;
+            }
+            if let Some(cpu) = worker.cpu {
+                write!(f, "@{cpu}")?;
+            }
         }
         Ok(())
     }

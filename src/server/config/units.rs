@@ -114,10 +114,8 @@ pub fn read(text: &str, measure: Measure) -> Result<u64, Flaw> {
     let number = &text[..end];
     let unit = text[end..].trim();
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let is_number = |digits: &str| {
-        let ends = digits.bytes().next().zip(digits.bytes().last());
-        ends.is_some_and(|(first, last)| first.is_ascii_digit() && last.is_ascii_digit())
-    };
+    let is_digit = |c: char| c.is_ascii_digit();
+    let is_number = |digits: &str| digits.starts_with(is_digit) && digits.ends_with(is_digit);
     if !is_number(whole) || (number.contains('.') && (!is_number(fraction) || fraction.contains('.'))) {
         return Err(Flaw::NoNumber);
     }
@@ -136,17 +134,17 @@ pub fn read(text: &str, measure: Measure) -> Result<u64, Flaw> {
     let fraction = fraction.trim_end_matches('0');
     // Parse all digits as one integer, then divide by ten for each digit after the point.
     let digits = format!("{}{fraction}", whole.replace('_', ""));
-    let parts =
+    let divisor =
         u32::try_from(fraction.len()).ok().and_then(|len| 10_u128.checked_pow(len)).ok_or(Flaw::TooFine(measure))?;
-    let all =
+    let scaled =
         digits.parse::<u128>().ok().and_then(|digits| digits.checked_mul(u128::from(*factor))).ok_or(Flaw::TooLarge)?;
     // Few decimal fractions of a binary unit are a whole number of bytes. But a size of zero turns things off, so
     // nothing is rounded to that.
-    let may_round = measure == Measure::Size && *factor > 1 && all >= parts;
-    if !all.is_multiple_of(parts) && !may_round {
+    let may_round = measure == Measure::Size && *factor > 1 && scaled >= divisor;
+    if !scaled.is_multiple_of(divisor) && !may_round {
         return Err(Flaw::TooFine(measure));
     }
-    u64::try_from(all / parts).map_err(|_| Flaw::TooLarge)
+    u64::try_from(scaled / divisor).map_err(|_| Flaw::TooLarge)
 }
 
 #[cfg(test)]

@@ -138,6 +138,7 @@ impl Kind {
     pub fn read(&self, written: &str) -> Result<Value, Wrong> {
         let is_list = matches!(self, Self::Weights | Self::Allowed | Self::AllowedOrInherit);
         let text = typed::value(written);
+        // A list of one word, such as `none,`, may end in a comma like any other list.
         let text = text.strip_suffix(',').filter(|rest| is_list && !rest.contains(',')).unwrap_or(text);
         let is = |word: &str| text.eq_ignore_ascii_case(word);
         let word = |word: &str| Value::Word(word.to_owned());
@@ -236,10 +237,12 @@ impl Kind {
                 if has_days { format!("{}d", ns / DAY) } else { largest_unit(*ns, &TIMES) }
             }
             (Self::Signed { .. } | Self::Shift { .. }, Value::Number(number)) => {
-                let (number, sign) = (number.cast_signed(), if number.cast_signed() < 0 { "-" } else { "" });
-                let size = number.unsigned_abs();
-                let shift = matches!(self, Self::Shift { .. });
-                format!("{sign}{}", if shift { largest_unit(size, &TIMES) } else { size.to_string() })
+                let sign = if number.cast_signed() < 0 { "-" } else { "" };
+                let size = number.cast_signed().unsigned_abs();
+                match self {
+                    Self::Shift { .. } => format!("{sign}{}", largest_unit(size, &TIMES)),
+                    _ => format!("{sign}{size}"),
+                }
             }
             (Self::Bytes { .. }, Value::Number(bytes)) => largest_unit(*bytes, &SIZES),
             (Self::Flag, Value::Number(flag)) => (*flag != 0).to_string(),
@@ -332,7 +335,8 @@ pub fn quoted(text: &str) -> String {
 
 fn whole(text: &str) -> Option<u64> {
     let digits = text.as_bytes();
-    let (first, last) = (digits.first()?, digits.last()?);
+    let first = digits.first()?;
+    let last = digits.last()?;
     if !first.is_ascii_digit() || !last.is_ascii_digit() || !digits.iter().all(|b| b.is_ascii_digit() || *b == b'_') {
         return None;
     }
@@ -366,11 +370,11 @@ fn largest_unit(number: u64, units: &[(&str, u64)]) -> String {
 /// hosts cannot reach.
 fn host(text: &str) -> Result<&str, Wrong> {
     let text = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    let named = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let (bare, zone) = text.split_once('%').map_or((text, None), |(bare, zone)| (bare, Some(zone)));
     if let Ok(address) = bare.parse::<IpAddr>() {
         let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        let is_interface = |zone: &str| (1..16).contains(&zone.len()) && zone.chars().all(named);
+        let is_interface = |zone: &str| (1..16).contains(&zone.len()) && zone.chars().all(is_name_char);
         if is_link_local && !zone.is_some_and(is_interface) {
             return Err(Wrong::Form(format!("a link-local address needs its interface as a zone, like {bare}%eth0")));
         }
@@ -382,8 +386,8 @@ fn host(text: &str) -> Result<&str, Wrong> {
     if text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
         return Err(Wrong::Form("a host is written without its port".to_owned()));
     }
-    let numeric = text.chars().all(|c| c.is_ascii_digit() || c == '.');
-    let is_name = !text.is_empty() && text.len() <= 253 && text.chars().all(named) && !numeric;
+    let is_numeric = text.chars().all(|c| c.is_ascii_digit() || c == '.');
+    let is_name = !text.is_empty() && text.len() <= 253 && text.chars().all(is_name_char) && !is_numeric;
     if is_name { Ok(text) } else { Err(Wrong::NotAllowed) }
 }
 
