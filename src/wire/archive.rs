@@ -35,18 +35,25 @@ impl Health {
     }
 }
 
-impl Field for Health {
-    const LEN: usize = 1;
+/// Encodes an enum as one byte: its number, which is also its index in `ALL`.
+macro_rules! numbered_field {
+    ($name:ident) => {
+        impl Field for $name {
+            const LEN: usize = 1;
 
-    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
-        let code: u8 = r.field(name)?;
-        Self::ALL.get(usize::from(code)).copied().ok_or_else(|| r.range(name, code, 0, Self::ALL.len() - 1))
-    }
+            fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+                let code: u8 = r.field(name)?;
+                Self::ALL.get(usize::from(code)).copied().ok_or_else(|| r.range(name, code, 0, Self::ALL.len() - 1))
+            }
 
-    fn write(self, f: &mut Fields<'_>) {
-        f.field(self as u8);
-    }
+            fn write(self, f: &mut Fields<'_>) {
+                f.field(self as u8);
+            }
+        }
+    };
 }
+
+numbered_field!(Health);
 
 /// What cursors need of the archives, because no ledger has it any more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -86,18 +93,7 @@ impl Keeping {
     pub const ALL: [Self; 6] = [Self::Whole, Self::Fetching, Self::Partial, Self::Lost, Self::Off, Self::Unknown];
 }
 
-impl Field for Keeping {
-    const LEN: usize = 1;
-
-    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
-        let code: u8 = r.field(name)?;
-        Self::ALL.get(usize::from(code)).copied().ok_or_else(|| r.range(name, code, 0, Self::ALL.len() - 1))
-    }
-
-    fn write(self, f: &mut Fields<'_>) {
-        f.field(self as u8);
-    }
-}
+numbered_field!(Keeping);
 
 /// How safely all archives together keep what cursors need. The numbers are the values of the gauge `archive_custody`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
