@@ -172,6 +172,30 @@ fn files_import_in_no_circle() {
     assert!(found.is_empty(), "move what both files need into one below them:\n{}", found.join("\n"));
 }
 
+/// The files of a role add methods to one struct, so they name each other. Whole modules must not.
+#[test]
+fn modules_of_the_server_use_only_those_below_them() {
+    let head = fs::read_to_string(root().join("src/server/lib.rs")).unwrap();
+    let first_cells = head.lines().filter_map(|line| line.strip_prefix("//! | ")?.split('|').next());
+    let layers: Vec<&str> = first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
+    let depth = |file: &str| {
+        let module = file.split("::").nth(1).unwrap();
+        layers.iter().position(|layer| *layer == module).unwrap_or_else(|| panic!("add {module} to server/lib.rs"))
+    };
+    let mut files = modules_of("server");
+    files.remove("server");
+    assert!(imports("server::startup", &files).contains("server::order"), "imports are not recognised");
+    let mut upward = Vec::new();
+    for file in files.keys() {
+        for used in imports(file, &files) {
+            if depth(used) < depth(file) {
+                upward.push(format!("{file} -> {used}"));
+            }
+        }
+    }
+    assert!(upward.is_empty(), "move what both modules need into one below them:\n{}", upward.join("\n"));
+}
+
 /// The files outside `replica/` that may add methods to `Replica`: the steps of the protocol itself. A mechanism is a struct
 /// of its own instead, so this list should only shrink.
 const REPLICA_STEPS: &str = "

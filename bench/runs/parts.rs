@@ -79,7 +79,7 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "rings_and_bytes",
         budget_in: Some("src/wire/bytes.rs"),
-        paths: "engine/ os/ protocol/lib.rs server/supervisor/metrics_view.rs wire/bytes.rs",
+        paths: "engine/ os/ protocol/lib.rs server/reporting/metrics_view.rs wire/bytes.rs",
     },
     Part { name: "types", budget_in: Some("src/types/lib.rs"), paths: "types/" },
     Part {
@@ -87,7 +87,7 @@ pub(crate) const PARTS: &[Part] = &[
         budget_in: Some("src/protocol/failure_detector/sampling.rs"),
         paths: "clock/ protocol/failure_detector/ protocol/quorum.rs protocol/replica/wiring/sampling.rs
                 server/order/duplicate_id.rs
-                server/order/publish_metrics.rs server/order/wait_timing.rs server/supervisor/stats_writer.rs
+                server/order/publish_metrics.rs server/order/wait_timing.rs server/reporting/stats_writer.rs
                 server/time/ stats/ wire/clock.rs",
     },
     Part {
@@ -103,6 +103,7 @@ pub(crate) const PARTS: &[Part] = &[
                 protocol/replica/wiring/failure_detector.rs protocol/replica/wiring/settings_exchange.rs
                 protocol/state_transfer/ server/compat.rs server/config/ server/key_rotation/ server/local.rs
                 server/launch/ server/lib.rs server/order/delivery_budget.rs server/order/queries/ server/tally.rs
+                server/host/ server/journal_watch/ server/limits.rs server/reporting/
                 server/order/relay.rs wire/data/relay.rs
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/compat.rs wire/config.rs
                 wire/epoch_change.rs wire/error.rs wire/forward.rs wire/records.rs wire/snapshot/ wire/status.rs

@@ -2,7 +2,7 @@
 //!
 //! **Why.** A journal cannot show that it is an old copy, and an empty directory cannot show that a disk is missing.
 //! **Invariants**: a lineage is never ahead of what is synced. It may lag by any amount, or be lost: then less is
-//! noticed, but no current journal is refused. **Not here**: its file (`server::startup::lineage_file`).
+//! noticed, but no current journal is refused. **Not here**: its file (`server::host::lineage_file`).
 
 use ordain_protocol::journal::record::{Kind, Record};
 use ordain_types::{Epoch, Incarnation, Instance};

@@ -12,21 +12,21 @@ pub use crate::supervisor::prometheus as scrape;
 ordain_types::released_modules! {
     assembly = crate::startup { socket_buffers::Shortage, * }
     fault = crate::config::error { ConfigFault as Fault, ValueSource as Place, * }
-    figures = crate::supervisor::stats_file { StatsFile as House, * }
+    figures = crate::reporting::stats_file { StatsFile as House, * }
     map = crate::config::thread_map { WorkerPlan as CorePlan, WorkerPlan as Place, * }
-    memory = crate::startup::instance_file { InstanceFile as Memory, InstanceFileError as MemoryError, * }
+    memory = crate::host::instance_file { InstanceFile as Memory, InstanceFileError as MemoryError, * }
     offers = crate::config::shared { publish as tell, * }
     readers = crate::order::queries {
         PAGE_SLOTS as SHEETS, QUERY_SLOTS as INQUIRIES, ReaderLink as Desk, SUBSCRIBERS_MAX as FOLLOWERS_MAX, *
     }
-    room = crate::startup::memory_check { NotEnoughMemory as NoRoom, * }
+    room = crate::host::memory_check { NotEnoughMemory as NoRoom, * }
     run = crate::supervisor { POLL_EVERY as LOOK_EVERY, event_log::ALIKE_MAX, supervise as follow, * }
     servers = crate::config::server_list { LOOKUP_TIMEOUT as NAMES_PATIENCE, * }
     slots = crate::messages {
         Outgoing as Told, PAGE_MAX as SHEET_MAX, PageSlot as Sheet, QuerySlot as Inquiry, RequestSlot as Asked,
         SavedInstance as Kept, *
     }
-    stages = crate::supervisor::latency_logs { LatencyLogs as Stages, * }
+    stages = crate::reporting::latency_logs { LatencyLogs as Stages, * }
     stamps = crate::time::rx_timestamps { ReceiveStamps as Came, * }
     timekeeper = crate::time { ClockView as Dial, TimekeeperSetup as Parts, * }
     whereabouts = crate::order::peer_resolver {
@@ -35,7 +35,7 @@ ordain_types::released_modules! {
 }
 
 pub mod counts {
-    pub use crate::supervisor::metrics_view::{RoleMetrics as Counts, *};
+    pub use crate::reporting::metrics_view::{RoleMetrics as Counts, *};
 
     pub fn take_over(from: &ordain_protocol::replica::Counters, to: &ordain_stats::metrics::Order) {
         to.publish_counters(from);

@@ -1,30 +1,40 @@
 //! A running server: its configuration, its roles, and the threads that run them.
 //!
+//! A module uses only those below it in this table.
+//!
 //! | module | contents |
 //! |---|---|
-//! | [`config`] | `ordain.toml`: the table of settings, parsing and validation |
-//! | [`startup`] | from a configuration to running threads: sockets, rings, the instance file, recovery |
-//! | [`ingress`] | the role that faces clients: authentication, address validation, packing of replies |
+//! | [`local`], `launch` | a whole cluster on one host, for tests and examples |
+//! | [`supervisor`] | the main thread: signals, the log, Prometheus |
+//! | [`startup`] | from a configuration to running threads: sockets, rings, recovery |
+//! | `journal_watch` | trouble with the journal's disk, and saving the state at a stop |
 //! | [`order`] | the role that runs the replica on the peer socket, and serves queries |
-//! | [`messages`] | the messages between these two roles |
+//! | [`ingress`] | the role that faces clients: authentication, address validation, packing of replies |
 //! | [`time`] | cluster time, from the kernel's and the device's timestamps |
 //! | `key_rotation` | reloading keys while the server runs |
 //! | [`rights`] | what each principal may do, and the log of those that are refused |
-//! | [`supervisor`] | the main thread: signals, the log, the stats file, Prometheus, systemd |
-//! | [`local`] | a whole cluster in one process, for tests and examples |
+//! | [`config`] | `ordain.toml`: the table of settings, parsing and validation |
+//! | `limits`, `tally` | the limits that several modules share, and counts for quotas |
+//! | [`messages`] | the messages between `ingress` and `order` |
+//! | [`reporting`] | the stats file, the latency logs, systemd |
+//! | [`host`] | the instance file, permissions, free memory, addresses |
 //!
 //! **Budget**: 3,800 instructions an entry at three servers and the client, without MACs and copying
 //! (`bench/budget.rs`).
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod config;
+pub mod host;
 pub mod ingress;
+mod journal_watch;
 pub mod key_rotation;
 #[doc(hidden)]
 pub mod launch;
+mod limits;
 pub mod local;
 pub mod messages;
 pub mod order;
+pub mod reporting;
 pub mod rights;
 pub mod startup;
 pub mod supervisor;

@@ -24,10 +24,10 @@ use ordain_keys::{Identity, KeyError};
 use ordain_os::net::SocketError;
 use ordain_types::Span;
 
-use super::config::Config;
-pub use super::launch::LocalError;
-use super::launch::{Files, wait_for};
-use super::startup::{self, Assembly, StartError};
+use crate::config::Config;
+pub use crate::launch::LocalError;
+use crate::launch::{Files, wait_for};
+use crate::startup::{self, Assembly, StartError};
 
 /// How long the servers may take to find each other.
 const TIMEOUT: Span = Span::secs(20);
@@ -128,7 +128,7 @@ impl Drop for LocalCluster {
 }
 
 fn end(servers: Vec<Assembly>) {
-    for server in servers.iter() {
+    for server in &servers {
         server.stop.force();
     }
     for worker in servers.into_iter().flat_map(|server| server.cores) {

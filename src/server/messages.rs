@@ -28,7 +28,7 @@ use ordain_wire::history::{History, Landmark};
 use ordain_wire::records::{Follow, Query};
 use ordain_wire::{PAYLOAD_MAX, body_max};
 
-use super::order::peer_resolver::NOWHERE;
+use crate::host::addresses::NOWHERE;
 
 /// Bytes of one encoded message to a client.
 pub(crate) const REPLY_MAX: usize = 448;

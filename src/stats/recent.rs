@@ -3,7 +3,7 @@
 //! **Why.** A histogram since the start hides what is slow now. A one-time or remote reader has no earlier sample to
 //! compare with, so the server keeps one.
 //! **Limits**: the resolution is 1/32 ([`super::cells::bucket`]). **Not here**: when a second is over
-//! (`server::supervisor::stats_file`).
+//! (`server::reporting::stats_file`).
 use super::cells::{Gauge, Histogram, bucket_end, bucket_of_rank};
 use super::metrics::QUANTILES;
 

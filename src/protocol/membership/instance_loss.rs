@@ -7,7 +7,7 @@
 //! **Refinement**: a server remembers an instance only once a majority has installed one of its epochs. Nothing can
 //! have been ordered before that, so a server that loses its peers earlier starts over by itself.
 //! **Limits**: a process counts as stateless for [`STATELESS_TTL`] after it said so.
-//! **Not here**: the file (`server::startup::instance_file`).
+//! **Not here**: the file (`server::host::instance_file`).
 use ordain_types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::StateFlags;
 

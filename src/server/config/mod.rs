@@ -52,7 +52,7 @@ use self::error::{ConfigFault, Faults};
 use self::schema::{Auth, SETTINGS, Scope, Settings, find};
 use self::server_list::Server;
 use self::value::{Kind, Value};
-use super::startup::permissions::explain_public;
+use crate::host::permissions::explain_public;
 
 /// Maximum size of a configuration file.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;

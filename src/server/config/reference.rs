@@ -1,5 +1,4 @@
 //! Generates `docs/reference/settings.md` from the table of settings, and tests that the page is up to date.
-//! Also checks the main values in `docs/reference/limits.md`.
 use super::schema::{SECTIONS, SETTINGS, Scope, Setting};
 use super::template::BASIC;
 use super::value::Kind;
@@ -120,22 +119,4 @@ fn settings_page_matches_the_table() {
     }
     let is_current = std::fs::read_to_string(path).is_ok_and(|text| text == page());
     assert!(is_current, "docs/reference/settings.md differs from the table of settings; run `{REGENERATE}`");
-}
-
-#[test]
-fn limits_in_the_manual_are_those_of_the_code() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/limits.md")).unwrap();
-    let page = page.replace(',', "");
-    for (limit, value) in [
-        ("participants of a transaction", ordain_types::PARTICIPANTS_MAX),
-        ("bytes of data", ordain_types::DATA_MAX),
-        ("history depth", ordain_types::HISTORY_MAX),
-        ("requests in flight in a session", ordain_types::WINDOW),
-        ("registered participants", ordain_wire::command::REGISTERED_MAX),
-        ("subscribers of a server", crate::order::queries::SUBSCRIBERS_MAX),
-        ("queued queries and renewals of an ingress", crate::order::queries::QUERY_SLOTS),
-        ("connections to the metrics port", crate::supervisor::prometheus::CONNECTIONS_MAX),
-    ] {
-        assert!(page.contains(&format!("| {limit} | {value} ")), "{limit}: the code has {value}");
-    }
 }

@@ -20,7 +20,7 @@ use super::acl::Allowed;
 use super::flow_weights::Weights;
 use super::thread_map::Map;
 use super::value::{Field, Kind, Value};
-use crate::order::queries::{QUERY_SLOTS, SUBSCRIBERS_MAX};
+use crate::limits::{QUERY_SLOTS, SUBSCRIBERS_MAX};
 
 /// Whether servers must agree on a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

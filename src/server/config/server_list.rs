@@ -14,7 +14,7 @@ use ordain_types::{SERVERS_MAX, ServerId, Span};
 use super::error::{ConfigFault, Faults, ValueSource};
 use super::schema::nearest;
 use super::value::{Kind, Value, Wrong, is_loopback, literal};
-use crate::startup::listen_addresses::is_here;
+use crate::host::addresses::is_here;
 
 /// Where one server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -123,7 +123,7 @@ fn section_head(out: &mut String, name: &str, help: &[&str], set: &[(&str, &str)
 }
 
 fn comment(out: &mut String, help: &[&str]) {
-    for text in help.iter() {
+    for text in help {
         line(out, format_args!("#{text}"));
     }
 }

@@ -56,11 +56,11 @@ use self::query_quota::QueryRing;
 use self::reassembly::Reassembly;
 use self::reply_packer::{Packet, Packets};
 use self::unvalidated::Unvalidated;
-use super::key_rotation::{NewKeys, usage};
-use super::messages::{
+use crate::key_rotation::{NewKeys, usage};
+use crate::messages::{
     Arrival, Done, Outgoing, PageSlot, QuerySlot, REPLY_MAX, Reading, Reply, RequestSlot, Trust, Want,
 };
-use super::rights::denials::{Denials, Why};
+use crate::rights::denials::{Denials, Why};
 
 mod address_validation;
 mod authenticate;

@@ -74,8 +74,8 @@ mod tests {
     use ordain_wire::data::read::Subscribe;
 
     use super::*;
+    use crate::limits::QUERY_SLOTS;
     use crate::messages::Reply;
-    use crate::order::queries::QUERY_SLOTS;
 
     #[test]
     fn a_thousand_subscribers_of_one_principal_start_at_once_and_leave_it_its_queries() {

@@ -8,7 +8,7 @@ use ordain_wire::client::{RequestView, ToServerMessages};
 use ordain_wire::data::votes;
 use ordain_wire::frame::TailEntry;
 
-use crate::order::delivery_budget::{LONGEST_ANSWER, slots};
+use crate::limits::{LONGEST_ANSWER, slots};
 
 /// The size of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]

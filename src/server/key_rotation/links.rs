@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::supervisor::sighup;
+use crate::host::sighup;
 
 const EVERY: Duration = Duration::from_millis(500);
 

@@ -32,17 +32,17 @@ use tracing::{error, info, warn};
 use self::check::AskPeers;
 use self::revocations::Revocations;
 use self::socket::Listener;
-use super::config::Config;
-use super::config::schema::Auth;
-use super::rights;
-use super::rights::denials::DenialLog;
-use super::rights::guard::Guard;
-use super::rights::reload::RightsReload;
-use super::startup::instance_file::{InstanceFile, Remembered};
-use super::startup::lineage_file::LineageFile;
-use super::supervisor::metrics_view::RoleMetrics;
-use super::supervisor::sighup::{self, Hangups};
-use super::supervisor::stats_file::StatsFile;
+use crate::config::Config;
+use crate::config::schema::Auth;
+use crate::host::instance_file::{InstanceFile, Remembered};
+use crate::host::lineage_file::LineageFile;
+use crate::host::sighup::{self, Hangups};
+use crate::reporting::metrics_view::RoleMetrics;
+use crate::reporting::stats_file::StatsFile;
+use crate::rights;
+use crate::rights::denials::DenialLog;
+use crate::rights::guard::Guard;
+use crate::rights::reload::RightsReload;
 
 pub(crate) mod check;
 mod links;
@@ -526,7 +526,7 @@ mod tests {
     use ordain_keys::{create_cluster, generate};
 
     use super::*;
-    use crate::supervisor::stats_file::{Planned, views};
+    use crate::reporting::stats_file::{Planned, views};
 
     #[test]
     fn readings_that_hang_are_given_up_and_never_take_effect() {

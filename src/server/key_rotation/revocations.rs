@@ -22,7 +22,7 @@ use ordain_keys::{FILE_BYTES_MAX, KeyError, regular};
 use ordain_types::{LocalTime, ServerId, Span};
 
 use crate::config::Config;
-use crate::startup::permissions;
+use crate::host::permissions;
 
 const NAME: &str = "revoked";
 const HEAD: &str = "ordain revocations, version 1\n";

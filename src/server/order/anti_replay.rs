@@ -17,7 +17,7 @@ use ordain_types::{LocalTime, ServerId};
 use ordain_wire::{ENVELOPE_LEN, OVERHEAD};
 
 use super::Order;
-use super::peer_resolver::NOWHERE;
+use crate::host::addresses::NOWHERE;
 use crate::time::ClockView;
 use crate::time::sealer::Sealer;
 

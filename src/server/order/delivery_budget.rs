@@ -8,11 +8,10 @@
 //! dropped and counted.
 use ordain_engine::link::Outlet;
 use ordain_os::clock;
-use ordain_types::{HISTORY_MAX, LocalTime, PARTICIPANTS_MAX, Span};
-use ordain_wire::answer::{ANSWER_HEAD_LEN, part_len};
-use ordain_wire::bytes::HEAD_LEN;
+use ordain_types::{LocalTime, Span};
 
-use crate::messages::{Outgoing, REPLY_MAX};
+use crate::limits::LONGEST_ANSWER;
+use crate::messages::Outgoing;
 
 /// How long a turn may deliver, in a server.
 pub(crate) const SLICE: Span = Span::micros(250);
@@ -20,20 +19,6 @@ pub(crate) const SLICE: Span = Span::micros(250);
 pub(crate) const CHECK_EVERY: u32 = 8;
 /// How long to wait for space in a full ring.
 const TIMEOUT: Span = Span::millis(100);
-/// Slots that the longest answer takes. The answers to a run take no more.
-pub(crate) const LONGEST_ANSWER: usize = slots(PARTICIPANTS_MAX, HISTORY_MAX);
-
-/// Maximum number of slots for an answer with `parts` parts and histories of length `depth`.
-#[must_use]
-#[inline]
-pub(crate) const fn slots(parts: usize, depth: usize) -> usize {
-    let capacity = REPLY_MAX - HEAD_LEN - ANSWER_HEAD_LEN;
-    if parts * part_len(depth) <= capacity {
-        return 1;
-    }
-    let each = capacity / part_len(depth);
-    parts.div_ceil(if each == 0 { 1 } else { each })
-}
 
 /// The deliveries of one turn.
 #[derive(Clone, Copy, Debug)]
@@ -129,12 +114,6 @@ impl Slice {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_longest_answer_fits_the_smallest_ring() {
-        const { assert!(LONGEST_ANSWER <= 64) };
-        assert_eq!((slots(1, 0), slots(2, 1)), (1, 1));
-    }
 
     #[test]
     fn entries_are_delivered_exactly_while_the_longest_answer_fits() {

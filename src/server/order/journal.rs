@@ -1,15 +1,18 @@
 //! Connects the replica to the journal's thread, and hands both to the supervisor after the last turn.
 //!
 //! **Invariants**: a turn neither waits, locks nor allocates for the journal; without a thread it costs a few branches.
-//! **Not here**: appending (`outbox`), reading it (`startup::recovery`), the clean stop (`supervisor::journal`).
+//! **Not here**: appending (`outbox`), reading it (`startup::recovery`), the clean stop (`journal_watch`).
 use std::sync::mpsc;
 
 use ordain_journal::thread::Link;
+use ordain_journal::{Mark, Progress};
 use ordain_protocol::replica::Replica;
+use ordain_protocol::replica::recovery::Recovered;
 use ordain_types::{LocalTime, Span};
 
+use super::spare_ledger::LedgerBuilder;
 use super::{Order, OrderSetup, Out, Waiter};
-use crate::startup::recovery::Started;
+use crate::host::lineage_file::LineageFile;
 
 /// After so long without a delivery, the position of the last one is worth a sync of its own.
 const IDLE: Span = Span::millis(100);
@@ -26,6 +29,21 @@ impl SyncState {
     fn of(link: &Link) -> Self {
         Self { synced_bytes: link.synced(), has_failed: link.has_failed() }
     }
+}
+
+/// A replica with all that its journal held, before its first turn.
+pub(crate) struct Started {
+    pub(crate) replica: Replica<Waiter>,
+    pub(crate) recovered: Option<Recovered>,
+    /// There is none if the journal is off and held nothing.
+    pub(crate) link: Option<Link>,
+    /// A single server needs none.
+    pub(crate) builder: Option<LedgerBuilder>,
+    pub(crate) is_in_memory: bool,
+    /// The journal as it was read.
+    pub(crate) read: Mark,
+    pub(crate) lineage: LineageFile,
+    pub(crate) progress: Progress,
 }
 
 /// What is left of the role after its last turn.

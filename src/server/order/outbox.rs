@@ -23,14 +23,15 @@ use ordain_wire::path::PathMessage;
 use ordain_wire::peer::SettingsMismatch;
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, aegis};
 
-use super::delivery_budget::{CHECK_EVERY, Slice, slots};
+use super::delivery_budget::{CHECK_EVERY, Slice};
 use super::simulated::Tap;
 use super::source_addresses::Sources;
 use super::wait_timing::Waits;
 use super::{OUT_MAX, Waiter, archive, egress, relay, spare_ledger};
+use crate::host::memory_check;
+use crate::limits::slots;
 use crate::messages::{Outgoing, REPLY_MAX, Trust};
 use crate::rights::guard::Guard;
-use crate::startup::memory_check;
 use crate::time::ClockView;
 use crate::time::sealer::Sealer;
 

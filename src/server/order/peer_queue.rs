@@ -10,8 +10,8 @@ use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
 
 use super::egress::Route;
 use super::outbox::Queued;
-use super::peer_resolver::NOWHERE;
 use super::{Out, wide};
+use crate::host::addresses::NOWHERE;
 use crate::time::sealer::finish;
 
 impl Out {

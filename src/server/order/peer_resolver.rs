@@ -7,7 +7,7 @@
 //! **Invariants**: `order` never waits for a lookup. A name that does not resolve affects only that server.
 //! **Limits**: at most [`UPDATES_MAX`] changes are queued in each direction. Beyond that, a lookup's result is sent
 //! again later, and a move is not logged.
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use ordain_engine::ring::{Consumer, Producer, ring};
@@ -16,15 +16,14 @@ use ordain_protocol::transport::peer_addresses::{Addresses, SILENT};
 use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 use tracing::{info, warn};
 
-use crate::supervisor::metrics_view::RoleMetrics;
-use crate::supervisor::stats_file::StatsFile;
+pub use crate::host::addresses::NOWHERE;
+use crate::reporting::metrics_view::RoleMetrics;
+use crate::reporting::stats_file::StatsFile;
 
 /// How often the name of a silent server is looked up.
 pub const LOOK_UP_EVERY: Span = Span::secs(2);
 /// Maximum number of address changes queued for `order`, and for the log.
 pub const UPDATES_MAX: usize = 32;
-/// Placeholder for a server whose address is not known yet. Nothing is sent to it.
-pub const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// A server's index, and its address.
 pub type At = (usize, SocketAddr);

@@ -14,8 +14,8 @@ use ordain_wire::PAYLOAD_MIN;
 use ordain_wire::data::relay::{Asker, Piece, Relay, Verb};
 use ordain_wire::history::Fit;
 
-use super::delivery_budget::LONGEST_ANSWER;
 use super::{Now, Out, Replica, Waiter};
+use crate::limits::LONGEST_ANSWER;
 use crate::messages::Trust;
 use crate::rights::Right;
 use crate::rights::denials::Why;

@@ -10,8 +10,8 @@ use ordain_types::{Instance, RequestNo, Span, WINDOW};
 use ordain_wire::client::OpenedSession;
 use ordain_wire::since;
 
-use super::delivery_budget::LONGEST_ANSWER;
 use super::{Order, Out, Waiter, runs, wide};
+use crate::limits::LONGEST_ANSWER;
 use crate::messages::{Reply, RequestSlot, Want};
 
 /// Maximum number of requests taken in one turn, so that peers' datagrams are read in between.

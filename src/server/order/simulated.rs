@@ -23,12 +23,13 @@ use ordain_types::{LocalTime, SERVERS_MAX, Span, Timestamp};
 use ordain_wire::encryption::Encryption;
 use ordain_wire::{OVERHEAD, PAYLOAD_MAX};
 
-use super::delivery_budget::{LONGEST_ANSWER, SLICE};
+use super::delivery_budget::SLICE;
 use super::peer_resolver::track_peers;
 use super::queries::{ReadRules, ReaderLink};
 use super::{IngressLink, Order, OrderSetup, Waiter};
 use crate::config::acl::Allowed;
 use crate::ingress::{About, Ingress, IngressSetup};
+use crate::limits::LONGEST_ANSWER;
 use crate::messages::{Done, SavedInstance};
 use crate::rights::Rights;
 use crate::rights::guard::Guard;

@@ -126,7 +126,7 @@ impl Sources {
     pub(super) fn apply(&mut self, io: &mut dyn Io, clock: &mut Timekeeper) {
         if self.is_changed {
             self.is_changed = false;
-            for socket in self.sockets.iter() {
+            for socket in &self.sockets {
                 io.allow_fragments(socket.id, !self.older.is_empty());
             }
             clock.send_from(self.by_peer.map(|source| io.source(source.socket)));

@@ -15,9 +15,9 @@ use ordain_keys::regular;
 use ordain_stats::findings::Finding;
 use ordain_types::ServerId;
 
-use super::permissions;
 use crate::config::Config;
 use crate::config::schema::Bootstrap;
+use crate::host::permissions;
 
 const TITLE: &str = "ordain marker, version 1\n";
 const MARKER_BYTES_MAX: u64 = 64 << 10;

@@ -20,9 +20,9 @@ use ordain_journal::{Dir, Journal, JournalError, Known, space};
 use ordain_types::{Instance, ServerId};
 
 use super::StartError;
-use super::instance_file::Written;
-use super::lineage_file::LineageFile;
 use crate::config::Config;
+use crate::host::instance_file::Written;
+use crate::host::lineage_file::LineageFile;
 
 const UNFINISHED: &str = "successor-";
 

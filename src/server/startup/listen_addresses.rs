@@ -6,7 +6,7 @@
 //! **Why not always all.** That would open the ports on networks that the operator has not named, and servers on one
 //! host could not have the same port at different addresses.
 //! **Limits**: `ADDRESSES_MAX` addresses of a name. **Not here**: sockets (`engine::net`).
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ordain_os::net::SocketError;
 use ordain_os::resolver::{OWN_NAME, listed, resolve_all};
@@ -16,7 +16,8 @@ use tracing::warn;
 use super::StartError;
 use crate::config::Config;
 use crate::config::server_list::Server;
-use crate::order::peer_resolver::NOWHERE;
+pub use crate::host::addresses::is_here;
+use crate::host::addresses::{NOWHERE, with_port};
 
 /// Each address costs a socket, with its buffers, for `order` and for each ingress.
 const ADDRESSES_MAX: usize = 8;
@@ -27,18 +28,6 @@ pub(crate) struct OwnAddress {
     pub(crate) address: SocketAddr,
     /// Whether the host has it now. A booting host gets its addresses one by one.
     pub(crate) is_here: bool,
-}
-
-/// Whether this host has an address.
-#[must_use]
-pub fn is_here(address: SocketAddr) -> bool {
-    UdpSocket::bind(with_port(address, 0)).is_ok()
-}
-
-/// The same address and zone, with another port.
-pub(crate) const fn with_port(mut address: SocketAddr, port: u16) -> SocketAddr {
-    address.set_port(port);
-    address
 }
 
 /// The addresses at which a server listens. The host has the first.

@@ -2,12 +2,11 @@
 //!
 //! - `sizing` turns the configuration into sizes, addresses and protocol settings.
 //! - `listen_addresses` chooses the addresses to bind; `retry` waits for a port or the network.
-//! - [`instance_file`] is the state that survives a restart; `permissions` keeps root's files usable for the service.
 //! - `recovery` reads the journal, and starts its thread; `quiet_time` lets datagrams for a predecessor die out.
 //! - `archive` starts the archive's thread.
-//! - `lineage_file` remembers which journal the server had; `first_start` decides whether it may begin an order.
-//! - `holding` tells the commands what all these files hold together.
-//! - [`memory_check`] checks for enough free memory; [`socket_buffers`] warns of buffers that are too small.
+//! - `first_start` decides whether the server may begin an order.
+//! - `holding` tells the commands what all of a server's files hold together.
+//! - [`socket_buffers`] warns of buffers that are too small.
 //! - `preflight` runs these checks without a start; `service` tells it what a running server holds.
 //!
 //! **Why here.** Roles know their links and workers know their roles. Only this file knows both, and the configuration.
@@ -41,36 +40,33 @@ use ordain_types::{Instance, ServerId, Span};
 use ordain_wire::peer::SETTINGS_MAX;
 
 use self::first_start::Marker;
-use self::instance_file::{InstanceFile, InstanceFileError, Remembered, make_dir};
-use self::memory_check::NotEnoughMemory;
 use self::quiet_time::QuietTime;
 use self::retry::with_retries;
 use self::sizing::{Plan, shares};
 use self::socket_buffers::Shortage;
-use super::config::thread_map::{EGRESS, Part, WorkerPlan};
-use super::config::{Config, shared};
-use super::ingress::{self, About, Ingress};
-use super::key_rotation::{Reload, usage};
-use super::messages::{Done, Outgoing, PageSlot, QuerySlot, RequestSlot, SavedInstance};
-use super::order::delivery_budget::SLICE;
-use super::order::egress::Egress;
-use super::order::peer_resolver::{NOWHERE, PeerResolver};
-use super::order::queries::{self, ReaderLink};
-use super::order::{self, IngressLink, Order, PeerSocket};
-use super::supervisor::POLL_EVERY;
-use super::supervisor::journal::JournalWatch;
-use super::supervisor::latency_logs::LatencyLogs;
-use super::supervisor::metrics_view::RoleMetrics;
-use super::supervisor::stats_file::{self, StatsFile};
+use crate::config::thread_map::{EGRESS, Part, WorkerPlan};
+use crate::config::{Config, shared};
+use crate::host::addresses::NOWHERE;
+use crate::host::instance_file::{InstanceFile, InstanceFileError, Remembered, make_dir};
+use crate::host::memory_check::NotEnoughMemory;
+use crate::ingress::{self, About, Ingress};
+use crate::journal_watch::JournalWatch;
+use crate::key_rotation::{Reload, usage};
+use crate::messages::{Done, Outgoing, PageSlot, QuerySlot, RequestSlot, SavedInstance};
+use crate::order::delivery_budget::SLICE;
+use crate::order::egress::Egress;
+use crate::order::peer_resolver::PeerResolver;
+use crate::order::queries::{self, ReaderLink};
+use crate::order::{self, IngressLink, Order, PeerSocket};
+use crate::reporting::POLL_EVERY;
+use crate::reporting::latency_logs::LatencyLogs;
+use crate::reporting::metrics_view::RoleMetrics;
+use crate::reporting::stats_file::{self, StatsFile};
 
 mod archive;
 pub mod first_start;
 pub mod holding;
-pub mod instance_file;
-pub mod lineage_file;
 pub mod listen_addresses;
-pub mod memory_check;
-pub mod permissions;
 pub mod preflight;
 mod quiet_time;
 pub(crate) mod recovery;
@@ -78,6 +74,9 @@ pub mod retry;
 mod service;
 mod sizing;
 pub mod socket_buffers;
+
+// The commands prepare a start with these.
+pub use crate::host::{instance_file, lineage_file, memory_check, permissions};
 
 /// Maximum number of events queued for the log.
 const EVENTS: usize = 256;

@@ -16,14 +16,15 @@ use ordain_keys::keyring::Keyring;
 use ordain_os::net::{Socket, SocketError, SocketOptions};
 use ordain_types::ServerId;
 
-use super::instance_file::{InstanceFile, Remembered};
-use super::listen_addresses::{self, with_port};
+use super::listen_addresses;
 use super::service::Service;
 use super::sizing::{Plan, shares};
-use super::{StartError, memory_check, permissions, recovery};
+use super::{StartError, recovery};
 use crate::config::{Config, directories};
+use crate::host::addresses::{NOWHERE, with_port};
+use crate::host::instance_file::{InstanceFile, Remembered};
+use crate::host::{memory_check, permissions};
 use crate::key_rotation::revocations::Revocations;
-use crate::order::peer_resolver::NOWHERE;
 
 /// Returns the warnings, or the error with which the start would fail.
 pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access};
 use ordain_engine::waker::Sleeper;
 use ordain_engine::{affinity, huge_pages};
-use ordain_journal::thread::{self, Job, Link};
+use ordain_journal::thread::{self, Job};
 use ordain_journal::{
-    self as journal, Dir, Found, Journal, JournalError, Known, Mark, Progress, Space, Start, free_bytes, space,
+    self as journal, Dir, Found, Journal, JournalError, Known, Progress, Space, Start, free_bytes, space,
 };
 use ordain_keys::keyring::Keyring;
 use ordain_os::clock;
@@ -26,36 +26,23 @@ use tracing::info;
 
 use super::first_start::Marker;
 use super::holding::check_is_finished;
-use super::lineage_file::LineageFile;
 use super::retry::is_shortage;
 use super::sizing::Plan;
-use super::{StartError, memory_check, seed};
+use super::{StartError, seed};
+use crate::host::lineage_file::LineageFile;
+use crate::host::memory_check;
 use crate::order::Waiter;
+use crate::order::journal::Started;
 use crate::order::spare_ledger::LedgerBuilder;
-use crate::supervisor::metrics_view::RoleMetrics;
-use crate::supervisor::stats_file::StatsFile;
-use crate::supervisor::systemd;
+use crate::reporting::metrics_view::RoleMetrics;
+use crate::reporting::stats_file::StatsFile;
+use crate::reporting::systemd;
 
 /// A recovery that takes longer reports its progress, and then again at the second interval.
 const PROGRESS_AFTER: Span = Span::secs(1);
 const PROGRESS_EVERY: Span = Span::secs(5);
 /// So many records are replayed between two looks at the time and the signals.
 const RECORDS_UNWATCHED: u64 = 256;
-
-/// A replica with all that its journal held, before its first turn.
-pub(crate) struct Started {
-    pub(crate) replica: Replica<Waiter>,
-    pub(crate) recovered: Option<Recovered>,
-    /// There is none if the journal is off and held nothing.
-    pub(crate) link: Option<Link>,
-    /// A single server needs none.
-    pub(crate) builder: Option<LedgerBuilder>,
-    pub(crate) is_in_memory: bool,
-    /// The journal as it was read.
-    pub(crate) read: Mark,
-    pub(crate) lineage: LineageFile,
-    pub(crate) progress: Progress,
-}
 
 /// Creates the replica, recovers its state, and starts the journal's thread, which wakes `order`. `objection` is why it
 /// must not help to form an instance.

@@ -17,9 +17,9 @@ use ordain_os::net::SocketError;
 use ordain_types::{LocalTime, Span};
 
 use super::StartError;
-use super::instance_file::InstanceFileError;
 use crate::config::Config;
 use crate::config::error::ConfigFault;
+use crate::host::instance_file::InstanceFileError;
 
 /// How long a starting server waits for a port that is in use. The kernel took up to 1.9 s to tear down an ended
 /// server's `io_uring`, on a host whose load was five times its number of processors.

@@ -12,8 +12,8 @@ use ordain_stats::process::Life;
 use ordain_stats::read::Snapshot;
 use ordain_types::ServerId;
 
-use super::memory_check::kib;
 use crate::config::Config;
+use crate::host::memory_check::kib;
 
 /// The user of the package's unit.
 const PACKAGED: &str = "ordain";

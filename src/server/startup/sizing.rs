@@ -27,18 +27,19 @@ use ordain_wire::frame::IdShare;
 use ordain_wire::peer::Terms;
 use ordain_wire::{Features, Few, PAYLOAD_MAX, body_max};
 
-use super::instance_file::Remembered;
-use super::listen_addresses::{self, OwnAddress, with_port};
+use super::listen_addresses::{self, OwnAddress};
 use super::retry::with_retries;
 use super::{EVENTS, StartError};
 use crate::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
 use crate::config::thread_map::{EGRESS, Map, Part, WorkerPlan};
 use crate::config::value::is_loopback;
 use crate::config::{Config, schema, shared};
+use crate::host::addresses::{NOWHERE, with_port};
+use crate::host::instance_file::Remembered;
 use crate::messages::{Outgoing, PageSlot, QuerySlot, Reply, RequestSlot};
-use crate::order::peer_resolver::{NOWHERE, PeerAddresses, PeerResolver, track_peers};
+use crate::order::peer_resolver::{PeerAddresses, PeerResolver, track_peers};
 use crate::order::{self, Waiter, queries};
-use crate::supervisor::stats_file::{self, Planned};
+use crate::reporting::stats_file::{self, Planned};
 use crate::time::rx_timestamps::{Device, Stamps};
 use crate::{ingress, time};
 

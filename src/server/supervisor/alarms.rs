@@ -25,13 +25,13 @@ use ordain_types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSe
 use ordain_wire::encryption::Encryption;
 use tracing::{error, info, warn};
 
-use super::metrics_view::RoleMetrics;
-use super::stats_file::StatsFile;
-use super::{REPORT_EVERY, ids};
+use super::REPORT_EVERY;
+use crate::reporting::lasting::{Change, Lasting};
+use crate::reporting::metrics_view::RoleMetrics;
+use crate::reporting::stats_file::StatsFile;
+use crate::reporting::{SILENCE, ids, seconds};
 use crate::startup::Assembly;
 
-/// A peer is out of touch if this server has not heard it, or it has not heard this server, for this long.
-pub(super) const SILENCE: Span = Span::secs(1);
 /// How long cluster time may be untrusted before that is logged. A clock that starts or steps recovers sooner.
 const CLOCK_GRACE: Span = Span::secs(5);
 /// This many refusals in a second are a burst, if they are also at least one in [`BURST_SHARE`] requests.
@@ -53,42 +53,6 @@ const RETENTION_OVER: Span = Span::secs(11);
 const UNCHECKED_GRACE: Span = Span::secs(5);
 /// Maximum number of principals named in a log line.
 const NAMED_MAX: usize = 3;
-
-/// Tracks a condition that is reported only after it has lasted for a while.
-#[derive(Debug, Default)]
-pub(super) struct Lasting {
-    since: Option<LocalTime>,
-    pub(super) is_logged: bool,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Change {
-    Nothing,
-    /// The condition has lasted long enough to be reported.
-    Begun,
-    /// A reported condition has ended, after this duration.
-    Over(Span),
-}
-
-impl Lasting {
-    /// `is_there` is `None` if the condition cannot be evaluated now. That resets it without reporting an end.
-    pub(super) fn update(&mut self, is_there: Option<bool>, now: LocalTime, grace: Span) -> Change {
-        if is_there != Some(true) {
-            let since = self.since.take();
-            let is_logged = std::mem::take(&mut self.is_logged);
-            return match since {
-                Some(since) if is_logged && is_there == Some(false) => Change::Over(now.since(since)),
-                _ => Change::Nothing,
-            };
-        }
-        let since = *self.since.get_or_insert(now);
-        if self.is_logged || now.since(since) < grace {
-            return Change::Nothing;
-        }
-        self.is_logged = true;
-        Change::Begun
-    }
-}
 
 /// The counts of requests at one moment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -595,12 +559,6 @@ fn drop_fixes(reasons: &str) -> String {
     fixes.sort_unstable();
     fixes.dedup();
     fixes.join(". ")
-}
-
-/// A length of time in seconds, with one decimal.
-pub(super) fn seconds(span: Span) -> String {
-    let tenths = span.get() / 100_000_000;
-    format!("{}.{}", tenths / 10, tenths % 10)
 }
 
 /// The log message of a server that hears too few peers.

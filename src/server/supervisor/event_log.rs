@@ -15,10 +15,10 @@ use ordain_wire::peer::SettingsMismatch;
 use ordain_wire::ping::Slow;
 use tracing::{error, info, warn};
 
-use super::alarms::seconds;
-use super::stats_file::StatsFile;
-use super::{REPORT_EVERY, ids};
+use super::REPORT_EVERY;
 use crate::config::as_written;
+use crate::reporting::stats_file::StatsFile;
+use crate::reporting::{ids, seconds};
 use crate::startup::Assembly;
 
 /// Maximum number of events of one kind logged in ten seconds.

@@ -1,11 +1,8 @@
 //! The supervisor: the main thread of a running server. It handles readiness, signals, the log and shutdown.
 //!
 //! - `event_log` logs the replica's events; `alarms` logs lasting problems, each with its fix.
-//! - `journal` watches the journal's disk; `save` leaves the state there at a clean stop.
-//! - [`metrics_view`] reads the roles' metrics; [`prometheus`] serves them, and the answers of `probes`.
-//! - [`stats_file`] maintains the stats file and [`latency_logs`] the interval logs; `stats_writer` is the thread that
-//!   waits for the disk on their behalf.
-//! - `restore_files` rewrites deleted state files; `sighup` catches the reload signal; `systemd` notifies systemd.
+//! - [`prometheus`] serves the metrics, and the answers of `probes`.
+//! - `restore_files` rewrites deleted state files.
 //!
 //! **Why a separate thread.** The roles never format or block. They send small event values through a ring, and this
 //! otherwise idle thread logs them.
@@ -16,47 +13,37 @@
 
 mod alarms;
 pub mod event_log;
-pub(super) mod journal;
-pub mod latency_logs;
-pub mod metrics_view;
 mod probes;
 pub mod prometheus;
 mod restore_files;
-mod save;
-pub mod sighup;
-pub mod stats_file;
-mod stats_writer;
-pub(super) mod systemd;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use ordain_engine::affinity::place;
 use ordain_engine::worker::{Running, WorkerReport};
 use ordain_os::{clock, sandbox};
 use ordain_stats::metrics::{Ended, State};
-use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Span};
+use ordain_types::{Instance, LocalTime, ServerId, Span};
 use tracing::{error, info, warn};
 
 use self::alarms::{Alarms, Report};
 use self::event_log::EventLog;
 use self::probes::Probes;
 use self::restore_files::FileRestorer;
-use self::save::OnDisk;
-use self::stats_file::StatsFile;
-use self::systemd::Manager;
-use super::order::ENDS_ORDER;
-use super::startup::Assembly;
+pub use crate::host::sighup;
+use crate::journal_watch::save::OnDisk;
+pub use crate::limits::DRAIN_MAX;
+use crate::order::ENDS_ORDER;
+pub use crate::reporting::POLL_EVERY;
+use crate::reporting::stats_file::StatsFile;
+use crate::reporting::systemd::Manager;
+use crate::startup::Assembly;
 
-/// How long a server may take to finish what it holds.
-pub const DRAIN_MAX: Span = Span::secs(5);
 /// How long a server may stay because too few would be left without it, unless `stay` says otherwise.
 pub const STAY_MAX: Span = Span::secs(30);
 /// Every stopping server is needed until its peers have answered. Only a longer stay is logged.
 const STAY_USUAL: Span = Span::millis(300);
-/// How often the log is written and signals are checked.
-pub const POLL_EVERY: Duration = Duration::from_millis(50);
 /// The interval of the periodic log reports.
 const REPORT_EVERY: Span = Span::secs(10);
 /// The retry interval for saving the instance.
@@ -317,9 +304,4 @@ fn needed_message(id: ServerId, stay: Span) -> String {
          signal or run `ordain stop --all`",
         stay.get() / 1_000_000_000
     )
-}
-
-/// The ids of the servers in a set that is stored as a bit mask.
-fn ids(bits: u64) -> Vec<String> {
-    ServerSet::from_bits(bits.to_le_bytes()[0]).into_iter().map(|server| server.to_string()).collect()
 }

@@ -12,7 +12,7 @@ use ordain_stats::metrics::State;
 use ordain_stats::outage::Outage;
 use ordain_types::{LocalTime, ServerId, Span};
 
-use super::metrics_view::RoleMetrics;
+use crate::reporting::metrics_view::RoleMetrics;
 
 /// As the unit's `WatchdogSec=`.
 const HUNG_AFTER: Span = Span::secs(10);

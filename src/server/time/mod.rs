@@ -35,7 +35,7 @@ use ordain_wire::{BodyWriter, ENVELOPE_LEN, Features, OVERHEAD, PeerEnvelope};
 
 use self::rx_timestamps::{ReceiveStamps, Stamps};
 use self::sealer::Sealer;
-use super::order::peer_resolver::NOWHERE;
+use crate::host::addresses::NOWHERE;
 
 /// How long the [`ClockView`] stays valid after an update. An idle server sleeps as long.
 const SHOWN_FOR: Span = Span::millis(20);

@@ -38,6 +38,7 @@ use super::archive::cache::Unread;
 use super::backlogs::Pending;
 use crate::config::acl::Allowed;
 use crate::config::schema::Read;
+pub use crate::limits::{QUERY_SLOTS, SUBSCRIBERS_MAX};
 use crate::messages::{PAGE_MAX, PageSlot, QuerySlot, Reading, Reply, Trust};
 use crate::rights::Right;
 use crate::rights::denials::{Denials, Why};
@@ -52,10 +53,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of subscribers at a time.
-pub const SUBSCRIBERS_MAX: usize = 2_048;
-/// Maximum number of queued queries and subscribers' requests from each ingress.
-pub const QUERY_SLOTS: usize = 2_048;
 /// Maximum number of pages queued for each ingress.
 pub const PAGE_SLOTS: usize = 32;
 /// Maximum number of pages built per turn for queries, and again for subscribers unless the turn has delivered more.

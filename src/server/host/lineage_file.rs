@@ -44,7 +44,7 @@ impl LineageFile {
     }
 
     /// The file of whichever server has written it.
-    pub(super) fn of_any(state_dir: &Path) -> Self {
+    pub(crate) fn of_any(state_dir: &Path) -> Self {
         let file = Self::read(state_dir, ServerId::default());
         let id = file
             .seen

@@ -345,7 +345,7 @@ impl StatsFile {
     }
 
     /// Has `save_lacks_bytes` measured by the thread that may wait for a disk.
-    pub(super) fn measure_room(&mut self, shortfall: impl FnOnce() -> u64 + Send + 'static) {
+    pub(crate) fn measure_room(&mut self, shortfall: impl FnOnce() -> u64 + Send + 'static) {
         self.writer.write_unless_busy(move |files| files.supervisor.save_lacks_bytes.set(shortfall()));
     }
 

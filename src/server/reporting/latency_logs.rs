@@ -29,7 +29,7 @@ use ordain_types::{LocalTime, Span};
 use tracing::{info, warn};
 
 use super::metrics_view::RoleMetrics;
-use crate::startup::permissions;
+use crate::host::permissions;
 
 /// How long to wait before retrying after a failed write.
 const AGAIN: Span = Span::secs(10);
@@ -207,7 +207,7 @@ mod tests {
     use ordain_stats::file::Owner;
 
     use super::*;
-    use crate::supervisor::stats_file;
+    use crate::reporting::stats_file;
 
     const SECOND: Span = Span::secs(1);
 

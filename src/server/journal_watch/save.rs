@@ -20,12 +20,11 @@ use ordain_stats::metrics::Order;
 use ordain_types::{Epoch, Instance, Span};
 use tracing::{info, warn};
 
-use super::stats_file::StatsFile;
-use super::systemd;
+use crate::host::lineage_file::LineageFile;
 use crate::order::Waiter;
-use crate::order::journal::LastState;
-use crate::startup::lineage_file::LineageFile;
-use crate::startup::recovery::Started;
+use crate::order::journal::{LastState, Started};
+use crate::reporting::stats_file::StatsFile;
+use crate::reporting::systemd;
 
 const SAVE_TIMEOUT: Span = Span::secs(30);
 const CLOSE_TIMEOUT: Span = Span::secs(5);
@@ -34,7 +33,7 @@ const REPORT_EVERY: Duration = Duration::from_millis(200);
 
 /// What a stop has left on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OnDisk {
+pub(crate) enum OnDisk {
     /// All that this server has voted on.
     State,
     /// It had no vote to save.

@@ -41,7 +41,7 @@ impl RoleMetrics {
     }
 
     /// An element of a metric of `order`, by name.
-    pub(super) fn gauge(&self, name: &str, at: usize) -> Option<u64> {
+    pub(crate) fn gauge(&self, name: &str, at: usize) -> Option<u64> {
         let metric = Order::METRICS.iter().find(|metric| metric.name == name)?;
         self.order.glimpse(metric, at).map(|word| word.get())
     }

@@ -1,7 +1,7 @@
-//! The supervisor's side of the journal: logs trouble with its disk.
+//! The supervisor's side of the journal: logs trouble with its disk. `save` leaves the state there at a clean stop.
 //!
 //! **Invariants**: the supervisor touches no file of the journal; each problem is logged once, with its fix.
-//! **Not here**: the start (`startup::recovery`), the stop (`save`).
+//! **Not here**: the start (`startup::recovery`).
 use std::path::PathBuf;
 use std::sync::mpsc::{self, Receiver};
 
@@ -13,13 +13,14 @@ use ordain_stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
 use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Span};
 use tracing::info;
 
-use super::alarms::{Change, Lasting, SILENCE, seconds};
-use super::ids;
-use super::save::{Keeper, OnDisk};
-use super::stats_file::StatsFile;
+use self::save::{Keeper, OnDisk};
 use crate::config::Config;
-use crate::order::journal::LastState;
-use crate::startup::recovery::Started;
+use crate::order::journal::{LastState, Started};
+use crate::reporting::lasting::{Change, Lasting};
+use crate::reporting::stats_file::StatsFile;
+use crate::reporting::{SILENCE, ids, seconds};
+
+pub(crate) mod save;
 
 /// After a pause of the whole process, the disk seems stalled for a moment.
 const STALL_GRACE: Span = Span::millis(200);
@@ -36,7 +37,7 @@ const SAVE_BASE_BYTES: u64 = 1 << 20;
 pub(crate) struct JournalWatch {
     id: ServerId,
     servers: usize,
-    pub(super) dir: PathBuf,
+    pub(crate) dir: PathBuf,
     is_on: bool,
     patience: Option<Span>,
     /// The journal's thread, until its failure is logged.
@@ -82,7 +83,7 @@ impl JournalWatch {
     }
 
     /// Logs the problems that began or ended.
-    pub(super) fn poll(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
+    pub(crate) fn poll(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
         self.keeper.poll(order);
         self.check_failure(stats);
         self.check_stall(order, stats, now);
@@ -99,7 +100,7 @@ impl JournalWatch {
     }
 
     /// The peers that are silent, or run without state.
-    pub(super) fn unheard(&self, order: &Order, now: LocalTime) -> ServerSet {
+    pub(crate) fn unheard(&self, order: &Order, now: LocalTime) -> ServerSet {
         let is_silent = |peer: ServerId| now.since(LocalTime::new(order.heard_ns[peer.index()].get())) >= SILENCE;
         ServerSet::all(self.servers).without(self.id).filter(is_silent)
     }
@@ -160,7 +161,7 @@ impl JournalWatch {
     }
 
     /// After the last turn: leaves the state on disk. `named` is what the instance file says now.
-    pub(super) fn finish(mut self, named: Instance, stats: &mut StatsFile) -> OnDisk {
+    pub(crate) fn finish(mut self, named: Instance, stats: &mut StatsFile) -> OnDisk {
         self.check_failure(stats);
         let Ok(last) = self.last_state.try_recv() else { return OnDisk::NoState };
         self.keeper.finish(last, named, stats)

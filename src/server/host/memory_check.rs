@@ -68,7 +68,7 @@ pub fn check(needed: usize, shares: &[(&'static str, usize)]) -> Result<(), NotE
 }
 
 /// Like [`check`], without a wait, and as if another process had `freed` so many bytes.
-pub(super) fn check_now(needed: usize, freed: u64, shares: &[(&'static str, usize)]) -> Result<(), NotEnoughMemory> {
+pub(crate) fn check_now(needed: usize, freed: u64, shares: &[(&'static str, usize)]) -> Result<(), NotEnoughMemory> {
     let needed = needed as u64;
     let limits = limits_under(Path::new("/")).into_iter();
     let limits = limits.map(|limit| FreeMemory { bytes: limit.bytes.saturating_add(freed).min(limit.most), ..limit });
@@ -101,7 +101,7 @@ fn limits_under(root: &Path) -> Vec<FreeMemory> {
 }
 
 /// The value of a line such as `MemAvailable:  123 kB`, in bytes.
-pub(super) fn kib(text: &str, name: &str) -> Option<u64> {
+pub(crate) fn kib(text: &str, name: &str) -> Option<u64> {
     let value = text.lines().find_map(|line| line.strip_prefix(name))?;
     value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }

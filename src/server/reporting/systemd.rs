@@ -87,7 +87,7 @@ pub(crate) fn still_starting(status: &str) {
 }
 
 /// Asks for more time to stop, and feeds the watchdog, which no turn does any more.
-pub(super) fn still_stopping() {
+pub(crate) fn still_stopping() {
     notify(&[NotifyState::Watchdog, extension()]);
 }
 

@@ -141,14 +141,14 @@ pub(crate) fn make_dir(dir: &Path) -> Result<(), InstanceFileError> {
 }
 
 /// What an instance file says, whichever cluster and server it is of.
-pub(super) struct Written {
+pub(crate) struct Written {
     cluster: KeyId,
     server: u8,
-    pub(super) remembered: Remembered,
+    pub(crate) remembered: Remembered,
 }
 
 impl Written {
-    pub(super) fn read(dir: &Path) -> Result<Option<Self>, InstanceFileError> {
+    pub(crate) fn read(dir: &Path) -> Result<Option<Self>, InstanceFileError> {
         let path = dir.join("instance");
         let mut bytes = Vec::new();
         match regular::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
@@ -208,7 +208,7 @@ impl InstanceFile {
     }
 
     /// What a start would read, if it may use the directory. Takes no lock, and creates nothing.
-    pub(super) fn peek(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Remembered, InstanceFileError> {
+    pub(crate) fn peek(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Remembered, InstanceFileError> {
         let nearest = dir.ancestors().find(|at| at.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
         access(&nearest.join("."), AccessFlags::W_OK).map_err(|errno| failed(dir, dir, errno.into()))?;
         let lock = dir.join("lock");
@@ -355,7 +355,7 @@ fn open_lock(path: &Path) -> io::Result<File> {
     Ok(lock)
 }
 
-pub(super) fn digest(contents: &str) -> String {
+pub(crate) fn digest(contents: &str) -> String {
     blake3::hash(contents.as_bytes()).to_hex().as_str().chars().take(16).collect()
 }
 
