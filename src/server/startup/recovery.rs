@@ -2,7 +2,7 @@
 //!
 //! **Why also with the journal off.** A clean stop leaves a journal that holds one checkpoint.
 //! **Not here**: which journal may be used (`journal::start`), replaying records (`protocol`), writing at a stop
-//! (`supervisor::save`).
+//! (`journal_watch::save`).
 use std::io;
 use std::path::{Path, PathBuf};
 
