@@ -207,6 +207,7 @@ pub struct World {
     disks: Option<Disks>,
     data: Option<DataUse>,
     archives: Option<Archives>,
+    timers: archives::Timers,
     production: Option<Production>,
     splits: Option<bursts::Splits>,
     consent_to_runs: Consent,
@@ -288,6 +289,7 @@ impl World {
             slow_disks: None,
             data,
             archives: None,
+            timers: archives::Timers::default(),
             production,
             consent_to_runs: Consent::Never,
             splits: None,
@@ -485,7 +487,7 @@ impl World {
     fn check_liveness(&self, healed_at: u64) -> Result<(), Broken> {
         // Requests must be answered during a rolling restart. Only its end lets the servers come to rest.
         let since = if self.workload.open == 0 { healed_at.max(self.rolled_at) } else { healed_at };
-        let allowed_ns = self.distances.liveness() + self.time_for_slow_disks() + self.time_for_backlogs();
+        let allowed_ns = self.distances.liveness() + self.time_for_slow_disks() + self.time_for_backlogs(since);
         if self.now > since + allowed_ns {
             return Err(self.stuck("faults have ceased"));
         }

@@ -26,12 +26,23 @@ pub(super) enum Condition {
 pub(super) struct Disk {
     pub(super) files: Memory,
     pub(super) condition: Rc<Cell<Condition>>,
+    errors: Rc<Cell<u64>>,
 }
 
 impl Disk {
+    /// How many calls have failed.
+    pub(super) fn errors(&self) -> u64 {
+        self.errors.get()
+    }
+
+    fn fail<T>(&self, error: impl Into<io::Error>) -> io::Result<T> {
+        self.errors.set(self.errors.get() + 1);
+        Err(error.into())
+    }
+
     fn enter(&self) -> io::Result<()> {
         match self.condition.get() {
-            Condition::Unreadable => Err(io::ErrorKind::PermissionDenied.into()),
+            Condition::Unreadable => self.fail(io::ErrorKind::PermissionDenied),
             Condition::Sound | Condition::FilesUnreadable | Condition::Full { .. } => Ok(()),
         }
     }
@@ -45,48 +56,50 @@ impl Disk {
 impl Files for Disk {
     fn list(&mut self) -> io::Result<Vec<Name>> {
         self.enter()?;
-        self.files.list()
+        self.files.list().or_else(|error| self.fail(error))
     }
 
     fn size(&mut self, name: &Name) -> io::Result<u64> {
         self.enter()?;
-        self.files.size(name)
+        self.files.size(name).or_else(|error| self.fail(error))
     }
 
     fn read(&mut self, name: &Name, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         match self.condition.get() {
-            Condition::Unreadable | Condition::FilesUnreadable => Err(io::ErrorKind::PermissionDenied.into()),
-            Condition::Sound | Condition::Full { .. } => self.files.read(name, offset, buf),
+            Condition::Unreadable | Condition::FilesUnreadable => self.fail(io::ErrorKind::PermissionDenied),
+            Condition::Sound | Condition::Full { .. } => {
+                self.files.read(name, offset, buf).or_else(|error| self.fail(error))
+            }
         }
     }
 
     fn create(&mut self, name: &Name) -> io::Result<()> {
         self.enter()?;
-        self.files.create(name)
+        self.files.create(name).or_else(|error| self.fail(error))
     }
 
     fn append(&mut self, name: &Name, bytes: &[u8]) -> io::Result<()> {
         // As on a real disk, what fits is written before the error.
         let fitting = bytes.len().min(usize::try_from(self.room()?).unwrap_or(usize::MAX));
-        self.files.append(name, &bytes[..fitting])?;
+        self.files.append(name, &bytes[..fitting]).or_else(|error| self.fail(error))?;
         if fitting < bytes.len() {
-            return Err(io::ErrorKind::StorageFull.into());
+            return self.fail(io::ErrorKind::StorageFull);
         }
         Ok(())
     }
 
     fn sync(&mut self, name: &Name) -> io::Result<()> {
-        self.files.sync(name)
+        self.files.sync(name).or_else(|error| self.fail(error))
     }
 
     fn rename(&mut self, from: &Name, to: &Name) -> io::Result<()> {
         self.enter()?;
-        self.files.rename(from, to)
+        self.files.rename(from, to).or_else(|error| self.fail(error))
     }
 
     fn remove(&mut self, name: &Name) -> io::Result<()> {
         self.enter()?;
-        self.files.remove(name)
+        self.files.remove(name).or_else(|error| self.fail(error))
     }
 
     fn room(&mut self) -> io::Result<u64> {

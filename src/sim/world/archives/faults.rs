@@ -71,7 +71,6 @@ impl World {
             archive.read_bytes = u64::MAX;
             archive.loss = Some(Loss::Spoilt);
         }
-        archives.has_failed |= !matches!(fault, Fault::Freeze | Fault::TurnOff);
 
         let at = self.now + self.distances.stretch(random.u64(0..span_ns));
         self.enqueue(at, Event::Archive(ArchiveEvent::Fault));

@@ -3,11 +3,12 @@
 //!
 //! **Sizes.** None, a minority or all of the archives are so short that files are deleted. Some servers get an archive
 //! only when they restart.
-//! **Files**: what goes wrong (`faults`, `disk`), and what must hold all the same (`checks`).
+//! **Files**: what goes wrong (`faults`, `disk`), what must hold all the same (`checks`), and how soon (`timers`).
 
 mod checks;
 mod disk;
 mod faults;
+mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,6 +20,7 @@ use ordain_types::{DATA_MAX, Span};
 use ordain_wire::Features;
 
 use self::disk::Disk;
+pub(super) use self::timers::{LIVENESS_MORE_NS, Timers};
 use super::data::WATCHED;
 use super::{Event, World};
 use crate::Faults;
@@ -26,13 +28,6 @@ use crate::check::Broken;
 use crate::clock::Resolution;
 
 const SALT: u64 = 0x6172_6368_6976;
-/// A full backlog waits for this long before it refuses.
-const GRACE_NS: u64 = 2_000_000_000;
-/// A disk that has failed is tried again after this time.
-const DISK_RETRY_NS: u64 = 1_000_000_000;
-/// A fetch that no peer has answered is repeated after this time.
-const FETCH_RETRY_NS: u64 = 2_000_000_000;
-pub(super) const LIVENESS_MORE_NS: u64 = GRACE_NS + DISK_RETRY_NS + FETCH_RETRY_NS;
 /// How long readers wait for an archive that is silent, in schedules whose servers may stay away.
 const SHORT_PATIENCE: Span = Span::secs(1);
 /// The size of an archive that never has to delete.
@@ -94,8 +89,6 @@ pub(super) struct Archives {
     /// How many faults are still to come.
     faults: u32,
     filling: Filling,
-    /// A disk has been made to return errors.
-    has_failed: bool,
     /// How many transactions had left the backlogs at the last check.
     checked: u64,
     /// The numbers that no archive could report for a while after they had left retention. They were on their way from
@@ -141,21 +134,6 @@ impl World {
         self.each_archive().any(|archive| archive.loss == Some(Loss::Spoilt))
     }
 
-    /// What a schedule may take longer, for each of the servers' timers that it has to wait for.
-    pub(super) fn time_for_backlogs(&self) -> u64 {
-        let model = &self.checks.model;
-        let has_waited = model.data.is_extended && model.tally.backlogs_waited > 0;
-        let mut more_ns = if has_waited { GRACE_NS } else { 0 };
-        let Some(archives) = &self.archives else { return more_ns };
-        if archives.has_failed {
-            more_ns += DISK_RETRY_NS;
-        }
-        if has_waited || archives.filling != Filling::NotAwaited || self.replaces_hosts() {
-            more_ns += FETCH_RETRY_NS;
-        }
-        more_ns
-    }
-
     pub(super) fn draw_archives(&mut self, resolution: Resolution) {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ SALT);
         let is_drawn = self.data.is_some() && random.u32(0..3) == 0;
@@ -184,15 +162,8 @@ impl World {
         let mut of: Vec<_> = (0..servers).map(archive).collect();
         random.shuffle(&mut of);
         let filling = if awaits_filling { Filling::Awaited } else { Filling::NotAwaited };
-        self.archives = Some(Archives {
-            of,
-            faults: random.u32(0..8),
-            filling,
-            has_failed: false,
-            checked: 0,
-            in_transit: BTreeSet::new(),
-            random,
-        });
+        self.archives =
+            Some(Archives { of, faults: random.u32(0..8), filling, checked: 0, in_transit: BTreeSet::new(), random });
         self.checks.has_archives = true;
         self.tally.with_archives = 1;
         self.tally.archives_short = short as u64;
@@ -258,6 +229,7 @@ impl World {
 
     /// After a step of a server: lets its worker do the new jobs.
     pub(super) fn feed_archive(&mut self, server: usize) -> Result<(), Broken> {
+        self.watch_timers(server);
         let Some(Archives { of, random, checked, .. }) = &mut self.archives else { return Ok(()) };
         let left = self.checks.model.tally.left_to_archives;
         let has_news = *checked != left;
@@ -304,11 +276,15 @@ impl World {
             return Ok(());
         }
         archive.is_busy = false;
+        let errors_before = archive.disk.errors();
         let bytes_before = archive.disk.files.bytes();
         if let Some(worker) = &mut archive.worker {
             worker.step(&|| {});
             // There is no log here.
             drop(worker.take_notes());
+        }
+        if archive.disk.errors() > errors_before {
+            self.timers.disk_failed_at = Some(self.now);
         }
         if archive.disk.files.bytes() < bytes_before {
             self.check_archives()?;
