@@ -44,7 +44,7 @@ pub(super) struct Distances {
     round_trip: u64,
     /// What a `marathon` adds to the time of the faults.
     pub(super) more_faults_ns: u64,
-    /// What a marathon and senders in order add to the time after them.
+    /// What senders in order add to the time after them.
     pub(super) more_liveness_ns: u64,
 }
 

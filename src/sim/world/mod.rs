@@ -189,6 +189,8 @@ pub struct World {
     healed_at: Option<u64>,
     /// When the operator took the last step of a rolling restart or replacement, which outlasts the other faults.
     rolled_at: u64,
+    /// When a server last refused a request for lack of room for its session.
+    sessions_full_at: Option<u64>,
     /// The server that is paused repeatedly.
     flapping: Option<usize>,
     /// With restarts: when the schedule ends, answered or not.
@@ -277,6 +279,7 @@ impl World {
             checks_replays: rng.bool(),
             healed_at: None,
             rolled_at: 0,
+            sessions_full_at: None,
             ends_at: u64::MAX,
             instances: 0,
             disks: Disks::draw(schedule, conditions.is_upgrade(), asked.faults == Faults::Far),
@@ -483,12 +486,17 @@ impl World {
             && self.are_hosts_replaced()
     }
 
+    /// By when all must be done that is waited for from `since` on.
+    fn deadline(&self, since: u64) -> u64 {
+        let more_ns = self.time_for_slow_disks() + self.time_for_backlogs(since) + self.time_for_evictions(since);
+        since + self.distances.liveness() + more_ns
+    }
+
     /// Checks that a schedule whose faults have ended has time and steps left.
     fn check_liveness(&self, healed_at: u64) -> Result<(), Broken> {
         // Requests must be answered during a rolling restart. Only its end lets the servers come to rest.
         let since = if self.workload.open == 0 { healed_at.max(self.rolled_at) } else { healed_at };
-        let allowed_ns = self.distances.liveness() + self.time_for_slow_disks() + self.time_for_backlogs(since);
-        if self.now > since + allowed_ns {
+        if self.now > self.deadline(since) {
             return Err(self.stuck("faults have ceased"));
         }
         if self.tally.steps > STEPS_MAX + self.steps_for_slow_disks() {

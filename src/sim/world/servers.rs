@@ -9,7 +9,7 @@ use ordain_os::simulated::Host;
 use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Now, Settings};
 use ordain_server::order::simulated::Roles;
-use ordain_types::{Span, Timestamp};
+use ordain_types::{Refusal, Span, Timestamp};
 use ordain_wire::Features;
 use ordain_wire::encryption::Encryption;
 
@@ -204,6 +204,9 @@ impl World {
         self.feed_disk(server)?;
         self.feed_archive(server)?;
         self.check_checkpoints(server)?;
+        if self.output.refusals.iter().any(|(_, refused)| refused.why == Refusal::SessionsFull) {
+            self.sessions_full_at = Some(self.now);
+        }
         self.tally.refusals += self.output.refusals.len() as u64;
         for (to, bytes) in sent.drain(..) {
             self.send_if_readable(server, to, bytes)?;

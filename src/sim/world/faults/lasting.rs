@@ -76,7 +76,7 @@ impl World {
         }
         let has_waited = lasting.waited_at >= lasting.since;
         let patience = if has_waited { self.patience().unwrap_or_default().get() } else { 0 };
-        if self.now > lasting.since + self.distances.liveness() + patience + self.time_for_backlogs(lasting.since) {
+        if self.now > self.deadline(lasting.since) + patience {
             return Err(
                 self.stuck(&format!("a majority is sound beside {:?} at probe {}", lasting.defects, lasting.probes))
             );

@@ -25,6 +25,12 @@ impl World {
         self.tally.marathons > 0
     }
 
+    /// What a wait that began at `since` may take longer, if a sender has lately found no room for its session.
+    pub(crate) fn time_for_evictions(&self, since: u64) -> u64 {
+        let has_waited = self.sessions_full_at.is_some_and(|at| at + EVICTION_NS > since);
+        if has_waited && self.is_marathon() { EVICTION_NS } else { 0 }
+    }
+
     /// Makes some schedules a marathon, before their `first` processes start.
     pub(crate) fn draw_marathon(&mut self, first: &mut [Settings], resolution: Resolution) {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ 0x6c6f_6e67);
@@ -46,7 +52,6 @@ impl World {
         }
         self.checks = Checks::new(self.settings.limits);
         self.distances.more_faults_ns = SPAN_NS - FAULTS_END_NS;
-        self.distances.more_liveness_ns = EVICTION_NS;
         for _ in 0..random.u32(24..48) {
             let at = random.u64(0..SPAN_NS);
             let count = random.usize(1..160);
