@@ -2,7 +2,7 @@
 //!
 //! **Why it never ends.** Any disk that syncs must make progress, so these stay slow after the other faults. A server
 //! is then killed, and stays away until all requests are answered, so that the others need every disk.
-//! **Limits**: such a schedule has [`LIVENESS_SYNCS`] of its slowest syncs more to finish, and more for each request.
+//! **Limits**: such a schedule has more time to finish: some of its slowest syncs for each server and open request.
 //! They are few, since their heartbeats take many steps.
 //! **Why a separate generator.** The other schedules then draw the same values.
 use super::World;
@@ -14,12 +14,12 @@ const ONE_IN: u32 = 48;
 /// The slowest sync of a schedule is one of these, in ns.
 const SYNCS: [u64; 6] = [150_000_000, 400_000_000, 700_000_000, 700_000_000, 1_500_000_000, SLOWEST];
 const SLOWEST: u64 = 4_000_000_000;
-/// A failover and a rejoin of each of seven servers take up to eight syncs each.
-const LIVENESS_SYNCS: u64 = 8 * 8;
+/// A failover takes up to so many syncs, and so does the rejoin of each server.
+const SYNCS_PER_CHANGE: u64 = 8;
 /// With small tables, requests may pass one at a time, and each waits for the running sync and for its own.
 const SYNCS_PER_REQUEST: u64 = 2;
 /// The most that slow disks add to the time after the faults: a storm has the requests of up to seven full sessions.
-pub(super) const LIVENESS_MORE_NS: u64 = (LIVENESS_SYNCS + SYNCS_PER_REQUEST * 7 * ASKS_MAX as u64) * SLOWEST;
+pub(super) const LIVENESS_MORE_NS: u64 = (SYNCS_PER_CHANGE * 8 + SYNCS_PER_REQUEST * 7 * ASKS_MAX as u64) * SLOWEST;
 
 #[derive(Debug)]
 pub(super) struct SlowDisks {
@@ -31,6 +31,8 @@ pub(super) struct SlowDisks {
     begins_at: u64,
     /// The server that stays away.
     absent: Option<usize>,
+    /// How many requests had no result when the other faults ended.
+    open_requests: u64,
 }
 
 impl SlowDisks {
@@ -51,6 +53,7 @@ impl SlowDisks {
             is_steady: random.u32(0..3) > 0,
             begins_at: random.u64(0..30_000_000),
             absent: None,
+            open_requests: 0,
             random,
         })
     }
@@ -65,7 +68,9 @@ impl SlowDisks {
 impl World {
     /// The time that slow disks add to what a schedule may take after its faults.
     pub(super) fn time_for_slow_disks(&self) -> u64 {
-        (LIVENESS_SYNCS + SYNCS_PER_REQUEST * self.workload.asks.len() as u64) * self.slowest_sync()
+        let Some(slow) = &self.slow_disks else { return 0 };
+        let changes = 1 + self.servers.len() as u64;
+        (SYNCS_PER_CHANGE * changes + SYNCS_PER_REQUEST * slow.open_requests) * self.slowest_sync()
     }
 
     /// Retries that are much quicker than the disks only cost steps.
@@ -88,6 +93,7 @@ impl World {
         let server = slow.random.usize(0..self.servers.len());
         slow.absent = Some(server);
         slow.begins_at = 0;
+        slow.open_requests = self.workload.open as u64;
         self.kill(server);
     }
 
