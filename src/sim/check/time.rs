@@ -16,9 +16,9 @@ const STEERED_PPM: u64 = 4 * DRIFT_PPM as u64 + SLEW_MAX_PPB.unsigned_abs() / 1_
 const CORRECTED_PPM: u64 = 2 * DRIFT_PPM as u64 + 1;
 const ROUNDING_NS: u64 = 8;
 
-/// A clock when it was first seen in a role.
+/// A reading of a trusted clock.
 #[derive(Clone, Copy, Debug)]
-struct Start {
+struct Sample {
     /// The role, and how often the clock had lost trust or taken another reference.
     role: (Role, u64),
     here: Reading,
@@ -28,7 +28,9 @@ struct Start {
 /// What was seen of the clock of one process.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rate {
-    start: Option<Start>,
+    /// The first and the latest reading in its present role.
+    first: Option<Sample>,
+    latest: Option<Sample>,
     /// When it became the reference, unless it has followed another server or lost trust since.
     corrects_since: Option<Reading>,
 }
@@ -42,18 +44,39 @@ impl Rate {
             Some((Role::Free, _)) => self.corrects_since,
             Some((Role::Follows(_), _)) | None => None,
         };
-        let Some(start) = self.start.filter(|start| Some(start.role) == role) else {
-            self.start = role.map(|role| Start { role, here, time });
+        let previous = self.latest;
+        self.latest = role.map(|role| Sample { role, here, time });
+        if previous.is_none_or(|previous| Some(previous.role) != role) {
+            self.first = self.latest;
             return Ok(is_reference);
-        };
+        }
         let most_ppm = self.corrects_since.map_or(STEERED_PPM, |since| {
             let steps = 1 + here.since(since).get() / ADJUST_EVERY.get();
             CORRECTED_PPM.min(steps * STEP_PPB.unsigned_abs() / 1_000)
         });
-        let passed = here.since(start.here).get();
-        let off = time.get().abs_diff(start.time.get() + passed);
-        let most = ROUNDING_NS + passed * most_ppm / 1_000_000;
-        hold!(off <= most, "I23", "cluster time leaves its oscillator by {off} ns in {passed} ns, as {role:?}");
+        // The first reading shows a drift that rounding hides between two. The previous one shows a step, which the
+        // allowance for a long time would hide.
+        for earlier in [self.first, previous].into_iter().flatten() {
+            let passed = here.since(earlier.here).get();
+            let off = time.get().abs_diff(earlier.time.get() + passed);
+            let most = ROUNDING_NS + passed * most_ppm / 1_000_000;
+            hold!(off <= most, "I23", "cluster time leaves its oscillator by {off} ns in {passed} ns, as {role:?}");
+        }
         Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_is_seen_however_long_the_clock_was_steady() {
+        let mut rate = Rate::default();
+        let mut check = |here, time| rate.check(Some((Role::Reference, 0)), Reading::new(here), Timestamp::new(time));
+        for ns in [0, 5_000_000_000] {
+            check(ns, ns).unwrap();
+        }
+        assert_eq!(check(5_001_000_000, 5_001_001_000).unwrap_err().rule, "I23");
     }
 }
