@@ -84,8 +84,9 @@ impl World {
         clock.set(&mut host, self.now);
         let is_peer = |at: &usize| *at < settings.servers && *at != settings.me.index();
         let peers = std::array::from_fn(|at| Some(at).filter(is_peer).map(|at| self.peer_address(at)));
-        // The recorder, and the check of what older builds are sent, read datagrams.
-        let encrypts = self.schedule.seed % 23 == 5 && self.replays.is_none() && self.tally.with_releases == 0;
+        // The recorder must be able to read datagrams.
+        let may_encrypt = self.replays.is_none() && self.conditions.releases.oldest.has(Features::OF_8CEFF1D);
+        let encrypts = may_encrypt && self.schedule.seed % 23 == 5;
         let encryption =
             if encrypts { [Encryption::On, Encryption::Required][self.rng.usize(0..2)] } else { Encryption::Off };
         let access = (&self.keyring, encryption, self.writers());

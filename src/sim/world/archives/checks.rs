@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use ordain_archive::Memory;
 use ordain_archive::offline::Copy;
+use ordain_wire::Features;
 
 use super::{Archive, ArchiveEvent, Filling, Loss, SHORT_PATIENCE};
 use crate::check::{Broken, hold};
@@ -131,6 +132,15 @@ impl World {
         Ok(())
     }
 
+    /// After a step of a server: notes what it may rightly call gone, although an archive has it.
+    pub(super) fn note_blind_spots(&mut self, server: usize) {
+        let Some(archives) = &mut self.archives else { return };
+        let replica = &self.servers[server].replica;
+        if !replica.sender().supports(Features::AFTER_8CEFF1D) {
+            archives.older_retained_from = archives.older_retained_from.max(replica.ledger().retained_from().get());
+        }
+    }
+
     /// I40: no archive has what a reader is told is gone, of a participant's sequence or of the whole order. The word
     /// takes time to reach the reader, so a number that was in transit does not count.
     pub(in crate::world) fn check_gone(&mut self, of: Option<u32>, gone: Range<u64>) -> Result<(), Broken> {
@@ -140,14 +150,15 @@ impl World {
         }
         self.read_archives()?;
         let model = &self.checks.model;
-        // Older releases make no such promise, and a sequence that has begun again has each position twice.
-        if self.tally.with_releases > 0 || of.is_some_and(|id| model.was_forgotten(id)) {
+        // A sequence that has begun again has each position twice.
+        if of.is_some_and(|id| model.was_forgotten(id)) {
             return Ok(());
         }
         let Some(archives) = &self.archives else { return Ok(()) };
         // A server knows nothing of the files of an archive that is turned off.
         for (archive, server) in archives.of.iter().zip(1..).filter(|(archive, _)| !archive.was_hidden) {
-            let held = &self.archived(archive.disk.files.clone())? - &archives.in_transit;
+            let mut held = &self.archived(archive.disk.files.clone())? - &archives.in_transit;
+            held.retain(|order| *order >= archives.older_retained_from);
             let found = match of {
                 None => held.iter().copied().find(|order| gone.contains(order)),
                 Some(_) => gone.clone().filter_map(|seq| model.order_at(of, seq)).find(|order| held.contains(order)),

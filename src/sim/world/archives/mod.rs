@@ -94,6 +94,8 @@ pub(super) struct Archives {
     /// The numbers that no archive could report for a while after they had left retention. They were on their way from
     /// a backlog, a journal, a server that lagged, or an archive that then lost them.
     in_transit: BTreeSet<u64>,
+    /// A release from before archives has dropped the numbers below this one, and calls them gone.
+    older_retained_from: u64,
 }
 
 impl std::fmt::Debug for Archives {
@@ -162,8 +164,15 @@ impl World {
         let mut of: Vec<_> = (0..servers).map(archive).collect();
         random.shuffle(&mut of);
         let filling = if awaits_filling { Filling::Awaited } else { Filling::NotAwaited };
-        self.archives =
-            Some(Archives { of, faults: random.u32(0..8), filling, checked: 0, in_transit: BTreeSet::new(), random });
+        self.archives = Some(Archives {
+            of,
+            faults: random.u32(0..8),
+            filling,
+            checked: 0,
+            in_transit: BTreeSet::new(),
+            older_retained_from: 0,
+            random,
+        });
         self.checks.has_archives = true;
         self.tally.with_archives = 1;
         self.tally.archives_short = short as u64;
@@ -230,6 +239,7 @@ impl World {
     /// After a step of a server: lets its worker do the new jobs.
     pub(super) fn feed_archive(&mut self, server: usize) -> Result<(), Broken> {
         self.watch_timers(server);
+        self.note_blind_spots(server);
         let Some(Archives { of, random, checked, .. }) = &mut self.archives else { return Ok(()) };
         let left = self.checks.model.tally.left_to_archives;
         let has_news = *checked != left;

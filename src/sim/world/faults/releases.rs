@@ -8,6 +8,9 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
+use ordain_wire::archive::ArchiveMessage;
+use ordain_wire::clock::Wall;
+use ordain_wire::encryption::is_encrypted;
 use ordain_wire::frame::{FRAME_HEAD_LEN, FrameView, IdShare, has_runs, id_share};
 use ordain_wire::peer::{PeerMessage, messages};
 use ordain_wire::{ENVELOPE_LEN, Features, OVERHEAD};
@@ -35,7 +38,11 @@ const BUILDS: [Features; 6] =
 
 /// The build that each server runs.
 #[derive(Debug)]
-pub(crate) struct Releases([Features; SERVERS_MAX]);
+pub(crate) struct Releases {
+    builds: [Features; SERVERS_MAX],
+    /// The oldest that has run in this schedule.
+    pub(crate) oldest: Features,
+}
 
 impl Releases {
     /// The builds of the first processes. One server has the oldest, and so do most others.
@@ -47,11 +54,11 @@ impl Releases {
             *build = BUILDS[release];
         }
         builds[random.usize(0..servers)] = BUILDS[oldest];
-        Self(builds)
+        Self { builds, oldest: BUILDS[oldest] }
     }
 
     pub(crate) fn of(&self, server: ServerId) -> Features {
-        self.0[server.index()]
+        self.builds[server.index()]
     }
 
     /// The servers that lack any of these features.
@@ -62,7 +69,7 @@ impl Releases {
     /// The build of a server's next process, which has this seed.
     pub(crate) fn restart(&mut self, server: ServerId, seed: u64) -> Features {
         if self.of(server) != OF_84588E9 || seed.is_multiple_of(3) {
-            self.0[server.index()] = Features::ALL;
+            self.builds[server.index()] = Features::ALL;
         }
         self.of(server)
     }
@@ -70,10 +77,12 @@ impl Releases {
     /// Checks that a server can read the body of a datagram. Returns false if it drops it: a sender takes a member that
     /// it has never heard for dead, and does not withhold HELD from it.
     fn check_readable(&self, server: usize, body: &[u8]) -> Result<bool, Broken> {
-        let build = self.0[server];
+        let build = self.builds[server];
         if build == Features::ALL {
             return Ok(true);
         }
+        let is_unknown_wall = !build.has(Features::AFTER_0F955E9) && Wall::of(body).is_some();
+        hold!(!is_unknown_wall, "features", "server {} with {build:?} is sent WALL", server + 1);
         for message in messages(body).flatten() {
             let needs = match &message {
                 PeerMessage::Frame(frame) => needed_for(frame),
@@ -89,6 +98,7 @@ impl Releases {
                 PeerMessage::Held(_) => Features::JOURNAL,
                 PeerMessage::Recovered(_) | PeerMessage::SetBack(_) => Features::WITNESS,
                 PeerMessage::Profile(_) => Features::PROFILES,
+                PeerMessage::Archive(ArchiveMessage::Holding(_)) => Features::AFTER_0F955E9,
                 PeerMessage::Archive(_) => Features::AFTER_8CEFF1D,
                 _ => Features::NOTHING,
             };
@@ -120,7 +130,7 @@ impl World {
     /// Passes a server's datagram to the network, unless it is for an older build that would drop it.
     pub(crate) fn send_if_readable(&mut self, server: usize, to: SocketAddr, bytes: Rc<[u8]>) -> Result<(), Broken> {
         let is_read = match Endpoint::at(to) {
-            Endpoint::ForPeers(peer, _) => {
+            Endpoint::ForPeers(peer, _) if !is_encrypted(&bytes) => {
                 self.conditions.releases.check_readable(peer, &bytes[ENVELOPE_LEN..][..bytes.len() - OVERHEAD])?
             }
             _ => true,
@@ -132,10 +142,10 @@ impl World {
     }
 
     pub(crate) fn begin_releases(&mut self) {
-        let released = self.conditions.releases.without(Features::PROFILES);
+        let releases = &self.conditions.releases;
         if let Some(data) = &mut self.data {
-            data.memory.without_profiles = released;
+            data.memory.without_profiles = releases.without(Features::PROFILES);
         }
-        self.tally.with_releases = (!released.is_empty()).into();
+        self.tally.with_releases = (!releases.without(Features::ALL).is_empty()).into();
     }
 }

@@ -108,7 +108,7 @@ impl World {
     }
 
     pub(crate) fn has_senders_in_order(&self) -> bool {
-        let is_supported = self.settings.speaks.has(Features::IN_ORDER) && self.tally.with_releases == 0;
+        let is_supported = self.settings.speaks.and(self.conditions.releases.oldest).has(Features::IN_ORDER);
         is_supported
             && self.schedule.restarts == 0
             && fastrand::Rng::with_seed(self.schedule.seed ^ 0x7475_726e).u32(0..8) == 0
