@@ -153,6 +153,7 @@ impl World {
             if let Some(judged) = replica.tap::<StepOutput>().and_then(|output| output.judged.take()) {
                 self.check_verdict(server, &datagram, judged)?;
             }
+            self.note_archive_report(server, &datagram);
         }
         Ok(())
     }

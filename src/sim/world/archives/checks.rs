@@ -7,9 +7,13 @@ use std::ops::Range;
 use ordain_archive::Memory;
 use ordain_archive::offline::Copy;
 use ordain_wire::Features;
+use ordain_wire::archive::ArchiveMessage;
+use ordain_wire::encryption::is_encrypted;
+use ordain_wire::peer::{PeerMessage, messages};
 
 use super::{Archive, ArchiveEvent, Filling, Loss, SHORT_PATIENCE};
 use crate::check::{Broken, hold};
+use crate::world::datagrams::{Datagram, Endpoint};
 use crate::world::{Event, World};
 
 /// An archive reports within 100 ms, and the archives of its peers hear of that within another 100 ms.
@@ -132,6 +136,21 @@ impl World {
         Ok(())
     }
 
+    /// Notes that a member has heard of a readable archive, if this datagram is such a report and not encrypted.
+    pub(in crate::world) fn note_archive_report(&mut self, server: usize, datagram: &Datagram) {
+        let Some(archives) = &mut self.archives else { return };
+        let Endpoint::ForPeers(peer, _) = Endpoint::at(datagram.source) else { return };
+        if is_encrypted(&datagram.bytes) || !self.servers[server].replica.is_member() {
+            return;
+        }
+        if let Some(Ok(PeerMessage::Archive(ArchiveMessage::Report(report)))) = messages(datagram.body()).next()
+            && report.health.is_readable()
+        {
+            let heard_at = &mut archives.of[peer].heard_at[server];
+            *heard_at = datagram.written.unwrap_or(0).max(*heard_at);
+        }
+    }
+
     /// After a step of a server: notes what it may rightly call gone, although an archive has it.
     pub(super) fn note_blind_spots(&mut self, server: usize) {
         let Some(archives) = &mut self.archives else { return };
@@ -139,15 +158,20 @@ impl World {
         if !replica.sender().supports(Features::AFTER_8CEFF1D) {
             archives.older_retained_from = archives.older_retained_from.max(replica.ledger().retained_from().get());
         }
+        if self.production.is_some() {
+            // There the servers have more patience than a schedule has time.
+            return;
+        }
+        for (peer, archive) in archives.of.iter_mut().enumerate() {
+            // A server may have discarded the latest reports as replays.
+            let silence_ns = self.now - archive.heard_at[server] + REPORT_NS;
+            archive.may_be_given_up |= peer != server && self.now.min(silence_ns) >= SHORT_PATIENCE.get();
+        }
     }
 
     /// I40: no archive has what a reader is told is gone, of a participant's sequence or of the whole order. The word
     /// takes time to reach the reader, so a number that was in transit does not count.
     pub(in crate::world) fn check_gone(&mut self, of: Option<u32>, gone: Range<u64>) -> Result<(), Broken> {
-        if !self.is_production() && self.now >= SHORT_PATIENCE.get() {
-            // A server may have been given up by now (R-GONE).
-            return Ok(());
-        }
         self.read_archives()?;
         let model = &self.checks.model;
         // A sequence that has begun again has each position twice.
@@ -155,8 +179,11 @@ impl World {
             return Ok(());
         }
         let Some(archives) = &self.archives else { return Ok(()) };
-        // A server knows nothing of the files of an archive that is turned off.
-        for (archive, server) in archives.of.iter().zip(1..).filter(|(archive, _)| !archive.was_hidden) {
+        for (archive, server) in archives.of.iter().zip(1..) {
+            if archive.was_hidden || archive.may_be_given_up {
+                // A server knows nothing of the files of an archive that is turned off, or long silent (R-GONE).
+                continue;
+            }
             let mut held = &self.archived(archive.disk.files.clone())? - &archives.in_transit;
             held.retain(|order| *order >= archives.older_retained_from);
             let found = match of {

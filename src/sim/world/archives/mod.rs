@@ -16,7 +16,7 @@ use std::ops::Range;
 use ordain_archive::{Files, Limits, Worker};
 use ordain_server::order::archive::Buffers;
 use ordain_server::order::simulated::Roles;
-use ordain_types::{DATA_MAX, Span};
+use ordain_types::{DATA_MAX, SERVERS_MAX, Span};
 use ordain_wire::Features;
 
 use self::disk::Disk;
@@ -63,6 +63,10 @@ struct Archive {
     is_off: bool,
     /// A process has run without it, although it had files.
     was_hidden: bool,
+    /// By server: when it sent the latest report that told that server that it is readable.
+    heard_at: [u64; SERVERS_MAX],
+    /// A running server has had no such report for as long as its readers wait.
+    may_be_given_up: bool,
     loss: Option<Loss>,
     /// The numbers that its new host had in its ledger when the next was allowed to stop. R-HELD counts those as held.
     inherited: Range<u64>,
