@@ -25,6 +25,7 @@ const RIVALS: Bounds = bounds(3, 2, Restart::Never);
 const STATELESS: Bounds = bounds(3, 2, Restart::WithoutState);
 const JOURNAL: Bounds = bounds(3, 2, Restart::FromJournal);
 const SET_BACK: Bounds = bounds(3, 2, Restart::SetBack);
+/// No value can be decided within these steps, so this checks only progress.
 const FIVE: Bounds = Bounds { steps: Some(3), ..bounds(5, 2, Restart::FromJournal) };
 
 /// The manual states the number of states. A change that shrinks it may have blinded the model.
@@ -60,7 +61,7 @@ fn three_servers_of_which_one_restarts_from_a_backup() {
 
 #[test]
 #[ignore = "long"]
-fn five_servers_after_their_first_steps() {
+fn five_servers_make_progress_after_their_first_steps() {
     holds(FIVE, 3_115);
 }
 

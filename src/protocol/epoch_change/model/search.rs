@@ -77,6 +77,8 @@ pub(super) fn check(bounds: Bounds) -> Result<usize, (Violation, Vec<String>)> {
         }
         index += 1;
     }
+    let has_decided = |state: &State| state.cluster.servers.iter().any(|id| table.server(*id).decided().is_some());
+    assert!(bounds.steps.is_some() || found.iter().any(has_decided), "without a decision, no safety is checked");
     Ok(found.len())
 }
 
