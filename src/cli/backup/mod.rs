@@ -11,6 +11,7 @@ use ordain_client::Connector;
 use ordain_client::query::backup::Incomplete;
 use ordain_client::query::{QueryError, Reader, Registry};
 use ordain_journal::backup::Header;
+use ordain_protocol::restore::LateAcks;
 use ordain_server::key_rotation::revocations::Revoked;
 use ordain_types::{Instance, ServerId, ServerSet, Span};
 use ordain_wire::history::Ancestry;
@@ -201,13 +202,23 @@ impl Transfer<'_> {
         let mut draft = Draft::new(self.path, self.header)?;
         let mut written = Written::default();
         let mut unsynced = 0;
+        let mut late_acks = LateAcks::default();
+        // They end the snapshot, and wait for what their cursors have acknowledged meanwhile.
+        let mut last_rows = Vec::new();
         reader.backup(|chunk| {
+            let mut waits = !last_rows.is_empty();
             for row in rows(chunk).map_while(Result::ok) {
+                late_acks.note(&row);
                 match row {
                     Row::Head(head) => written.head = head,
                     Row::Ancestry(ancestry) => written.ancestry = ancestry,
+                    Row::LongCursor((cursor, _)) => waits |= late_acks.concerns(&cursor),
                     _ => {}
                 }
+            }
+            if waits {
+                last_rows.push(chunk.to_vec());
+                return Ok(());
             }
             self.is_spent = file::is_standard(self.path);
             unsynced += chunk.len();
@@ -217,7 +228,37 @@ impl Transfer<'_> {
             }
             draft.rows(chunk)
         })?;
+        if !last_rows.is_empty() {
+            self.record_acks(server, &late_acks, &mut last_rows)?;
+        }
+        for chunk in &last_rows {
+            draft.rows(chunk)?;
+        }
         draft.finish()?;
         Ok(written)
+    }
+
+    /// Puts the present positions of the cursors into their rows.
+    fn record_acks(&self, server: ServerId, late_acks: &LateAcks, chunks: &mut [Vec<u8>]) -> Result<(), QueryError> {
+        let Ok(states) = Registry::from(self.reader(server)?).cursors_with_votes() else {
+            out::warning(format_args!(
+                "ordain: warning: server {server} does not list its cursors, so a restore needs the archive for what \
+                 they have acknowledged during the backup"
+            ));
+            return Ok(());
+        };
+        for chunk in chunks {
+            let mut offset = 0;
+            for mut row in rows(&chunk.clone()).map_while(Result::ok) {
+                if let Row::LongCursor((cursor, _)) = &mut row
+                    && let Some(state) = states.iter().find(|state| state.cursor == cursor.id)
+                {
+                    late_acks.record(cursor, state.acked.get());
+                    row.write(&mut chunk[offset..]).expect("the row keeps its length");
+                }
+                offset += row.bytes();
+            }
+        }
+        Ok(())
     }
 }

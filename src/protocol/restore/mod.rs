@@ -14,4 +14,5 @@ mod successor;
 pub use remains::{LedgerLoader, Mismatch, Remains};
 pub use successor::Successor;
 
+pub use crate::ledger::data::late_acks::LateAcks;
 pub use crate::ledger::data::roster::Roster;

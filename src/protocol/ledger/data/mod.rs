@@ -16,7 +16,7 @@
 //! | `commands`, `changes` | the entries; how they add, acknowledge and remove cursors |
 //! | `votes` | room for vote sequences, and the cursors that accompany a replica's own |
 //! | `roster` | all cursors, as an archive records them for a restore |
-//! | `rows` | all of this in a snapshot |
+//! | `rows`, `late_acks` | all of this in a snapshot; what was acknowledged during a backup |
 
 pub(super) mod archived;
 pub mod backlog;
@@ -26,6 +26,7 @@ pub(crate) mod cursors;
 mod dropping;
 mod in_force;
 mod keeping;
+pub(crate) mod late_acks;
 pub(super) mod limits;
 pub(super) mod ring;
 pub(crate) mod roster;

@@ -14,6 +14,7 @@ use ordain_wire::snapshot::{
 use super::backlog::{BACKLOG_SLOTS, Backlog, Backlogs, KeptBacklog, narrow};
 use super::changes::FIRST_CELL;
 use super::cursors::CURSOR_SLOTS;
+use super::late_acks;
 use super::limits::{DataLimits, smallest};
 use super::state::DataState;
 use crate::ledger::records::Record;
@@ -152,6 +153,9 @@ impl Ledger {
         for index in 0..data.backlogs.all().len() {
             let backlog = data.backlogs.all()[index];
             let start = backlog.row.gone.min(backlog.row.end);
+            for cursor in data.cursors.of_mut(backlog.row.participant()) {
+                late_acks::apply(cursor, start);
+            }
             if data.is_archived(&backlog) {
                 // They may have been archived, and not acknowledged.
                 data.leave_to_archive(index, start, Timestamp::default());
