@@ -77,13 +77,25 @@ pub fn check_archive(config: &Config, id: ServerId) -> io::Result<Option<String>
         // `check` has warned that the directories were not checked.
         return Ok(None);
     };
-    let capacity = capacity?;
-    Ok((capacity < size).then(|| {
-        format!(
-            "archive.size is {} MiB, but the disk of {} has room for only {} MiB of archive: free the disk, or lower archive.size",
-            size >> 20, dir.display(), capacity >> 20
-        )
-    }))
+    Ok(lack_of_room(size, capacity?, config.servers().len(), &dir))
+}
+
+/// The warning for a disk that has room for `capacity` bytes of archive.
+fn lack_of_room(size: u64, capacity: u64, servers: usize, dir: &Path) -> Option<String> {
+    let reason = if capacity < size {
+        ""
+    } else if servers > 1 && capacity / 2 < size {
+        ", and a full archive takes up to twice its size to stand in for a lost one"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "archive.size is {} MiB, but the disk of {} has room for only {} MiB of archive{reason}: free the disk, or \
+         lower archive.size",
+        size >> 20,
+        dir.display(),
+        capacity >> 20
+    ))
 }
 
 /// How large an archive in `dir` can get. Fails if this user cannot write there, or read the files that are there.
@@ -141,4 +153,18 @@ fn files(plan: &Plan<'_>, keyring: &Keyring) -> Result<Vec<String>, StartError> 
     let mut warnings = recovery::preflight(plan, &settings, keyring)?;
     warnings.extend(outdated);
     Ok(warnings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_needs_room_for_twice_the_archive_if_there_are_peers_to_fetch_from() {
+        let warning = |mib: u64, servers| lack_of_room(100 << 20, mib << 20, servers, Path::new("archive"));
+        assert!(warning(99, 1).unwrap().contains("only 99 MiB of archive: free the disk"));
+        assert_eq!(warning(100, 1), None);
+        assert!(warning(199, 3).unwrap().contains("up to twice its size"));
+        assert_eq!(warning(200, 3), None);
+    }
 }
