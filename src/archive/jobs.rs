@@ -1,7 +1,7 @@
 //! What passes between the order thread and the archive's. Every job comes back, so its memory is allocated once.
 
 use ordain_types::{Instance, LocalTime, OrderNo, SERVERS_MAX, ServerId, Timestamp};
-use ordain_wire::archive::{ArchiveNeed, Health, Holding, Keeping};
+use ordain_wire::archive::{ArchiveNeed, Health, Holding, Keeping, SequenceStart};
 use ordain_wire::history::Ancestry;
 use ordain_wire::records::Lookup;
 
@@ -44,14 +44,14 @@ pub struct Ask {
     pub after: Option<OrderNo>,
     /// About so many bytes are wanted.
     pub bytes: usize,
-    /// The sequence may have begun again, so what lies before a hole need not belong to it.
-    pub stops_at_holes: bool,
+    /// For a participant: which of its transactions are meant.
+    pub start: SequenceStart,
 }
 
 impl Ask {
     #[must_use]
     pub const fn new(lookup: Lookup, asker: Asker, bytes: usize) -> Self {
-        Self { lookup, asker, after: None, bytes, stops_at_holes: false }
+        Self { lookup, asker, after: None, bytes, start: SequenceStart::At(1) }
     }
 }
 

@@ -17,10 +17,17 @@ pub enum Kind {
     Damaged,
     /// It holds transactions that a rollback of the cluster has taken back.
     Lost,
+    /// An empty marker. Nothing shows that the file with the rest of this name is of the cluster's history.
+    Unproven,
 }
 
-const KINDS: [(Kind, &str); 4] =
-    [(Kind::Closed, "archive"), (Kind::Open, "open"), (Kind::Damaged, "damaged"), (Kind::Lost, "lost")];
+const KINDS: [(Kind, &str); 5] = [
+    (Kind::Closed, "archive"),
+    (Kind::Open, "open"),
+    (Kind::Damaged, "damaged"),
+    (Kind::Lost, "lost"),
+    (Kind::Unproven, "unproven"),
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
@@ -74,6 +81,11 @@ impl Name {
     pub fn closes(&self, open: &Self) -> bool {
         let is_same_file = (self.first, self.instance, self.salt) == (open.first, open.instance, open.salt);
         is_same_file && self.kind == Kind::Closed && open.kind == Kind::Open
+    }
+
+    /// The marker that keeps this file out of use.
+    pub(crate) const fn marker(self) -> Self {
+        Self { kind: Kind::Unproven, ..self }
     }
 
     /// The last order number that it may hold.

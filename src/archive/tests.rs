@@ -2,7 +2,7 @@
 use std::ops::RangeInclusive;
 
 use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, Span, Timestamp, TxId};
-use ordain_wire::archive::{ArchiveNeed, Health, Holding, Keeping};
+use ordain_wire::archive::{ArchiveNeed, Health, Holding, Keeping, SequenceStart};
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{self, TRANSACTION_MAX, TransactionView};
 
@@ -55,11 +55,21 @@ fn batch_of(history: History, id: u64, numbers: impl Iterator<Item = u64>) -> Ba
 
 /// Writes a closed file without an origin.
 fn put_file(files: &Memory, history: History, numbers: RangeInclusive<u64>) -> Name {
+    put_file_after(files, history, numbers, &Origin::default())
+}
+
+/// Writes a closed file that names the transaction before it.
+fn put_linked(files: &Memory, history: History, numbers: RangeInclusive<u64>) -> Name {
+    let origin = Origin::default().next(Mark::of(&history(numbers.start() - 1)).unwrap());
+    put_file_after(files, history, numbers, &origin)
+}
+
+fn put_file_after(files: &Memory, history: History, numbers: RangeInclusive<u64>, origin: &Origin) -> Name {
     let files = &mut files.clone();
     let first = *numbers.start();
     let name =
         Name { first, last: 0, ts: Timestamp::new(0), instance: Instance::new(1), salt: 0x1896_63f5, kind: Kind::Open };
-    let mut writer = Writer::create(files, name, &Origin::default()).unwrap();
+    let mut writer = Writer::create(files, name, origin).unwrap();
     writer.append(files, &mut batch_of(history, 0, numbers).bytes, u64::MAX, &mut |_| {}).unwrap();
     writer.close(files).unwrap().0
 }
@@ -103,7 +113,8 @@ impl Server {
 
     /// Gives it two peers with the same files.
     fn meet(&mut self, history: History, numbers: RangeInclusive<u64>, keeping: Keeping) {
-        let holding = Holding { keeping, revision: self.view.now.get(), newest: OrderNo::new(u64::MAX) };
+        let holding =
+            Holding { keeping, revision: self.view.now.get(), newest: OrderNo::new(u64::MAX), members: 0, settled: 0 };
         let claim = Claim { oldest: OrderNo::new(*numbers.start()), seen: 0, holding };
         self.view.peers[1..3].fill(Some(PeerArchive::Readable(claim)));
         self.peer_history = history;
@@ -590,4 +601,114 @@ fn an_open_file_that_is_emptied_is_fetched_again_without_a_reader() {
     files.create(&head).unwrap();
     assert_eq!(server.status().counters.damaged_files, 1);
     assert_eq!(server.all(), (1..=50).into());
+}
+
+#[test]
+fn what_lies_before_a_hole_is_gone_only_if_the_sequence_has_begun_later() {
+    // The participant has its number 2 at order number 6. A hole up to 90 has room for all that it had by then.
+    for (hole_last, start, presence) in [
+        (90, SequenceStart::At(3), Presence::Held),
+        (90, SequenceStart::At(40), Presence::Gone),
+        (90, SequenceStart::NotAfter(18), Presence::Held),
+        (90, SequenceStart::NotAfter(99), Presence::Unknown),
+        (24, SequenceStart::NotAfter(99), Presence::Held),
+    ] {
+        let files = Memory::default();
+        put_file(&files, kept, 1..=20);
+        put_file(&files, kept, hole_last + 1..=100);
+        let mut server = Server::start(&files, AMPLE, None, 100);
+        let second = Lookup::Participant(NodeId::new(0), ParticipantSeq::new(2));
+        let found = server.chunk(Ask { start, ..Ask::new(second, Asker::Reader, 8_000) }).found;
+        assert_eq!(found.presence, presence, "{hole_last}, {start:?}");
+        assert_eq!(server.has_noted("may have expired"), presence == Presence::Unknown);
+    }
+}
+
+/// A server with the numbers 1 to 10 and 41 to 60, into whose directory somebody has copied 11 to 30.
+fn with_unproven_files(files: &Memory, copied: History) -> Server {
+    put_file(files, kept, 1..=FORK);
+    put_linked(files, kept, 41..=60);
+    let mut server = Server::start(files, AMPLE, None, 60);
+    put_linked(files, copied, 11..=20);
+    put_linked(files, copied, 21..=30);
+    server.status();
+    assert!(server.has_noted("the numbers 11 to 30 are not used yet"));
+    for _ in ["running", "restarted"] {
+        assert_eq!([15, 25].map(|order| server.presence(order)), [Presence::Unknown; 2]);
+        server = Server::start(files, AMPLE, None, 60);
+    }
+    server
+}
+
+#[test]
+fn a_copied_file_waits_for_the_files_that_follow_it() {
+    let files = Memory::default();
+    let mut server = with_unproven_files(&files, kept);
+    put_linked(&files, kept, 31..=40);
+    server.status();
+    assert_eq!(server.all(), (1..=60).into());
+    assert_eq!(names(&files, Kind::Unproven), []);
+}
+
+#[test]
+fn a_copied_file_that_nothing_contradicts_is_exposed_by_the_peers() {
+    let files = Memory::default();
+    let mut server = with_unproven_files(&files, lost);
+    server.meet(kept, 1..=60, Keeping::Whole);
+    server.status();
+    assert_eq!(server.all(), (1..=60).into());
+    assert_eq!(names(&files, Kind::Lost).len(), 2);
+    assert_eq!(names(&files, Kind::Unproven), []);
+}
+
+#[test]
+fn an_operator_vouches_for_copied_files_by_deleting_their_markers() {
+    let mut files = Memory::default();
+    let mut server = with_unproven_files(&files, kept);
+    for marker in names(&files, Kind::Unproven) {
+        files.remove(&marker).unwrap();
+    }
+    server.status();
+    assert_eq!(server.all().to_string(), "1 to 30, 41 to 60");
+}
+
+#[test]
+fn a_copied_file_needs_no_neighbour_if_no_start_since_contradicts_it() {
+    let files = Memory::default();
+    let mut server = Server::start(&files, AMPLE, None, 0);
+    server.append(5);
+    server.skip_to(60);
+    server.status();
+    put_linked(&files, kept, 21..=30);
+    server.status();
+    assert_eq!(server.presence(25), Presence::Held);
+}
+
+#[test]
+fn a_spare_does_not_bring_back_what_the_ledger_has_contradicted() {
+    let files = Memory::default();
+    put_file(&files, kept, 1..=5);
+    // It overlaps the other, so it is saved into a new file, and stays a spare.
+    put_file(&files, lost, 3..=30);
+    let mut server = Server::new(&files, AMPLE, None, 60);
+    // Neither end of the ledger contradicts it.
+    server.view.retained_from = OrderNo::new(1);
+    assert_eq!(server.status().synced.get(), 60);
+    assert_eq!(server.all(), (1..=60).into());
+}
+
+#[test]
+fn no_need_takes_an_archive_beyond_twice_its_size_or_fills_its_disk() {
+    for (disk, most) in [(AMPLE, 128 << 10), (96 << 10, 96 << 10)] {
+        let files = Memory::default();
+        files.set_capacity(Some(disk));
+        let mut server = Server::new(&files, 64 << 10, None, 2_000);
+        server.need(1..=1_990);
+        server.meet(kept, 1..=2_000, Keeping::Partial);
+        let status = server.status();
+        assert!((most * 3 / 4..=most).contains(&files.bytes()), "{status:?}");
+        assert_eq!(status.keeping, Keeping::Partial);
+        assert_ne!(status.health, Health::Failed);
+        assert!(status.needed_bytes > status.limit_bytes, "the warning and the alert go by this");
+    }
 }

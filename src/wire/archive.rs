@@ -70,6 +70,15 @@ pub struct ArchiveNeed {
     pub last_seq: u64,
 }
 
+/// Where a participant's current sequence has begun. An id that has expired gets its numbers again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SequenceStart {
+    /// All its transactions from this order number on are of that sequence, and no earlier one is.
+    At(u64),
+    /// At this order number, or at an earlier one.
+    NotAfter(u64),
+}
+
 /// How much one archive has of what cursors need. The numbers are also the values of the gauge `archive_keeping`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keeping {
@@ -159,13 +168,17 @@ fixed_message! {
     /// HOLDING: follows ARCHIVE in its datagram, to a process with `Features::AFTER_0F955E9` (R-HELD).
     ///
     /// Replayed: as ARCHIVE.
-    Holding = 56, 17 {
+    Holding = 56, 33 {
         /// How much the archive has of what cursors need.
         keeping: Keeping,
         /// It changes when the archive gets older transactions. What it has said that it lacks then no longer counts.
         revision: u64,
         /// It has nothing after this number. All bits are set while it stores the order.
         newest: OrderNo,
+        /// The sum of the members' incarnations. 0: a backlog may still be freed on the word of a former member.
+        members: u64,
+        /// All that the sender has freed on such a word was freed within so many entries.
+        settled: u64,
     }
 }
 

@@ -26,6 +26,7 @@
 //! | 262144 | supports all that is new in the release after `8ceff1d` |
 //! | 524288 | supports all that is new in the release after `0f955e9` |
 //! | 1048576 | supports RECOVERED and SET_BACK |
+//! | 2097152 | has an archive, or the report of one |
 //! | 4194304 | supports PROFILE, and leaves it to all members together to set the limits of data |
 //! | 16777216 | has a vote in an epoch change that waits for its disk |
 //! | 33554432 | wants encrypted datagrams |
@@ -217,7 +218,10 @@ impl StateFlags {
     pub const SYNCING: Self = Self(1 << 24);
     /// It writes a checkpoint, or claims the turn for one (R-STAGGER). Older releases ignore it.
     pub const CHECKPOINT: Self = Self(1 << 30);
+    /// It has an archive, or the report of one (R-GONE). Older releases ignore it.
+    pub const ARCHIVE: Self = Self(1 << 21);
     const MASK: u32 = Self::ONCE_IN_FORCE.0
+        | Self::ARCHIVE.0
         | Self::CHECKPOINT.0
         | Self::QUIET.0
         | Self::ASIDE.0

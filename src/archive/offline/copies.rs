@@ -66,6 +66,9 @@ impl<F: Files> Copies<F> {
                 Ok(file) => found.push(file),
                 // A link that leads nowhere is still listed.
                 Err(fault) if fault.has_vanished() && !copy.files.list()?.contains(&name) => {}
+                Err(Fault::Io(cause)) => {
+                    return Err(std::io::Error::new(cause.kind(), format!("{name}: {cause}")).into());
+                }
                 Err(fault) => return Err(fault),
             }
         }

@@ -8,7 +8,7 @@ use ordain_wire::transaction::TransactionView;
 
 use crate::dir::Dir;
 use crate::files::{Fault, Files};
-use crate::name::Name;
+use crate::name::{Kind, Name};
 use crate::scan;
 
 /// Some files of one directory, sorted by their first numbers.
@@ -34,7 +34,9 @@ impl Copy {
 
 impl<F: Files> Copy<F> {
     pub fn of(mut files: F) -> io::Result<Self> {
-        Ok(Self { names: files.list()?, files })
+        let mut names = files.list()?;
+        names.retain(|name| name.kind != Kind::Unproven);
+        Ok(Self { files, names })
     }
 
     /// Checks every byte of a closed file, and the beginning of an open one.

@@ -37,6 +37,7 @@ impl<F: Files> Store<F> {
         let Some(newest) = pieces.first().map(|piece| piece.name) else { return Ok(()) };
         // The head may make a spare redundant, which may then be deleted. So it must be synced.
         self.close_file(Source::Feed)?;
+        let pieces = self.hold_back_unproven(pieces)?;
         let mut chain = self.chain_around(&pieces)?;
         let verdicts = chain.admit(slice::from_mut(&mut self.files), pieces);
         let mut verdicts = verdicts.map_err(|fault| Trouble::of_read(newest, fault))?;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use ordain_types::Span;
 
-use super::spares::{Spare, Standing};
+use super::spares::{Marker, Spare, Standing};
 use super::state::{Store, Trouble};
 use crate::files::Files;
-use crate::name::Name;
+use crate::name::{Kind, Name};
 use crate::numbers::Numbers;
 
 /// A file without a proper end is damaged once it has not grown for this long.
@@ -15,7 +15,9 @@ pub(super) const COPY_STALL_MAX: Span = Span::secs(60);
 
 impl<F: Files> Store<F> {
     pub(super) fn list_directory(&mut self) -> Result<(), Trouble> {
-        let listed: BTreeSet<Name> = self.files.list()?.into_iter().collect();
+        let (markers, listed): (BTreeSet<Name>, BTreeSet<Name>) =
+            self.files.list()?.into_iter().partition(|name| name.kind == Kind::Unproven);
+        self.note_markers(&markers);
         let mut known: BTreeSet<Name> = self.history.shelf.iter().map(|file| file.name).collect();
         known.extend(self.history.spares.iter().map(|spare| spare.name));
         known.extend(self.open_files().map(|writer| writer.name));
@@ -27,6 +29,9 @@ impl<F: Files> Store<F> {
         }
         for name in listed.difference(&known) {
             let changed_at = self.history.is_listed.then_some(self.view.now);
+            if self.history.is_listed {
+                self.history.doubts.entry(name.marker()).or_insert(Marker::Unwritten);
+            }
             // An error shows again when the file is read.
             let size = self.files.size(name).unwrap_or(0);
             self.history.spares.put(Spare { changed_at, ..Spare::new(*name, size, Standing::Unjudged) });
@@ -82,7 +87,9 @@ impl<F: Files> Store<F> {
             Standing::Arriving if has_stalled => Spare { standing: Standing::Unjudged, changed_at: None, ..spare },
             // Some tools give a file its full size first, and fill it then.
             Standing::Arriving | Standing::Unreadable => Spare { standing: Standing::Unjudged, ..spare },
-            Standing::Unjudged | Standing::Rival(_) | Standing::Redundant | Standing::Foreign => spare,
+            Standing::Unproven | Standing::Unjudged | Standing::Rival(_) | Standing::Redundant | Standing::Foreign => {
+                spare
+            }
         };
         self.history.spares.put(changed);
     }

@@ -11,6 +11,7 @@
 //! | `state` | the store itself |
 //! | `upkeep`, `report` | what is due with each view; the status that goes back |
 //! | `directory`, `admit` | noticing files that come and go; taking files into use |
+//! | `proof` | what it takes to use a file that somebody has copied in |
 //! | `feed`, `patch`, `write` | transactions from the ledger; from peers; writing either |
 //! | `roster` | which files get the list of cursors |
 //! | `room`, `faults` | deleting files; what follows an error |
@@ -28,6 +29,7 @@ mod hints;
 mod inquiries;
 mod patch;
 mod peers;
+mod proof;
 mod read;
 mod report;
 mod room;

@@ -256,7 +256,8 @@ mod tests {
     use super::*;
 
     fn has(numbers: RangeInclusive<u64>, revision: u64) -> PeerArchive {
-        let holding = Holding { keeping: Keeping::Whole, revision, newest: OrderNo::new(*numbers.end()) };
+        let holding =
+            Holding { keeping: Keeping::Whole, revision, newest: OrderNo::new(*numbers.end()), members: 0, settled: 0 };
         PeerArchive::Readable(Claim { oldest: OrderNo::new(*numbers.start()), seen: 0, holding })
     }
 

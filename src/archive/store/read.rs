@@ -8,9 +8,11 @@
 use std::ops::RangeInclusive;
 
 use ordain_types::{NodeId, OrderNo, TxId};
+use ordain_wire::archive::SequenceStart;
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{TRANSACTION_HEAD_LEN, TransactionView};
 
+use super::faults::NOTE_EVERY;
 use super::hints::Hint;
 use super::state::{Store, Trouble};
 use crate::files::Files;
@@ -50,6 +52,8 @@ pub(crate) struct Walk {
 enum Step {
     Next,
     Done,
+    /// The file has the numbers, but they may be of an earlier sequence.
+    Undecided,
 }
 
 /// The next file of a walk.
@@ -108,7 +112,7 @@ impl<F: Files> Store<F> {
                     self.conclude(chunk, &walk);
                     return None;
                 }
-                None => {
+                Some(Step::Undecided) | None => {
                     chunk.bytes.clear();
                     chunk.found = Found::default();
                     return None;
@@ -187,11 +191,26 @@ impl<F: Files> Store<F> {
         Ok(Step::Done)
     }
 
-    /// Whether the holes after a file have room for all of the sequence that a walk back has not found yet.
-    fn may_begin_after(&self, stop: &Stop, walk: &Walk) -> bool {
-        let Some(oldest) = walk.oldest else { return true };
-        let holes = Numbers::from(stop.last..=oldest.order).without(self.history.shelf.numbers());
-        oldest.seq <= holes.count() + 1
+    /// Whether the sequence may have begun in the holes after a file. Those then have room for all its numbers that a
+    /// walk back has not found yet.
+    fn may_begin_after(&self, stop: &Stop, walk: &Walk, start: SequenceStart) -> bool {
+        let SequenceStart::NotAfter(latest) = start else { return false };
+        let found_from = walk.oldest.map_or(latest, |oldest| oldest.order);
+        let not_found = walk.oldest.map_or(1, |oldest| oldest.seq.saturating_sub(1));
+        let holes = Numbers::from(stop.last..=found_from).without(self.history.shelf.numbers());
+        holes.first().is_some_and(|first| first <= latest) && not_found <= holes.count()
+    }
+
+    fn note_undecided(&mut self, participant: NodeId, stop: &Stop) {
+        if self.view.now < self.log.undecided_at {
+            return;
+        }
+        self.log.undecided_at = self.view.now.plus(NOTE_EVERY);
+        self.log.notes.push(format!(
+            "participant {participant} may have expired in a hole after number {}, so readers of its earlier \
+             transactions are sent to other servers. If all have that hole, read those by their order numbers",
+            stop.last
+        ));
     }
 
     /// Looks for the file that has the wanted number, or else for the first that has a later one.
@@ -202,8 +221,10 @@ impl<F: Files> Store<F> {
         chunk: &Chunk,
         walk: &mut Walk,
     ) -> Result<Step, Trouble> {
-        if stop.is_behind_hole && chunk.ask.stops_at_holes && self.may_begin_after(stop, walk) {
-            walk.after = stop.last;
+        if let SequenceStart::At(first) = chunk.ask.start
+            && stop.last < first
+        {
+            walk.after = first - 1;
             return Ok(walk.turn());
         }
         walk.pass(stop);
@@ -215,6 +236,10 @@ impl<F: Files> Store<F> {
         if run.end() <= asked || is_earlier_sequence {
             walk.after = stop.last;
             return Ok(walk.turn());
+        }
+        if self.may_begin_after(stop, walk, chunk.ask.start) {
+            self.note_undecided(participant, stop);
+            return Ok(Step::Undecided);
         }
         walk.oldest = Some(Hint { participant, seq: run.first, order: stop.first });
         Ok(if run.first <= asked { walk.turn() } else { Step::Next })

@@ -135,13 +135,15 @@ impl<F: Files> Store<F> {
             return spare.is_dispensable()
                 && spare.changed_at.is_none_or(|at| self.view.now.since(at) >= COPY_STALL_MAX);
         }
-        let extent = Extent { first: spare.name.first, last: spare.last, first_ts: None, last_ts: spare.last_ts };
-        let is_stuck = matches!(spare.standing, Standing::Unreadable | Standing::Unsaved);
-        spare.last_ts < before && (spare.is_dispensable() || (is_stuck && is_unneeded(&self.view, extent)))
+        let is_stuck = matches!(spare.standing, Standing::Unreadable | Standing::Unsaved | Standing::Unproven);
+        spare.last_ts < before && (spare.is_dispensable() || (is_stuck && is_unneeded(&self.view, spare.extent())))
     }
 
     fn most_dispensable(&self) -> Option<Name> {
-        let dispensable = self.history.spares.iter().filter(Spare::is_dispensable);
+        // A file that may be of another history must not displace those of this one.
+        let is_useless =
+            |spare: &Spare| spare.standing == Standing::Unproven && is_unneeded(&self.view, spare.extent());
+        let dispensable = self.history.spares.iter().filter(|spare| spare.is_dispensable() || is_useless(spare));
         dispensable.min_by_key(|spare| spare.last_ts).map(|spare| spare.name)
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ordain_types::{LocalTime, Timestamp};
 
 use crate::chain::Fork;
+use crate::holdings::Extent;
 use crate::name::Name;
 use crate::numbers::Numbers;
 
@@ -20,6 +21,8 @@ pub(super) enum Standing {
     Damaged,
     /// Its transactions belong in a new file, but the disk takes no writes.
     Unsaved,
+    /// Somebody has copied it in, and nothing shows yet which history it is of.
+    Unproven,
     /// It contradicts the files in use. It is lost as soon as the ledger has confirmed those.
     Rival(Fork),
     /// It is of a history that the cluster has lost, and is yet to be renamed.
@@ -48,11 +51,25 @@ impl Spare {
         Self { name, standing, size, last: name.most(), last_ts: name.ts, changed_at: None }
     }
 
+    pub(super) const fn extent(&self) -> Extent {
+        Extent { first: self.name.first, last: self.last, first_ts: None, last_ts: self.last_ts }
+    }
+
     /// Whether deleting it costs nothing of this history.
     pub(super) const fn is_dispensable(&self) -> bool {
         matches!(self.standing, Standing::Redundant | Standing::Foreign)
     }
 }
+
+/// Whether a doubt would outlast a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Marker {
+    Unwritten,
+    Written,
+}
+
+/// The spares that need proof, by the names of their markers.
+pub(super) type Doubts = BTreeMap<Name, Marker>;
 
 #[derive(Debug, Default)]
 pub(super) struct Spares(BTreeMap<Name, Spare>);
@@ -91,9 +108,12 @@ impl Spares {
         let range_of = |spare: Spare| match spare.standing {
             Standing::Rival(_) | Standing::Redundant | Standing::Foreign => None,
             Standing::Lost(fork) => Some(spare.name.first..=spare.last.min(fork.shared)),
-            Standing::Unjudged | Standing::Arriving | Standing::Unreadable | Standing::Damaged | Standing::Unsaved => {
-                Some(spare.name.first..=spare.last)
-            }
+            Standing::Unproven
+            | Standing::Unjudged
+            | Standing::Arriving
+            | Standing::Unreadable
+            | Standing::Damaged
+            | Standing::Unsaved => Some(spare.name.first..=spare.last),
         };
         self.iter().filter_map(range_of).collect()
     }

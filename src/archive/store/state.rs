@@ -10,7 +10,7 @@ use super::inquiries::Inquiries;
 use super::peers::{PATIENCE, Peers, Question};
 use super::roster::Roster;
 use super::shelf::{Index, Shelf};
-use super::spares::Spares;
+use super::spares::{Doubts, Spares};
 use crate::chain::{Mark, Origin};
 use crate::files::{Fault, Files};
 use crate::holdings::{self, Extent, Survey};
@@ -143,6 +143,7 @@ pub(super) struct History {
     pub(super) is_listed: bool,
     pub(super) shelf: Shelf,
     pub(super) spares: Spares,
+    pub(super) doubts: Doubts,
     /// By [`Source`].
     pub(super) outputs: [Output; Source::ALL.len()],
     pub(super) writing: Writing,
@@ -175,6 +176,8 @@ pub(super) struct Log {
     pub(super) shortened_at: LocalTime,
     /// When a cursor's loss may be noted again.
     pub(super) loss_at: LocalTime,
+    /// When a sequence that may have begun in a hole may be noted again.
+    pub(super) undecided_at: LocalTime,
 }
 
 pub(crate) struct Store<F> {

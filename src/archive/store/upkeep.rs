@@ -46,6 +46,7 @@ impl<F: Files> Store<F> {
             // If a write has failed, this lets readers use the spares in place.
             self.attempt(Self::admit_spares);
         }
+        self.attempt(Self::update_markers);
         if lists {
             self.attempt(Self::expire);
             self.attempt(Self::check_one_file);

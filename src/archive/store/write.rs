@@ -176,6 +176,7 @@ impl<F: Files> Store<F> {
 
     /// Takes a file into use that has not come from the feed.
     pub(super) fn shelve(&mut self, file: Shelved) {
+        self.reconsider_unproven(file.extent);
         self.history.shelf.insert(file);
         self.revision += 1;
     }

@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Read as _};
 use std::os::fd::{AsFd as _, AsRawFd as _};
-use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, AtFlags, FcntlArg, OFlag, fcntl};
@@ -28,6 +28,8 @@ use crate::out;
 /// The name of a draft, where it needs one.
 const DRAFT_PREFIX: &str = "ordain-";
 const DRAFT_SUFFIX: &str = ".partial";
+/// How often a draft is begun while other commands take its name.
+const DRAFT_ATTEMPTS: u32 = 8;
 /// How long a named pipe may be without a writer, which a shell starts at the same time as its reader.
 const WRITER_WAIT_MS: u16 = 1_000;
 
@@ -122,18 +124,51 @@ pub(crate) fn report(path: &Path, text: impl std::fmt::Display) -> Result<(), Er
     Ok(())
 }
 
+/// Deletes what interrupted copies of archive files have left. A running one has locked its draft.
+pub(super) fn remove_stale_drafts(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let is_draft = entry.file_name().to_str().and_then(|name| Name::parse(name.strip_prefix('.')?)).is_some();
+        if is_draft && regular::open(&entry.path()).is_ok_and(|draft| draft.try_lock_shared().is_ok()) {
+            // Another command may be quicker. If the draft stays, it costs only its room.
+            _ = fs::remove_file(entry.path());
+        }
+    }
+    Ok(())
+}
+
+/// Creates and locks a draft. It waits for a command that is writing the same one, and takes over from one that has ended.
+fn create_draft(path: &Path) -> io::Result<File> {
+    for _ in 0..DRAFT_ATTEMPTS {
+        // Unlike `fs::copy`, this needs no `chmod`, which some network file systems refuse.
+        match File::options().mode(0o600).write(true).create_new(true).open(path) {
+            Ok(draft) if lock_in_place(&draft, path) => return Ok(draft),
+            Ok(_) => {}
+            Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => match regular::open(path) {
+                Ok(other) if !lock_in_place(&other, path) => {}
+                Err(_) if path.symlink_metadata().is_err() => {}
+                _ => fs::remove_file(path)?,
+            },
+            Err(cause) => return Err(cause),
+        }
+    }
+    Err(io::Error::other("other commands keep writing the same files; run one at a time"))
+}
+
+/// Waits for the lock of a file. Returns whether it still has this path then.
+fn lock_in_place(file: &File, path: &Path) -> bool {
+    // A file system without locks is still good for one command at a time.
+    _ = file.lock();
+    file.metadata().is_ok_and(|locked| path.metadata().is_ok_and(|found| found.ino() == locked.ino()))
+}
+
 /// Copies any file into a directory, for that directory's owner. It replaces a file of that name once it is synced.
 pub(crate) fn copy_into(from: &Path, dir: &Path, name: &str) -> io::Result<()> {
     let path = dir.join(format!(".{name}"));
-    // An interrupted command may have left it.
-    if path.symlink_metadata().is_ok() {
-        fs::remove_file(&path)?;
-    }
     // Whatever lies beyond the greatest size of an archive's file is junk, and could fill the disk.
     let most = if Name::parse(name).is_some() { FILE_MAX.into() } else { u64::MAX };
     let mut source = regular::open(from)?.take(most);
-    // Unlike `fs::copy`, this needs no `chmod`, which some network file systems refuse.
-    let mut copy = File::options().mode(0o600).write(true).create_new(true).open(&path)?;
+    let mut copy = create_draft(&path)?;
     let draft = TempPath::try_from_path(path)?;
     io::copy(&mut source, &mut copy)?;
     hand_over(&draft, 0o600, 0);

@@ -7,8 +7,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
+use ordain_archive::chain::Piece;
 use ordain_archive::offline::{Copy, Depth, File, numbers_in};
 use ordain_archive::{Fault, Kind, Name};
 use ordain_os::clock;
@@ -16,8 +18,8 @@ use ordain_server::startup::permissions;
 use ordain_stats::backlogs::size;
 use ordain_types::{SERVERS_MAX, ServerSet, Timestamp};
 
-use super::file;
 use super::inspect::{Flaw, flaws_of};
+use super::{file, folder};
 use crate::error::{Error, Status, unchanged};
 use crate::flags::config::{load, locate};
 use crate::out;
@@ -68,7 +70,7 @@ fn replacement(name: &Name, all: &Listing) -> Option<Name> {
     match name.kind {
         Kind::Open => all.keys().copied().find(|other| other.closes(name)),
         Kind::Damaged => Some(Name { kind: Kind::Closed, ..*name }).filter(|closed| all.contains_key(closed)),
-        Kind::Closed | Kind::Lost => None,
+        Kind::Closed | Kind::Lost | Kind::Unproven => None,
     }
 }
 
@@ -81,7 +83,9 @@ fn plan(source: &Listing, held: &Listing, most: u64) -> Plan {
     };
     let mut all = held.clone();
     all.extend(source.iter().filter(|(name, _)| is_wanted(name)));
-    let mut newest_first: Vec<_> = all.iter().filter(|(name, _)| replacement(name, &all).is_none()).collect();
+    let replaced: BTreeMap<Name, Name> =
+        all.keys().filter_map(|name| Some((*name, replacement(name, &all)?))).collect();
+    let mut newest_first: Vec<_> = all.iter().filter(|(name, _)| !replaced.contains_key(name)).collect();
     newest_first.sort_by_key(|(name, contents)| Reverse((contents.end, name.first)));
 
     let mut plan = Plan::default();
@@ -91,8 +95,9 @@ fn plan(source: &Listing, held: &Listing, most: u64) -> Plan {
         let fits = index == 0 || bytes <= most;
         if fits && is_wanted(name) {
             plan.copy.push(*name);
-        } else if !fits && held.contains_key(name) {
-            plan.delete.push(*name);
+        } else if !fits {
+            // What it would have replaced goes too, or a hole would follow that.
+            plan.delete.extend(held.keys().filter(|old| *old == name || replaced.get(old) == Some(name)));
         }
     }
     plan.copy.reverse();
@@ -137,6 +142,36 @@ pub(super) fn run(from: &Path, to: &Path, most: u64) -> Result<(), Error> {
         }
     }
     Err(mirror.failed(&io::Error::other("the server deletes files faster than they are copied; raise archive.size")))
+}
+
+/// The name under which a directory has a file now. Its server may have closed it.
+fn current_name(dir: &Path, name: Name) -> io::Result<Name> {
+    if name.kind != Kind::Open {
+        return Ok(name);
+    }
+    let names = Copy::open(dir)?.map(|copy| copy.names).unwrap_or_default();
+    Ok(names.into_iter().find(|other| other.closes(&name)).unwrap_or(name))
+}
+
+/// Warns if the newest backup in a copy's directory, or in the one above, ends before the copy begins.
+fn check_reaches_backup(dir: &Path, oldest: &Piece) {
+    let backups = [dir.to_owned(), dir.join("..")].map(|dir| folder::list(&dir));
+    let Some(path) = backups.iter().flatten().next() else { return };
+    // Loading a backup is slow, and needless if it was written after the copy begins.
+    let begins_at = UNIX_EPOCH + Duration::from_nanos(oldest.first.ts.get());
+    if path.metadata().and_then(|found| found.modified()).is_ok_and(|written_at| written_at > begins_at) {
+        return;
+    }
+    let Ok((header, remains)) = file::read(path) else { return };
+    let next = remains.ledger().last_order().get() + 1;
+    if header.instance == oldest.name.instance && next < oldest.first.order {
+        out::warning(format_args!(
+            "ordain: warning: no restore from {} can use this copy, which lacks numbers {next} to {}. Take a new \
+             backup, and from now on back up more often or raise --size",
+            path.display(),
+            oldest.first.order - 1
+        ));
+    }
 }
 
 /// Whether a directory is a server's archive: one has locked it, it lies in a state directory, or the configuration names it.
@@ -241,13 +276,14 @@ impl Mirror<'_> {
 
     fn carry_out(&mut self, plan: &Plan) -> io::Result<Pass> {
         permissions::make_dir(self.to)?;
+        file::remove_stale_drafts(self.to)?;
         for name in &plan.delete {
             fs::remove_file(self.to.join(name.to_string()))?;
             self.deleted += 1;
         }
         let mut pass = Pass::Complete;
         for name in &plan.copy {
-            match self.copy_file(*name) {
+            match self.copy_file(current_name(self.from, *name)?) {
                 Err(cause) if cause.kind() == io::ErrorKind::NotFound => pass = Pass::Overtaken,
                 result => result?,
             }
@@ -293,6 +329,11 @@ impl Mirror<'_> {
         let Self { copied, deleted, .. } = self;
         let to = self.to.display();
         out::line(format_args!("{to}: {copied} files copied, {deleted} deleted; it has {} of archives", size(bytes)))?;
+
+        let pieces = branches.iter().flat_map(|branch| &branch.pieces);
+        if let Some(oldest) = pieces.min_by_key(|piece| piece.first.order) {
+            check_reaches_backup(self.to, oldest);
+        }
 
         let flaws = self.damaged.iter().copied().map(Flaw::Damaged).chain(flaws_of(&copy, &branches));
         let flaws: Vec<String> = flaws.map(|flaw| flaw.to_string()).collect();
@@ -340,6 +381,26 @@ mod tests {
     }
 
     #[test]
+    fn an_open_file_is_followed_when_its_server_closes_it() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in [closed(1), open(11)] {
+            fs::write(dir.path().join(name.to_string()), "").unwrap();
+        }
+        assert_eq!([1, 11].map(|first| current_name(dir.path(), open(first)).unwrap()), [closed(1), open(11)]);
+    }
+
+    #[test]
+    fn only_the_drafts_of_commands_that_have_ended_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = [format!(".{}", open(1)), format!(".{}", open(11)), ".profile".to_owned()]
+            .map(|name| dir.path().join(name));
+        let [_, running, _] = paths.each_ref().map(|path| fs::File::create(path).unwrap());
+        running.lock().unwrap();
+        file::remove_stale_drafts(dir.path()).unwrap();
+        assert_eq!(paths.map(|path| path.exists()), [false, true, true]);
+    }
+
+    #[test]
     fn the_newest_files_that_fit_are_kept_and_none_gets_shorter() {
         let [one, two, three] = [1, 11, 21].map(closed);
         let damaged = Name { kind: Kind::Damaged, ..one };
@@ -353,6 +414,14 @@ mod tests {
             ("a damaged copy is tried again", vec![(one, 10)], vec![(damaged, 9)], 99, vec![one], vec![]),
             ("the server has set it aside", vec![(damaged, 9)], vec![], 99, vec![], vec![]),
             ("the oldest makes room", vec![(three, 10)], vec![(one, 10), (two, 10)], 25, vec![three], vec![one]),
+            (
+                "its closed form does not fit",
+                vec![(one, 10), (two, 10)],
+                vec![(open(1), 4)],
+                15,
+                vec![two],
+                vec![open(1)],
+            ),
             ("one is always kept", vec![(one, 10), (two, 10)], vec![], 1, vec![two], vec![]),
         ];
         for (case, source, held, most, copy, delete) in cases {

@@ -14,6 +14,7 @@
 
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use ordain_wire::PAYLOAD_MAX;
+use ordain_wire::archive::SequenceStart;
 use ordain_wire::records::{Lookup, Page, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordSource, RecordsWriter};
 use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView};
 
@@ -251,6 +252,25 @@ impl Ledger {
         match participant {
             Some(id) => self.participants.sequence_end(id).map_or(0, |end| end.seq.get()),
             None => self.last_order().get(),
+        }
+    }
+
+    /// Where a participant's current sequence has begun, also if that is past retention.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sequence_start(&self, id: NodeId) -> SequenceStart {
+        const TOP: usize = LEVELS - 1;
+        let Some(end) = self.participants.sequence_end(id) else {
+            return SequenceStart::At(self.last_order().get() + 1);
+        };
+        // An anchor has only the low bits of its order number, so this is the latest number that it can stand for.
+        let distance = end.last.low().wrapping_sub(end.anchors[TOP]);
+        let anchor = end.last.order().get().saturating_sub(distance.into());
+        let is_first_number = anchor_below(end.seq, TOP) == 1;
+        if is_first_number && u32::try_from(anchor).is_ok() {
+            SequenceStart::At(anchor)
+        } else {
+            SequenceStart::NotAfter(anchor)
         }
     }
 

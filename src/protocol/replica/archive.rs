@@ -3,12 +3,13 @@
 //! **Not here**: what the archives hold, and when each of these is due (`server::order::archive`).
 
 use ordain_types::{Cause, NodeId, OrderNo, Refusal, ServerId, Span};
-use ordain_wire::Features;
 use ordain_wire::archive::Health;
 use ordain_wire::command::Declined;
+use ordain_wire::{Features, StateFlags};
 
 use crate::interface::io::{Now, Outbox};
 use crate::ledger::Command;
+use crate::log::stream::Stream;
 use crate::membership::features::Consent;
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
@@ -61,6 +62,29 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn is_before_archives(&self, server: ServerId) -> bool {
         !self.state.features.of(server).is_missing() && !self.speaks_of_archives(server)
+    }
+
+    /// R-GONE: tells the peers, with each datagram, whether this server has an archive or the report of one.
+    pub const fn set_knows_archive(&mut self, knows: bool) {
+        self.commands.knows_archive = knows;
+    }
+
+    /// What a peer has last said of that. `None` if it was not heard, or if its release does not say.
+    #[must_use]
+    pub fn knows_archive(&self, peer: ServerId) -> Option<bool> {
+        if self.speaks_of_holdings(peer) {
+            Some(self.state.features.of(peer).flags.has(StateFlags::ARCHIVE))
+        } else if self.is_before_archives(peer) {
+            Some(false)
+        } else {
+            None
+        }
+    }
+
+    /// R-HELD: whether all entries are delivered by which this server, or a former member, has freed backlogs.
+    pub fn has_delivered_freeing(&mut self) -> bool {
+        let mut closed = self.streams.live().iter().filter(|stream| stream.fin().is_some());
+        closed.all(Stream::is_delivered) && !self.is_freeing()
     }
 
     /// Whether the ledger has come past all that a predecessor of this process has delivered.

@@ -298,6 +298,7 @@ impl<W: Copy> Replica<W> {
             .with(StateFlags::HEIR, self.state.heirs.is_heir())
             .with(StateFlags::SYNCING, self.is_syncing_vote())
             .with(StateFlags::CHECKPOINT, self.journal.claims_turn())
+            .with(StateFlags::ARCHIVE, self.commands.knows_archive)
             .with(StateFlags::DURABLE, matches!(health, Health::Synced))
             .with(StateFlags::NO_VOTE, self.journal.withholds_votes() || self.state.change.is_removal_stalled);
         let speaks = flags.beside(self.settings.speaks);

@@ -31,6 +31,8 @@ pub(crate) struct Commands {
     pub(crate) waits_for_archives: bool,
     /// This server's archive has yet to catch up with the records that were retained before it started.
     pub(crate) is_archive_starting: bool,
+    /// This server has an archive, or the report of one (R-GONE).
+    pub(crate) knows_archive: bool,
     /// This server has recorded an archived place in a session (R-LATE). Until then no refusal looks for such an entry.
     pub(crate) has_placed: bool,
     /// When the next small ack may be appended, by the cursor's index.
@@ -48,6 +50,7 @@ impl Commands {
             runs: Consent::Never,
             waits_for_archives: false,
             is_archive_starting: false,
+            knows_archive: false,
             has_placed: false,
             ack_at: vec![LocalTime::default(); CURSOR_SLOTS].into(),
         }

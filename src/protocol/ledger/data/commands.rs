@@ -188,16 +188,19 @@ impl Command {
                 pack(NAMED, 0, first, [named.added_at, named.cell])
             }
             Self::Archives(health) => pack(ARCHIVES, 0, health as u64, [0, 0]),
-            Self::Archived(Archived { participant, .. }) => {
-                let is_order = participant.is_none();
-                pack(ARCHIVED, participant.unwrap_or_default().get(), is_order.into(), [0, 0])
-            }
+            Self::Archived(archived) => Self::fields_of_archived(archived.participant),
             Self::Placed(principal, session, request, _) => {
                 // The digest leaves out the place, so that all commands for one request count as one in flight.
                 let without_place = Self::Placed(principal, session, request, OrderNo::default());
                 pack(PLACED, 0, without_place.data_digest(), [0, 0])
             }
         }
+    }
+
+    /// All commands that free one backlog have the same fields, so they count as one in flight.
+    pub(crate) fn fields_of_archived(participant: Option<NodeId>) -> (Principal, SessionId, TxId) {
+        let is_order = participant.is_none();
+        pack(ARCHIVED, participant.unwrap_or_default().get(), is_order.into(), [0, 0])
     }
 
     fn data_digest(self) -> u64 {

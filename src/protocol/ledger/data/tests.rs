@@ -8,7 +8,7 @@ use ordain_types::{
     Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, ServerSet, SessionId,
     Span, Timestamp, TxId,
 };
-use ordain_wire::archive::Health;
+use ordain_wire::archive::{Health, SequenceStart};
 use ordain_wire::command::{Change, Declined, QUOTA_MIN};
 use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::frame::IdShare;
@@ -17,6 +17,7 @@ use ordain_wire::snapshot::{ROW_MAX, Row, rows};
 use ordain_wire::transaction::TransactionView;
 
 use super::commands::Command;
+use super::late_acks::LateAcks;
 use super::limits::{DataLimits, KIB};
 use crate::ledger::{Entry, Ledger, Limits, Outcome, Participants, Snapshot, SnapshotLoader};
 use crate::mutations::{Mutation, RemovedRule};
@@ -640,4 +641,56 @@ fn archives_relieve_a_backlog_only_while_a_majority_has_one_and_full_ones_drop_c
     }
     ledger.command(Command::Archives(Health::Full));
     assert_eq!((ledger.0.dropped_cursors(), ledger.0.keep_from()), ((1, Some(audit)), None));
+}
+
+#[test]
+fn a_ledger_knows_where_a_sequence_has_begun_again_also_past_retention() {
+    let mut ledger = Ledger::new(limits());
+    for first in [1, 103] {
+        for id in [1, 1].into_iter().chain([2; 100]) {
+            send(&mut ledger, id, b"");
+        }
+        assert_eq!(ledger.sequence_start(NodeId::new(1)), SequenceStart::At(first));
+        assert_eq!(ledger.forget_idle(ledger.time(), ledger.last_order()), 1);
+    }
+    assert_eq!(ledger.sequence_start(NodeId::new(2)), SequenceStart::At(3));
+    for _ in 0..16_384 {
+        send(&mut ledger, 2, b"");
+    }
+    assert_eq!(ledger.sequence_start(NodeId::new(2)), SequenceStart::NotAfter(16_389));
+}
+
+#[test]
+fn a_restore_needs_of_the_archives_only_what_was_not_acknowledged_during_its_backup() {
+    for archives_the_rest in [false, true] {
+        let mut live = Timed::new(Health::Working);
+        let id = cursor(Some(1), "replica");
+        live.change(id, add(None, 0));
+        live.fill();
+        let last = live.0.last_order();
+        let snapshot = live.0.begin_snapshot();
+        live.change(id, Change::Ack { seq: ParticipantSeq::new(1) });
+        if archives_the_rest {
+            live.command(Command::Archived(live.0.archived(id.participant(), last).unwrap()));
+        }
+
+        let mut restored = Ledger::new(limits());
+        let mut loader = SnapshotLoader::new();
+        let mut late_acks = LateAcks::default();
+        let told = live.0.tell(&snapshot, 0, u64::MAX, |row| {
+            let mut row = *row;
+            late_acks.note(&row);
+            if let Row::LongCursor((cursor, _)) = &mut row {
+                late_acks.record(cursor, 1);
+            }
+            loader.row(&mut restored, &row).unwrap();
+            true
+        });
+        told.unwrap();
+        loader.finish(&mut restored).unwrap();
+        restored.settle_backlogs();
+        assert_eq!(restored.backlog(id).unwrap().acked.get(), 1);
+        let needed = restored.sequences_in_archives().next().map(|(_, numbers)| numbers);
+        assert_eq!(needed, archives_the_rest.then(|| 2..=last.get()));
+    }
 }

@@ -238,6 +238,15 @@ impl<W: Copy> Replica<W> {
         self.append_control_data(now, key, tx, command.data().as_slice().as_flattened())
     }
 
+    /// R-HELD: whether an entry of this server is in flight that leaves some of a backlog to the archives.
+    #[cold]
+    pub(crate) fn is_freeing(&mut self) -> bool {
+        self.ledger.sequences_in_backlogs().any(|(participant, _)| {
+            let (principal, session, _) = Command::fields_of_archived(participant);
+            self.in_flight.contains(&RequestKey { principal, session, request: RequestNo::default() })
+        })
+    }
+
     /// R-LATE: whether an entry is in flight that records this request's archived place in its session.
     #[cold]
     pub(crate) fn is_being_placed(&mut self, key: RequestKey) -> bool {

@@ -27,7 +27,10 @@ impl Order {
         _ = self.prepare_for_cursors(now);
         self.replica.tick(now);
         self.note_full_archives(now);
-        self.free_archived(now);
+        // R-HELD: the entries from before a change of members must drain first.
+        if self.archive.peers.is_settled() {
+            self.free_archived(now);
+        }
     }
 
     /// R-DROP: lets the ledger drop cursors while a majority of the archives stores nothing.

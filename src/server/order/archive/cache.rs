@@ -8,6 +8,7 @@ use ordain_archive::{Ask, Asker, Chunk, Job};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::Replica;
 use ordain_types::{LocalTime, OrderNo, Span, TxId};
+use ordain_wire::archive::SequenceStart;
 use ordain_wire::records::{Lookup, Page};
 
 use super::buffers::Buffers;
@@ -200,7 +201,7 @@ impl Cache {
         }
         let index = match self.slots.iter().position(|slot| slot.has(position)) {
             Some(index) => index,
-            None => self.answer_to(self.ask_for(position, asker, FIRST_READ))?,
+            None => self.answer_to(self.ask_for(ledger, position, asker, FIRST_READ))?,
         };
         let mut from = asked;
         if !self.slots[index].has(position) {
@@ -279,10 +280,14 @@ impl Cache {
         Unread::Elsewhere
     }
 
-    fn ask_for(&self, position: Position, asker: Asker, bytes: usize) -> Ask {
-        // A participant with a cursor is never forgotten.
-        let stops_at_holes = self.may_renumber && asker == Asker::Reader;
-        Ask { stops_at_holes, ..Ask::new(position.lookup(), asker, bytes.min(self.chunk_bytes)) }
+    fn ask_for(&self, ledger: &Ledger, position: Position, asker: Asker, bytes: usize) -> Ask {
+        let ask = Ask::new(position.lookup(), asker, bytes.min(self.chunk_bytes));
+        match position.participant.map(|id| ledger.sequence_start(id)) {
+            Some(start @ SequenceStart::At(_)) => Ask { start, ..ask },
+            // A participant with a cursor is never forgotten.
+            Some(start) if self.may_renumber && asker == Asker::Reader => Ask { start, ..ask },
+            _ => ask,
+        }
     }
 
     /// The slot with the thread's answer, which is asked for if there is none.
@@ -335,7 +340,7 @@ impl Cache {
                 continue;
             }
             if ledger.is_past_retention(next.lookup()) {
-                self.queue_read(self.ask_for(next, asker, 2 * chunk.ask.bytes), Purpose::Ahead);
+                self.queue_read(self.ask_for(ledger, next, asker, 2 * chunk.ask.bytes), Purpose::Ahead);
             }
             return;
         }

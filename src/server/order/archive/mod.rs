@@ -131,6 +131,7 @@ impl Order {
 
     pub(super) fn start_archive(&mut self, link: Link, buffers: Buffers) {
         self.replica.set_archive_starting(true);
+        self.replica.set_knows_archive(true);
         self.out.feed = Some(Feed::new(link, buffers));
         self.out.late = Some(LateRetries::new(buffers.count));
         *self.readers.cache() = Cache::new(buffers);
@@ -234,11 +235,12 @@ impl Order {
     /// Tells readers and late retries where archived transactions can be read.
     #[inline(never)]
     fn note_access(&mut self, now: LocalTime) {
+        let word = self.word_of_peers();
         let peers = &mut self.archive.peers;
         if !peers.has_joined() && self.replica.is_member() {
-            peers.note_joined(now, self.replica.is_founded_with_archive_format());
+            peers.note_joined(now);
         }
-        let access = peers.access(self.replica.ledger().is_archiving());
+        let access = peers.access(self.replica.ledger().is_archiving(), word);
         self.readers.cache().note(access, &self.replica);
         if self.out.feed.is_none() {
             self.out.late = (access == Access::NotHere).then(LateRetries::without_archive);

@@ -6,19 +6,22 @@ use ordain_wire::archive::{Custody, Health, Holding, Keeping, Report};
 
 /// An older report does not count.
 const CURRENT: Span = Span::secs(1);
-/// For so long after a process was replaced, backlogs may still be freed on the word of its archive.
-const SETTLING: Span = Span::millis(100);
-/// A server that joins waits so long for a report before it concludes that no peer has an archive. Those without one
-/// say nothing.
+/// A server without an archive sends readers elsewhere for so long after it has last heard of one.
+const PATIENCE: Span = Span::secs(600);
+/// The wait for the report of a peer whose release says nothing if it has no archive.
 const LISTENING: Span = Span::millis(200);
 
-/// Which reports know of all that was left to the archives of former members.
-#[derive(Clone, Copy, Debug)]
-enum Informed {
-    /// None yet, since a member was replaced at this time.
-    NotSince(LocalTime),
-    /// Those that have seen so many entries.
-    After(u64),
+/// What a peer's envelopes say of archives. Of several peers, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Word {
+    /// It knows of none. Or it is down, and the others speak for it.
+    NoArchive,
+    /// Its release tells only by a report.
+    Unsaid,
+    /// It takes part in the order, and was not heard yet.
+    Awaited,
+    /// It has one, or the report of one.
+    Archive,
 }
 
 /// Where archived transactions can be read.
@@ -30,7 +33,7 @@ pub(super) enum Access {
     Here,
     /// At another server, or here once the disk can be read.
     NotHere,
-    /// Not here, and the peers have had no time yet to report theirs.
+    /// Not here, and some peer has yet to say whether it has one.
     Unheard,
 }
 
@@ -60,9 +63,10 @@ pub(super) struct Peers {
     servers: usize,
     heard: [Option<Heard>; SERVERS_MAX],
     members: [Incarnation; SERVERS_MAX],
-    informed: Informed,
-    /// When the peers' archives have had time to report; `None` while this server is no member.
-    listens_until: Option<LocalTime>,
+    /// After so many entries, this server had delivered all that it has freed on the word of former members.
+    settled: Option<u64>,
+    /// `None` while this server is no member.
+    joined_at: Option<LocalTime>,
     now: LocalTime,
     /// About the first number that cursors need, as far as this server's archive can tell.
     needed_from: OrderNo,
@@ -75,8 +79,8 @@ impl Peers {
             servers,
             heard: [None; SERVERS_MAX],
             members: Default::default(),
-            informed: Informed::After(0),
-            listens_until: None,
+            settled: None,
+            joined_at: None,
             now: LocalTime::default(),
             needed_from: OrderNo::default(),
         }
@@ -84,19 +88,17 @@ impl Peers {
 
     pub(super) const fn forget(&mut self) {
         self.heard = [None; SERVERS_MAX];
-        self.listens_until = None;
-        self.informed = Informed::NotSince(self.now);
+        self.joined_at = None;
+        self.settled = None;
     }
 
     #[inline]
     pub(super) const fn has_joined(&self) -> bool {
-        self.listens_until.is_some()
+        self.joined_at.is_some()
     }
 
-    /// A founder need not wait: nothing was archived before it was there.
-    pub(super) const fn note_joined(&mut self, now: LocalTime, is_founder: bool) {
-        let waits = !is_founder && self.servers > 1;
-        self.listens_until = Some(if waits { now.plus(LISTENING) } else { self.now });
+    pub(super) const fn note_joined(&mut self, now: LocalTime) {
+        self.joined_at = Some(now);
     }
 
     pub(super) fn note(&mut self, server: ServerId, heard: Heard) {
@@ -107,7 +109,7 @@ impl Peers {
     pub(super) fn note_member(&mut self, server: ServerId, member: Incarnation) {
         if self.members[server.index()] != member {
             self.members[server.index()] = member;
-            self.informed = Informed::NotSince(self.now);
+            self.settled = None;
         }
         let heard = &mut self.heard[server.index()];
         if member.get() != 0 && heard.is_some_and(|heard| heard.incarnation != member) {
@@ -121,10 +123,32 @@ impl Peers {
         self.note(self.me, own);
     }
 
-    pub(super) fn note_delivered(&mut self, entries: u64) {
-        if matches!(self.informed, Informed::NotSince(at) if self.now.since(at) >= SETTLING) {
-            self.informed = Informed::After(entries);
+    pub(super) const fn is_settled(&self) -> bool {
+        self.settled.is_some()
+    }
+
+    pub(super) const fn note_settled(&mut self, entries: u64) {
+        self.settled = Some(entries);
+    }
+
+    /// [`Holding::members`] and [`Holding::settled`] of this server.
+    pub(super) fn settlement(&self) -> (u64, u64) {
+        let members = self.members.iter().map(|member| member.get()).fold(0, u64::wrapping_add);
+        self.settled.map_or((0, 0), |entries| (members, entries))
+    }
+
+    /// How many entries an archive must have seen to know of all that was left to the archives of former members.
+    /// `None` while some server may still free a backlog on their word.
+    fn informed_after(&self) -> Option<u64> {
+        let mut entries = self.settled?;
+        let (members, _) = self.settlement();
+        for holding in ServerSet::all(self.servers).into_iter().filter_map(|server| self.current(server)?.holding) {
+            if holding.members != members {
+                return None;
+            }
+            entries = entries.max(holding.settled);
         }
+        Some(entries)
     }
 
     fn current(&self, server: ServerId) -> Option<Heard> {
@@ -155,20 +179,34 @@ impl Peers {
         !self.those(|it| it.health != Health::Off).is_empty()
     }
 
+    /// Whether any server has reported an archive. An old report counts: a server that is silent still has its files.
+    pub(super) fn knows_archive(&self) -> bool {
+        let mut on = self.heard.iter().flatten().filter(|heard| heard.report.health != Health::Off);
+        on.any(|heard| self.now.since(heard.at) < PATIENCE)
+    }
+
     /// `is_archiving` is the ledger's word that a majority has had archives.
-    pub(super) fn access(&self, is_archiving: bool) -> Access {
+    pub(super) fn access(&self, is_archiving: bool, word: Word) -> Access {
         if self.readable().contains(self.me) {
             Access::Here
-        } else if self.heard.iter().flatten().any(|heard| heard.report.health != Health::Off) {
-            // An old report counts here: a server that is silent still has its files.
+        } else if self.knows_archive() {
             Access::NotHere
         } else if is_archiving && !self.is_majority(|it| it.health == Health::Off) {
             // This server has only just started.
             Access::NotHere
-        } else if self.listens_until.is_none_or(|until| self.now < until) {
-            Access::Unheard
         } else {
-            Access::AllOff
+            self.access_without_report(word)
+        }
+    }
+
+    fn access_without_report(&self, word: Word) -> Access {
+        let Some(joined_at) = self.joined_at else { return Access::Unheard };
+        let waited = self.now.since(joined_at);
+        match word {
+            Word::Archive if waited < PATIENCE => Access::NotHere,
+            Word::Awaited if waited < PATIENCE => Access::Unheard,
+            Word::Unsaid if waited < LISTENING => Access::Unheard,
+            _ => Access::AllOff,
         }
     }
 
@@ -203,10 +241,11 @@ impl Peers {
 
     /// How safely the archives keep what cursors need, if they need anything.
     pub(super) fn custody(&self) -> Custody {
+        let informed_after = self.informed_after();
         let mut keepings = [Keeping::Unknown; SERVERS_MAX];
         for server in ServerSet::all(self.servers) {
             if let Some(heard) = self.current(server) {
-                let is_informed = matches!(self.informed, Informed::After(entries) if heard.report.seen >= entries);
+                let is_informed = informed_after.is_some_and(|entries| heard.report.seen >= entries);
                 keepings[server.index()] = match self.holding(heard).keeping {
                     // Cursors may need more by now, of which the replaced host had one of the copies.
                     Keeping::Whole if !is_informed => Keeping::Fetching,
@@ -242,6 +281,8 @@ impl Peers {
             // One of the two moves whenever it has filled its newest hole, or has got older transactions.
             revision: report.from.get().rotate_left(32) ^ report.oldest.get(),
             newest: if report.health == Health::Full { report.synced } else { OrderNo::new(u64::MAX) },
+            members: 0,
+            settled: 0,
         })
     }
 
@@ -267,6 +308,75 @@ impl Peers {
             // That this archive is too small says nothing against one that stores everything.
             _ if has_no_hole => Keeping::Whole,
             _ => own_keeping,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(index: usize) -> ServerId {
+        ServerId::from_index(index).unwrap()
+    }
+
+    /// A report that says "whole", after so many entries.
+    fn report(health: Health, second: u64, seen: u64, (members, settled): (u64, u64)) -> Heard {
+        let zero = OrderNo::default();
+        Heard {
+            report: Report {
+                health,
+                is_behind: false,
+                seen,
+                oldest: zero,
+                from: zero,
+                synced: zero,
+                backlog: 0,
+                backfilled: zero,
+            },
+            holding: Some(Holding { keeping: Keeping::Whole, revision: 0, newest: zero, members, settled }),
+            incarnation: Incarnation::default(),
+            at: LocalTime::default().plus(Span::secs(second)),
+        }
+    }
+
+    #[test]
+    fn a_server_without_an_archive_says_gone_on_the_word_of_its_peers() {
+        for (word, second, access) in [
+            (Word::NoArchive, 0, Access::AllOff),
+            (Word::Archive, 0, Access::NotHere),
+            (Word::Archive, 599, Access::NotHere),
+            (Word::Archive, 600, Access::AllOff),
+            (Word::Awaited, 599, Access::Unheard),
+            (Word::Unsaid, 0, Access::Unheard),
+            (Word::Unsaid, 1, Access::AllOff),
+        ] {
+            let mut peers = Peers::new(server(0), 3);
+            peers.note_own(report(Health::Off, second, 0, (0, 0)), OrderNo::default());
+            assert_eq!(peers.access(false, word), Access::Unheard, "it is no member yet");
+            peers.note_joined(LocalTime::default());
+            assert_eq!(peers.access(false, word), access, "{word:?} after {second} s");
+        }
+    }
+
+    #[test]
+    fn after_a_replacement_whole_counts_only_past_what_each_server_has_freed_before() {
+        for (case, settlement, seen, custody) in [
+            ("a peer still counts on the former member", (7, 10), 99, Custody::Fetching),
+            ("its entry is still in flight", (0, 0), 99, Custody::Fetching),
+            ("the archives have not seen that entry", (8, 60), 59, Custody::Fetching),
+            ("they have", (8, 60), 60, Custody::Safe),
+        ] {
+            let mut peers = Peers::new(server(0), 3);
+            peers.note_settled(10);
+            peers.note_member(server(2), Incarnation::new(8));
+            assert!(!peers.is_settled());
+            peers.note_settled(50);
+            let informed = report(Health::Working, 3_600, seen, peers.settlement());
+            peers.note_own(informed, OrderNo::default());
+            peers.note(server(2), informed);
+            peers.note(server(1), report(Health::Working, 3_600, seen, settlement));
+            assert_eq!(peers.custody(), custody, "{case}");
         }
     }
 }

@@ -5,7 +5,7 @@ use ordain_types::{LocalTime, OrderNo, Span};
 use ordain_wire::archive::{ArchiveMessage, Custody, Health, Holding, Keeping, Report};
 use ordain_wire::peer::{PeerMessage, messages};
 
-use super::peers::Heard;
+use super::peers::{Heard, Word};
 use crate::order::Order;
 
 /// How often the thread and the peers are told how things stand, and how often at most.
@@ -71,9 +71,8 @@ impl Order {
 
     /// Brings what is known of all archives up to date. Returns this server's own report.
     pub(super) fn note_reports(&mut self, now: LocalTime) -> Heard {
-        let own = self.own_report(now);
         let archive = &mut self.archive;
-        archive.peers.note_own(own, archive.status.needed_from);
+        archive.peers.note_member(self.replica.sender().server, archive.incarnation);
         for peer in self.out.others {
             let incarnation = self.replica.configuration().and_then(|held| held.incarnation(peer)).unwrap_or_default();
             archive.peers.note_member(peer, incarnation);
@@ -82,8 +81,28 @@ impl Order {
                 archive.peers.note(peer, Heard { report: OFF, holding: None, incarnation, at: now });
             }
         }
-        archive.peers.note_delivered(self.replica.ledger().delivered());
+        if !archive.peers.is_settled() && self.replica.is_member() && self.replica.has_delivered_freeing() {
+            archive.peers.note_settled(self.replica.ledger().delivered());
+        }
+        let own = self.own_report(now);
+        self.archive.peers.note_own(own, self.archive.status.needed_from);
+        self.replica.set_knows_archive(self.archive.peers.knows_archive());
         own
+    }
+
+    /// What the envelopes of all peers say of archives.
+    pub(super) fn word_of_peers(&self) -> Word {
+        let replica = &self.replica;
+        let word_of = |peer| match replica.knows_archive(peer) {
+            Some(true) => Word::Archive,
+            Some(false) => Word::NoArchive,
+            // Nothing was archived before a founder was there.
+            None if replica.is_founded_with_archive_format() => Word::NoArchive,
+            None if replica.speaks_of_archives(peer) => Word::Unsaid,
+            None if replica.configuration().is_some_and(|held| held.writers().contains(peer)) => Word::Awaited,
+            None => Word::NoArchive,
+        };
+        self.out.others.into_iter().map(word_of).max().unwrap_or(Word::NoArchive)
     }
 
     fn own_report(&self, now: LocalTime) -> Heard {
@@ -105,7 +124,8 @@ impl Order {
             backfilled: backfilled.map(|backlog| backlog.first).unwrap_or_default(),
         };
         let keeping = self.archive_keeping(now);
-        let holding = Holding { keeping, revision: status.revision, newest: status.may_hold_through };
+        let (members, settled) = self.archive.peers.settlement();
+        let holding = Holding { keeping, revision: status.revision, newest: status.may_hold_through, members, settled };
         Heard { report, holding: Some(holding), incarnation: self.archive.incarnation, at: now }
     }
 
