@@ -68,6 +68,9 @@ impl Archives {
             return Ok(());
         }
         let shown = source.path.display();
+        if source.is_given {
+            warn_of_renamed(&source.path);
+        }
         if let Some(copy) = Copy::open(&source.path).map_err(|cause| Error::io(&shown, &cause))? {
             self.copies.add(copy, depth).map_err(|fault| failed(&shown, fault))?;
             self.sources.push(source);
@@ -114,6 +117,22 @@ impl Archives {
             let paths: Vec<_> = self.sources.iter().map(|source| source.path.to_string_lossy()).collect();
             failed(&paths.join(" or "), fault)
         })
+    }
+}
+
+/// Files that somebody has compressed, say, would otherwise look like the end of the order.
+fn warn_of_renamed(dir: &Path) {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let is_renamed = |path: &PathBuf| {
+        path.file_stem().and_then(|stem| Name::parse(stem.to_str()?)).is_some() && !path.with_extension("").exists()
+    };
+    let renamed: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_renamed).collect();
+    if let Some(first) = renamed.iter().min() {
+        out::warning(format_args!(
+            "ordain: warning: {} files such as {} are not read; unpack them, or give them their names back",
+            renamed.len(),
+            first.display()
+        ));
     }
 }
 

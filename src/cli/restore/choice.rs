@@ -36,6 +36,11 @@ impl Backup {
         Ok(Self { path, header, lineage: lineage_of(&remains), last, time: ledger.time() })
     }
 
+    /// Its instance and the ancestors of that.
+    fn instances(&self) -> Vec<Instance> {
+        self.lineage.ancestry.cuts().iter().map(|cut| cut.parent).chain([self.header.instance]).collect()
+    }
+
     fn owns(&self, other: &Self) -> bool {
         Owner { header: &self.header, ancestry: &self.lineage.ancestry, keys: &[self.header.cluster] }
             .owns(&other.header)
@@ -85,9 +90,16 @@ pub(super) fn choose(
         let why = format!("the backups are of several clusters: {}. Give the file that you want", describe(&clusters));
         return Err(unchanged(Status::Usage, why));
     };
-    let own = clusters.swap_remove(meant);
+    let mut own = clusters.swap_remove(meant);
+    let other_orders = split_off_other_orders(&mut own, confirmed);
+    if !other_orders.is_empty() {
+        clusters.push(other_orders);
+    }
     if !clusters.is_empty() {
-        out::note(format_args!("ordain: the backups of other clusters are left out: {}", describe(&clusters)));
+        out::note(format_args!(
+            "ordain: the backups of other clusters or orders are left out: {}",
+            describe(&clusters)
+        ));
     }
     if own.iter().all(|backup| !keys.contains(&backup.header.cluster)) {
         out::note(
@@ -101,6 +113,15 @@ pub(super) fn choose(
         None => newest.clone(),
     };
     Ok(Choice { base, newest, strangers: clusters.iter().flatten().map(|backup| backup.header.instance).collect() })
+}
+
+/// The same servers may have begun a new order, perhaps by accident. Keeps the backups of the order that the
+/// operator has named first, or else of the newest, and returns the others.
+fn split_off_other_orders(cluster: &mut Vec<Backup>, confirmed: &[Instance]) -> Vec<Backup> {
+    // Further instances are named to give up what the hosts hold of them.
+    let named = confirmed.iter().find_map(|instance| cluster.iter().find(|backup| backup.header.instance == *instance));
+    let meant = named.unwrap_or_else(|| newest_of(cluster)).instances();
+    cluster.extract_if(.., |backup| !backup.instances().iter().any(|instance| meant.contains(instance))).collect()
 }
 
 fn clusters_of(backups: Vec<Backup>) -> Vec<Vec<Backup>> {
@@ -235,6 +256,16 @@ mod tests {
             let clusters = clusters_of(backups);
             let meant = meant_among(&clusters, &[&|header| header.cluster == 7]);
             assert_eq!(meant.map(|index| newest_of(&clusters[index]).last.order), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn the_order_that_the_operator_names_is_chosen_over_a_newer_one() {
+        for (confirmed, last) in [(vec![], 1), (vec![1], 30), (vec![3], 1), (vec![1, 3], 30)] {
+            let mut cluster = vec![backup(1, 7, 10, 10), restored(backup(2, 7, 30, 30)), backup(3, 7, 1, 99)];
+            let confirmed: Vec<_> = confirmed.into_iter().map(Instance::new).collect();
+            split_off_other_orders(&mut cluster, &confirmed);
+            assert_eq!(newest_of(&cluster).last.order, last, "{confirmed:?}");
         }
     }
 

@@ -452,6 +452,15 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
         run(&cluster, "journal copy copies newest --size 2MiB", 0, "0 deleted");
     }
     assert!(!run(&cluster, "journal check newest", 0, " to 8000").contains("numbers 1 to"));
+    run(&cluster, "journal copy archive-1 copies/short --size 1KiB", 0, "which lacks numbers 3001 to");
+    let short = copies.join("short");
+    let oldest = named("archive").into_iter().min().unwrap();
+    let name = oldest.file_name().unwrap().to_str().unwrap();
+    fs::write(short.join(format!("{name}.gz")), "").unwrap();
+    run(&cluster, "journal check copies/short", 0, ".gz are not read");
+    std::os::unix::fs::symlink("nowhere", short.join(name)).unwrap();
+    run(&cluster, "journal check copies/short", 2, &format!("{name}: No such file"));
+    fs::remove_dir_all(short).unwrap();
     run(&cluster, "journal copy copies copies --size 2MiB", 2, "this is the source");
     run(&cluster, "journal copy state-1 saved", 1, "");
     cluster.kill_all();
