@@ -72,10 +72,11 @@ pub use ordain_client::{
 #[doc(inline)]
 pub use ordain_client::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
 #[doc(hidden)]
-pub use ordain_client::{BatchLost, FailCallError, KEEP_RESULTS, VerdictError, Verdicts};
+pub use ordain_client::{BatchLost, FailCallError, FreshStep, FreshWait, KEEP_RESULTS, VerdictError, Verdicts};
 #[doc(inline)]
 pub use ordain_client::{
-    Call, CallError, Commit, Difference, Failure, Record, ServeError, Service, Store, StoreError, StoredId,
+    Call, CallError, Commit, Difference, Failure, FreshError, FreshReader, Record, ServeError, Service, Store,
+    StoreError, StoredId,
 };
 #[doc(inline)]
 pub use ordain_keys::{Forwarding, Identity, KeyError};

@@ -2,6 +2,7 @@
 
 Usage: `NEW_PYTHON services.py ORDAIN OLD_PYTHON [ROUNDS [SECONDS]]`. Three servers run with the journal. Each trial has
 one replica for each shard and a new database, and each call runs an INSERT and an UPDATE.
+`PYTHON services.py fresh ORDAIN [ROUNDS]` compares a call with a fresh read at a replica that has caught up.
 """
 
 import contextlib
@@ -27,10 +28,13 @@ ACCOUNTS = 1000
 IDS = itertools.count(1)
 
 
+def connect(url: str) -> Any:
+    return sqlite3.connect(url.removeprefix("sqlite:")) if url.startswith("sqlite:") else psycopg.connect(url)
+
+
 def replica(servers: str, key: str, url: str, own: str, *shards: str) -> None:
-    is_sqlite = url.startswith("sqlite:")
-    db: Any = sqlite3.connect(url.removeprefix("sqlite:")) if is_sqlite else psycopg.connect(url)
-    mark = "?" if is_sqlite else "%s"
+    db = connect(url)
+    mark = "?" if url.startswith("sqlite:") else "%s"
     insert = f"INSERT INTO entries VALUES ({mark})"
     update = f"UPDATE accounts SET balance = balance + 1 WHERE id = {mark} RETURNING balance"
 
@@ -46,16 +50,10 @@ def replica(servers: str, key: str, url: str, own: str, *shards: str) -> None:
     ordain.serve(servers, key, int(own), db, book, replica="a", **options)
 
 
-def trial(
-    cluster: tuple[str, str], python: str, server: Any, shard_count: int, in_flight: int, seconds: float
-) -> float:
-    """Returns the calls a second."""
+@contextlib.contextmanager
+def service(cluster: tuple[str, str], python: str, server: Any, shard_count: int) -> Iterator[list[int]]:
+    """Runs a replica of each of some new shards, and gives their ids."""
     shards = list(itertools.islice(IDS, shard_count))
-
-    def requests() -> Iterator[tuple[uuid.UUID, list[int], bytes]]:
-        while time.monotonic() < begun + seconds:
-            yield uuid.uuid4(), shards, b"x"
-
     with contextlib.ExitStack() as stack:
         registry = stack.enter_context(ordain.Registry(*cluster, timeout=60))
         for shard in shards:
@@ -65,7 +63,22 @@ def trial(
             words = ["replica", *cluster, server.url(f"shard{shard}"), shard, *shards]
             process = stack.enter_context(subprocess.Popen([python, __file__, *map(str, words)]))
             stack.callback(process.kill)
-        client = stack.enter_context(ordain.Client(*cluster, timeout=60, in_flight_max=in_flight))
+        yield shards
+
+
+def trial(
+    cluster: tuple[str, str], python: str, server: Any, shard_count: int, in_flight: int, seconds: float
+) -> float:
+    """Returns the calls a second."""
+
+    def requests() -> Iterator[tuple[uuid.UUID, list[int], bytes]]:
+        while time.monotonic() < begun + seconds:
+            yield uuid.uuid4(), shards, b"x"
+
+    with (
+        service(cluster, python, server, shard_count) as shards,
+        ordain.Client(*cluster, timeout=60, in_flight_max=in_flight) as client,
+    ):
         client.call(uuid.uuid4(), shards, b"x")
         begun = time.monotonic()
         if in_flight == 1:
@@ -79,16 +92,41 @@ def summary(rates: list[float]) -> str:
     return f"{statistics.median(rates):,.0f} ({min(rates):,.0f} to {max(rates):,.0f})"
 
 
-def compare(program: str, old_python: str, rounds: str = "5", seconds: str = "1.5") -> None:
+@contextlib.contextmanager
+def servers(program: str) -> Iterator[tuple[str, str]]:
     command = [program, "dev", "--json", "--exit-with-stdin", "--set=journal.on=true"]
-    with (
-        databases.sqlite() as sqlite,
-        databases.postgres(fsync="on") as postgres,
-        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as dev,
-    ):
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as dev:
         assert dev.stdout
         ready = json.loads(dev.stdout.readline())
-        cluster = ",".join(ready["servers"]), ready["key"]
+        yield ",".join(ready["servers"]), ready["key"]
+
+
+def compare_fresh_reads(program: str, rounds: str = "1000") -> None:
+    print("| database | call, median in µs | fresh read | ratio |\n|---|---|---|---|")
+    with databases.sqlite() as sqlite, databases.postgres(fsync="on") as postgres, servers(program) as cluster:
+        for server in sqlite, postgres:
+            calls = []
+            reads = []
+            with (
+                service(cluster, sys.executable, server, 1) as shards,
+                ordain.Client(*cluster, timeout=60) as client,
+                contextlib.closing(connect(server.url(f"shard{shards[0]}"))) as db,
+            ):
+                for _ in range(int(rounds)):
+                    tx = uuid.uuid4()
+                    begun = time.perf_counter()
+                    client.call(tx, shards, b"x")
+                    answered = time.perf_counter()
+                    client.wait_applied(shards[0], db)
+                    reads.append(time.perf_counter() - answered)
+                    calls.append(answered - begun)
+            call = statistics.median(calls) * 1e6
+            read = statistics.median(reads) * 1e6
+            print(f"| {type(server).__name__} | {call:,.0f} | {read:,.0f} | {read / call:.2f} |")
+
+
+def compare(program: str, old_python: str, rounds: str = "5", seconds: str = "1.5") -> None:
+    with databases.sqlite() as sqlite, databases.postgres(fsync="on") as postgres, servers(program) as cluster:
         print("| database | in flight | old, calls a second | new | ratio |\n|---|---|---|---|---|")
         for server, in_flight in itertools.product([sqlite, postgres], [1, 64, 1024]):
             old = []
@@ -106,6 +144,8 @@ if __name__ == "__main__":
     match sys.argv[1:]:
         case "replica", *words:
             replica(*words)
+        case "fresh", *words if 1 <= len(words) <= 2:
+            compare_fresh_reads(*words)
         case words if 2 <= len(words) <= 4:
             compare(*words)
         case _:

@@ -261,6 +261,16 @@ pub enum Fix {
     ApplyIdOnce,
     /// A replica drops the calls in its hand that a restore has lost.
     CheckHeldCalls,
+    /// A replica reads the calls in its hand again after a long listing of its peers.
+    ReadAgainAfterListing,
+    /// A fresh read waits for the service's last call, and not only for the last that a replica has acknowledged.
+    AwaitLastCall,
+    /// A fresh read takes only the reply to its own question.
+    MatchFreshReply,
+    /// A fresh read has the servers confirm the store's bookmark.
+    ConfirmBookmark,
+    /// A fresh read refuses a store that rests on a vote which a restore has lost.
+    ConfirmVotes,
 }
 
 impl Fix {

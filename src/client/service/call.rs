@@ -49,6 +49,17 @@ pub struct Verdicts {
 }
 
 impl Verdicts {
+    /// Those of a call that a unit test makes, without a cluster.
+    #[doc(hidden)]
+    pub fn by_hand(own: NodeId, participants: Vec<NodeId>, received: Vec<Received>) -> Result<Self, VerdictError> {
+        for id in received.iter().map(|(id, _)| id).chain([&own]) {
+            if !participants.contains(id) {
+                return Err(VerdictError::Invalid(format!("participant {id} is not among this call's participants")));
+            }
+        }
+        Ok(Self { own, participants, received, ..Self::default() })
+    }
+
     /// See [`Call::give_verdict`].
     #[doc(hidden)]
     pub fn give(&mut self, verdict: &[u8]) -> Result<(), VerdictError> {

@@ -13,6 +13,7 @@
 //! | `vote`, `tally`, `audit` | without I/O: the messages, what they decide, and whether this replica agrees |
 //! | `voter`, `peers` | reads and sends the messages; lists the other replicas |
 //! | `veto` | the operator's no |
+//! | `fresh` | lets another process wait until a replica's store is up to date |
 //!
 //! **Invariants** (R-SERVE): each transaction takes effect once, in its order. A result is given, and a transaction
 //! acknowledged, only after its commit. A replica follows the votes, or stops.
@@ -23,6 +24,7 @@ mod audit;
 mod batch;
 mod call;
 mod error;
+mod fresh;
 mod peers;
 mod presence;
 mod replica;
@@ -45,6 +47,7 @@ use ordain_wire::data::cursor::CursorId;
 use self::attempt::Program;
 pub use self::call::{Call, VerdictError, Verdicts};
 pub use self::error::{Difference, ServeError};
+pub use self::fresh::{FreshError, FreshReader, FreshStep, FreshWait};
 use self::presence::Presence;
 use self::replica::Replica;
 use self::settings::{Progress, Settings};
@@ -75,7 +78,19 @@ impl Connector {
     ///
     /// # Errors
     /// If the cursor has no participant or no name, the store fails, or no socket can be created.
-    pub fn service<S: Store>(&self, cursor: CursorId, mut store: S) -> Result<Service<S>, ServeError> {
+    pub fn service<S: Store>(&self, cursor: CursorId, store: S) -> Result<Service<S>, ServeError> {
+        let warnings = self.warnings.clone();
+        self.service_with_watcher(cursor, store, move |text| warnings.say(text))
+    }
+
+    /// The same, with a handler of its own for the warnings of the thread that watches long calls.
+    #[doc(hidden)]
+    pub fn service_with_watcher<S: Store>(
+        &self,
+        cursor: CursorId,
+        mut store: S,
+        on_watchers_warning: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Result<Service<S>, ServeError> {
         let Some(service) = cursor.participant().filter(|_| cursor.is_named()) else {
             return Err(ServeError::Cursor(RegistryError::Unnamed));
         };
@@ -88,7 +103,9 @@ impl Connector {
             trust_through: OrderNo::default(),
         };
         let replica = Box::new(Replica::open(settings, Progress::read(&mut store)?)?);
-        let presence = Presence::start(&replica.settings, replica.answers.unsettled.clone())?;
+        let mut watchers_settings = replica.settings.clone();
+        watchers_settings.connector = watchers_settings.connector.on_warning(on_watchers_warning);
+        let presence = Presence::start(watchers_settings, replica.answers.unsettled.clone())?;
         Ok(Service { store, replica, presence })
     }
 }

@@ -36,13 +36,12 @@ pub(super) struct Presence {
 }
 
 impl Presence {
-    pub(super) fn start(settings: &Settings, unsettled: Unsettled) -> io::Result<Self> {
+    pub(super) fn start(settings: Settings, unsettled: Unsettled) -> io::Result<Self> {
         let activity = Arc::new(Activity::default());
         if !settings.connector.has_threads || simulated::is_running() {
             return Ok(Self { activity, _thread: None });
         }
         let watched = Arc::clone(&activity);
-        let settings = settings.clone();
         let thread = IoThread::start("ordain-presence", move |woken| {
             if let Err(error) = watch(&settings, &watched, &unsettled, woken) {
                 settings.warn(format_args!("callers may take it for absent during long calls: {error}"));

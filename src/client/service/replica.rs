@@ -412,7 +412,7 @@ impl Replica {
         loop {
             // A listing blocks. It may have outlasted a restore, of which the subscription has not heard yet.
             let waited = self.voter.as_mut().map(|voter| voter.peers.take_longest_wait()).unwrap_or_default();
-            if waited >= LONG_WAIT && !Fix::CheckHeldCalls.is_undone() {
+            if waited >= LONG_WAIT && !Fix::ReadAgainAfterListing.is_undone() && !Fix::CheckHeldCalls.is_undone() {
                 return Ok(Next::ReadAgain);
             }
             let mut turn = Turn {

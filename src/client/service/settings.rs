@@ -42,6 +42,16 @@ pub(super) struct VotePosition {
 }
 
 impl VotePosition {
+    /// Reads what [`Store::votes`] has returned.
+    pub(super) fn read(stored: &str) -> Result<Option<Self>, StoreError> {
+        let invalid = "the stored position among the votes is damaged, or of a later release; start this replica from \
+                       a copy of a peer's store";
+        match stored.trim() {
+            "" => Ok(None),
+            text => Ok(Some(Self::parse(text).ok_or(invalid)?)),
+        }
+    }
+
     fn parse(text: &str) -> Option<Self> {
         let (ids_after, rest) = text.strip_prefix("v1 ")?.split_once(' ')?;
         let (together_at, basis) = rest.split_once(' ')?;
@@ -70,12 +80,7 @@ pub(super) struct Progress {
 impl Progress {
     pub(super) fn read(store: &mut dyn Store) -> Result<Self, StoreError> {
         let bookmark = store.bookmark()?;
-        let invalid = "the stored position among the votes is damaged, or of a later release; start this replica from \
-                       a copy of a peer's store";
-        let votes = match store.votes()?.trim() {
-            "" => None,
-            text => Some(VotePosition::parse(text).ok_or(invalid)?),
-        };
+        let votes = VotePosition::read(&store.votes()?)?;
         Ok(Self { bookmark, votes })
     }
 }

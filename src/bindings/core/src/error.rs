@@ -374,6 +374,20 @@ impl From<ServeError> for Error {
     }
 }
 
+impl From<ordain::FreshError> for Error {
+    fn from(error: ordain::FreshError) -> Self {
+        use ordain::FreshError::{Forbidden, OtherHistory, Query, Timeout};
+        let text = error.to_string();
+        match error {
+            Timeout(_) => Self { retry: true, ..Self::new(Code::Timeout, text) },
+            OtherHistory(cause) => Self { text, ..cause.into() },
+            Forbidden(_) => Self::new(Code::Forbidden, text),
+            Query(cause) => cause.into(),
+            _ => Self::new(Code::Store, text),
+        }
+    }
+}
+
 impl From<ConnectorError> for Error {
     fn from(error: ConnectorError) -> Self {
         match error {

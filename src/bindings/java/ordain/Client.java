@@ -1,6 +1,8 @@
 package ordain;
 
 import java.nio.ByteBuffer;
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -182,6 +184,21 @@ public final class Client implements AutoCloseable {
             }
         });
         return result;
+    }
+
+    /** Like {@link #waitApplied(long, Connection, Duration)} with the client's timeout. */
+    public void waitApplied(long participant, Connection db) throws SQLException {
+        waitApplied(participant, db, Duration.ofNanos(timeoutNs));
+    }
+
+    /**
+     * Waits until a replica's database has all calls that were answered before now. It orders no transaction.
+     * {@code db} is your own connection to that database; read through it afterwards. It must have autocommit on, or
+     * the isolation level READ COMMITTED. The key must be allowed to read the participant.
+     */
+    public void waitApplied(long participant, Connection db, Duration timeout) throws SQLException {
+        Objects.requireNonNull(db, "db");
+        Service.FreshRead.await(handle, participant, db, Codec.nanos("timeout", timeout));
     }
 
     private Place await(long begun, Pending future) {

@@ -15,8 +15,12 @@ import java.sql.Statement;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
+import java.util.Optional;
+import java.util.UUID;
 
 /** Runs a replica of a service on a JDBC connection. docs/develop/services.md is the guide. */
 public final class Service {
@@ -41,10 +45,66 @@ public final class Service {
         private final Transaction transaction;
         /** The address of the native verdicts while the function runs, and then 0. */
         private long verdicts;
+        /** Null for a replica's call. */
+        private final ByHand byHand;
+        private byte[] given;
 
-        Call(Transaction transaction, long verdicts) {
+        Call(Transaction transaction, long verdicts, ByHand byHand) {
             this.transaction = transaction;
             this.verdicts = verdicts;
+            this.byHand = byHand;
+        }
+
+        /**
+         * Makes a call by hand, to test a function without a cluster. It has a random id, order number 1, timestamp 0
+         * and no sender. It runs at the first of the participants, which by default is participant 1.
+         */
+        public static Call of(byte[] data, long... participants) {
+            Objects.requireNonNull(data, "data");
+            long[] ids = participants.length == 0 ? new long[] {1} : participants;
+            List<Part> parts = Arrays.stream(ids).mapToObj(id -> new Part(id, 1, List.of())).toList();
+            return of(new Transaction(UUID.randomUUID(), 1, 0, 1, 0, data, parts));
+        }
+
+        /** The same for a transaction whose fields the test chooses. */
+        public static Call of(Transaction transaction) {
+            if (transaction.parts().isEmpty()) {
+                throw OrdainException.argument("a call needs at least one participant");
+            }
+            return new Call(transaction, 0, new ByHand(transaction.parts().get(0).id(), Map.of()));
+        }
+
+        /** A copy of a call made by hand, which runs at this one of its participants. */
+        public Call at(long participant) {
+            return new Call(transaction, 0, new ByHand(participant, madeByHand().received()));
+        }
+
+        /** A copy of a call made by hand, which has another participant's verdict. */
+        public Call withVerdict(long participant, byte[] verdict) {
+            return with(participant, new Encoder().number(ByHand.VERDICT).bytes(verdict));
+        }
+
+        /** A copy of a call made by hand, in which another participant has failed without a verdict. */
+        public Call withFailure(long participant, String reason) {
+            return with(participant, new Encoder().number(ByHand.FAILURE).text(reason));
+        }
+
+        private Call with(long participant, Encoder outcome) {
+            Map<Long, byte[]> received = new HashMap<>(madeByHand().received());
+            received.put(participant, outcome.toBytes());
+            return new Call(transaction, 0, new ByHand(byHand.own(), received));
+        }
+
+        private ByHand madeByHand() {
+            if (byHand == null) {
+                throw OrdainException.argument("only a call from Call.of can be changed");
+            }
+            return byHand;
+        }
+
+        /** What the function has passed to {@link #giveVerdict}. */
+        public synchronized Optional<byte[]> givenVerdict() {
+            return Optional.ofNullable(given).map(byte[]::clone);
         }
 
         /** The transaction. Use its timestamp in place of a clock. */
@@ -58,8 +118,9 @@ public final class Service {
         }
 
         /** Tells the other participants what this one has decided. Without this call, its verdict is its result. */
-        public void giveVerdict(byte[] given) {
-            ask(ByteBuffer.allocate(8 + given.length).putInt(GIVE).putInt(given.length).put(given));
+        public synchronized void giveVerdict(byte[] verdict) {
+            ask(new Encoder().number(GIVE).bytes(verdict));
+            given = verdict.clone();
         }
 
         /**
@@ -68,22 +129,53 @@ public final class Service {
          * transaction names after this one, give a verdict first.
          */
         public byte[] verdictOf(long participant) {
-            ByteBuffer verdict = ask(ByteBuffer.allocate(8).putInt(READ).putInt(Codec.participant(participant)));
-            if (!verdict.hasRemaining()) {
-                throw new Pause();
+            ByteBuffer verdict = ask(new Encoder().number(READ).number(Codec.participant(participant)));
+            if (verdict.hasRemaining()) {
+                return Codec.bytes(verdict);
             }
-            return Codec.bytes(verdict);
+            if (byHand != null) {
+                throw OrdainException.argument("the function waits for participant " + participant + "; use withVerdict");
+            }
+            throw new Pause();
         }
 
-        private synchronized ByteBuffer ask(ByteBuffer input) {
+        private synchronized ByteBuffer ask(Encoder encoded) {
+            byte[] request = encoded.toBytes();
+            if (byHand != null) {
+                // The native library keeps nothing of such a call, so it is told the earlier verdict again.
+                Encoder input = byHand.encode(transaction.parts());
+                if (given != null) {
+                    input.number(GIVE).bytes(given);
+                }
+                return Native.run(ByHand.OPERATION, input.raw(request).toInput());
+            }
             if (verdicts == 0) {
                 throw OrdainException.argument("this call has ended; use its verdicts only within the function");
             }
-            return Codec.result(ByteBuffer.wrap(Native.verdict(verdicts, input.array(), input.position())));
+            return Codec.result(ByteBuffer.wrap(Native.verdict(verdicts, request, request.length)));
         }
 
         synchronized void end() {
             verdicts = 0;
+        }
+    }
+
+    /** Where a call made by hand runs, and the encoded verdicts and failures of its other participants. */
+    private record ByHand(long own, Map<Long, byte[]> received) {
+        static final int OPERATION = 73;
+        static final int VERDICT = 0;
+        static final int FAILURE = 1;
+
+        Encoder encode(List<Part> parts) {
+            Encoder out = new Encoder().number(Codec.participant(own)).number(parts.size());
+            for (Part part : parts) {
+                out.number(Codec.participant(part.id()));
+            }
+            out.number(received.size());
+            for (var other : received.entrySet()) {
+                out.number(Codec.participant(other.getKey())).raw(other.getValue());
+            }
+            return out;
         }
     }
 
@@ -176,13 +268,18 @@ public final class Service {
             host.open();
             Codec.result(ByteBuffer.wrap(Native.replicate(host, input.array(), input.position())));
         } catch (SQLException fault) {
-            throw (OrdainException) new OrdainException(ErrorCode.STORE, fault.toString(), false, false).initCause(fault);
+            OrdainException stopped = new OrdainException(ErrorCode.STORE, fault.toString(), false, false);
+            stopped.initCause(fault);
+            throw stopped;
         } catch (OrdainException stopped) {
             if (host.cause() instanceof InterruptedException) {
                 Thread.currentThread().interrupt();
                 return;
             }
-            throw stopped.code() == ErrorCode.STORE ? (OrdainException) stopped.initCause(host.cause()) : stopped;
+            if (stopped.code() == ErrorCode.STORE) {
+                stopped.initCause(host.cause());
+            }
+            throw stopped;
         } catch (Error fatal) {
             // The native side could call nothing more, and whoever has the connection next might commit.
             try {
@@ -223,35 +320,12 @@ public final class Service {
         private Throwable cause;
         private long loggedOrder;
 
-        private static final class Reply {
-            private final ByteArrayOutputStream out = new ByteArrayOutputStream();
-
-            Reply(int kind) {
-                number(kind);
-            }
-
-            Reply number(int value) {
-                out.writeBytes(ByteBuffer.allocate(4).putInt(value).array());
-                return this;
-            }
-
-            Reply bytes(byte[] value) {
-                number(value.length);
-                out.writeBytes(value);
-                return this;
-            }
-
-            Reply text(String value) {
-                return bytes(Objects.requireNonNullElse(value, "").getBytes(StandardCharsets.UTF_8));
-            }
-        }
-
         Host(Connection db, Function function) {
             this.db = Objects.requireNonNull(db, "db");
             this.function = Objects.requireNonNull(function, "function");
             Class<?>[] kinds = {Connection.class};
             lent = (Connection) Proxy.newProxyInstance(
-                    Host.class.getClassLoader(), kinds, (it, m, args) -> lend(m, args));
+                    Host.class.getClassLoader(), kinds, (proxy, method, args) -> lend(method, args));
         }
 
         void open() throws SQLException {
@@ -266,7 +340,9 @@ public final class Service {
 
         private Object lend(Method method, Object[] args) throws Throwable {
             String name = method.getName();
-            if (name.equals("setAutoCommit") || args == null && List.of("commit", "rollback", "close").contains(name)) {
+            // A rollback with an argument only goes back to a savepoint of the function.
+            boolean endsTransaction = args == null && List.of("commit", "rollback", "close").contains(name);
+            if (endsTransaction || name.equals("setAutoCommit")) {
                 throw new IllegalStateException("the function must not call " + name + ": the library ends transactions");
             }
             try {
@@ -283,25 +359,39 @@ public final class Service {
         /** The native library calls it. */
         private byte[] step(byte[] bytes) {
             ByteBuffer input = Codec.result(ByteBuffer.wrap(bytes));
-            Reply reply = new Reply(RETURNED);
             try {
-                switch (input.getInt()) {
-                    case EXECUTE -> reply.number(execute(Codec.text(input)));
-                    case QUERY -> reply = query(Codec.text(input));
-                    case COMMIT -> db.commit();
-                    case ROLLBACK -> db.rollback();
-                    case APPLY -> reply = apply(new Call(Codec.batch(input).transactions().get(0), input.getLong()));
-                    case GOES_ON -> {
-                        cause = null;
-                        reply.number(Thread.currentThread().isInterrupted() ? 0 : 1);
-                    }
-                    default -> throw new LinkageError("the jar and its native library do not match");
-                }
+                return takeStep(input).toBytes();
             } catch (SQLException | RuntimeException fault) {
-                cause = Objects.requireNonNullElse(cause, fault);
-                reply = describe(fault);
+                // If the function has thrown before, this is only a consequence.
+                if (cause == null) {
+                    cause = fault;
+                }
+                return describe(fault).toBytes();
             }
-            return reply.out.toByteArray();
+        }
+
+        private Encoder takeStep(ByteBuffer input) throws SQLException {
+            switch (input.getInt()) {
+                case EXECUTE:
+                    return returned().number(execute(Codec.text(input)));
+                case QUERY:
+                    return query(Codec.text(input));
+                case COMMIT:
+                    db.commit();
+                    return returned();
+                case ROLLBACK:
+                    db.rollback();
+                    return returned();
+                case APPLY:
+                    Transaction transaction = Codec.batch(input).transactions().get(0);
+                    long verdicts = input.getLong();
+                    return apply(new Call(transaction, verdicts, null));
+                case GOES_ON:
+                    cause = null;
+                    return returned().number(Thread.currentThread().isInterrupted() ? 0 : 1);
+                default:
+                    throw new LinkageError("the jar and its native library do not match");
+            }
         }
 
         private int execute(String sql) throws SQLException {
@@ -310,17 +400,17 @@ public final class Service {
             }
         }
 
-        private Reply query(String sql) throws SQLException {
+        private Encoder query(String sql) throws SQLException {
             // PostgreSQL's driver keeps the plan of a prepared statement that comes again.
             try (var statement = db.prepareStatement(sql)) {
                 boolean hasRows = statement.execute();
                 if (isSqlite) {
-                    return rows(statement.getResultSet());
+                    return returned().rows(statement.getResultSet());
                 }
-                Reply last = new Reply(RETURNED);
+                Encoder last = returned();
                 while (hasRows || statement.getUpdateCount() != -1) {
                     if (hasRows) {
-                        last = rows(statement.getResultSet());
+                        last = returned().rows(statement.getResultSet());
                     }
                     hasRows = statement.getMoreResults();
                 }
@@ -328,24 +418,17 @@ public final class Service {
             }
         }
 
-        private static Reply rows(ResultSet rows) throws SQLException {
-            Reply reply = new Reply(RETURNED);
-            while (rows.next()) {
-                int columns = rows.getMetaData().getColumnCount();
-                reply.number(columns);
-                for (int column = 1; column <= columns; column++) {
-                    reply.text(rows.getString(column));
-                }
-            }
-            return reply;
+        private static Encoder returned() {
+            return new Encoder().number(RETURNED);
         }
 
-        private Reply apply(Call call) throws SQLException {
+        private Encoder apply(Call call) throws SQLException {
             try {
-                return new Reply(RETURNED).bytes(Objects.requireNonNullElse(function.apply(lent, call), new byte[0]));
+                byte[] result = function.apply(lent, call);
+                return returned().bytes(Objects.requireNonNullElse(result, new byte[0]));
             } catch (Pause paused) {
                 // The verdicts know that one is missing, so this result is dropped.
-                return new Reply(RETURNED).bytes(new byte[0]);
+                return returned().bytes(new byte[0]);
             } catch (Exception | AssertionError | StackOverflowError | OutOfMemoryError thrown) {
                 // A caller's data can cause each of these, such as by the size of an array.
                 log(call.transaction().order(), thrown);
@@ -355,7 +438,8 @@ public final class Service {
                 call.end();
                 // An unfinished query would keep SQLite from undoing or committing.
                 while (!statements.isEmpty()) {
-                    statements.remove(statements.size() - 1).close();
+                    Statement newest = statements.remove(statements.size() - 1);
+                    newest.close();
                 }
             }
         }
@@ -369,8 +453,8 @@ public final class Service {
         }
 
         /** An exception's text, and the errors of the database or the system in its chain. */
-        private Reply describe(Throwable thrown) {
-            Reply reply = new Reply(THREW).text(thrown.toString());
+        private Encoder describe(Throwable thrown) {
+            Encoder reply = new Encoder().number(THREW).text(thrown.toString());
             Throwable link = thrown;
             for (int depth = 0; link != null && depth < CAUSES_MAX; depth++) {
                 if (link instanceof SQLException fault && isSqlite) {
@@ -398,6 +482,96 @@ public final class Service {
             } catch (ReflectiveOperationException otherDriver) {
                 return "";
             }
+        }
+    }
+
+    /** Runs the queries of a fresh read. The native library, whose {@code fresh.rs} has the layout, decides the rest. */
+    static final class FreshRead {
+        // The operations.
+        private static final int BEGIN = 70;
+        private static final int STEP = 71;
+        private static final int ROWS = 72;
+        // How a step ends, unless it has slept.
+        private static final int DONE = 0;
+        private static final int QUERY = 1;
+
+        private FreshRead() {}
+
+        static void await(Handle client, long participant, Connection db, long timeoutNs) throws SQLException {
+            Encoder input = new Encoder().number(Codec.participant(participant)).longNumber(timeoutNs);
+            // Without autocommit, JDBC does not tell whether the program has work to commit. So nothing is ended here.
+            boolean isInTransaction = !db.getAutoCommit();
+            input.number(isInTransaction ? 1 : 0).text(db.getMetaData().getDatabaseProductName());
+            long wait = client.run(BEGIN, input.toInput()).getLong();
+            try {
+                takeSteps(wait, db);
+            } finally {
+                Native.free(wait);
+            }
+        }
+
+        private static void takeSteps(long wait, Connection db) throws SQLException {
+            while (!Thread.currentThread().isInterrupted()) {
+                ByteBuffer step = Native.run(wait, STEP, ByteBuffer.allocate(0));
+                int kind = step.getInt();
+                if (kind == DONE) {
+                    return;
+                }
+                if (kind == QUERY) {
+                    try (var query = db.prepareStatement(Codec.text(step))) {
+                        Native.run(wait, ROWS, new Encoder().rows(query.executeQuery()).toInput());
+                    }
+                }
+            }
+            throw OrdainException.interrupted(false);
+        }
+    }
+
+    /** Writes bytes for the native library whose length is not known in advance. */
+    private static final class Encoder {
+        private final ByteArrayOutputStream out = new ByteArrayOutputStream();
+
+        Encoder number(int value) {
+            return raw(ByteBuffer.allocate(Integer.BYTES).putInt(value).array());
+        }
+
+        Encoder longNumber(long value) {
+            return raw(ByteBuffer.allocate(Long.BYTES).putLong(value).array());
+        }
+
+        Encoder raw(byte[] value) {
+            out.writeBytes(value);
+            return this;
+        }
+
+        Encoder bytes(byte[] value) {
+            return number(value.length).raw(value);
+        }
+
+        /** Null becomes the empty text. */
+        Encoder text(String value) {
+            return bytes(Objects.requireNonNullElse(value, "").getBytes(StandardCharsets.UTF_8));
+        }
+
+        /** Each row is its number of columns, then their texts. */
+        Encoder rows(ResultSet rows) throws SQLException {
+            while (rows.next()) {
+                int columns = rows.getMetaData().getColumnCount();
+                number(columns);
+                for (int column = 1; column <= columns; column++) {
+                    text(rows.getString(column));
+                }
+            }
+            return this;
+        }
+
+        byte[] toBytes() {
+            return out.toByteArray();
+        }
+
+        /** The input of an operation, which ends at the buffer's position. */
+        ByteBuffer toInput() {
+            return ByteBuffer.wrap(toBytes()).position(out.size());
         }
     }
 }

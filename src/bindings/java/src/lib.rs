@@ -7,6 +7,7 @@
 mod arrays;
 mod client;
 mod codec;
+mod fresh;
 mod objects;
 mod operation;
 mod outcomes;

@@ -4,13 +4,14 @@ use std::sync::{Mutex, PoisonError};
 use ordain_binding::ordain::{
     Lookup, NodeId, Options, OrderNo, ParticipantSeq, Principal, Reader, Registry, Span, Timestamp,
 };
+use ordain_binding::serve::{FreshReads, SqlWait};
 use ordain_binding::shared::{Exclusive, SharedOutcomes, SharedSubscription, connector};
 use ordain_binding::{ClientOptions, Error, Guarded, Query, Result, cursor_options};
 
 use crate::client::Driver;
 use crate::codec::{Input, Output};
 use crate::operation::{no_check, unknown};
-use crate::outcomes;
+use crate::{fresh, outcomes, serve};
 
 /// The operations, as `ordain.Native` numbers them.
 mod op {
@@ -42,11 +43,18 @@ mod op {
 }
 
 pub(crate) enum Object {
-    Client(Box<Mutex<Guarded<Driver>>>),
+    Client(Box<Mutex<Guarded<Driver>>>, FreshReads),
+    Wait(Box<Mutex<SqlWait>>),
     Subscription(SharedSubscription),
     Outcomes(SharedOutcomes),
     Reader(Box<Exclusive<Reader>>),
     Registry(Box<Exclusive<Registry>>),
+}
+
+impl Object {
+    fn into_handle(self) -> u64 {
+        Box::into_raw(Box::new(self)).expose_provenance() as u64
+    }
 }
 
 pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
@@ -67,16 +75,28 @@ pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_
             let ticket = outcomes::ticket(input)?;
             out.bytes(ticket.to_string().as_bytes());
         }
+        (None, serve::VERDICT_BY_HAND) => serve::verdict_by_hand(input, out)?,
         (None, _) => {
-            let object = Box::new(open(operation, input, out)?);
-            out.u64(Box::into_raw(object).expose_provenance() as u64);
+            let object = open(operation, input, out)?;
+            out.u64(object.into_handle());
         }
-        (Some(Object::Client(driver)), _) => {
+        (Some(Object::Client(_, fresh_reads)), fresh::BEGIN) => {
+            let wait = fresh::begin(fresh_reads, input)?;
+            out.u64(Object::Wait(Box::new(Mutex::new(wait))).into_handle());
+        }
+        (Some(Object::Wait(wait)), _) => {
+            let mut wait = wait.lock().unwrap_or_else(PoisonError::into_inner);
+            fresh::call(&mut wait, operation, input, out)?;
+        }
+        (Some(Object::Client(driver, fresh_reads)), _) => {
             let mut driver = driver.lock().unwrap_or_else(PoisonError::into_inner);
             match operation {
                 op::TURN => driver.with(|driver| driver.turn(input, out))?,
                 op::RETRY_TOKEN => driver.with(|driver| driver.retry_token(Span::new(input.u64()?), out))?,
-                op::CLOSE => driver.close(),
+                op::CLOSE => {
+                    fresh_reads.close();
+                    driver.close();
+                }
                 _ => return Err(unknown(operation)),
             }
         }
@@ -111,7 +131,7 @@ fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Objec
         op::OPEN_CLIENT | op::OPEN_CLIENT_IN_ORDER => {
             let connector = if operation == op::OPEN_CLIENT { connector } else { connector.in_order() };
             let driver = Guarded::open(|| Driver::connect(&connector, options, out))?;
-            Object::Client(Box::new(Mutex::new(driver)))
+            Object::Client(Box::new(Mutex::new(driver)), FreshReads::new(&connector, options.timeout))
         }
         op::OPEN_SUBSCRIPTION => {
             let cursor = input.cursor()?;

@@ -5,10 +5,10 @@
 use std::path::Path;
 
 use jni_sys::{JNIEnv, jobject, jvalue};
-use ordain_binding::Result;
-use ordain_binding::ordain::{OrderNo, Span, Timestamp, Transaction, Verdicts};
+use ordain_binding::ordain::{NodeId, OrderNo, Span, Timestamp, Transaction, Verdicts};
 use ordain_binding::serve::{Cause, Effects, Exception, Host, Options, Row, Sql, give_verdict, serve, verdict_of};
 use ordain_binding::shared::connector;
+use ordain_binding::{Error, Result};
 
 use crate::arrays::{bytes_of, new_array};
 use crate::codec::{Input, Output};
@@ -28,6 +28,9 @@ const SQLITE: u32 = 2;
 const SYSTEM: u32 = 3;
 /// What `ordain.Service.Call` does with a verdict, if it does not read one.
 const GIVE: u32 = 0;
+/// The operation for the verdicts of a call made by hand, and its mark for a participant that has failed.
+pub(crate) const VERDICT_BY_HAND: i32 = 73;
+const FAILURE: u32 = 1;
 
 /// It lives within one native call, on that call's thread.
 pub(crate) struct JavaHost {
@@ -55,28 +58,57 @@ impl JavaHost {
         Err(read_exception(input).unwrap_or_else(fatal))
     }
 
+    /// `None` if the JVM has thrown.
     fn call(&mut self, input: &[u8]) -> Option<Vec<u8>> {
-        let Self { env, host } = *self;
-        // SAFETY: both are valid during the native call. No function is called while an exception is pending, except
+        let env = self.env;
+        // SAFETY: it is valid during the native call. No function is called while an exception is pending, except
         // those that JNI allows then. The frame frees this step's references.
         unsafe {
             let jni = &(**env).v1_2;
-            if (jni.ExceptionCheck)(env) || (jni.PushLocalFrame)(env, 4) != 0 {
+            if (jni.ExceptionCheck)(env) {
                 return None;
             }
-            let step = (jni.GetMethodID)(env, (jni.GetObjectClass)(env, host), c"step".as_ptr(), c"([B)[B".as_ptr());
-            let input = (!step.is_null()).then(|| new_array(env, input)).filter(|array| !array.is_null());
-            let reply = input.map(|l| (jni.CallObjectMethodA)(env, host, step, &jvalue { l }));
-            let reply = reply.filter(|reply| !(jni.ExceptionCheck)(env) && !reply.is_null());
-            let bytes = reply.map(|reply| bytes_of(env, reply, (jni.GetArrayLength)(env, reply)));
+            let status = (jni.PushLocalFrame)(env, 4);
+            if status != 0 {
+                return None;
+            }
+            let reply = self.call_in_frame(input);
             (jni.PopLocalFrame)(env, std::ptr::null_mut());
-            bytes
+            reply
+        }
+    }
+
+    /// # Safety
+    /// No exception is pending, and there is room for three local references.
+    unsafe fn call_in_frame(&mut self, input: &[u8]) -> Option<Vec<u8>> {
+        let Self { env, host } = *self;
+        // SAFETY: both are valid during the native call. It returns as soon as an exception may be pending.
+        unsafe {
+            let jni = &(**env).v1_2;
+            let class = (jni.GetObjectClass)(env, host);
+            let step = (jni.GetMethodID)(env, class, c"step".as_ptr(), c"([B)[B".as_ptr());
+            if step.is_null() {
+                return None;
+            }
+            let array = new_array(env, input);
+            if array.is_null() {
+                return None;
+            }
+            let reply = (jni.CallObjectMethodA)(env, host, step, &jvalue { l: array });
+            if (jni.ExceptionCheck)(env) || reply.is_null() {
+                return None;
+            }
+            let len = (jni.GetArrayLength)(env, reply);
+            Some(bytes_of(env, reply, len))
         }
     }
 
     /// The input is a configuration, then the options.
     pub(crate) fn serve(&mut self, input: &mut Input<'_>) -> Result<()> {
-        let connector = connector(input.text()?, Path::new(input.text()?), input.u64()?)?;
+        let servers = input.text()?;
+        let key_file = Path::new(input.text()?);
+        let instance = input.u64()?;
+        let connector = connector(servers, key_file, instance)?;
         // The configuration's timeout and its limit on requests are only for clients.
         input.u64()?;
         input.u32()?;
@@ -86,7 +118,7 @@ impl JavaHost {
             keep_results: input.optional()?.map(Span::new),
             together_since: Timestamp::new(input.u64()?),
             trust_through: OrderNo::new(input.u64()?),
-            together: (0..input.u32()?).map(|_| input.participant()).collect::<Result<_>>()?,
+            together: read_participants(input)?,
         };
         serve(&connector, &options, self)
     }
@@ -101,6 +133,31 @@ pub(crate) fn verdict(verdicts: &mut Verdicts, input: &mut Input<'_>, out: &mut 
         out.bytes(&verdict);
     }
     Ok(())
+}
+
+/// The input describes the call, and then has requests as for [`verdict`].
+pub(crate) fn verdict_by_hand(input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+    let own = input.participant()?;
+    let participants = read_participants(input)?;
+    let mut received = Vec::new();
+    for _ in 0..input.u32()? {
+        let participant = input.participant()?;
+        let outcome = match input.u32()? {
+            FAILURE => Err(input.text()?.to_owned()),
+            _ => Ok(input.bytes()?.to_vec()),
+        };
+        received.push((participant, outcome));
+    }
+    let mut verdicts = Verdicts::by_hand(own, participants, received).map_err(Error::argument)?;
+    while !input.0.is_empty() {
+        verdict(&mut verdicts, input, out)?;
+    }
+    Ok(())
+}
+
+fn read_participants(input: &mut Input<'_>) -> Result<Vec<NodeId>> {
+    let count = input.u32()?;
+    (0..count).map(|_| input.participant()).collect()
 }
 
 fn read_exception(input: &mut Input<'_>) -> Result<Exception> {
@@ -118,7 +175,7 @@ fn read_exception(input: &mut Input<'_>) -> Result<Exception> {
 }
 
 /// Each row is its number of columns, then their texts.
-fn read_rows(input: &mut Input<'_>) -> Result<Vec<Row>> {
+pub(crate) fn read_rows(input: &mut Input<'_>) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     while !input.0.is_empty() {
         let columns = (0..input.u32()?).map(|_| input.text().map(String::from));

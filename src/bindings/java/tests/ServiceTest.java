@@ -1,5 +1,6 @@
 import java.io.EOFException;
 import java.nio.file.FileSystemException;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.DriverManager;
@@ -77,6 +78,69 @@ public final class ServiceTest {
         }
     }
 
+    private interface Action {
+        void run() throws Exception;
+    }
+
+    private static void refuses(ErrorCode code, String words, Action action) throws Exception {
+        try {
+            action.run();
+        } catch (OrdainException refused) {
+            fails(code, words, CompletableFuture.failedFuture(refused));
+            return;
+        }
+        throw new AssertionError("no " + code);
+    }
+
+    private static void callsByHand() throws Exception {
+        try (var db = DriverManager.getConnection("jdbc:sqlite::memory:")) {
+            db.createStatement().execute("CREATE TABLE seen (one NOT NULL)");
+            returns("1", count(db, Service.Call.of("x".getBytes())));
+        }
+        var bare = Service.Call.of(new byte[0], 1, 2, 3).at(2);
+        refuses(ErrorCode.INVALID_ARGUMENT, "use withVerdict", () -> bare.verdictOf(1));
+        refuses(ErrorCode.INVALID_ARGUMENT, "not among", () -> bare.at(4).verdictOf(1));
+        var call = bare.withVerdict(1, "120".getBytes()).withFailure(3, "sold out");
+        returns("120", call.verdictOf(1));
+        refuses(ErrorCode.INVALID_ARGUMENT, "give a verdict before", () -> call.verdictOf(3));
+        call.giveVerdict("yes".getBytes());
+        refuses(ErrorCode.FAILED, "sold out", () -> call.verdictOf(3));
+        refuses(ErrorCode.INVALID_ARGUMENT, "only one verdict", () -> call.giveVerdict("no".getBytes()));
+        returns("yes", call.givenVerdict().orElseThrow());
+    }
+
+    private static void freshReads() throws Exception {
+        Path file = Files.createTempFile("ordain", ".db");
+        String url = "jdbc:sqlite:" + file + "?journal_mode=WAL&busy_timeout=60000";
+        try (var client = Client.connect(CONFIG);
+                var served = DriverManager.getConnection(url);
+                var db = DriverManager.getConnection(url)) {
+            db.createStatement().execute("CREATE TABLE seen (one NOT NULL)");
+            refuses(ErrorCode.TIMEOUT, "ever run on it", () -> client.waitApplied(30, db, Duration.ofSeconds(2)));
+            Thread replica = new Thread(() -> Service.serve(CONFIG, 30, "a", served, ServiceTest::count));
+            replica.setDaemon(true);
+            replica.start();
+            for (int sent = 1; sent <= 20; sent++) {
+                // Unlike a call, this returns before the replica has applied it.
+                client.send(UUID.randomUUID(), new long[] {30}, "x".getBytes());
+                client.waitApplied(30, db);
+                try (var sql = db.createStatement()) {
+                    returns(Integer.toString(sent), sql.executeQuery("SELECT count(*) FROM seen").getBytes(1));
+                }
+            }
+            replica.interrupt();
+            replica.join();
+            refuses(ErrorCode.INVALID_ARGUMENT, "participant 30's", () -> client.waitApplied(31, db));
+            Thread.currentThread().interrupt();
+            refuses(ErrorCode.INTERRUPTED, "", () -> client.waitApplied(30, db));
+            Thread.interrupted();
+            db.setAutoCommit(false);
+            refuses(ErrorCode.INVALID_ARGUMENT, "snapshot", () -> client.waitApplied(30, db));
+        } finally {
+            Files.delete(file);
+        }
+    }
+
     private static void signalServers(String signal) throws Exception {
         String pids = System.getenv("ORDAIN_PIDS").replace(',', ' ');
         new ProcessBuilder("sh", "-c", "kill -" + signal + " " + pids).start().waitFor();
@@ -125,6 +189,8 @@ public final class ServiceTest {
             }
         }
         verdictsCross();
+        callsByHand();
+        freshReads();
         resumeExcusesNoLaterFailure();
         System.out.println("Java's service tests passed");
     }

@@ -2,6 +2,7 @@
 use std::path::PathBuf;
 
 use ordain_binding::ordain::types::PARTICIPANTS_MAX;
+use ordain_binding::serve::{FreshReads, ReadersConnection};
 use ordain_binding::shared::{Channel, SharedClient, retry_token};
 use ordain_binding::{Error, Reopening, Request, ordain};
 use pyo3::prelude::*;
@@ -9,6 +10,7 @@ use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 
 use crate::calls::{blocking, check, checked, connector, of_this_process, returned};
 use crate::convert::{exception, number, number_or, options, tx_id, wait, wrong_type};
+use crate::fresh::Wait;
 use crate::results::{Ended, Place, outcomes};
 
 /// The arguments of a request, in the types of Rust.
@@ -61,11 +63,14 @@ pub(crate) fn bytes<'py>(data: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyByte
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
-pub(crate) struct Client(Reopening<SharedClient<Py<PyAny>>>);
+pub(crate) struct Client {
+    sender: Reopening<SharedClient<Py<PyAny>>>,
+    fresh_reads: FreshReads,
+}
 
 impl Client {
     fn shared(&self, py: Python<'_>) -> PyResult<&SharedClient<Py<PyAny>>> {
-        of_this_process(py, &self.0)
+        of_this_process(py, &self.sender)
     }
 }
 
@@ -85,9 +90,11 @@ impl Client {
         let options = options(servers.py(), timeout, number_or(in_flight_max, "in_flight_max", 1_024)?)?;
         let connector = connector(servers, &key, instance)?;
         let connector = if in_order { connector.in_order() } else { connector };
+        let fresh_reads = FreshReads::new(&connector, options.timeout);
         let connect = move || Ok(if wait { connector.connect(options)? } else { connector.client(options)? });
         let open = move || SharedClient::open(&options, &connect);
-        checked(servers.py(), || Reopening::open(open)).map(Self)
+        let sender = checked(servers.py(), || Reopening::open(open))?;
+        Ok(Self { sender, fresh_reads })
     }
 
     #[pyo3(signature = (tx, participants, data = None, *, history = None, retry_token = None))]
@@ -172,12 +179,26 @@ impl Client {
         outcomes(py, blocking(py, || shared.poll(Channel::Polled(channel), wait, check))?)
     }
 
+    fn _begin_wait(
+        &self,
+        participant: &Bound<'_, PyAny>,
+        timeout: Option<f64>,
+        product: &str,
+        is_in_transaction: bool,
+    ) -> PyResult<Wait> {
+        let py = participant.py();
+        let service = ordain::NodeId::new(number(participant, "participant")?);
+        let timeout = timeout.map(|seconds| wait(py, Some(seconds))).transpose()?;
+        let connection = ReadersConnection { product, is_in_transaction };
+        returned(py, self.fresh_reads.begin(service, timeout, &connection)).map(Wait::new)
+    }
+
     fn resume(&self, py: Python<'_>) -> PyResult<bool> {
         returned(py, self.shared(py)?.with(|client| Ok(client.resume())))
     }
 
     fn _stop(&self) {
-        let Some(shared) = self.0.opened() else { return };
+        let Some(shared) = self.sender.opened() else { return };
         // This fails only for a client that sends nothing any more.
         let _ = shared.with(|client| {
             client.stop();
@@ -186,12 +207,12 @@ impl Client {
     }
 
     fn _finish(&self, py: Python<'_>) -> PyResult<()> {
-        let Some(shared) = self.0.opened() else { return Ok(()) };
+        let Some(shared) = self.sender.opened() else { return Ok(()) };
         blocking(py, || Ok(shared.finish(check))).map(drop)
     }
 
     fn _abandon(&self, channel: u64) {
-        if let Some(shared) = self.0.opened() {
+        if let Some(shared) = self.sender.opened() {
             shared.abandon(Channel::Polled(channel));
         }
     }
@@ -211,7 +232,7 @@ impl Client {
 
     fn _keep_token(&self, tx: &Bound<'_, PyAny>, token: &str) -> PyResult<()> {
         let id = tx_id(tx)?;
-        let Some(shared) = self.0.opened() else { return Ok(()) };
+        let Some(shared) = self.sender.opened() else { return Ok(()) };
         let kept = shared.with(|client| {
             client.keep_token(id, token.parse().map_err(Error::argument)?);
             Ok(())
@@ -247,7 +268,8 @@ impl Client {
     #[pyo3(signature = (timeout = None))]
     fn close(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Vec<Ended>> {
         let wait = timeout.map(|seconds| wait(py, Some(seconds))).transpose()?;
-        let Some(shared) = self.0.stop_reopening() else { return Ok(Vec::new()) };
+        self.fresh_reads.close();
+        let Some(shared) = self.sender.stop_reopening() else { return Ok(Vec::new()) };
         outcomes(py, blocking(py, || Ok(shared.close(wait, check)))?)
     }
 }

@@ -3,6 +3,7 @@
 mod calls;
 mod client;
 mod convert;
+mod fresh;
 mod outcomes;
 mod reading;
 mod registry;
@@ -20,6 +21,8 @@ mod _native {
 
     #[pymodule_export]
     use super::client::Client;
+    #[pymodule_export]
+    use super::fresh::Wait;
     #[pymodule_export]
     use super::outcomes::Outcomes;
     #[pymodule_export]

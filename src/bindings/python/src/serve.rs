@@ -1,18 +1,18 @@
 //! `_serve`: runs a replica on the host that `ordain._serve` makes of a connection and a function.
 use std::path::PathBuf;
 
-use ordain_binding::Result;
 use ordain_binding::ordain::{self, NodeId, OrderNo, Timestamp};
 use ordain_binding::serve::{
     Cause, Effects, Exception, Host, Options, Row, Sql, Statement, Value, give_verdict, serve, verdict_of,
 };
+use ordain_binding::{Error, Result};
 use pyo3::exceptions::PyException;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyInt, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyInt, PyString, PyTuple};
 
 use crate::calls::{blocking, check, connector, returned};
-use crate::convert::{number, wait};
+use crate::convert::{number, wait, wrong_type};
 use crate::results::Transaction;
 
 #[pyclass(name = "_Verdicts", module = "ordain._native")]
@@ -20,14 +20,40 @@ pub(crate) struct Verdicts(ordain::Verdicts);
 
 #[pymethods]
 impl Verdicts {
+    #[staticmethod]
+    fn by_hand(
+        own: &Bound<'_, PyAny>,
+        participants: Vec<Bound<'_, PyAny>>,
+        verdicts: &Bound<'_, PyDict>,
+    ) -> PyResult<Self> {
+        let participants = participants.iter().map(participant_id).collect::<PyResult<_>>()?;
+        let mut received = Vec::new();
+        for (participant, verdict) in verdicts {
+            let verdict = if verdict.is_instance_of::<PyException>() {
+                Err(verdict.to_string())
+            } else {
+                let bytes = verdict.cast::<PyBytes>();
+                let bytes = bytes.map_err(|_| wrong_type(&verdict, "a verdict", "bytes or an exception"))?;
+                Ok(bytes.as_bytes().to_vec())
+            };
+            received.push((participant_id(&participant)?, verdict));
+        }
+        let made = ordain::Verdicts::by_hand(participant_id(own)?, participants, received);
+        returned(own.py(), made.map_err(Error::argument)).map(Self)
+    }
+
     fn give(&mut self, py: Python<'_>, verdict: &[u8]) -> PyResult<()> {
         returned(py, give_verdict(&mut self.0, verdict))
     }
 
     fn of(&mut self, participant: &Bound<'_, PyAny>) -> PyResult<Option<Vec<u8>>> {
-        let id = NodeId::new(number(participant, "participant")?);
+        let id = participant_id(participant)?;
         returned(participant.py(), verdict_of(&mut self.0, id))
     }
+}
+
+fn participant_id(value: &Bound<'_, PyAny>) -> PyResult<NodeId> {
+    number(value, "participant").map(NodeId::new)
 }
 
 /// The classes of `ordain._database`.
@@ -58,13 +84,20 @@ impl PyHost {
     fn call<R>(&mut self, method: impl FnOnce(&Bound<'_, PyAny>) -> PyResult<R>) -> Sql<R> {
         Python::attach(|py| {
             let host = self.host.bind(py);
-            method(host).map_err(|raised| {
-                describe(host, raised).unwrap_or_else(|exit| {
-                    let exception = Exception::new(&exit, vec![Cause::Fatal]);
-                    self.exit.get_or_insert(exit);
-                    exception
-                })
-            })
+            let raised = match method(host) {
+                Ok(result) => return Ok(result),
+                Err(raised) => raised,
+            };
+            let exit = match describe(host, raised) {
+                Ok(exception) => return Err(exception),
+                Err(exit) => exit,
+            };
+            let exception = Exception::new(&exit, vec![Cause::Fatal]);
+            // The rollback that follows may be interrupted too. The first exception is the reason.
+            if self.exit.is_none() {
+                self.exit = Some(exit);
+            }
+            Err(exception)
         })
     }
 }
@@ -160,5 +193,9 @@ pub(crate) fn _serve(
     let connector = connector(servers, &key, None)?;
     let mut host = PyHost { host, exit: None };
     let served = blocking(py, || serve(&connector, &options, &mut host));
-    host.exit.map_or(served, Err)
+    // To the library, an exception that ends the program was only a fault of the store.
+    if let Some(exit) = host.exit {
+        return Err(exit);
+    }
+    served
 }

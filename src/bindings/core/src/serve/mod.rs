@@ -7,11 +7,13 @@
 //! | `faults` | which exceptions stop a replica |
 //! | `store` | when transactions begin and end |
 //! | `tables` | the library's tables |
+//! | `fresh` | how another connection waits until they are up to date |
 //! | `dialect`, `sqlite`, `postgres` | what differs between databases |
 //! | `statements`, `sequences` | for PostgreSQL: which calls may share a transaction; undoing its sequences |
 
 mod dialect;
 mod faults;
+mod fresh;
 mod host;
 mod postgres;
 mod sequences;
@@ -21,12 +23,14 @@ mod store;
 mod tables;
 
 use std::collections::BTreeSet;
+use std::io::Write as _;
 
 use ordain::engine::clock;
 use ordain::types::LocalTime;
 use ordain::{Connector, CursorId, NodeId, OrderNo, Span, Timestamp};
 
 pub use self::faults::{Cause, Exception};
+pub use self::fresh::{FreshReads, ReadersConnection, SqlStep, SqlWait};
 pub use self::host::{Host, Row, Sql, Statement, Value, give_verdict, verdict_of};
 pub use self::statements::Effects;
 use self::store::SqlStore;
@@ -92,8 +96,15 @@ pub fn serve(connector: &Connector, options: &Options, host: &mut dyn Host) -> R
     let cursor = crate::cursor_id(Some(options.participant), &options.replica)?;
     let served = crate::catch(|| run(connector, cursor, options, host));
     let rolled_back = host.rollback();
+    // If both have failed, the first error is the cause.
     served?;
     Ok(rolled_back?)
+}
+
+/// Warns of a call that hangs. The thread that would pass this on to the language's logging may never come back.
+fn warn_at_once(text: &str) {
+    // If standard error is closed, there is nobody left to tell.
+    drop(std::io::stderr().write_all(format!("ordain: warning: {text}\n").as_bytes()));
 }
 
 fn run(connector: &Connector, cursor: CursorId, options: &Options, host: &mut dyn Host) -> Result<()> {
@@ -102,7 +113,7 @@ fn run(connector: &Connector, cursor: CursorId, options: &Options, host: &mut dy
         store.require_exact_checks()?;
     }
     let mut service = connector
-        .service(cursor, store)?
+        .service_with_watcher(cursor, store, warn_at_once)?
         .keep_results(options.keep_results.unwrap_or(ordain::KEEP_RESULTS))
         .trust_through(options.trust_through)
         .together(&options.together, options.together_since)?;

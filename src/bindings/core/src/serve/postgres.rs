@@ -192,9 +192,11 @@ impl Dialect for Postgres {
         require_lock(found.iter().any(|bookmark| bookmark.starts_with(OPEN)))?;
         self.schema = if found.iter().any(|word| word == "state") { Effects::Any } else { Effects::Rows };
         self.read_sequences(host, &found)?;
-        if self.sequences.text() != self.stored_sequences
-            && let Some(update) = self.store_sequences()
-        {
+        if self.sequences.text() == self.stored_sequences {
+            return Ok(());
+        }
+        let update = self.store_sequences();
+        if let Some(update) = update {
             // Another connection has made or moved a sequence. A crash amid the next call must come back to here.
             let statements = vec!["ROLLBACK AND CHAIN".into(), update, "COMMIT AND CHAIN".into()];
             self.lock_after(host, statements, lock)?;
@@ -220,7 +222,8 @@ impl Dialect for Postgres {
 
     fn check(&mut self, host: &mut dyn Host) -> Sql<()> {
         // The library reads its bookmark next, whatever role or path the call has set.
-        host.query(&format!("{CHECK_CONSTRAINTS}; {}", self.restore_settings)).map(drop)
+        host.query(&format!("{CHECK_CONSTRAINTS}; {}", self.restore_settings))?;
+        Ok(())
     }
 
     fn keep(&mut self, host: &mut dyn Host, effects: Effects) -> Sql<Kept> {

@@ -59,7 +59,8 @@ pub(super) struct Sqlite {
 
 impl Sqlite {
     fn reset_counters(&mut self, host: &mut dyn Host) -> Sql<()> {
-        self.are_counters_reset = host.execute(RESET_COUNTERS)? == 1;
+        let changed = host.execute(RESET_COUNTERS)?;
+        self.are_counters_reset = changed == 1;
         if self.are_counters_reset { Ok(()) } else { Err(rolled_back()) }
     }
 
@@ -115,7 +116,10 @@ impl Dialect for Sqlite {
                 hazards.push(not_deterministic(&format!("{kind} `{name}`"), source));
             }
             if !self.enforces_keys && (definition.contains("ONDELETE") || definition.contains("ONUPDATE")) {
-                hazards.push(format!("this connection ignores the foreign keys of `{name}`; give all replicas the same PRAGMA foreign_keys"));
+                hazards.push(format!(
+                    "this connection ignores the foreign keys of `{name}`; give all replicas the same PRAGMA \
+                     foreign_keys"
+                ));
             }
             if rolls_back(&definition) {
                 hazards.push(format!(
@@ -164,7 +168,8 @@ impl Dialect for Sqlite {
             self.reset_counters(host)?;
         }
         self.are_counters_reset = false;
-        self.has_savepoint = self.streak < STREAK_MIN << self.lost_batches.min(DOUBLINGS_MAX);
+        let streak_needed = STREAK_MIN << self.lost_batches.min(DOUBLINGS_MAX);
+        self.has_savepoint = self.streak < streak_needed;
         if self.has_savepoint {
             self.end_calls(host)?;
             host.run(SAVEPOINT)?;

@@ -139,7 +139,8 @@ impl<'h> SqlStore<'h> {
 
     /// Makes sure of a transaction that takes another call.
     fn begin(&mut self) -> Sql<()> {
-        match std::mem::replace(&mut self.state, State::Open) {
+        let before = std::mem::replace(&mut self.state, State::Open);
+        match before {
             State::Open => return Ok(()),
             State::Closed | State::Reading => self.dialect.begin(self.host, &self.tables.lock())?,
             State::Full(writes) => self.dialect.commit_and_begin(self.host, writes, &self.tables.lock())?,

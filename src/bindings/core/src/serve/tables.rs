@@ -103,9 +103,8 @@ impl Tables {
         let mut ids = Vec::new();
         let written = commit.ids.partition_point(|id| id.order.get() <= self.written_through);
         for id in &commit.ids[written..] {
-            ids.extend(
-                [id.order.get(), id.ts.get(), id.key.cast_unsigned(), id.request.cast_unsigned()].map(Value::Number),
-            );
+            let row = [id.order.get(), id.ts.get(), id.key.cast_unsigned(), id.request.cast_unsigned()];
+            ids.extend(row.map(Value::Number));
         }
         let mut writes = inserts("ordain_results", results);
         writes.extend(inserts("ordain_ids", ids));
@@ -178,7 +177,8 @@ fn inserts(table: &str, values: Vec<Value>) -> Vec<Statement> {
     for rows in INSERT_SIZES {
         while left.len() >= rows * COLUMNS {
             let text = format!("INSERT INTO {table} VALUES {}", vec!["(?,?,?,?)"; rows].join(","));
-            statements.push(Statement { text, values: left.by_ref().take(rows * COLUMNS).collect() });
+            let values = left.by_ref().take(rows * COLUMNS).collect();
+            statements.push(Statement { text, values });
         }
     }
     assert_eq!(left.len(), 0, "the values make whole rows");
@@ -225,7 +225,8 @@ fn refuse_autocommit(host: &mut dyn Host, participant: u32) -> Result<()> {
     host.commit()?;
     host.run(&format!("INSERT INTO ordain_progress VALUES ({probe}, '')"))?;
     host.rollback()?;
-    if host.execute(&remove)? > 0 {
+    let survivors = host.execute(&remove)?;
+    if survivors > 0 {
         return Err(Error::argument("the connection commits each statement by itself; turn its autocommit off"));
     }
     Ok(())

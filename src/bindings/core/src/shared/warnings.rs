@@ -1,6 +1,5 @@
 //! Warnings wait here until a caller is outside every lock, since a log handler may do anything.
 use std::collections::VecDeque;
-use std::io::Write as _;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,8 +7,6 @@ use super::waiting::lock;
 use crate::process::ProcessLocal;
 
 const WAITING_MAX: usize = 64;
-/// The library's thread that watches a service during long calls.
-const PRESENCE_THREAD: &str = "ordain-presence";
 
 #[derive(Default)]
 struct Waiting {
@@ -25,11 +22,6 @@ fn waiting() -> &'static Mutex<Waiting> {
 }
 
 pub(crate) fn push(text: &str) {
-    if std::thread::current().name() == Some(PRESENCE_THREAD) {
-        // It warns of a call that hangs, so the thread that would log this may never come back.
-        _ = std::io::stderr().write_all(format!("ordain: warning: {text}\n").as_bytes());
-        return;
-    }
     let Waiting { texts, dropped } = &mut *lock(waiting());
     if texts.len() == WAITING_MAX {
         texts.pop_front();

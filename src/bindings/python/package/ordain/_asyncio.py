@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from uuid import UUID
 
-from . import _native
+from . import _fresh, _native
 from ._blocking import ACK_WAIT, Client, Subscription
 from ._errors import OrdainError, closed, timed_out
 from ._fork import PerProcess
@@ -156,6 +156,13 @@ class AsyncClient(PerProcess):
     ) -> Place:
         """Orders a transaction without data. Its place lists `history` predecessors for each participant."""
         return await self.send(tx, participants, history=history, retry_token=retry_token)
+
+    async def wait_applied(self, participant: int, db: object, *, timeout: float | None = None) -> None:
+        """Like `Client.wait_applied`, also for the async connections of psycopg, asyncpg and aiosqlite.
+
+        A blocking connection blocks the event loop during each of its short queries.
+        """
+        await _fresh.wait_applied_async(self._native, participant, db, timeout)
 
     def resume(self) -> bool:
         """With `in_order`, goes on after a failure. Await all earlier calls first. Returns whether it had stopped."""

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from . import _native
+from . import _fresh, _native
 from ._errors import OrdainError, OutOfTurnError, forked
 from ._native import Batch, Outcome, Place, Reply
 from ._types import START, Data, KeyFile, Position, Servers
@@ -90,6 +90,14 @@ class Client(_native.Client, _Closing):
     ) -> Place:
         """Orders a transaction without data. Its place lists `history` predecessors for each participant."""
         return self.send(tx, participants, history=history, retry_token=retry_token)
+
+    def wait_applied(self, participant: int, db: object, *, timeout: float | None = None) -> None:
+        """Waits until a replica's database has all calls that were answered before now. It orders no transaction.
+
+        `db` is your own connection to that database, which nothing else may use meanwhile. Read through it afterwards.
+        The key must be allowed to read the participant. `timeout` is the client's by default.
+        """
+        _fresh.wait_applied(self, participant, db, timeout)
 
     def send_many(self, transactions: Iterable[tuple[UUID, Iterable[int], Data]]) -> Iterator[Outcome]:
         """Keeps as many transactions in flight as there is room for, and yields their outcomes as they come.

@@ -3,7 +3,7 @@
 import gc
 import sys
 import traceback
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Protocol
 
 # How deep the causes of an exception are searched.
@@ -46,6 +46,14 @@ def _text(value: object) -> str:
     return str(value).encode(errors="backslashreplace").decode()
 
 
+def texts_of(rows: Iterable[Any]) -> list[list[str]]:
+    texts = []
+    for row in rows:
+        values = row.values() if isinstance(row, Mapping) else row
+        texts.append([_text(value) for value in values])
+    return texts
+
+
 def text_of(error: BaseException) -> str:
     return _text("".join(traceback.format_exception_only(error)).strip())
 
@@ -55,7 +63,8 @@ def causes_of(error: BaseException | None, outer: BaseException | None) -> Itera
     for _ in range(_CAUSES_MAX):
         if error is None or error is outer:
             return
-        if state := getattr(error, "sqlstate", None) or getattr(error, "pgcode", None):
+        state = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+        if state:
             routine = getattr(getattr(error, "diag", None), "source_function", None)
             yield SqlCause(_text(state), _text(routine))
         elif type(error).__module__ == "sqlite3":
@@ -90,8 +99,7 @@ class Database:
         # Of several statements, psycopg 3 shows the first one's result, and other drivers the last one's.
         while hasattr(self.own, "pgresult") and self.own.nextset():
             pass
-        rows = (row.values() if isinstance(row, Mapping) else row for row in self.own.fetchall())
-        return [[_text(value) for value in row] for row in rows]
+        return texts_of(self.own.fetchall())
 
     def lend_cursor(self) -> Any:
         """A cursor for one run of the function."""
@@ -170,6 +178,9 @@ class Psycopg(Database):
         del self.db.wait
 
 
+def is_of_psycopg(value: object) -> bool:
+    return any(kind.__module__.partition(".")[0] == "psycopg" for kind in type(value).__mro__)
+
+
 def database_of(db: Connection) -> Database:
-    is_psycopg = any(kind.__module__.partition(".")[0] == "psycopg" for kind in type(db).__mro__)
-    return Psycopg(db) if is_psycopg else Database(db)
+    return Psycopg(db) if is_of_psycopg(db) else Database(db)

@@ -3,9 +3,9 @@
 import logging
 import sys
 import traceback
-from collections.abc import Callable, Iterable
-from typing import Any, Protocol
-from uuid import UUID
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple, Protocol
+from uuid import UUID, uuid4
 
 from . import _native
 from ._database import Cause, Connection, Database, causes_of, database_of, text_of
@@ -24,18 +24,57 @@ class _Pause(BaseException):
     """Ends the function until a verdict has come. `except Exception` does not catch it."""
 
 
+class _MadeByHand(NamedTuple):
+    """Stands for a transaction in a unit test."""
+
+    tx: UUID
+    order: int
+    ts_ns: int
+    sender: int | None
+    data: bytes
+    parts: tuple[Part, ...]
+
+
 class Call:
     """The transaction that a service's function is to apply."""
 
-    __slots__ = ("_transaction", "_verdicts", "data", "order", "ts_ns")
+    __slots__ = ("_transaction", "_verdicts", "data", "given_verdict", "order", "ts_ns")
 
-    def __init__(self, transaction: Transaction, verdicts: _Verdicts) -> None:
+    def __init__(self, transaction: Transaction | _MadeByHand, verdicts: _Verdicts) -> None:
         self.data = transaction.data
         self.order = transaction.order
         self.ts_ns = transaction.ts_ns
         """The transaction's timestamp, which is the same at every replica. Use it in place of a clock."""
+        self.given_verdict: bytes | None = None
+        """What the function has passed to `give_verdict`."""
         self._transaction = transaction
         self._verdicts = verdicts
+
+    @classmethod
+    def of(
+        cls,
+        data: Data = b"",
+        *,
+        tx: UUID | None = None,
+        order: int = 1,
+        ts_ns: int = 0,
+        sender: int | None = None,
+        participants: Iterable[int] = (1,),
+        participant: int | None = None,
+        verdicts: Mapping[int, bytes | Exception] | None = None,
+    ) -> "Call":
+        """Makes a call by hand, to test a function without a cluster.
+
+        The function runs at `participant`, by default the first. `verdicts` has those of the others, or an exception
+        for one that has failed. The id is random by default, and each part has `order` as its number.
+        """
+        ids = list(participants)
+        if not ids:
+            raise InvalidArgumentError("a call needs at least one participant")
+        own = ids[0] if participant is None else participant
+        parts = tuple(Part(named, order, ()) for named in ids)
+        transaction = _MadeByHand(tx or uuid4(), order, ts_ns, sender, bytes(memoryview(data)), parts)
+        return cls(transaction, _Verdicts.by_hand(own, ids, dict(verdicts or {})))
 
     @property
     def tx(self) -> UUID:
@@ -52,7 +91,9 @@ class Call:
 
     def give_verdict(self, verdict: Data) -> None:
         """Tells the other participants what this one has decided. Without this call, its verdict is its result."""
-        self._verdicts.give(bytes(memoryview(verdict)))
+        given = bytes(memoryview(verdict))
+        self._verdicts.give(given)
+        self.given_verdict = given
 
     def verdict_of(self, participant: int) -> bytes:
         """Another participant's verdict. If it has yet to come, the function is undone, and runs again then.
@@ -63,9 +104,11 @@ class Call:
         if not isinstance(participant, int):
             raise InvalidArgumentError(f"participant {participant!r} is not in this transaction")
         verdict = self._verdicts.of(participant)
-        if verdict is None:
-            raise _Pause
-        return verdict
+        if verdict is not None:
+            return verdict
+        if isinstance(self._transaction, _MadeByHand):
+            raise InvalidArgumentError(f"the function waits for participant {participant}; add it to `verdicts`")
+        raise _Pause
 
 
 class _Host:

@@ -1,0 +1,212 @@
+//! Fresh reads on an SQL connection: which queries find the replica's position, and which connections are refused.
+//!
+//! **Invariants**: every query only reads, and none fails for a missing table, which would abort the program's
+//! transaction. The position is read through the program's own connection, so no snapshot can pass for newer than it is.
+use std::os::fd::{AsRawFd as _, RawFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ordain::engine::clock;
+use ordain::{Connector, FreshReader, FreshStep, FreshWait, NodeId, Span};
+
+use super::host::{Row, columns};
+use super::tables::OPEN;
+use crate::error::{Code, Error, Result};
+
+/// The longest sleep, so that the language notices signals, and the wait a closed client.
+const SLEEP_MAX: Span = Span::millis(50);
+
+/// These two give the isolation level, and then a 1 for each table that exists.
+const INSPECT_SQLITE: &str = "SELECT 'serializable' AS isolation, sum(name = 'ordain_progress') AS progress, \
+     sum(name = 'ordain_state') AS state FROM sqlite_master";
+/// Within a transaction, `to_regclass` would not notice a table that is made later.
+const INSPECT_POSTGRES: &str = "SELECT current_setting('transaction_isolation') AS isolation, \
+     max((relname = 'ordain_progress')::int) AS progress, max((relname = 'ordain_state')::int) AS state \
+     FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
+     WHERE relname IN ('ordain_progress', 'ordain_state') AND nspname = ANY (current_schemas(true))";
+const READ_BOOKMARKS: &str = "SELECT participant, bookmark FROM ordain_progress WHERE participant >= 0";
+const READ_VOTES: &str = "SELECT votes FROM ordain_state";
+
+/// What a language knows of a reader's connection.
+pub struct ReadersConnection<'a> {
+    /// `SQLite`, `PostgreSQL`, or anything else.
+    pub product: &'a str,
+    /// Whether the queries will run in a transaction that only the program may end.
+    pub is_in_transaction: bool,
+}
+
+/// The fresh reads of one client.
+#[derive(Clone)]
+pub struct FreshReads {
+    /// `None` once the client is closed.
+    reader: Arc<Mutex<Option<FreshReader>>>,
+    timeout: Span,
+}
+
+/// What the language does next.
+pub enum SqlStep {
+    /// It runs this query, and calls [`SqlWait::on_rows`].
+    Query(&'static str),
+    /// It ends a transaction that the queries have begun, and sleeps.
+    Sleep,
+    /// The database is fresh.
+    Done,
+}
+
+/// The query whose rows are awaited.
+enum Asked {
+    Inspection,
+    Bookmarks,
+    Votes,
+}
+
+/// One wait for a database.
+pub struct SqlWait {
+    client: FreshReads,
+    wait: FreshWait,
+    service: NodeId,
+    is_in_transaction: bool,
+    /// The query that looks for the tables, until they are found.
+    inspection: Option<&'static str>,
+    /// A replica of 0.1.2 has no table for them.
+    has_votes: bool,
+    asked: Asked,
+}
+
+impl FreshReads {
+    /// `timeout` is the default of each wait.
+    #[must_use]
+    pub fn new(connector: &Connector, timeout: Span) -> Self {
+        Self { reader: Arc::new(Mutex::new(Some(connector.fresh_reader()))), timeout }
+    }
+
+    fn reader(&self) -> MutexGuard<'_, Option<FreshReader>> {
+        self.reader.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins a wait.
+    pub fn begin(&self, service: NodeId, timeout: Option<Span>, connection: &ReadersConnection<'_>) -> Result<SqlWait> {
+        let timeout = timeout.unwrap_or(self.timeout);
+        if timeout == Span::default() {
+            return Err(Error::argument("the timeout is 0, but a fresh read must ask the servers; give it some time"));
+        }
+        let wait = self.reader().as_ref().ok_or_else(Error::closed)?.begin(service, timeout);
+        let inspection = match connection.product {
+            "SQLite" => Some(INSPECT_SQLITE),
+            "PostgreSQL" => Some(INSPECT_POSTGRES),
+            _ => None,
+        };
+        Ok(SqlWait {
+            client: self.clone(),
+            wait,
+            service,
+            is_in_transaction: connection.is_in_transaction,
+            inspection,
+            has_votes: true,
+            asked: Asked::Inspection,
+        })
+    }
+
+    /// Ends all waits, and closes the sockets.
+    pub fn close(&self) {
+        *self.reader() = None;
+    }
+}
+
+impl SqlWait {
+    /// Goes as far as it can without the database, and without waiting.
+    pub fn step(&mut self) -> Result<SqlStep> {
+        if self.client.reader().is_none() {
+            return Err(Error::closed());
+        }
+        match self.wait.step()? {
+            FreshStep::ReadBookmark => match self.inspection {
+                Some(query) => Ok(self.ask(Asked::Inspection, query)),
+                None => Ok(self.ask(Asked::Bookmarks, READ_BOOKMARKS)),
+            },
+            FreshStep::ReadVotes if self.has_votes => Ok(self.ask(Asked::Votes, READ_VOTES)),
+            FreshStep::ReadVotes => {
+                self.wait.on_votes("")?;
+                self.step()
+            }
+            FreshStep::Sleep => Ok(SqlStep::Sleep),
+            FreshStep::Done => Ok(SqlStep::Done),
+        }
+    }
+
+    const fn ask(&mut self, asked: Asked, query: &'static str) -> SqlStep {
+        self.asked = asked;
+        SqlStep::Query(query)
+    }
+
+    /// Takes the result of the last step's query.
+    pub fn on_rows(&mut self, rows: Vec<Row>) -> Result<()> {
+        match self.asked {
+            Asked::Inspection => self.on_inspection(rows.concat()),
+            Asked::Bookmarks => self.on_bookmarks(rows),
+            Asked::Votes => Ok(self.wait.on_votes(rows.concat().first().map_or("", String::as_str))?),
+        }
+    }
+
+    fn on_inspection(&mut self, row: Row) -> Result<()> {
+        let [isolation, progress, state] = columns(row)?;
+        // The snapshot may happen to be fresh. To accept it then would give a program that fails only under load.
+        if self.is_in_transaction && matches!(isolation.as_str(), "repeatable read" | "serializable") {
+            return Err(Error::argument(format_args!(
+                "this connection is in a {isolation} transaction, whose snapshot cannot catch up; wait before the \
+                 transaction begins, or with autocommit on"
+            )));
+        }
+        if progress == "1" {
+            self.inspection = None;
+            self.has_votes = state == "1";
+        } else {
+            self.wait.on_never_served();
+        }
+        Ok(())
+    }
+
+    fn on_bookmarks(&mut self, rows: Vec<Row>) -> Result<()> {
+        let own = self.service.get().to_string();
+        let mut other = None;
+        for row in rows {
+            let [participant, bookmark] = columns(row)?;
+            if participant == own {
+                return self.on_bookmark(&bookmark);
+            }
+            other = Some(participant);
+        }
+        if let Some(other) = other {
+            return Err(Error::argument(format_args!(
+                "this database is participant {other}'s; connect to that of a replica of participant {own}"
+            )));
+        }
+        self.wait.on_never_served();
+        Ok(())
+    }
+
+    fn on_bookmark(&mut self, text: &str) -> Result<()> {
+        if text.starts_with(OPEN) {
+            let text = "this connection sees a call that is half applied: it is the replica's own, or reads uncommitted \
+                        rows, or the function has committed; use a connection of its own, to a replica that runs";
+            return Err(Error::new(Code::Store, text));
+        }
+        let bookmark = text.parse().map_err(|error| Error::new(Code::Store, error))?;
+        Ok(self.wait.on_bookmark(bookmark)?)
+    }
+
+    /// Blocks until the next step is due.
+    pub fn sleep(&mut self) -> Result<()> {
+        Ok(self.wait.sleep(clock::monotonic().plus(SLEEP_MAX))?)
+    }
+
+    /// For an event loop: the socket to watch until the next step, and no longer.
+    pub fn socket(&mut self) -> Option<RawFd> {
+        self.wait.socket().map(|socket| socket.as_raw_fd())
+    }
+
+    /// For an event loop: the time until the next step.
+    #[must_use]
+    pub fn sleep_max(&self) -> Span {
+        self.wait.due().since(clock::monotonic()).min(SLEEP_MAX)
+    }
+}

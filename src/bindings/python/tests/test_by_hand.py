@@ -1,0 +1,50 @@
+"""Unit tests of a service's function, which need no cluster."""
+
+import re
+import runpy
+import uuid
+from pathlib import Path
+
+import ordain
+import pytest
+
+PAGE = Path(__file__).parents[4] / "docs/develop/services.md"
+
+
+def test_the_unit_tests_of_the_manual_pass(tmp_path):
+    blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    code = "".join(block for block in blocks if re.search(r"def hold|def reserve|Call\.of", block))
+    (tmp_path / "page.py").write_text("import ordain, sqlite3\nPRICES = 1\nSEATS = 2\n" + code)
+    names = runpy.run_path(tmp_path / "page.py")
+    db = names["db"]
+    db.execute("CREATE TABLE reservations (seat, price)")
+    names["reserve"](db, names["call"])
+    assert db.execute("SELECT * FROM reservations").fetchall() == [(b"4A", 120)]
+    db.connection.close()
+
+
+def test_a_call_has_the_fields_that_it_was_given():
+    tx = uuid.uuid4()
+    call = ordain.Call.of(bytearray(b"x"), tx=tx, order=5, ts_ns=6, sender=7, participants=[8, 9])
+    assert (call.data, call.tx, call.order, call.ts_ns, call.sender) == (b"x", tx, 5, 6, 7)
+    assert [part.id for part in call.parts] == [8, 9]
+
+
+def test_verdicts_follow_the_rules_of_a_replica():
+    call = ordain.Call.of(participants=[1, 2, 3, 4], participant=2, verdicts={1: b"120", 3: ValueError("sold out")})
+    assert call.verdict_of(1) == b"120"
+    with pytest.raises(ordain.InvalidArgumentError, match="give a verdict before"):
+        call.verdict_of(3)
+    assert call.given_verdict is None
+    call.give_verdict(b"yes")
+    assert call.given_verdict == b"yes"
+    with pytest.raises(ordain.FailedError, match="sold out"):
+        call.verdict_of(3)
+    with pytest.raises(ordain.InvalidArgumentError, match="add it to `verdicts`"):
+        call.verdict_of(4)
+
+
+@pytest.mark.parametrize("wrong", [{"participants": []}, {"participant": 2}, {"verdicts": {2: b""}}])
+def test_an_impossible_call_is_refused(wrong):
+    with pytest.raises(ordain.InvalidArgumentError, match="participant"):
+        ordain.Call.of(**wrong)

@@ -1,0 +1,95 @@
+//! Why a store must not be read as fresh, and what to do.
+use std::error::Error;
+use std::{fmt, io};
+
+use ordain_types::{NodeId, ParticipantSeq, Refusal, ServerId};
+
+use crate::query::error::QueryError;
+use crate::service::store::StoreError;
+use crate::subscription::error::SubscriptionError;
+
+/// Why [`FreshReader::wait_applied`](crate::FreshReader::wait_applied) has failed. The store may be stale.
+#[non_exhaustive]
+pub enum FreshError {
+    /// The time is up. The text says what was still missing. Try again, or at another replica.
+    Timeout(String),
+    /// The store is of another participant or cluster, or has applied what a restore or a rollback has lost.
+    OtherHistory(SubscriptionError),
+    /// The key may not read this participant.
+    Forbidden(NodeId),
+    /// The store cannot be read.
+    Store(StoreError),
+    /// A socket failed, the wait was interrupted, or the cluster is not the one that the connector expects.
+    Query(QueryError),
+}
+
+impl fmt::Display for FreshError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Timeout(reason) => f.write_str(reason),
+            Self::OtherHistory(error) => {
+                write!(f, "this database does not hold the service's history, so read from another replica: {error}")
+            }
+            Self::Forbidden(id) => write!(
+                f,
+                "a fresh read needs the right to read participant {id}; make the key with `--read {id}`, or allow it in \
+                 `read.allowed`"
+            ),
+            Self::Store(error) => write!(f, "cannot read the replica's position: {error}"),
+            Self::Query(error) => write!(f, "{error}"),
+        }
+    }
+}
+
+impl Error for FreshError {}
+
+impl From<io::Error> for FreshError {
+    fn from(error: io::Error) -> Self {
+        Self::Query(error.into())
+    }
+}
+
+ordain_types::error_from!(FreshError: OtherHistory(SubscriptionError), Store(StoreError), Query(QueryError));
+
+ordain_types::debug_as_text!(FreshError);
+
+/// What keeps a wait from ending. It may pass, so it is only the reason of a timeout.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Obstacle {
+    Silence,
+    Refused(ServerId, Refusal),
+    Version(ServerId, u8),
+    NoSocket,
+    NeverServed,
+    NoReplica,
+    Ahead,
+    Behind { applied: ParticipantSeq, needed: ParticipantSeq },
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Silence => {
+                f.write_str("no majority of the servers has answered; check `ordain status`, the addresses and the key")
+            }
+            Self::Refused(server, reason) => {
+                write!(f, "the servers cannot confirm it, and server {server} says {reason}; see `ordain status`")
+            }
+            Self::Version(server, version) => write!(f, "{}", QueryError::Version { server, version }),
+            Self::NoSocket => {
+                f.write_str("too many other fresh reads of this client wait for the servers; see `ordain status`")
+            }
+            Self::NeverServed => f.write_str("no replica has ever run on it; check its name, or start its replica"),
+            Self::NoReplica => f.write_str("the servers know no replica of that participant; start one"),
+            Self::Ahead => f.write_str(
+                "it has more calls than the servers know of; check that `ledger.participant_ttl` has not restarted the \
+                 sequence, and see `ordain status`",
+            ),
+            Self::Behind { applied, needed } => write!(
+                f,
+                "it has applied {applied} of {needed} calls. Its replica is down or slow, or waits for another shard: see \
+                 its log. Or this connection keeps an old snapshot: end its transaction and its unfinished queries"
+            ),
+        }
+    }
+}

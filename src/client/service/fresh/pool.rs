@@ -1,0 +1,85 @@
+//! Lends askers. A server keeps one question for each socket, so questions that are open together need one each.
+//!
+//! **Limits**: [`ASKERS_MAX`] are lent at a time, each for one question. Further waits try again until their timeout.
+use std::sync::{Arc, Mutex};
+
+use super::asker::Asker;
+use crate::connector::Connector;
+use crate::io_thread::lock;
+use crate::query::error::QueryError;
+
+/// Half of the questions that a server keeps for one key.
+const ASKERS_MAX: usize = 32;
+
+#[derive(Debug)]
+pub(super) struct Pool {
+    connector: Connector,
+    stock: Mutex<Stock>,
+}
+
+#[derive(Debug, Default)]
+struct Stock {
+    /// The process that has opened these askers.
+    process: u32,
+    idle: Vec<Asker>,
+    lent: usize,
+}
+
+impl Drop for Stock {
+    fn drop(&mut self) {
+        if self.process != std::process::id() {
+            // A child may have closed its parent's descriptors, and given their numbers to other files.
+            std::mem::forget(std::mem::take(&mut self.idle));
+        }
+    }
+}
+
+/// Gives its asker back when it is dropped.
+#[derive(Debug)]
+pub(super) struct Lease {
+    pool: Arc<Pool>,
+    process: u32,
+    asker: Option<Box<Asker>>,
+}
+
+impl Pool {
+    pub(super) fn new(connector: Connector) -> Self {
+        Self { connector, stock: Mutex::default() }
+    }
+
+    /// `None` while all are lent.
+    pub(super) fn lend(self: &Arc<Self>) -> Result<Option<Lease>, QueryError> {
+        let process = std::process::id();
+        let mut stock = lock(&self.stock);
+        if stock.process != process {
+            // After a fork, parent and child would use the same ids, and take each other's answers.
+            *stock = Stock { process, idle: Vec::new(), lent: 0 };
+        }
+        if stock.lent == ASKERS_MAX {
+            return Ok(None);
+        }
+        let asker = match stock.idle.pop() {
+            Some(asker) => asker,
+            None => Asker::open(&self.connector)?,
+        };
+        stock.lent += 1;
+        Ok(Some(Lease { pool: Arc::clone(self), process, asker: Some(Box::new(asker)) }))
+    }
+}
+
+impl Lease {
+    pub(super) fn asker(&mut self) -> &mut Asker {
+        self.asker.as_mut().expect("only dropping takes it")
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let mut stock = lock(&self.pool.stock);
+        let Some(asker) = self.asker.take() else { return };
+        if stock.process == self.process {
+            stock.lent -= 1;
+            stock.idle.push(*asker);
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! One wait for a store. Its driver reads the store and sleeps, so it serves threads and event loops alike.
+//!
+//! **Invariant** (R-APPLIED): it ends only on a bookmark that the servers have confirmed, and that has reached an end
+//! of the sequence for which they were asked after the wait began.
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::sync::Arc;
+
+use ordain_os::simulated::Fix;
+use ordain_os::{clock, poll};
+use ordain_types::{Instance, LocalTime, NodeId, Span};
+use ordain_wire::history::Ancestry;
+
+use super::asker::{Answer, Asker, Question};
+use super::error::{FreshError, Obstacle};
+use super::pool::{Lease, Pool};
+use crate::service::settings::VotePosition;
+use crate::subscription::bookmark::{Bookmark, Position};
+use crate::subscription::error::SubscriptionError;
+
+/// The pause between two readings of the store is this fraction of the time waited, within these bounds.
+const PAUSE_DIVISOR: u64 = 4;
+const PAUSE_MIN: Span = Span::micros(100);
+const PAUSE_MAX: Span = Span::millis(20);
+/// How often the servers are asked while the store is behind. A restore may have lost the calls that it lacks.
+const ASK_EVERY: Span = Span::millis(500);
+
+/// What the driver of a [`FreshWait`] does next.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FreshStep {
+    /// It calls [`FreshWait::on_bookmark`] or [`FreshWait::on_never_served`].
+    ReadBookmark,
+    /// It calls [`FreshWait::on_votes`].
+    ReadVotes,
+    /// It waits until [`FreshWait::socket`] is readable, or until [`FreshWait::due`].
+    Sleep,
+    /// The store is fresh.
+    Done,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// The bookmark is read at this time.
+    Read(LocalTime),
+    /// An asker is borrowed at this time.
+    Borrow(LocalTime),
+    Ask(Lease, Question),
+    /// The bookmark is from before a restore, which may have lost a vote on which the store rests.
+    CheckVotes {
+        running: Instance,
+        ancestry: Box<Ancestry>,
+    },
+    Done,
+}
+
+/// See [`FreshReader::wait_applied`](crate::FreshReader::wait_applied), which drives one.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct FreshWait {
+    pool: Arc<Pool>,
+    service: NodeId,
+    begun_at: LocalTime,
+    deadline: LocalTime,
+    phase: Phase,
+    /// The store's, as it was read last.
+    bookmark: Bookmark,
+    /// How far the store must come.
+    target: Option<Position>,
+    ask_at: LocalTime,
+    /// What the last reading or answer has shown to be missing.
+    obstacle: Option<Obstacle>,
+}
+
+impl FreshWait {
+    pub(super) fn new(pool: Arc<Pool>, service: NodeId, timeout: Span) -> Self {
+        let now = clock::monotonic();
+        Self {
+            pool,
+            service,
+            begun_at: now,
+            deadline: now.plus(timeout),
+            phase: Phase::Read(now),
+            bookmark: Bookmark::START,
+            target: None,
+            ask_at: now,
+            obstacle: None,
+        }
+    }
+
+    /// Goes as far as it can without the store, and without waiting.
+    pub fn step(&mut self) -> Result<FreshStep, FreshError> {
+        let now = clock::monotonic();
+        if matches!(self.phase, Phase::Borrow(at) if at <= now) {
+            self.borrow_asker(now)?;
+        }
+        if let Phase::Ask(lease, question) = &mut self.phase {
+            let answer = lease.asker().poll(question, now)?;
+            if let Some(answer) = answer {
+                self.on_answer(answer, now)?;
+            }
+        }
+        match self.phase {
+            Phase::Done => Ok(FreshStep::Done),
+            _ if now >= self.deadline => Err(self.timed_out()),
+            Phase::Read(at) if at <= now => Ok(FreshStep::ReadBookmark),
+            Phase::CheckVotes { .. } => Ok(FreshStep::ReadVotes),
+            Phase::Read(_) | Phase::Borrow(_) | Phase::Ask(..) => Ok(FreshStep::Sleep),
+        }
+    }
+
+    /// Takes the store's bookmark.
+    pub fn on_bookmark(&mut self, bookmark: Bookmark) -> Result<(), FreshError> {
+        let applied = bookmark.position_in(Some(self.service))?.seq;
+        let now = clock::monotonic();
+        self.bookmark = bookmark;
+        if let Some(target) = self.target.filter(|target| applied < target.seq) {
+            self.obstacle = Some(Obstacle::Behind { applied, needed: target.seq });
+            self.phase = if now < self.ask_at { Phase::Read(self.after_pause(now)) } else { Phase::Borrow(now) };
+            return Ok(());
+        }
+        // The store is no obstacle any more. Whether a replica has come, only the servers can tell.
+        if !matches!(self.obstacle, Some(Obstacle::NoReplica)) {
+            self.obstacle = None;
+        }
+        self.phase = Phase::Borrow(now);
+        Ok(())
+    }
+
+    /// The store has no bookmark, not even the first. Its replica may be about to start.
+    pub fn on_never_served(&mut self) {
+        self.obstacle = Some(Obstacle::NeverServed);
+        self.phase = Phase::Read(self.after_pause(clock::monotonic()));
+    }
+
+    /// Takes the store's position among the votes.
+    pub fn on_votes(&mut self, text: &str) -> Result<(), FreshError> {
+        let Phase::CheckVotes { running, ref ancestry } = self.phase else { return Ok(()) };
+        let position = self.bookmark.position().seq;
+        if let Some(VotePosition { basis, .. }) = VotePosition::read(text)?
+            && let Some(cut) = ancestry.cut_of(basis.position().instance)
+            && basis.landmark.order > cut.order
+            && !Fix::ConfirmVotes.is_undone()
+        {
+            // The call is decided anew, perhaps otherwise than this store has it (R-KEEP-VOTES).
+            return Err(SubscriptionError::BeyondCut { position, cut, running }.into());
+        }
+        let continued = Bookmark::new(Some(self.service), Position::new(running, position));
+        self.bookmark = continued.knowing(self.bookmark.landmark);
+        self.phase = Phase::Borrow(clock::monotonic());
+        Ok(())
+    }
+
+    /// The socket on which an answer is awaited. After the next step it may be another wait's.
+    pub fn socket(&mut self) -> Option<BorrowedFd<'_>> {
+        let Phase::Ask(lease, _) = &mut self.phase else { return None };
+        Some(Asker::as_fd(lease.asker()))
+    }
+
+    /// When the next step is due.
+    #[must_use]
+    pub fn due(&self) -> LocalTime {
+        let due = match &self.phase {
+            Phase::Read(at) | Phase::Borrow(at) => *at,
+            Phase::Ask(_, question) => question.send_at,
+            Phase::CheckVotes { .. } | Phase::Done => self.begun_at,
+        };
+        due.min(self.deadline)
+    }
+
+    /// Blocks until the next step has something to do, or until `until`.
+    pub fn sleep(&mut self, until: LocalTime) -> Result<(), FreshError> {
+        let until = until.min(self.due());
+        match self.socket() {
+            Some(socket) => poll::readable(socket, until)?,
+            None => poll::any_readable([], until)?,
+        };
+        Ok(())
+    }
+
+    fn after_pause(&self, now: LocalTime) -> LocalTime {
+        let pause = Span::new(now.since(self.begun_at).get() / PAUSE_DIVISOR);
+        now.plus(pause.clamp(PAUSE_MIN, PAUSE_MAX))
+    }
+
+    fn borrow_asker(&mut self, now: LocalTime) -> Result<(), FreshError> {
+        let Some(mut lease) = self.pool.lend()? else {
+            self.phase = Phase::Borrow(self.after_pause(now));
+            return Ok(());
+        };
+        let question = lease.asker().begin(self.service, self.bookmark, now);
+        self.phase = Phase::Ask(lease, question);
+        Ok(())
+    }
+
+    fn on_answer(&mut self, answer: Answer, now: LocalTime) -> Result<(), FreshError> {
+        match answer {
+            Answer::End(end) => self.on_end(end, now)?,
+            Answer::Restored { running, ancestry } => self.phase = Phase::CheckVotes { running, ancestry },
+            Answer::NoReplica => {
+                self.obstacle = Some(Obstacle::NoReplica);
+                self.phase = Phase::Read(now.plus(PAUSE_MAX));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_end(&mut self, end: Position, now: LocalTime) -> Result<(), SubscriptionError> {
+        let applied = self.bookmark.position().seq;
+        // The bookmark was read before the question, so this is no lag of the server.
+        if applied > end.seq {
+            return Err(SubscriptionError::PastTheEnd { position: applied, last: end.seq });
+        }
+        // The first end stays the target, or the wait for a busy service would never end.
+        let target = self.target.filter(|first| first.instance == end.instance && first.seq <= end.seq).unwrap_or(end);
+        if applied >= target.seq {
+            self.phase = Phase::Done;
+            return Ok(());
+        }
+        self.target = Some(target);
+        self.ask_at = now.plus(ASK_EVERY);
+        self.obstacle = Some(Obstacle::Behind { applied, needed: target.seq });
+        self.phase = Phase::Read(now);
+        Ok(())
+    }
+
+    fn timed_out(&self) -> FreshError {
+        let of_phase = match &self.phase {
+            Phase::Ask(_, question) => question.obstacle,
+            Phase::Borrow(_) => Obstacle::NoSocket,
+            _ => Obstacle::Silence,
+        };
+        let obstacle = self.obstacle.unwrap_or(of_phase);
+        FreshError::Timeout(format!("timed out waiting for this database of participant {}: {obstacle}", self.service))
+    }
+}
