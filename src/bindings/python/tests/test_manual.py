@@ -17,13 +17,15 @@ import time
 import uuid
 from pathlib import Path
 
+import databases
 import ordain
 import pytest
 from test_serve import replica
+from web_service import Customers, Site
 
 ROOT = Path(__file__).parents[4]
 README, CONCEPTS, BANK = "README.md", "docs/README.md", "docs/develop/postgres.md"
-QUICKSTART, WAREHOUSE = (f"docs/start/{name}.md" for name in ("quickstart", "replicated-service"))
+QUICKSTART, WEB = (f"docs/start/{name}.md" for name in ("quickstart", "web-service"))
 TIMEOUT = 120
 
 SHIM = f"""#!/bin/sh -e
@@ -33,6 +35,9 @@ case "${{0##*/}} $*" in
   "python3 -m venv venv") "{sys.executable}" -m venv --without-pip venv; ln -s "$0" venv/bin/pip ;;
   "pip install src/bindings/python")
     test -f "$2/pyproject.toml"; ln -s "{Path(ordain.__file__).parent}" "${{0%/bin/pip}}"/lib/python*/site-packages ;;
+  "pip install psycopg[binary] flask gunicorn aiohttp")
+    ln -s "{Path(sys.executable).parent}/gunicorn" "${{0%/pip}}"
+    cd "${{0%/bin/pip}}"/lib/python*/site-packages; echo "{Path(pytest.__file__).parents[1]}" >tools.pth ;;
   *) echo "the test has no shim for: ${{0##*/}} $*" >&2; exit 127 ;;
 esac
 """
@@ -41,7 +46,6 @@ esac
 ELSEWHERE = [
     (README, r"dpkg -i .*", "tests/systemd/run.sh", "## Install under systemd"),
     (README, r"ordain hist", "tests/systemd/run.sh", "ordain hist plot"),
-    (WAREHOUSE, r"(def tables|import os\n).*", "src/bindings/python/tests/test_warehouse.py", WAREHOUSE),
     (BANK, r"(///?|let|CREATE) .*", "tests/tidy.rs", "fn the_code_of_the_postgres_tutorial_is_that_of_the_example"),
     # These take minutes, or need a browser, so CI runs them with other options.
     (README, r"cargo test", ".ci/steps.sh", "cargo test --workspace"),
@@ -208,18 +212,37 @@ def test_the_quickstart(shell, code):
     until(lambda: not shell.run("jobs -r"))
 
 
-@claims(WAREHOUSE, "ordain dev", "python service.py", "done: ", "python -c")
-def test_the_warehouse_answers_from_each_of_its_replicas(shell, code):
-    dev, start, printed, add_c = code
-    start_a, _, call = start.splitlines()
-    shell.install()
-    shell.run("pip install src/bindings/python")
-    shell.paste_export_of(dev)
-    shell.run("cp -r src/bindings/python/examples/warehouse . && cd warehouse")
-    assert shell.run(start) == printed
-    assert shell.run(f"kill -9 %?'replica a'\n{call}") == "done: now 7\ndone: now 4\ndone: now 1\n"
-    assert shell.run(f"kill -9 %?'replica b'\n{start_a}\n{call}") == "done: now 6\ndone: now 3\ndone: now 0\n"
-    assert shell.run(f"{add_c}kill -9 %?'replica a'\n{call}") == printed
+WEB_FILES = ["replica.py", "orders.py", "api.py", "api_asyncio.py"]
+WEB_STEPS = ["ordain dev", "pip install", "python replica", "gunicorn", "python api", "ordain call", "createdb"]
+
+
+@claims(WEB, *WEB_STEPS, *(f"# {name}" for name in WEB_FILES))
+def test_the_web_service_stores_each_order_once_and_no_read_is_stale(shell, code):
+    dev, *start, migrate, add_replica = code[: len(WEB_STEPS)]
+    for name, text in zip(WEB_FILES, code[len(WEB_STEPS) :], strict=True):
+        (shell.folder / name).write_text(text)
+    with databases.postgres() as postgres, Customers(shell.bash.pid) as customers:
+        site = Site(shell, postgres, customers)
+        (sockets,) = postgres.run("postgres", "SHOW unix_socket_directories")
+        shell.run(f"export PGHOST={sockets} PGPORT={postgres.port} PGUSER=test PATH={postgres.programs}:$PATH")
+        shell.install()
+        shell.paste_export_of(dev)
+        shell.run("".join(start))
+        assert customers.statuses(None, b"no key") == [400, 400]
+        assert customers.statuses("first", b"6 apples") == [422, 422]
+
+        site.kill_workers_before_their_results(until)
+        site.read_from_a_dead_replica()
+        with customers.ordering():
+            shell.run(migrate)
+        with customers.ordering():
+            shell.run(add_replica)
+        with customers.ordering():
+            shell.run(f"kill -KILL {site.children_of(dev)[0]}")
+        with customers.ordering():
+            shell.run("kill -9 %?'replica.py a'\npython replica.py a &")
+            site.kill_workers()
+        site.check_that_each_order_is_stored_once_and_whole(until)
 
 
 @claims(BANK, "ordain init")

@@ -199,10 +199,7 @@ def test_after_a_restore_a_replica_stops_with_the_cut_and_goes_on_from_an_earlie
         assert call("take x 1") == ["done: now 11"]
 
 
-def test_the_manual_shows_the_example_and_the_plumbing_is_short():
-    page = (EXAMPLE.parents[4] / "docs/start/replicated-service.md").read_text()
-    code = "".join(path.read_text() for path in EXAMPLE.glob("*.py"))
-    assert [block in code for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL)] == [True] * 2
+def test_the_plumbing_is_short():
     assert len([line for line in (EXAMPLE / "service.py").read_text().splitlines() if line]) <= 15
 
 
