@@ -3,6 +3,7 @@
 import os
 import sqlite3
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from uuid import uuid4
 
@@ -53,9 +54,12 @@ def test_commands_take_flags_then_a_configuration_then_the_exported_servers(clus
 
 
 def test_dev_has_room_for_300_services(cluster):
-    with ordain.Registry(*cluster.address, timeout=60) as registry:
-        for participant in range(1, 300):
+    def register(participant):
+        with ordain.Registry(*cluster.address, timeout=60) as registry:
             registry.add_cursor(participant, "a")
+
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(register, range(1, 300)))
     db = sqlite3.connect(":memory:", check_same_thread=False)
     with replica(cluster, db, lambda *_: b"done", 300), ordain.Client(*cluster.address, timeout=60) as client:
         assert client.call(uuid4(), [300]) == b"done"
