@@ -225,6 +225,8 @@ def test_the_web_service_stores_each_order_once_and_no_read_is_stale(shell, code
         site = Site(shell, postgres, customers)
         (sockets,) = postgres.run("postgres", "SHOW unix_socket_directories")
         shell.run(f"export PGHOST={sockets} PGPORT={postgres.port} PGUSER=test PATH={postgres.programs}:$PATH")
+        # gunicorn puts its control socket there.
+        shell.run("export HOME=$PWD")
         shell.install()
         shell.paste_export_of(dev)
         shell.run("".join(start))
