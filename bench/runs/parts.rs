@@ -69,7 +69,8 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "merge_and_ledger",
         budget_in: Some("src/protocol/replication/delivery.rs"),
-        paths: "protocol/ledger/ protocol/replication/delivery.rs",
+        paths: "protocol/ledger/ protocol/replication/delivery.rs protocol/replication/merge.rs
+                protocol/requests/control.rs",
     },
     Part {
         name: "answer_encode",

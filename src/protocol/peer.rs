@@ -1,7 +1,12 @@
 //! What a server has learnt about each of its peers from their headers.
-use ordain_types::{Epoch, Incarnation, LocalTime, ServerSet, Span, Timestamp};
+use core::ops::Deref;
+
+use ordain_types::{Epoch, Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::StateFlags;
 use ordain_wire::header::Header;
+
+use crate::configuration::Configuration;
+use crate::interface::events::Event;
 
 /// What the lengths in a header mean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,4 +121,56 @@ pub(crate) struct Status {
     pub(crate) leaves: bool,
     /// Its lag, as encoded by [`ordain_flow::Control::stated`].
     pub(crate) lag: u16,
+}
+
+/// What this server knows of all its peers. As a slice, it has one [`Peer`] for each server's index.
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    pub(crate) by_server: [Peer; SERVERS_MAX],
+    /// The servers that have stopped gracefully: nobody waits for them, and a successor may be promoted.
+    pub(crate) left: ServerSet,
+    /// The peers that say that their disks keep them from voting.
+    pub(crate) no_vote: ServerSet,
+}
+
+impl Peers {
+    /// Those of `among` that have finished their requests, and want their streams closed.
+    #[inline]
+    pub(crate) fn leaving(&self, among: ServerSet) -> ServerSet {
+        among.filter(|server| self.by_server[server.index()].status.leaves)
+    }
+
+    /// A peer says that it leaves. If the change that closes its stream has overtaken that word, it has left already.
+    #[cold]
+    pub(crate) fn on_leaving(&mut self, server: ServerId, installed: &Configuration) -> Option<Event> {
+        let is_listed = installed.rows().iter().any(|row| row.stream.server == server);
+        if !is_listed || (installed.writers() | self.left).contains(server) {
+            return None;
+        }
+        self.left.insert(server);
+        Some(Event::Left { server, epoch: installed.epoch })
+    }
+
+    /// Suspicions and wishes hold for one epoch. Stale ones would begin the next change at once.
+    pub(crate) fn forget_statuses(&mut self) {
+        for peer in &mut self.by_server {
+            peer.status = Status::default();
+        }
+    }
+
+    /// Takes a peer's header that came before `epoch` was installed. One of an epoch that a snapshot has skipped is
+    /// only dropped.
+    pub(crate) fn take_early_header(&mut self, server: ServerId, epoch: Epoch) -> Option<Header> {
+        let header = self.by_server[server.index()].future_header.take_if(|header| header.epoch <= epoch)?;
+        (header.epoch == epoch).then_some(header)
+    }
+}
+
+impl Deref for Peers {
+    type Target = [Peer];
+
+    #[inline(always)]
+    fn deref(&self) -> &[Peer] {
+        &self.by_server
+    }
 }

@@ -14,6 +14,7 @@ use ordain_wire::peer::{Accept, Accepted, Value, ValueRequest};
 
 use super::choose::{Wishes, choose, is_idle, without_new_streams};
 use super::paxos::{Proposal, base_in};
+use super::prepare::own_report;
 use crate::configuration::Configuration;
 use crate::interface::io::{Now, Outbox, To};
 use crate::mutations::RemovedRule;
@@ -42,7 +43,7 @@ impl<W: Copy> Replica<W> {
     /// R-CHOOSE: the ballot's owner picks a value once a majority has reported.
     fn try_choose(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let voter = self.voter();
-        let own = self.own_report();
+        let own = own_report(&self.state.change, &self.streams, self.suspects());
         let Some(reporters) = self.state.change.count_reports(voter, &own) else { return };
         if self.state.change.may_have_forgotten_a_value(voter, self.is_behind()) {
             self.state.change.wait_for_one_more(now.local);

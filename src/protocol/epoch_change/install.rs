@@ -5,16 +5,14 @@
 //! **Invariants**: the next configuration is installed only when every base is held (I3), so a closed stream is
 //! complete up to its cut; nothing past a cut is delivered or acknowledged again.
 //! **Limits**: twice as many streams as servers. Installing waits while undelivered closed ones fill all spare slots.
-use ordain_types::{DATA_MAX, Instance, PARTICIPANTS_MAX, ServerId, ServerSet, Span};
-use ordain_wire::peer::Reason;
+use ordain_types::{DATA_MAX, Instance, PARTICIPANTS_MAX};
 
 use super::choose::is_idle;
-use crate::configuration::{Configuration, Row};
-use crate::failure_detector::FailureDetector;
-use crate::interface::events::{Event, Step};
+use super::describe::{Excused, describe_step, report_streams};
+use crate::configuration::Configuration;
+use crate::interface::events::Event;
 use crate::interface::io::{Now, Outbox, Request};
 use crate::ledger::Participants;
-use crate::log::stream::Stream;
 use crate::mutations::RemovedRule;
 use crate::peer::HeaderKind;
 use crate::replica::Replica;
@@ -56,20 +54,21 @@ impl<W: Copy> Replica<W> {
         // The events describe what has led to the change, which the steps below erase.
         let old = self.state.configuration;
         let old_detector = self.state.failure_detector;
-        let stopping = self.stopping();
-        let step = old.map(|old| self.describe_step(now, &old, &new));
+        let mut stopping = self.state.peers.leaving(self.quorum.peers());
+        if self.is_draining() {
+            stopping.insert(self.quorum.me());
+        }
+        let excused = Excused { stopping, aside: self.aside() };
+        let step = old.map(|old| describe_step(now.local, &old, &new, excused, &self.streams));
         let was_heir = self.state.heirs.is_heir();
 
         self.install_streams(&new, is_named, out);
         self.begin_epoch(now, old.as_ref(), &new);
-        self.state.left = (self.state.left | stopping) - new.writers();
+        self.state.peers.left = (self.state.peers.left | stopping) - new.writers();
         self.notify_mechanisms(now, old.as_ref(), &new);
         // Acknowledge now: a ballot may be promised in this turn, and peers must know that the bases are held here.
         self.acknowledge();
-        // Suspicions and wishes hold for one epoch. Stale ones would begin the next change at once.
-        for peer in &mut self.state.peers {
-            peer.status = Default::default();
-        }
+        self.state.peers.forget_statuses();
 
         self.counters.epochs += 1;
         out.event(Event::Entered { epoch: new.epoch, instance: new.instance, step });
@@ -77,11 +76,15 @@ impl<W: Copy> Replica<W> {
             out.event(Event::JournalSuperseded);
         }
         if old.is_some() {
-            self.report_streams(&new, &old_detector, stopping, out);
+            report_streams(&new, &old_detector, Excused { stopping, aside: self.aside() }, out);
         }
 
         self.poll_idempotency(now);
-        self.apply_early_headers(now, out);
+        for server in self.quorum.all() {
+            if let Some(header) = self.state.peers.take_early_header(server, new.epoch) {
+                self.apply_header(now, &header, Route::Direct, HeaderKind::Vote, out);
+            }
+        }
         self.restamp_backlog(now);
         Ok(())
     }
@@ -120,36 +123,6 @@ impl<W: Copy> Replica<W> {
         self.state.failure_detector.on_install(now.local, new, keeps_timeouts.then_some(joined_change_at));
     }
 
-    /// Reports the streams that a configuration opens and closes.
-    fn report_streams(
-        &self,
-        new: &Configuration,
-        old_detector: &FailureDetector,
-        stopping: ServerSet,
-        out: &mut impl Outbox<W>,
-    ) {
-        let epoch = new.epoch;
-        for row in new.rows() {
-            let server = row.stream.server;
-            if row.open {
-                if row.stream.opened == epoch {
-                    out.event(Event::Opened { server, epoch });
-                }
-                continue;
-            }
-            let waited = old_detector.waited_for(server);
-            // An heir's predecessor is closed by the epoch that opens the heir's own stream. That is no failure.
-            if waited.is_none() && new.writers().contains(server) {
-                continue;
-            }
-            if stopping.contains(server) {
-                out.event(Event::Left { server, epoch });
-            } else if !self.aside().contains(server) {
-                out.event(Event::Closed { server, epoch, waited });
-            }
-        }
-    }
-
     fn notify_mechanisms(&mut self, now: Now, old: Option<&Configuration>, new: &Configuration) {
         let is_replaced = |server| old.and_then(|old| old.incarnation(server)) != new.incarnation(server);
         // Whoever else asked to run as a replaced server has probably died, and must not displace the live one (S65).
@@ -167,7 +140,7 @@ impl<W: Copy> Replica<W> {
             self.instance_loss.declare_alive();
         }
         self.state.heirs.on_install(self.quorum, new, self.incarnation);
-        self.state.no_vote -= replaced;
+        self.state.peers.no_vote -= replaced;
         self.state.history.on_install(*new, &self.state.peers);
         let is_named = new.incarnation(self.quorum.me()) == Some(self.incarnation);
         self.state.reopen.on_install(now.local, new, is_named && self.streams.own_row().is_none());
@@ -177,60 +150,6 @@ impl<W: Copy> Replica<W> {
         self.state.retransmit.on_install(new);
         self.update_timeout(now);
         self.flow.excuse(now.local);
-    }
-
-    /// A peer says that it leaves. The change that closes its stream may have overtaken that word.
-    #[cold]
-    pub(crate) fn note_leaver(&mut self, server: ServerId, out: &mut impl Outbox<W>) {
-        let Some(installed) = &self.state.configuration else { return };
-        let is_listed = installed.rows().iter().any(|row| row.stream.server == server);
-        if is_listed && !(installed.writers() | self.state.left).contains(server) {
-            out.event(Event::Left { server, epoch: installed.epoch });
-            self.state.left.insert(server);
-        }
-    }
-
-    /// This server if it was asked to stop, and the peers that say that they leave.
-    fn stopping(&self) -> ServerSet {
-        let leaves = |peer: ServerId| self.state.peers[peer.index()].status.leaves;
-        let peers = self.quorum.peers().filter(leaves);
-        if self.is_draining() { peers.with(self.quorum.me()) } else { peers }
-    }
-
-    /// The reason for a change, and how long entries had waited for it here.
-    fn describe_step(&self, now: Now, old: &Configuration, new: &Configuration) -> Step {
-        let is_replaced = |row: &Row| old.incarnation(row.stream.server) != new.incarnation(row.stream.server);
-        let closed = new.rows().iter().filter(|row| !row.open && !is_replaced(row));
-        let closed: ServerSet = closed.map(|row| row.stream.server).collect();
-        let staying = closed - self.stopping();
-        let reason = if !self.aside().contains_all(staying) {
-            Reason::Suspected
-        } else if !staying.is_empty() {
-            Reason::Slow
-        } else if !closed.is_empty() {
-            Reason::Drain
-        } else if new.rows().iter().any(is_replaced) {
-            Reason::Admit
-        } else {
-            Reason::Reopen
-        };
-        // Entries past a cut do not count: they were stamped again long ago.
-        let since = self.streams.live().iter().filter_map(Stream::head_accepted).min();
-        Step { reason, blocked: since.map_or(Span::default(), |since| now.local.since(since)) }
-    }
-
-    /// Applies the headers of this epoch that arrived before it was installed.
-    fn apply_early_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let epoch = self.epoch();
-        for server in self.quorum.all() {
-            let peer = &mut self.state.peers[server.index()];
-            let Some(header) = peer.future_header.filter(|header| header.epoch <= epoch) else { continue };
-            peer.future_header = None;
-            // A header of an epoch that a snapshot has skipped is only dropped.
-            if header.epoch == epoch {
-                self.apply_header(now, &header, Route::Direct, HeaderKind::Vote, out);
-            }
-        }
     }
 
     /// Stamps this server's entries that lie past a cut again, into its open stream. Entries of the latest closed

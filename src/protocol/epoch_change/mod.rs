@@ -20,6 +20,7 @@
 //! `leader`, `paxos` and `choose` make the decisions, and are pure; `prepare` and `accept` read and write their messages.
 //! `history` holds the recent configurations. `reopen` decides when a request for a change is due, and `drain` when a
 //! server may stop (R-LEAVE). Both read a `roster`. `takeover` decides when a ballot is given up (R-WAIT).
+//! `describe` makes the events of a change.
 //!
 //! Incoming messages only change state, and [`Replica::turn`] sends the resulting messages, so a report is always built
 //! after its fence.
@@ -40,6 +41,7 @@ use super::replica::Replica;
 mod accept;
 mod catch_up;
 pub mod choose;
+mod describe;
 pub(crate) mod drain;
 pub(crate) mod history;
 mod install;
@@ -264,12 +266,6 @@ impl<W: Copy> Replica<W> {
             let len = self.required_len(row);
             self.streams[row].note_known(len, now.local, Span::default());
         }
-    }
-
-    /// The base of the open stream `row` in the decided next configuration; zero if there is none.
-    pub(super) fn next_base(&self, row: usize) -> FrameNo {
-        let next = self.state.change.decided().zip(self.streams.open().get(row));
-        next.map_or(FrameNo::default(), |(next, stream)| paxos::base_in(next, stream.id))
     }
 
     /// The servers that may hold a frame, judging by the change: those that reported it and, if it is within a base,

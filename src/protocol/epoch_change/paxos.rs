@@ -35,7 +35,7 @@ pub(crate) fn ballot_above(ballot: u32, owner: ServerId, quorum: Quorum) -> u32 
 }
 
 /// The base of a stream in a value; zero if the value does not list it.
-pub(super) fn base_in(value: &Configuration, stream: StreamId) -> FrameNo {
+pub(crate) fn base_in(value: &Configuration, stream: StreamId) -> FrameNo {
     value.rows().iter().find(|row| row.stream == stream).map_or(FrameNo::default(), |row| row.base)
 }
 

@@ -9,8 +9,9 @@ use ordain_wire::Few;
 use ordain_wire::config::CONFIG_LEN_MAX;
 use ordain_wire::peer::{Prepare, Reason, Refuse, Report};
 
-use super::paxos::{Objection, Reported, owner_of};
+use super::paxos::{Change, Objection, Reported, owner_of};
 use crate::interface::io::{Now, Outbox, To};
+use crate::log::Streams;
 use crate::replica::Replica;
 
 /// Maximum number of frames per stream that accompany a REPORT or an ACCEPT.
@@ -60,21 +61,13 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    pub(super) fn own_report(&self) -> Reported {
-        assert!(self.fence() != 0, "a report is built after its fence");
-        let mut lens = [FrameNo::default(); ROWS_MAX];
-        for (len, stream) in lens.iter_mut().zip(self.streams.listed()) {
-            *len = stream.len();
-        }
-        self.state.change.report(lens, self.streams.max_ts(), self.suspects())
-    }
-
     /// Sends REPORT to the owner of the promised ballot, with the frames that it has not acknowledged.
     pub(super) fn send_report(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
         let ballot = self.fence();
         let owner = owner_of(ballot, self.quorum);
-        let Reported { lens, max_ts, suspects, accepted } = self.own_report();
+        let Reported { lens, max_ts, suspects, accepted } =
+            own_report(&self.state.change, &self.streams, self.suspects());
         let lens = Few::from_slice(&lens[..self.streams.listed().len()]).unwrap_or_default();
         let mut buf = [0; CONFIG_LEN_MAX];
         let accepted = accepted.map(|(ballot, value)| (ballot, value.body().view_in(&mut buf)));
@@ -119,4 +112,14 @@ impl<W: Copy> Replica<W> {
             self.object(from, objection, out);
         }
     }
+}
+
+/// What this server holds, for the owner of the ballot that it has promised.
+pub(super) fn own_report(change: &Change, streams: &Streams, suspects: u8) -> Reported {
+    assert!(change.promised() != 0, "a report is built after its fence");
+    let mut lens = [FrameNo::default(); ROWS_MAX];
+    for (len, stream) in lens.iter_mut().zip(streams.listed()) {
+        *len = stream.len();
+    }
+    change.report(lens, streams.max_ts(), suspects)
 }

@@ -27,7 +27,7 @@
 pub mod frame_ring;
 pub(crate) mod reorder_buffer;
 pub mod stream;
-mod truncation;
+pub(crate) mod truncation;
 
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut, Range};

@@ -8,8 +8,14 @@
 use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::{Features, StateFlags};
 
+use super::profiles::Profiles;
 use crate::configuration::Configuration;
-use crate::interface::io::Sender;
+use crate::interface::events::Event;
+use crate::interface::io::{Now, Sender};
+use crate::interface::settings::Settings;
+use crate::ledger::Ledger;
+use crate::mutations::RemovedRule;
+use crate::quorum::Quorum;
 
 /// The maximum interval between the messages of a joining process.
 pub(crate) const HEARD: Span = Span::secs(1);
@@ -63,6 +69,8 @@ impl Advertised {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PeerFeatures {
     by_server: [Advertised; SERVERS_MAX],
+    /// If this process has coordinated the bootstrap: the features that all its voters support.
+    pub(crate) founded_with: Features,
 }
 
 /// Whether a set of peers supports a feature.
@@ -140,4 +148,89 @@ impl PeerFeatures {
         }
         support
     }
+}
+
+/// All that decides whether a feature may be used.
+pub(crate) struct Negotiation<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) quorum: &'a Quorum,
+    pub(crate) configuration: &'a Option<Configuration>,
+    pub(crate) features: &'a PeerFeatures,
+    pub(crate) profiles: &'a Profiles,
+}
+
+impl Negotiation<'_> {
+    /// R-FEATURES: whether every member is known to support `feature`, and no process without it was heard recently.
+    pub(crate) fn all_support(&self, feature: Features, now: Now) -> bool {
+        self.members_support(feature, now, |member, heard| heard.incarnation == member && heard.features.has(feature))
+    }
+
+    /// Like `all_support`, but `supports` judges a member by the process that was heard last, and its features. If
+    /// none was heard, the member's profile stands in.
+    pub(crate) fn members_support(
+        &self,
+        feature: Features,
+        now: Now,
+        supports: impl Fn(Incarnation, Announcement) -> bool,
+    ) -> bool {
+        let Some(configuration) = self.configuration else { return false };
+        let supports = |member, heard: Announcement| {
+            if heard.is_missing()
+                && let Some(features) = self.profiles.features(member)
+            {
+                return supports(member, Announcement { incarnation: member, features, ..heard });
+            }
+            supports(member, heard)
+        };
+        self.settings.supports(feature)
+            && self.features.members_support(feature, now.local, self.quorum.peers(), configuration, supports)
+    }
+
+    /// Whether the members support `feature`. One that has died must not keep it out of force, so each is judged by
+    /// the last process that was heard from its server.
+    pub(crate) fn support_for(&self, feature: Features, now: Now) -> Support {
+        if self.members_support(feature, now, |_, heard| heard.features.has(feature)) {
+            Support::All
+        } else if self.members_support(feature, now, |_, heard| heard.features.has(feature) || heard.is_missing()) {
+            Support::Unknown
+        } else {
+            Support::NotAll
+        }
+    }
+
+    /// The peers of which this incarnation has heard no process.
+    pub(crate) fn unheard_peers(&self) -> ServerSet {
+        self.quorum.peers().filter(|peer| self.features.of(peer).is_missing())
+    }
+
+    /// A member that has just died must not keep R-ONCE from beginning. So its successor's features count for it, and
+    /// if it was never heard here, a peer that has the rule in force vouches for it.
+    pub(crate) fn all_support_idempotency(&self, now: Now) -> bool {
+        let is_vouched = || self.features.any_has(StateFlags::ONCE_IN_FORCE);
+        self.members_support(Features::ONCE, now, |_, heard| {
+            heard.features.has(Features::ONCE) || (heard.is_missing() && is_vouched())
+        })
+    }
+
+    /// Whether every peer that was heard understands HELD.
+    pub(crate) fn may_send_held(&self, now: Now) -> bool {
+        self.members_support(Features::JOURNAL, now, |_, heard| {
+            heard.is_missing() || heard.features.has(Features::JOURNAL)
+        })
+    }
+}
+
+/// Why a process must stay out, if it does not know a feature that is in force.
+pub(crate) fn why_kept_out(from: Sender, ledger: &Ledger, settings: &Settings) -> Option<Event> {
+    let has_data = ledger.data_limits().is_some() && !settings.omits(RemovedRule::AdmitWithoutData);
+    if has_data && !from.supports(Features::DATA) {
+        return Some(Event::PeerLacksData { server: from.server });
+    }
+    if !from.supports(ledger.required()) {
+        return Some(Event::PeerLacksFeature { server: from.server });
+    }
+    if ledger.has_quota() && !from.supports(Features::QUOTA) {
+        return Some(Event::PeerTooOld { server: from.server });
+    }
+    None
 }

@@ -18,6 +18,7 @@ use super::bootstrap::Bootstrap;
 use super::promotion::Candidates;
 use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox, Sender, To};
+use crate::journal::Health;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
@@ -28,7 +29,7 @@ impl<W: Copy> Replica<W> {
             self.reset(SnapshotReason::Replaced, out);
             return now.local;
         }
-        if let Some(witness) = self.state.exposed_by
+        if let Some(witness) = self.state.witness.exposed_by()
             && self.state.heirs.is_heir()
         {
             // R-WITNESS: the journal was set back. Discarding it makes the evidence outlive the witness.
@@ -133,7 +134,9 @@ impl<W: Copy> Replica<W> {
     /// A learner whose ledger is whole asks every member for promotion.
     fn poll_join(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let is_due = self.state.promotion.poll_join(now.local);
-        if is_due && self.may_ask_to_join() {
+        // R-JOIN: the journal must hold this incarnation first, or the next process would not know that it is its heir.
+        // A server whose disk has stalled or failed joins anyway, to serve clients.
+        if is_due && self.journal.health() != Health::Rewriting {
             for peer in self.quorum.peers() {
                 self.send_join(peer, out);
             }
@@ -206,7 +209,7 @@ impl<W: Copy> Replica<W> {
     /// The learners that this member may propose.
     pub(crate) fn promotable(&self, now: Now) -> Candidates {
         let Some(installed) = self.configuration() else { return Candidates::default() };
-        let gone = self.state.failure_detector.suspects() | self.state.left;
+        let gone = self.state.failure_detector.suspects() | self.state.peers.left;
         self.state.promotion.candidates(now.local, installed, gone, self.settings.min_gap)
     }
 }

@@ -5,8 +5,8 @@
 //! lack what only an absent server has seen, so what counts is where the journal was when the member ended.
 //! **Why the heir is told.** It then discards the journal, so the evidence outlives the witness.
 
-use ordain_types::{Incarnation, SERVERS_MAX, ServerId};
-use ordain_wire::peer::Recovered;
+use ordain_types::{Epoch, FrameNo, Incarnation, SERVERS_MAX, ServerId};
+use ordain_wire::peer::{Recovered, SetBack};
 use ordain_wire::{Features, Few};
 
 use crate::configuration::Configuration;
@@ -19,6 +19,10 @@ pub(crate) struct Witness {
     earlier: [Option<Recovered>; SERVERS_MAX],
     /// By server.
     statements: [Option<Statement>; SERVERS_MAX],
+    /// How far the journal that this process has recovered had got when its member ended.
+    own: Option<Recovered>,
+    /// A peer that has seen more than that.
+    exposed_by: Option<ServerId>,
 }
 
 /// The last heir of a server that has sent RECOVERED, and the position that counts for it.
@@ -63,6 +67,43 @@ impl Witness {
             Some(statement) if statement.heir == heir.incarnation => is_set_back(&statement.position, &seen),
             _ => heir.supports(Features::WITNESS),
         }
+    }
+
+    /// In recovery, a writer's records end here, so `member` has acknowledged nothing beyond `lens`. `writers` have
+    /// written the journal so far, the oldest first.
+    pub(crate) fn on_member_end(
+        &mut self,
+        member: Incarnation,
+        writers: &[Incarnation],
+        epoch: Epoch,
+        lens: Few<FrameNo, SERVERS_MAX>,
+    ) {
+        // What the member's heirs have fetched since must not hide that its own records were set back.
+        if self.own.is_some_and(|earlier| earlier.member == member) {
+            return;
+        }
+        let later_writers = writers.iter().rev().take_while(|writer| **writer != member).count();
+        let later_writers = u8::try_from(later_writers).unwrap_or(u8::MAX);
+        self.own = Some(Recovered::from_parts(member, epoch, later_writers, lens));
+    }
+
+    /// What this process states as the heir of `member`.
+    pub(crate) fn statement_for(&self, member: Incarnation) -> Option<Recovered> {
+        let mut recovered = self.own?;
+        recovered.member = member;
+        Some(recovered)
+    }
+
+    /// Handles SET_BACK. The next turn discards the state.
+    pub(crate) fn on_set_back(&mut self, from: ServerId, set_back: SetBack, own: Incarnation) {
+        if set_back.heir == own {
+            self.exposed_by = Some(from);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn exposed_by(&self) -> Option<ServerId> {
+        self.exposed_by
     }
 }
 

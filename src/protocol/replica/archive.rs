@@ -40,7 +40,7 @@ impl<W: Copy> Replica<W> {
     /// Whether this process has founded the instance with servers that all have that format, and may use it.
     #[must_use]
     pub fn is_founded_with_archive_format(&self) -> bool {
-        self.commands.runs != Consent::Never && self.state.founded_with.has(Features::AFTER_8CEFF1D)
+        self.commands.runs != Consent::Never && self.state.features.founded_with.has(Features::AFTER_8CEFF1D)
     }
 
     /// Whether the last process that was heard from a server reads the archive's messages.
@@ -132,7 +132,7 @@ impl<W: Copy> Replica<W> {
         if !self.is_member() || request.instance != self.instance() || self.in_flight.contains(&request.key()) {
             return None;
         }
-        let session_knows = match self.known(new) {
+        let session_knows = match new.outcome_in(&self.ledger) {
             Some(Ok(_)) => true,
             Some(Err(why)) => why.refusal() != Refusal::WindowExceeded,
             None => false,

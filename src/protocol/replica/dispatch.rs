@@ -12,6 +12,7 @@ use crate::epoch_change::paxos_epoch;
 use crate::interface::io::{Now, Outbox, Sender, Stamps};
 use crate::log::stream::Acceptance;
 use crate::peer::HeaderKind;
+use crate::replication::header_rx::take_promise;
 
 /// How a datagram has arrived.
 #[derive(Clone, Copy)]
@@ -33,7 +34,10 @@ impl<W: Copy> Replica<W> {
             return false;
         }
         let ping = self.transport.on_datagram(now.local, &from, &self.state.features);
-        self.note_features(now, from);
+        let is_older_build = self.state.features.on_datagram(now.local, from, self.settings.speaks);
+        if is_older_build {
+            self.note_older_build(now, from);
+        }
         if let Some(ping) = ping {
             self.send_path_message(from.server, &PathMessage::Probe(ping), out);
         }
@@ -121,7 +125,7 @@ impl<W: Copy> Replica<W> {
             M::Pull(pull) => self.on_pull(now, from.server, pull, out),
             M::Gone(gone) => self.on_gone(now, from.server, gone),
             M::Ask(ask) => self.on_ask(now, from.server, ask.stream, out),
-            M::Own(own) => self.on_own(now, own.stream, own.last, own.promise),
+            M::Own(own) => take_promise(&mut self.streams, &self.settings, now, own.stream, own.last, own.promise),
 
             // Failure detection and slow servers.
             M::Sketch(sketch) => self.on_sketch(now, from, sketch),
@@ -141,7 +145,7 @@ impl<W: Copy> Replica<W> {
 
             // Membership and state transfer.
             M::Recovered(stated) => self.on_recovered(now, from, stated, out),
-            M::SetBack(set_back) => self.on_set_back(from.server, *set_back),
+            M::SetBack(set_back) => self.state.witness.on_set_back(from.server, *set_back, self.incarnation),
             M::Join(join) => self.on_join(now, from, join, out),
             M::Offer(offer) => self.on_offer(from, offer, out),
             M::Profile(profile) => self.on_profile(from, profile, out),

@@ -9,7 +9,7 @@
 
 use ordain_types::{Epoch, Incarnation, Instance, LocalTime, OrderNo, ServerId, Span, Timestamp};
 use ordain_wire::frame::FrameView;
-use ordain_wire::peer::{self, PeerMessage, messages};
+use ordain_wire::peer::{PeerMessage, messages};
 use ordain_wire::snapshot::{Row, rows};
 use thiserror::Error;
 
@@ -117,46 +117,31 @@ impl<W: Copy> Replica<W> {
         has_memory: impl FnMut(usize) -> bool,
     ) -> Result<Recovered, RecoveryError> {
         let now = Now { clock: Timestamp::default(), local: now, heard: now };
-        let out = &mut Silent(has_memory);
-        self.load_checkpoint(now, &mut read, out)?;
-        let Replayed { records, bytes } = self.replay_records(now, &mut read, out)?;
-
-        let installed = self.state.configuration.ok_or(Invalid("the configuration"))?;
-        self.lacks_bases = !self.streams.holds(&installed);
-        self.state.heirs.on_install(self.quorum, &installed, self.incarnation);
-        self.note_member_end();
-        self.hlc.raise(self.streams.max_ts());
-        self.journal.resume(self.incarnation, &mut self.streams, self.state.change.votes(), bytes);
-        // What was replayed is the predecessor's work, and says nothing about this process or its load.
-        self.counters = Counters::default();
-        self.flow.clear();
-        if self.settings.omits(RemovedRule::ResumeIncarnation) && self.is_heir() {
-            self.incarnation = installed.incarnation(self.quorum.me()).unwrap_or_default();
-            self.streams.note_named(&installed);
-            self.streams.install(&installed, true);
-        }
-        Ok(Recovered {
-            instance: installed.instance,
-            epoch: installed.epoch,
-            last_order: self.ledger.last_order(),
-            records,
-            max_ts: self.streams.max_ts(),
-            is_heir: self.is_heir(),
-        })
+        let mut recovery = Recovery { replica: self, now, out: Silent(has_memory) };
+        recovery.load_checkpoint(&mut read)?;
+        let replayed = recovery.replay_records(&mut read)?;
+        recovery.finish(&replayed)
     }
+}
 
+/// One recovery. Its time stands still, and its outbox only grants memory.
+struct Recovery<'a, W, O> {
+    replica: &'a mut Replica<W>,
+    now: Now,
+    out: O,
+}
+
+impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
     /// The first pass: reads up to the checkpoint's end, and skips the other records between its rows.
     fn load_checkpoint(
         &mut self,
-        now: Now,
         read: &mut impl FnMut(&mut dyn FnMut(Record<'_>) -> bool),
-        out: &mut impl Outbox<W>,
     ) -> Result<(), RecoveryError> {
         let mut loader = SnapshotLoader::new();
         let mut loaded = Ok(Loaded::Partly);
         read(&mut |record| {
-            self.journal.on_checkpoint_record(record);
-            loaded = self.load_record(now, record, &mut loader, out);
+            self.replica.journal.on_checkpoint_record(record);
+            loaded = self.load_record(record, &mut loader);
             loaded == Ok(Loaded::Partly)
         });
         match loaded? {
@@ -168,9 +153,7 @@ impl<W: Copy> Replica<W> {
     /// The second pass: applies the records that follow the checkpoint's beginning.
     fn replay_records(
         &mut self,
-        now: Now,
         read: &mut impl FnMut(&mut dyn FnMut(Record<'_>) -> bool),
-        out: &mut impl Outbox<W>,
     ) -> Result<Replayed, RecoveryError> {
         let mut replayed = Replayed::default();
         let mut is_past_gap = false;
@@ -180,7 +163,7 @@ impl<W: Copy> Replica<W> {
                 // The first record begins the last complete checkpoint. So a later one was never finished, and the
                 // records after its gap build on a state that is lost.
                 Kind::CheckpointAfterGap if replayed.records > 0 => {
-                    is_past_gap = !self.settings.omits(RemovedRule::ReplayPastGap);
+                    is_past_gap = !self.replica.settings.omits(RemovedRule::ReplayPastGap);
                 }
                 // The next process has skipped those records too, so its own build on the state before the gap.
                 Kind::Start => is_past_gap = false,
@@ -191,7 +174,7 @@ impl<W: Copy> Replica<W> {
                 replayed.bytes += (HEAD_LEN + record.body.len()) as u64;
             }
             if !is_past_gap {
-                result = self.replay(now, record, out);
+                result = self.replay(record);
             }
             result.is_ok()
         });
@@ -199,32 +182,55 @@ impl<W: Copy> Replica<W> {
         Ok(replayed)
     }
 
-    fn load_record(
-        &mut self,
-        now: Now,
-        record: Record<'_>,
-        loader: &mut SnapshotLoader,
-        out: &mut impl Outbox<W>,
-    ) -> Result<Loaded, RecoveryError> {
+    /// Makes the replica ready for its first turn.
+    fn finish(mut self, replayed: &Replayed) -> Result<Recovered, RecoveryError> {
+        let Replayed { records, bytes } = *replayed;
+        let installed = self.replica.state.configuration.ok_or(Invalid("the configuration"))?;
+        self.replica.lacks_bases = !self.replica.streams.holds(&installed);
+        self.replica.state.heirs.on_install(self.replica.quorum, &installed, self.replica.incarnation);
+        self.note_member_end();
+
+        let replica = self.replica;
+        replica.hlc.raise(replica.streams.max_ts());
+        replica.journal.resume(replica.incarnation, &mut replica.streams, replica.state.change.votes(), bytes);
+        // What was replayed is the predecessor's work, and says nothing about this process or its load.
+        replica.counters = Counters::default();
+        replica.flow.clear();
+        if replica.settings.omits(RemovedRule::ResumeIncarnation) && replica.is_heir() {
+            replica.incarnation = installed.incarnation(replica.quorum.me()).unwrap_or_default();
+            replica.streams.note_named(&installed);
+            replica.streams.install(&installed, true);
+        }
+        Ok(Recovered {
+            instance: installed.instance,
+            epoch: installed.epoch,
+            last_order: replica.ledger.last_order(),
+            records,
+            max_ts: replica.streams.max_ts(),
+            is_heir: replica.is_heir(),
+        })
+    }
+
+    fn load_record(&mut self, record: Record<'_>, loader: &mut SnapshotLoader) -> Result<Loaded, RecoveryError> {
         // The first record must begin the checkpoint, and no other may begin before that one ends.
-        let is_first = self.state.configuration.is_none();
+        let is_first = self.replica.state.configuration.is_none();
         let is_head = matches!(record.kind, Kind::Checkpoint | Kind::CheckpointAfterGap);
         if is_head != is_first {
             return Err(Invalid("a checkpoint"));
         }
         match record.kind {
-            Kind::Checkpoint | Kind::CheckpointAfterGap => self.load_head(now, record.body, out)?,
+            Kind::Checkpoint | Kind::CheckpointAfterGap => self.load_head(record.body)?,
             Kind::Rows => {
                 for row in rows(record.body) {
                     let row = row.map_err(|_| Invalid("a row of the ledger"))?;
                     if loader.is_early() {
-                        reserve(self.ledger.growth_for(&row), out)?;
+                        reserve(self.replica.ledger.growth_for(&row), &mut self.out)?;
                     }
-                    loader.row(&mut self.ledger, &row).map_err(|_| Invalid("a row of the ledger"))?;
+                    loader.row(&mut self.replica.ledger, &row).map_err(|_| Invalid("a row of the ledger"))?;
                 }
             }
             Kind::CheckpointEnd => {
-                loader.finish(&mut self.ledger).map_err(|_| Invalid("the ledger's total"))?;
+                loader.finish(&mut self.replica.ledger).map_err(|_| Invalid("the ledger's total"))?;
                 return Ok(Loaded::Whole);
             }
             _ => {}
@@ -233,7 +239,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Loads a checkpoint's first record, as a stateless process loads the preamble of a snapshot.
-    fn load_head(&mut self, now: Now, body: &[u8], out: &mut impl Outbox<W>) -> Result<(), RecoveryError> {
+    fn load_head(&mut self, body: &[u8]) -> Result<(), RecoveryError> {
         const INVALID: RecoveryError = Invalid("a checkpoint");
         let (count, rest) = body.split_first().ok_or(INVALID)?;
         let (incarnations, rest) = rest.split_at_checked(8 * usize::from(*count)).ok_or(INVALID)?;
@@ -244,8 +250,8 @@ impl<W: Copy> Replica<W> {
                 Row::Moment(moment) => head.moment = Some(moment),
                 Row::Stream(stream) => head.streams.push(stream).map_err(|_| INVALID)?,
                 Row::Limits(limits) => {
-                    reserve(self.ledger.growth_for(&Row::Limits(limits)), out)?;
-                    if !self.ledger.prepare(&limits) {
+                    reserve(self.replica.ledger.growth_for(&Row::Limits(limits)), &mut self.out)?;
+                    if !self.replica.ledger.prepare(&limits) {
                         return Err(INVALID);
                     }
                 }
@@ -253,11 +259,11 @@ impl<W: Copy> Replica<W> {
             }
         }
         let found = head.configuration.ok_or(INVALID)?.servers();
-        let configured = self.quorum.servers();
+        let configured = self.replica.quorum.servers();
         if found != configured {
             return Err(RecoveryError::Servers { found, configured });
         }
-        self.install_preamble(now, &head, Keep::SnapshotLedger, out).map_err(|_| INVALID)?;
+        self.replica.install_preamble(self.now, &head, Keep::SnapshotLedger, &mut self.out).map_err(|_| INVALID)?;
         let (incarnations, _) = incarnations.as_chunks();
         for incarnation in incarnations {
             self.inherit(*incarnation);
@@ -267,74 +273,76 @@ impl<W: Copy> Replica<W> {
 
     /// R-WITNESS: a writer's records end here, so the member that is named has acknowledged nothing beyond them.
     fn note_member_end(&mut self) {
-        let member = self.configuration().and_then(|it| it.incarnation(self.quorum.me())).unwrap_or_default();
-        // What the member's heirs have fetched since must not hide that its own records were set back.
-        if self.state.recovered.is_some_and(|earlier| earlier.member == member) {
-            return;
-        }
-        let newest_first = self.state.heirs.predecessors().iter().rev();
-        let later_writers = newest_first.take_while(|writer| **writer != member).count();
-        let later_writers = u8::try_from(later_writers).unwrap_or(u8::MAX);
-        let lens = self.streams.lens();
-        self.state.recovered = Some(peer::Recovered::from_parts(member, self.epoch(), later_writers, lens));
+        let member =
+            self.replica.configuration().and_then(|it| it.incarnation(self.replica.quorum.me())).unwrap_or_default();
+        let epoch = self.replica.epoch();
+        let state = &mut self.replica.state;
+        state.witness.on_member_end(member, state.heirs.predecessors(), epoch, self.replica.streams.lens());
     }
 
     /// Records an earlier writer of the journal.
     fn inherit(&mut self, incarnation: [u8; 8]) {
-        if self.settings.omits(RemovedRule::ForgetPredecessors) {
-            self.state.heirs = Default::default();
+        if self.replica.settings.omits(RemovedRule::ForgetPredecessors) {
+            self.replica.state.heirs = Default::default();
         }
         // A writer that this or the next configuration names carries the vote, so it must never be forgotten.
-        let me = self.quorum.me();
-        let accepted = self.state.change.votes().accepted.map(|(_, value)| value);
-        let names = [self.state.configuration.as_ref(), accepted].map(|value| value?.incarnation(me));
-        self.state.heirs.inherit(Incarnation::new(u64::from_le_bytes(incarnation)), |old| names.contains(&Some(old)));
+        let me = self.replica.quorum.me();
+        let accepted = self.replica.state.change.votes().accepted.map(|(_, value)| value);
+        let names = [self.replica.state.configuration.as_ref(), accepted].map(|value| value?.incarnation(me));
+        self.replica
+            .state
+            .heirs
+            .inherit(Incarnation::new(u64::from_le_bytes(incarnation)), |old| names.contains(&Some(old)));
     }
 
     /// Applies one record. A later checkpoint that was never finished repeats frames and votes, which changes nothing.
-    fn replay(&mut self, now: Now, record: Record<'_>, out: &mut impl Outbox<W>) -> Result<(), RecoveryError> {
+    fn replay(&mut self, record: Record<'_>) -> Result<(), RecoveryError> {
         match record.kind {
             Kind::Start => {
                 self.note_member_end();
                 self.inherit(record.body.try_into().map_err(|_| Invalid("a start"))?);
             }
-            Kind::Frame => self.replay_frame(now, record.body, out)?,
+            Kind::Frame => self.replay_frame(record.body)?,
             Kind::Delivered => {
                 let Some((ts, [server])) = record.body.split_first_chunk() else { return Err(Invalid("a delivery")) };
                 let server = ServerId::from_index((*server).into()).ok_or(Invalid("a delivery"))?;
-                self.deliver_through(now, (Timestamp::new(u64::from_le_bytes(*ts)), server), out);
-                if let Some(shortage) = self.state.shortage {
+                self.replica.deliver_through(
+                    self.now,
+                    (Timestamp::new(u64::from_le_bytes(*ts)), server),
+                    &mut self.out,
+                );
+                if let Some(shortage) = self.replica.state.shortage {
                     return Err(RecoveryError::NoMemory { bytes: shortage.bytes });
                 }
             }
-            Kind::Install => self.replay_install(now, record.body, out)?,
+            Kind::Install => self.replay_install(record.body)?,
             Kind::Vote => self.replay_votes(record.body)?,
             Kind::Checkpoint | Kind::CheckpointAfterGap | Kind::Rows | Kind::CheckpointEnd | Kind::Discard => {}
         }
         Ok(())
     }
 
-    fn replay_install(&mut self, now: Now, body: &[u8], out: &mut impl Outbox<W>) -> Result<(), RecoveryError> {
+    fn replay_install(&mut self, body: &[u8]) -> Result<(), RecoveryError> {
         const INVALID: RecoveryError = Invalid("a configuration");
         let next = self.next_configuration(body).ok_or(INVALID)?;
-        if !self.streams.holds(&next) || !self.streams.fits_cuts(&next) {
+        if !self.replica.streams.holds(&next) || !self.replica.streams.fits_cuts(&next) {
             return Err(INVALID);
         }
-        self.install(now, next, out).map_err(|_| INVALID)
+        self.replica.install(self.now, next, &mut self.out).map_err(|_| INVALID)
     }
 
-    fn replay_frame(&mut self, now: Now, body: &[u8], out: &mut impl Outbox<W>) -> Result<(), RecoveryError> {
+    fn replay_frame(&mut self, body: &[u8]) -> Result<(), RecoveryError> {
         let frame = FrameView::again(body).map_err(|_| Invalid("a frame"))?;
-        let row = self.streams.row_of(frame.stream()).ok_or(Invalid("a frame's stream"))?;
+        let row = self.replica.streams.row_of(frame.stream()).ok_or(Invalid("a frame's stream"))?;
         loop {
-            match self.streams.accept(row, &frame, FrameArrival::own(now.local), Span::default()) {
+            match self.replica.streams.accept(row, &frame, FrameArrival::own(self.now.local), Span::default()) {
                 Acceptance::Accepted | Acceptance::Duplicate => return Ok(()),
-                Acceptance::NoRoom if frame.number() == self.streams[row].len().next() => {}
+                Acceptance::NoRoom if frame.number() == self.replica.streams[row].len().next() => {}
                 _ => return Err(Invalid("a frame")),
             }
             // The predecessor had room for this frame, and may have acknowledged it. So the ring must grow.
-            reserve(FrameRing::memory(2 * self.streams[row].store.size()), out)?;
-            self.streams[row].store.enlarge();
+            reserve(FrameRing::memory(2 * self.replica.streams[row].store.size()), &mut self.out)?;
+            self.replica.streams[row].store.enlarge();
         }
     }
 
@@ -346,15 +354,15 @@ impl<W: Copy> Replica<W> {
             0 => None,
             ballot => Some((ballot, self.next_configuration(rest).ok_or(INVALID)?)),
         };
-        self.state.change.restore(self.quorum.me(), u32::from_le_bytes(*fence), accepted);
+        self.replica.state.change.restore(self.replica.quorum.me(), u32::from_le_bytes(*fence), accepted);
 
         let value_len = accepted.map_or(0, |(_, value)| Row::Configuration(value.body()).bytes());
         let profiles = rest.get(value_len..).ok_or(INVALID)?;
         for message in messages(profiles) {
             if let Ok(PeerMessage::Profile(profile)) = message
-                && !self.settings.omits(RemovedRule::ForgetProfiles)
+                && !self.replica.settings.omits(RemovedRule::ForgetProfiles)
             {
-                self.learn_profile(profile);
+                self.replica.learn_profile(profile);
             }
         }
         Ok(())
@@ -363,6 +371,6 @@ impl<W: Copy> Replica<W> {
     /// Decodes the row of a configuration that follows the installed one.
     fn next_configuration(&self, row: &[u8]) -> Option<Configuration> {
         let Ok(Row::Configuration(body)) = rows(row).next()? else { return None };
-        self.decode_value(&body)
+        self.replica.decode_value(&body)
     }
 }

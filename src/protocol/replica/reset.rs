@@ -53,7 +53,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn release_clients(&mut self) {
         while self.in_flight.pop().is_some() {}
         self.flow.clear();
-        self.discard_speculation();
+        self.deadline_mode.discard(&mut self.streams);
         self.streams.release_through(self.hlc.last());
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! **Why one struct.** A reset must look like a crash to the other servers. It replaces this struct whole, so no field
 //! can be forgotten. Nothing in it owns heap memory, so a reset allocates nothing.
-use ordain_types::{Instance, SERVERS_MAX, ServerId, ServerSet};
-use ordain_wire::peer::Recovered;
+use ordain_types::Instance;
 
 use crate::configuration::Configuration;
 use crate::epoch_change::history::History;
@@ -18,7 +17,7 @@ use crate::membership::profiles::Profiles;
 use crate::membership::promotion::Promotion;
 use crate::membership::settings_exchange::SettingsExchange;
 use crate::membership::witness::Witness;
-use crate::peer::Peer;
+use crate::peer::Peers;
 use crate::repair::nack::AskTimer;
 use crate::repair::retransmit::Retransmitter;
 use crate::replication::acks::Acks;
@@ -33,7 +32,7 @@ pub(crate) struct State {
     /// The installed configuration; none before bootstrap or the first snapshot.
     pub(crate) configuration: Option<Configuration>,
     pub(crate) acks: Option<Acks>,
-    pub(crate) peers: [Peer; SERVERS_MAX],
+    pub(crate) peers: Peers,
     pub(crate) heartbeat: Heartbeat,
 
     // Loss recovery and failure detection.
@@ -45,24 +44,15 @@ pub(crate) struct State {
     pub(crate) change: Change,
     pub(crate) history: History,
     pub(crate) reopen: Reopen,
-    /// The servers that have stopped gracefully: nobody waits for them, and a successor may be promoted.
-    pub(crate) left: ServerSet,
-    /// The peers that say that their disks keep them from voting.
-    pub(crate) no_vote: ServerSet,
 
     // Membership.
     pub(crate) bootstrap: Bootstrap,
-    /// If this process has coordinated the bootstrap: the features that all its voters support.
-    pub(crate) founded_with: ordain_wire::Features,
     /// A running instance that does not name this process, if a member has reported one.
     pub(crate) not_named: Option<Instance>,
     pub(crate) nonces: Nonces,
     pub(crate) promotion: Promotion,
     pub(crate) heirs: Heirs,
     pub(crate) witness: Witness,
-    /// R-WITNESS: how far the recovered journal had got when its member ended, and a peer that has seen more.
-    pub(crate) recovered: Option<Recovered>,
-    pub(crate) exposed_by: Option<ServerId>,
     /// The installed configuration has named this process.
     pub(crate) was_member: bool,
     pub(crate) features: PeerFeatures,

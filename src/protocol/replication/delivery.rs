@@ -10,18 +10,20 @@
 //!
 //! **Budget**: 1,600 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use ordain_types::prefetch::prefetch_bytes;
-use ordain_types::{Cause, FrameNo, OrderNo, Refusal, ServerId, SessionId, Span, StreamId, Timestamp};
-use ordain_wire::command::{forgotten_through, required_by};
-use ordain_wire::frame::{ENTRY_HEAD_LEN, Entries, EntryView, FRAME_HEAD_LEN, Purpose, Tail, TailEntry};
+use ordain_types::{Cause, OrderNo, Refusal, ServerId, SessionId, Span, StreamId, Timestamp};
+use ordain_wire::frame::{ENTRY_HEAD_LEN, Entries, EntryView, FRAME_HEAD_LEN, Tail, TailEntry};
 
 use super::blocked::{Blocked, Delivery};
+use super::merge::Merge;
 use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox, Refused};
-use crate::ledger::{Command, Format, Ledger, Limits, Verdict, Why};
+use crate::interface::settings::Settings;
+use crate::ledger::{Format, Ledger, Verdict, Why};
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::requests::admission::NO_ROOM;
 use crate::requests::answer::{Answer, Standing};
+use crate::requests::control;
 use crate::requests::deadline_mode::Prediction;
 use crate::requests::in_flight::AnswerState;
 use crate::state_transfer::receiver::Shortage;
@@ -45,91 +47,50 @@ struct Origin {
 }
 
 impl<W: Copy> Replica<W> {
-    /// A closed or carried stream whose next frame is not held.
-    fn lacking_row(&self) -> Option<usize> {
-        if self.settings.omits(RemovedRule::DeliverPastLacking) {
-            return None;
+    #[inline(always)]
+    pub(crate) fn merge(&self) -> Merge<'_> {
+        Merge {
+            settings: &self.settings,
+            streams: &self.streams,
+            acks: &self.state.acks,
+            hlc: &self.hlc,
+            change: &self.state.change,
         }
-        self.streams.closed_rows().find(|row| self.streams[*row].is_lacking())
-    }
-
-    /// What each open stream has promised, by row.
-    fn promises(&self) -> impl Iterator<Item = Timestamp> {
-        let open = self.streams.open().iter().enumerate();
-        open.map(|(row, stream)| if Some(row) == self.streams.own_row() { self.hlc.last() } else { stream.promise() })
-    }
-
-    /// Up to this timestamp, the entries of `row` precede those of all other streams, and are not above `limit`.
-    #[inline]
-    fn last_deliverable(&self, row: usize, limit: Timestamp) -> Timestamp {
-        let others = self.streams.live().iter().enumerate().filter(|(other, _)| *other != row);
-        let before_heads =
-            others.filter_map(|(_, stream)| Some(Timestamp::new(stream.head()?.get().saturating_sub(1))));
-        before_heads.fold(limit, Timestamp::min)
-    }
-
-    /// R-DELIVER's two conditions for the entry `ts` at the head of `row`.
-    fn blocked_at(&self, row: usize, ts: Timestamp) -> Blocked {
-        let mutation = self.settings.mutation();
-        let needed = if mutation.is(RemovedRule::DeliverWithEarlierPromise) {
-            Timestamp::new(ts.get().saturating_sub(1))
-        } else {
-            ts
-        };
-        let mut unpromised = 0_u16;
-        if !mutation.is(RemovedRule::DeliverWithoutPromise) {
-            for (open_row, promise) in self.promises().enumerate() {
-                if promise < needed {
-                    unpromised |= 1 << open_row;
-                }
-            }
-        }
-        let undecided =
-            !self.is_decided(row, self.streams[row].head_frame()) && !mutation.is(RemovedRule::DeliverUndecided);
-        Blocked::Head { row, ts, unpromised, undecided }
-    }
-
-    /// Whether a majority is known to hold a frame. A closed stream is decided up to its end. So are the bases of the
-    /// next configuration, which matters because servers that have installed it no longer acknowledge in this one.
-    pub(crate) fn is_decided(&self, row: usize, frame: FrameNo) -> bool {
-        !self.streams.is_open(row)
-            || self.state.acks.as_ref().is_some_and(|acks| frame <= acks.decided(row))
-            || frame <= self.next_base(row)
     }
 
     /// What the order waits for now.
     #[must_use]
     pub fn blocked(&self) -> Blocked {
-        if let Some(row) = self.lacking_row() {
+        if let Some(row) = self.merge().lacking_row() {
             return Blocked::Lacking { row };
         }
-        self.streams.smallest().map_or(Blocked::Nothing, |(row, ts)| self.blocked_at(row, ts))
+        self.streams.smallest().map_or(Blocked::Nothing, |(row, ts)| self.merge().blocked_at(row, ts))
     }
 
     /// Applies R-DELIVER until an entry is blocked or the caller ends the turn. Peers wait for this server's headers,
     /// so a backlog must not prolong the turn.
     pub(crate) fn deliver(&mut self, now: Now, out: &mut impl Outbox<W>) -> Delivery {
         assert!(self.streams.is_frame_closed(), "stamped entries must be in the stream before the merge looks at it");
-        if self.lacking_row().is_some() || self.is_taking() {
+        if self.merge().lacking_row().is_some() || self.is_taking() {
             return Delivery::Waiting;
         }
-        let promised = self.promises().min().unwrap_or(Timestamp::new(u64::MAX));
+        let promised = self.merge().promises().min().unwrap_or(Timestamp::new(u64::MAX));
         let mut delivered = 0;
         while let Some((row, ts)) = self.streams.smallest() {
             // The first test is a shortcut for the second, which states the rule in full.
-            let is_deliverable = ts <= promised && self.is_decided(row, self.streams[row].head_frame());
-            if !is_deliverable && !self.blocked_at(row, ts).is_deliverable() {
+            let is_deliverable = ts <= promised && self.merge().is_decided(row, self.streams[row].head_frame());
+            if !is_deliverable && !self.merge().blocked_at(row, ts).is_deliverable() {
                 return Delivery::Waiting;
             }
             if !out.goes_on(delivered) {
                 return self.on_delivery_interrupted(now, out);
             }
-            let end = self.last_deliverable(row, promised);
+            let end = self.merge().last_deliverable(row, promised);
             if self.deliver_frame(now, row, end, &mut delivered, out) == FrameDelivery::Interrupted {
                 return self.on_delivery_interrupted(now, out);
             }
             // The next frame of this closed stream may be missing (S39).
-            if !self.streams.is_open(row) && self.lacking_row() == Some(row) {
+            if !self.streams.is_open(row) && self.merge().lacking_row() == Some(row) {
                 return Delivery::Waiting;
             }
         }
@@ -144,7 +105,7 @@ impl<W: Copy> Replica<W> {
         while let Some((row, ts)) = self.streams.smallest()
             && (ts, self.streams[row].id.server) <= last
         {
-            let end = self.last_deliverable(row, before_last);
+            let end = self.merge().last_deliverable(row, before_last);
             if self.deliver_frame(now, row, end, &mut 0, out) == FrameDelivery::Interrupted {
                 return;
             }
@@ -272,14 +233,15 @@ impl<W: Copy> Replica<W> {
         let order_before = self.ledger.last_order();
         let has_tail = tail.is_some();
         let last_verdict = if head.participants.is_empty() {
-            self.deliver_control(head, data, out);
+            control::deliver(&mut self.ledger, &mut self.commands.barriers, &mut self.counters, head, data, out);
             None
         } else {
             Some(self.ledger.deliver_run(head, data, tail, origin.format))
         };
         // The timestamps of a run are consecutive, so the ledger's time shows how far it has come.
         let tail_len = if has_tail { self.ledger.time().since(head.ts).get() as u32 } else { 0 };
-        let prediction = self.settle_prediction(head, origin.stream.server, last_verdict);
+        let prediction =
+            self.deadline_mode.settle(head, origin.stream.server, last_verdict, &mut self.streams, &mut self.counters);
 
         out.merged(origin.stream, head.ts);
         if tail_len > 0 {
@@ -339,7 +301,7 @@ impl<W: Copy> Replica<W> {
         }
         if self.settings.omits(RemovedRule::AllocateUnasked) || out.has_memory(bytes) {
             // The overlay refers to the tables that are replaced.
-            self.discard_speculation();
+            self.deadline_mode.discard(&mut self.streams);
             return true;
         }
         if !was_short {
@@ -359,30 +321,6 @@ impl<W: Copy> Replica<W> {
             self.snapshot_receiver.on_no_memory(now.local, bytes);
         }
         Delivery::Waiting
-    }
-
-    /// Delivers an entry that asks for no number.
-    #[cold]
-    pub(crate) fn deliver_control(&mut self, entry: &EntryView<'_>, data: &[u8], out: &mut impl Outbox<W>) {
-        match entry.purpose() {
-            Purpose::Order => unreachable!("it asks for a number"),
-            Purpose::End => {
-                self.ledger.end_session(entry.ts, entry.principal, entry.session);
-                self.commands.barriers.on_session_end(entry.session);
-            }
-            Purpose::Forget => self.counters.ids_forgotten += forget_idle(&mut self.ledger, entry, out),
-            Purpose::Limits => put_in_force(&mut self.ledger, entry, out),
-            Purpose::Command if let Some(features) = required_by(entry.session) => {
-                self.ledger.require(entry.ts, features)
-            }
-            Purpose::Command => {
-                let before = self.ledger.data_limits();
-                self.ledger.deliver_command(entry.ts, Command::of(entry, data));
-                if let Some(limits) = self.ledger.data_limits().filter(|limits| Some(*limits) != before) {
-                    out.event(Event::DataInForce { retain_data: limits.retain_data, backlog: limits.backlog });
-                }
-            }
-        }
     }
 
     /// Ends the oldest request in flight, whose entry has just been delivered, and more of its run that got the next
@@ -436,49 +374,28 @@ impl<W: Copy> Replica<W> {
                     self.state.participant_expiry.on_refusal(refusal);
                 }
                 self.counters.count_refusal(why);
-                out.refuse(waiter, &Refused::new(key, why, self.retry_after(why, key.session), self.flow.grant(share)));
+                let retry_after = retry_after(&self.ledger, &self.settings, why, key.session);
+                out.refuse(waiter, &Refused::new(key, why, retry_after, self.flow.grant(share)));
             }
         }
         count
     }
-
-    /// When a request that the ledger has refused may be sent again; `None` if the refusal is final.
-    fn retry_after(&self, why: Why, session: SessionId) -> Option<Span> {
-        let is_early = || {
-            session.created > self.ledger.time()
-                && (!self.ledger.has_ended(session) || self.settings.omits(RemovedRule::RetryEndedSessions))
-        };
-        match why {
-            // A backlog or the session table may have room later, and a session from the future becomes valid.
-            Why::Plain(Refusal::Overloaded) => Some(NO_ROOM),
-            Why::Plain(Refusal::SessionsFull) => Some(Span::secs(1)),
-            Why::Plain(Refusal::SessionUnknown) if is_early() => Some(Span::secs(1)),
-            // A request that has left the window may have been numbered. One that is out of turn is taken once its
-            // predecessor has a place.
-            Why::Plain(Refusal::WindowExceeded) | Why::Cause(Cause::OutOfTurn) => Some(Span::default()),
-            _ => None,
-        }
-    }
 }
 
-/// Delivers an entry that forgets idle participants. Reports and returns how many they were.
-#[cold]
-fn forget_idle<W>(ledger: &mut Ledger, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> u64 {
-    let count = ledger.forget_idle(entry.ts, forgotten_through(entry.session));
-    if count > 0 {
-        out.event(Event::IdsForgotten { count });
-    }
-    count
-}
-
-/// Delivers an entry that brings new limits, and reports those that change.
-#[cold]
-fn put_in_force<W>(ledger: &mut Ledger, entry: &EntryView<'_>, out: &mut impl Outbox<W>) {
-    let before = ledger.limits().words();
-    ledger.put_in_force(entry.ts, Limits::of_entry(entry));
-    for (limit, value) in ledger.limits().words().into_iter().enumerate() {
-        if value != before[limit] {
-            out.event(Event::InForce { limit, value });
-        }
+/// When a request that the ledger has refused may be sent again; `None` if the refusal is final.
+fn retry_after(ledger: &Ledger, settings: &Settings, why: Why, session: SessionId) -> Option<Span> {
+    let is_early = || {
+        session.created > ledger.time()
+            && (!ledger.has_ended(session) || settings.omits(RemovedRule::RetryEndedSessions))
+    };
+    match why {
+        // A backlog or the session table may have room later, and a session from the future becomes valid.
+        Why::Plain(Refusal::Overloaded) => Some(NO_ROOM),
+        Why::Plain(Refusal::SessionsFull) => Some(Span::secs(1)),
+        Why::Plain(Refusal::SessionUnknown) if is_early() => Some(Span::secs(1)),
+        // A request that has left the window may have been numbered. One that is out of turn is taken once its
+        // predecessor has a place.
+        Why::Plain(Refusal::WindowExceeded) | Why::Cause(Cause::OutOfTurn) => Some(Span::default()),
+        _ => None,
     }
 }

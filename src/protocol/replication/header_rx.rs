@@ -7,10 +7,13 @@ use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
 use ordain_wire::StateFlags;
 use ordain_wire::header::Header;
 
+use super::acks::Acks;
 use super::heartbeat::IDLE_BEATS;
 use crate::configuration::Configuration;
 use crate::interface::events::Event;
 use crate::interface::io::{Now, Outbox, Sender, Stamps};
+use crate::interface::settings::Settings;
+use crate::log::Streams;
 use crate::log::stream::Stream;
 use crate::mutations::RemovedRule;
 use crate::peer::HeaderKind;
@@ -40,7 +43,7 @@ impl<W: Copy> Replica<W> {
         }
         let writers = self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default();
         let one_way = self.round_trip(from.server).unwrap_or_default().get() / 2;
-        let Some(peer) = self.state.peers.get_mut(from.server.index()) else { return false };
+        let Some(peer) = self.state.peers.by_server.get_mut(from.server.index()) else { return false };
         if peer.newest_incarnation == header.inc && header.sent <= peer.newest_sent {
             return false;
         }
@@ -51,8 +54,9 @@ impl<W: Copy> Replica<W> {
         peer.member_of = header.flags.member.then_some(header.epoch);
         self.delayed_acks.on_header(from);
         self.slow_servers.on_header(from);
-        let others = self.state.no_vote.without(from.server);
-        self.state.no_vote = if from.flags().has(StateFlags::NO_VOTE) { others.with(from.server) } else { others };
+        let others = self.state.peers.no_vote.without(from.server);
+        self.state.peers.no_vote =
+            if from.flags().has(StateFlags::NO_VOTE) { others.with(from.server) } else { others };
 
         let silence = now.local.since(peer.heard.unwrap_or_default());
         peer.heard = Some(now.local);
@@ -131,20 +135,23 @@ impl<W: Copy> Replica<W> {
             header.epoch == configuration.epoch && configuration.incarnation(header.from) == Some(header.inc);
         if is_current || self.settings.omits(RemovedRule::CountForeignAcks) {
             if header.flags.draining {
-                self.note_leaver(header.from, out);
+                let left = self.state.peers.on_leaving(header.from, configuration);
+                if let Some(event) = left {
+                    out.event(event);
+                }
             }
             if is_direct {
                 self.sample_acks(now, header.from, header.acks.as_slice());
             }
-            self.take_lengths(now, header, kind);
+            take_lengths(&mut self.streams, self.state.acks.as_mut(), self.settings.delays.omega, now, header, kind);
         }
         if let Some(own) = header.own {
             let stream = StreamId { server: header.from, opened: own.opened };
-            self.on_own(now, stream, own.last, own.promise);
+            take_promise(&mut self.streams, &self.settings, now, stream, own.last, own.promise);
         }
         if header.epoch > epoch && is_direct {
             self.state.history.note_later_epoch(header.from);
-            self.state.peers[header.from.index()].on_later_epoch(now.local, header, kind);
+            self.state.peers.by_server[header.from.index()].on_later_epoch(now.local, header, kind);
         }
         // Take the status and the prefix hash only from their author, not from a relay.
         if is_current && is_direct {
@@ -153,45 +160,12 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Records how much of each open stream a peer holds. The frames that are missing here will be pulled.
-    #[inline(always)]
-    fn take_lengths(&mut self, now: Now, header: &Header, kind: HeaderKind) {
-        let lens = header.acks.as_slice();
-        if let Some(acks) = self.state.acks.as_mut() {
-            match kind {
-                HeaderKind::Vote => {
-                    acks.take(header.from, lens);
-                }
-                HeaderKind::Held => acks.take_held(header.from, lens),
-            }
-        }
-        let own_row = self.streams.own_row();
-        for (row, (stream, len)) in self.streams.open_mut().iter_mut().zip(lens).enumerate() {
-            if Some(row) != own_row {
-                stream.note_known(*len, now.local, self.settings.delays.omega);
-            }
-        }
-    }
-
-    /// Records a stream's promise, from a header's `own` field or from an OWN message. Either may be relayed.
-    pub(crate) fn on_own(&mut self, now: Now, stream: StreamId, last: FrameNo, promise: Timestamp) {
-        let omega = self.settings.delays.omega;
-        let own = self.streams.own_id();
-        let any_stream = self.settings.omits(RemovedRule::PromiseOfOtherStream);
-        let is_meant = |held: &&mut Stream| held.id == stream || (any_stream && held.id.server == stream.server);
-        if let Some(held) = self.streams.open_mut().iter_mut().find(is_meant)
-            && Some(held.id) != own
-        {
-            held.take_promise(last, promise, now.local, omega);
-        }
-    }
-
     /// Stores a peer's status if this is its newest header. Compares the prefix hash of every header.
     fn apply_status(&mut self, now: Now, header: &Header, out: &mut impl Outbox<W>) {
         // While a snapshot is still arriving, the ledger has no order to compare.
         let differs = !self.is_taking() && self.ledger.hash_at(header.ordered).is_some_and(|hash| hash != header.hash);
         self.idempotency.on_reported(self.instance(), header.ordered);
-        let Some(peer) = self.state.peers.get_mut(header.from.index()) else { return };
+        let Some(peer) = self.state.peers.by_server.get_mut(header.from.index()) else { return };
         peer.update_status(now.clock, header);
         if differs && !peer.hash_differs {
             peer.hash_differs = true;
@@ -201,5 +175,52 @@ impl<W: Copy> Replica<W> {
         let majority = self.quorum.majority();
         // A server whose hash differs from f + 1 others' is the one that erred, and stops.
         assert!(disagreeing < majority, "this server's order differs from a majority's at number {}", header.ordered);
+    }
+}
+
+/// Records how much of each open stream a peer holds. The frames that are missing here will be pulled.
+#[inline(always)]
+fn take_lengths(
+    streams: &mut Streams,
+    acks: Option<&mut Acks>,
+    omega: Span,
+    now: Now,
+    header: &Header,
+    kind: HeaderKind,
+) {
+    let lens = header.acks.as_slice();
+    if let Some(acks) = acks {
+        match kind {
+            HeaderKind::Vote => {
+                acks.take(header.from, lens);
+            }
+            HeaderKind::Held => acks.take_held(header.from, lens),
+        }
+    }
+    let own_row = streams.own_row();
+    for (row, (stream, len)) in streams.open_mut().iter_mut().zip(lens).enumerate() {
+        if Some(row) != own_row {
+            stream.note_known(*len, now.local, omega);
+        }
+    }
+}
+
+/// Records a stream's promise, from a header's `own` field or from an OWN message. Either may be relayed.
+pub(crate) fn take_promise(
+    streams: &mut Streams,
+    settings: &Settings,
+    now: Now,
+    stream: StreamId,
+    last: FrameNo,
+    promise: Timestamp,
+) {
+    let omega = settings.delays.omega;
+    let own = streams.own_id();
+    let any_stream = settings.omits(RemovedRule::PromiseOfOtherStream);
+    let is_meant = |held: &&mut Stream| held.id == stream || (any_stream && held.id.server == stream.server);
+    if let Some(held) = streams.open_mut().iter_mut().find(is_meant)
+        && Some(held.id) != own
+    {
+        held.take_promise(last, promise, now.local, omega);
     }
 }

@@ -129,7 +129,7 @@ impl<W: Copy> Replica<W> {
         let full_len = self.transport.broadcast_body_max() - self.transport.trailer;
         let room = full_len - header.len() - HEAD_LEN;
         let burst_start = self.state.heartbeat.sent_through().next();
-        let pads = burst_start < last && self.all_support(Features::PAD, now);
+        let pads = burst_start < last && self.negotiation().all_support(Features::PAD, now);
         while self.state.heartbeat.sent_through() < last {
             if out.room(To::Others) == 0 {
                 return Burst::OutboxFull;
@@ -185,7 +185,7 @@ impl<W: Copy> Replica<W> {
         }
         let held = self.streams.lens();
         let is_owed = occasion == Occasion::Repeat || self.state.heartbeat.owes_acks(to);
-        if header.acks == held || (is_owed && !header.acks.is_empty()) || !self.may_send_held(now) {
+        if header.acks == held || (is_owed && !header.acks.is_empty()) || !self.negotiation().may_send_held(now) {
             return Header::KIND;
         }
         header.acks = held;

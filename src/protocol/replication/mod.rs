@@ -9,7 +9,7 @@
 //! | `append` | stamps own entries, stores peers' frames, acknowledges (R-STAMP, R-ACCEPT, R-ACK) |
 //! | `header_tx`, `heartbeat` | sends frames and headers (R-PROMISE); knows when the next header is due |
 //! | `header_rx`, `acks` | applies peers' headers (R-TAKE); knows what a majority holds |
-//! | `delivery`, `blocked` | merges the streams (R-DELIVER); says what the order waits for |
+//! | `merge`, `delivery`, `blocked` | merges the streams (R-DELIVER); says what the order waits for |
 //! | `delayed_acks` | at light load, acknowledges at once only to a frame's author (R-QUIET) |
 //! | `hlc` | the hybrid logical clock |
 
@@ -22,3 +22,4 @@ pub(crate) mod header_rx;
 mod header_tx;
 pub(crate) mod heartbeat;
 pub mod hlc;
+mod merge;

@@ -5,7 +5,7 @@
 //! ([`ordain_flow`]). A large answer that is repeated counts towards its principal's share. It may be withheld, but is
 //! never refused, because a refusal says that the request has no place.
 //! **Invariants**: nothing refused here was stamped here; every stamped request is in the in-flight table.
-//! **Limits**: the window, and never more than [`Settings::inflight`](crate::interface::settings::Settings) requests in flight.
+//! **Limits**: the window, and never more than [`Settings::inflight`] requests in flight.
 //!
 //! **Budget**: 80 instructions an entry to admit it, with flow control (`bench/budget.rs`).
 use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
@@ -19,7 +19,9 @@ use super::digests::Digests;
 use super::in_flight::{AnswerState, RequestKey, Waiting};
 use super::submission::Submission;
 use crate::interface::io::{Now, Outbox, Refused, Request};
-use crate::ledger::{Participants, Why};
+use crate::interface::settings::Settings;
+use crate::ledger::{Ledger, Participants, Why};
+use crate::log::Streams;
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
@@ -106,7 +108,7 @@ impl<W: Copy> Replica<W> {
             self.refuse(key, waiter, Refusal::WrongInstance, None, out);
             return;
         }
-        if let Some(outcome) = self.known(new) {
+        if let Some(outcome) = new.outcome_in(&self.ledger) {
             self.repeat_outcome(now, new, outcome, waiter, out);
             return;
         }
@@ -120,18 +122,13 @@ impl<W: Copy> Replica<W> {
         if !self.ledger.checks_retries() {
             // While an older build takes part, delivery cannot refuse a late retry. This server still can.
             core::hint::cold_path();
-            let is_late = || self.has_forgotten_ids_after(token) && self.ledger.by_tx(request.tx).is_none();
+            let is_late = || has_forgotten_ids_after(&self.ledger, token) && self.ledger.by_tx(request.tx).is_none();
             if self.settings.supports(Features::ONCE) && is_late() {
                 self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
                 return;
             }
         }
         self.admit(now, new, token.unwrap_or(self.ledger.last_order()), waiter, out);
-    }
-
-    /// R-ONCE: whether an earlier attempt with this retry token may have a place that the ledger no longer knows.
-    fn has_forgotten_ids_after(&self, token: Option<OrderNo>) -> bool {
-        token.is_some_and(|token| !self.ledger.remembers_ids_after(token))
     }
 
     /// R-RUN: stamps as much of `tail` as may follow `head`, and returns how many requests that is.
@@ -185,7 +182,7 @@ impl<W: Copy> Replica<W> {
     #[inline]
     fn judge_landmark(&mut self, now: Now, new: &Submission<'_>, landmark: Landmark) -> LandmarkVerdict {
         if landmark == Landmark::only_through(landmark.order) {
-            return self.judge_retry_across_cut(new, landmark.order);
+            return judge_retry_across_cut(&self.ledger, new, landmark.order);
         }
         let fit = self.ledger.fit(landmark);
         let awaits_barrier = self.note_fit(now, landmark, fit);
@@ -198,46 +195,20 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// A request that was first sent before a restore gets only a place from before its `cut`.
-    fn judge_retry_across_cut(&self, new: &Submission<'_>, cut: OrderNo) -> LandmarkVerdict {
-        if self.ledger.has_place_through(new.request.tx, cut) {
-            LandmarkVerdict::Fits
-        } else if new.since.is_some_and(|token| self.ledger.has_forgotten_between(token, cut)) {
-            // A forgotten id may have a place before the cut, so the client must not be told that it has none.
-            LandmarkVerdict::Refused(Refusal::WindowExceeded.into())
-        } else {
-            LandmarkVerdict::Refused(Why::BeyondCut)
-        }
-    }
-
     /// Refuses a request that names a participant which its principal may not name. Returns false if it is in flight
     /// or in its session's memory, or the ledger is behind: [`Self::submit`] then replies, and stamps nothing.
     #[cold]
     pub fn forbid(&mut self, new: &Submission<'_>, waiter: W, out: &mut impl Outbox<W>) -> bool {
         let key = new.request.key();
-        if self.known(new).is_some() || self.in_flight.contains(&key) || !self.is_up_to_date() {
+        if new.outcome_in(&self.ledger).is_some() || self.in_flight.contains(&key) || !self.is_up_to_date() {
             return false;
         }
-        let why = self.why_forbidden(new);
+        let why = why_forbidden(&self.ledger, &self.streams, &self.settings, new);
         // Another server may have other rules, and may have admitted an earlier attempt.
         let is_final = why == Cause::Forbidden.into() && self.quorum.peers().is_empty();
         let retry_after = if is_final { None } else { Some(Span::default()) };
         self.refuse(key, waiter, why, retry_after, out);
         true
-    }
-
-    /// R-RIGHTS: `forbidden` says that no attempt at this server has a place, so it is given only where that is sure.
-    fn why_forbidden(&self, new: &Submission<'_>) -> Why {
-        let Request { tx, participants, .. } = new.request;
-        if self.has_forgotten_ids_after(new.since) || self.ledger.may_have(tx, participants, new.data) {
-            // The id may have a place. The sender may not own that id, so it is not told the place either.
-            Why::Plain(Refusal::WindowExceeded)
-        } else if self.streams.may_hold_unawaited() && !self.settings.omits(RemovedRule::ForbidAdmitted) {
-            // It may have been admitted under other rules, before a restart or a snapshot (S150, S246).
-            Why::Plain(Refusal::NotMember)
-        } else {
-            Why::Cause(Cause::Forbidden)
-        }
     }
 
     /// R-DATA: a request may have data if all members can follow it and the agreed limits go before it. The first such
@@ -275,13 +246,6 @@ impl<W: Copy> Replica<W> {
             Err(Declined::Unsupported) => Err(Cause::InOrderUnsupported),
             _ => Err(Cause::OutOfTurn),
         }
-    }
-
-    /// The outcome that its session remembers for a request.
-    #[inline(always)]
-    pub(crate) fn known(&self, new: &Submission<'_>) -> Option<Result<OrderNo, Why>> {
-        let Submission { request, data, .. } = new;
-        self.ledger.known(request.principal, request.session, request.request, request.tx, request.participants, data)
     }
 
     /// Answers or refuses a request whose outcome the ledger already knows.
@@ -412,7 +376,7 @@ impl<W: Copy> Replica<W> {
     /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or
     /// there is no room now, the session expires once it has been unused for long enough.
     pub fn end_session(&mut self, now: Now, principal: Principal, session: SessionId) {
-        if self.all_support(Features::SESSION_END, now) && self.ledger.has_session(principal, session) {
+        if self.negotiation().all_support(Features::SESSION_END, now) && self.ledger.has_session(principal, session) {
             self.append_session_end(now, principal, session);
         }
     }
@@ -483,5 +447,36 @@ impl<W: Copy> Replica<W> {
     /// This server's flow control, for recording measurements and reading its state.
     pub fn flow(&mut self) -> &mut ordain_flow::Control {
         &mut self.flow
+    }
+}
+
+/// R-ONCE: whether an earlier attempt with this retry token may have a place that the ledger no longer knows.
+fn has_forgotten_ids_after(ledger: &Ledger, token: Option<OrderNo>) -> bool {
+    token.is_some_and(|token| !ledger.remembers_ids_after(token))
+}
+
+/// A request that was first sent before a restore gets only a place from before its `cut`.
+fn judge_retry_across_cut(ledger: &Ledger, new: &Submission<'_>, cut: OrderNo) -> LandmarkVerdict {
+    if ledger.has_place_through(new.request.tx, cut) {
+        LandmarkVerdict::Fits
+    } else if new.since.is_some_and(|token| ledger.has_forgotten_between(token, cut)) {
+        // A forgotten id may have a place before the cut, so the client must not be told that it has none.
+        LandmarkVerdict::Refused(Refusal::WindowExceeded.into())
+    } else {
+        LandmarkVerdict::Refused(Why::BeyondCut)
+    }
+}
+
+/// R-RIGHTS: `forbidden` says that no attempt at this server has a place, so it is given only where that is sure.
+fn why_forbidden(ledger: &Ledger, streams: &Streams, settings: &Settings, new: &Submission<'_>) -> Why {
+    let Request { tx, participants, .. } = new.request;
+    if has_forgotten_ids_after(ledger, new.since) || ledger.may_have(tx, participants, new.data) {
+        // The id may have a place. The sender may not own that id, so it is not told the place either.
+        Why::Plain(Refusal::WindowExceeded)
+    } else if streams.may_hold_unawaited() && !settings.omits(RemovedRule::ForbidAdmitted) {
+        // It may have been admitted under other rules, before a restart or a snapshot (S150, S246).
+        Why::Plain(Refusal::NotMember)
+    } else {
+        Why::Cause(Cause::Forbidden)
     }
 }

@@ -1,8 +1,13 @@
-//! Deadline mode, as the rest of the replica sees it. Only `provisional` looks inside.
+//! The predictions behind provisional answers, and how delivery settles them (R-CONFIRM). `provisional` makes them.
 use alloc::boxed::Box;
 
+use ordain_types::ServerId;
+use ordain_wire::frame::{EntryView, Purpose};
+
+use crate::interface::counters::Counters;
 use crate::interface::settings::Settings;
-use crate::ledger::Speculation;
+use crate::ledger::{Outcome, Speculation, Verdict};
+use crate::log::Streams;
 
 /// What the delivery of an entry means for its provisional answer (R-CONFIRM).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,5 +38,54 @@ impl DeadlineMode {
     #[inline(always)]
     pub(crate) fn has_predictions(&self) -> bool {
         self.overlay.as_ref().is_some_and(|overlay| overlay.first().is_some())
+    }
+
+    /// R-CONFIRM: compares a delivered entry with the oldest prediction, and drops the predictions that it settles or
+    /// outdates. A control entry has no verdict.
+    #[inline(always)]
+    pub(crate) fn settle(
+        &mut self,
+        entry: &EntryView<'_>,
+        server: ServerId,
+        verdict: Option<Verdict>,
+        streams: &mut Streams,
+        counters: &mut Counters,
+    ) -> Prediction {
+        let Some(overlay) = self.overlay.as_deref_mut() else { return Prediction::Unconfirmed };
+        let position = (entry.ts, server);
+        let outcome = verdict.map(Outcome::from);
+        // The overlay may have continued a sequence that is now forgotten.
+        let forgets = entry.purpose() == Purpose::Forget;
+        let Some(first) = overlay.first().copied() else {
+            if forgets {
+                self.discard(streams);
+            }
+            return Prediction::Unconfirmed;
+        };
+        assert!(
+            position <= first.place,
+            "{position:?} is delivered, and {:?} before it was not, though decided",
+            first.place
+        );
+        if first.place == position && Some(first.outcome) == outcome {
+            overlay.settle();
+            return if first.told { Prediction::Confirmed } else { Prediction::Unconfirmed };
+        }
+        // Either this entry has another outcome, or it is a smaller one that arrived late. If such a one uses no
+        // number, the provisional answers remain correct.
+        let is_wrong = first.place == position || matches!(outcome, Some(Outcome::Numbered(_)));
+        counters.misorders += u64::from(is_wrong);
+        if is_wrong || forgets {
+            self.discard(streams);
+        }
+        Prediction::Unconfirmed
+    }
+
+    /// Discards all predictions. Clients with provisional answers get the correct ones on delivery.
+    pub(crate) fn discard(&mut self, streams: &mut Streams) {
+        if let Some(overlay) = self.overlay.as_deref_mut() {
+            overlay.clear();
+            streams.reset_speculation();
+        }
     }
 }

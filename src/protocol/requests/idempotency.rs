@@ -7,7 +7,9 @@
 //! cluster can be downgraded one server at a time.
 //! **Not here**: what the ledger does with the number (`ledger::idempotency`).
 use ordain_types::{Instance, LocalTime, OrderNo, Span};
+use ordain_wire::Features;
 
+use crate::interface::io::Sender;
 use crate::ledger::Ledger;
 use crate::membership::features::HEARD;
 
@@ -46,9 +48,9 @@ impl Idempotency {
         ledger.checks_retries()
     }
 
-    /// Whether an older build must wait for its snapshot, because it could not follow the ledger or the frames.
-    pub(crate) fn bars_older_builds(&self, now: LocalTime, ledger: &Ledger) -> bool {
-        ledger.checks_retries() || now < self.barred_until
+    /// Whether a process must wait for its snapshot, because without the rule it could not follow the order.
+    pub(crate) fn bars(&self, now: LocalTime, from: Sender, ledger: &Ledger) -> bool {
+        !from.supports(Features::ONCE) && (ledger.checks_retries() || now < self.barred_until)
     }
 
     /// Records the last order number of a member.

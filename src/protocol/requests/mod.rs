@@ -9,6 +9,7 @@
 //! | `answer` | the view from which an answer is encoded |
 //! | `deadline_mode`, `provisional` | speculative answers at a deadline, and their confirmation (R-PROVISIONAL, R-CONFIRM) |
 //! | `idempotency` | lets the ledger refuse a retry that it could no longer recognise (R-ONCE) |
+//! | `control` | delivers the entries that ask for no number |
 //! | `commands` | puts data in force, and changes to registered participants into the order (R-DATA, R-BACKLOG) |
 //! | `barriers` | lets a reader see all that is in the order (R-BARRIER) |
 //! | `participant_expiry` | the time to live of participant ids |
@@ -18,6 +19,7 @@ pub(crate) mod answer;
 #[doc(hidden)]
 pub mod barriers;
 pub(crate) mod commands;
+pub(crate) mod control;
 pub(crate) mod deadline_mode;
 #[doc(hidden)]
 pub mod digests;

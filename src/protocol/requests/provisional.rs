@@ -16,14 +16,13 @@
 //! [`STUCK_AFTER`] times D, which means that nothing is being decided.
 //! **Not here**: predicting the numbers ([`crate::ledger::Speculation`]).
 use ordain_types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
-use ordain_wire::frame::{EntryView, Purpose, Since};
+use ordain_wire::frame::{EntryView, Since};
 
 use super::answer::{Answer, Standing};
-use super::deadline_mode::Prediction;
 use super::in_flight::{AnswerState, RequestKey};
 use crate::interface::io::{Now, Outbox};
 use crate::interface::settings::{InForce, Insurance};
-use crate::ledger::{Outcome, Speculation, Verdict};
+use crate::ledger::{Outcome, Speculation};
 use crate::log::Streams;
 use crate::log::stream::Next;
 use crate::replica::Replica;
@@ -78,7 +77,7 @@ impl<W: Copy> Replica<W> {
             let oldest = overlay.first().map_or(ts, |first| first.place.0);
             let is_stuck = now.clock.since(oldest).get() > deadline.get().saturating_mul(STUCK_AFTER);
             let (frame, offset) = self.streams[row].unforeseen();
-            if is_stuck || !self.is_decided(row, frame) {
+            if is_stuck || !self.merge().is_decided(row, frame) {
                 return LocalTime::NEVER;
             }
             let Some((entry, next)) = self.streams[row].unforeseen_entry() else { return LocalTime::NEVER };
@@ -131,53 +130,6 @@ impl<W: Copy> Replica<W> {
         out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: Some(overlay) });
         self.counters.answered += 1;
         self.counters.provisional += 1;
-    }
-
-    /// R-CONFIRM: compares a delivered entry with the oldest prediction, and drops the predictions that it settles or
-    /// outdates. A control entry has no verdict.
-    #[inline(always)]
-    pub(crate) fn settle_prediction(
-        &mut self,
-        entry: &EntryView<'_>,
-        server: ServerId,
-        verdict: Option<Verdict>,
-    ) -> Prediction {
-        let Some(overlay) = self.deadline_mode.overlay.as_deref_mut() else { return Prediction::Unconfirmed };
-        let position = (entry.ts, server);
-        let outcome = verdict.map(Outcome::from);
-        // The overlay may have continued a sequence that is now forgotten.
-        let forgets = entry.purpose() == Purpose::Forget;
-        let Some(first) = overlay.first().copied() else {
-            if forgets {
-                self.discard_speculation();
-            }
-            return Prediction::Unconfirmed;
-        };
-        assert!(
-            position <= first.place,
-            "{position:?} is delivered, and {:?} before it was not, though decided",
-            first.place
-        );
-        if first.place == position && Some(first.outcome) == outcome {
-            overlay.settle();
-            return if first.told { Prediction::Confirmed } else { Prediction::Unconfirmed };
-        }
-        // Either this entry has another outcome, or it is a smaller one that arrived late. If such a one uses no
-        // number, the provisional answers remain correct.
-        let is_wrong = first.place == position || matches!(outcome, Some(Outcome::Numbered(_)));
-        self.counters.misorders += u64::from(is_wrong);
-        if is_wrong || forgets {
-            self.discard_speculation();
-        }
-        Prediction::Unconfirmed
-    }
-
-    /// Discards all predictions. Clients with provisional answers get the correct ones on delivery.
-    pub(crate) fn discard_speculation(&mut self) {
-        if let Some(overlay) = self.deadline_mode.overlay.as_deref_mut() {
-            overlay.clear();
-            self.streams.reset_speculation();
-        }
     }
 }
 

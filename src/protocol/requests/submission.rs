@@ -4,6 +4,7 @@ use ordain_types::OrderNo;
 
 use super::digests::Digests;
 use crate::interface::io::Request;
+use crate::ledger::{Ledger, Why};
 
 /// A request on its way through admission.
 #[derive(Clone, Copy, Debug)]
@@ -36,5 +37,12 @@ impl<'a> Submission<'a> {
     pub(super) fn digest(&self) -> u64 {
         let mut digests = self.digests;
         digests.take(self.request.participants, self.data)
+    }
+
+    /// The outcome that its session remembers for it.
+    #[inline(always)]
+    pub(crate) fn outcome_in(&self, ledger: &Ledger) -> Option<Result<OrderNo, Why>> {
+        let Self { request, data, .. } = self;
+        ledger.known(request.principal, request.session, request.request, request.tx, request.participants, data)
     }
 }

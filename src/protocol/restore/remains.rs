@@ -19,12 +19,15 @@ use thiserror::Error;
 
 use crate::configuration::Configuration;
 use crate::failure_detector::timeout;
+use crate::interface::counters::Counters;
 use crate::interface::settings::{Differs, Insurance, Redundancy, Settings};
 use crate::journal::record::Record;
 use crate::ledger::data::roster::Roster;
 use crate::ledger::{Format, Ledger, Limits, SnapshotLoader};
 use crate::replica::Replica;
 use crate::replica::recovery::{RecoveryError, Silent};
+use crate::requests::barriers::Barriers;
+use crate::requests::control;
 
 /// A ledger grows to the limits of what it loads.
 const LEAST: Limits = Limits {
@@ -329,21 +332,23 @@ impl Remains {
     /// Numbers all that the journals hold. They must be the last ones of a majority.
     #[must_use]
     pub fn deliver_all(mut self) -> Self {
-        // Control entries are delivered by a replica, so one is built around the ledger.
-        let mut replica = offline(ServerId::default(), 1, 0);
+        // No reader waits for a barrier here, and nothing is counted.
+        let mut barriers = Barriers::default();
+        let mut counters = Counters::default();
         let mut last = self.delivered;
-        core::mem::swap(&mut replica.ledger, &mut self.ledger);
+        // The entries borrow `self`, so the ledger is taken out while they are delivered.
+        let mut ledger = core::mem::replace(&mut self.ledger, Ledger::seeded(LEAST, 0));
         for (position, (frame, offset)) in self.undelivered() {
             let Some((entry, data)) = Entries::from(frame, offset).next_with_data() else { continue };
-            replica.ledger.expect(Since::at(frame, offset));
+            ledger.expect(Since::at(frame, offset));
             if entry.participants.is_empty() {
-                replica.deliver_control(&entry, data, &mut Silent(|_| true));
+                control::deliver::<()>(&mut ledger, &mut barriers, &mut counters, &entry, data, &mut Silent(|_| true));
             } else {
-                replica.ledger.deliver_run(&entry, data, None, Format::of(frame));
+                ledger.deliver_run(&entry, data, None, Format::of(frame));
             }
             last = Some(position);
         }
-        Self { ledger: replica.ledger, delivered: last, ..self }
+        Self { ledger, delivered: last, ..self }
     }
 }
 

@@ -13,7 +13,6 @@ use super::lagging::Lagging;
 use super::receiver::{Contradiction, Keep, Loaded, Preamble};
 use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox};
-use crate::log::frame_ring::FrameRing;
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
@@ -96,7 +95,10 @@ impl<W: Copy> Replica<W> {
         if keep == Keep::OwnLedger && source_epoch <= self.epoch() {
             // The source is no further than this server, so the next attempt goes to another.
             self.state.lagging.on_source_failed(now.local, source);
-            self.match_rings_of(source, out);
+            let position = self.position();
+            let enlarged =
+                self.state.lagging.match_rings_of(source, position, &mut self.streams, |bytes| out.has_memory(bytes));
+            self.counters.stores_enlarged += enlarged;
             return Ok(());
         }
         self.install_preamble(now, &preamble, keep, out)?;
@@ -151,19 +153,5 @@ impl<W: Copy> Replica<W> {
         // A snapshot that this server was sending is of the ledger that has just been replaced.
         self.snapshot_sender.abort();
         self.counters.snapshots_taken += 1;
-    }
-
-    /// R-ROOM: `peer` has delivered no more than this server. If it holds a frame that does not fit here, its
-    /// `ledger.frames` is larger, and the ring doubles. So none grows beyond twice what a peer has.
-    fn match_rings_of(&mut self, peer: ServerId, out: &mut impl Outbox<W>) {
-        let position = self.position();
-        let Some(stall) = self.state.lagging.stall.filter(|stall| stall.position == position) else { return };
-        for (stream, senders) in self.streams.live_mut().iter_mut().zip(stall.senders) {
-            if senders.contains(peer) && out.has_memory(FrameRing::memory(2 * stream.store.size())) {
-                stream.store.enlarge();
-                self.state.lagging.stall = None;
-                self.counters.stores_enlarged += 1;
-            }
-        }
     }
 }

@@ -7,6 +7,7 @@ use ordain_types::{Epoch, LocalTime, ROWS_MAX, ServerId, ServerSet, Span};
 
 use crate::interface::events::SnapshotReason;
 use crate::log::Streams;
+use crate::log::frame_ring::FrameRing;
 
 /// The shortest delay before a request for a snapshot is repeated.
 pub(super) const RETRY_MIN: Span = Span::millis(5);
@@ -90,5 +91,27 @@ impl Lagging {
         if self.stall.is_some_and(|stall| stall.position != position) {
             self.stall = None;
         }
+    }
+
+    /// R-ROOM: `peer` has delivered no more than this server. If it holds a frame that does not fit here, its
+    /// `ledger.frames` is larger, and the ring doubles. So none grows beyond twice what a peer has.
+    /// Returns how many have grown.
+    pub(super) fn match_rings_of(
+        &mut self,
+        peer: ServerId,
+        position: Position,
+        streams: &mut Streams,
+        mut has_memory: impl FnMut(usize) -> bool,
+    ) -> u64 {
+        let Some(stall) = self.stall.filter(|stall| stall.position == position) else { return 0 };
+        let mut enlarged = 0;
+        for (stream, senders) in streams.live_mut().iter_mut().zip(stall.senders) {
+            if senders.contains(peer) && has_memory(FrameRing::memory(2 * stream.store.size())) {
+                stream.store.enlarge();
+                self.stall = None;
+                enlarged += 1;
+            }
+        }
+        enlarged
     }
 }

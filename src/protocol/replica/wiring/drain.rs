@@ -46,7 +46,7 @@ impl<W: Copy> Replica<W> {
 
     /// The servers that say that they [leave](Self::leaves).
     pub(crate) fn leavers(&self) -> ServerSet {
-        let peers = self.quorum.peers().filter(|peer| self.state.peers[peer.index()].status.leaves);
+        let peers = self.state.peers.leaving(self.quorum.peers());
         if self.leaves() { peers.with(self.quorum.me()) } else { peers }
     }
 

@@ -31,7 +31,7 @@ impl<W: Copy> Replica<W> {
     #[inline]
     #[must_use]
     pub fn reaches_majority(&self, now: Now) -> bool {
-        self.state.failure_detector.has_quorum(now.local, self.quorum, &self.state.peers)
+        self.state.failure_detector.has_quorum(now.local, self.quorum, &self.state.peers.by_server)
     }
 
     /// When a peer last showed that it hears this server, without allowance for stalls of this process. If it never
@@ -93,7 +93,7 @@ impl<W: Copy> Replica<W> {
             configuration,
             streams: &self.streams,
             acks: self.state.acks.as_ref()?,
-            peers: &self.state.peers,
+            peers: &self.state.peers.by_server,
             round_trips: self.transport.round_trips(),
             set_aside: self.set_aside(),
             inherited: self.quorum.peers().filter(has_heir),

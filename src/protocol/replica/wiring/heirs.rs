@@ -57,9 +57,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn recovered_for(&self, peer: ServerId) -> Option<Recovered> {
         let member = self.configuration()?.incarnation(self.quorum.me())?;
         let is_understood = self.state.features.of(peer).features.and(self.settings.speaks).has(Features::WITNESS);
-        let mut recovered = self.state.recovered?;
-        recovered.member = member;
-        (self.state.heirs.is_heir() && is_understood).then_some(recovered)
+        if self.state.heirs.is_heir() && is_understood { self.state.witness.statement_for(member) } else { None }
     }
 
     /// Handles RECOVERED (R-WITNESS). The journal of a member that has been replaced is old, but not set back.
@@ -68,13 +66,6 @@ impl<W: Copy> Replica<W> {
         let is_of_member = self.is_named(Sender { incarnation: stated.member, ..from });
         if is_of_member && self.doubts(from) && !self.is_copy(now, from) {
             self.send_message(To::One(from.server), out, |body| SetBack { heir: from.incarnation }.put(body));
-        }
-    }
-
-    /// Handles SET_BACK. The next turn discards the state.
-    pub(crate) fn on_set_back(&mut self, from: ServerId, set_back: SetBack) {
-        if set_back.heir == self.incarnation {
-            self.state.exposed_by = Some(from);
         }
     }
 

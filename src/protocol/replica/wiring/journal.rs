@@ -1,10 +1,10 @@
 //! Connects the journal to the replica: appends each turn's changes, and lets votes leave once they are synced.
 
 use ordain_types::{LocalTime, ServerId, ServerSet, Span, Timestamp};
-use ordain_wire::{Features, StateFlags};
+use ordain_wire::StateFlags;
 
 use crate::epoch_change::Ballots;
-use crate::interface::io::{Now, Outbox};
+use crate::interface::io::Outbox;
 use crate::journal::stagger::Claims;
 use crate::journal::{Health, Journal, Options, Source, Status};
 use crate::mutations::RemovedRule;
@@ -82,17 +82,15 @@ impl<W: Copy> Replica<W> {
         self.fence() != 0 && self.journal.health() != Health::Failed && !self.are_votes_synced()
     }
 
-    /// R-JOIN: whether JOIN may leave. The journal must hold this incarnation first, or the next process would not know
-    /// that it is its heir. A server whose disk has stalled or failed joins anyway, to serve clients.
-    pub(crate) fn may_ask_to_join(&self) -> bool {
-        self.journal.health() != Health::Rewriting
-    }
-
     /// The servers whose disks cost them their vote now.
     #[inline]
     #[must_use]
     pub fn no_vote(&self) -> ServerSet {
-        if self.journal.withholds_votes() { self.state.no_vote.with(self.quorum.me()) } else { self.state.no_vote }
+        if self.journal.withholds_votes() {
+            self.state.peers.no_vote.with(self.quorum.me())
+        } else {
+            self.state.peers.no_vote
+        }
     }
 
     /// Whether any server's votes wait for a disk.
@@ -114,7 +112,7 @@ impl<W: Copy> Replica<W> {
         if self.journal.wants_turn() {
             let peers = self.quorum.peers();
             let state = &self.state;
-            let voters = peers - state.failure_detector.silent() - state.left - state.no_vote;
+            let voters = peers - state.failure_detector.silent() - state.peers.left - state.peers.no_vote;
             let is_busy = |peer| state.features.of(peer).flags.has(StateFlags::CHECKPOINT);
             let claims = (!is_snapshot_in_use && self.is_member()).then(|| Claims {
                 quorum: self.quorum,
@@ -190,13 +188,6 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Whether every peer that was heard understands HELD.
-    pub(crate) fn may_send_held(&self, now: Now) -> bool {
-        self.members_support(Features::JOURNAL, now, |_, heard| {
-            heard.is_missing() || heard.features.has(Features::JOURNAL)
-        })
-    }
-
     /// The state of this server's journal, and what it knows of the others'.
     pub fn journal_status(&self, now: LocalTime) -> Status {
         let is_durable = |server: ServerId| {
@@ -207,7 +198,7 @@ impl<W: Copy> Replica<W> {
             }
         };
         let voters = self.acks().map_or(ServerSet::EMPTY, Acks::voters);
-        let durable = (voters - self.state.failure_detector.silent() - self.state.left).filter(is_durable);
+        let durable = (voters - self.state.failure_detector.silent() - self.state.peers.left).filter(is_durable);
         let (unsynced_bytes, unsynced_for) = self.journal.unsynced(now);
         Status {
             health: self.journal.health(),

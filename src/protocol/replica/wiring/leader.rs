@@ -102,7 +102,7 @@ impl<W: Copy> Replica<W> {
         let hears_me = |server| self.is_heir() || echoed_at(server).is_some_and(|at| now.heard.since(at) <= recent);
         let is_behind = |server| peer(server).member_of < Some(self.epoch()) && peer(server).heard_in_future.is_none();
         let heirs = if self.settings.supports(Features::JOURNAL) { self.heirs_heard(now) } else { ServerSet::EMPTY };
-        let mut suspects = self.state.peers.each_ref().map(|peer| peer.status.suspects);
+        let mut suspects = self.state.peers.by_server.each_ref().map(|peer| peer.status.suspects);
         suspects[me.index()] = self.state.failure_detector.suspects();
         Outlook {
             voter: self.voter(),
@@ -115,7 +115,7 @@ impl<W: Copy> Replica<W> {
             behind: (peers - heirs).filter(is_behind),
             no_vote: self.flagged(StateFlags::NO_VOTE),
             writers: self.writers(),
-            aside: self.aside() | self.state.left,
+            aside: self.aside() | self.state.peers.left,
             suspects,
         }
     }

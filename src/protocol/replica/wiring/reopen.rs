@@ -57,7 +57,7 @@ impl<W: Copy> Replica<W> {
         }
         // Every turn asks, and nearly always every server writes and none wants to leave or join.
         let all_write = self.writers() - self.state.failure_detector.suspects() == self.quorum.all();
-        if all_write && (self.state.left | self.leavers() | self.aside()).is_empty() {
+        if all_write && (self.state.peers.left | self.leavers() | self.aside()).is_empty() {
             return LocalTime::NEVER;
         }
         self.state.reopen.due(&self.roster(), &self.promotable(now), self.settings.mutation())

@@ -10,6 +10,7 @@ use crate::configuration::Configuration;
 use crate::interface::events::SnapshotReason;
 use crate::interface::io::{Now, Outbox, To};
 use crate::interface::settings::Redundancy;
+use crate::log::truncation::Truncation;
 use crate::mutations::RemovedRule;
 use crate::repair::nack::{AskTimer, BlockedEntry, Sources};
 use crate::repair::retransmit::Scan;
@@ -199,6 +200,21 @@ impl<W: Copy> Replica<W> {
             }
         }
         self.state.retransmit.end_scan(scan)
+    }
+
+    /// R-DISCARD: drops the delivered frames that no peer is expected to ask for.
+    pub(crate) fn truncate_log(&mut self) {
+        let Some(acks) = &self.state.acks else { return };
+        let truncation = Truncation {
+            quorum: self.quorum,
+            acks,
+            detector: &self.state.failure_detector,
+            left: self.state.peers.left,
+            has_timeout: self.bound().is_some(),
+            redundancy: self.settings.redundancy,
+            retransmit: &self.state.retransmit,
+        };
+        truncation.apply(&mut self.streams);
     }
 
     /// Handles GONE: the peer has truncated a frame that is missing here.

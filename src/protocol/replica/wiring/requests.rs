@@ -1,10 +1,10 @@
 //! Connects idempotency (R-ONCE), participant expiry and commands to the replica.
 use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, SessionId, TxId};
+use ordain_wire::Features;
 use ordain_wire::command::{Change, Declined, forgetting};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::Since;
 use ordain_wire::history::{Fit, History, Landmark};
-use ordain_wire::{Features, StateFlags};
 
 use crate::interface::io::{Now, Sender};
 use crate::ledger::{Command, DataLimits, InArchive};
@@ -18,24 +18,15 @@ impl<W: Copy> Replica<W> {
     /// `since` as this server's next entry names it; `None` while R-ONCE is not in force.
     #[inline]
     pub(crate) fn since_field(&self, now: Now, since: OrderNo) -> Option<Since> {
-        let applies = self.ledger.checks_retries() || self.all_support_idempotency(now);
+        let applies = self.ledger.checks_retries() || self.negotiation().all_support_idempotency(now);
         // R-LATE relies on the rule, and the format of archives keeps out all builds for which it would be suspended.
         let is_in_force = (applies && !self.idempotency.is_suspended(now.local)) || self.ledger.has_archive_format();
         is_in_force.then(|| Since::of(since))
     }
 
-    /// A member that has just died must not keep the rule from beginning. So its successor's features count for it, and
-    /// if it was never heard here, a peer that has the rule in force vouches for it.
-    fn all_support_idempotency(&self, now: Now) -> bool {
-        let is_vouched = || self.state.features.any_has(StateFlags::ONCE_IN_FORCE);
-        self.members_support(Features::ONCE, now, |_, heard| {
-            heard.features.has(Features::ONCE) || (heard.is_missing() && is_vouched())
-        })
-    }
-
     /// Puts the rule in force once all members support it, so that it applies even if one is down at the first request.
     pub(crate) fn poll_idempotency(&mut self, now: Now) {
-        if self.is_member() && !self.ledger.checks_retries() && self.all_support_idempotency(now) {
+        if self.is_member() && !self.ledger.checks_retries() && self.negotiation().all_support_idempotency(now) {
             self.ledger.expect_numbers();
         }
     }
@@ -46,11 +37,6 @@ impl<W: Copy> Replica<W> {
         if !from.supports(Features::ONCE) && self.is_named(from) {
             self.idempotency.suspend(now.local);
         }
-    }
-
-    /// Whether a process must wait for its snapshot, because it does not know the rule.
-    pub(crate) fn lacks_idempotency(&self, now: Now, from: Sender) -> bool {
-        !from.supports(Features::ONCE) && self.idempotency.bars_older_builds(now.local, &self.ledger)
     }
 
     /// Ends the rule if a process that could otherwise join does not know it. Returns whether that process must wait.
@@ -64,7 +50,7 @@ impl<W: Copy> Replica<W> {
             // exist has no other effect.
             self.append_session_end(now, Principal::default(), SessionId::default());
         }
-        self.lacks_idempotency(now, from)
+        self.idempotency.bars(now.local, from, &self.ledger)
     }
 
     /// What goes with OPENED to a client of `instance` that has named a landmark.
@@ -112,7 +98,7 @@ impl<W: Copy> Replica<W> {
         }
         let idle_through = self.state.participant_expiry.poll(now.local, ttl, self.ledger.last_order());
         if let Some(through) = idle_through
-            && self.all_support(Features::QUOTA, now)
+            && self.negotiation().all_support(Features::QUOTA, now)
         {
             let key = RequestKey { session: forgetting(through), ..RequestKey::default() };
             if self.append_control_entry(now, key, TxId::default()) {
@@ -138,7 +124,7 @@ impl<W: Copy> Replica<W> {
         if self.ledger.data_limits().is_some() || self.settings.omits(RemovedRule::DataWithoutSupport) {
             return Ok(());
         }
-        match self.support_for(Features::DATA, now) {
+        match self.negotiation().support_for(Features::DATA, now) {
             Support::All => Ok(()),
             Support::NotAll => Err(Declined::Unsupported),
             Support::Unknown if self.expects_profiles(now) => Err(Declined::NotNow),
@@ -149,7 +135,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether a member that may be running has yet to tell what it supports, and what it knows of the others.
     fn expects_profiles(&self, now: Now) -> bool {
-        let unheard = self.unheard_peers();
+        let unheard = self.negotiation().unheard_peers();
         let may_be_starting = unheard & self.state.promotion.recent_members(now.local);
         let awaited = unheard | self.data_offers().map(|offers| offers.missing()).unwrap_or_default();
         !may_be_starting.is_empty() || !(awaited & self.writers()).is_empty()

@@ -7,7 +7,7 @@ use crate::interface::events::{Apart, Event};
 use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::interface::settings::Differs;
 use crate::ledger::{Command, DataLimits, Entry};
-use crate::membership::features::{Announcement, Support};
+use crate::membership::features::{Announcement, Support, why_kept_out};
 use crate::membership::profiles::profile;
 use crate::membership::settings_exchange::{Agreed, DataOffers, View, mismatch_reason};
 use crate::mutations::RemovedRule;
@@ -42,7 +42,7 @@ impl<W: Copy> Replica<W> {
         if self.settings.differ.iter().any(|differs| *differs != Differs::Never) {
             let view = self.settings_view();
             ask_for_offer = self.state.settings_exchange.missing_offers(&view, &self.state.features);
-            if self.all_support(Features::SETTINGS, now) {
+            if self.negotiation().all_support(Features::SETTINGS, now) {
                 agreed.tables = self.state.settings_exchange.agreed_limits(&view);
             }
         }
@@ -119,7 +119,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether the sender's settings or features keep it out. Reports a mismatch to the sender and to the log.
     pub(crate) fn refuses_settings(&mut self, now: Now, from: Sender, terms: &Terms, out: &mut impl Outbox<W>) -> bool {
-        if let Some(event) = self.lacks_feature(from) {
+        if let Some(event) = why_kept_out(from, &self.ledger, &self.settings) {
             out.event(event);
             return true;
         }

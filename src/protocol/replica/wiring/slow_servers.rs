@@ -114,7 +114,8 @@ impl<W: Copy> Replica<W> {
 
     fn tally_verdicts(&mut self, now: Now) {
         // A dead member's successor speaks for it: its promotion may be waiting for the slow server to step aside.
-        let all_know = || self.members_support(Features::SLOW, now, |_, heard| heard.features.has(Features::SLOW));
+        let all_know =
+            || self.negotiation().members_support(Features::SLOW, now, |_, heard| heard.features.has(Features::SLOW));
         let is_possible = self.bound().is_some() && self.is_member() && all_know();
         self.slow_servers.tally(is_possible);
     }
@@ -126,7 +127,7 @@ impl<W: Copy> Replica<W> {
     fn slow_servers_view(&self) -> View<'_> {
         View {
             settings: &self.settings,
-            peers: &self.state.peers,
+            peers: &self.state.peers.by_server,
             failure_detector: &self.state.failure_detector,
             writers: self.writers(),
             set_aside: self.set_aside(),

@@ -4,6 +4,7 @@ use ordain_wire::backup::{Backup, BackupRows};
 use ordain_wire::peer::{Snap, SnapRange, SnapRequest};
 
 use crate::interface::io::{Now, Outbox, Sender, To};
+use crate::membership::features::why_kept_out;
 use crate::replica::Replica;
 use crate::state_transfer::sender::{Brake, NextStep, Source};
 
@@ -12,7 +13,10 @@ const DATAGRAMS_MAX: usize = 8;
 
 impl<W: Copy> Replica<W> {
     pub(crate) fn on_snap_request(&mut self, now: Now, from: Sender, request: &SnapRequest, out: &mut impl Outbox<W>) {
-        if !self.is_member_or_heir() || self.lacks_feature(from).is_some() || self.lacks_idempotency(now, from) {
+        if !self.is_member_or_heir()
+            || why_kept_out(from, &self.ledger, &self.settings).is_some()
+            || self.idempotency.bars(now.local, from, &self.ledger)
+        {
             return;
         }
         // A member goes before a learner, since the order may be waiting for its vote.
