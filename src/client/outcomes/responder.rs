@@ -148,7 +148,7 @@ impl Responder {
             && key == given.key
         {
             given.answer(waiter, asker, outbox);
-            // A watcher that has also asked needs no second copy.
+            // A watcher that has also asked has its answer now.
             if watcher.is_some_and(|(_, watching)| watching.nonce == asker.nonce) {
                 watcher = None;
             }
