@@ -60,6 +60,7 @@
 //! | I52 | a caller hears only what is synced, and what that execution gives, unless a yes has lost the race or a restore has lost the decision |
 //! | I53 | a replica stops only for a fault that it had, and reports it; a second process under its name stops |
 //! | I54 | a replica votes on a call only when all earlier ones have a vote |
+//! | I55 | a fresh read sees a prefix of that execution, with every call that any server had delivered when it began; the exceptions are those of I52 |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its

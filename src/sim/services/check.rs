@@ -11,7 +11,7 @@ use ordain_wire::data::votes;
 use super::bank::{Account, Outcome, Transfer};
 use super::cluster::Ordered;
 use super::coverage::Tried;
-use super::log::{CallId, Heard, Kept};
+use super::log::{CallId, FreshRead, Heard, Kept};
 use super::plan::{Coupling, Trouble};
 use super::replicas::WRONG;
 use super::world::World;
@@ -80,6 +80,9 @@ impl World {
         }
         for heard in &log.heard {
             self.check_heard(&serial, heard)?;
+        }
+        for read in &log.fresh_reads {
+            self.check_fresh_read(&serial, read)?;
         }
         for (shard, call) in &log.failed_by_veto {
             let is_applied =
@@ -241,13 +244,41 @@ impl World {
         hold!(heard.was_durable, "I52", "call {} is answered with {outcome:?} before any sync", call.0);
         // Otherwise a restore has lost the call.
         let Some(expected) = serial.results.get(&(*shard, *call)) else { return Ok(()) };
-        // The race: a replica answers at once, and its yes is overtaken. It may answer more before it learns of that.
-        let has_lost_race =
-            |kept: &Kept| kept.shard == *shard && kept.call <= *call && self.is_forced(*shard, kept.call);
-        let is_raced =
-            outcome.is_ok() && !serial.together.contains(call) && self.log.borrow().kept.iter().any(has_lost_race);
+        let is_raced = outcome.is_ok() && !serial.together.contains(call) && self.follows_lost_race(*shard, *call);
         let is_right = expected_of(outcome) == *expected || is_raced || self.may_be_decided_anew(heard.at);
         hold!(is_right, "I52", "call {} is answered with {outcome:?}, not {expected:?}", call.0);
+        Ok(())
+    }
+
+    /// Whether a replica has committed this call or an earlier one at once, and its yes was overtaken. It may apply
+    /// more before it learns of that.
+    fn follows_lost_race(&self, shard: NodeId, call: CallId) -> bool {
+        let has_lost_race = |kept: &Kept| kept.shard == shard && kept.call <= call && self.is_forced(shard, kept.call);
+        self.log.borrow().kept.iter().any(has_lost_race)
+    }
+
+    /// I55. Whatever an earlier call or read has shown was delivered, so this makes reads linearizable.
+    fn check_fresh_read(&self, serial: &Serial, read: &FreshRead) -> Result<(), Broken> {
+        let shard = read.shard;
+        // Of a read before a restore, only the part that was kept can be compared.
+        let later_cut = self.log.borrow().cut.filter(|_| !read.is_after_restore);
+        let kept_through = later_cut.map_or(u64::MAX, |cut| cut as u64);
+        let may_be_decided_anew = later_cut.is_some() && self.may_be_decided_anew(0);
+        let mut calls = self.cluster.sequence(shard).map(|call| (call.order, call.ts));
+        for row in read.rows.iter().take_while(|row| row.call.0.get() <= kept_through) {
+            let order = row.call.0;
+            let next = calls.next();
+            hold!(next == Some(row.call), "I55", "a fresh read of shard {shard} sees call {order}, which is lost");
+            let outcome = &row.outcome;
+            let expected = &serial.results[&(shard, row.call)];
+            let is_raced = outcome.is_ok() && self.follows_lost_race(shard, row.call);
+            let is_right = expected_of(outcome) == *expected || is_raced || may_be_decided_anew;
+            hold!(is_right, "I55", "a fresh read sees the outcome {outcome:?} of call {order}, not {expected:?}");
+        }
+        if let Some((missing, _)) = calls.next() {
+            let is_later = missing.get() > kept_through.min(read.ordered as u64);
+            hold!(is_later, "I55", "a read of shard {shard} is stale: it lacks call {missing}");
+        }
         Ok(())
     }
 

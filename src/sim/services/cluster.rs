@@ -47,7 +47,7 @@ pub(super) struct Cluster {
     pub(super) now: u64,
     pub(super) order: Vec<Ordered>,
     rng: fastrand::Rng,
-    settings: Settings,
+    pub(super) settings: Settings,
     machines: Vec<Machine>,
     network: Network,
     /// By arrival, and order of sending.
@@ -194,17 +194,26 @@ impl Cluster {
         Ok(())
     }
 
-    /// Cuts a link for a while, or the power of one server or of all.
+    /// Cuts links for a while, or the power of one server or of all.
     pub(super) fn strike(&mut self) {
         let count = self.machines.len();
         let victim = self.rng.usize(..count);
         let until = self.now + self.rng.u64(MS..60 * MS);
-        match self.rng.u32(0..8) {
+        match self.rng.u32(0..10) {
             0 if self.is_durable() => (0..count).for_each(|index| self.cut_power(index, until)),
             1..4 if self.is_durable() => self.cut_power(victim, until),
             4 => self.network.cut(victim, self.rng.usize(..count), until),
             5 => self.network.cut(OUTSIDE, victim, until),
+            6 | 7 => self.isolate(victim, until),
             _ => self.network.cut(victim, OUTSIDE, until),
+        }
+    }
+
+    /// Cuts a server off from its peers. Readers still reach it, and it must not tell them what it has last known.
+    fn isolate(&mut self, victim: usize, until: u64) {
+        for peer in (0..self.machines.len()).filter(|peer| *peer != victim) {
+            self.network.cut(victim, peer, until);
+            self.network.cut(peer, victim, until);
         }
     }
 

@@ -23,10 +23,15 @@ pub(super) enum Tried {
     StopForName,
     StopForStore,
     StopBeyondCut,
+    FreshRead,
+    FreshAfterWait,
+    FreshAcrossRestore,
+    FreshTimeout,
+    FreshBeyondCut,
 }
 
 /// Each with its name, and the least count in 1,000 schedules, which is at most a third of the usual one.
-const ROWS: [(Tried, &str, u64); 20] = [
+const ROWS: [(Tried, &str, u64); 25] = [
     (Tried::Answer, "answers", 6_000),
     (Tried::SuccessTogether, "successes_together", 600),
     (Tried::FailureTogether, "failures_together", 300),
@@ -47,6 +52,11 @@ const ROWS: [(Tried, &str, u64); 20] = [
     (Tried::StopForName, "stops_for_a_name_in_use", 10),
     (Tried::StopForStore, "stops_for_the_store", 40),
     (Tried::StopBeyondCut, "stops_beyond_a_cut", 60),
+    (Tried::FreshRead, "fresh_reads", 2_000),
+    (Tried::FreshAfterWait, "fresh_reads_that_waited", 400),
+    (Tried::FreshAcrossRestore, "fresh_reads_across_a_restore", 50),
+    (Tried::FreshTimeout, "fresh_reads_timed_out", 1_000),
+    (Tried::FreshBeyondCut, "fresh_reads_refused_beyond_a_cut", 30),
 ];
 
 /// What has happened in schedules of services.

@@ -6,26 +6,18 @@ use ordain_client::{BatchLost, Bookmark, Commit, Failure, Record, Store, StoreEr
 use ordain_os::poll;
 use ordain_types::{NodeId, OrderNo, Span};
 
-use super::bank::{Account, Outcome};
+use super::bank::Account;
 use super::coverage::Tried;
-use super::log::{CallId, Kept, SharedLog};
+use super::log::{Kept, Row, SharedLog};
 use super::process::Crashed;
-
-#[derive(Debug)]
-pub(super) struct Row {
-    pub(super) call: CallId,
-    pub(super) outcome: Outcome,
-    /// As a database has it: as text.
-    pub(super) record: String,
-}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tables {
     pub(super) account: Account,
     pub(super) rows: Vec<Rc<Row>>,
     ids: Vec<StoredId>,
-    bookmark: String,
-    votes: String,
+    pub(super) bookmark: String,
+    pub(super) votes: String,
 }
 
 impl Tables {

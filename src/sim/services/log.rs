@@ -34,6 +34,24 @@ pub(super) struct Heard {
     pub(super) at: u64,
 }
 
+/// A call in a database.
+#[derive(Debug)]
+pub(super) struct Row {
+    pub(super) call: CallId,
+    pub(super) outcome: Outcome,
+    /// As a database has it: as text.
+    pub(super) record: String,
+}
+
+/// A reader has been told that a database is fresh.
+pub(super) struct FreshRead {
+    pub(super) shard: NodeId,
+    /// How many transactions were in the order when it began to wait.
+    pub(super) ordered: usize,
+    pub(super) is_after_restore: bool,
+    pub(super) rows: Vec<Rc<Row>>,
+}
+
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) now: u64,
@@ -42,6 +60,9 @@ pub(super) struct Log {
     pub(super) is_healed: bool,
     /// When the restored servers start.
     pub(super) restored_at: Option<u64>,
+    /// How many transactions the restore has kept.
+    pub(super) cut: Option<usize>,
+    pub(super) fresh_reads: Vec<FreshRead>,
     pub(super) kept: Vec<Kept>,
     pub(super) heard: Vec<Heard>,
     /// The outcomes that a database has synced.

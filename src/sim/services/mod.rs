@@ -5,10 +5,11 @@
 //! | `plan`, `world` | what a schedule has; its phases |
 //! | `cluster`, `process` | the servers and the network; a user's host |
 //! | `bank`, `database` | the service's function and its store |
-//! | `replicas`, `callers` | the programs, and the operator |
+//! | `replicas`, `callers`, `readers` | the programs, and the operator |
 //! | `log`, `check`, `coverage` | what they did; whether that was right; whether it was enough |
+//! | `tests`, `scripts` | which rules random schedules need; the cases that are too rare for those |
 //!
-//! The crate's head lists the invariants I50 to I54.
+//! The crate's head lists the invariants I50 to I55.
 //! Once the faults end, every call must end, and every replica must catch up and withdraw its report.
 //! **Not here**: SQL, wrong declarations, expiry of results, and upgrades of servers.
 mod bank;
@@ -20,7 +21,10 @@ mod database;
 mod log;
 mod plan;
 mod process;
+mod readers;
 mod replicas;
+#[cfg(test)]
+mod scripts;
 #[cfg(test)]
 mod tests;
 mod world;

@@ -12,7 +12,8 @@ use ordain_wire::data::votes;
 
 use super::bank::{Kind, Transfer};
 use super::coverage::Tried;
-use super::database::{Connection, Disk, Row, Surroundings, Tables};
+use super::database::{Connection, Disk, Surroundings, Tables};
+use super::log::Row;
 use super::plan::{Coupling, Plan, Retention, Trouble, pick};
 use super::process::{Process, Step};
 use super::world::World;

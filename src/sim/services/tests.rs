@@ -1,9 +1,12 @@
 //! Services pass their schedules, and fail them without any one of their rules.
 use ordain_os::simulated::Fix;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_types::Mutated;
 
 use super::plan::{Coupling, Plan, Retention, Trouble};
+use super::world::World;
 use super::{replay, run, run_all};
+use crate::{Faults, Schedule};
 
 /// How many suitable schedules may pass without a rule.
 const SCHEDULES_MAX: usize = 400;
@@ -67,6 +70,21 @@ fn assert_needed(rule: Fix, invariant: &str, words: &str, suits: fn(&Plan) -> bo
     panic!("{SCHEDULES_MAX} schedules do not miss {rule:?}");
 }
 
+/// A server that lags, or is cut off, would tell a reader the end that it has last known.
+#[test]
+fn reading_without_a_barrier() {
+    for seed in seeds(|plan| plan.has_server_faults).take(SCHEDULES_MAX) {
+        let mut world = World::new(&Schedule::new(seed, 3, Faults::All));
+        world.cluster.settings.plant = Mutated::new(RemovedRule::ReadWithoutBarrier);
+        let played = world.play();
+        if played.is_err_and(|broken| broken.rule == "I55" && broken.what.contains("is stale")) {
+            run(seed, 3).unwrap();
+            return println!("a stale read with seed {seed}");
+        }
+    }
+    panic!("{SCHEDULES_MAX} schedules do not miss the barrier");
+}
+
 macro_rules! needed {
     ($($name:ident: $rule:ident, $invariant:literal, $words:literal, $suits:expr;)*) => {$(
         #[test]
@@ -104,4 +122,6 @@ needed! {
     forgetting_the_position_among_votes: StoreVotePosition, "stuck", "", |plan| plan.has_restore && plan.allows_races();
     applying_an_id_again: ApplyIdOnce, "I50", "", |plan| plan.retention != Retention::All;
     applying_held_calls_after_a_restore: CheckHeldCalls, "stuck", "", |plan| plan.has_restore;
+    reading_behind_the_last_call: AwaitLastCall, "I55", "is stale", |_| true;
+    reading_on_an_earlier_reply: MatchFreshReply, "I55", "is stale", |_| true;
 }

@@ -1,6 +1,7 @@
 //! One schedule of services: its phases, and whose turn it is.
 use std::rc::Rc;
 
+use ordain_journal::memory::Memory;
 use ordain_types::{NodeId, ParticipantSeq};
 use ordain_wire::data::votes;
 
@@ -11,6 +12,7 @@ use super::coverage::Tried;
 use super::log::SharedLog;
 use super::plan::{Plan, Retention, Trouble, pick};
 use super::process::{Process, Step};
+use super::readers::{Database, Reader};
 use super::replicas::{Health, Replica};
 use crate::Schedule;
 use crate::check::{Broken, hold};
@@ -36,6 +38,10 @@ impl World {
     pub(super) fn new(schedule: &Schedule) -> Self {
         let mut rng = fastrand::Rng::with_seed(schedule.seed);
         let plan = Plan::draw(&mut rng);
+        Self::with_plan(schedule, plan, rng)
+    }
+
+    pub(super) fn with_plan(schedule: &Schedule, plan: Plan, mut rng: fastrand::Rng) -> Self {
         let mut replicas = Vec::new();
         for shard in plan.shard_ids() {
             for index in 0..plan.replicas {
@@ -53,7 +59,6 @@ impl World {
     }
 
     pub(super) fn play(&mut self) -> Result<(), Broken> {
-        self.run_until("the servers", |world| world.cluster.is_durable())?;
         self.start_replicas()?;
         if self.plan.trouble == Trouble::DeadPeer {
             for replica in self.replicas.iter_mut().step_by(self.plan.replicas) {
@@ -64,11 +69,17 @@ impl World {
             let transfers = draw_transfers(&self.plan, &mut self.rng);
             self.add_caller(transfers);
         }
+        self.add_reader(self.databases(), Reader::read_some);
         self.strike_for_a_while()?;
         if self.plan.has_restore {
             self.restore()?;
             self.strike_for_a_while()?;
         }
+        self.finish()
+    }
+
+    /// Ends the faults, lets all work end, and checks it.
+    pub(super) fn finish(&mut self) -> Result<(), Broken> {
         self.cluster.heal();
         self.log.borrow_mut().is_healed = true;
         self.run_until("all calls to end", |world| !world.callers.iter().any(Process::is_running))?;
@@ -86,10 +97,13 @@ impl World {
         let deposits = self.plan.shard_ids().into_iter().map(|shard| deposit(&mut self.rng, shard)).collect();
         self.add_caller(deposits);
         self.run_until("all replicas to settle all calls", |world| world.have_calls_ended() && world.is_settled())?;
+        self.add_reader(self.databases(), Reader::read_all);
+        self.run_until("fresh reads at all replicas", Self::have_calls_ended)?;
         self.check()
     }
 
-    fn start_replicas(&mut self) -> Result<(), Broken> {
+    pub(super) fn start_replicas(&mut self) -> Result<(), Broken> {
+        self.run_until("the servers", |world| world.cluster.is_durable())?;
         let may_be_late = self.plan.has_crashes && self.plan.retention != Retention::Few;
         for replica in &mut self.replicas {
             let most = if may_be_late { pick(&mut self.rng, &[1, 1, 1, 300]) } else { 1 };
@@ -108,17 +122,33 @@ impl World {
         Caller { connector: self.cluster.connector(principal), log: Rc::clone(&self.log), rng: self.rng.fork() }
     }
 
-    fn add_caller(&mut self, transfers: Vec<Transfer>) {
+    pub(super) fn add_caller(&mut self, transfers: Vec<Transfer>) {
         // Callers with a key of their own get their results without asking.
         let principal = pick(&mut self.rng, &["shop", "till", "web"]);
         let mut caller = self.caller(principal);
+        self.add_program(move || caller.call_all(&transfers));
+    }
+
+    /// The stand-in for a released replica stores no bookmark.
+    fn databases(&self) -> Vec<Database> {
+        let replicas = self.replicas.iter().filter(|replica| replica.health != Health::Released);
+        replicas.map(|replica| Database { shard: replica.shard, disk: Rc::clone(&replica.disk) }).collect()
+    }
+
+    fn add_reader(&mut self, databases: Vec<Database>, program: fn(Reader) -> Exit) {
+        let fresh = self.cluster.connector("responder").fresh_reader();
+        let reader = Reader { fresh, databases, log: Rc::clone(&self.log), rng: self.rng.fork() };
+        self.add_program(move || program(reader));
+    }
+
+    fn add_program(&mut self, program: impl FnOnce() -> Exit + 'static) {
         let mut process = Process::new(self.replicas.len() + self.callers.len(), self.rng.u64(..));
-        process.start(move |_| caller.call_all(&transfers));
+        process.start(move |_| program());
         self.callers.push(process);
     }
 
     /// Lets the operator fail a call, unless it is busy.
-    fn veto(&mut self, shard: NodeId, seq: ParticipantSeq) {
+    pub(super) fn veto(&mut self, shard: NodeId, seq: ParticipantSeq) {
         let found = (1..).zip(self.cluster.sequence(shard)).find(|(number, _)| *number == seq.get());
         let Some(call) = found.map(|(_, call)| (call.order, call.ts)) else { return };
         if !self.callers[OPERATOR].is_running() {
@@ -151,22 +181,34 @@ impl World {
         let backup = self.cluster.backup();
         let most = pick(&mut self.rng, &[2, 20, 200]);
         self.pause(most * MS)?;
+        self.restore_from(backup)
+    }
+
+    pub(super) fn restore_from(&mut self, backup: Memory) -> Result<(), Broken> {
         // The numbers that the operator knows may come to mean other calls.
         self.callers[OPERATOR].kill();
         self.log.borrow_mut().failed_by_veto.clear();
         self.log.borrow_mut().restored_at = Some(self.cluster.restore(backup)?);
         self.count(Tried::Restore);
-        self.run_until("the restored servers", |world| world.cluster.is_durable())
+        self.log.borrow_mut().cut = Some(self.cluster.order.len());
+        // Here a replica that stops is rebuilt at once. In life its old database stays readable, as these copies do.
+        let mut databases = self.databases();
+        for Database { shard, disk } in self.databases() {
+            databases.push(Database { shard, disk: Rc::new((*disk).clone()) });
+        }
+        self.run_until("the restored servers", |world| world.cluster.is_durable())?;
+        self.add_reader(databases, Reader::read_some);
+        Ok(())
     }
 
-    fn have_calls_ended(&self) -> bool {
+    pub(super) fn have_calls_ended(&self) -> bool {
         let has_all =
             |replica: &Replica| replica.disk.borrow().rows.len() >= self.cluster.sequence(replica.shard).count();
         !self.callers.iter().any(Process::is_running) && self.replicas.iter().all(has_all)
     }
 
     /// Whether `ordain status` shows no replica as stopped or behind.
-    fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         let Some(ledger) = self.cluster.ledger() else { return false };
         self.replicas.iter().all(|replica| {
             replica.process.is_running()
@@ -180,7 +222,7 @@ impl World {
         self.advance_to(until)
     }
 
-    fn run_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), Broken> {
+    pub(super) fn run_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), Broken> {
         let until = self.cluster.now + LIVENESS_NS;
         while !holds(self) {
             hold!((self.cluster.now < until), "stuck", "waited for {what}");
@@ -189,7 +231,7 @@ impl World {
         Ok(())
     }
 
-    fn advance_to(&mut self, until: u64) -> Result<(), Broken> {
+    pub(super) fn advance_to(&mut self, until: u64) -> Result<(), Broken> {
         while self.cluster.now < until {
             let of_replicas = self.replicas.iter().map(|replica| replica.process.wake_at);
             let next = of_replicas.chain(self.callers.iter().map(|caller| caller.wake_at)).fold(until, u64::min);
@@ -216,7 +258,10 @@ impl World {
         }
         for caller in self.callers.iter_mut().filter(|caller| caller.wake_at <= now) {
             if let Step::Returned(Err(error)) = caller.step(&mut self.cluster) {
-                return Err(Broken { rule: "I52", what: format!("a caller or the operator is told: {error}") });
+                return Err(Broken {
+                    rule: "I52",
+                    what: format!("a caller, a reader or the operator is told: {error}"),
+                });
             }
         }
         let deadly = self.log.borrow_mut().deadly.pop_first();

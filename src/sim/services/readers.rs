@@ -1,0 +1,116 @@
+//! The programs that make fresh reads from the replicas' databases.
+use ordain_client::{Bookmark, Commit, FreshError, FreshReader, Record, Store, StoreError, SubscriptionError};
+use ordain_os::poll;
+use ordain_types::{NodeId, OrderNo, Span};
+
+use super::callers::Exit;
+use super::coverage::Tried;
+use super::database::{Disk, Tables};
+use super::log::{FreshRead, SharedLog};
+use super::plan::pick;
+
+/// How many reads one program tries.
+const READS: usize = 12;
+
+#[derive(Clone)]
+pub(super) struct Database {
+    pub(super) shard: NodeId,
+    pub(super) disk: Disk,
+}
+
+/// A connection that only reads.
+struct ReadOnly<'a> {
+    disk: &'a Disk,
+    /// The tables at the last reading of the bookmark. A program that reads later sees at least this.
+    seen: Tables,
+    readings: usize,
+    /// Only a bookmark from before a restore needs that.
+    has_read_votes: bool,
+}
+
+impl Store for ReadOnly<'_> {
+    fn bookmark(&mut self) -> Result<Bookmark, StoreError> {
+        self.seen.clone_from(&self.disk.borrow());
+        self.readings += 1;
+        Ok(self.seen.bookmark.parse()?)
+    }
+
+    fn votes(&mut self) -> Result<String, StoreError> {
+        self.has_read_votes = true;
+        Ok(self.seen.votes.clone())
+    }
+
+    fn savepoint(&mut self) -> Result<(), StoreError> {
+        Err("a reader must not write".into())
+    }
+
+    fn undo(&mut self) -> Result<(), StoreError> {
+        Err("a reader must not write".into())
+    }
+
+    fn commit(&mut self, _: &Commit<'_>) -> Result<(), StoreError> {
+        Err("a reader must not write".into())
+    }
+
+    fn find(&mut self, _: OrderNo) -> Result<Option<Record>, StoreError> {
+        Err("a reader needs no results".into())
+    }
+}
+
+pub(super) struct Reader {
+    pub(super) fresh: FreshReader,
+    pub(super) databases: Vec<Database>,
+    pub(super) log: SharedLog,
+    pub(super) rng: fastrand::Rng,
+}
+
+impl Reader {
+    /// Reads amid faults. The short timeouts leave replies behind, which later reads must not take.
+    pub(super) fn read_some(mut self) -> Exit {
+        for _ in 0..READS {
+            let most = pick(&mut self.rng, &[1, 30, 200]);
+            poll::pause(Span::millis(self.rng.u64(0..most)))?;
+            let database = &self.databases[self.rng.usize(..self.databases.len())];
+            let timeout = Span::millis(pick(&mut self.rng, &[2, 100, 400, 400]));
+            let read = self.read(database, timeout);
+            let mut log = self.log.borrow_mut();
+            match read {
+                Ok(()) => {}
+                Err(FreshError::Timeout(_)) => log.coverage.count(Tried::FreshTimeout),
+                Err(FreshError::OtherHistory(SubscriptionError::BeyondCut { .. })) if log.cut.is_some() => {
+                    log.coverage.count(Tried::FreshBeyondCut);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Once the faults have ended, a read must succeed at every replica.
+    pub(super) fn read_all(self) -> Exit {
+        for database in &self.databases {
+            self.read(database, Span::secs(60))?;
+        }
+        Ok(())
+    }
+
+    fn read(&self, database: &Database, timeout: Span) -> Result<(), FreshError> {
+        let shard = database.shard;
+        let ordered = self.log.borrow().ordered;
+        let is_after_restore = self.log.borrow().cut.is_some();
+        let mut connection =
+            ReadOnly { disk: &database.disk, seen: Tables::default(), readings: 0, has_read_votes: false };
+        self.fresh.wait_applied(shard, &mut connection, timeout)?;
+
+        let mut log = self.log.borrow_mut();
+        log.coverage.count(Tried::FreshRead);
+        if connection.readings > 1 {
+            log.coverage.count(Tried::FreshAfterWait);
+        }
+        if connection.has_read_votes {
+            log.coverage.count(Tried::FreshAcrossRestore);
+        }
+        log.fresh_reads.push(FreshRead { shard, ordered, is_after_restore, rows: connection.seen.rows });
+        Ok(())
+    }
+}

@@ -1,0 +1,103 @@
+//! Scripts of cases that random schedules seldom reach. Each passes with all rules, and fails without its own.
+use ordain_os::simulated::Fix;
+use ordain_types::{Mutated, NodeId, ParticipantSeq};
+
+use super::callers::deposit;
+use super::plan::{Coupling, Plan, Retention, Trouble};
+use super::world::World;
+use crate::check::Broken;
+use crate::journaled::MS;
+use crate::{Faults, Schedule};
+
+const SHARD: NodeId = NodeId::new(1);
+/// A script's timing depends a little on its seed.
+const SEEDS: u64 = 8;
+
+type Script = fn(&mut World) -> Result<(), Broken>;
+
+fn play(seed: u64, replicas: usize, script: Script) -> Result<(), Broken> {
+    let plan = Plan {
+        shards: 1,
+        replicas,
+        coupling: Coupling::Alone,
+        trouble: Trouble::None,
+        trouble_from: 0,
+        retention: Retention::All,
+        has_crashes: false,
+        has_server_faults: false,
+        has_restore: true,
+    };
+    let mut world = World::with_plan(&Schedule::new(seed, 1, Faults::All), plan, fastrand::Rng::with_seed(seed));
+    world.start_replicas()?;
+    script(&mut world)?;
+    world.finish()
+}
+
+fn assert_needed(rule: Fix, words: &str, replicas: usize, script: Script) {
+    let mut violations = Vec::new();
+    for seed in 0..SEEDS {
+        play(seed, replicas, script).unwrap();
+        Fix::undo(Mutated::new(rule));
+        let played = play(seed, replicas, script);
+        Fix::undo(Mutated::NONE);
+        violations.extend(played.err());
+    }
+    println!("{rule:?}: {violations:?}");
+    assert!(violations.iter().any(|broken| broken.what.contains(words)));
+}
+
+fn order_a_call(world: &mut World) -> Result<(), Broken> {
+    let before = world.cluster.sequence(SHARD).count();
+    let transfer = deposit(&mut world.rng, SHARD);
+    world.add_caller(vec![transfer]);
+    world.run_until("the call to be ordered", |world| world.cluster.sequence(SHARD).count() > before)
+}
+
+#[test]
+fn held_calls_are_read_again_after_a_long_listing() {
+    assert_needed(Fix::ReadAgainAfterListing, "after a restore has lost it", 2, |world| {
+        // After a call, a replica lists its peers again, as soon as its last listing is old enough.
+        order_a_call(world)?;
+        world.run_until("the call to settle", World::is_settled)?;
+        let backup = world.cluster.backup();
+
+        // It finds the next call and its peer's yes in its sockets, and begins that listing.
+        let lists_at = world.cluster.now + 80 * MS;
+        world.replicas[0].process.pause(lists_at);
+        order_a_call(world)?;
+        world.advance_to(lists_at)?;
+
+        // The listing ends only after a restore has lost that call.
+        world.replicas[0].process.pause(lists_at + 300 * MS);
+        world.restore_from(backup)
+    });
+}
+
+#[test]
+fn a_fresh_read_refuses_a_failure_that_a_restore_has_taken_back() {
+    assert_needed(Fix::ConfirmVotes, "a fresh read sees the outcome", 1, |world| {
+        world.replicas[0].process.kill();
+        order_a_call(world)?;
+        let backup = world.cluster.backup();
+        world.veto(SHARD, ParticipantSeq::new(1));
+        world.run_until("the veto", |world| !world.log.borrow().failed_by_veto.is_empty())?;
+        world.replicas[0].process.wake_at = world.cluster.now;
+        world.run_until("the call to fail", World::have_calls_ended)?;
+        // The call is kept, and succeeds this time. The old database has all calls, but not that success.
+        world.restore_from(backup)
+    });
+}
+
+#[test]
+fn a_fresh_read_refuses_a_lost_call_whose_number_was_given_again() {
+    assert_needed(Fix::ConfirmBookmark, "which is lost", 1, |world| {
+        let backup = world.cluster.backup();
+        order_a_call(world)?;
+        world.run_until("the call to end", World::have_calls_ended)?;
+        world.restore_from(backup)?;
+        // The reader comes only when the sequence is as long again as the old database's.
+        let reader = world.callers.last_mut().expect("a restore starts a reader");
+        reader.pause(world.cluster.now + 100 * MS);
+        order_a_call(world)
+    });
+}
