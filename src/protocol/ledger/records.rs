@@ -183,15 +183,25 @@ impl Records {
         true
     }
 
-    /// Restores the expected id at this index, counted from the oldest. Returns false if there is none.
+    /// Restores the next expected id, which has this index from the oldest. Returns false if there is none. The ids can
+    /// be found once the last has come.
     pub(super) fn restore_id(&mut self, index: usize, ts: Timestamp, tx: TxId) -> bool {
-        if index >= self.ids_len - self.len {
+        let expected = self.ids_len - self.len;
+        if index >= expected {
             return false;
         }
         let row = self.row(self.ids_len - 1 - index);
-        let order = OrderNo::new(self.first_id().get() + index as u64);
         self.rows[row] = Row { ts, tx, first_part: 0, parts: 0, data: DataRef::NONE };
-        self.by_tx.restore(self.hasher.tx(tx), order, self.retained());
+        // Each id misses the cache in the index. They are entered in groups, so that those misses overlap.
+        self.warm(tx);
+        let restored = index + 1;
+        if restored.is_multiple_of(AHEAD) || restored == expected {
+            for member in index / AHEAD * AHEAD..restored {
+                let tx = self.rows[self.row(self.ids_len - 1 - member)].tx;
+                let order = OrderNo::new(self.first_id().get() + member as u64);
+                self.by_tx.restore(self.hasher.tx(tx), order, self.retained());
+            }
+        }
         true
     }
 
