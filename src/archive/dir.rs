@@ -2,6 +2,8 @@
 //!
 //! **When bytes are written.** Under load, appends are gathered into large direct writes. A short append shows that the
 //! load is light. It is written at once, so that other processes see it without waiting for the next sync.
+//! **Why old files are deleted, and not written over.** With direct writes, that would save under 1 % of a transaction's
+//! processor time. It would also change a closed file that somebody may be copying.
 //! **Limits**: [`HANDLES`] open files, however many there are.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
