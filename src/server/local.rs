@@ -33,6 +33,8 @@ use crate::startup::{self, Assembly, StartError};
 const TIMEOUT: Span = Span::secs(20);
 /// Maximum number of attempts to choose ports, since an unrelated program may take them first.
 const ATTEMPTS: u32 = 5;
+/// The stack on which servers are started: that of a main thread.
+const START_STACK_BYTES: usize = 8 << 20;
 
 /// What differs from the defaults: small tables.
 const SETTINGS: &[(&str, &str)] = &[
@@ -65,7 +67,7 @@ impl LocalCluster {
         let cluster = loop {
             let files = Files::create("local", &vec![Ipv4Addr::LOCALHOST; servers], None, SETTINGS)?;
             let config = Config::load(&files.config(), &[])?;
-            match start(&config) {
+            match start_in_thread(&config) {
                 Err(StartError::Socket(SocketError::InUse { .. })) if attempt < ATTEMPTS => attempt += 1,
                 started => break Self { servers: started?, config, files },
             }
@@ -137,6 +139,16 @@ fn end(servers: Vec<Assembly>) {
     }
 }
 
+/// In a build without optimisation, a start takes more than the 2 MiB of stack that a test has.
+fn start_in_thread(config: &Config) -> Result<Vec<Assembly>, StartError> {
+    std::thread::scope(|scope| {
+        let builder = std::thread::Builder::new().name("start".to_owned()).stack_size(START_STACK_BYTES);
+        let spawned = builder.spawn_scoped(scope, || start(config));
+        let thread = spawned.map_err(|cause| StartError::System { what: "a thread to start the servers", cause })?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
 /// Starts all servers, or none if one fails.
 fn start(config: &Config) -> Result<Vec<Assembly>, StartError> {
     let mut servers = Vec::new();
@@ -167,6 +179,13 @@ mod tests {
         assert!(dirs.iter().all(|dir| dir.join("cluster.key").exists()));
         drop((one, two));
         assert!(dirs.iter().all(|dir| !dir.exists()));
+    }
+
+    #[test]
+    fn cluster_starts_from_a_thread_with_little_stack() {
+        let small = std::thread::Builder::new().stack_size(512 << 10);
+        let thread = small.spawn(|| LocalCluster::start(3).unwrap().addresses()).unwrap();
+        assert_eq!(thread.join().unwrap().len(), 3);
     }
 
     #[test]
