@@ -1,7 +1,7 @@
 //! [`Connector`]: what all clients, subscriptions and readers of one cluster have in common.
 
 use std::error::Error;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::{fmt, io};
 
 use ordain_keys::Identity;
@@ -78,6 +78,7 @@ impl From<Cluster> for Connector {
 impl Connector {
     /// Takes the servers' client addresses as `host:port,host:port,...`, server 1 first, and resolves them. It blocks
     /// for that: at most 1 s if a majority resolves, and otherwise 30 s. It sends nothing to the servers.
+    /// The default port is 7101.
     ///
     /// # Errors
     /// If the list is malformed, or no majority of the names resolves.
@@ -185,15 +186,31 @@ fn parse(servers: &str) -> Result<Vec<Host>, String> {
     typed::list(servers).map(|server| parse_host(server).ok_or_else(|| invalid(server))).collect()
 }
 
-/// Parses `HOST:PORT`. An IPv6 address may be in brackets.
+/// Parses `HOST:PORT` or `HOST`. An IPv6 address may be in brackets.
 fn parse_host(server: &str) -> Option<Host> {
-    let (name, port) = server.rsplit_once(':')?;
+    // A number alone is a port that lacks its host, although the system would resolve it as an address.
+    if server.parse::<u32>().is_ok() {
+        return None;
+    }
+    let (name, port) = ipv6_and_port(server).or_else(|| typed::host_and_port(server))?;
     let name = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
-    let port = port.parse().ok()?;
-    if port == 0 || name.is_empty() || name.contains([' ', '/', ';', '[', ']']) {
+    let has_stray_colon = name.contains(':') && !is_ipv6(name);
+    if port == 0 || name.is_empty() || has_stray_colon || name.contains([' ', '/', ';', '[', ']']) {
         return None;
     }
     Some(Host::new(name.to_owned(), port))
+}
+
+/// Programs join a host and a port without brackets, so `::1:7101` has a port although it is an address too.
+fn ipv6_and_port(server: &str) -> Option<(&str, u16)> {
+    let (name, port) = server.rsplit_once(':')?;
+    let port = port.parse().ok()?;
+    if is_ipv6(name) { Some((name, port)) } else { None }
+}
+
+fn is_ipv6(name: &str) -> bool {
+    let without_zone = name.split_once('%').map_or(name, |(address, _)| address);
+    without_zone.parse::<Ipv6Addr>().is_ok()
 }
 
 /// One address of this family for each host, with a placeholder for a name that did not resolve. `None` if a host has

@@ -73,7 +73,7 @@ bool ordain_error_fact(const ordain_error *error, const char *name, uint64_t *va
 const char *ordain_code_name(int code);
 
 typedef struct ordain_config {
-    const char *servers;    /* "host:port,host:port,...": the client addresses, server 1 first */
+    const char *servers;    /* "host:port,host:port,...": the client addresses, server 1 first; default port 7101 */
     const char *key_file;   /* from `ordain keygen --client` */
     uint32_t timeout_ms;    /* how long a request or query is retried; 0: 5 s */
     uint32_t in_flight_max; /* requests in flight plus uncollected results, up to 65,536; 0: 1,024 */

@@ -46,7 +46,7 @@ static void bad_configurations() {
     INVALID(ordain_open(with(nullptr, config.key_file), &client, &error), "servers is NULL");
     INVALID(ordain_open(with(config.servers, nullptr), &client, &error), "key_file is NULL");
     INVALID(ordain_open(with("", config.key_file), &client, &error), "0 servers");
-    INVALID(ordain_open(with("127.0.0.1", config.key_file), &client, &error), "HOST:PORT");
+    INVALID(ordain_open(with("127.0.0.1:", config.key_file), &client, &error), "HOST:PORT");
     INVALID(ordain_open(with("\xff:1", config.key_file), &client, &error), "UTF-8");
     INVALID(ordain_open(with(config.servers, config.key_file, UINT32_MAX), &client, &error), "timeout");
     INVALID(ordain_open(with(config.servers, config.key_file, 0, UINT32_MAX), &client, &error), "in_flight_max");

@@ -99,7 +99,7 @@ public final class ClientTest {
         isNull("data", () -> client.sendAsync(tx, ids(1), null));
         isNull("position", () -> Subscription.open(CONFIG, 1, null));
         invalid("0 servers", () -> Client.connect(new Config("", CONFIG.keyFile())));
-        invalid("HOST:PORT", () -> Reader.open(new Config("127.0.0.1", CONFIG.keyFile())));
+        invalid("HOST:PORT", () -> Reader.open(new Config("127.0.0.1:", CONFIG.keyFile())));
         fails(ErrorCode.KEY, "such.key", () -> Client.connect(new Config(CONFIG.servers(), Path.of("no/such.key"))));
         invalid("timeout", () -> CONFIG.withTimeout(Duration.ZERO));
         invalid("inFlightMax", () -> CONFIG.withInFlightMax(0));

@@ -140,7 +140,7 @@ def test_each_bad_argument_is_named(cluster):
     cases = [
         (TypeError, "servers must be", lambda: ordain.Client(7, key)),
         (invalid, "0 servers", lambda: ordain.Client([], key)),
-        (invalid, "HOST:PORT", lambda: ordain.Client("127.0.0.1", key)),
+        (invalid, "HOST:PORT", lambda: ordain.Client("127.0.0.1:", key)),
         (TypeError, "NoneType", lambda: ordain.Client(servers, None)),
         (ordain.KeyFileError, "no/such.key", lambda: ordain.Client(servers, "no/such.key")),
         (invalid, "timeout NaN", lambda: ordain.Client(servers, key, timeout=float("nan"))),
