@@ -2,9 +2,9 @@
  *
  *   cpg GROUP NODES WINDOW RATE SECONDS DAEMON
  *
- * Waits until NODES members are in the group, then multicasts 64 bytes at a time with agreed ordering: WINDOW of its own
- * undelivered at most (RATE 0), or RATE a second, each when it is due. A message of its own that is delivered back has
- * its place in the order: latency runs until then, from when it was due (RATE) or sent. The order itself is the
+ * Waits until NODES members are in the group, then multicasts 64 bytes at a time with agreed ordering: WINDOW of its
+ * own undelivered at most (RATE 0), or RATE a second, each when it is due. A message of its own that is delivered back
+ * has its place in the order: latency runs until then, from when it was due (RATE) or sent. The order itself is the
  * delivered sequence; a running hash of it is printed, so that nodes can be compared. DAEMON: the process whose time is
  * counted beside its own.
  *
@@ -37,8 +37,11 @@ static uint64_t measured_from, measured_to, own_measured, all_measured;
 static uint32_t *latency_us_10;
 static uint32_t samples;
 
-static void deliver(cpg_handle_t handle, const struct cpg_name *group, uint32_t node, uint32_t pid, void *bytes, size_t len) {
-    (void)handle; (void)group; (void)pid;
+static void deliver(cpg_handle_t handle, const struct cpg_name *group, uint32_t node, uint32_t pid, void *bytes,
+                    size_t len) {
+    (void)handle;
+    (void)group;
+    (void)pid;
     if (len != SIZE) return;
     uint64_t start, number, now = now_ns();
     memcpy(&start, bytes, 8);
@@ -53,9 +56,16 @@ static void deliver(cpg_handle_t handle, const struct cpg_name *group, uint32_t 
     if (measured && samples < SAMPLES) latency_us_10[samples++] = (uint32_t)((now - start) / 100);
 }
 
-static void configured(cpg_handle_t handle, const struct cpg_name *group, const struct cpg_address *member, size_t count,
-                       const struct cpg_address *left, size_t left_count, const struct cpg_address *joined, size_t joined_count) {
-    (void)handle; (void)group; (void)member; (void)left; (void)left_count; (void)joined; (void)joined_count;
+static void configured(cpg_handle_t handle, const struct cpg_name *group, const struct cpg_address *member,
+                       size_t count, const struct cpg_address *left, size_t left_count,
+                       const struct cpg_address *joined, size_t joined_count) {
+    (void)handle;
+    (void)group;
+    (void)member;
+    (void)left;
+    (void)left_count;
+    (void)joined;
+    (void)joined_count;
     members = count;
 }
 
@@ -79,7 +89,8 @@ static double used_us(const char *pid) {
     line[len] = 0;
     char *rest = strrchr(line, ')');
     unsigned long long user = 0, system = 0;
-    if (!rest || sscanf(rest + 2, "%*c %*d %*d %*d %*d %*d %*u %*u %*u %*u %*u %llu %llu", &user, &system) != 2) return 0;
+    if (!rest || sscanf(rest + 2, "%*c %*d %*d %*d %*d %*d %*u %*u %*u %*u %*u %llu %llu", &user, &system) != 2)
+        return 0;
     return (double)(user + system) * 1e6 / (double)sysconf(_SC_CLK_TCK);
 }
 
@@ -128,11 +139,16 @@ int main(int argc, char **argv) {
             memcpy(bytes + 8, &sent, 8);
             struct iovec part = {.iov_base = bytes, .iov_len = SIZE};
             error = cpg_mcast_joined(handle, CPG_TYPE_AGREED, &part, 1);
-            if (error == CS_OK) { sent++; if (sent % 64) continue; }
-            else if (error == CS_ERR_TRY_AGAIN) refused++;
-            else return fprintf(stderr, "cpg_mcast_joined: %d\n", error), 1;
+            if (error == CS_OK) {
+                sent++;
+                if (sent % 64) continue;
+            } else if (error == CS_ERR_TRY_AGAIN)
+                refused++;
+            else
+                return fprintf(stderr, "cpg_mcast_joined: %d\n", error), 1;
         }
-        int timeout_ms = !gap ? (sent - own < window ? 0 : 10) : (due > now + 1000000 ? (int)((due - now) / 1000000) : 0);
+        int timeout_ms =
+            !gap ? (sent - own < window ? 0 : 10) : (due > now + 1000000 ? (int)((due - now) / 1000000) : 0);
         if (poll(&wait, 1, timeout_ms) > 0) cpg_dispatch(handle, CS_DISPATCH_ALL);
     }
     getrusage(RUSAGE_SELF, &after);
@@ -142,13 +158,15 @@ int main(int argc, char **argv) {
         if (poll(&wait, 1, 20) > 0) cpg_dispatch(handle, CS_DISPATCH_ALL);
     }
     qsort(latency_us_10, samples, sizeof *latency_us_10, by_value);
-    double cpu = (after.ru_utime.tv_sec - before.ru_utime.tv_sec + after.ru_stime.tv_sec - before.ru_stime.tv_sec) * 1e6
-               + (after.ru_utime.tv_usec - before.ru_utime.tv_usec + after.ru_stime.tv_usec - before.ru_stime.tv_usec);
-    printf("{\"own\":%llu,\"all\":%llu,\"per_s\":%.1f,\"cpu_us\":%.0f,\"daemon_cpu_us\":%.0f,\"p50_us\":%.1f,\"p90_us\":%.1f,\"p99_us\":%.1f,"
-           "\"refused\":%llu,\"missing\":%llu,\"hash\":\"%016llx\"}\n",
-           (unsigned long long)own_measured, (unsigned long long)all_measured, (double)all_measured / seconds, cpu, daemon,
-           at(0.5), at(0.9), at(0.99), (unsigned long long)refused, (unsigned long long)(sent - own),
-           (unsigned long long)hash);
+    double cpu =
+        (after.ru_utime.tv_sec - before.ru_utime.tv_sec + after.ru_stime.tv_sec - before.ru_stime.tv_sec) * 1e6 +
+        (after.ru_utime.tv_usec - before.ru_utime.tv_usec + after.ru_stime.tv_usec - before.ru_stime.tv_usec);
+    printf(
+        "{\"own\":%llu,\"all\":%llu,\"per_s\":%.1f,\"cpu_us\":%.0f,\"daemon_cpu_us\":%.0f,\"p50_us\":%.1f,\"p90_us\":%.1f,\"p99_us\":%.1f,"
+        "\"refused\":%llu,\"missing\":%llu,\"hash\":\"%016llx\"}\n",
+        (unsigned long long)own_measured, (unsigned long long)all_measured, (double)all_measured / seconds, cpu, daemon,
+        at(0.5), at(0.9), at(0.99), (unsigned long long)refused, (unsigned long long)(sent - own),
+        (unsigned long long)hash);
     fflush(stdout);
     cpg_leave(handle, &group);
     cpg_finalize(handle);

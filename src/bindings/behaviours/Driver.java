@@ -27,7 +27,7 @@ public final class Driver {
 
     public static void main(String[] args) {
         config = new Config(args[0], Path.of(args[1]));
-        for (Scanner lines = new Scanner(System.in); lines.hasNextLine(); ) {
+        for (Scanner lines = new Scanner(System.in); lines.hasNextLine();) {
             try {
                 System.out.println("ok " + run(lines.nextLine().split(" ")));
             } catch (OrdainException error) {
@@ -39,7 +39,8 @@ public final class Driver {
 
     private static Object run(String[] words) {
         IntToLongFunction number = at -> Long.parseLong(words[at]);
-        Supplier<Request> request = () -> new Request(UUID.randomUUID(), new long[] {number.applyAsLong(1)}, new byte[200]);
+        Supplier<Request> request =
+                () -> new Request(UUID.randomUUID(), new long[] {number.applyAsLong(1)}, new byte[200]);
         Supplier<Duration> time = () -> Duration.ofMillis(number.applyAsLong(words.length - 1));
         switch (words[0]) {
             case "connect" -> client = Client.connect(config.withTimeout(time.get()));
@@ -60,10 +61,13 @@ public final class Driver {
             case "submit" -> Stream.generate(request).limit(number.applyAsLong(2)).forEach(client::sendAsync);
             case "share" -> {
                 AtomicLong left = new AtomicLong(number.applyAsLong(3));
-                Supplier<Integer> work = () ->
-                        Stream.generate(request).takeWhile(next -> left.getAndDecrement() > 0).map(client::send).toList().size();
-                var threads = LongStream.range(0, number.applyAsLong(2))
-                        .mapToObj(at -> CompletableFuture.supplyAsync(work, it -> new Thread(it).start()));
+                Supplier<Integer> work = () -> {
+                    Stream<Request> requests = Stream.generate(request).takeWhile(next -> left.getAndDecrement() > 0);
+                    return requests.map(client::send).toList().size();
+                };
+                var threads =
+                        LongStream.range(0, number.applyAsLong(2))
+                                .mapToObj(at -> CompletableFuture.supplyAsync(work, it -> new Thread(it).start()));
                 return threads.toList().stream().mapToInt(CompletableFuture::join).min().orElseThrow();
             }
             case "close-client" -> {
@@ -71,9 +75,8 @@ public final class Driver {
             }
             case "subscribe" -> {
                 long id = number.applyAsLong(1);
-                feed = words[2].equals("-")
-                        ? Subscription.open(config, id, Position.START)
-                        : Subscription.openAt(config, id, words[2]);
+                feed = words[2].equals("-") ? Subscription.open(config, id, Position.START)
+                                            : Subscription.openAt(config, id, words[2]);
                 if (!time.get().isZero()) {
                     feed.setSilenceLimit(time.get());
                 }
@@ -85,7 +88,7 @@ public final class Driver {
             }
             case "ack" -> feed.ack(words[1]);
             case "loop" -> {
-                for (long begun = System.nanoTime(); System.nanoTime() - begun < time.get().toNanos(); ) {
+                for (long begun = System.nanoTime(); System.nanoTime() - begun < time.get().toNanos();) {
                     feed.ack(feed.nextBatch(1000, time.get()).position());
                 }
             }

@@ -17,7 +17,8 @@ static const char data[200];
 static char values[1 + ORDAIN_TICKET_SIZE];
 
 static int send_to(uint32_t participant, bool waits) {
-    ordain_request request = {.participants = &participant, .participant_count = 1, .data = data, .data_len = sizeof data};
+    ordain_request request = {
+        .participants = &participant, .participant_count = 1, .data = data, .data_len = sizeof data};
     int code = ordain_random_tx_id(&request.tx, NULL);
     if (code || waits) return code ? code : ordain_send(client, &request, NULL, NULL);
     while ((code = ordain_submit(client, &request, NULL)) == ORDAIN_FULL && !ordain_poll(client, 10, NULL)) continue;
@@ -26,8 +27,10 @@ static int send_to(uint32_t participant, bool waits) {
 
 static void *interrupt_soon(void *object) {
     poll(NULL, 0, 100);
-    if (object == feed) ordain_subscription_interrupt(feed);
-    else ordain_client_interrupt(client);
+    if (object == feed)
+        ordain_subscription_interrupt(feed);
+    else
+        ordain_client_interrupt(client);
     return NULL;
 }
 
@@ -67,7 +70,8 @@ static int run(const char *line) {
     char bookmark[ORDAIN_BOOKMARK_SIZE], name[33];
     const ordain_batch *batch;
     int code = ORDAIN_OK;
-    if (sscanf(line, "connect %u", &config.timeout_ms) == 1) return ordain_connect_with(&config, &options, &client, NULL);
+    if (sscanf(line, "connect %u", &config.timeout_ms) == 1)
+        return ordain_connect_with(&config, &options, &client, NULL);
     if (sscanf(line, "in-order %u", &config.timeout_ms) == 1) {
         options.flags |= ORDAIN_IN_ORDER;
         return ordain_connect_with(&config, &options, &client, NULL);
@@ -86,7 +90,8 @@ static int run(const char *line) {
         ordain_request request = {.participants = &id, .participant_count = 1, .data = data, .data_len = sizeof data};
         const ordain_result *result;
         request.retry_token = bookmark, request.tx.bytes[15] = (uint8_t)number;
-        if (!(code = ordain_call(client, &request, &result, NULL))) sprintf(values, " %.31s", (const char *)result->outcome);
+        if (!(code = ordain_call(client, &request, &result, NULL)))
+            sprintf(values, " %.31s", (const char *)result->outcome);
     } else if (sscanf(line, "retry %u %127s %u", &id, bookmark, &number) == 3) {
         const ordain_place *place;
         char ticket[ORDAIN_TICKET_SIZE];
@@ -108,13 +113,15 @@ static int run(const char *line) {
         if (!code) sprintf(values, " %zu %s", batch->count, batch->bookmark);
     } else if (sscanf(line, "loop %u", &number) == 1) {
         for (time_t end = time(NULL) + number / 1000; !code && time(NULL) <= end;)
-            if (!(code = ordain_next_batch(feed, 1000, 5000, &batch, NULL))) code = ordain_ack(feed, batch->position, NULL);
+            if (!(code = ordain_next_batch(feed, 1000, 5000, &batch, NULL)))
+                code = ordain_ack(feed, batch->position, NULL);
     } else if (!strcmp(line, "close-feed\n")) {
         ordain_subscription_close(feed);
     } else if (sscanf(line, "query %u", &id) == 1) {
         config.timeout_ms = 1000;
         if (!reader && (code = ordain_reader_open_with(&config, &options, &reader, NULL))) return code;
-        if (!(code = ordain_query_participant(reader, id, 0, 1000, &batch, NULL))) sprintf(values, " %zu", batch->count);
+        if (!(code = ordain_query_participant(reader, id, 0, 1000, &batch, NULL)))
+            sprintf(values, " %zu", batch->count);
     } else if (!strcmp(line, "stop-next\n") || sscanf(line, "stop-send %u", &id) == 1) {
         pthread_t thread;
         if (pthread_create(&thread, NULL, interrupt_soon, id ? (void *)client : (void *)feed)) abort();

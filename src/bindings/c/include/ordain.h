@@ -52,7 +52,7 @@ enum ordain_code {
     ORDAIN_PAST_THE_END = 23, /* The position is beyond the end of the sequence. */
     ORDAIN_REFUSED = 24, /* The servers refused for another reason, which the text gives. */
     ORDAIN_BEYOND_CUT = 25, /* The cluster was restored, and has lost what followed the cut that the text names. */
-    ORDAIN_ROLLED_BACK = 26, /* The cluster lacks a transaction that this client has seen: its disks were rolled back. */
+    ORDAIN_ROLLED_BACK = 26, /* The cluster lacks a transaction that this client saw: its disks were rolled back. */
     ORDAIN_OUT_OF_TURN = 27, /* The client keeps its order, and an earlier transaction has failed. */
     ORDAIN_FAILED = 28, /* The participant has failed to apply the transaction. */
     ORDAIN_STORE = 29, /* A replica has stopped for a fault of its own. No function of this header gives it. */
@@ -66,7 +66,7 @@ typedef struct ordain_error {
     char text[502];       /* what happened, and what to do; UTF-8 */
 } ordain_error;
 
-/* Whether the error has the fact with this name, such as "cut". If so, it is written to `value`, unless that is NULL. */
+/* Whether the error has the fact with this name, such as "cut". If so, it goes into `value`, unless that is NULL. */
 bool ordain_error_fact(const ordain_error *error, const char *name, uint64_t *value);
 
 /* The name of a code, such as "timeout"; "unknown" if it is none. */
@@ -86,7 +86,7 @@ typedef struct ordain_config {
 /* Have a client's transactions ordered as it sends them. If one fails, so do all behind it, until ordain_resume. */
 #define ORDAIN_IN_ORDER 2u
 
-/* Let an ordain_outcome have more than 256 bytes. Without it, a longer one is ORDAIN_DATA_TOO_LONG. Calls need no flag. */
+/* Let an ordain_outcome exceed 256 bytes. Without it, a longer one is ORDAIN_DATA_TOO_LONG. Calls need no flag. */
 #define ORDAIN_LONG_OUTCOMES 4u
 
 /* Let a forked child use the object. Its first call there opens it again in the same way, with its own socket and
@@ -96,13 +96,13 @@ typedef struct ordain_config {
 /* Set all to zero, then `size`, then what you need. Later releases add fields at the end; an older library answers
  * ORDAIN_UNSUPPORTED if you set one of those. NULL for the options means the defaults. */
 typedef struct ordain_options {
-    size_t size;  /* sizeof(ordain_options) */
+    size_t size; /* sizeof(ordain_options) */
     size_t flags; /* any of the four above, or 0 */
     /* Gets the warnings: that no server has answered for 10 s, and what closing gave up. It is called within the
      * object's calls, and may do nothing to the object but interrupt it. NULL: they go to standard error. */
     void (*on_warning)(void *context, const char *text);
     void *context;
-    uint64_t instance;         /* the instance that the cluster must run; 0: whichever a majority names */
+    uint64_t instance; /* the instance that the cluster must run; 0: whichever a majority names */
     uint64_t silence_limit_ms; /* ordain_next_batch gives ORDAIN_UNREACHABLE after so long without a server; 0: never */
 } ordain_options;
 
@@ -130,9 +130,9 @@ typedef struct ordain_request {
     size_t participant_count;
     const void *data;
     size_t data_len;
-    uint32_t history;        /* how many predecessors the place lists for each participant */
+    uint32_t history; /* how many predecessors the place lists for each participant */
     const char *retry_token; /* from ordain_retry_token, before the first attempt */
-    uint64_t user;           /* comes back in the result of ordain_submit */
+    uint64_t user; /* comes back in the result of ordain_submit */
 } ordain_request;
 
 typedef struct ordain_earlier {
@@ -141,8 +141,8 @@ typedef struct ordain_earlier {
 } ordain_earlier;
 
 typedef struct ordain_part {
-    uint32_t id;                   /* the participant */
-    uint64_t seq;                  /* the transaction's number in its sequence */
+    uint32_t id; /* the participant */
+    uint64_t seq; /* the transaction's number in its sequence */
     const ordain_earlier *history; /* newest first; only in a place */
     size_t history_count;
 } ordain_part;
@@ -184,7 +184,8 @@ int ordain_submit(ordain_client *client, const ordain_request *request, ordain_e
 
 /* Orders a transaction, and waits for the result that its first participant gives, all within the timeout. A repeat
  * with the same id is not applied again, and gets the same result. */
-int ordain_call(ordain_client *client, const ordain_request *request, const ordain_result **result, ordain_error *error);
+int ordain_call(ordain_client *client, const ordain_request *request, const ordain_result **result,
+                ordain_error *error);
 
 /* Queues a call, like ordain_submit. */
 int ordain_submit_call(ordain_client *client, const ordain_request *request, ordain_error *error);
@@ -205,8 +206,8 @@ int ordain_client_wait(ordain_client *client, ordain_wait *wait, ordain_error *e
  * late it comes, also through another client. */
 int ordain_retry_token(ordain_client *client, const char **token, ordain_error *error);
 
-/* Waits for all requests in flight. After `wait_ms`, or at an interrupt, it ends the rest as ORDAIN_TIMEOUT. `failed` is
- * the number of errors among the results that ordain_next_result then has. */
+/* Waits for all requests in flight. After `wait_ms`, or at an interrupt, it ends the rest as ORDAIN_TIMEOUT. `failed`
+ * is the number of errors among the results that ordain_next_result then has. */
 int ordain_drain(ordain_client *client, uint32_t wait_ms, size_t *failed, ordain_error *error);
 
 /* Frees the client, if it is not NULL. Before that it waits at most 5 s for the requests in flight, and warns of those
@@ -227,7 +228,7 @@ typedef struct ordain_transaction {
     ordain_tx_id tx;
     uint64_t order;
     uint64_t ts_ns;
-    uint64_t seq;    /* in the sequence that is read; without a participant, the order number */
+    uint64_t seq; /* in the sequence that is read; without a participant, the order number */
     uint64_t sender; /* the principal that sent it, if it has data; else 0 */
     const uint8_t *data;
     size_t data_len;
@@ -239,7 +240,7 @@ typedef struct ordain_batch {
     const ordain_transaction *transactions;
     size_t count;
     ordain_position position; /* after the last of them */
-    const char *bookmark;     /* the same as opaque text: save it together with the transactions' effects */
+    const char *bookmark; /* the same as opaque text: save it together with the transactions' effects */
 } ordain_batch;
 
 /* The bookmark after batch->transactions[index]. */
@@ -253,22 +254,23 @@ int ordain_principal(const char *name, uint64_t *sender, ordain_error *error);
 int ordain_subscribe(const ordain_config *config, uint32_t participant, const ordain_position *position,
                      ordain_subscription **subscription, ordain_error *error);
 
-/* The same after a bookmark (NULL or "": from the start). If `participant` is NULL, it subscribes to the whole order. */
+/* The same after a bookmark (NULL or "": from the start). If `participant` is NULL, it follows the whole order. */
 int ordain_subscribe_with(const ordain_config *config, const ordain_options *options, const uint32_t *participant,
                           const char *bookmark, ordain_subscription **subscription, ordain_error *error);
 
 /* The same, but acknowledgements move the cursor with this name. If there is none, a later call gives ORDAIN_GONE. */
 int ordain_subscribe_at(const ordain_config *config, const ordain_options *options, const uint32_t *participant,
-                        const char *name, const char *bookmark, ordain_subscription **subscription, ordain_error *error);
+                        const char *name, const char *bookmark, ordain_subscription **subscription,
+                        ordain_error *error);
 
-/* Gets the next transactions, at most `most`, as soon as there are any. The batch is empty if none came in `wait_ms`. */
+/* Gets the next transactions, at most `most`, once there are any. The batch is empty if none came in `wait_ms`. */
 int ordain_next_batch(ordain_subscription *subscription, size_t most, uint32_t wait_ms, const ordain_batch **batch,
                       ordain_error *error);
 
-/* Tell the servers that a registered participant's transactions up to there are durable. Call one after every batch, also
- * an empty one. They do not block, and leave the last batch valid. ordain_next_batch, ordain_is_acked and closing repeat
- * the acknowledgement until it is confirmed. One beyond what was delivered is ORDAIN_PAST_THE_END, and one of another
- * instance is ORDAIN_INSTANCE_CHANGED. */
+/* Tell the servers that a registered participant's transactions up to there are durable. Call one after every batch,
+ * also an empty one. They do not block, and leave the last batch valid. ordain_next_batch, ordain_is_acked and closing
+ * repeat the acknowledgement until it is confirmed. One beyond what was delivered is ORDAIN_PAST_THE_END, and one of
+ * another instance is ORDAIN_INSTANCE_CHANGED. */
 int ordain_acknowledge(ordain_subscription *subscription, const char *bookmark, ordain_error *error);
 int ordain_ack(ordain_subscription *subscription, ordain_position position, ordain_error *error);
 
@@ -294,7 +296,7 @@ void ordain_subscription_close(ordain_subscription *subscription);
 typedef struct ordain_outcomes ordain_outcomes;
 
 typedef struct ordain_outcome {
-    uint32_t id;               /* from ordain_ask_outcome */
+    uint32_t id; /* from ordain_ask_outcome */
     const ordain_error *error; /* NULL if the outcome has come */
     size_t data_len;
     uint8_t data[ORDAIN_OUTCOME_MAX];
@@ -325,8 +327,8 @@ int ordain_ask_outcome(ordain_outcomes *outcomes, const char *ticket, uint32_t p
                        uint32_t timeout_ms, uint32_t *id, ordain_error *error);
 
 /* Gives an outcome. It does not block. Store the outcome with its ticket, to give it again for a later question. */
-int ordain_give_outcome(ordain_outcomes *outcomes, const char *ticket, uint8_t number, const void *data, size_t data_len,
-                        ordain_error *error);
+int ordain_give_outcome(ordain_outcomes *outcomes, const char *ticket, uint8_t number, const void *data,
+                        size_t data_len, ordain_error *error);
 
 /* Sends, receives and answers. Waits at most `wait_ms` until there is something to collect; 0 never blocks. */
 int ordain_outcomes_poll(ordain_outcomes *outcomes, uint32_t wait_ms, ordain_error *error);
@@ -360,23 +362,24 @@ int ordain_query_participant(ordain_reader *reader, uint32_t participant, uint64
 int ordain_query_order(ordain_reader *reader, uint64_t first, uint32_t limit, const ordain_batch **batch,
                        ordain_error *error);
 
-/* The bookmark before a participant's first transaction at this time or later, in nanoseconds since 1970. Subscribe with
- * it to start there. If `participant` is NULL, it is of the whole order. ORDAIN_GONE: the time is past retention. */
+/* The bookmark before a participant's first transaction at this time or later, in nanoseconds since 1970. Subscribe
+ * with it to start there. If `participant` is NULL, it is of the whole order. ORDAIN_GONE: it is past retention. */
 int ordain_bookmark_before(ordain_reader *reader, const uint32_t *participant, uint64_t time_ns,
                            char bookmark[ORDAIN_BOOKMARK_SIZE], ordain_error *error);
 
 /* Frees the reader, if it is not NULL. */
 void ordain_reader_close(ordain_reader *reader);
 
-/* ---- Registered participants. A call blocks until it is in force, and is safe to repeat. `backlog` may be NULL. ---- */
+/* ---- Registered participants ----
+ * A call blocks until it is in force, and is safe to repeat. `backlog` may be NULL. */
 
 typedef struct ordain_registry ordain_registry;
 
 typedef struct ordain_backlog {
     uint32_t participant;
-    uint64_t acked;        /* the servers keep all transactions after this number */
-    uint64_t last;         /* the last number of its sequence */
-    uint64_t bytes;        /* of its quota that are in use */
+    uint64_t acked; /* the servers keep all transactions after this number */
+    uint64_t last; /* the last number of its sequence */
+    uint64_t bytes; /* of its quota that are in use */
     uint64_t quota;
     uint64_t oldest_ts_ns; /* of the oldest transaction that is kept; 0 if there is none */
 } ordain_backlog;
@@ -396,7 +399,8 @@ int ordain_registry_ack(ordain_registry *registry, uint32_t participant, uint64_
 int ordain_registry_remove(ordain_registry *registry, uint32_t participant, ordain_error *error);
 
 /* The registered participants that this key may read, by ascending id. */
-int ordain_registry_list(ordain_registry *registry, const ordain_backlog **backlogs, size_t *count, ordain_error *error);
+int ordain_registry_list(ordain_registry *registry, const ordain_backlog **backlogs, size_t *count,
+                         ordain_error *error);
 
 /* A position of its own for each replica. The backlog is kept for the slowest. A `participant` of NULL stands for the
  * whole order, and the name "" for the cursor that ordain_registry_add makes. `cursor` may be NULL. */
@@ -404,7 +408,7 @@ typedef struct ordain_cursor {
     ordain_backlog backlog; /* what is kept for it; a participant's cursors share the quota */
     uint64_t drop_after_ms; /* 0: never */
     bool is_order;
-    char name[33];          /* ASCII letters, digits, '.', '_' and '-' */
+    char name[33]; /* ASCII letters, digits, '.', '_' and '-' */
 } ordain_cursor;
 
 /* Adds a cursor, or changes its quota or rule; NULL, and a `quota` of 0, leave things as they are. A new cursor starts
@@ -419,16 +423,17 @@ int ordain_registry_remove_cursor(ordain_registry *registry, const uint32_t *par
                                   ordain_error *error);
 
 /* All cursors that this key may read, by participant and name. */
-int ordain_registry_cursors(ordain_registry *registry, const ordain_cursor **cursors, size_t *count, ordain_error *error);
+int ordain_registry_cursors(ordain_registry *registry, const ordain_cursor **cursors, size_t *count,
+                            ordain_error *error);
 
 /* Frees the registry, if it is not NULL. */
 void ordain_registry_close(ordain_registry *registry);
 
 /* ---- Ending a wait ----
  *
- * The call that waits on the object, or else the next that may wait, gives ORDAIN_INTERRUPTED once. The object can still
- * be used. An interrupted ordain_send may have a place; other calls lose nothing. Any thread or signal handler may call
- * these, with NULL or with an object that is not being closed. */
+ * The call that waits on the object, or else the next that may wait, gives ORDAIN_INTERRUPTED once. The object can
+ * still be used. An interrupted ordain_send may have a place; other calls lose nothing. Any thread or signal handler
+ * may call these, with NULL or with an object that is not being closed. */
 void ordain_client_interrupt(ordain_client *client);
 void ordain_subscription_interrupt(ordain_subscription *subscription);
 void ordain_outcomes_interrupt(ordain_outcomes *outcomes);

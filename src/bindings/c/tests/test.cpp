@@ -17,10 +17,10 @@
 static ordain_error error;
 static ordain_config config;
 
-#define CHECK(condition) \
-    if (!(condition)) { \
-        std::fprintf(stderr, "line %d: %s (last error: %s)\n", __LINE__, #condition, error.text); \
-        std::exit(1); \
+#define CHECK(condition)                                                                                               \
+    if (!(condition)) {                                                                                                \
+        std::fprintf(stderr, "line %d: %s (last error: %s)\n", __LINE__, #condition, error.text);                      \
+        std::exit(1);                                                                                                  \
     }
 #define OK(call) CHECK((call) == ORDAIN_OK)
 #define FAILS(call, wanted, words) CHECK((call) == (wanted) && error.code == (wanted) && std::strstr(error.text, words))
@@ -32,7 +32,9 @@ static ordain_request request_of(const uint32_t *participants, size_t count, con
     return request;
 }
 
-static std::string text_of(const ordain_transaction &tx) { return {reinterpret_cast<const char *>(tx.data), tx.data_len}; }
+static std::string text_of(const ordain_transaction &tx) {
+    return {reinterpret_cast<const char *>(tx.data), tx.data_len};
+}
 
 static void bad_configurations() {
     ordain_client *client = reinterpret_cast<ordain_client *>(&error);
@@ -111,7 +113,8 @@ static void places_retries_and_queries(ordain_client *client) {
     const ordain_batch *batch;
     OK(ordain_reader_open(&config, &reader, &error));
     do OK(ordain_query_participant(reader, 5, 0, 10, &batch, &error)) while (batch->count < 2);
-    CHECK(text_of(batch->transactions[0]) == longest && batch->transactions[0].sender && !batch->transactions[1].sender);
+    CHECK(text_of(batch->transactions[0]) == longest && batch->transactions[0].sender &&
+          !batch->transactions[1].sender);
     OK(ordain_query_tx(reader, &second.tx, &batch, &error));
     CHECK(batch->count == 1 && batch->transactions[0].order == 2 && batch->transactions[0].parts[0].seq == 2);
     OK(ordain_query_order(reader, 3, 10, &batch, &error));
@@ -174,7 +177,8 @@ static void outcomes_are_given_and_awaited(ordain_client *client) {
     INVALID(ordain_give_outcome(outcomes, "", 4, nullptr, 0, &error), "not a ticket");
     const std::string longest(ORDAIN_OUTCOME_MAX, 'x');
     OK(ordain_give_outcome(outcomes, own, 0, longest.data(), longest.size(), &error));
-    FAILS(ordain_await_outcome(outcomes, asked, id, 0, 0, &outcome, &error), ORDAIN_DATA_TOO_LONG, "ORDAIN_LONG_OUTCOMES");
+    FAILS(ordain_await_outcome(outcomes, asked, id, 0, 0, &outcome, &error), ORDAIN_DATA_TOO_LONG,
+          "ORDAIN_LONG_OUTCOMES");
     const ordain_result *result = nullptr;
     OK(ordain_submit_call(client, &request, &error));
     while (!result) {
@@ -279,7 +283,10 @@ static void children_reopen_and_requests_stay_the_parents() {
 }
 
 static void options_of_older_and_newer_programs(ordain_client *connected) {
-    struct { ordain_options known; uint64_t later; } options{};
+    struct {
+        ordain_options known;
+        uint64_t later;
+    } options{};
     ordain_client *client;
     INVALID(ordain_open_with(&config, &options.known, &client, &error), "options.size is 0");
     options.known.size = sizeof options, options.later = 1;
@@ -340,11 +347,13 @@ static void registry_bookmarks_and_closing() {
     const ordain_backlog *all;
     do OK(ordain_registry_list(registry, &all, &count, &error)) while (all[0].acked == 0);
     CHECK(count == 1 && all[0].acked == 1);
-    OK(ordain_subscribe_with(&config, nullptr, &id, bookmark, &feed, &error) || ordain_next_batch(feed, 9, 60000, &batch, &error));
+    OK(ordain_subscribe_with(&config, nullptr, &id, bookmark, &feed, &error) ||
+       ordain_next_batch(feed, 9, 60000, &batch, &error));
     CHECK(batch->count == 1 && !std::memcmp(&batch->transactions[0].tx, &second.tx, sizeof second.tx));
     ordain_subscription_close(feed);
     INVALID(ordain_subscribe_with(&config, nullptr, nullptr, bookmark, &feed, &error), "participant 10");
-    OK(ordain_subscribe_with(&config, nullptr, nullptr, nullptr, &feed, &error) || ordain_next_batch(feed, 1, 60000, &batch, &error));
+    OK(ordain_subscribe_with(&config, nullptr, nullptr, nullptr, &feed, &error) ||
+       ordain_next_batch(feed, 1, 60000, &batch, &error));
     CHECK(batch->count == 1 && batch->transactions[0].order == 1);
     ordain_subscription_close(feed);
     OK(ordain_registry_ack(registry, id, 2, &backlog, &error));
@@ -370,14 +379,16 @@ static void cursors() {
     ordain_subscription *feed;
     const ordain_batch *batch;
     bool is_acked;
-    OK(ordain_subscribe_at(&config, nullptr, &id, "one", nullptr, &feed, &error) || ordain_next_batch(feed, 1, 60000, &batch, &error));
+    OK(ordain_subscribe_at(&config, nullptr, &id, "one", nullptr, &feed, &error) ||
+       ordain_next_batch(feed, 1, 60000, &batch, &error));
     OK(ordain_acknowledge(feed, batch->bookmark, &error) || ordain_is_acked(feed, 60000, &is_acked, &error));
     ordain_subscription_close(feed);
     const ordain_cursor *all;
     size_t count;
     OK(ordain_registry_cursors(registry, &all, &count, &error));
     CHECK(count == 2 && all[0].backlog.acked == 1 && !all[0].is_order && all[1].backlog.acked == 2 && all[1].is_order);
-    OK(ordain_registry_remove_cursor(registry, &id, "one", &error) || ordain_registry_remove_cursor(registry, nullptr, "audit", &error));
+    OK(ordain_registry_remove_cursor(registry, &id, "one", &error) ||
+       ordain_registry_remove_cursor(registry, nullptr, "audit", &error));
     ordain_registry_close(registry);
 }
 
@@ -416,7 +427,8 @@ static void nothing_is_lost_when_a_server_is_killed(ordain_client *client, pid_t
         OK(ordain_client_wait(client, &waits[0], &error));
         OK(ordain_subscription_wait(feed, &waits[1], &error));
         pollfd fds[] = {{waits[0].fd, POLLIN, 0}, {waits[1].fd, POLLIN, 0}};
-        poll(fds, 2, static_cast<int>(std::min<unsigned>(unsigned(waits[0].timeout_ms), unsigned(waits[1].timeout_ms))));
+        poll(fds, 2,
+             static_cast<int>(std::min<unsigned>(unsigned(waits[0].timeout_ms), unsigned(waits[1].timeout_ms))));
         OK(ordain_poll(client, 0, &error));
         for (const ordain_result *result; ordain_next_result(client, &result, &error) == ORDAIN_OK && result;) {
             CHECK(!result->error && orders.insert(result->place->order).second);
@@ -452,7 +464,8 @@ static void request_without_an_answer_may_have_a_place(pid_t second_victim) {
         OK(ordain_next_result(client, &result, &error));
     }
     // The last server may also have said that it has no quorum.
-    CHECK(!result->place && result->error->retry && result->error->may_have_place == (result->error->code == ORDAIN_TIMEOUT));
+    CHECK(!result->place && result->error->retry &&
+          result->error->may_have_place == (result->error->code == ORDAIN_TIMEOUT));
     ordain_client_close(client);
 }
 

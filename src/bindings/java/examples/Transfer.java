@@ -53,12 +53,12 @@ class Transfer {
 
     static void pay(Client client) {
         var calls = new ArrayList<CompletableFuture<?>>();
-        for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {
+        for (var lines = new Scanner(System.in); lines.hasNextLine();) {
             String line = lines.nextLine();
             int index = calls.size();
             calls.add(client.callAsync(UUID.randomUUID(), shardsOf(numbers(line)), line.getBytes())
-                    .handle((result, error) -> error == null ? new String(result) : error.getMessage())
-                    .thenAccept(told -> System.out.println(index + " " + told)));
+                            .handle((result, error) -> error == null ? new String(result) : error.getMessage())
+                            .thenAccept(told -> System.out.println(index + " " + told)));
         }
         calls.forEach(CompletableFuture::join);
     }

@@ -12,4 +12,5 @@ import java.io.Serializable;
  * @param quota its quota, in bytes
  * @param oldestTsNs the timestamp of the oldest transaction that is kept; 0 if there is none
  */
-public record Backlog(long id, long acked, long last, long bytes, long quota, long oldestTsNs) implements Serializable {}
+public record Backlog(long id, long acked, long last, long bytes, long quota, long oldestTsNs) implements Serializable {
+}

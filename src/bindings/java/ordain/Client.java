@@ -20,8 +20,8 @@ import java.util.concurrent.locks.ReentrantLock;
  * Has transactions ordered. It retries each for the timeout, at whichever server answers. Thread-safe: share one, and
  * close it.
  *
- * <p>Futures are completed by the client's thread, or by a thread that waits in one of its methods. So give slow work to
- * an executor, and never wait for another future of this client in a callback.
+ * <p>Futures are completed by the client's thread, or by a thread that waits in one of its methods. So give slow work
+ * to an executor, and never wait for another future of this client in a callback.
  */
 public final class Client implements AutoCloseable {
     // A thread that has to wait anyway takes the turns of the native client itself. That saves two hand-overs between
@@ -104,7 +104,9 @@ public final class Client implements AutoCloseable {
         return connect(config, 0);
     }
 
-    /** The same, but fails with {@link ErrorCode#INSTANCE_CHANGED} if the cluster runs another instance of the order. */
+    /**
+     * The same, but fails with {@link ErrorCode#INSTANCE_CHANGED} if the cluster runs another instance of the order.
+     */
     public static Client connect(Config config, long instance) {
         return open(Native.OPEN_CLIENT, config, instance);
     }
@@ -239,8 +241,8 @@ public final class Client implements AutoCloseable {
     }
 
     /**
-     * Queues a transaction. Backpressure: while {@link Config#inFlightMax} are in flight it blocks, and after the timeout
-     * it throws. A transaction whose future is cancelled may still be ordered.
+     * Queues a transaction. Backpressure: while {@link Config#inFlightMax} are in flight it blocks, and after the
+     * timeout it throws. A transaction whose future is cancelled may still be ordered.
      */
     public CompletableFuture<Place> sendAsync(Request request) {
         return enqueue(request, true, false);
@@ -289,8 +291,8 @@ public final class Client implements AutoCloseable {
     }
 
     /**
-     * Refuses new requests, and waits at most {@code wait} for those in flight; for a blocked {@code send}, at most 1 s.
-     * The rest fail with {@link ErrorCode#CLOSED}, and may still be ordered.
+     * Refuses new requests, and waits at most {@code wait} for those in flight; for a blocked {@code send}, at most 1
+     * s. The rest fail with {@link ErrorCode#CLOSED}, and may still be ordered.
      *
      * @return the transactions that were given up or failed meanwhile, which a warning in the log counts too
      */
@@ -324,7 +326,8 @@ public final class Client implements AutoCloseable {
     }
 
     private static OrdainException givenUp() {
-        return new OrdainException(ErrorCode.CLOSED, "the client was closed before the answer: " + UNDECIDED, true, false);
+        return new OrdainException(
+                ErrorCode.CLOSED, "the client was closed before the answer: " + UNDECIDED, true, false);
     }
 
     private static List<UUID> failed(List<Pending> requests) {
@@ -349,7 +352,9 @@ public final class Client implements AutoCloseable {
         List<Pending> left = new ArrayList<>(all);
         for (long waited = 0; waited < waitNs; waited = System.nanoTime() - begun) {
             if (waited >= CLOSE_WAIT_BLOCKED_NS && isClosing) {
-                left.stream().filter(future -> !future.isAsync).forEach(future -> future.completeExceptionally(givenUp()));
+                left.stream()
+                        .filter(future -> !future.isAsync)
+                        .forEach(future -> future.completeExceptionally(givenUp()));
             }
             synchronized (state) {
                 left.removeIf(future -> isClosed || future.isCollected || (!future.isAsync && future.isDone()));

@@ -157,7 +157,8 @@ final class Codec {
      * An immutable list that carries its batch's bookmark. The records that hold one cannot gain a component for the
      * bookmark, because programs match them with record patterns.
      */
-    static final class Bookmarked<E extends Serializable> extends AbstractList<E> implements RandomAccess, Serializable {
+    static final class Bookmarked<E extends Serializable>
+            extends AbstractList<E> implements RandomAccess, Serializable {
         private static final long serialVersionUID = 1;
 
         private final E[] elements;

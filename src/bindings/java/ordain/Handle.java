@@ -134,9 +134,8 @@ final class Handle {
         } catch (RejectedExecutionException rejected) {
             unfinished.decrementAndGet();
             String text = QUEUED_MAX + " calls wait already; try again when one has ended";
-            result.completeExceptionally(worker.isShutdown()
-                    ? OrdainException.closed(false)
-                    : new OrdainException(ErrorCode.FULL, text, false, true));
+            result.completeExceptionally(worker.isShutdown() ? OrdainException.closed(false)
+                                                             : new OrdainException(ErrorCode.FULL, text, false, true));
         }
         result.whenComplete((value, error) -> {
             if (served.complete(null) && worker.remove(work)) {

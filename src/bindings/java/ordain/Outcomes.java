@@ -78,17 +78,20 @@ public final class Outcomes implements AutoCloseable {
     /** Gives an outcome for each ticket. They share datagrams. Those before an invalid one are given. */
     public void giveAll(Map<String, byte[]> outcomes, int number) {
         ByteArrayOutputStream all = new ByteArrayOutputStream();
-        outcomes.forEach((ticket, outcome) ->
-                all.writeBytes(subject(ticket, number, 4 + outcome.length).putInt(outcome.length).put(outcome).array()));
+        outcomes.forEach((ticket, outcome) -> {
+            ByteBuffer encoded = subject(ticket, number, 4 + outcome.length).putInt(outcome.length).put(outcome);
+            all.writeBytes(encoded.array());
+        });
         handle.run(GIVE, ByteBuffer.wrap(all.toByteArray()).position(all.size()));
     }
 
     /** A question that only your storage can answer. Empty if none came within the wait. */
     public Optional<Question> nextQuestion(Duration wait) {
         long waitNs = Codec.nanos("wait", wait);
-        for (long begun = System.nanoTime(); !Thread.currentThread().isInterrupted(); ) {
+        for (long begun = System.nanoTime(); !Thread.currentThread().isInterrupted();) {
             long left = Math.max(0, waitNs - (System.nanoTime() - begun));
-            ByteBuffer reply = handle.run(NEXT_QUESTION, ByteBuffer.allocate(8).putLong(Math.min(left, Handle.SLICE_NS)));
+            ByteBuffer reply =
+                    handle.run(NEXT_QUESTION, ByteBuffer.allocate(8).putLong(Math.min(left, Handle.SLICE_NS)));
             if (reply.hasRemaining()) {
                 return Optional.of(new Question(reply.getLong(), reply.getInt()));
             }

@@ -38,7 +38,8 @@ public final class Reader implements AutoCloseable {
 
     /** A page of a sequence, from {@code first} on; 0 is the oldest. Ask again after its last, until one is empty. */
     public List<Transaction> participant(long participant, long first, int limit) {
-        return page(Native.QUERY_PARTICIPANT, ByteBuffer.allocate(16).putInt(Codec.participant(participant)), first, limit);
+        return page(
+                Native.QUERY_PARTICIPANT, ByteBuffer.allocate(16).putInt(Codec.participant(participant)), first, limit);
     }
 
     /** The same for the whole order. */
@@ -52,7 +53,8 @@ public final class Reader implements AutoCloseable {
      */
     public String bookmarkBefore(long participant, long timeNs) {
         boolean isOrder = participant == Registry.WHOLE_ORDER;
-        ByteBuffer input = ByteBuffer.allocate(16).putLong(isOrder ? -1 : Integer.toUnsignedLong(Codec.participant(participant)));
+        ByteBuffer input =
+                ByteBuffer.allocate(16).putLong(isOrder ? -1 : Integer.toUnsignedLong(Codec.participant(participant)));
         input.putLong(OrdainException.within("timeNs", timeNs, 0, Long.MAX_VALUE));
         return Codec.text(handle.run(Native.BOOKMARK_BEFORE, input));
     }

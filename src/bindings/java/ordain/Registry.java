@@ -7,8 +7,8 @@ import java.util.ArrayList;
 import java.util.List;
 
 /**
- * Registers participants, whose transactions the servers then keep until they are acknowledged. Each call blocks until it
- * is in force, and is safe to repeat after an error. Thread-safe.
+ * Registers participants, whose transactions the servers then keep until they are acknowledged. Each call blocks until
+ * it is in force, and is safe to repeat after an error. Thread-safe.
  */
 public final class Registry implements AutoCloseable {
     /** In the place of a cursor's participant. */
@@ -18,7 +18,8 @@ public final class Registry implements AutoCloseable {
      * The position of one replica. A backlog is kept for its slowest cursor.
      *
      * @param participant its participant, or {@link #WHOLE_ORDER}
-     * @param name up to 32 ASCII letters, digits, dots, underscores and hyphens; empty for the one that {@code add} makes
+     * @param name up to 32 ASCII letters, digits, dots, underscores and hyphens; empty for the one that {@code add}
+     *         makes
      * @param dropAfter how long it may stand still before a full backlog drops it; zero: for ever
      * @param backlog what is kept for it; a participant's cursors share the quota
      */
@@ -63,7 +64,7 @@ public final class Registry implements AutoCloseable {
     /** The registered participants that this key may read, by ascending id. */
     public List<Backlog> list() {
         List<Backlog> all = new ArrayList<>();
-        for (ByteBuffer reply = run(Native.LIST, 0, 0); reply.hasRemaining(); ) {
+        for (ByteBuffer reply = run(Native.LIST, 0, 0); reply.hasRemaining();) {
             all.add(Codec.backlog(reply));
         }
         return List.copyOf(all);
@@ -76,7 +77,8 @@ public final class Registry implements AutoCloseable {
 
     /** The same, with the number after which a new cursor starts, the quota, and its rule. Each may be null. */
     public Cursor addCursor(long participant, String name, Long after, Long quota, Duration dropAfter) {
-        ByteBuffer input = Codec.cursor(participant, name).putLong(number("after", after)).putLong(number("quota", quota));
+        ByteBuffer input =
+                Codec.cursor(participant, name).putLong(number("after", after)).putLong(number("quota", quota));
         input.putLong(dropAfter == null ? -1 : Codec.nanos("dropAfter", dropAfter));
         return Codec.cursor(handle.run(Native.ADD_CURSOR, input));
     }
@@ -94,7 +96,7 @@ public final class Registry implements AutoCloseable {
     /** All cursors that this key may read, by participant and name. */
     public List<Cursor> cursors() {
         List<Cursor> all = new ArrayList<>();
-        for (ByteBuffer reply = run(Native.CURSORS, 0, 0); reply.hasRemaining(); ) {
+        for (ByteBuffer reply = run(Native.CURSORS, 0, 0); reply.hasRemaining();) {
             all.add(Codec.cursor(reply));
         }
         return List.copyOf(all);

@@ -22,7 +22,8 @@ public record Request(UUID tx, long[] participants, byte[] data, int history, St
         Objects.requireNonNull(tx, "tx");
         OrdainException.within("participants", Objects.requireNonNull(participants, "participants").length, 1, 64);
         OrdainException.within("history", history, 0, 16);
-        OrdainException.within("length of retryToken", Objects.requireNonNull(retryToken, "retryToken").length(), 0, 64);
+        OrdainException.within(
+                "length of retryToken", Objects.requireNonNull(retryToken, "retryToken").length(), 0, 64);
         if (Objects.requireNonNull(data, "data").length > 1024) {
             String text = data.length + " bytes of data; a transaction carries at most 1024";
             throw new OrdainException(ErrorCode.DATA_TOO_LONG, text, false, false);
@@ -55,7 +56,7 @@ public record Request(UUID tx, long[] participants, byte[] data, int history, St
 
     @Override
     public String toString() {
-        return "Request[tx=%s, participants=%s, data=%s, history=%s, retryToken=%s]"
-                .formatted(tx, Arrays.toString(participants), HexFormat.of().formatHex(data), history, retryToken);
+        return "Request[tx=%s, participants=%s, data=%s, history=%s, retryToken=%s]".formatted(
+                tx, Arrays.toString(participants), HexFormat.of().formatHex(data), history, retryToken);
     }
 }

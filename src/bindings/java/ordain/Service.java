@@ -104,7 +104,7 @@ public final class Service {
 
         /** What the function has passed to {@link #giveVerdict}. */
         public synchronized Optional<byte[]> givenVerdict() {
-            return Optional.ofNullable(given).map(byte[]::clone);
+            return Optional.ofNullable(given).map(byte[] ::clone);
         }
 
         /** The transaction. Use its timestamp in place of a clock. */
@@ -134,7 +134,8 @@ public final class Service {
                 return Codec.bytes(verdict);
             }
             if (byHand != null) {
-                throw OrdainException.argument("the function waits for participant " + participant + "; use withVerdict");
+                throw OrdainException.argument(
+                        "the function waits for participant " + participant + "; use withVerdict");
             }
             throw new Pause();
         }
@@ -343,7 +344,8 @@ public final class Service {
             // A rollback with an argument only goes back to a savepoint of the function.
             boolean endsTransaction = args == null && List.of("commit", "rollback", "close").contains(name);
             if (endsTransaction || name.equals("setAutoCommit")) {
-                throw new IllegalStateException("the function must not call " + name + ": the library ends transactions");
+                throw new IllegalStateException(
+                        "the function must not call " + name + ": the library ends transactions");
             }
             try {
                 Object returned = method.invoke(db, args);
@@ -485,7 +487,9 @@ public final class Service {
         }
     }
 
-    /** Runs the queries of a fresh read. The native library, whose {@code fresh.rs} has the layout, decides the rest. */
+    /**
+     * Runs the queries of a fresh read. The native library, whose {@code fresh.rs} has the layout, decides the rest.
+     */
     static final class FreshRead {
         // The operations.
         private static final int BEGIN = 70;

@@ -31,7 +31,8 @@ public final class Subscription implements AutoCloseable {
     }
 
     private Subscription(Config config, ByteBuffer cursor, ByteBuffer from) {
-        ByteBuffer input = Codec.config(config, 0, cursor.position() + from.position()).put(cursor.flip()).put(from.flip());
+        ByteBuffer input =
+                Codec.config(config, 0, cursor.position() + from.position()).put(cursor.flip()).put(from.flip());
         ByteBuffer opened = Native.run(Native.OPEN_SUBSCRIPTION, input);
         empty = Codec.batch(opened);
         handle = new Handle(opened.getLong());
@@ -39,17 +40,19 @@ public final class Subscription implements AutoCloseable {
 
     /** Subscribes. It does not wait for a server. */
     public static Subscription open(Config config, long participant, Position position) {
-        return new Subscription(config, Integer.toUnsignedLong(Codec.participant(participant)), Codec.bookmark(position));
+        return new Subscription(
+                config, Integer.toUnsignedLong(Codec.participant(participant)), Codec.bookmark(position));
     }
 
     /** Subscribes after a bookmark. The empty text stands for the start. */
     public static Subscription openAt(Config config, long participant, String bookmark) {
-        return new Subscription(config, Integer.toUnsignedLong(Codec.participant(participant)), Codec.bookmark(bookmark));
+        return new Subscription(
+                config, Integer.toUnsignedLong(Codec.participant(participant)), Codec.bookmark(bookmark));
     }
 
     /**
-     * Like {@link #openAt}, also for {@link Registry#WHOLE_ORDER}. Acknowledgements move the cursor with this name. If there
-     * is none, a later call fails with {@link ErrorCode#GONE}.
+     * Like {@link #openAt}, also for {@link Registry#WHOLE_ORDER}. Acknowledgements move the cursor with this name. If
+     * there is none, a later call fails with {@link ErrorCode#GONE}.
      */
     public static Subscription ofCursor(Config config, long participant, String name, String bookmark) {
         return new Subscription(config, Codec.cursor(participant, name), Codec.bookmark(bookmark));
@@ -68,8 +71,8 @@ public final class Subscription implements AutoCloseable {
     /**
      * The next transactions, at most {@code most}, as soon as there are any. Empty if none came within the wait.
      *
-     * <p>Acknowledge empty batches too. If the servers lack the acknowledgement of the opening position, one wait of over
-     * a minute ends early for that purpose.
+     * <p>Acknowledge empty batches too. If the servers lack the acknowledgement of the opening position, one wait of
+     * over a minute ends early for that purpose.
      */
     public Batch nextBatch(int most, Duration wait) {
         CompletableFuture<Batch> result = new CompletableFuture<>();
@@ -144,7 +147,7 @@ public final class Subscription implements AutoCloseable {
         }
         List<Transaction> first = unclaimed.subList(0, Math.min(most, unclaimed.size()));
         Transaction last = first.get(first.size() - 1);
-        List<Transaction> taken = new Bookmarked<>(first.toArray(Transaction[]::new), last.bookmark());
+        List<Transaction> taken = new Bookmarked<>(first.toArray(Transaction[] ::new), last.bookmark());
         first.clear();
         return new Batch(new Position(instance, last.seq()), taken);
     }

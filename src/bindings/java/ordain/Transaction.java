@@ -54,7 +54,7 @@ public record Transaction(UUID tx, long order, long tsNs, long seq, long sender,
 
     @Override
     public String toString() {
-        return "Transaction[tx=%s, order=%s, tsNs=%s, seq=%s, sender=%s, data=%s, parts=%s]"
-                .formatted(tx, order, tsNs, seq, sender, HexFormat.of().formatHex(data), parts);
+        return "Transaction[tx=%s, order=%s, tsNs=%s, seq=%s, sender=%s, data=%s, parts=%s]".formatted(
+                tx, order, tsNs, seq, sender, HexFormat.of().formatHex(data), parts);
     }
 }

@@ -45,7 +45,8 @@ public final class ClientTest {
         onlyTheNativeClientTimesOutASendInOrder();
         aCallbackClosesItsClient();
         interruptTimeoutAndClose();
-        check(Thread.getAllStackTraces().keySet().stream().noneMatch(thread -> thread.getName().matches("ordain|Cleaner-.*")));
+        check(Thread.getAllStackTraces().keySet().stream().noneMatch(
+                thread -> thread.getName().matches("ordain|Cleaner-.*")));
         System.out.println("Java tests passed");
     }
 
@@ -150,8 +151,7 @@ public final class ClientTest {
     private static void outcomesAreGivenAndAwaited(Client client) {
         byte[] paid = {1, 2};
         String ticket = client.send(UUID.randomUUID(), new long[] {560}, paid).ticket();
-        try (var feed = Subscription.openAt(CONFIG, 560, "");
-                var responder = Outcomes.respondFor(CONFIG, 560);
+        try (var feed = Subscription.openAt(CONFIG, 560, ""); var responder = Outcomes.respondFor(CONFIG, 560);
                 var asker = Outcomes.open(CONFIG)) {
             Transaction tx = feed.nextBatch(1, LONG).transactions().get(0);
             check(responder.nextQuestion(Duration.ZERO).isEmpty());
@@ -170,10 +170,13 @@ public final class ClientTest {
     }
 
     private static void threadsAndCallbacksShareAClient(Client client) {
-        Runnable work = () -> IntStream.range(0, 100).forEach(number -> client.sendAsync(UUID.randomUUID(), ids(6), NONE)
-                .thenApply(place -> client.order(UUID.randomUUID(), ids(6), 0))
-                .join());
-        var threads = IntStream.range(0, 4).mapToObj(at -> CompletableFuture.runAsync(work, it -> new Thread(it).start()));
+        Runnable work = ()
+                -> IntStream.range(0, 100).forEach(number
+                        -> client.sendAsync(UUID.randomUUID(), ids(6), NONE)
+                                .thenApply(place -> client.order(UUID.randomUUID(), ids(6), 0))
+                                .join());
+        var threads =
+                IntStream.range(0, 4).mapToObj(at -> CompletableFuture.runAsync(work, it -> new Thread(it).start()));
         threads.toList().forEach(CompletableFuture::join);
         check(client.order(UUID.randomUUID(), ids(6), 0).parts().get(0).seq() == 801);
     }
@@ -200,7 +203,7 @@ public final class ClientTest {
                 }
             }
             long seq = 0;
-            for (Batch batch = next.join(); ; batch = feed.nextBatch(100, LONG)) {
+            for (Batch batch = next.join();; batch = feed.nextBatch(100, LONG)) {
                 for (Transaction tx : batch) {
                     Place place = places.get(ByteBuffer.wrap(tx.data()).getInt()).join();
                     check(tx.seq() == ++seq && place.order() == tx.order() && place.parts().equals(tx.parts()));
@@ -298,7 +301,8 @@ public final class ClientTest {
                 }
                 check(sent >= 20);
             };
-            var threads = IntStream.range(0, 4).mapToObj(at -> CompletableFuture.runAsync(work, it -> new Thread(it).start()));
+            var threads = IntStream.range(0, 4).mapToObj(
+                    at -> CompletableFuture.runAsync(work, it -> new Thread(it).start()));
             threads.toList().forEach(CompletableFuture::join);
         }
     }

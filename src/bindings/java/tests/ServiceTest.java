@@ -14,8 +14,9 @@ import ordain.*;
 /** Tests calls and a service on SQLite, against the cluster of `ordain dev` that the environment names. */
 public final class ServiceTest {
     private static final long[] ONE = {1};
-    private static final Config CONFIG = new Config(System.getenv("ORDAIN_SERVERS"), Path.of(System.getenv("ORDAIN_KEY")))
-            .withTimeout(Duration.ofSeconds(60));
+    private static final Config CONFIG =
+            new Config(System.getenv("ORDAIN_SERVERS"), Path.of(System.getenv("ORDAIN_KEY")))
+                    .withTimeout(Duration.ofSeconds(60));
     private static volatile boolean isDiskFull = true;
 
     private ServiceTest() {}
@@ -28,7 +29,8 @@ public final class ServiceTest {
                 case "null" -> sql.executeUpdate("INSERT INTO seen VALUES (NULL)");
                 case "parse" -> throw new EOFException();
                 case "commit" -> db.commit();
-                case "column" -> db.createStatement().executeQuery("INSERT INTO seen VALUES (1) RETURNING one").getBytes("no");
+                case "column" ->
+                    db.createStatement().executeQuery("INSERT INTO seen VALUES (1) RETURNING one").getBytes("no");
                 case "memory" -> returns("", new byte[Integer.MAX_VALUE]);
                 case "rollback" -> sql.executeUpdate("INSERT OR ROLLBACK INTO seen VALUES (NULL)");
                 case "alone" -> call.verdictOf(2);
@@ -37,7 +39,8 @@ public final class ServiceTest {
                         throw new IllegalStateException(new FileSystemException("No space left on device"));
                     }
                 }
-                default -> {}
+                default -> {
+                }
             }
             return call.data().length == 0 ? new byte[1025] : sql.executeQuery("SELECT count(*) FROM seen").getBytes(1);
         }
@@ -47,7 +50,8 @@ public final class ServiceTest {
         try {
             future.join();
         } catch (CompletionException thrown) {
-            if (thrown.getCause() instanceof OrdainException it && it.code() == code && it.getMessage().contains(words)) {
+            if (thrown.getCause() instanceof OrdainException it && it.code() == code
+                    && it.getMessage().contains(words)) {
                 return it;
             }
             throw thrown;
@@ -112,8 +116,7 @@ public final class ServiceTest {
     private static void freshReads() throws Exception {
         Path file = Files.createTempFile("ordain", ".db");
         String url = "jdbc:sqlite:" + file + "?journal_mode=WAL&busy_timeout=60000";
-        try (var client = Client.connect(CONFIG);
-                var served = DriverManager.getConnection(url);
+        try (var client = Client.connect(CONFIG); var served = DriverManager.getConnection(url);
                 var db = DriverManager.getConnection(url)) {
             db.createStatement().execute("CREATE TABLE seen (one NOT NULL)");
             refuses(ErrorCode.TIMEOUT, "ever run on it", () -> client.waitApplied(30, db, Duration.ofSeconds(2)));
@@ -168,8 +171,8 @@ public final class ServiceTest {
             var first = new Request(UUID.randomUUID(), ONE, "x".getBytes()).withRetryToken(client.retryToken());
             returns("1", client.call(first));
             String[][] failures = {{"throw", "no apples"}, {"null", "NOT NULL"}, {"", "1025"}, {"alone", "not another"},
-                {"parse", "EOFException"}, {"commit", "must not call commit"}, {"column", "no such column"},
-                {"memory", "OutOfMemoryError"}, {"rollback", "NOT NULL"}};
+                    {"parse", "EOFException"}, {"commit", "must not call commit"}, {"column", "no such column"},
+                    {"memory", "OutOfMemoryError"}, {"rollback", "NOT NULL"}};
             for (String[] it : failures) {
                 fails(ErrorCode.FAILED, it[1], client.callAsync(UUID.randomUUID(), ONE, it[0].getBytes()));
             }
