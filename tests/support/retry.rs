@@ -8,12 +8,12 @@ use std::time::Duration;
 use ordain::types::Span;
 
 #[path = "stalls.rs"]
-mod stalls;
+pub(crate) mod stalls;
 
 use stalls::with_longest_stall;
 
 /// A stall of this length makes flow control refuse requests, and turns a steady load into a burst.
-const STALL: Span = Span::millis(10);
+pub(crate) const STALL: Span = Span::millis(10);
 const ATTEMPTS_MAX: u32 = 5;
 
 /// Runs `attempt`, which returns whether it met its target, and what it saw. A miss fails the test unless the host

@@ -3,6 +3,9 @@ use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use ordain::client::trace::{Line, Outcome};
 use ordain::engine::clock;
@@ -10,7 +13,8 @@ use ordain::types::{LocalTime, Span};
 use serde_json::Value;
 
 use super::{Cluster, ordain, wait_for, wait_until};
-use crate::retry::until_undisturbed;
+use crate::retry::stalls::with_longest_stall;
+use crate::retry::{STALL, until_undisturbed};
 
 /// Service is judged in slices of this length.
 const SLICE: Span = Span::millis(250);
@@ -20,14 +24,47 @@ const STAYS_FOR: usize = 4;
 /// The share of a slice's requests, in percent, that must be ordered. The rest allows for a generator that is late.
 pub(crate) const SERVED: u64 = 95;
 /// Up to this rate, even a busy host keeps up. Of a higher one, flow control rightly refuses most while other programs
-/// have the processors, so its share is judged by [`assert_served`].
+/// have the processors, so a [`HostWatch`] measures when they do.
 const LIGHT: u64 = 2_000;
+
+/// Adds up the seconds in which the host has stalled. Its thread ends when it is dropped.
+struct HostWatch {
+    running: mpsc::Sender<()>,
+    disturbed_ns: JoinHandle<u64>,
+}
+
+impl HostWatch {
+    fn start() -> Self {
+        let (running, ended) = mpsc::channel();
+        let disturbed_ns = thread::spawn(move || {
+            let mut disturbed_ns = 0;
+            loop {
+                let began = clock::monotonic();
+                let (waited, stall) = with_longest_stall(|| ended.recv_timeout(Duration::from_secs(1)));
+                if stall >= STALL {
+                    disturbed_ns += clock::monotonic().since(began).get();
+                }
+                if waited != Err(RecvTimeoutError::Timeout) {
+                    return disturbed_ns;
+                }
+            }
+        });
+        Self { running, disturbed_ns }
+    }
+
+    fn finish(self) -> Span {
+        drop(self.running);
+        Span::new(self.disturbed_ns.join().unwrap())
+    }
+}
 
 /// A running load; it ends with the test.
 pub(crate) struct Load {
     child: Child,
     /// The trace and the rate of an endless load.
     steady: Option<(PathBuf, u64)>,
+    /// Only an endless load above [`LIGHT`] has one.
+    watch: Option<HostWatch>,
 }
 
 impl Load {
@@ -58,7 +95,9 @@ impl Load {
     }
 
     fn spawn(mut load: Command, steady: Option<(PathBuf, u64)>) -> Self {
-        Self { child: load.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap(), steady }
+        let is_heavy = steady.as_ref().is_some_and(|(_, rate)| *rate > LIGHT);
+        let child = load.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        Self { child, steady, watch: is_heavy.then(HostWatch::start) }
     }
 
     pub(crate) fn is_running(&mut self) -> bool {
@@ -83,15 +122,21 @@ impl Load {
         self.assert_little_shed()
     }
 
-    /// Ends an endless load, and checks its whole run, faults included. Returns its report.
+    /// Ends an endless load, and checks that at most a quarter of its whole run was shed, and one second for its faults.
+    /// A heavy load is not judged for the seconds in which the host has stalled. Returns its report.
     #[track_caller]
-    pub(crate) fn assert_little_shed(self) -> Value {
-        let rate = self.steady.as_ref().expect("an endless load").1;
+    pub(crate) fn assert_little_shed(mut self) -> Value {
+        let &(_, rate) = self.steady.as_ref().expect("an endless load");
+        let watch = self.watch.take();
         let report = self.finish();
+        let disturbed = watch.map_or(Span::default(), HostWatch::finish);
         let (offered, shed) = offered_and_shed(&report);
-        // A stall, and the burst after it, may cost the requests of a second.
-        let most = if rate <= LIGHT { offered / 4 + rate } else { offered };
-        assert!(offered - shed > 100 && shed < most.min(offered * 9 / 10), "{shed} of {offered} were shed: {report}");
+        let excused = offered.min(rate * disturbed.get() / Span::secs(1).get());
+        let most = (offered - excused) / 4 + rate + excused;
+        let seen = format!("{shed} of {offered} were shed, and stalls of the host excuse {excused}");
+        println!("{seen}");
+        assert!(shed < most, "{seen}: {report}");
+        assert!(offered - shed > 100 && shed < offered * 9 / 10, "too few are left to prove anything: {seen}");
         report
     }
 }
