@@ -35,6 +35,7 @@ pub(crate) fn sustained(
     rounds: u32,
 ) -> Result<Vec<Metrics>, Failure> {
     let site = Site::production(disk)?;
+    site.ordain(&format!("participant add {PARTICIPANT} --cursor a --quota 16MiB --config c/ordain.toml"))?;
     let mut replica = Replica::start(database, python, &site)?;
     let options = Options { in_flight_max: IN_FLIGHT, timeout: Span::secs(60), insist: true, ..Options::default() };
     let mut client = site.connect(options)?;
