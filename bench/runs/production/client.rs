@@ -144,6 +144,7 @@ fn send(cluster: &Connector, mode: Mode, delivered: &Receiver<u64>) -> Result<()
                 return Err("the participants have not read all".into());
             }
             let start = now_ns();
+            let sent_before = host.sent;
             while start < end && host.sent - host.finished() < window {
                 let is_taken = host.submit(start);
                 if !is_taken {
@@ -155,7 +156,10 @@ fn send(cluster: &Connector, mode: Mode, delivered: &Receiver<u64>) -> Result<()
                 while host.placed < host.sent {
                     host.collect()?;
                 }
-                answers.push(now_ns() - start);
+                // Nothing is sent while the subscribers are behind, and such a turn has no answer to time.
+                if host.sent > sent_before {
+                    answers.push(now_ns() - start);
+                }
                 thread::park_timeout(std::time::Duration::from_nanos((start + 1_000_000).saturating_sub(now_ns())));
             }
         }
