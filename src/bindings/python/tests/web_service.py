@@ -130,7 +130,7 @@ class Site:
     def read_from_a_dead_replica(self):
         self.shell.run("kill -9 %?'replica.py b'")
         self.customers.submit(self.customers.order, PORTS[0], os.urandom(50_000)).result()
-        assert self.customers.statuses() == [503, 503]
+        assert self.customers.statuses() == [503, 503], "a stale read"
         self.shell.run("python replica.py b &")
 
     def check_that_each_order_is_stored_once_and_whole(self, until):
