@@ -159,7 +159,7 @@ impl World {
             archives.older_retained_from = archives.older_retained_from.max(replica.ledger().retained_from().get());
         }
         if self.production.is_some() {
-            // There the servers have more patience than a schedule has time.
+            // There the servers' timeout is longer than a schedule.
             return;
         }
         for (peer, archive) in archives.of.iter_mut().enumerate() {
