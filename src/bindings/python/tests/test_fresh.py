@@ -160,6 +160,41 @@ def test_a_wait_needs_a_majority_and_no_more(cluster, connect, client):
     client.wait_applied(1, db)
 
 
+FORGETFUL = ["participants=5", "participants_share=100", "participant_ttl=1s", "retain_entries=1000"]
+
+
+@only_sqlite
+@pytest.mark.parametrize("cluster", [[f"ledger.{it}" for it in FORGETFUL] + ["archive.size=0"]], indirect=True)
+def test_the_database_of_a_forgotten_sequence_does_not_pass_for_the_new_one(cluster, connect, client):
+    def send_when_there_is_room(participants):
+        deadline = time.monotonic() + 60
+        while True:
+            try:
+                return client.send(uuid.uuid4(), participants, b"x")
+            except ordain.RefusedError as refusal:
+                assert refusal.name == "participants_full" and time.monotonic() < deadline
+                time.sleep(0.1)
+
+    # These expire with the service, so that there is room for its return.
+    client.send(uuid.uuid4(), [3, 4], b"x")
+    with replica(cluster, connect(), insert):
+        client.call(uuid.uuid4(), [1])
+    called_at = time.monotonic()
+    with ordain.Registry(*cluster.address, timeout=60) as registry:
+        registry.remove_cursor(1, "a")
+        # Traffic takes the call out of retention, and goes on until the TTL is over.
+        is_expired = False
+        while not is_expired:
+            is_expired = time.monotonic() > called_at + 2
+            for outcome in client.send_many((uuid.uuid4(), [2], b"x") for _ in range(3000)):
+                outcome.result()
+        send_when_there_is_room([5])
+        assert send(client) == 1
+        registry.add_cursor(1, "b")
+    with pytest.raises(ordain.HistoryLostError):
+        client.wait_applied(1, connect())
+
+
 FORKS = """
 import os, sqlite3, sys, ordain
 client = ordain.Client(sys.argv[1], sys.argv[2], timeout=60)
