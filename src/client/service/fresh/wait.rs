@@ -88,6 +88,7 @@ impl FreshWait {
     }
 
     /// Goes as far as it can without the store, and without waiting.
+    #[doc(hidden)]
     pub fn step(&mut self) -> Result<FreshStep, FreshError> {
         let now = clock::monotonic();
         if matches!(self.phase, Phase::Borrow(at) if at <= now) {
@@ -109,6 +110,7 @@ impl FreshWait {
     }
 
     /// Takes the store's bookmark.
+    #[doc(hidden)]
     pub fn on_bookmark(&mut self, bookmark: Bookmark) -> Result<(), FreshError> {
         let applied = bookmark.position_in(Some(self.service))?.seq;
         let now = clock::monotonic();
@@ -133,6 +135,7 @@ impl FreshWait {
     }
 
     /// Takes the store's position among the votes.
+    #[doc(hidden)]
     pub fn on_votes(&mut self, text: &str) -> Result<(), FreshError> {
         let Phase::CheckVotes { running, ref ancestry } = self.phase else { return Ok(()) };
         let position = self.bookmark.position().seq;
@@ -168,6 +171,7 @@ impl FreshWait {
     }
 
     /// Blocks until the next step has something to do, or until `until`.
+    #[doc(hidden)]
     pub fn sleep(&mut self, until: LocalTime) -> Result<(), FreshError> {
         let until = until.min(self.due());
         match self.socket() {
