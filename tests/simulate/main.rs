@@ -89,6 +89,7 @@ fn assert_enough_data(tally: &Tally) {
     assert!(tally.cursors >= some / 4 && tally.cursor_acks >= some / 4 && tally.cursors_dropped > 0, "{tally:?}");
     let some = tally.with_archives;
     assert!(some >= tally.with_data / 4 && tally.left_to_archives >= some, "{tally:?}");
+    assert!(tally.late_retries >= some / 8, "{tally:?}");
 }
 
 #[test]
@@ -168,8 +169,6 @@ fn schedules_with_all_faults_violate_nothing() {
     let with_data = tally.with_data + disks.with_data;
     assert!(tally.outcomes + disks.outcomes >= with_data, "{tally:?} {disks:?}");
     assert!(tally.lost_tickets + disks.lost_tickets >= with_data / 4, "{tally:?} {disks:?}");
-    // About one schedule with archives in fifty has one.
-    assert!(tally.late_retries + disks.late_retries > 0, "{tally:?} {disks:?}");
     for it in [tally, disks] {
         assert_enough_data(&it);
         assert!(
