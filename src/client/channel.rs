@@ -64,7 +64,7 @@ impl Channel {
         len: usize,
     ) -> usize {
         if self.encrypts(to) {
-            self.cipher.seal_client(buf, envelope, (head, offered), len, &mut self.nonces)
+            self.cipher.seal_client(buf, envelope, head, offered, len, &mut self.nonces)
         } else {
             head.seal_in_clear(buf, envelope, len, &self.key)
         }

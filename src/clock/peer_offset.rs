@@ -76,7 +76,7 @@ impl Interval {
     }
 
     /// The intersection; `None` if it is empty.
-    fn and(&self, other: &Self, now: Reading, drift: Drift) -> Option<Self> {
+    fn intersection(&self, other: &Self, now: Reading, drift: Drift) -> Option<Self> {
         let (low, high) = self.at(now, drift);
         let (other_low, other_high) = other.at(now, drift);
         if low > other_high || other_low > high {
@@ -88,7 +88,7 @@ impl Interval {
     }
 
     /// The smallest interval that contains both.
-    fn or(&self, other: &Self, now: Reading, drift: Drift) -> Self {
+    fn hull(&self, other: &Self, now: Reading, drift: Drift) -> Self {
         let (low, high) = self.at(now, drift);
         let (other_low, other_high) = other.at(now, drift);
         Self { low: low.min(other_low), low_at: now, high: high.max(other_high), high_at: now }
@@ -96,7 +96,7 @@ impl Interval {
 }
 
 /// Half the width of bounds, rounded up.
-pub(super) fn half(bounds: (i64, i64)) -> u64 {
+pub(super) fn half_width(bounds: (i64, i64)) -> u64 {
     let (low, high) = bounds;
     high.saturating_sub(low).max(0).unsigned_abs().div_ceil(2)
 }
@@ -126,7 +126,7 @@ impl Exchange {
 
     /// The middle of the bounds, and half their width, at the middle of the exchange.
     fn sample(&self) -> Sample {
-        let half = half((self.low(), self.high()));
+        let half = half_width((self.low(), self.high()));
         let middle = self.low().saturating_add(half.min(i64::MAX.unsigned_abs()).cast_signed());
         let at = self.t1.plus(Span::new(self.t4.since(self.t1).get() / 2));
         Sample { at, offset: middle, half }
@@ -228,13 +228,15 @@ impl PeerOffset {
         outcome
     }
 
+    /// Narrows the known interval by a fresh one. One that contradicts it is kept beside it as an outlier, and is
+    /// believed as a jump only once [`CONFIRM`] readings agree on it.
     fn narrow(&mut self, now: Reading, fresh: Interval, sampling: Sampling) -> Consistency {
         let drift = self.drift;
         let Some(known) = self.known else {
             self.known = Some(fresh);
             return Consistency::Fits;
         };
-        let both = known.and(&fresh, now, drift);
+        let both = known.intersection(&fresh, now, drift);
         let Some((outlier, count)) = self.outlier else {
             let Some(both) = both else {
                 self.outlier = Some((fresh, 1));
@@ -243,7 +245,7 @@ impl PeerOffset {
             self.known = Some(both);
             return Consistency::Fits;
         };
-        match (both, outlier.and(&fresh, now, drift)) {
+        match (both, outlier.intersection(&fresh, now, drift)) {
             // The reading agrees with both intervals, so it decides nothing.
             (Some(known), Some(outlier)) => {
                 self.known = Some(known);
@@ -261,7 +263,7 @@ impl PeerOffset {
                 if count < CONFIRM { Consistency::Inconsistent } else { self.jump(now, known, outlier) }
             }
             (None, None) => {
-                self.known = Some(known.or(&outlier, now, drift));
+                self.known = Some(known.hull(&outlier, now, drift));
                 self.outlier = Some((fresh, 1));
                 Consistency::Inconsistent
             }
@@ -280,7 +282,7 @@ impl PeerOffset {
     /// The current bounds on the offset.
     pub(super) fn bounds(&self, now: Reading) -> Option<(i64, i64)> {
         let known = self.known?;
-        let all = self.outlier.map_or(known, |(outlier, _)| known.or(&outlier, now, self.drift));
+        let all = self.outlier.map_or(known, |(outlier, _)| known.hull(&outlier, now, self.drift));
         Some(all.at(now, self.drift))
     }
 

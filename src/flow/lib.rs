@@ -147,7 +147,7 @@ impl Control {
     /// How long the client should wait, if there is no capacity.
     #[inline(always)]
     pub fn admit_costing(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> Result<Share, Span> {
-        let share = self.shares.of(principal, now).costing(cost);
+        let share = self.shares.find_or_add(principal, now).costing(cost);
         if self.in_flight >= self.open_to_all() && self.is_on && self.capacity(share).left == 0 {
             return Err(self.window.refused(cost.get()));
         }
@@ -200,7 +200,7 @@ impl Control {
         if cost == Cost::ONE || !self.is_on {
             return true;
         }
-        let share = self.shares.of(principal, now).costing(cost);
+        let share = self.shares.find_or_add(principal, now).costing(cost);
         let fits = self.repeated < self.size() || self.shares.is_below(share);
         if fits {
             self.repeated += cost.get();
@@ -240,7 +240,7 @@ impl Control {
 
     /// Counts an entry that cannot be refused as in flight for this principal.
     pub fn enter_always(&mut self, now: LocalTime, principal: Principal) -> Share {
-        let share = self.shares.of(principal, now);
+        let share = self.shares.find_or_add(principal, now);
         self.enter(share, 1);
         share
     }
@@ -401,7 +401,7 @@ impl Control {
 
     /// Records the name that an active principal gives.
     pub fn name(&mut self, now: LocalTime, principal: Principal, name: &[u8]) {
-        self.shares.of(principal, now);
+        self.shares.find_or_add(principal, now);
         self.shares.name(principal, name);
     }
 

@@ -156,7 +156,7 @@ impl Shares {
 
     /// The row of a principal that asks now; a new one if it has none and one is free.
     #[inline(always)]
-    pub(super) fn of(&mut self, principal: Principal, now: LocalTime) -> Share {
+    pub(super) fn find_or_add(&mut self, principal: Principal, now: LocalTime) -> Share {
         let share = match self.last {
             Some((last, share)) if last == principal => share,
             _ => self.look_up(principal),
@@ -370,13 +370,13 @@ mod tests {
         let mut shares = Shares::new(&[]);
         let named = Principal::new(7 << 32);
         let later = LocalTime::default().plus(RECENT);
-        shares.of(named, LocalTime::default());
+        shares.find_or_add(named, LocalTime::default());
         shares.name(named, b"billing");
         shares.update(later);
         let mut found = [Asker::default(); 2];
         assert_eq!(shares.largest(64, &mut found), 0);
-        shares.of(named, later);
-        shares.of(Principal::new(0xab1), later);
+        shares.find_or_add(named, later);
+        shares.find_or_add(Principal::new(0xab1), later);
         assert_eq!(shares.largest(64, &mut found), 2);
         assert!(found[0].name.starts_with(b"billing\0") && found[1].name.starts_with(b"0000000000000ab1\0"));
     }
@@ -390,7 +390,7 @@ mod tests {
             let now = LocalTime::new(step * 20_000);
             // Many of these principals collide in the index.
             let principal = Principal::new((random.u64(0..20) << 32) | random.u64(1..100));
-            let share = shares.of(principal, now);
+            let share = shares.find_or_add(principal, now);
             let held = model.iter().position(|(of, _)| *of == principal.get());
             let at = held.unwrap_or_else(|| {
                 model.push((principal.get(), 0));
@@ -420,7 +420,8 @@ mod tests {
     #[test]
     fn principals_without_a_row_share_one_and_are_admitted() {
         let mut shares = Shares::new(&[]);
-        let rows: Vec<Share> = (1..=5_000).map(|id| shares.of(Principal::new(id << 32), LocalTime::new(1))).collect();
+        let rows: Vec<Share> =
+            (1..=5_000).map(|id| shares.find_or_add(Principal::new(id << 32), LocalTime::new(1))).collect();
         assert_eq!(rows.iter().filter(|row| **row == Share::default()).count(), 5_000 - PRINCIPALS);
         assert_eq!(usize::from(rows[0].row), REST + 1);
         assert!(shares.is_below(Share::default()));
@@ -434,7 +435,7 @@ mod tests {
         for step in 1..4_000 {
             let now = LocalTime::new(step * 1_000_000);
             for (at, principal) in [heavy, light].into_iter().enumerate() {
-                let share = shares.of(principal, now);
+                let share = shares.find_or_add(principal, now);
                 if shares.is_below(share) {
                     shares.enter(share, 1);
                     shares.leave(share, 1);

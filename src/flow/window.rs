@@ -41,7 +41,7 @@ const BURST: u32 = 64;
 /// The ratio of the maximum window to the minimum window.
 const RANGE: u32 = 8;
 /// The initial estimate of an entry's cost, in ns. It is high, so that a server is not flooded before it has measured.
-const COST: u64 = 20_000;
+const INITIAL_COST: u64 = 20_000;
 /// The light-load baseline is the smallest interval mean within the last one to two periods of this length.
 const BASELINE_PERIOD: Span = Span::secs(5);
 /// For this long after the window has limited admissions, the round trip may still include a queue.
@@ -96,23 +96,23 @@ pub(super) struct ServerLag {
 pub struct Window {
     me: u8,
     /// The configured target, and the target in force.
-    fixed: Option<Span>,
+    fixed_target: Option<Span>,
     target: Span,
     size: u32,
     limit: u32,
-    updated: LocalTime,
+    updated_at: LocalTime,
     /// The window has shrunk, and does not shrink again before this time.
     holds_until: LocalTime,
     ages: Mean,
     waits: Mean,
-    /// The peak number in flight since `used_since`, which is at least a pipe ago.
-    used: u32,
-    used_since: LocalTime,
+    /// The peak number in flight since `peak_since`, which is at least a pipe ago.
+    peak_in_flight: u32,
+    peak_since: LocalTime,
     /// Since the last update: the number admitted, and the number refused.
     admitted: u32,
     refused: u32,
     /// The mean of the interval before.
-    before: Option<u64>,
+    previous_mean: Option<u64>,
     /// The smallest means of the current and the previous [`BASELINE_PERIOD`] period.
     baseline: u64,
     baseline_before: u64,
@@ -125,14 +125,14 @@ pub struct Window {
     /// Admissions per interval while the window was not limiting. Each counts as [`PART`].
     rate: u64,
     /// Entries from before this time were delayed by an epoch change.
-    excused: LocalTime,
+    excused_until: LocalTime,
     /// D.
     bound: Span,
     /// The age that distance alone can give an entry, in ns.
-    pipe: u64,
+    pipe_ns: u64,
     /// When the window last limited admissions, although it could still shrink.
-    pressed: Option<LocalTime>,
-    retry: Span,
+    limited_at: Option<LocalTime>,
+    retry_after: Span,
     /// Recent admissions and refusals. They decay at every update ([`DECAY`]).
     recently_admitted: u64,
     recently_refused: u64,
@@ -140,35 +140,35 @@ pub struct Window {
 
 impl Window {
     /// Creates a window of the resting size, capped at `limit` requests.
-    pub(super) fn new(fixed: Option<Span>, limit: u32, me: u8) -> Self {
-        let target = fixed.unwrap_or(TARGET_MAX);
+    pub(super) fn new(fixed_target: Option<Span>, limit: u32, me: u8) -> Self {
+        let target = fixed_target.unwrap_or(TARGET_MAX);
         let mut window = Self {
             me,
-            fixed,
+            fixed_target,
             target,
             size: 0,
             limit,
-            updated: LocalTime::default(),
+            updated_at: LocalTime::default(),
             holds_until: LocalTime::default(),
             ages: Mean::default(),
             waits: Mean::default(),
-            used: 0,
-            used_since: LocalTime::default(),
+            peak_in_flight: 0,
+            peak_since: LocalTime::default(),
             admitted: 0,
             refused: 0,
-            before: None,
+            previous_mean: None,
             baseline: u64::MAX,
             baseline_before: u64::MAX,
             baseline_since: LocalTime::default(),
             lag: Span::default(),
             governing: ServerLag { server: me, lag: Span::default() },
-            cost: COST,
+            cost: INITIAL_COST,
             rate: 0,
-            excused: LocalTime::default(),
+            excused_until: LocalTime::default(),
             bound: Span::default(),
-            pipe: 0,
-            pressed: None,
-            retry: RETRY_MIN,
+            pipe_ns: 0,
+            limited_at: None,
+            retry_after: RETRY_MIN,
             recently_admitted: 0,
             recently_refused: 0,
         };
@@ -196,9 +196,9 @@ impl Window {
     /// half. Under overload the pipe does not grow, or the queue would pass for distance.
     pub(super) fn set_round_trip(&mut self, now: LocalTime, round_trip: Span) {
         let pipe = if round_trip > INTERVAL { round_trip.get().min(AGE_MAX) * 3 / 2 } else { 0 };
-        if pipe < self.pipe || self.pressed.is_none_or(|at| now.since(at) >= DRAINED) {
-            self.pipe = pipe;
-            if self.pressed.is_none() {
+        if pipe < self.pipe_ns || self.limited_at.is_none_or(|at| now.since(at) >= DRAINED) {
+            self.pipe_ns = pipe;
+            if self.limited_at.is_none() {
                 self.size = self.size.max(self.resting_size());
             }
         }
@@ -206,14 +206,14 @@ impl Window {
 
     /// What this server can deliver within the pipe and the target if it does nothing else.
     fn size_max(&self) -> u32 {
-        let size_max = u32::try_from((self.target.get() + self.pipe) / self.cost.max(1)).unwrap_or(u32::MAX);
+        let size_max = u32::try_from((self.target.get() + self.pipe_ns) / self.cost.max(1)).unwrap_or(u32::MAX);
         size_max.max(BURST).min(self.limit)
     }
 
     /// The resting size: the window when there is no overload.
     fn resting_size(&self) -> u32 {
         // Covering the part of D that is distance would let a surge queue up for many round trips.
-        let silence = self.bound.get().min(AGE_MAX).saturating_sub(2 * self.pipe);
+        let silence = self.bound.get().min(AGE_MAX).saturating_sub(2 * self.pipe_ns);
         let held_up = self.rate.saturating_mul(2 * silence / INTERVAL.get()) / PART;
         u32::try_from(held_up).unwrap_or(u32::MAX).max(self.size_max() / 2).clamp(1, self.limit)
     }
@@ -224,7 +224,7 @@ impl Window {
 
     #[inline]
     pub(super) fn note_used(&mut self, in_flight: u32, cost: u32) {
-        self.used = self.used.max(in_flight);
+        self.peak_in_flight = self.peak_in_flight.max(in_flight);
         self.admitted += cost;
     }
 
@@ -235,19 +235,19 @@ impl Window {
     /// Counts a refusal, and returns the retry delay.
     pub(super) fn refused(&mut self, cost: u32) -> Span {
         self.refused += cost;
-        self.retry
+        self.retry_after
     }
 
     #[inline]
     pub(super) fn delivered(&mut self, now: LocalTime, age: Span, count: u32) {
-        if now.since(self.excused) > age {
+        if now.since(self.excused_until) > age {
             self.ages.add(age, count);
         }
     }
 
     /// Excludes earlier entries from the lag, because they waited for an epoch change.
     pub(super) const fn excuse(&mut self, now: LocalTime) {
-        self.excused = now;
+        self.excused_until = now;
     }
 
     #[inline]
@@ -265,14 +265,15 @@ impl Window {
 
     #[inline]
     pub(super) fn is_due(&self, now: LocalTime) -> bool {
-        now.since(self.updated) >= INTERVAL
+        now.since(self.updated_at) >= INTERVAL
     }
 
     /// Adjusts the window from the measurements since the last update.
     pub(super) fn update(&mut self, now: LocalTime, bound: Option<Span>, slowest_peer: ServerLag) {
-        let intervals = now.since(self.updated).get() / INTERVAL.get();
-        self.updated = now;
-        let was_limiting = self.refused > 0 || self.used >= self.size - self.size / 8;
+        let intervals = now.since(self.updated_at).get() / INTERVAL.get();
+        self.updated_at = now;
+        let was_nearly_full = self.peak_in_flight >= self.size - self.size / 8;
+        let was_limiting = self.refused > 0 || was_nearly_full;
         self.set_target(bound);
         self.bound = bound.unwrap_or_default();
         self.measure(now, was_limiting);
@@ -286,7 +287,7 @@ impl Window {
         let size_min = self.size_min();
         let size_max = self.size_max().max(resting_size);
         if was_limiting && self.size > size_min {
-            self.pressed = Some(now);
+            self.limited_at = Some(now);
         }
         if !is_overloaded && !was_limiting {
             // Only then do the admissions show what clients ask for.
@@ -294,18 +295,16 @@ impl Window {
             self.rate = (self.rate * 31 + admitted) / 32;
         }
         // Soon after an overload, the resting size would only fill the queue again.
-        let returns_to_rest = self.size < resting_size && now.since(self.holds_until).get() >= 4 * self.pipe;
+        let returns_to_rest = self.size < resting_size && now.since(self.holds_until).get() >= 4 * self.pipe_ns;
         if is_overloaded {
             if now >= self.holds_until {
-                self.shrink(now, growing(earlier_lag, self.governing.lag, intervals));
+                self.shrink(now, predict_lag(earlier_lag, self.governing.lag, intervals));
             }
         } else if was_limiting {
-            let shows_after = if returns_to_rest { INTERVAL.get() } else { INTERVAL.get() + self.pipe };
-            self.grow(size_max, shows_after);
+            let feedback_ns = if returns_to_rest { INTERVAL.get() } else { INTERVAL.get() + self.pipe_ns };
+            self.grow(size_max, feedback_ns);
         } else if returns_to_rest {
-            let steps = u32::try_from(intervals).unwrap_or(u32::MAX).min(64);
-            let step = (resting_size / 32).max(1);
-            self.size = self.size.saturating_add(step.saturating_mul(steps)).min(resting_size);
+            self.grow_towards_rest(resting_size, intervals);
         }
         self.size = self.size.clamp(size_min, size_max);
         self.begin_interval(now);
@@ -313,34 +312,41 @@ impl Window {
 
     /// Scales the number of requests in flight down, so that their predicted lag in ns would meet the target.
     fn shrink(&mut self, now: LocalTime, predicted_lag: u64) {
-        let in_flight = self.size.min(self.used.max(self.size_min()));
-        let fits = u64::from(in_flight) * (self.target.get() + self.pipe) / (predicted_lag + self.pipe);
+        let in_flight = self.size.min(self.peak_in_flight.max(self.size_min()));
+        let fits = u64::from(in_flight) * (self.target.get() + self.pipe_ns) / (predicted_lag + self.pipe_ns);
         self.size = u32::try_from(fits).unwrap_or(u32::MAX).max(self.size / 8);
         // Hold until the existing queue is delivered, plus the two intervals by which the lag trails.
-        self.holds_until = now.plus(Span::new(self.pipe + predicted_lag + 2 * INTERVAL.get()));
+        self.holds_until = now.plus(Span::new(self.pipe_ns + predicted_lag + 2 * INTERVAL.get()));
     }
 
     /// Takes this interval's part of one step up. The step is spread over the ns after which it shows in the lag.
-    fn grow(&mut self, size_max: u32, shows_after: u64) {
+    fn grow(&mut self, size_max: u32, feedback_ns: u64) {
         let target = self.target.get();
         let headroom = target - self.governing.lag.get();
         // Grow by at most an eighth, plus a step that is the same for every server, so that their windows converge.
         let step = u64::from(self.size / 8 + size_max / 32 + 1) * headroom / target;
-        self.size += u32::try_from(step * INTERVAL.get() / shows_after).unwrap_or(0).max(1);
+        self.size += u32::try_from(step * INTERVAL.get() / feedback_ns).unwrap_or(0).max(1);
+    }
+
+    /// Grows by a thirty-second of the resting size for each interval that has passed.
+    fn grow_towards_rest(&mut self, resting_size: u32, intervals: u64) {
+        let steps = u32::try_from(intervals).unwrap_or(u32::MAX).min(64);
+        let step = (resting_size / 32).max(1);
+        self.size = self.size.saturating_add(step.saturating_mul(steps)).min(resting_size);
     }
 
     fn begin_interval(&mut self, now: LocalTime) {
         self.admitted = 0;
         self.refused = 0;
-        if now.since(self.used_since).get() >= self.pipe {
-            self.used = 0;
-            self.used_since = now;
+        if now.since(self.peak_since).get() >= self.pipe_ns {
+            self.peak_in_flight = 0;
+            self.peak_since = now;
         }
     }
 
     fn set_target(&mut self, bound: Option<Span>) {
         let derived = bound.map_or(TARGET_MAX, |bound| Span::new(bound.get() / 2).clamp(TARGET_MIN, TARGET_MAX));
-        self.target = self.fixed.unwrap_or(derived);
+        self.target = self.fixed_target.unwrap_or(derived);
     }
 
     /// Computes this server's own lag from the interval that has ended.
@@ -357,11 +363,11 @@ impl Window {
         if let Some(mean) = mean {
             self.baseline = self.baseline.min(mean);
         }
-        let baseline = self.baseline.min(self.baseline_before).max(self.pipe);
+        let baseline = self.baseline.min(self.baseline_before).max(self.pipe_ns);
         // Only a delay that shows in two intervals is a standing queue.
-        let standing = mean.zip(self.before).map_or(0, |(mean, before)| mean.min(before));
+        let standing = mean.zip(self.previous_mean).map_or(0, |(mean, before)| mean.min(before));
         self.lag = Span::new(standing.saturating_sub(baseline));
-        self.before = mean;
+        self.previous_mean = mean;
     }
 
     /// Sets the retry delay to about the time needed to order the refused requests. Averages over several intervals: in
@@ -372,7 +378,7 @@ impl Window {
         self.recently_refused = recent(self.recently_refused, self.refused);
         let rounds = self.recently_refused / self.recently_admitted.max(1) + 1;
         let wait = self.target.max(self.governing.lag).get().saturating_mul(rounds);
-        self.retry = Span::new(wait).clamp(RETRY_MIN, RETRY_MAX);
+        self.retry_after = Span::new(wait).clamp(RETRY_MIN, RETRY_MAX);
     }
 
     pub(super) fn view(&self) -> View {
@@ -383,7 +389,7 @@ impl Window {
 
 /// Predicts the lag of a request admitted now, given that the lag went from `earlier` to `now` in `intervals`
 /// intervals. Entries delivered now were admitted one lag ago, and the queue has kept growing since.
-fn growing(earlier: Span, now: Span, intervals: u64) -> u64 {
+fn predict_lag(earlier: Span, now: Span, intervals: u64) -> u64 {
     // An old sample says nothing about the current growth.
     if intervals > RECENT_INTERVALS {
         return now.get();

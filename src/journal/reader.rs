@@ -78,9 +78,13 @@ impl<S: Storage> Journal<S> {
         Self::open_while(storage, me, to_the_end(progress))
     }
 
-    /// Like [`Self::open`], but gives up with an error once `goes_on` returns false.
-    pub fn open_while(storage: S, me: ServerId, goes_on: impl FnMut(u64, u64) -> bool) -> Result<Self, JournalError> {
-        Self::scan(storage, goes_on)?.owned_by(me)
+    /// Like [`Self::open`], but gives up with an error once `should_continue` returns false.
+    pub fn open_while(
+        storage: S,
+        me: ServerId,
+        should_continue: impl FnMut(u64, u64) -> bool,
+    ) -> Result<Self, JournalError> {
+        Self::scan(storage, should_continue)?.owned_by(me)
     }
 
     /// Fails if the journal is another server's.
@@ -97,9 +101,9 @@ impl<S: Storage> Journal<S> {
         Self::scan(storage, to_the_end(progress))
     }
 
-    fn scan(storage: S, goes_on: impl FnMut(u64, u64) -> bool) -> Result<Self, JournalError> {
+    fn scan(storage: S, should_continue: impl FnMut(u64, u64) -> bool) -> Result<Self, JournalError> {
         let mut journal = Self { files: Files::new(storage), tail: Tail::default(), found: Found::default() };
-        match journal.read_headers().and_then(|()| journal.read_blocks(goes_on)) {
+        match journal.read_headers().and_then(|()| journal.read_blocks(should_continue)) {
             Ok(()) => {}
             Err(Stop::Damage(damage)) => journal.found.damage = Some(damage),
             Err(stop) => return Err(journal.explain(stop)),
@@ -193,18 +197,19 @@ impl<S: Storage> Journal<S> {
         Ok(())
     }
 
-    fn read_blocks(&mut self, goes_on: impl FnMut(u64, u64) -> bool) -> Result<(), Stop> {
+    fn read_blocks(&mut self, should_continue: impl FnMut(u64, u64) -> bool) -> Result<(), Stop> {
         let first = self.files.first;
-        let has_checkpoint = self.read_chain(Position { file: first, offset: S::SECTOR }, goes_on)?;
+        let has_checkpoint = self.read_chain(Position { file: first, offset: S::SECTOR }, should_continue)?;
         // Files are released only once a later one holds the beginning of a complete checkpoint.
         if has_checkpoint || first == FIRST_FILE { Ok(()) } else { Err(Damage::MissingFile { file: first - 1 }.into()) }
     }
 
-    /// Follows the blocks from `from` on. Returns whether they have had a complete checkpoint.
+    /// Follows the blocks from `from` on. Returns whether they have had a complete checkpoint. After each block,
+    /// `should_continue` gets the bytes read so far, and the bytes of all files.
     pub(super) fn read_chain(
         &mut self,
         from: Position,
-        mut goes_on: impl FnMut(u64, u64) -> bool,
+        mut should_continue: impl FnMut(u64, u64) -> bool,
     ) -> Result<bool, Stop> {
         let Self { files, tail, found } = self;
         let mut cursor = Cursor::new(files, from);
@@ -234,7 +239,7 @@ impl<S: Storage> Journal<S> {
             tail.previous = link.previous;
             tail.sequence = link.sequence;
             tail.writer = header.nonce;
-            if !goes_on(found.bytes, found.allocated_bytes) {
+            if !should_continue(found.bytes, found.allocated_bytes) {
                 return Err(Stop::Io(io::ErrorKind::Interrupted.into()));
             }
         }

@@ -12,8 +12,9 @@ use super::stop::{Saved, Stopping};
 use super::storage::{Storage, Volume};
 
 impl<S: Storage> Journal<S> {
-    /// Replays any server's journal, a damaged one as far as it is [salvaged](Self::salvage). Returns `None` if it has no complete checkpoint.
-    /// `seed` lays out the hash tables.
+    /// Replays any server's journal, a damaged one as far as it is [salvaged](Self::salvage). Returns `None` if it
+    /// has no complete checkpoint. `seed` lays out the hash tables, and `has_memory` says whether so many more bytes
+    /// may be allocated.
     pub fn remains(
         mut self,
         seed: u64,

@@ -23,6 +23,7 @@ use super::storage::Volume;
 /// What a server knows before it has looked at its journal.
 #[derive(Clone, Copy, Debug)]
 pub struct Known {
+    /// The journal is switched on.
     pub is_on: bool,
     pub has_peers: bool,
     /// What the instance file names.
@@ -70,7 +71,7 @@ impl<S: Volume, T> Start<S, T> {
             // It may have been moved aside for a read error that has been repaired since.
             journal = journal.bring_back(&lineage)?;
         }
-        self.instance = known.instance_with(&journal);
+        self.instance = known.instance_or_that_of(&journal);
         self.problem = known.missing(&journal).map(|_| JournalError::Missing { dir: journal.path() });
         let recovered = match known.check(&journal) {
             Ok(()) if journal.found().checkpoint.is_some() => replay(&mut journal).map(Some),
@@ -98,7 +99,7 @@ impl<S: Volume, T> Start<S, T> {
 impl Known {
     /// Without an instance file, a journal supplies the instance. An unused one does not: the power may have failed
     /// during bootstrap, and the servers must be free to start over.
-    fn instance_with(&self, journal: &Journal<impl Volume>) -> Instance {
+    fn instance_or_that_of(&self, journal: &Journal<impl Volume>) -> Instance {
         if self.instance != Instance::NONE {
             return self.instance;
         }

@@ -308,7 +308,14 @@ mod tests {
         assert_eq!(keys.aes.iter().flatten().count(), usize::from(slot.is_some()), "only a valid MAC fills a slot");
         let mut encrypted = [0; OVERHEAD + NONCE_LEN];
         let cipher = Cipher::of_principal(client.key());
-        let _len = cipher.seal_client(&mut encrypted, &envelope, Default::default(), 0, &mut crate::nonces());
+        let _len = cipher.seal_client(
+            &mut encrypted,
+            &envelope,
+            Default::default(),
+            Default::default(),
+            0,
+            &mut crate::nonces(),
+        );
         for _derived_then_cached in 0..2 {
             assert_eq!(keys.decrypt(&encrypted, &mut []).ok().map(|(_, slot)| slot), slot);
             assert_eq!(keys.ciphers.iter().flatten().count(), usize::from(slot.is_some()));

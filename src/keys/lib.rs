@@ -471,25 +471,28 @@ fn parse_hex(path: &Path, text: &str) -> Result<[u8; KEY_LEN], KeyError> {
 
 /// Reads a file that only its owner may read, or root and a group; `missing` makes the error if it is not there.
 fn read_private(path: &Path, missing: impl Fn(PathBuf) -> KeyError) -> Result<String, KeyError> {
+    const GROUP_OR_OTHERS: u32 = 0o077;
+    const GROUP_READS: u32 = 0o040;
     let fail = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => missing(path.to_owned()),
         _ => io_error(path, error),
     };
-    let (file, metadata, forbidden) = match regular::open(path) {
+    let (file, metadata, forbidden_bits) = match regular::open(path) {
         // systemd's copy is always private, so check the permissions of the configured file, if they can be read.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            (systemd_credential(path).ok_or_else(|| fail(error))?, fs::metadata(path).ok(), 0o077)
+            let copy = systemd_credential(path).ok_or_else(|| fail(error))?;
+            (copy, fs::metadata(path).ok(), GROUP_OR_OTHERS)
         }
         opened => {
             let file = opened.map_err(fail)?;
             let metadata = file.metadata().map_err(fail)?;
             // Whoever has opened root's file is root, or in its group.
-            let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
-            (file, Some(metadata), forbidden)
+            let forbidden_bits = if metadata.uid() == 0 { GROUP_OR_OTHERS & !GROUP_READS } else { GROUP_OR_OTHERS };
+            (file, Some(metadata), forbidden_bits)
         }
     };
     let mode = metadata.map_or(0, |metadata| metadata.mode() & 0o7777);
-    if mode & forbidden != 0 {
+    if mode & forbidden_bits != 0 {
         return Err(KeyError::Exposed { path: path.to_owned(), mode });
     }
     let mut bytes = Vec::new();

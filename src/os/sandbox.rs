@@ -12,7 +12,7 @@ pub const FREE_SPACE: &str = "statfs, so the free space of its disks is unknown"
 static REFUSED: Mutex<Vec<(&str, Option<String>)>> = Mutex::new(Vec::new());
 
 /// The result of a socket option, or `None` if it is refused. `what` names it, and says what its lack costs.
-pub(crate) fn option<T>(what: &'static str, result: Result<T, impl Into<io::Error>>) -> Option<T> {
+pub(crate) fn tolerate_refusal<T>(what: &'static str, result: Result<T, impl Into<io::Error>>) -> Option<T> {
     match result {
         Ok(value) => Some(value),
         Err(cause) => {
@@ -25,7 +25,7 @@ pub(crate) fn option<T>(what: &'static str, result: Result<T, impl Into<io::Erro
 /// The result of a call on a file, or `None` if the call itself is refused. A failure of the disk stays an error.
 pub fn call<T>(what: &'static str, result: nix::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Err(nix::Error::ENOSYS | nix::Error::EPERM | nix::Error::EOPNOTSUPP) => Ok(option(what, result)),
+        Err(nix::Error::ENOSYS | nix::Error::EPERM | nix::Error::EOPNOTSUPP) => Ok(tolerate_refusal(what, result)),
         other => Ok(Some(other?)),
     }
 }

@@ -105,6 +105,11 @@ impl crate::ledger::Ledger {
 
 #[doc(hidden)]
 impl<W: Copy> machine::Core<W> {
+    #[must_use]
+    pub fn is_taking(&self) -> bool {
+        self.awaits_first_snapshot()
+    }
+
     pub fn request(&mut self, now: Now, request: &Request<'_>, waiter: W, out: &mut impl Outbox<W>) {
         self.submit(now, &Submission::new(*request, None, &[]), Tail::new(&[], 0), waiter, out);
     }

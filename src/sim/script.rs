@@ -619,7 +619,7 @@ impl Sim {
 
     /// Whether it has installed or follows a configuration, and its ledger is complete.
     pub(super) fn has_ledger(&self, server: usize) -> bool {
-        self.replicas[server].configuration().is_some() && !self.replicas[server].is_taking()
+        self.replicas[server].configuration().is_some() && !self.replicas[server].awaits_first_snapshot()
     }
 
     /// What a server has given numbers to, in order.

@@ -43,7 +43,10 @@ macro_rules! numbered_field {
 
             fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
                 let code: u8 = r.field(name)?;
-                Self::ALL.get(usize::from(code)).copied().ok_or_else(|| r.range(name, code, 0, Self::ALL.len() - 1))
+                Self::ALL
+                    .get(usize::from(code))
+                    .copied()
+                    .ok_or_else(|| r.out_of_range(name, code, 0, Self::ALL.len() - 1))
             }
 
             fn write(self, f: &mut Fields<'_>) {

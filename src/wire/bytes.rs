@@ -183,7 +183,7 @@ impl<'a> Reader<'a> {
         let mut list = Few::new();
         for _ in 0..count {
             let item = self.field(name)?;
-            list.push(item).map_err(|_| self.range(name, count, 0, N))?;
+            list.push(item).map_err(|_| self.out_of_range(name, count, 0, N))?;
         }
         Ok(list)
     }
@@ -216,7 +216,7 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     pub(super) fn within(&self, field: &'static str, value: u64, low: u64, high: usize) -> Result<(), WireError> {
         let is_within = value >= low && usize::try_from(value).unwrap_or(usize::MAX) <= high;
-        if is_within { Ok(()) } else { Err(self.range(field, value, low, high)) }
+        if is_within { Ok(()) } else { Err(self.out_of_range(field, value, low, high)) }
     }
     /// Checks the head of an answer or a record that carries `count` of its `total` parts, from part `first` on.
     #[inline(always)]
@@ -228,7 +228,7 @@ impl<'a> Reader<'a> {
     }
     /// The error of a field outside its range.
     #[inline]
-    pub(super) fn range(&self, field: &'static str, value: impl Into<u64>, low: u64, high: usize) -> WireError {
+    pub(super) fn out_of_range(&self, field: &'static str, value: impl Into<u64>, low: u64, high: usize) -> WireError {
         cold_path();
         let high = u64::try_from(high).unwrap_or(u64::MAX);
         WireError::Range { kind: self.kind, field, value: value.into(), low, high }
@@ -488,7 +488,8 @@ impl Field for ServerId {
     #[inline]
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let index: u8 = r.field(name)?;
-        Self::from_index(usize::from(index)).ok_or_else(|| r.range(name, index, 0, ordain_types::SERVERS_MAX - 1))
+        Self::from_index(usize::from(index))
+            .ok_or_else(|| r.out_of_range(name, index, 0, ordain_types::SERVERS_MAX - 1))
     }
     #[inline]
     fn write(self, f: &mut Fields<'_>) {

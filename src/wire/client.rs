@@ -62,7 +62,7 @@ impl Field for Refusal {
     const LEN: usize = 1;
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let code: u8 = r.field(name)?;
-        Self::from_code(code).ok_or_else(|| r.range(name, code, 1, Self::ALL.len()))
+        Self::from_code(code).ok_or_else(|| r.out_of_range(name, code, 1, Self::ALL.len()))
     }
     fn write(self, f: &mut Fields<'_>) {
         f.field(self.code());
@@ -75,7 +75,7 @@ impl Field for bool {
         match r.field::<u8>(name)? {
             0 => Ok(false),
             1 => Ok(true),
-            other => Err(r.range(name, other, 0, 1)),
+            other => Err(r.out_of_range(name, other, 0, 1)),
         }
     }
     fn write(self, f: &mut Fields<'_>) {
@@ -119,7 +119,7 @@ impl<'a> Open<'a> {
         let name = match (check_name(bytes), str::from_utf8(bytes)) {
             (Ok(()), Ok(name)) => name,
             (Err(NameError::Character { byte, .. }), _) => return Err(WireError::Name { kind: Self::KIND, byte }),
-            _ => return Err(r.range("length", length, 1, NAME_MAX)),
+            _ => return Err(r.out_of_range("length", length, 1, NAME_MAX)),
         };
         Ok(Self { nonce, name })
     }

@@ -90,8 +90,11 @@ impl Sync {
 
     fn read(payload: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (asker, asked, received) = (r.field("asker")?, r.field("t1")?, r.field("t2")?);
-        let (sent, cluster) = (r.field("t3")?, r.field::<Timestamp>("cluster")?);
+        let asker = r.field("asker")?;
+        let asked = r.field("t1")?;
+        let received = r.field("t2")?;
+        let sent = r.field("t3")?;
+        let cluster: Timestamp = r.field("cluster")?;
         if cluster.get() > TS_MAX {
             let value = cluster.get();
             return Err(WireError::Range { kind: Self::KIND, field: "cluster", value, low: 0, high: TS_MAX });
@@ -100,7 +103,9 @@ impl Sync {
         let eps_ns = Some(r.field("eps")?).filter(|eps| *eps != UNTRUSTED);
         let reference = match r.field::<u8>("ref")? {
             NOBODY => None,
-            index => Some(ServerId::from_index(index.into()).ok_or_else(|| r.range("ref", index, 0, SERVERS_MAX - 1))?),
+            index => Some(
+                ServerId::from_index(index.into()).ok_or_else(|| r.out_of_range("ref", index, 0, SERVERS_MAX - 1))?,
+            ),
         };
         let flags: u8 = r.field("flags")?;
         r.within("flags", flags.into(), 0, 1)?;

@@ -136,7 +136,7 @@ impl ConfigBody {
             if let Some(first) = clash {
                 return Err(WireError::Rows { first, second: config.rows.len() });
             }
-            config.rows.push(row).map_err(|_| r.range("rows", rows, 0, ROWS_MAX))?;
+            config.rows.push(row).map_err(|_| r.out_of_range("rows", rows, 0, ROWS_MAX))?;
         }
         Ok(config)
     }
@@ -199,7 +199,7 @@ fn read_row(r: &mut Reader<'_>, servers: u8, epoch: Epoch) -> Result<ConfigRow, 
     let state = match r.field::<u8>("row state")? {
         0 => RowState::Open,
         1 => RowState::Closed,
-        other => return Err(r.range("row state", other, 0, 1)),
+        other => return Err(r.out_of_range("row state", other, 0, 1)),
     };
     let opened: Epoch = r.field("row g")?;
     r.within("row g", opened.get().into(), 0, usize::try_from(epoch.get()).unwrap_or(usize::MAX))?;

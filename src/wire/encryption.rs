@@ -140,7 +140,8 @@ pub struct ClientHead {
 
 impl ClientHead {
     const fn word(self) -> u32 {
-        let ([low, high], proves) = (self.reply_max.to_le_bytes(), if self.proves { PROVES } else { 0 });
+        let [low, high] = self.reply_max.to_le_bytes();
+        let proves = if self.proves { PROVES } else { 0 };
         u32::from_le_bytes([low, high, self.offer.0 | proves | ENCRYPTS, self.serial])
     }
 
@@ -149,6 +150,32 @@ impl ClientHead {
     pub fn seal_in_clear(self, buf: &mut [u8], envelope: &ClientEnvelope, len: usize, key: &PrincipalKey) -> usize {
         seal_either(buf, Kind::ClientToServer, envelope, self.word(), len, key)
     }
+}
+
+/// What a server's envelope tells a client.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerHead {
+    notice: Notice,
+    offer: Extras,
+}
+
+impl ServerHead {
+    /// The head of a server that supports the extensions `offer`.
+    #[must_use]
+    pub const fn new(notice: Notice, offer: Extras) -> Self {
+        Self { notice, offer }
+    }
+
+    fn word(self) -> u32 {
+        self.notice.word() | u32::from(self.offer.0) << 16
+    }
+}
+
+/// Where a datagram goes, with its sender's head.
+#[derive(Clone, Copy)]
+enum Towards {
+    Server(ClientHead),
+    Client(ServerHead),
 }
 
 /// A key that encrypts and decrypts datagrams.
@@ -204,11 +231,12 @@ impl Cipher {
         &self,
         buf: &mut [u8],
         envelope: &ClientEnvelope,
-        (head, to): (ClientHead, Extras),
+        head: ClientHead,
+        to: Extras,
         len: usize,
         nonces: &mut Nonces,
     ) -> usize {
-        self.seal_either(buf, (KIND_CLIENT, to), envelope, head.word(), len, nonces.take())
+        self.seal_either(buf, Towards::Server(head), to, envelope, len, nonces.take())
     }
 
     /// Seals a datagram to a client that supports the extensions `to`.
@@ -217,23 +245,27 @@ impl Cipher {
         &self,
         buf: &mut [u8],
         envelope: &ClientEnvelope,
-        (notice, offer, to): (Notice, Extras, Extras),
+        head: ServerHead,
+        to: Extras,
         len: usize,
         nonces: &mut Nonces,
     ) -> usize {
-        let word = notice.word() | u32::from(offer.0) << 16;
-        self.seal_either(buf, (KIND_SERVER, to), envelope, word, len, nonces.take())
+        self.seal_either(buf, Towards::Client(head), to, envelope, len, nonces.take())
     }
 
     fn seal_either(
         &self,
         buf: &mut [u8],
-        (kind, to): (u8, Extras),
+        towards: Towards,
+        to: Extras,
         envelope: &ClientEnvelope,
-        word: u32,
         len: usize,
         count: u128,
     ) -> usize {
+        let (kind, word) = match towards {
+            Towards::Server(head) => (KIND_CLIENT, head.word()),
+            Towards::Client(head) => (KIND_SERVER, head.word()),
+        };
         if to.reads_aegis() {
             put_client(buf, kind + WITH_AEGIS, envelope, word);
             let datagram = &mut buf[..OVERHEAD + aegis::NONCE_LEN + len];
@@ -247,7 +279,8 @@ impl Cipher {
     }
 
     fn encrypt(&self, datagram: &mut [u8], nonce: [u8; NONCE_LEN], len: usize) -> usize {
-        let (end, (envelope, rest)) = (datagram.len(), datagram.split_at_mut(ENVELOPE_LEN));
+        let end = datagram.len();
+        let (envelope, rest) = datagram.split_at_mut(ENVELOPE_LEN);
         let tag = self.0.encrypt_inout_detached(&nonce.into(), envelope, (&mut rest[..len]).into());
         datagram[end - TAG_LEN..].copy_from_slice(&tag.expect("a datagram is shorter than 64 GiB"));
         end
@@ -340,6 +373,8 @@ fn split_nonce(datagram: &[u8], kind: u8) -> Result<(Sealed<'_>, Nonce), DropRea
 
 /// Sender, addressee and era; then the random incarnation XOR the time of sending, which rises within an era.
 fn peer_nonce(envelope: &[u8]) -> [u8; NONCE_LEN] {
-    let (head, incarnation, sent) = (&envelope[4..8], &envelope[16..24], &envelope[24..32]);
+    let head = &envelope[4..8];
+    let incarnation = &envelope[16..24];
+    let sent = &envelope[24..32];
     core::array::from_fn(|at| if at < 4 { head[at] } else { incarnation[at - 4] ^ sent[at - 4] })
 }

@@ -113,7 +113,7 @@ impl Field for Reason {
             2 => Ok(Self::Admit),
             3 => Ok(Self::Drain),
             4 => Ok(Self::Reopen),
-            other => Err(r.range(name, other, 1, 4)),
+            other => Err(r.out_of_range(name, other, 1, 4)),
         }
     }
     fn write(self, f: &mut Fields<'_>) {

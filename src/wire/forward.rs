@@ -197,7 +197,7 @@ impl<H: Clone + IntoIterator<Item = (OrderNo, TxId)>> Forwarded<H> {
         for (order, _) in self.history.clone() {
             depth += 1;
             let gap = before.get().checked_sub(order.get()).filter(|gap| *gap > 0 && order.get() > 0);
-            let gap = gap.ok_or_else(|| r.range("order of a history", order.get(), 1, largest_below(before)))?;
+            let gap = gap.ok_or_else(|| r.out_of_range("order of a history", order.get(), 1, largest_below(before)))?;
             check_depth(&r, depth, self.seq)?;
             len += number_len(gap) + TxId::LEN;
             before = order;
@@ -214,9 +214,9 @@ fn largest_below(before: OrderNo) -> usize {
 
 /// Checks that a history is within the maximum depth, and does not go back beyond place 1.
 fn check_depth(r: &Reader<'_>, depth: u8, seq: ParticipantSeq) -> Result<(), WireError> {
-    let Some(before) = seq.get().checked_sub(1) else { return Err(r.range("seq", 0_u64, 1, usize::MAX)) };
+    let Some(before) = seq.get().checked_sub(1) else { return Err(r.out_of_range("seq", 0_u64, 1, usize::MAX)) };
     let depth_max = usize::try_from(before).unwrap_or(HISTORY_MAX).min(HISTORY_MAX);
-    if usize::from(depth) > depth_max { Err(r.range("depth", depth, 0, depth_max)) } else { Ok(()) }
+    if usize::from(depth) > depth_max { Err(r.out_of_range("depth", depth, 0, depth_max)) } else { Ok(()) }
 }
 
 const fn number_len(number: u64) -> usize {
@@ -436,7 +436,7 @@ fn read_step(r: &mut Reader<'_>, before: OrderNo) -> Result<(OrderNo, TxId), Wir
     let gap = read_number(r, "gap")?;
     match before.get().checked_sub(gap).filter(|order| gap > 0 && *order > 0) {
         Some(order) => Ok((OrderNo::new(order), r.field("tx")?)),
-        None => Err(r.range("gap", gap, 1, largest_below(before))),
+        None => Err(r.out_of_range("gap", gap, 1, largest_below(before))),
     }
 }
 

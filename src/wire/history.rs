@@ -182,7 +182,7 @@ impl<'a> HistoryView<'a> {
         let newest = r.field("newest")?;
         let code = r.field::<u8>("fit")?;
         let fit = [Fit::Held, Fit::Ahead, Fit::Lost, Fit::BeyondCut].into_iter().find(|fit| *fit as u8 == code);
-        let fit = fit.ok_or_else(|| r.range("fit", code, 0, 3))?;
+        let fit = fit.ok_or_else(|| r.out_of_range("fit", code, 0, 3))?;
         let cuts = r.rest();
         Ancestry::read(&mut r)?;
         r.end()?;
@@ -277,7 +277,7 @@ impl Ancestry {
         let mut cuts = Few::new();
         for _ in 0..count {
             let cut = Cut::new(r.field("parent")?, r.field("cut")?, r.field("lossless")?);
-            cuts.push(cut).map_err(|_| r.range("cuts", count, 0, CUTS_MAX))?;
+            cuts.push(cut).map_err(|_| r.out_of_range("cuts", count, 0, CUTS_MAX))?;
         }
         Ok(Self(cuts))
     }

@@ -137,7 +137,7 @@ impl<'a> Piece<'a> {
         let bytes = r.slice(len)?;
         r.end()?;
         if len == 0 {
-            return Err(r.range("whole", whole, u64::from(parts), usize::from(u16::MAX)));
+            return Err(r.out_of_range("whole", whole, u64::from(parts), usize::from(u16::MAX)));
         }
         Ok(Self { id, part, parts, whole, bytes })
     }

@@ -212,7 +212,7 @@ impl ConfigRequest {
             0 if epoch == Epoch::default() => Ok(Self { have: None }),
             0 => Err(r.not_zero("e without a configuration")),
             1 => Ok(Self { have: Some(epoch) }),
-            other => Err(r.range("has one", other, 0, 1)),
+            other => Err(r.out_of_range("has one", other, 0, 1)),
         }
     }
 }

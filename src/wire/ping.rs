@@ -96,7 +96,7 @@ impl Field for Option<Slow> {
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         match r.field::<u8>(name)? {
             0 => Ok(None),
-            code => Slow::of_code(code.into()).map(Some).ok_or_else(|| r.range(name, code, 0, 2)),
+            code => Slow::of_code(code.into()).map(Some).ok_or_else(|| r.out_of_range(name, code, 0, 2)),
         }
     }
     fn write(self, f: &mut Fields<'_>) {

@@ -123,7 +123,7 @@ impl Query {
                 r.zeros::<8>()?;
                 Lookup::Order(from)
             }
-            other => return Err(r.range("what", other, 1, 3)),
+            other => return Err(r.out_of_range("what", other, 1, 3)),
         };
         Ok(Self { id, limit, lookup })
     }

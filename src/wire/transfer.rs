@@ -25,7 +25,7 @@ const CHUNK_TIME: Span = Span::micros(50);
 /// The window at the start, and the least that loss leaves of it.
 const WINDOW_MIN: u64 = 8;
 /// The window is counted in these parts of a chunk.
-const PARTS: u64 = 4;
+const PARTS_PER_CHUNK: u64 = 4;
 /// Requests that may leave at once in spite of pacing.
 const BURST: u64 = 16;
 /// Delays below this come from scheduling as often as from the network.
@@ -158,7 +158,7 @@ pub struct Transfer {
     overtaken: usize,
     /// Timeouts since the last answer.
     tries: u32,
-    /// In [`PARTS`] of a chunk.
+    /// A chunk counts as [`PARTS_PER_CHUNK`].
     window: u64,
     /// The chunks in flight on the shortest path, and the most on any.
     usual: u64,
@@ -189,7 +189,7 @@ impl Transfer {
             requests: VecDeque::with_capacity(slots),
             overtaken: 0,
             tries: 0,
-            window: WINDOW_MIN * PARTS,
+            window: WINDOW_MIN * PARTS_PER_CHUNK,
             usual,
             chunks_max: slots as u64,
             paced: LocalTime::default(),
@@ -215,7 +215,7 @@ impl Transfer {
     /// Starts with a small window again.
     #[doc(hidden)]
     pub const fn slow_start(&mut self) {
-        self.window = WINDOW_MIN * PARTS;
+        self.window = WINDOW_MIN * PARTS_PER_CHUNK;
         self.chunks_max = self.slots as u64;
         self.density = Density::UNKNOWN;
     }
@@ -250,7 +250,7 @@ impl Transfer {
 
     /// How many chunks may be in flight.
     fn limit(&self) -> u64 {
-        (self.window / PARTS).min(self.ceiling())
+        (self.window / PARTS_PER_CHUNK).min(self.ceiling())
     }
 
     fn ceiling(&self) -> u64 {
@@ -312,7 +312,7 @@ impl Transfer {
             return self.requests.pop_back().map(|request| request.range);
         }
         self.overtaken -= 1;
-        self.window = (self.window - 2 * PARTS).max(WINDOW_MIN * PARTS);
+        self.window = (self.window - 2 * PARTS_PER_CHUNK).max(WINDOW_MIN * PARTS_PER_CHUNK);
         self.requests.pop_front().map(|request| request.range)
     }
 
@@ -372,7 +372,7 @@ impl Transfer {
             // No request waits for it, but it fills a gap.
             None if index < self.slots => self.insert(index, Segment { range: range.clone(), slot: None }),
             Some(Segment { range: asked, slot: None }) if asked.start == range.start && range.end <= asked.end => {
-                self.answered(now, range.start);
+                self.note_answer(now, range.start);
                 if range.end < asked.end {
                     // The datagram was full, so the rest of the range is a gap again.
                     self.covered = self.covered.min(range.end);
@@ -383,15 +383,15 @@ impl Transfer {
             _ => return None,
         }
         self.density.note(range.end - range.start, bytes as u64);
-        let is_too_large = self.window > self.usual * PARTS && self.round_trip.shows_queue();
-        let window = if is_too_large { self.window - 1 } else { self.window + PARTS };
-        self.window = window.min(self.ceiling().max(WINDOW_MIN) * PARTS);
+        let is_too_large = self.window > self.usual * PARTS_PER_CHUNK && self.round_trip.shows_queue();
+        let window = if is_too_large { self.window - 1 } else { self.window + PARTS_PER_CHUNK };
+        self.window = window.min(self.ceiling().max(WINDOW_MIN) * PARTS_PER_CHUNK);
         let slot = self.free.pop();
         self.segments[index] = Segment { range, slot };
         slot
     }
 
-    fn answered(&mut self, now: LocalTime, from: u64) {
+    fn note_answer(&mut self, now: LocalTime, from: u64) {
         let Some(index) = self.requests.iter().position(|request| request.range.start == from) else { return };
         let Some(Request { sent, is_ambiguous, .. }) = self.requests.remove(index) else { return };
         if !is_ambiguous {

@@ -5,7 +5,7 @@ use ordain::wire::anti_replay::Postmark;
 use ordain::wire::auth::{ClusterKey, principal_id};
 use ordain::wire::bulk::Extras;
 use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Features, Notice, Opened, PeerEnvelope};
-use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces, begin_aegis};
+use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces, ServerHead, begin_aegis};
 
 const PAGE: &str = include_str!("../../docs/reference/wire.md");
 const WITH_NONCE: &[&str] = &["envelope", "encrypted", "nonce", "tag"];
@@ -50,14 +50,14 @@ fn datagrams_of_clients_match_the_vectors() {
     check(
         "# OPEN from alpha",
         WITH_NONCE,
-        |buf, len| cipher.seal_client(buf, &envelope, (head, Extras::default()), len, &mut nonces),
+        |buf, len| cipher.seal_client(buf, &envelope, head, Extras::default(), len, &mut nonces),
         |datagram, plain| Some(len_of(Cipher::open_client(datagram, plain, [((), &cipher)].into_iter()).ok()?.0)),
     );
-    let says = (Notice::default(), Extras::default().with(Encryption::Required), Extras::default());
+    let says = ServerHead::new(Notice::default(), Extras::default().with(Encryption::Required));
     check(
         "# CHALLENGE to alpha",
         WITH_NONCE,
-        |buf, len| cipher.seal_server(buf, &envelope, says, len, &mut nonces),
+        |buf, len| cipher.seal_server(buf, &envelope, says, Extras::default(), len, &mut nonces),
         |datagram, plain| cipher.open_server(datagram, principal, plain).ok().map(len_of),
     );
 }
@@ -95,7 +95,7 @@ fn aegis_repeats_a_nonce_only_for_the_very_same_datagram() {
         let (mut buf, mut plain, to) = ([0; 112], [0; 40], Extras::default().with_aegis());
         buf[ENVELOPE_LEN..][..40].copy_from_slice(&messages);
         let len =
-            cipher.seal_client(&mut buf, &envelope, (ClientHead::default(), to), 40, &mut Nonces::starting_at(count));
+            cipher.seal_client(&mut buf, &envelope, ClientHead::default(), to, 40, &mut Nonces::starting_at(count));
         let opened = Cipher::open_client(&buf[..len], &mut plain, [((), &cipher)].into_iter()).unwrap().0;
         assert_eq!((len, opened), (buf.len(), Opened::Body(envelope, &messages)));
         buf[80..96].to_vec()

@@ -4,7 +4,7 @@
 
 use ordain_types::{Reading, Span};
 
-use super::{Clock, ROUNDING, Role};
+use super::{Clock, DatedBound, Followers, ROUNDING, Role};
 use crate::correction::Correction;
 use crate::line::{SLEW_MAX_PPB, part};
 use crate::mutations::OmittedTerm;
@@ -15,12 +15,12 @@ impl Clock {
     pub fn eps(&self, now: Reading) -> Option<Span> {
         self.line?;
         let whole = match self.role {
-            Role::Follows(server) => self.error_against(now, server.index())?.max(self.as_before(now)),
+            Role::Follows(server) => self.error_against(now, server.index())?.max(self.error_against_previous(now)),
             Role::Reference if self.settings.servers == 1 => Span::default(),
-            Role::Reference if self.is_sure(now) => Span::default(),
+            Role::Reference if self.is_undisputed(now) => Span::default(),
             Role::Reference | Role::Free => {
-                let (carried, since) = self.carried;
-                Span::new(carried.get().saturating_add(self.apart_after(now.since(since))))
+                let DatedBound { eps, at } = self.carried_bound;
+                Span::new(eps.get().saturating_add(self.apart_after(now.since(at))))
             }
         };
         let halved = self.settings.mutation().is(OmittedTerm::HalvedBound);
@@ -28,15 +28,19 @@ impl Clock {
     }
 
     /// The error bound against the previously followed peer. Servers that hear that peer may rely on it for a while.
-    fn as_before(&self, now: Reading) -> Span {
-        let left = self.left.filter(|(_, at)| now.since(*at) < self.known_after());
-        left.map_or(Span::default(), |(eps, at)| Span::new(eps.get().saturating_add(self.bent(now.since(at)))))
+    fn error_against_previous(&self, now: Reading) -> Span {
+        match self.previous_bound {
+            Some(DatedBound { eps, at }) if now.since(at) < self.known_after() => {
+                Span::new(eps.get().saturating_add(self.max_deviation(now.since(at))))
+            }
+            _ => Span::default(),
+        }
     }
 
     /// Whether it is certain that no live peer follows another server.
-    pub(super) fn is_sure(&self, now: Reading) -> bool {
-        let Some((at, who)) = self.sure else { return false };
-        now.since(at) < self.live_for() && who.contains_all(self.live_set(now))
+    pub(super) fn is_undisputed(&self, now: Reading) -> bool {
+        let Some(Followers { peers, at }) = self.followers else { return false };
+        now.since(at) < self.live_for() && peers.contains_all(self.live_set(now))
     }
 
     /// Bounds on a peer's cluster time at a local reading, according to the line that the peer reported.
@@ -59,11 +63,11 @@ impl Clock {
     /// Like `reading_of`, for a peer that follows another, so its line may have bent since its report.
     pub(super) fn distance(&self, now: Reading, index: usize) -> Option<u64> {
         let report = self.peers[index].report?;
-        Some(self.reading_of(now, index)?.saturating_add(self.bent(now.since(report.since))))
+        Some(self.reading_of(now, index)?.saturating_add(self.max_deviation(now.since(report.since))))
     }
 
     /// How far a line can deviate within `span`, if it changes from the fastest rate to the slowest.
-    pub(super) fn bent(&self, span: Span) -> u64 {
+    pub(super) fn max_deviation(&self, span: Span) -> u64 {
         part(span.get().min(i64::MAX.unsigned_abs()).cast_signed(), self.bend_ppb()).unsigned_abs()
     }
 
@@ -74,9 +78,9 @@ impl Clock {
         let stated = report.eps?;
         let age = now.since(report.since);
         let is_reference = report.reference.is_some_and(|server| server.index() == index);
-        let mut more = 0;
+        let mut peer_error = 0;
         if !is_reference || stated.get() > 0 {
-            more = stated.get().saturating_add(self.apart_after(age));
+            peer_error = stated.get().saturating_add(self.apart_after(age));
         }
         let reading = if is_reference {
             // The reference may have changed its rate since the report, to follow the wall clocks.
@@ -84,7 +88,7 @@ impl Clock {
         } else {
             self.distance(now, index)?
         };
-        Some(Span::new(reading.saturating_add(more).saturating_add(ROUNDING)))
+        Some(Span::new(reading.saturating_add(peer_error).saturating_add(ROUNDING)))
     }
 
     /// How far two independent cluster times can diverge within `span`. In the worst case each oscillator drifts at the

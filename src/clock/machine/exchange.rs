@@ -8,15 +8,15 @@ use ordain_wire::clock::{DelayRequest, FollowUp, Sync};
 use super::{ANSWER_EVERY, Clock, ROUNDING, Reason, Role};
 use crate::line::{Line, SLEW_MAX_PPB, part};
 use crate::peer::PeerTime;
-use crate::peer_offset::{Consistency, Exchange, Sampling, half};
+use crate::peer_offset::{Consistency, Exchange, Sampling, half_width};
 
 impl Clock {
     /// Builds the next request to a peer.
     pub fn ask(&mut self, now: Reading, server: ServerId) -> DelayRequest {
         // Count no loss while untrusted, when requests go out faster than busy servers reply, or if the peer is silent.
-        let counts = self.is_trusted() && self.is_live(now, server.index());
+        let counts_loss = self.is_trusted() && self.is_live(now, server.index());
         if let Some(peer) = self.peers.get_mut(server.index()) {
-            peer.requests.add(now, counts);
+            peer.requests.add(now, counts_loss);
         }
         DelayRequest { sent: now }
     }
@@ -69,35 +69,29 @@ impl Clock {
         })
     }
 
-    /// Handles a reply that arrived at `received`.
+    /// Handles a reply that arrived at `received`. Its timestamps measure the peer's oscillator, and its report says
+    /// how the peer maps that to cluster time. The measurement counts even if the report is refused.
     pub fn take(&mut self, now: Reading, from: ServerId, inc: Incarnation, sync: &Sync, received: Reading) {
-        let mine = self.inc;
+        let own_inc = self.inc;
         let Some(peer) = self.peers.get_mut(from.index()) else { return };
-        let left = if sync.asker == mine { peer.requests.answered(sync.asked) } else { None };
-        let Some(left) = left else {
+        let request_sent = if sync.asker == own_inc { peer.requests.answered(sync.asked) } else { None };
+        let Some(request_sent) = request_sent else {
             self.counters.refused += 1;
             return;
         };
         if peer.inc != inc {
-            if self.role == Role::Follows(from) {
-                let before = self.eps(now);
-                self.leave(now, before);
-            }
-            let peer = &mut self.peers[from.index()];
-            peer.inc = inc;
-            peer.offset.forget();
-            peer.report = None;
+            self.on_new_incarnation(now, from, inc);
         }
-        let exchange = Exchange { t1: left, t2: sync.received, t3: sync.sent, t4: received.min(now) };
-        let before = self.eps(now);
-        let is_impossible = self.is_impossible(from.index(), sync);
+        let exchange = Exchange { t1: request_sent, t2: sync.received, t3: sync.sent, t4: received.min(now) };
+        let eps_before = self.eps(now);
+        let is_report_impossible = self.is_report_impossible(from.index(), sync);
         let peer = &mut self.peers[from.index()];
         let outcome = peer.offset.take(&exchange, Sampling::New);
-        self.note(outcome);
+        self.count_outcome(outcome);
         if outcome == Consistency::Impossible {
             return;
         }
-        if is_impossible {
+        if is_report_impossible {
             // The peer's previous report stays valid until it expires. Meanwhile other peers are preferred.
             self.peers[from.index()].inconsistent_at = Some(now);
             self.counters.odd += 1;
@@ -105,7 +99,7 @@ impl Clock {
         }
         if self.role == Role::Follows(from) && (sync.eps_ns.is_none() || sync.reference.is_none()) {
             // The followed peer no longer states an error bound. Continue with the last known bound.
-            self.leave(now, before);
+            self.stop_following(now, eps_before);
         }
         let peer = &mut self.peers[from.index()];
         peer.round_trip.note(exchange.round_trip());
@@ -117,16 +111,28 @@ impl Clock {
             eps: sync.eps_ns.map(|eps| Span::new(u64::from(eps))),
             reference: sync.reference,
             is_member: sync.is_member,
-            since: left,
+            since: request_sent,
         });
         peer.heard = Some(now);
         self.counters.exchanges += 1;
         self.has_new_reading = true;
-        self.read(now, from.index(), outcome);
+        self.apply_reading(now, from.index(), outcome);
+    }
+
+    /// Forgets what was measured of a peer's previous process, which says nothing about the new one's clock.
+    fn on_new_incarnation(&mut self, now: Reading, from: ServerId, inc: Incarnation) {
+        if self.role == Role::Follows(from) {
+            let eps = self.eps(now);
+            self.stop_following(now, eps);
+        }
+        let peer = &mut self.peers[from.index()];
+        peer.inc = inc;
+        peer.offset.forget();
+        peer.report = None;
     }
 
     /// Whether a peer's report is impossible: a trusted clock neither steps nor exceeds the maximum rate.
-    fn is_impossible(&self, index: usize, sync: &Sync) -> bool {
+    fn is_report_impossible(&self, index: usize, sync: &Sync) -> bool {
         if sync.eps_ns.is_none() {
             return false;
         }
@@ -140,14 +146,14 @@ impl Clock {
             return false;
         }
         let deviation = sync.cluster.get().abs_diff(report.cluster_after(elapsed));
-        deviation > self.bent(Span::new(elapsed.unsigned_abs())).saturating_add(ROUNDING)
+        deviation > self.max_deviation(Span::new(elapsed.unsigned_abs())).saturating_add(ROUNDING)
     }
 
     /// Refines the last exchange with the tx timestamp that the peer's kernel took for the reply.
     pub fn follow_up(&mut self, now: Reading, from: ServerId, inc: Incarnation, got: &FollowUp) {
-        let mine = self.inc;
+        let own_inc = self.inc;
         let Some(peer) = self.peers.get_mut(from.index()).filter(|peer| peer.inc == inc) else { return };
-        let Some((exchange, _)) = peer.taken.filter(|(_, asked)| *asked == got.asked && got.asker == mine) else {
+        let Some((exchange, _)) = peer.taken.filter(|(_, asked)| *asked == got.asked && got.asker == own_inc) else {
             return;
         };
         peer.taken = None;
@@ -157,11 +163,11 @@ impl Clock {
             return;
         }
         let outcome = peer.offset.take(&exact, Sampling::Refined);
-        self.note(outcome);
-        self.read(now, from.index(), outcome);
+        self.count_outcome(outcome);
+        self.apply_reading(now, from.index(), outcome);
     }
 
-    fn note(&mut self, outcome: Consistency) {
+    fn count_outcome(&mut self, outcome: Consistency) {
         match outcome {
             Consistency::Fits => {}
             Consistency::Inconsistent => self.counters.odd += 1,
@@ -171,12 +177,12 @@ impl Clock {
     }
 
     /// Updates trust and steering after a reading.
-    fn read(&mut self, now: Reading, index: usize, outcome: Consistency) {
-        let odd = matches!(outcome, Consistency::Inconsistent | Consistency::Jumped(_));
-        if odd {
+    fn apply_reading(&mut self, now: Reading, index: usize, outcome: Consistency) {
+        let is_inconsistent = matches!(outcome, Consistency::Inconsistent | Consistency::Jumped(_));
+        if is_inconsistent {
             self.peers[index].inconsistent_at = Some(now);
         }
-        if odd && self.is_trusted() && self.most_are_inconsistent(now) {
+        if is_inconsistent && self.is_trusted() && self.most_are_inconsistent(now) {
             self.distrust(now, Reason::Jumped);
         }
         if self.role == ServerId::from_index(index).map_or(Role::Free, Role::Follows) {
@@ -187,14 +193,16 @@ impl Clock {
     /// Whether more than half of the live peers have inconsistent readings that exceed the error limit.
     fn most_are_inconsistent(&self, now: Reading) -> bool {
         let mut live = 0;
-        let mut odd = 0;
+        let mut inconsistent = 0;
         for index in self.live_peers(now) {
             let offset = &self.peers[index].offset;
             live += 1;
-            let wide = offset.bounds(now).is_some_and(|bounds| half(bounds) > self.limit(self.round_trip(index)).get());
-            odd += usize::from(wide && offset.is_inconsistent());
+            let wide = offset
+                .bounds(now)
+                .is_some_and(|bounds| half_width(bounds) > self.error_limit(self.round_trip(index)).get());
+            inconsistent += usize::from(wide && offset.is_inconsistent());
         }
-        2 * odd > live
+        2 * inconsistent > live
     }
 
     /// Slews cluster time towards that of the server at `index`. An untrusted clock steps instead, and becomes trusted
@@ -211,12 +219,12 @@ impl Clock {
             return;
         }
         // Wait until the peers that followed this clock have heard that trust was lost. Only then is a step safe.
-        let known = self.lost_at.is_none_or(|at| now.since(at) >= self.known_after());
-        let usable = peer.offset.is_usable() && known;
+        let may_step = self.lost_at.is_none_or(|at| now.since(at) >= self.known_after());
+        let usable = peer.offset.is_usable() && may_step;
         self.counters.steps += u64::from(self.line.is_some() && self.distrust != Some(Reason::Gathering));
         self.line = Some(Line::through(now, Timestamp::new(theirs), rate));
-        let within = self.eps(now).is_some_and(|eps| eps <= self.limit(self.farthest()));
-        self.distrust = match (usable, within) {
+        let is_within_limit = self.eps(now).is_some_and(|eps| eps <= self.error_limit(self.longest_round_trip()));
+        self.distrust = match (usable, is_within_limit) {
             (true, true) => None,
             (true, false) => Some(Reason::Uncertain),
             (false, _) => Some(Reason::Gathering),

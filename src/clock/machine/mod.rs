@@ -31,6 +31,20 @@ const NO_TIME: Timestamp = Timestamp::new(1_000_000_000);
 /// The allowance for rounding errors in a bound.
 const ROUNDING: u64 = 8;
 
+/// An error bound that held at one reading. Whoever uses it later adds the drift since.
+#[derive(Clone, Copy, Debug, Default)]
+struct DatedBound {
+    eps: Span,
+    at: Reading,
+}
+
+/// The live peers at a reading at which they followed this server.
+#[derive(Clone, Copy, Debug)]
+struct Followers {
+    peers: ServerSet,
+    at: Reading,
+}
+
 /// One server's clock.
 #[derive(Clone, Debug)]
 pub struct Clock {
@@ -45,14 +59,14 @@ pub struct Clock {
     /// Since when this server has been eligible to start cluster time.
     eligible_since: Option<Reading>,
     /// While it follows no peer: its last error bound, and the time of that bound.
-    carried: (Span, Reading),
+    carried_bound: DatedBound,
     /// When all live peers last followed this server, and which peers those were.
-    sure: Option<(Reading, ServerSet)>,
+    followers: Option<Followers>,
     /// The error bound against the previously followed peer, and when following it ended.
-    left: Option<(Span, Reading)>,
+    previous_bound: Option<DatedBound>,
     /// When trust was lost last.
     lost_at: Option<Reading>,
-    last: Reading,
+    last_turn: Reading,
     ask_at: Reading,
     /// A new reading may change which peer to follow.
     has_new_reading: bool,
@@ -86,11 +100,11 @@ impl Clock {
             distrust: Some(Reason::Starting),
             is_member: false,
             eligible_since: None,
-            carried: (Span::default(), Reading::default()),
-            sure: None,
-            left: None,
+            carried_bound: DatedBound::default(),
+            followers: None,
+            previous_bound: None,
             lost_at: None,
-            last: Reading::default(),
+            last_turn: Reading::default(),
             ask_at: Reading::default(),
             has_new_reading: false,
             floor: None,
@@ -167,13 +181,13 @@ impl Clock {
     }
 
     /// The longest round trip to a peer.
-    fn farthest(&self) -> Span {
+    fn longest_round_trip(&self) -> Span {
         self.others().map(|index| self.round_trip(index)).max().unwrap_or_default()
     }
 
     /// The largest error that is tolerated at this distance. A reading may be off by one round trip, and the followed
     /// peer's by another.
-    fn limit(&self, round_trip: Span) -> Span {
+    fn error_limit(&self, round_trip: Span) -> Span {
         self.settings.limit.max(Span::new(2 * round_trip.get()))
     }
 
@@ -278,7 +292,7 @@ impl Clock {
     /// Handles timeouts. Returns true if the caller must send a request to every peer now.
     pub fn turn(&mut self, now: Now) -> bool {
         let here = now.here;
-        if here < self.last {
+        if here < self.last_turn {
             self.distrust(here, Reason::Backwards);
             for peer in &mut self.peers {
                 peer.forget_readings();
@@ -288,11 +302,11 @@ impl Clock {
             self.eligible_since = None;
             self.ask_at = here;
         }
-        self.last = here;
+        self.last_turn = here;
         self.has_new_reading = false;
-        self.choose(now);
+        self.choose_role(now);
         self.follow_wall_clocks(now);
-        if self.is_trusted() && self.eps(here).is_none_or(|eps| eps > self.limit(self.farthest())) {
+        if self.is_trusted() && self.eps(here).is_none_or(|eps| eps > self.error_limit(self.longest_round_trip())) {
             self.distrust(here, Reason::Uncertain);
         }
         if self.settings.servers == 1 || here < self.ask_at {
@@ -308,13 +322,13 @@ impl Clock {
     #[must_use]
     pub fn due(&self) -> Reading {
         if self.has_new_reading {
-            return self.last;
+            return self.last_turn;
         }
         let silent = match self.role {
             Role::Follows(server) => self.peers[server.index()].heard.map(|at| at.plus(self.live_for())),
             _ => None,
         };
-        let next = if self.settings.servers == 1 { self.last.plus(ADJUST_EVERY) } else { self.ask_at };
-        silent.map_or(next, |silent| silent.max(self.last.plus(Span::millis(1))).min(next))
+        let next = if self.settings.servers == 1 { self.last_turn.plus(ADJUST_EVERY) } else { self.ask_at };
+        silent.map_or(next, |silent| silent.max(self.last_turn.plus(Span::millis(1))).min(next))
     }
 }

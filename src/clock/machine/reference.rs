@@ -5,12 +5,12 @@
 
 use ordain_types::{Reading, ServerId, Span, majority_of};
 
-use super::{Clock, Now, Reason, Role};
+use super::{Clock, DatedBound, Followers, Now, Reason, Role};
 use crate::correction::Correction;
 use crate::line::Line;
 use crate::mutations::OmittedTerm;
 use crate::peer::PeerTime;
-use crate::peer_offset::half;
+use crate::peer_offset::half_width;
 
 /// After an inconsistent reading, a peer is not followed for this long, if there are alternatives.
 const SUSPECT_FOR: Span = Span::secs(2);
@@ -33,7 +33,10 @@ impl Clock {
             && report.reference.is_some()
             && !self.suspects(now, index)
             && (lower || !tied)
-            && peer.offset.bounds(now).is_some_and(|bounds| half(bounds) <= self.limit(self.round_trip(index)).get())
+            && peer
+                .offset
+                .bounds(now)
+                .is_some_and(|bounds| half_width(bounds) <= self.error_limit(self.round_trip(index)).get())
     }
 
     /// Whether a peer recently gave an inconsistent reading. If most live peers did, that is no evidence against them.
@@ -44,7 +47,7 @@ impl Clock {
     }
 
     /// Decides whom to follow.
-    pub(super) fn choose(&mut self, now: Now) {
+    pub(super) fn choose_role(&mut self, now: Now) {
         let here = now.here;
         let found = self.others().find(|index| self.is_candidate(here, *index));
         if let Some(index) = found {
@@ -52,7 +55,8 @@ impl Clock {
             let Some(server) = ServerId::from_index(index) else { return };
             if self.role != Role::Follows(server) {
                 self.counters.handovers += u64::from(self.line.is_some());
-                self.left = self.eps(here).filter(|_| self.is_trusted()).map(|eps| (eps, here));
+                self.previous_bound =
+                    self.eps(here).filter(|_| self.is_trusted()).map(|eps| DatedBound { eps, at: here });
                 self.role = Role::Follows(server);
                 self.correction = Correction::default();
                 self.steer(here, index);
@@ -60,22 +64,22 @@ impl Clock {
             return;
         }
         if let Role::Follows(_) = self.role {
-            let before = self.eps(here);
-            self.leave(here, before);
+            let eps = self.eps(here);
+            self.stop_following(here, eps);
         }
         let eligible = self.is_member && self.hears_majority(here) && !self.should_follow(here);
         if self.is_trusted() {
             self.lead(here, eligible);
         } else {
-            self.begin(now, eligible);
+            self.start_cluster_time(now, eligible);
         }
     }
 
     /// Stops following, and continues from the current cluster time and error bound.
-    pub(super) fn leave(&mut self, here: Reading, eps: Option<Span>) {
+    pub(super) fn stop_following(&mut self, here: Reading, eps: Option<Span>) {
         let eps = eps.unwrap_or(Span::new(u64::from(u32::MAX)));
-        self.carried = (eps, here);
-        self.sure = None;
+        self.carried_bound = DatedBound { eps, at: here };
+        self.followers = None;
         self.role = Role::Free;
         if let Some(line) = &mut self.line {
             line.straighten(here);
@@ -101,7 +105,7 @@ impl Clock {
 
     /// After this time no peer relies on an earlier report of this server, even if it measures a longer round trip.
     pub(super) fn known_after(&self) -> Span {
-        Span::new(self.fresh_for().get() + 2 * self.farthest().get())
+        Span::new(self.fresh_for().get() + 2 * self.longest_round_trip().get())
     }
 
     /// How long a peer's report stays valid after its arrival.
@@ -116,7 +120,9 @@ impl Clock {
             // A follower's rate was an estimate. If references kept theirs, the errors would add up with each takeover.
             // Peers still take this line for a follower's, so their bounds allow for the bend. A former reference that
             // has followed nobody since keeps its correction, because its peers may not have noticed the break.
-            self.carried = self.eps(here).map_or(self.carried, |eps| (eps, here));
+            if let Some(eps) = self.eps(here) {
+                self.carried_bound = DatedBound { eps, at: here };
+            }
             if !self.settings.mutation().is(OmittedTerm::KeptRate) {
                 self.line = self.cluster(here).map(|at| Line::through(here, at, self.correction.rate_ppb()));
             }
@@ -125,15 +131,15 @@ impl Clock {
         if eligible && self.is_followed_by_all(here) {
             // Any next reference is one of these peers, so bound how far they can get from this clock before a switch
             // shows.
-            let until = Span::new(self.settings.silence.get() + self.settings.interval.get());
+            let unnoticed_for = Span::new(self.settings.silence.get() + self.settings.interval.get());
             let live = self.live_peers(here);
-            let far = live
+            let distance = live
                 .filter_map(|index| self.distance(here, index))
                 .max()
-                .map(|far| far.saturating_add(self.bent(until)));
-            let who = self.live_set(here);
-            self.carried = (Span::new(far.unwrap_or(0)), here);
-            self.sure = Some((here, who));
+                .map(|distance| distance.saturating_add(self.max_deviation(unnoticed_for)));
+            let peers = self.live_set(here);
+            self.carried_bound = DatedBound { eps: Span::new(distance.unwrap_or(0)), at: here };
+            self.followers = Some(Followers { peers, at: here });
         }
     }
 
@@ -153,11 +159,11 @@ impl Clock {
 
     /// For an untrusted clock with no peer to follow: listens for a while, then starts cluster time unless a server
     /// with a lower id does.
-    fn begin(&mut self, now: Now, eligible: bool) {
+    fn start_cluster_time(&mut self, now: Now, eligible: bool) {
         let here = now.here;
         self.guess_if_late(now, eligible);
-        let lowest = (0..self.settings.me.index()).all(|index| !self.is_live(here, index));
-        if !(eligible && lowest) {
+        let has_lowest_live_id = (0..self.settings.me.index()).all(|index| !self.is_live(here, index));
+        if !(eligible && has_lowest_live_id) {
             self.eligible_since = None;
             if self.distrust == Some(Reason::Gathering) {
                 self.distrust = Some(Reason::Alone);
@@ -177,8 +183,8 @@ impl Clock {
         self.role = Role::Reference;
         self.distrust = None;
         self.eligible_since = None;
-        self.carried = (Span::default(), here);
-        self.sure = None;
+        self.carried_bound = DatedBound { eps: Span::default(), at: here };
+        self.followers = None;
     }
 
     /// Whether the reports since `since` show that no other cluster time can reach a majority.

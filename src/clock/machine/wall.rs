@@ -102,7 +102,7 @@ impl Clock {
     pub(super) fn follow_wall_clocks(&mut self, now: Now) {
         let here = now.here;
         // The bounds allow for one reference that corrects its rate, so a majority must follow this one.
-        let is_sole_reference = self.role == Role::Reference && self.is_sure(here);
+        let is_sole_reference = self.role == Role::Reference && self.is_undisputed(here);
         if !is_sole_reference || !self.correction.is_due(here) {
             return;
         }

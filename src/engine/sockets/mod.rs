@@ -111,7 +111,7 @@ impl Sockets {
     /// The next send. It stays the next until [`Self::submitted`].
     #[inline]
     pub(crate) fn next_send(&mut self) -> Option<(Prepared<'_>, Sent)> {
-        self.sends.entry(|id| self.ports[id.index()].locals.address(id.local))
+        self.sends.prepare_entry(|id| self.ports[id.index()].locals.address(id.local))
     }
 
     #[inline]

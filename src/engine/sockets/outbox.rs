@@ -251,7 +251,10 @@ impl Outbox {
     /// The next batch's entry, and what it sends. `source` gives the address
     /// that a socket's id stands for. Returns the same batch until `entry_queued` is called.
     #[inline]
-    pub(crate) fn entry(&mut self, source: impl Fn(SocketId) -> Option<IpAddr>) -> Option<(Prepared<'_>, Sent)> {
+    pub(crate) fn prepare_entry(
+        &mut self,
+        source: impl Fn(SocketId) -> Option<IpAddr>,
+    ) -> Option<(Prepared<'_>, Sent)> {
         if !self.has_pending() {
             return None;
         }
@@ -404,7 +407,7 @@ mod tests {
             assert_eq!(outbox.add(SocketId::new(0), to(*port), usize::MAX, &mut |_| *len), Some(*len));
         }
         let mut found = Vec::new();
-        while let Some((_, Sent { count, .. })) = outbox.entry(|_| None) {
+        while let Some((_, Sent { count, .. })) = outbox.prepare_entry(|_| None) {
             let batch = &outbox.batches[outbox.submitted];
             found.push((batch.to.port(), count, batch.header.msg_iovlen));
             outbox.entry_queued();
@@ -429,7 +432,7 @@ mod tests {
         let mut outbox = Outbox::new(5, 100).expect("memory");
         let socket = SocketId::new(0);
         let sent = |outbox: &mut Outbox| {
-            let (_, Sent { batch, .. }) = outbox.entry(|_| None).expect("a batch");
+            let (_, Sent { batch, .. }) = outbox.prepare_entry(|_| None).expect("a batch");
             outbox.entry_queued();
             let (_, to, datagrams) = outbox.batch(batch).expect("submitted");
             (to.port(), datagrams.flatten().copied().collect::<Vec<_>>())
@@ -471,14 +474,14 @@ mod tests {
         let mut outbox = Outbox::new(8, 100).expect("memory");
         let add = |outbox: &mut Outbox| outbox.add(SocketId::new(0), to(1), usize::MAX, &mut |_| 10).expect("room");
         add(&mut outbox);
-        assert!(outbox.entry(|_| None).is_some());
+        assert!(outbox.prepare_entry(|_| None).is_some());
         outbox.entry_queued();
         add(&mut outbox);
-        assert_eq!(outbox.entry(|_| None).map(|(_, sent)| sent.count), Some(1));
+        assert_eq!(outbox.prepare_entry(|_| None).map(|(_, sent)| sent.count), Some(1));
         outbox.release_all();
         add(&mut outbox);
         add(&mut outbox);
-        assert_eq!(outbox.entry(|_| None).map(|(_, sent)| sent.count), Some(2));
+        assert_eq!(outbox.prepare_entry(|_| None).map(|(_, sent)| sent.count), Some(2));
     }
 
     #[test]
@@ -494,7 +497,7 @@ mod tests {
             offered.push(data.len());
             data.len() != 9
         });
-        while let Some((_, Sent { count, segment, .. })) = outbox.entry(|_| None) {
+        while let Some((_, Sent { count, segment, .. })) = outbox.prepare_entry(|_| None) {
             left.push((count, segment));
             outbox.entry_queued();
         }
@@ -508,7 +511,7 @@ mod tests {
             outbox.add(SocketId::new(0), to(1), batch_below, &mut |_| 10).expect("room");
         }
         let mut counts = Vec::new();
-        while let Some((_, Sent { count, segment, .. })) = outbox.entry(|_| None) {
+        while let Some((_, Sent { count, segment, .. })) = outbox.prepare_entry(|_| None) {
             assert_eq!(segment, 10);
             counts.push(count);
             outbox.entry_queued();

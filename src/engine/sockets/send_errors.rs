@@ -31,13 +31,13 @@ impl Sockets {
         let may_be_too_long = errno == libc::EMSGSIZE || (errno == libc::EINVAL && sent.count > 1);
         let is_fragmenting = *fragmenting & (1 << sent.socket) != 0;
         if may_be_too_long && (is_fragmenting || port.socket.fragments() == Fragments::LastResort) {
-            let fits = route::path_payload_max(to).filter(|fits| *fits < sent.segment.into());
-            if let Some(payload_max) = fits
+            let path_max = route::path_payload_max(to).filter(|path_max| *path_max < sent.segment.into());
+            if let Some(payload_max) = path_max
                 && low_mtus.len() < REPORTS_MAX
             {
                 low_mtus.push(super::LowMtu { socket: sent.socket, to, payload_max });
             }
-            if fits.is_some_and(|fits| fits < PAYLOAD_MIN) {
+            if path_max.is_some_and(|path_max| path_max < PAYLOAD_MIN) {
                 port.socket.set_fragments(Fragments::Allowed);
                 *fragmenting |= 1 << sent.socket;
                 *fragmenting_until = clock::monotonic().plus(FRAGMENT_FOR);

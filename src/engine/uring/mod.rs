@@ -243,7 +243,7 @@ impl Uring {
         self.sockets.counters.enters += 1;
         let submits = !self.ring.submission().is_empty();
         // A send that fails does so during this call, so its completion comes after those that are there now.
-        let old = submits.then(|| self.ring.completion().len());
+        let earlier_completions = submits.then(|| self.ring.completion().len());
         let flags = if self.features.no_iowait { EnterFlags::NO_IOWAIT } else { EnterFlags::empty() };
         let result = match sleep {
             Sleep::No => self.submit(),
@@ -262,8 +262,8 @@ impl Uring {
                 "io_uring_enter refused a ring that it accepted at start: {error}"
             );
         }
-        if let Some(old) = old {
-            self.handle_failed_sends(old);
+        if let Some(earlier_completions) = earlier_completions {
+            self.handle_failed_sends(earlier_completions);
         }
         if self.ring.submission().is_empty() && !self.sockets.sends.has_pending() {
             // The kernel took every queued send, and with `MSG_DONTWAIT` none is still pending.
@@ -285,7 +285,7 @@ impl Uring {
     }
 
     /// Handles the completion of a receive. Returns the number of datagrams passed on.
-    fn received(&mut self, index: usize, done: &cqueue::Entry, take: &mut dyn FnMut(Received<'_>)) -> usize {
+    fn complete_receive(&mut self, index: usize, done: &cqueue::Entry, take: &mut dyn FnMut(Received<'_>)) -> usize {
         let Some(port) = self.ports.get_mut(index) else { return 0 };
         if !cqueue::more(done.flags()) {
             port.armed = false;
@@ -347,7 +347,7 @@ impl Backend for Uring {
             let Some(done) = self.ring.completion().next() else { break };
             let index = usize::from(u16::try_from(done.user_data() & u64::from(u16::MAX)).unwrap_or(u16::MAX));
             match done.user_data() >> KIND_SHIFT {
-                RECEIVE => count += self.received(index, &done, take),
+                RECEIVE => count += self.complete_receive(index, &done, take),
                 SEND => {
                     if let Some(sent) = Sent::of(done.user_data()) {
                         self.sockets.count_failure(sent, -done.result());

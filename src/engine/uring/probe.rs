@@ -25,7 +25,7 @@ pub fn stamps_come() -> Option<bool> {
     stamps_come_on(Path::Auto)
 }
 
-/// The same on this path.
+/// Whether datagrams that are received by `path` carry timestamps; `None` if the probe fails.
 #[must_use]
 pub fn stamps_come_on(path: Path) -> Option<bool> {
     let socket = Socket::bind(([127, 0, 0, 1], 0).into(), SocketOptions::default()).ok()?;

@@ -46,7 +46,7 @@ pub(super) struct Netlink {
     buffer: Vec<u8>,
 }
 
-pub(super) fn short(bytes: &[u8], offset: usize) -> Option<u16> {
+pub(super) fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
     Some(u16::from_ne_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
@@ -68,10 +68,10 @@ fn octets(ip: IpAddr) -> Vec<u8> {
 /// The value of the attribute of this kind in a list.
 pub(super) fn attribute(mut list: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
-        let len = usize::from(short(list, 0)?);
+        let len = usize::from(u16_at(list, 0)?);
         let value = list.get(4..len)?;
         // The top two bits are flags.
-        if short(list, 2)? & 0x3fff == kind {
+        if u16_at(list, 2)? & 0x3fff == kind {
             return Some(value);
         }
         list = list.get(len.next_multiple_of(4)..)?;
@@ -108,7 +108,7 @@ impl Netlink {
                 Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 len => &self.buffer[..len?],
             };
-            while let Some((len, kind)) = number(rest).zip(short(rest, 4)) {
+            while let Some((len, kind)) = number(rest).zip(u16_at(rest, 4)) {
                 let body = rest.get(HEADER..len as usize).ok_or(io::ErrorKind::UnexpectedEof)?;
                 match (kind, number(body).unwrap_or(0)) {
                     (ERROR | DONE, 0) => {}
@@ -145,7 +145,7 @@ impl Netlink {
         self.write(kind, REQUEST, fixed, attributes)?;
         let len = self.socket.read(&mut self.buffer)?;
         let body = self.buffer[..len].get(HEADER..).unwrap_or_default();
-        if short(&self.buffer, 4) == Some(ERROR) {
+        if u16_at(&self.buffer, 4) == Some(ERROR) {
             return Err(io::Error::from_raw_os_error(number(body).unwrap_or(0).cast_signed().wrapping_neg()));
         }
         body.split_at_checked(fixed.len()).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
@@ -161,7 +161,7 @@ impl Netlink {
             index,
             mac: mac.unwrap_or_default(),
             mtu: attribute(list, libc::IFLA_MTU).and_then(number).unwrap_or(0),
-            is_ethernet: short(fixed, 2) == Some(libc::ARPHRD_ETHER),
+            is_ethernet: u16_at(fixed, 2) == Some(libc::ARPHRD_ETHER),
             is_up: number(&fixed[8..]).is_some_and(|flags| flags & libc::IFF_UP.cast_unsigned() != 0),
             program: program.and_then(number).unwrap_or(0),
         })
@@ -202,7 +202,7 @@ impl Netlink {
         let fixed = [[family, 0, 0, 0], link.index.to_ne_bytes(), [0; 4]];
         let (fixed, neighbour) =
             self.ask(libc::RTM_GETNEIGH, fixed.as_flattened(), &[(libc::NDA_DST, octets(next))]).ok()?;
-        let state = short(fixed, 8)?;
+        let state = u16_at(fixed, 8)?;
         if state & USABLE == 0 {
             return None;
         }

@@ -112,6 +112,7 @@ pub(super) fn write(frame: &mut [u8], hop: &Hop, port: u16, to: SocketAddr, data
         (IpAddr::V4(source), IpAddr::V4(to)) => {
             let [high, low] = bytes(total - ETHERNET);
             ethernet[12..].copy_from_slice(&[0x08, 0x00]);
+            // Version 4 without options (0x45), and the flag "don't fragment" (0x40).
             ip[..12].copy_from_slice(&[0x45, 0, high, low, 0, 0, 0x40, 0, HOP_LIMIT, PROTOCOL, 0, 0]);
             ip[12..].copy_from_slice([source.octets(), to.octets()].as_flattened());
             let sum = checksum(&[ip]);
@@ -129,6 +130,7 @@ pub(super) fn write(frame: &mut [u8], hop: &Hop, port: u16, to: SocketAddr, data
     udp[..UDP]
         .copy_from_slice([port.to_be_bytes(), to.port().to_be_bytes(), [len_high, len_low], [0; 2]].as_flattened());
     udp[UDP..].copy_from_slice(data);
+    // The checksum of UDP also covers a pseudo-header: the addresses, the protocol and the length.
     let sum = checksum(&[addresses, &[0, PROTOCOL, len_high, len_low], udp]);
     udp[6..UDP].copy_from_slice(&sum);
     total

@@ -120,6 +120,7 @@ fn require(offset: usize, bytes: &[u8], mask: [u8; 4]) -> [Instruction; 3] {
 }
 
 impl Rule {
+    /// The BPF instructions that redirect this rule's datagrams to their socket, and stamp them with the time.
     fn code(&self, map: &SocketMap) -> Vec<Instruction> {
         let equal = |offset, bytes: &[u8]| require(offset, bytes, [0xff; 4]);
         let udp = ETHERNET + if self.to.is_ipv4() { IPV4 } else { IPV6 };

@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::RawFd;
 
-use super::netlink::{Netlink, address, attribute, number, short};
+use super::netlink::{Netlink, address, attribute, number, u16_at};
 
 const UDP: u8 = 17;
 
@@ -70,22 +70,31 @@ impl Selector {
 /// The routing rules that select by protocol, port or mark. The kernel applies all others when it is asked for a route.
 pub(super) fn rules() -> io::Result<Vec<Selector>> {
     let mut found = Vec::new();
-    match Netlink::open()?.dump(libc::RTM_GETRULE, &[0; 12], |_, body| found.extend(rule(body))) {
+    match Netlink::open()?.dump(libc::RTM_GETRULE, &[0; 12], |_, body| found.extend(parse_rule(body))) {
         Err(cause) if cause.raw_os_error() != Some(libc::EOPNOTSUPP) => Err(cause),
         _ => Ok(found),
     }
 }
 
-fn rule(body: &[u8]) -> Option<Selector> {
+/// The types of the attributes that describe one end in a routing rule.
+struct EndAttributes {
+    host: u16,
+    ports: u16,
+    port_mask: u16,
+}
+
+/// What a routing rule selects; `None` unless it may select UDP by protocol, port or mark.
+fn parse_rule(body: &[u8]) -> Option<Selector> {
     const INVERT: u8 = 2;
     const MARK_MASK: u16 = 16;
     const PROTOCOL: u16 = 22;
-    // The attributes with the address, the ports and their mask.
-    const FROM: [u16; 3] = [2, 23, 28];
-    const TO: [u16; 3] = [1, 24, 29];
+    const FROM: EndAttributes = EndAttributes { host: 2, ports: 23, port_mask: 28 };
+    const TO: EndAttributes = EndAttributes { host: 1, ports: 24, port_mask: 29 };
+    // The body is a `struct fib_rule_hdr`, and then the attributes.
     let (&[family, to_bits, from_bits, .., flags, _, _, _], list) = body.split_first_chunk::<12>()?;
     let any = address(&[0; 16][..address_len(family.into())?])?;
-    let has_condition = [MARK_MASK, PROTOCOL, FROM[1], TO[1]].into_iter().any(|kind| attribute(list, kind).is_some());
+    let has_condition =
+        [MARK_MASK, PROTOCOL, FROM.ports, TO.ports].into_iter().any(|kind| attribute(list, kind).is_some());
     if !has_condition {
         return None;
     }
@@ -93,11 +102,11 @@ fn rule(body: &[u8]) -> Option<Selector> {
         // An inverted rule cannot be written as a selector, so it counts as covering everything.
         return Some(Selector::ALL);
     }
-    let end = |[host, ports, mask]: [u16; 3], bits| {
-        let is_range = attribute(list, mask).is_none_or(|mask| mask == [0xff; 2]);
+    let end = |EndAttributes { host, ports, port_mask }, bits| {
+        let is_range = attribute(list, port_mask).is_none_or(|mask| mask == [0xff; 2]);
         // A mask may select any ports, so with one all count.
         let range = if is_range { attribute(list, ports) } else { None };
-        let ports = range.and_then(|range| Some(Ports(short(range, 0)?, short(range, 2)?)));
+        let ports = range.and_then(|range| Some(Ports(u16_at(range, 0)?, u16_at(range, 2)?)));
         End {
             prefix: Some((attribute(list, host).and_then(address).unwrap_or(any), bits)),
             ports: ports.unwrap_or(Ports::ALL),
@@ -133,10 +142,17 @@ const EXPIRE_GROUP: u32 = 2;
 const POLICY_GROUP: u32 = 4;
 const BLOCK: u8 = 1;
 
+/// Where a policy describes one end. The port's mask follows the port.
+struct EndOffsets {
+    host: usize,
+    port: usize,
+    prefix_bits: usize,
+}
+
 // The offsets in `xfrm_userpolicy_info`, which begins with its selector, and the sizes of it and of
 // `xfrm_userpolicy_id`.
-const TO_AT: [usize; 3] = [0, 32, 42];
-const FROM_AT: [usize; 3] = [16, 36, 43];
+const TO_AT: EndOffsets = EndOffsets { host: 0, port: 32, prefix_bits: 42 };
+const FROM_AT: EndOffsets = EndOffsets { host: 16, port: 36, prefix_bits: 43 };
 const FAMILY_AT: usize = 40;
 const PROTOCOL_AT: usize = 44;
 const INDEX_AT: usize = 156;
@@ -176,10 +192,10 @@ impl Ipsec {
         let mut netlink = Netlink::of(libc::NETLINK_XFRM)?;
         let mut table = Table::default();
         netlink.dump(GET_POLICY, &[], |kind, body| {
-            table.change(kind, body);
+            table.apply(kind, body);
         })?;
         let (defaults, _) = netlink.ask(GET_DEFAULT, &[0; 3], &[])?;
-        table.change(GET_DEFAULT, defaults);
+        table.apply(GET_DEFAULT, defaults);
         Ok(Self { news, table })
     }
 
@@ -192,7 +208,7 @@ impl Ipsec {
     pub(super) fn follow(&mut self) -> bool {
         let Some(news) = &mut self.news else { return false };
         let mut is_changed = false;
-        let read = news.read_all(|kind, body| is_changed |= self.table.change(kind, body).is_some());
+        let read = news.read_all(|kind, body| is_changed |= self.table.apply(kind, body).is_some());
         if read.is_ok() {
             return is_changed;
         }
@@ -212,7 +228,7 @@ impl Ipsec {
 
 impl Table {
     /// `None` if the message does not concern UDP's policies.
-    fn change(&mut self, message: u16, body: &[u8]) -> Option<()> {
+    fn apply(&mut self, message: u16, body: &[u8]) -> Option<()> {
         let index = |info: &[u8]| number(info.get(INDEX_AT..)?);
         let kind = |list| attribute(list, POLICY_TYPE).and_then(<[u8]>::first).copied().unwrap_or(0);
         match message {
@@ -222,11 +238,11 @@ impl Table {
                 if ![0, UDP].contains(&info[PROTOCOL_AT]) {
                     return None;
                 }
-                let end = |[host, port, bits]: [usize; 3]| {
+                let end = |EndOffsets { host, port, prefix_bits }| {
                     let host =
-                        short(info, FAMILY_AT).and_then(address_len).and_then(|len| address(&info[host..][..len]));
+                        u16_at(info, FAMILY_AT).and_then(address_len).and_then(|len| address(&info[host..][..len]));
                     let [port, mask] = [port, port + 2].map(|at| u16::from_be_bytes([info[at], info[at + 1]]));
-                    End { prefix: host.map(|host| (host, info[bits])), ports: Ports(port & mask, port | !mask) }
+                    End { prefix: host.map(|host| (host, info[prefix_bits])), ports: Ports(port & mask, port | !mask) }
                 };
                 let selector = Selector { from: end(FROM_AT), to: end(TO_AT) };
                 self.policies

@@ -80,13 +80,13 @@ impl Gather {
         let Some((to, segments)) = &mut self.batch else { return true };
         let to = *to;
         let Segments { count, len, bytes, .. } = *segments;
-        let mut is_refused = false;
+        let mut is_batching_refused = false;
         segments.is_open = false;
         if count > 1 && self.sent == 0 {
             match send_batch(socket, to, &self.bytes[..bytes], len) {
                 Ok(()) => self.sent = bytes,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return false,
-                Err(error) => is_refused = error.raw_os_error().is_some_and(offload::is_refusal),
+                Err(error) => is_batching_refused = error.raw_os_error().is_some_and(offload::is_refusal),
             }
         }
         for datagram in self.bytes[self.sent..bytes].chunks(len) {
@@ -95,13 +95,13 @@ impl Gather {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return false,
                 Err(error) => {
                     // It fails alone too, so batching was not the cause.
-                    is_refused = false;
+                    is_batching_refused = false;
                     failed(error, to, datagram);
                 }
             }
             self.sent += datagram.len();
         }
-        if is_refused {
+        if is_batching_refused {
             self.limit.refused(len, clock::monotonic());
         }
         self.batch = self.next.take();

@@ -19,7 +19,7 @@ use nix::{getsockopt_impl, sockopt_impl};
 
 use super::{SocketError, classify};
 use crate::route::{Fragments, MtuDiscovery};
-use crate::sandbox::option;
+use crate::sandbox::tolerate_refusal;
 
 const V6_ONLY: &str = "IPV6_V6ONLY, so its default decides whether an IPv6 socket also takes IPv4";
 const MTU_DISCOVER: &str = "IP_MTU_DISCOVER, so a datagram that is too long for its path is fragmented";
@@ -114,28 +114,31 @@ impl Socket {
         Self::bind_with(address, options, Fragments::Allowed, true)
     }
 
-    /// Like [`Socket::bind`], with a rule for fragments. Unless `is_here`, the host need not have the address yet.
+    /// Like [`Socket::bind`], with a rule for fragments. Unless `must_exist`, the host need not have the address yet.
     pub fn bind_with(
         address: SocketAddr,
         options: SocketOptions,
         fragments: Fragments,
-        is_here: bool,
+        must_exist: bool,
     ) -> Result<Self, SocketError> {
         let fd = open(address.ip()).map_err(|cause| classify("make a socket for", address, cause))?;
         let other = |step, cause| SocketError::Other { step, address, cause };
         let failed = |step| move |errno: nix::Error| other(step, errno.into());
         if address.is_ipv6() {
-            option(V6_ONLY, setsockopt(&fd, sockopt::Ipv6V6Only, &true));
+            tolerate_refusal(V6_ONLY, setsockopt(&fd, sockopt::Ipv6V6Only, &true));
         }
         if address.ip().is_unspecified() {
             let set = match address {
                 SocketAddr::V4(_) => setsockopt(&fd, sockopt::Ipv4PacketInfo, &true),
                 SocketAddr::V6(_) => setsockopt(&fd, sockopt::Ipv6RecvPacketInfo, &true),
             };
-            option("IP_PKTINFO, so on a host with several addresses a reply may come from the wrong one", set);
+            tolerate_refusal(
+                "IP_PKTINFO, so on a host with several addresses a reply may come from the wrong one",
+                set,
+            );
         }
-        if !is_here {
-            option(
+        if !must_exist {
+            tolerate_refusal(
                 "IP_FREEBIND, so an address must exist before the start",
                 setsockopt(&fd, sockopt::IpFreebind, &true),
             );
@@ -143,9 +146,9 @@ impl Socket {
         if options.shared_port {
             setsockopt(&fd, sockopt::ReusePort, &true).map_err(failed("share the port of"))?;
         }
-        let receive = buffer(&fd, options.receive_bytes, sockopt::RcvBufForce, sockopt::RcvBuf);
-        let send = buffer(&fd, options.send_bytes, sockopt::SndBufForce, sockopt::SndBuf);
-        option("SO_RXQ_OVFL, so the kernel's drops may go uncounted", setsockopt(&fd, sockopt::RxqOvfl, &1));
+        let receive = request_buffer(&fd, options.receive_bytes, sockopt::RcvBufForce, sockopt::RcvBuf);
+        let send = request_buffer(&fd, options.send_bytes, sockopt::SndBufForce, sockopt::SndBuf);
+        tolerate_refusal("SO_RXQ_OVFL, so the kernel's drops may go uncounted", setsockopt(&fd, sockopt::RxqOvfl, &1));
         // A hardware timestamp comes in addition to the kernel's, if it is enabled on the device.
         let timestamping = TimestampingFlag::SOF_TIMESTAMPING_RX_SOFTWARE
             | TimestampingFlag::SOF_TIMESTAMPING_SOFTWARE
@@ -163,7 +166,7 @@ impl Socket {
             // That is the system's default, so there is nothing to set.
             fragments
         } else {
-            let set = option(MTU_DISCOVER, discovery.set(&socket, fragments));
+            let set = tolerate_refusal(MTU_DISCOVER, discovery.set(&socket, fragments));
             if set.is_some() { fragments } else { Fragments::Allowed }
         };
         Ok(Self { socket, local, receive, send, rx_timestamps, gso, gro, discovery, fragments })
@@ -336,7 +339,7 @@ fn bind(fd: &OwnedFd, address: SocketAddr) -> io::Result<()> {
 }
 
 /// Requests a buffer size, first trying to exceed the system's limit (needs CAP_NET_ADMIN). Returns what was granted.
-fn buffer(
+fn request_buffer(
     fd: &impl AsFd,
     asked: Option<usize>,
     forced: impl SetSockOpt<Val = usize>,
@@ -344,16 +347,16 @@ fn buffer(
 ) -> Granted {
     // The kernel doubles the size, and keeps it in an int.
     if let Some(bytes) = asked.map(|bytes| bytes.min((1 << 30) - 1)) {
-        option(BUFFERS, setsockopt(fd, forced, &bytes).or_else(|_| setsockopt(fd, plain, &bytes)));
+        tolerate_refusal(BUFFERS, setsockopt(fd, forced, &bytes).or_else(|_| setsockopt(fd, plain, &bytes)));
     }
-    Granted { asked, got: option(BUFFERS, getsockopt(fd, plain)).map_or(asked.unwrap_or(0), |got| got / 2) }
+    Granted { asked, got: tolerate_refusal(BUFFERS, getsockopt(fd, plain)).map_or(asked.unwrap_or(0), |got| got / 2) }
 }
 
 /// A socket at a port that the system chooses. Bound to all IPv6 addresses, it also sends to IPv4.
 pub fn sender(host: IpAddr) -> io::Result<UdpSocket> {
     let fd = open(host)?;
     if host.is_ipv6() {
-        option(V6_ONLY, setsockopt(&fd, sockopt::Ipv6V6Only, &false));
+        tolerate_refusal(V6_ONLY, setsockopt(&fd, sockopt::Ipv6V6Only, &false));
     }
     bind(&fd, SocketAddr::new(host, 0))?;
     Ok(fd.into())

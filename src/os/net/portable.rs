@@ -99,7 +99,7 @@ impl ClientSocket {
         let failed = |step| move |cause| classify(step, address, cause);
         let (socket, receive_bytes) = Udp::bind(address, bytes).map_err(failed("bind"))?;
         if let Kind::Real(real) = &socket.0 {
-            buffer(real, sockopt::SndBuf, bytes / 2);
+            request_buffer(real, sockopt::SndBuf, bytes / 2);
         }
         #[cfg(target_os = "linux")]
         let discovery = socket.with_extras().and_then(|real| {
@@ -161,7 +161,7 @@ pub fn path_payload_max(to: SocketAddr) -> Option<usize> {
 
 /// Asks for a receive buffer of `bytes`, and returns the size that it has got.
 fn receive_buffer(socket: &UdpSocket, bytes: usize) -> usize {
-    buffer(socket, sockopt::RcvBuf, bytes);
+    request_buffer(socket, sockopt::RcvBuf, bytes);
     #[cfg(target_os = "linux")]
     if has_extras() {
         // Without the capability for this, the size that was set above stays.
@@ -173,7 +173,7 @@ fn receive_buffer(socket: &UdpSocket, bytes: usize) -> usize {
 }
 
 /// Linux caps a size that is too large, but the BSDs and macOS refuse it. A sandbox may refuse any.
-fn buffer(socket: &UdpSocket, option: impl SetSockOpt<Val = usize> + Copy, mut bytes: usize) {
+fn request_buffer(socket: &UdpSocket, option: impl SetSockOpt<Val = usize> + Copy, mut bytes: usize) {
     loop {
         match setsockopt(socket, option, &bytes) {
             Err(Errno::ENOBUFS | Errno::EINVAL) if bytes > 1 << 16 => bytes /= 2,

@@ -123,6 +123,7 @@ impl<W: Copy> Replica<W> {
         self.state.failure_detector.on_install(now.local, new, keeps_timeouts.then_some(joined_change_at));
     }
 
+    /// Lets each mechanism drop what the new configuration outdates.
     fn notify_mechanisms(&mut self, now: Now, old: Option<&Configuration>, new: &Configuration) {
         let is_replaced = |server| old.and_then(|old| old.incarnation(server)) != new.incarnation(server);
         // Whoever else asked to run as a replaced server has probably died, and must not displace the live one (S65).
@@ -136,7 +137,7 @@ impl<W: Copy> Replica<W> {
             self.instance_loss.forget_applicants(replaced);
         }
         // A process that has a ledger and installs a configuration shows that the instance goes on.
-        if !self.is_taking() {
+        if !self.awaits_first_snapshot() {
             self.instance_loss.declare_alive();
         }
         self.state.heirs.on_install(self.quorum, new, self.incarnation);

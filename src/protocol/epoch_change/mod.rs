@@ -202,7 +202,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether this process has a vote in a change. A learner has none (S17).
     pub(crate) fn votes(&self) -> bool {
-        let is_learner = self.state.configuration.is_some() && !self.is_taking();
+        let is_learner = self.state.configuration.is_some() && !self.awaits_first_snapshot();
         self.is_member_or_heir() || (is_learner && self.settings.omits(RemovedRule::LearnerVotes))
     }
 

@@ -78,7 +78,7 @@ impl Checkpoint {
     /// Fills `buffer` with the next rows, and returns their length.
     pub(super) fn next_slice(&mut self, ledger: &Ledger, buffer: &mut [u8]) -> Result<usize, Overtaken> {
         let mut slice = RowWriter::new(buffer);
-        self.next = ledger.tell_within(&self.snapshot, self.next, (POSITIONS_MAX, STEPS_MAX), |row| slice.put(row))?;
+        self.next = ledger.emit_rows(&self.snapshot, self.next, POSITIONS_MAX, STEPS_MAX, |row| slice.put(row))?;
         self.bytes += slice.len() as u64;
         Ok(slice.len())
     }

@@ -204,8 +204,10 @@ mod tests {
                 let (width, since, place) = &mut txs[tx];
                 let mut speculation = Speculation::new(4, seed);
                 let next = entry(ledger.delivered() + 1, tx as u64, *width);
-                let can_tell = speculation.can_tell(&ledger, Since::of(OrderNo::new(*since)));
-                let early = speculation.foresee(&ledger, &next, IdShare::ALL, ServerId::default()).filter(|_| can_tell);
+                let will_retain_since = speculation.will_retain_since(&ledger, Since::of(OrderNo::new(*since)));
+                let early = speculation
+                    .foresee(&ledger, &next, IdShare::ALL, ServerId::default())
+                    .filter(|_| will_retain_since);
                 let is_remembered = *since + 1 >= ledger.ids_from().get();
                 let outcome = ask(&mut ledger, tx as u64, *width, Some(*since));
                 assert_eq!(ask(&mut twin, tx as u64, *width, Some(*since)), outcome, "seed {seed}");

@@ -53,7 +53,9 @@ impl Ledger {
     /// R-LATE: whether this place contradicts nothing that another copy of the request gets. `None` while that is open.
     pub(crate) fn agrees_with_session(
         &self,
-        (principal, session, request): (Principal, SessionId, RequestNo),
+        principal: Principal,
+        session: SessionId,
+        request: RequestNo,
         order: OrderNo,
     ) -> Option<bool> {
         let row = self.sessions.find(principal, session)?.ok()?;

@@ -297,22 +297,22 @@ impl Ledger {
         let Some(end) = self.participants.sequence_end(id).filter(|end| end.seq >= from) else { return (None, 0) };
         let Some(part) = self.records.linked(end.last) else { return (None, 1) };
         let mut spot = Spot { order: end.last.order(), part };
-        let mut anchored = false;
-        let mut looked = 1;
+        let mut has_anchor = false;
+        let mut examined = 1;
         // Take the widest strides that do not overshoot, then narrower ones, then single steps.
         for level in (0..LEVELS).rev() {
-            if !anchored {
+            if !has_anchor {
                 let seq = anchor_below(end.seq, level);
-                looked += 1;
+                examined += 1;
                 let Some(anchor) = self.anchor(id, end.anchors[level], seq, wanted) else { continue };
                 spot = anchor;
-                anchored = true;
+                has_anchor = true;
             }
             while let Some(anchor) =
                 self.anchor(id, spot.part.jump, spot.part.seq.get().saturating_sub(stride(level)), wanted)
             {
                 spot = anchor;
-                looked += 1;
+                examined += 1;
             }
             // One step back is an anchor of the next level.
             if let Some(before) = self.before(spot).filter(|before| before.part.seq >= wanted) {
@@ -321,9 +321,9 @@ impl Ledger {
         }
         while let Some(before) = self.before(spot).filter(|before| before.part.seq >= wanted) {
             spot = before;
-            looked += 1;
+            examined += 1;
         }
-        (Some(spot), looked)
+        (Some(spot), examined)
     }
 
     /// The anchor with number `seq`, if it is not below `wanted` and its record is retained.
@@ -331,7 +331,7 @@ impl Ledger {
         if seq < wanted.get() || seq == 0 {
             return None;
         }
-        let (order, part) = self.records.sought(low, id, ParticipantSeq::new(seq))?;
+        let (order, part) = self.records.find_anchor(low, id, ParticipantSeq::new(seq))?;
         Some(Spot { order, part })
     }
 

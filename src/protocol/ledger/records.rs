@@ -503,7 +503,7 @@ impl Records {
     }
 
     /// The retained record whose number has this low half, if the participant has number `seq` of its sequence there.
-    pub(super) fn sought(&self, low: u32, id: NodeId, seq: ParticipantSeq) -> Option<(OrderNo, Part)> {
+    pub(super) fn find_anchor(&self, low: u32, id: NodeId, seq: ParticipantSeq) -> Option<(OrderNo, Part)> {
         let back = Link::new(self.last, 0).low().wrapping_sub(low);
         let order = OrderNo::new(self.last.get().checked_sub(u64::from(back))?);
         let part = self.record(order)?.part(id).filter(|part| part.seq == seq)?;

@@ -184,27 +184,28 @@ impl Ledger {
         most: u64,
         put: impl FnMut(&Row) -> bool,
     ) -> Result<u64, Overtaken> {
-        self.tell_within(snapshot, from, (most, u64::MAX), put)
+        self.emit_rows(snapshot, from, most, u64::MAX, put)
     }
 
     /// As [`Ledger::tell`], but also stops after the row with which it has walked back `steps_max` links.
-    pub(crate) fn tell_within(
+    pub(crate) fn emit_rows(
         &self,
         snapshot: &Snapshot,
         from: u64,
-        (most, steps_max): (u64, u64),
+        positions_max: u64,
+        steps_max: u64,
         mut put: impl FnMut(&Row) -> bool,
     ) -> Result<u64, Overtaken> {
         if snapshot.number != self.snapshots {
             return Err(Overtaken);
         }
-        let end = snapshot.end.min(from.saturating_add(most));
+        let end = snapshot.end.min(from.saturating_add(positions_max));
         let mut position = from;
         let mut steps = 0;
         while position < end && steps < steps_max {
             if (snapshot.records_start..snapshot.records_end).contains(&position) {
                 let last = end.min(snapshot.records_end);
-                position = self.tell_records(snapshot, position..last, &mut put)?;
+                position = self.emit_record_rows(snapshot, position..last, &mut put)?;
                 if position < last {
                     // `put` has refused a row.
                     break;
@@ -247,8 +248,8 @@ impl Ledger {
 
     /// The participant at this index of the table, as it was when `last` was the last order number.
     fn participant_row(&self, index: usize, last: OrderNo, steps: &mut u64) -> Result<Option<Row>, Overtaken> {
-        let Some((id, now)) = self.participants.row(index) else { return Ok(None) };
-        let Some(end) = self.as_it_was(id, now, last, steps)? else { return Ok(None) };
+        let Some((id, current)) = self.participants.row(index) else { return Ok(None) };
+        let Some(end) = self.sequence_end_at(id, current, last, steps)? else { return Ok(None) };
         let row = NodeRow { id, anchors: end.anchors, seq: end.seq, last: end.last.word() };
         // A later entry may have cleared the owners. The receiver also delivers that entry before it needs an owner.
         Ok(Some(match self.participants.owner(index) {
@@ -264,7 +265,7 @@ impl Ledger {
     }
 
     /// [`Ledger::tell`] for positions among the records and ids. Most of those are empty, so it goes record by record.
-    fn tell_records(
+    fn emit_record_rows(
         &self,
         snapshot: &Snapshot,
         within: Range<u64>,
@@ -310,21 +311,25 @@ impl Ledger {
         Ok(within.end)
     }
 
-    /// A participant's state when `last` was the last order number; `None` if it did not exist yet.
-    fn as_it_was(
+    /// A participant's state when `snapshot_order` was the last order number; `None` if it did not exist yet.
+    ///
+    /// Delivery goes on during a snapshot, so this undoes the later parts of `current`, newest first. They form a skip
+    /// list: each links to the one `before` it, and an anchor also has a `jump` to the previous anchor of its level.
+    /// Every link that is followed counts in `steps`, by which the caller limits its turn.
+    fn sequence_end_at(
         &self,
         id: NodeId,
-        now: SequenceEnd,
-        last: OrderNo,
+        current: SequenceEnd,
+        snapshot_order: OrderNo,
         steps: &mut u64,
     ) -> Result<Option<SequenceEnd>, Overtaken> {
-        let SequenceEnd { mut seq, last: mut newest, mut anchors } = now;
+        let SequenceEnd { mut seq, last: mut newest, mut anchors } = current;
         // Undo whole strides first, as long as their anchors came after the snapshot.
         for level in (0..LEVELS).rev() {
-            while newest.order() > last {
+            while newest.order() > snapshot_order {
                 let anchor = ParticipantSeq::new(anchor_below(seq, level));
-                let Some((order, part)) = self.records.sought(anchors[level], id, anchor) else { break };
-                if order <= last {
+                let Some((order, part)) = self.records.find_anchor(anchors[level], id, anchor) else { break };
+                if order <= snapshot_order {
                     break;
                 }
                 // A higher anchor directly follows a lower one.
@@ -336,7 +341,7 @@ impl Ledger {
             }
         }
         // Undo the rest part by part.
-        while newest.order() > last {
+        while newest.order() > snapshot_order {
             *steps += 1;
             let part = self.records.linked(newest).ok_or(Overtaken)?;
             if let Some(level) = level_of(part.seq) {
@@ -540,8 +545,9 @@ impl SnapshotLoader {
     /// Collects the parts of a record, which may take several rows, and appends it with the last.
     fn record(&mut self, ledger: &mut Ledger, head: &Head, row: &RecordRow) -> Result<(), SnapshotError> {
         const NO_FIT: SnapshotError = SnapshotError::DoesNotFit("record");
-        let goes_on = self.record.is_none_or(|begun| (begun.ts, begun.tx, begun.total) == (row.ts, row.tx, row.total));
-        if !goes_on || usize::from(row.from) != self.parts || ledger.records.last() == head.last {
+        let is_same_record =
+            self.record.is_none_or(|begun| (begun.ts, begun.tx, begun.total) == (row.ts, row.tx, row.total));
+        if !is_same_record || usize::from(row.from) != self.parts || ledger.records.last() == head.last {
             return Err(NO_FIT);
         }
         let more = row.parts.as_slice();
@@ -721,7 +727,7 @@ mod tests {
         for (id, last, was) in earlier {
             let now = ledger.participants.sequence_end(id).unwrap();
             let mut steps = 0;
-            assert_eq!(ledger.as_it_was(id, now, last, &mut steps).unwrap().map(fields), was);
+            assert_eq!(ledger.sequence_end_at(id, now, last, &mut steps).unwrap().map(fields), was);
             assert!(steps <= 4 + 2 * 128, "{steps} steps back to {last}");
         }
         let snapshot = ledger.begin_snapshot();
@@ -729,7 +735,7 @@ mod tests {
         for at in 55_000..55_010 {
             deliver(&mut ledger, at);
         }
-        let reached = ledger.tell_within(&snapshot, snapshot.records_end, (u64::MAX, 1), |_| {
+        let reached = ledger.emit_rows(&snapshot, snapshot.records_end, u64::MAX, 1, |_| {
             rows += 1;
             true
         });

@@ -146,7 +146,7 @@ impl Speculation {
 
     /// Whether every record after the number that the next entry names will be retained when that entry is delivered.
     /// If not, R-ONCE might refuse it.
-    pub(crate) fn can_tell(&self, ledger: &Ledger, since: Since) -> bool {
+    pub(crate) fn will_retain_since(&self, ledger: &Ledger, since: Since) -> bool {
         // After `clear`, old records stay here until the next prediction.
         let predicted = if self.entries.is_empty() { Extent::default() } else { self.records.extent() };
         let last = ledger.last_order().get();

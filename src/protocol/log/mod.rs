@@ -358,7 +358,8 @@ impl Streams {
         entry: &EntryView<'_>,
         since: Option<Since>,
         data: &[u8],
-        (share, has_runs): (IdShare, bool),
+        share: IdShare,
+        has_runs: bool,
     ) -> bool {
         if !self.building.is_empty() {
             let pushed = self.building.push(self.all[self.building_in].store.draft(), entry, since, data);

@@ -156,7 +156,7 @@ impl<W: Copy> Replica<W> {
         // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
         self.require_archive_format(now)?;
         let RequestKey { principal, session, request } = key;
-        if let Some(agrees) = self.ledger.agrees_with_session((principal, session, request), order) {
+        if let Some(agrees) = self.ledger.agrees_with_session(principal, session, request, order) {
             return Ok(agrees);
         }
         if request.is_in_order() {

@@ -36,7 +36,7 @@ pub(crate) struct State {
     pub(crate) heartbeat: Heartbeat,
 
     // Loss recovery and failure detection.
-    pub(crate) nack: AskTimer,
+    pub(crate) ask_timer: AskTimer,
     pub(crate) retransmit: Retransmitter,
     pub(crate) failure_detector: FailureDetector,
 

@@ -32,8 +32,9 @@ impl<W: Copy> Replica<W> {
             tx: request.tx,
             participants: request.participants,
         };
-        let format = (self.id_share(now), self.has_runs());
-        let is_written = self.streams.write(now.local, &entry, self.since_field(now, since), data, format);
+        let share = self.id_share(now);
+        let has_runs = self.has_runs();
+        let is_written = self.streams.write(now.local, &entry, self.since_field(now, since), data, share, has_runs);
         self.counters.stamped += u64::from(is_written);
         is_written
     }

@@ -61,7 +61,7 @@ impl<W: Copy> Replica<W> {
     /// What the order waits for now.
     #[must_use]
     pub fn blocked(&self) -> Blocked {
-        if let Some(row) = self.merge().lacking_row() {
+        if let Some(row) = self.merge().row_missing_frames() {
             return Blocked::Lacking { row };
         }
         self.streams.smallest().map_or(Blocked::Nothing, |(row, ts)| self.merge().blocked_at(row, ts))
@@ -71,7 +71,7 @@ impl<W: Copy> Replica<W> {
     /// so a backlog must not prolong the turn.
     pub(crate) fn deliver(&mut self, now: Now, out: &mut impl Outbox<W>) -> Delivery {
         assert!(self.streams.is_frame_closed(), "stamped entries must be in the stream before the merge looks at it");
-        if self.merge().lacking_row().is_some() || self.is_taking() {
+        if self.merge().row_missing_frames().is_some() || self.awaits_first_snapshot() {
             return Delivery::Waiting;
         }
         let promised = self.merge().promises().min().unwrap_or(Timestamp::new(u64::MAX));
@@ -90,7 +90,7 @@ impl<W: Copy> Replica<W> {
                 return self.on_delivery_interrupted(now, out);
             }
             // The next frame of this closed stream may be missing (S39).
-            if !self.streams.is_open(row) && self.merge().lacking_row() == Some(row) {
+            if !self.streams.is_open(row) && self.merge().row_missing_frames() == Some(row) {
                 return Delivery::Waiting;
             }
         }

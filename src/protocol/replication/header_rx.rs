@@ -163,7 +163,8 @@ impl<W: Copy> Replica<W> {
     /// Stores a peer's status if this is its newest header. Compares the prefix hash of every header.
     fn apply_status(&mut self, now: Now, header: &Header, out: &mut impl Outbox<W>) {
         // While a snapshot is still arriving, the ledger has no order to compare.
-        let differs = !self.is_taking() && self.ledger.hash_at(header.ordered).is_some_and(|hash| hash != header.hash);
+        let differs = !self.awaits_first_snapshot()
+            && self.ledger.hash_at(header.ordered).is_some_and(|hash| hash != header.hash);
         self.idempotency.on_reported(self.instance(), header.ordered);
         let Some(peer) = self.state.peers.by_server.get_mut(header.from.index()) else { return };
         peer.update_status(now.clock, header);

@@ -226,7 +226,7 @@ impl<W: Copy> Replica<W> {
             epoch: self.state.configuration.as_ref().map(|held| held.epoch).unwrap_or_default(),
             own,
             acks: if is_member { self.own_acks() } else { Few::new() },
-            ordered: if self.is_taking() { OrderNo::default() } else { self.ledger.last_order() },
+            ordered: if self.awaits_first_snapshot() { OrderNo::default() } else { self.ledger.last_order() },
             hash: self.ledger.hash(),
             sent,
             flags: HeaderFlags {

@@ -22,7 +22,7 @@ pub(crate) struct Merge<'a> {
 impl Merge<'_> {
     /// A closed or carried stream whose next frame is not held.
     #[inline]
-    pub(super) fn lacking_row(&self) -> Option<usize> {
+    pub(super) fn row_missing_frames(&self) -> Option<usize> {
         if self.settings.omits(RemovedRule::DeliverPastLacking) {
             return None;
         }

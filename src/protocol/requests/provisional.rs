@@ -57,12 +57,14 @@ impl<W: Copy> Replica<W> {
         wake
     }
 
+    /// Predicts the entries that are older than D + eps, in order, and answers those of this server provisionally.
+    /// Returns when to call again.
     #[inline(never)]
     fn speculate(&mut self, now: Now, overlay: &mut Speculation, out: &mut impl Outbox<W>) -> LocalTime {
-        let deadline = Span::new(self.bound().unwrap_or_default().get() + self.settings.eps.get());
+        let wait = Span::new(self.bound().unwrap_or_default().get() + self.settings.eps.get());
         // Unread input may hold a smaller entry, so use the time at which all input had been read.
-        let unread = now.local.since(now.heard);
-        let clock = Timestamp::new(now.clock.get().saturating_sub(unread.get()));
+        let unread_for = now.local.since(now.heard);
+        let clock = Timestamp::new(now.clock.get().saturating_sub(unread_for.get()));
         while let Some((row, ts)) = next_to_predict(&self.streams) {
             let server = self.streams[row].id.server;
             if overlay.last().is_some_and(|last| (ts, server) < last.place) {
@@ -70,12 +72,12 @@ impl<W: Copy> Replica<W> {
                 // corrected them.
                 return LocalTime::NEVER;
             }
-            let due = ts.plus(deadline);
+            let due = ts.plus(wait);
             if clock < due {
                 return now.local.plus(due.since(clock));
             }
-            let oldest = overlay.first().map_or(ts, |first| first.place.0);
-            let is_stuck = now.clock.since(oldest).get() > deadline.get().saturating_mul(STUCK_AFTER);
+            let (oldest, _) = overlay.first().map_or((ts, server), |first| first.place);
+            let is_stuck = now.clock.since(oldest).get() > wait.get().saturating_mul(STUCK_AFTER);
             let (frame, offset) = self.streams[row].unforeseen();
             if is_stuck || !self.merge().is_decided(row, frame) {
                 return LocalTime::NEVER;
@@ -89,7 +91,7 @@ impl<W: Copy> Replica<W> {
                 return LocalTime::NEVER;
             }
             // R-ONCE may refuse this entry, and only its delivery will show that.
-            if Since::at(bytes, offset).is_some_and(|since| !overlay.can_tell(&self.ledger, since)) {
+            if Since::at(bytes, offset).is_some_and(|since| !overlay.will_retain_since(&self.ledger, since)) {
                 return LocalTime::NEVER;
             }
             let Some(outcome) = overlay.foresee(&self.ledger, &entry, share, server) else {

@@ -20,7 +20,7 @@ impl<W: Copy> Replica<W> {
     /// Applies the rows that come next in the snapshot.
     pub(crate) fn apply_rows(&mut self, now: Now, encoded: &[u8], out: &mut impl Outbox<W>) {
         let Some(source) = self.snapshot_receiver.source() else { return };
-        if self.is_taking() {
+        if self.awaits_first_snapshot() {
             self.snapshot_receiver.spare.borrow(&mut self.ledger);
         }
         let bytes = self.snapshot_receiver.memory_needed(encoded);
@@ -45,7 +45,7 @@ impl<W: Copy> Replica<W> {
         for row in rows(encoded) {
             let row = row.map_err(|_| Contradiction)?;
             let loaded = self.snapshot_receiver.load(&row, &self.settings)?;
-            if loaded == Loaded::EndOfPreamble && self.is_taking() {
+            if loaded == Loaded::EndOfPreamble && self.awaits_first_snapshot() {
                 // With its streams, a stateless process can store new frames while the ledger is still arriving.
                 let preamble = self.snapshot_receiver.preamble()?;
                 self.install_preamble(now, &preamble, Keep::SnapshotLedger, out)?;
@@ -69,7 +69,7 @@ impl<W: Copy> Replica<W> {
         keep: Keep,
         out: &mut impl Outbox<W>,
     ) -> Result<(), Contradiction> {
-        if self.is_taking() {
+        if self.awaits_first_snapshot() {
             self.install_ledger();
         } else {
             self.catch_up_to_snapshot(now, source, keep, out)?;

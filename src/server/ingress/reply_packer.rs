@@ -14,7 +14,7 @@ use ordain_wire::answer::ANSWER;
 use ordain_wire::bulk::{AesMac, Extras, Seal, pad};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::put_session;
-use ordain_wire::encryption::{Encryption, Nonces};
+use ordain_wire::encryption::{Encryption, Nonces, ServerHead};
 use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, PAYLOAD_MIN, body_max};
 
 use super::OPEN_MAX;
@@ -116,8 +116,8 @@ impl Packet {
         if self.extras.encrypts() {
             metrics.client_encrypted.add(1);
             let cipher = keys.cipher(self.envelope.principal, slot);
-            let head = (notice, self.offer, self.extras);
-            cipher.seal_server(&mut self.bytes, &self.envelope, head, self.len, &mut self.nonces)
+            let head = ServerHead::new(notice, self.offer);
+            cipher.seal_server(&mut self.bytes, &self.envelope, head, self.extras, self.len, &mut self.nonces)
         } else {
             let key = keys.key(self.envelope.principal, slot);
             let wants_aes = self.extras.wants_aes(self.len) && self.offer.wants_aes(self.len);

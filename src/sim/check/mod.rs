@@ -403,7 +403,7 @@ impl Checks {
         self.datagrams(server, output)?;
         self.promises_held(server, replica)?;
         self.acknowledgements(server, replica, configuration)?;
-        if replica.is_taking() {
+        if replica.awaits_first_snapshot() {
             hold!(output.merged.is_empty(), "I6", "server {} delivers before its ledger is complete", server + 1);
             return Ok(());
         }

@@ -203,7 +203,7 @@ fn s105(removed: Option<RemovedRule>) -> Vec<(u64, Vec<u8>)> {
     };
     let no_cells = |it: &Datagram| no_frames(it) && !it.has(has_cells);
     sim.restart(C);
-    sim.run_until(no_cells, |sim| sim.replicas[C].is_taking() && sim.epoch(A) > 0);
+    sim.run_until(no_cells, |sim| sim.replicas[C].awaits_first_snapshot() && sim.epoch(A) > 0);
     change(&mut sim, A, Change::Ack { seq: ParticipantSeq::new(FIT.into()) }, no_cells).unwrap();
     for request in FIT + 1..=2 * FIT {
         assert_eq!(send(&mut sim, request, no_cells), Ok(request.into()));

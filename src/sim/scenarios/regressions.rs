@@ -42,7 +42,7 @@ fn s162_the_successor_of_a_source_sends_the_snapshot() {
         order_all(&mut sim, A, [1]);
         sim.restart(E);
         let is_request = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::SnapRequest(_)));
-        sim.run_until(|it| !is_request(it), |sim| sim.replicas[E].is_taking());
+        sim.run_until(|it| !is_request(it), |sim| sim.replicas[E].awaits_first_snapshot());
         sim.reboot(A);
         sim.run(Span::millis(400), all);
         sim.has_ledger(E) && sim.replicas[E].counters().given_up == 0

@@ -442,7 +442,7 @@ fn s53_servers_that_looked_for_another_instance_deliver_in_their_first() {
         for datagram in &old {
             sim.deliver(&Datagram { to, body: datagram.body.clone(), ..*datagram });
         }
-        assert!(sim.replicas[to].is_taking());
+        assert!(sim.replicas[to].awaits_first_snapshot());
     }
     sim.pass_all();
     sim.ask(B, 'a', 1);

@@ -126,7 +126,7 @@ fn clients_are_slowed_down_only_while_the_transfer_needs_it() {
     while !timed.sim.replicas[C].is_member() {
         assert!(timed.now < begun + 10_000 * MS, "{:?}", timed.sim.replicas[C].counters());
         timed.load(&[A], 100 * US, MS);
-        let is_copying = timed.sim.replicas[C].is_taking() || timed.sim.replicas[C].is_catching_up();
+        let is_copying = timed.sim.replicas[C].awaits_first_snapshot() || timed.sim.replicas[C].is_catching_up();
         if is_copying {
             braked.push([A, B].iter().any(|server| timed.sim.replicas[*server].flow().brakes()));
         }

@@ -84,7 +84,7 @@ impl World {
             self.schedule.seed % 7 < 2 && self.now % 8_000_000 < 6_000_000 && self.healed_at.is_none();
         let short = self.data.as_ref()?.memory.short;
         self.output.is_short = self.healed_at.is_none() && short.contains(ServerId::from_index(server)?);
-        (self.output.is_short && !self.servers[server].replica.is_taking()).then(|| self.allocated(server))
+        (self.output.is_short && !self.servers[server].replica.awaits_first_snapshot()).then(|| self.allocated(server))
     }
 
     /// I17: no ledger grows on a host without the memory, and no limit is in force that a member never had memory for.
@@ -93,7 +93,7 @@ impl World {
         self.tally.memory_refused += std::mem::take(&mut self.output.memory_refused);
         hold!(!self.output.is_short || !replica.has_spare_ledger(), "I17", "server {} has a spare ledger", server + 1);
         if let Some(before) = before
-            && !replica.is_taking()
+            && !replica.awaits_first_snapshot()
         {
             let now = self.allocated(server);
             let is_replaced = now.snapshots > before.snapshots;

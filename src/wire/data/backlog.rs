@@ -95,52 +95,69 @@ impl Backlog {
     #[doc(hidden)]
     #[must_use]
     pub fn long_payload(&self) -> [u8; Self::LONG_LEN] {
-        let (action, value, seen, more): (u8, u64, u64, _) = match self.action {
-            Action::Show => (1, 0, 0, [None; 2]),
-            Action::EnableVotes => (7, 0, 0, [None; 2]),
-            Action::List => (2, 0, 0, [None; 2]),
-            Action::Change(Change::Add { quota, seen }) => (3, quota, seen, [None; 2]),
-            Action::Change(Change::Remove { seen }) => (4, 0, seen, [None; 2]),
-            Action::Change(Change::Ack { seq }) => (5, seq.get(), 0, [None; 2]),
+        let (action, value, seen, start_and_rule) = match self.action {
+            Action::Show => (SHOW, 0, 0, [None; 2]),
+            Action::EnableVotes => (ENABLE_VOTES, 0, 0, [None; 2]),
+            Action::List => (LIST, 0, 0, [None; 2]),
+            Action::Change(Change::Add { quota, seen }) => (ADD, quota, seen, [None; 2]),
+            Action::Change(Change::Remove { seen }) => (REMOVE, 0, seen, [None; 2]),
+            Action::Change(Change::Ack { seq }) => (ACK, seq.get(), 0, [None; 2]),
             Action::Change(Change::AddCursor { quota, seen, after, drop_after }) => {
-                (6, quota, seen, [after.map(ParticipantSeq::get), drop_after.map(Span::get)])
+                (ADD_CURSOR, quota, seen, [after.map(ParticipantSeq::get), drop_after.map(Span::get)])
             }
         };
         let mut payload = [0; Self::LONG_LEN];
         let mut f = Fields::new(&mut payload);
         f.field(self.id).field(self.participant).field(action).field(value).field(seen);
-        self.subject().write_rest(&mut f).all(&more.map(|given| given.map_or(0, |it| it.saturating_add(1)))).done();
+        // Zero stands for a value that is not given, so the others are one higher.
+        let start_and_rule = start_and_rule.map(|given| given.map_or(0, |value| value.saturating_add(1)));
+        self.subject().write_rest(&mut f).all(&start_and_rule).done();
         payload
     }
 
     #[doc(hidden)]
     pub fn read(payload: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (id, participant) = (r.field("id")?, r.field("participant")?);
-        let (action, value, seen): (u8, u64, u64) = (r.field("action")?, r.field("value")?, r.field("seen")?);
+        let id = r.field("id")?;
+        let participant = r.field("participant")?;
+        let action: u8 = r.field("action")?;
+        let value: u64 = r.field("value")?;
+        let seen: u64 = r.field("seen")?;
         let is_long = payload.len() >= Self::LONG_LEN;
-        let cursor = is_long.then(|| CursorId::read_rest(&mut r, participant)).transpose()?;
-        let more: [u64; 2] = if is_long { r.fields("start and rule")? } else { [0; 2] };
-        let action = match (action, value, seen, more) {
-            (1, 0, 0, [0, 0]) => Action::Show,
-            (2, 0, 0, [0, 0]) => Action::List,
-            (3, quota, seen, [0, 0]) => Action::Change(Change::Add { quota, seen }),
-            (4, 0, seen, [0, 0]) => Action::Change(Change::Remove { seen }),
-            (5, seq, 0, [0, 0]) => Action::Change(Change::Ack { seq: ParticipantSeq::new(seq) }),
-            (6, quota, seen, [after, rule]) if is_long => {
-                let (after, drop_after) =
-                    (after.checked_sub(1).map(ParticipantSeq::new), rule.checked_sub(1).map(Span::new));
+        let cursor = if is_long { Some(CursorId::read_rest(&mut r, participant)?) } else { None };
+        let start_and_rule: [u64; 2] = if is_long { r.fields("start and rule")? } else { [0; 2] };
+        let action = match (action, value, seen, start_and_rule) {
+            (SHOW, 0, 0, [0, 0]) => Action::Show,
+            (LIST, 0, 0, [0, 0]) => Action::List,
+            (ADD, quota, seen, [0, 0]) => Action::Change(Change::Add { quota, seen }),
+            (REMOVE, 0, seen, [0, 0]) => Action::Change(Change::Remove { seen }),
+            (ACK, seq, 0, [0, 0]) => Action::Change(Change::Ack { seq: ParticipantSeq::new(seq) }),
+            (ADD_CURSOR, quota, seen, [after, rule]) if is_long => {
+                let after = after.checked_sub(1).map(ParticipantSeq::new);
+                let drop_after = rule.checked_sub(1).map(Span::new);
                 Action::Change(Change::AddCursor { quota, seen, after, drop_after })
             }
-            (7, 0, 0, [0, 0]) if is_long => Action::EnableVotes,
-            (7, ..) if is_long => return Err(r.not_zero("a field that the action does not use")),
-            (1..=5, ..) => return Err(r.not_zero("a field that the action does not use")),
-            (other, ..) => return Err(r.range("action", other, 1, if is_long { 7 } else { 5 })),
+            (ENABLE_VOTES, 0, 0, [0, 0]) if is_long => Action::EnableVotes,
+            (ENABLE_VOTES, ..) if is_long => return Err(r.not_zero("a field that the action does not use")),
+            (SHOW..=ACK, ..) => return Err(r.not_zero("a field that the action does not use")),
+            (other, ..) => {
+                let highest = if is_long { ENABLE_VOTES } else { ACK };
+                return Err(r.out_of_range("action", other, SHOW.into(), highest.into()));
+            }
         };
         r.end()?;
         Ok(Self { id, participant, action, cursor })
     }
 }
+
+// The codes of the actions in a BACKLOG. Those after `ACK` need the long form.
+const SHOW: u8 = 1;
+const LIST: u8 = 2;
+const ADD: u8 = 3;
+const REMOVE: u8 = 4;
+const ACK: u8 = 5;
+const ADD_CURSOR: u8 = 6;
+const ENABLE_VOTES: u8 = 7;
 
 /// Flags of a BACKLOGS.
 const MORE: u8 = 1;
@@ -154,7 +171,9 @@ impl BacklogState {
     }
 
     fn read(r: &mut Reader<'_>, is_long: bool) -> Result<Self, WireError> {
-        let (id, [acked, last], [bytes, quota]) = (r.field("participant")?, r.fields("seq")?, r.fields("bytes")?);
+        let id = r.field("participant")?;
+        let [acked, last] = r.fields("seq")?;
+        let [bytes, quota] = r.fields("bytes")?;
         let oldest = Some(r.field::<Timestamp>("oldest")?).filter(|ts| ts.get() != 0);
         let mut state = Self::from_parts(id, acked, last, bytes, quota & !ARCHIVED, oldest);
         state.is_archived = quota & ARCHIVED != 0;
@@ -217,7 +236,7 @@ impl BacklogsHead {
         self.put_as(body, false, states)
     }
 
-    /// The same in either form.
+    /// Like [`Self::put`], in the short or the long form.
     #[doc(hidden)]
     pub fn put_as(
         &self,
@@ -225,14 +244,17 @@ impl BacklogsHead {
         is_long: bool,
         states: impl IntoIterator<Item = BacklogState>,
     ) -> Result<(), Full> {
-        let (mut states, mut count) = (states.into_iter(), 0_u16);
+        let mut states = states.into_iter();
+        let mut count = 0_u16;
         let space = body.spare().get_mut(Self::LEN..).unwrap_or_default();
         for (bytes, state) in space.chunks_exact_mut(BacklogState::len(is_long)).zip(&mut states) {
             state.write(&mut Fields::new(bytes), is_long);
             count += 1;
         }
         let mut f = body.message(BacklogsView::KIND, 0, Self::LEN + usize::from(count) * BacklogState::len(is_long))?;
-        let flags = states.next().map_or(0, |_| MORE) | if is_long { LONG } else { 0 };
+        let more_flag = if states.next().is_some() { MORE } else { 0 };
+        let long_flag = if is_long { LONG } else { 0 };
+        let flags = more_flag | long_flag;
         f.field(self.id).field(self.declined.map_or(0, Declined::code)).field(flags);
         f.field(count).field(self.seen).field(self.default_quota).field(self.free_quota);
         Ok(())
@@ -257,24 +279,32 @@ impl<'a> BacklogsView<'a> {
 
     pub(crate) fn read(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (id, code, flags): (u32, u8, u8) = (r.field("id")?, r.field("declined")?, r.field("flags")?);
+        let id: u32 = r.field("id")?;
+        let code: u8 = r.field("declined")?;
+        let flags: u8 = r.field("flags")?;
         r.within("flags", flags.into(), 0, (MORE | LONG).into())?;
-        let (more, is_long) = (flags & MORE != 0, flags & LONG != 0);
+        let more = flags & MORE != 0;
+        let is_long = flags & LONG != 0;
         let declined = Declined::from_code(code);
         if declined.is_none() && code != 0 {
-            return Err(r.range("declined", code, 0, Declined::ALL.len()));
+            return Err(r.out_of_range("declined", code, 0, Declined::ALL.len()));
         }
         let count: u16 = r.field("states")?;
-        let (seen, default_quota, free_quota) = (r.field("seen")?, r.field("default quota")?, r.field("free quota")?);
+        let seen = r.field("seen")?;
+        let default_quota = r.field("default quota")?;
+        let free_quota = r.field("free quota")?;
         let states = r.rest();
-        (0..count).try_for_each(|_| BacklogState::read(&mut r, is_long).map(drop))?;
+        for _ in 0..count {
+            BacklogState::read(&mut r, is_long)?;
+        }
         r.end()?;
         Ok(Self { head: BacklogsHead { id, declined, seen, default_quota, free_quota }, more, is_long, states })
     }
 
     /// The states, by ascending participant and name. Those of the whole order come last.
     pub fn states(&self) -> impl Iterator<Item = BacklogState> + use<'a> {
-        let (mut left, is_long) = (self.states, self.is_long);
+        let mut left = self.states;
+        let is_long = self.is_long;
         core::iter::from_fn(move || Reader::next_item(Self::KIND, &mut left, |r| BacklogState::read(r, is_long)))
     }
 }

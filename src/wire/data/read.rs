@@ -172,7 +172,7 @@ impl Subscribe {
                 r.zeros::<4>()?;
                 None
             }
-            other => return Err(r.range("what", other, OF_PARTICIPANT.into(), OF_ORDER.into())),
+            other => return Err(r.out_of_range("what", other, OF_PARTICIPANT.into(), OF_ORDER.into())),
         };
         let from = r.field("from")?;
         let spent = r.field("spent")?;

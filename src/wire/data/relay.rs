@@ -110,11 +110,11 @@ impl<'a> Piece<'a> {
         let digest = r.field("digest")?;
         let count = Self::count(total.into());
         if flag > 1 {
-            return Err(r.range("failure", flag, 0, 1));
+            return Err(r.out_of_range("failure", flag, 0, 1));
         } else if usize::from(total) > OUTCOME_MAX {
-            return Err(r.range("total", total, 0, OUTCOME_MAX));
+            return Err(r.out_of_range("total", total, 0, OUTCOME_MAX));
         } else if usize::from(index) >= count {
-            return Err(r.range("index", index, 0, count - 1));
+            return Err(r.out_of_range("index", index, 0, count - 1));
         }
         let left = usize::from(total) - usize::from(index) * Self::LEN;
         let bytes = r.slice(left.min(Self::LEN))?;
@@ -194,7 +194,7 @@ impl<'a> Relay<'a> {
         let verbs = [Listen, Ask, Outcome, Forbidden, Lost, Unattended, MayNotAct, Watch, Watched, Verb::Piece];
         let code = r.field::<u8>("verb")?;
         let verb = verbs.into_iter().find(|verb| *verb as u8 == code);
-        let verb = verb.ok_or_else(|| r.range("verb", code, 1, verbs.len()))?;
+        let verb = verb.ok_or_else(|| r.out_of_range("verb", code, 1, verbs.len()))?;
         let participant = r.field("participant")?;
         let landmark = r.field("landmark")?;
         let number = r.field("number")?;

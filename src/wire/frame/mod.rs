@@ -279,10 +279,10 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
     let delta = delta(head);
     let count = head[COUNT_AT];
     let flags = head[FLAGS_AT];
-    let flag = flags & !Since::FLAG;
+    let flags_without_since = flags & !Since::FLAG;
     let since_len = Since::len(flags);
-    let has_data = flag & DATA != 0;
-    let is_control = flag & !DATA != 0;
+    let has_data = flags_without_since & DATA != 0;
+    let is_control = flags_without_since & !DATA != 0;
     // Nearly every entry is a transaction with `since`, whose flags need no other check.
     let is_usual = flags & !DATA == Since::FLAG && (1..=PARTICIPANTS_MAX).contains(&count.into());
     if !is_usual {
@@ -297,12 +297,12 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
         r.slice(len.into())?;
     }
     let Some(ts) = base.checked_add(u64::from(delta)).filter(|ts| *ts <= TS_MAX) else {
-        return Err(r.range("base ts", base, 0, usize::try_from(TS_MAX).unwrap_or(usize::MAX)));
+        return Err(r.out_of_range("base ts", base, 0, usize::try_from(TS_MAX).unwrap_or(usize::MAX)));
     };
     let entry = entry(head, ts, participants);
     if is_control || entry.request.get() == 0 {
         core::hint::cold_path();
-        check_purpose(r, &entry, flag)?;
+        check_purpose(r, &entry, flags_without_since)?;
     }
     Ok((delta, entry))
 }
@@ -321,7 +321,7 @@ fn check_flags_and_count(r: &Reader<'_>, head: &[u8; ENTRY_HEAD_LEN]) -> Result<
     }
     let allowed = if is_transaction { 1..=PARTICIPANTS_MAX } else { 0..=0 };
     if !allowed.contains(&count.into()) {
-        return Err(r.range("participants", count, 1, PARTICIPANTS_MAX));
+        return Err(r.out_of_range("participants", count, 1, PARTICIPANTS_MAX));
     }
     Ok(())
 }
@@ -332,7 +332,7 @@ fn check_purpose(r: &Reader<'_>, entry: &EntryView<'_>, flag: u8) -> Result<(), 
     // Only transactions and the ends of sessions have a request number.
     let is_numberless = flag & !DATA >= LIMITS;
     if (entry.request.get() == 0) != is_numberless {
-        return Err(r.range("request", entry.request.get(), u64::from(!is_numberless), usize::MAX));
+        return Err(r.out_of_range("request", entry.request.get(), u64::from(!is_numberless), usize::MAX));
     }
     // A build must not follow the order past a feature that it lacks.
     let is_unknown = flag == REQUIRE && required_by(entry.session).is_some_and(|it| !Features::ALL.has(it));
@@ -403,7 +403,7 @@ impl<'a> FrameView<'a> {
         let server: ServerId = r.field("k")?;
         let quota: u8 = r.field("quota")?;
         if IdShare::from_byte(quota & !MARK).is_none() {
-            return Err(r.range("quota", quota, 0, 99));
+            return Err(r.out_of_range("quota", quota, 0, 99));
         }
         let count: u16 = r.field("entries")?;
         let opened = r.field("g")?;

@@ -200,7 +200,7 @@ pub(super) fn read(bytes: &[u8], run: &[u8], most: u64, index: u16) -> Result<(u
             let index = index.saturating_add(count.into());
             return Err(match entry.participants.repeated() {
                 Some(id) => WireError::ParticipantTwice { index, id: id.get() },
-                None => r.range("participants", entry.participants.len() as u64, 1, PARTICIPANTS_MAX),
+                None => r.out_of_range("participants", entry.participants.len() as u64, 1, PARTICIPANTS_MAX),
             });
         }
     }

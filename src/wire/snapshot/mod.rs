@@ -432,7 +432,7 @@ fn read_slots(r: &mut Reader<'_>) -> Result<Slots, WireError> {
     for (index, slot) in slots.iter_mut().enumerate().filter(|(index, _)| used & (1 << index) != 0) {
         *slot = r.field("slot")?;
         if *slot == 0 {
-            return Err(r.range("slot", u64::try_from(index).unwrap_or(0), 1, usize::MAX));
+            return Err(r.out_of_range("slot", u64::try_from(index).unwrap_or(0), 1, usize::MAX));
         }
     }
     Ok(slots)
@@ -459,7 +459,7 @@ fn read_stream(r: &mut Reader<'_>) -> Result<StreamRow, WireError> {
     let zero: u8 = r.field("reserved")?;
     let fin: FrameNo = r.field("fin")?;
     if closed > 1 || zero != 0 || (closed == 0 && fin.get() != 0) {
-        return Err(r.range("closed", closed, 0, 1));
+        return Err(r.out_of_range("closed", closed, 0, 1));
     }
     Ok(StreamRow {
         stream,
@@ -488,7 +488,7 @@ fn read_record(r: &mut Reader<'_>) -> Result<RecordRow, WireError> {
     let count: u8 = r.field("count")?;
     r.within("total", total.into(), 1, PARTICIPANTS_MAX)?;
     if count == 0 || u16::from(from) + u16::from(count) > u16::from(total) {
-        return Err(r.range("count", count, 1, usize::from(total)));
+        return Err(r.out_of_range("count", count, 1, usize::from(total)));
     }
     let mut parts = Few::new();
     for _ in 0..count {
@@ -498,7 +498,7 @@ fn read_record(r: &mut Reader<'_>) -> Result<RecordRow, WireError> {
             seq: r.field("part seq")?,
             before: r.field("part before")?,
         };
-        parts.push(part).map_err(|_| r.range("count", count, 1, PIECE_PARTS))?;
+        parts.push(part).map_err(|_| r.out_of_range("count", count, 1, PIECE_PARTS))?;
     }
     Ok(RecordRow { ts, tx, total, from, parts })
 }
@@ -554,7 +554,7 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         row_type::REQUIRED => Row::Required(r.field("features")?),
         row_type::SERVICE => Row::Service(r.field("service time")?),
         row_type::LONG_CURSOR => Row::LongCursor(r.field("cursor")?),
-        other => return Err(r.range("row type", other, 1, 25)),
+        other => return Err(r.out_of_range("row type", other, 1, 25)),
     })
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Progress {
     links: Vec<Links>,
     checked: HashSet<Servers, Quick>,
     /// The states from which a run over the links with this index has ended well.
-    good: HashSet<(usize, Servers), Quick>,
+    known_to_end: HashSet<(usize, Servers), Quick>,
 }
 
 impl Progress {
@@ -46,25 +46,25 @@ impl Progress {
             self.links = all_links(table.bounds);
         }
         // A bare majority with an heir rightly waits for ever if its journal may be set back (R-ONE-MORE).
-        let counts = |role| role == Role::Member || (role == Role::Heir && table.bounds.restart != Restart::SetBack);
-        let voters = table.bounds.all().filter(|me| counts(table.server(servers[me.index()]).role));
+        let is_voter = |role| role == Role::Member || (role == Role::Heir && table.bounds.restart != Restart::SetBack);
+        let voters = table.bounds.all().filter(|me| is_voter(table.server(servers[me.index()]).role));
         for (links_index, links) in self.links.iter().enumerate().filter(|(_, links)| voters.contains_all(links.sound))
         {
             let mut servers = servers;
-            let mut passed = Vec::new();
+            let mut visited = Vec::new();
             let mut timeouts = 0;
-            while !links.has_ended(table, &servers) && !self.good.contains(&(links_index, servers)) {
+            while !links.has_ended(table, &servers) && !self.known_to_end.contains(&(links_index, servers)) {
                 let before = servers;
                 links.round(table, &mut servers);
-                passed.push((links_index, servers));
-                let mut is_over = false;
+                visited.push((links_index, servers));
+                let mut is_at_rest = false;
                 if servers == before {
                     // Nothing else happens, so a timer expires, if any server has one.
-                    is_over = !links.time_out(table, &mut servers, &mut timeouts);
+                    is_at_rest = !links.time_out(table, &mut servers, &mut timeouts);
                 }
-                if is_over && links.needs_no_change(table, &servers) {
+                if is_at_rest && links.needs_no_change(table, &servers) {
                     break;
-                } else if is_over || passed.len() > ROUNDS_MAX {
+                } else if is_at_rest || visited.len() > ROUNDS_MAX {
                     let state = |me: ServerId| table.server(servers[me.index()]).change.to_string();
                     return Err(format!(
                         "{links:?} {:#?}",
@@ -72,7 +72,7 @@ impl Progress {
                     ));
                 }
             }
-            self.good.extend(passed);
+            self.known_to_end.extend(visited);
         }
         Ok(())
     }
@@ -183,9 +183,9 @@ impl Links {
         if !server.votes(bounds) || server.change.decided().is_some() {
             return Turn::Wait;
         }
-        let with = |role| bounds.all().filter(|peer| table.server(servers[peer.index()]).role == role);
+        let with_role = |role| bounds.all().filter(|peer| table.server(servers[peer.index()]).role == role);
         let voter = server.voter(bounds);
-        let members = with(Role::Member);
+        let members = with_role(Role::Member);
         let heard = self.hears[me.index()];
         let mut suspects = [ServerSet::EMPTY; SERVERS_MAX];
         for accuser in (heard.with(me) & members) - self.behind {
@@ -198,7 +198,7 @@ impl Links {
             is_requested: false,
             heard: heard & (members | self.behind),
             heard_by: if voter.is_heir { heard } else { self.both_ways(me) },
-            heirs: (heard & with(Role::Heir)) - self.behind,
+            heirs: (heard & with_role(Role::Heir)) - self.behind,
             behind: self.behind,
             no_vote: ServerSet::EMPTY,
             writers: bounds.all(),

@@ -185,7 +185,8 @@ impl Server {
         })
     }
 
-    fn receive(&mut self, bounds: Bounds, (from, role, message): &Datagram) -> Result<(), Objection> {
+    fn receive(&mut self, bounds: Bounds, datagram: &Datagram) -> Result<(), Objection> {
+        let (from, role, message) = datagram;
         let voter = self.voter(bounds);
         let change = &mut self.change;
         let from = *from;
@@ -376,7 +377,8 @@ impl Table {
     }
 }
 
-fn describe((from, role, message): &Datagram) -> String {
+fn describe(datagram: &Datagram) -> String {
+    let (from, role, message) = datagram;
     let digest = |value: &Configuration| value.body().digest();
     let text = match message {
         Message::Prepare(ballot) => format!("PREPARE {ballot}"),

@@ -168,10 +168,11 @@ impl DataState {
 impl Ledger {
     /// The command that makes a change under these limits; `None` if things are as wanted already. `archived` tells of
     /// the transaction after the number in the change, if only the archive has that.
-    pub(crate) fn command_for(
+    pub(crate) fn plan_change(
         &self,
         id: CursorId,
-        (change, archived): (Change, Option<InArchive>),
+        change: Change,
+        archived: Option<InArchive>,
         limits: DataLimits,
     ) -> Result<Option<Command>, Declined> {
         let archived = archived.filter(|_| self.data.has_archive_format);

@@ -259,6 +259,7 @@ impl DataLoader {
         }
     }
 
+    /// Loads the row of the next backlog; `None` if it is out of turn, or contradicts the ledger.
     pub(crate) fn backlog(&mut self, ledger: &mut Ledger, row: &BacklogRow) -> Option<()> {
         let last = ledger.last_of(row.participant());
         let backlogs = &mut ledger.data.backlogs;

@@ -284,7 +284,7 @@ fn draw(random: &mut Rng, ledger: &Ledger, earlier: &[Step]) -> Option<Step> {
             return Some(Step::Send(Send { request, tx: seen, ids, data: (0..len).map(|_| random.u8(..)).collect() }));
         }
     };
-    ledger.command_for(id.into(), (change, None), DataLimits::DEFAULT).ok()?.map(Step::Command)
+    ledger.plan_change(id.into(), change, None, DataLimits::DEFAULT).ok()?.map(Step::Command)
 }
 
 /// A snapshot that is sent as bytes while the order goes on.
@@ -428,7 +428,7 @@ fn cursor(of: Option<u32>, name: &str) -> CursorId {
 }
 
 fn change(ledger: &mut Ledger, id: CursorId, change: Change) -> Result<u64, Declined> {
-    if let Some(command) = ledger.command_for(id, (change, None), DataLimits::LEAST)? {
+    if let Some(command) = ledger.plan_change(id, change, None, DataLimits::LEAST)? {
         deliver(ledger, &Step::Command(command));
     }
     Ok(ledger.backlog(id).unwrap().acked.get())
@@ -517,7 +517,7 @@ fn draw_for_cursor(random: &mut Rng, ledger: &Ledger) -> Option<Step> {
         3 => Change::Remove { seen },
         _ => Change::Ack { seq: ParticipantSeq::new(seq) },
     };
-    ledger.command_for(id, (change, None), DataLimits::DEFAULT).ok()?.map(Step::Command)
+    ledger.plan_change(id, change, None, DataLimits::DEFAULT).ok()?.map(Step::Command)
 }
 
 #[test]
@@ -580,7 +580,7 @@ impl Timed {
     }
 
     fn change(&mut self, id: CursorId, change: Change) {
-        let command = self.0.command_for(id, (change, None), DataLimits::LEAST).unwrap();
+        let command = self.0.plan_change(id, change, None, DataLimits::LEAST).unwrap();
         self.command(command.unwrap());
     }
 

@@ -130,7 +130,7 @@ impl Ledger {
         if !self.data.has_votes {
             return None;
         }
-        let command = self.command_for(cursor, (add, None), self.data.limits?).ok()??;
+        let command = self.plan_change(cursor, add, None, self.data.limits?).ok()??;
         self.room_for_add(command)
     }
 

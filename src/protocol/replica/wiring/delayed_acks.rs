@@ -75,7 +75,7 @@ impl<W: Copy> Replica<W> {
         if have_timeouts_changed {
             self.state.failure_detector.reset_timer();
             self.state.retransmit.reset_timer();
-            self.state.nack.reset();
+            self.state.ask_timer.reset();
         }
     }
 }

@@ -103,7 +103,7 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     pub(crate) fn poll_journal(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> LocalTime {
         let Some(configuration) = &self.state.configuration else { return LocalTime::NEVER };
-        if self.is_taking() {
+        if self.awaits_first_snapshot() {
             return LocalTime::NEVER;
         }
         // A ledger has one snapshot at a time. A checkpoint waits for a transfer, and for a backup unless it is urgent.
@@ -150,7 +150,7 @@ impl<W: Copy> Replica<W> {
     /// R-SAVE: appends the whole state of a process whose journal is off or has failed, and which has had its last
     /// turn. `out` must never lack room. Returns false if there is no state.
     pub fn save_state(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> bool {
-        if self.state.configuration.is_none() || self.is_taking() {
+        if self.state.configuration.is_none() || self.awaits_first_snapshot() {
             return false;
         }
         self.streams.close_frame(now);

@@ -140,8 +140,9 @@ impl<W: Copy> Replica<W> {
             // Only acknowledgements are missing, and those are probably waiting for the peers' disks.
             return synced_by;
         }
+        // R-QUIET: peers may have withheld their acknowledgements of this entry.
         let was_quiet = self.delayed_acks.covers(accepted);
-        if !self.state.nack.runs_for(ts, row) {
+        if !self.state.ask_timer.runs_for(ts, row) {
             let since = accepted.max(self.delayed_acks.waits_from());
             let eta = self.eta();
             let due = if was_quiet {
@@ -149,19 +150,19 @@ impl<W: Copy> Replica<W> {
             } else {
                 since.plus(eta).plus(self.settings.delays.omega)
             };
-            self.state.nack = AskTimer::new(ts, row, due);
+            self.state.ask_timer = AskTimer::new(ts, row, due);
         }
-        if now.local >= self.state.nack.due() {
+        if now.local >= self.state.ask_timer.due() {
             self.send_asks(now, &BlockedEntry { row, accepted, unpromised, undecided, was_quiet }, out);
         }
-        self.state.nack.due()
+        self.state.ask_timer.due()
     }
 
     /// Sends an ASK about each open stream whose writer the entry waits for.
     fn send_asks(&mut self, now: Now, entry: &BlockedEntry, out: &mut impl Outbox<W>) {
         let header = self.header(now);
         for row in self.streams.open_rows() {
-            let Some(to) = self.state.nack.target(&self.repair_view(), entry, row) else { continue };
+            let Some(to) = self.state.ask_timer.target(&self.repair_view(), entry, row) else { continue };
             let ask = Ask { stream: self.streams[row].id };
             self.counters.asks_sent += 1;
             self.send_message(to, out, |body| {
@@ -170,7 +171,7 @@ impl<W: Copy> Replica<W> {
             });
         }
         let eta = self.eta();
-        self.state.nack.on_asks_sent(now.local, &self.settings, eta);
+        self.state.ask_timer.on_asks_sent(now.local, &self.settings, eta);
     }
 
     /// Retransmits and relays the frames that are due. Returns when to call again.

@@ -180,7 +180,7 @@ impl<W: Copy> Replica<W> {
             // Here and below, a change waits by being dropped: its client asks again until the ledger shows it.
             return Ok(());
         }
-        let Some(command) = self.ledger.command_for(id, (change, archived), self.data_limits_or_offer())? else {
+        let Some(command) = self.ledger.plan_change(id, change, archived, self.data_limits_or_offer())? else {
             return Ok(());
         };
         self.supports_data(now)?;

@@ -16,7 +16,7 @@ const APPLY_MAX: usize = 16;
 impl<W: Copy> Replica<W> {
     /// Whether this process has no ledger yet, because its first snapshot is still arriving.
     #[must_use]
-    pub fn is_taking(&self) -> bool {
+    pub fn awaits_first_snapshot(&self) -> bool {
         self.snapshot_receiver.is_first()
     }
 
@@ -48,7 +48,7 @@ impl<W: Copy> Replica<W> {
         sources: ServerSet,
         out: &mut impl Outbox<W>,
     ) {
-        if self.is_taking() {
+        if self.awaits_first_snapshot() {
             // The first snapshot is outdated before it is whole.
             self.fail_transfer(now, why, out);
             return;
@@ -181,7 +181,7 @@ impl<W: Copy> Replica<W> {
     /// A stateless process starts over. Any other keeps what it has, and will try another source.
     pub(crate) fn fail_transfer(&mut self, now: Now, why: SnapshotReason, out: &mut impl Outbox<W>) {
         let Some(source) = self.snapshot_receiver.source() else { return };
-        let is_first = self.is_taking();
+        let is_first = self.awaits_first_snapshot();
         self.finish_transfer(out);
         if is_first {
             self.reset(why, out);

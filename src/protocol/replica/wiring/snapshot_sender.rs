@@ -53,7 +53,7 @@ impl<W: Copy> Replica<W> {
         request: Backup,
         buffer: &'b mut [u8],
     ) -> Result<BackupRows<'b>, Refusal> {
-        if self.state.configuration.is_none() || self.is_taking() {
+        if self.state.configuration.is_none() || self.awaits_first_snapshot() {
             return Err(Refusal::NotMember);
         }
         let is_needed = self.snapshot_sender.current().is_some() || self.journal.is_checkpointing();

@@ -296,7 +296,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
         self.judge_at(now, me.server, || me, arrival)
     }
 
-    /// The same at `server`. Few datagrams need the other fields of `me`, which take time to gather.
+    /// Judges a datagram that has reached `server`. Few need the other fields of `me`, which take time to gather.
     #[doc(hidden)]
     #[inline]
     pub fn judge_at(
@@ -328,6 +328,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
         }
     }
 
+    /// Judges a CHECK, which may answer this server's challenge and may carry the peer's own.
     fn judge_check(
         &mut self,
         now: LocalTime,

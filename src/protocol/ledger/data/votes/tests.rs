@@ -22,7 +22,7 @@ fn ledger(archives: Health) -> Ledger {
 }
 
 fn change(ledger: &mut Ledger, cursor: CursorId, change: Change) -> Result<(), Declined> {
-    let command = ledger.command_for(cursor, (change, None), LIMITS)?;
+    let command = ledger.plan_change(cursor, change, None, LIMITS)?;
     ledger.deliver_command(NOW, command);
     Ok(())
 }
