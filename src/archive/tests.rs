@@ -712,3 +712,13 @@ fn no_need_takes_an_archive_beyond_twice_its_size_or_fills_its_disk() {
         assert!(status.needed_bytes > status.limit_bytes, "the warning and the alert go by this");
     }
 }
+
+#[test]
+fn a_spare_that_is_cut_short_is_not_taken_for_a_copy_in_progress() {
+    let mut files = Memory::default();
+    let [_, spare] = [1..=20, 5..=10].map(|numbers| put_file(&files, kept, numbers));
+    let mut server = Server::start(&files, AMPLE, None, 20);
+    files.remove(&spare).unwrap();
+    files.create(&spare).unwrap();
+    assert_eq!(server.status().counters.damaged_files, 1);
+}

@@ -77,12 +77,15 @@ impl<F: Files> Store<F> {
         let now = self.view.now;
         let size = self.files.size(&spare.name).unwrap_or(spare.size);
         let has_stalled = spare.changed_at.is_none_or(|at| now.since(at) >= COPY_STALL_MAX);
+        // The size of a file that could not be read may have been unknown.
+        let has_grown = size > spare.size && (spare.size > 0 || spare.standing != Standing::Unreadable);
         let changed = match spare.standing {
             // These wait for the disk, and are read anew then.
             Standing::Damaged | Standing::Lost(_) | Standing::Unsaved => Spare { size, ..spare },
             // A copy goes on even if its file was renamed meanwhile.
             _ if size != spare.size => {
-                Spare { changed_at: Some(now), ..Spare::new(spare.name, size, Standing::Unjudged) }
+                let changed_at = if has_grown { Some(now) } else { spare.changed_at };
+                Spare { changed_at, ..Spare::new(spare.name, size, Standing::Unjudged) }
             }
             Standing::Arriving if has_stalled => Spare { standing: Standing::Unjudged, changed_at: None, ..spare },
             // Some tools give a file its full size first, and fill it then.
