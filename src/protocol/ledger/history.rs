@@ -108,6 +108,9 @@ impl Ledger {
         if cut.is_some_and(|cut| !self.is_reader_within(participant, seen, cut)) {
             return Fit::BeyondCut;
         }
+        if participant.is_some_and(|id| self.ends_with_another(id, seen)) {
+            return Fit::Lost;
+        }
         let is_forgotten = seen.landmark != Landmark::NONE && seen.landmark.order < self.ids_from();
         if !is_forgotten {
             return self.fit(seen.landmark);
@@ -116,6 +119,16 @@ impl Ledger {
             Some(id) => self.fit_in_sequence(id, seen),
             None => self.fit_in_order(seen.landmark),
         }
+    }
+
+    /// Whether a sequence ends at the reader's number, but not with the reader's transaction, which is past retention.
+    /// That its id may be remembered proves nothing: the participant may have expired, and begun at 1 again.
+    fn ends_with_another(&self, id: NodeId, seen: Seen) -> bool {
+        if seen.landmark == Landmark::NONE || seen.landmark.order >= self.retained_from() {
+            return false;
+        }
+        let (last_seq, last_order) = self.participant(id).unwrap_or_default();
+        last_seq == seen.seq && last_order != seen.landmark.order
     }
 
     /// Whether all that a reader has seen lies at or before a cut.
@@ -140,12 +153,9 @@ impl Ledger {
 
     /// How a landmark whose id is forgotten fits the end of a participant's sequence, and its backlog.
     fn fit_in_sequence(&self, id: NodeId, seen: Seen) -> Fit {
-        let (last_seq, last_order) = self.participant(id).unwrap_or_default();
+        let (last_seq, _) = self.participant(id).unwrap_or_default();
         if last_seq < seen.seq {
             return Fit::Ahead;
-        }
-        if last_seq == seen.seq && last_order != seen.landmark.order {
-            return Fit::Lost;
         }
         match self.first_from(Lookup::Participant(id, seen.seq)) {
             Some(first) if first.seq == seen.seq && first.landmark != seen.landmark => Fit::Lost,

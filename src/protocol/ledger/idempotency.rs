@@ -92,10 +92,12 @@ impl Ledger {
 mod tests {
     use alloc::vec::Vec;
 
-    use ordain_types::{Principal, Refusal, RequestNo, ServerId, SessionId};
+    use ordain_types::{NodeId, Principal, Refusal, RequestNo, ServerId, SessionId};
     use ordain_wire::frame::IdShare;
+    use ordain_wire::history::{Fit, Landmark};
 
     use super::*;
+    use crate::ledger::history::Seen;
     use crate::ledger::{Entry, Limits, Outcome, Participants, SnapshotLoader, Speculation};
 
     const CANNOT_TELL: Outcome = Outcome::Refused(Refusal::WindowExceeded);
@@ -153,6 +155,23 @@ mod tests {
         assert_eq!([7, 9].map(|tx| ask(&mut ledger, tx, 1, Some(0))), [CANNOT_TELL; 2]);
         assert_eq!(ask(&mut ledger, 8, 1, Some(0)), Outcome::Repeated(OrderNo::new(41)), "its record is there");
         assert_eq!(ask(&mut ledger, 9, 1, Some(1)), Outcome::Numbered(OrderNo::new(42)));
+    }
+
+    #[test]
+    fn a_remembered_id_does_not_vouch_for_a_sequence_that_has_begun_again() {
+        // Only the widest transactions name it.
+        let idle = NodeId::new(63);
+        let mut ledger = Ledger::new(SMALL);
+        others(&mut ledger, 1, 64);
+        let (seq, order) = ledger.participant(idle).unwrap();
+        let seen = Seen { seq, landmark: ledger.history_for(Landmark::NONE, Fit::Held).newest };
+        others(&mut ledger, 5, 63);
+        assert_eq!(ledger.fit_of_reader(Some(idle), seen, None), Fit::Held);
+
+        assert_eq!(ledger.forget_idle(ledger.time(), order), 1);
+        others(&mut ledger, 1, 64);
+        assert_eq!(ledger.ids_from(), order);
+        assert_eq!(ledger.fit_of_reader(Some(idle), seen, None), Fit::Lost);
     }
 
     #[test]

@@ -69,7 +69,7 @@ impl<W: Copy> Replica<W> {
     /// has delivered nothing since its stream began orders a barrier.
     pub fn note_fit(&mut self, now: Now, landmark: Landmark, fit: Fit) -> bool {
         // The sequence of an expired participant begins again, which is no rollback.
-        let may_have_expired = self.settings.participant_ttl.is_some() && landmark.order < self.ledger.ids_from();
+        let may_have_expired = self.settings.participant_ttl.is_some() && landmark.order < self.ledger.retained_from();
         if fit == Fit::Lost && !may_have_expired {
             self.counters.rolled_back_from = self.counters.rolled_back_from.max(landmark.order.get());
         }
