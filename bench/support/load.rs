@@ -85,7 +85,7 @@ fn connect(cluster: &Addresses, shape: Shape, files: Files) -> Result<Generator,
         run,
     };
     let mut generator =
-        Generator::connect_with(Machine::new, (Instance::NONE, shape.path), plan, files, WAIT_MAX, &|| false)?;
+        Generator::connect_with(Machine::new, Instance::NONE, shape.path, plan, files, WAIT_MAX, &|| false)?;
     generator.send_data(shape.data_bytes);
     Ok(generator)
 }

@@ -207,7 +207,8 @@ impl Files for Dir {
 
     fn room(&mut self) -> io::Result<u64> {
         let Some(found) = sandbox::call(sandbox::FREE_SPACE, statvfs(&self.path))? else { return Ok(u64::MAX) };
-        let [all, free] = [found.blocks(), found.blocks_available()].map(|it| it.saturating_mul(found.fragment_size()));
+        let [all, free] =
+            [found.blocks(), found.blocks_available()].map(|blocks| blocks.saturating_mul(found.fragment_size()));
         // Some file systems do not say how large they are.
         Ok(if all == 0 { u64::MAX } else { free.saturating_sub(RESERVE_MAX.min(all / 20)) })
     }

@@ -79,7 +79,8 @@ impl<'a, F: Files> Segment<'a, F> {
 
     fn read(&mut self, offset: u32, len: usize, into: &mut Vec<u8>) -> Result<(), Fault> {
         into.resize(len, 0);
-        let read = self.files.read(&self.name, offset.into(), into).map_err(|it| Fault::of_read(&self.name, it))?;
+        let read =
+            self.files.read(&self.name, offset.into(), into).map_err(|cause| Fault::of_read(&self.name, cause))?;
         if read == len { Ok(()) } else { Err(self.damaged()) }
     }
 
@@ -149,7 +150,8 @@ impl<'a, F: Files> Segment<'a, F> {
             self.read_records(offset, len + RECORD_MAX, buf)?;
             let mut left = &buf[..];
             while left.len() >= RECORD_MAX || format::record_len(left).is_some_and(|len| len <= left.len()) {
-                let found = format::record(&self.name, offset, left).filter(|(_, it)| it.order.get() == next);
+                let found =
+                    format::record(&self.name, offset, left).filter(|(_, transaction)| transaction.order.get() == next);
                 let (bytes, transaction) = found.ok_or(self.damaged())?;
                 if next >= order && !each(bytes, &transaction) {
                     return Ok(());

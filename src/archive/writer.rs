@@ -158,6 +158,7 @@ impl Writer {
         parts.take(run.count as usize).map(|part| part.offset)
     }
 
+    /// Builds the index, which finds a record by order number, by id, and by participant.
     fn index(&self) -> (Layout, Vec<u32>) {
         let mut runs: Vec<(u32, Run)> = self.runs.iter().map(|(id, run)| (*id, *run)).collect();
         runs.sort_unstable_by_key(|(id, _)| *id);
@@ -165,7 +166,14 @@ impl Writer {
         let layout = Layout { end: self.len, count: narrow(self.ids.len()), participants: narrow(runs.len()), parts };
         let mut words = Vec::with_capacity(layout.words());
         words.extend(self.ids.iter().step_by(MARK_EVERY as usize).map(|id| id.offset));
+        self.index_ids(layout, &mut words);
+        self.index_runs(runs, &mut words);
+        assert_eq!(words.len(), layout.words(), "the index has the size that its trailer states");
+        (layout, words)
+    }
 
+    /// Appends where each bucket starts, and then each id's hash and offset.
+    fn index_ids(&self, layout: Layout, words: &mut Vec<u32>) {
         // A counting sort of the ids by bucket.
         let mut starts = vec![0; layout.buckets() as usize + 1];
         for id in &self.ids {
@@ -181,20 +189,21 @@ impl Writer {
             words[(layout.ids_at() + 2 * *next) as usize..][..2].copy_from_slice(&[hash, offset]);
             *next += 1;
         }
+    }
 
-        let mut at = 0;
+    /// Appends a row for each participant, and then the offsets of each one's transactions, oldest first.
+    fn index_runs(&self, runs: Vec<(u32, Run)>, words: &mut Vec<u32>) {
+        let mut first_part = 0;
         for &(id, Run { first, count, .. }) in &runs {
             let bytes = first.to_le_bytes();
-            words.extend([id, format::word(&bytes, 0), format::word(&bytes, 1), at, count]);
-            at += count;
+            words.extend([id, format::word(&bytes, 0), format::word(&bytes, 1), first_part, count]);
+            first_part += count;
         }
         for (_, run) in runs {
             let start = words.len();
             words.extend(self.backwards(run));
             words[start..].reverse();
         }
-        assert_eq!(words.len(), layout.words(), "the index has the size that its trailer states");
-        (layout, words)
     }
 
     /// Adds the index, and gives the file its final name. Returns that, and its size.

@@ -47,7 +47,8 @@ pub(crate) fn run(Args { request, json }: &Args) -> Result<ExitCode, Error> {
         out::line(serde_json::json!({"tx": tx.to_string(), "hex": hex, "text": text}))?;
     } else {
         // A result is another program's, and must not steer the terminal.
-        match text.filter(|text| !text.contains(|it: char| it.is_control() && !matches!(it, '\n' | '\t'))) {
+        let is_unprintable = |character: char| character.is_control() && !matches!(character, '\n' | '\t');
+        match text.filter(|text| !text.contains(is_unprintable)) {
             Some(text) => out::line(text)?,
             None => out::line(result.escape_ascii())?,
         }

@@ -99,15 +99,15 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         } else {
             std::thread::park_timeout(std::time::Duration::from_nanos(LOOK_EVERY.get()));
         }
-        let now = servers.processes.running();
-        for id in running.iter().filter(|id| !now.contains(id)) {
+        let still_running = servers.processes.running();
+        for id in running.iter().filter(|id| !still_running.contains(id)) {
             out::note(format_args!(
                 "ordain: server {id} has ended; its log is {}",
                 servers.processes.log_path(*id).display()
             ));
         }
 
-        running = now;
+        running = still_running;
     }
     Ok(Status::Done.into())
 }

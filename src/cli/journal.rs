@@ -234,12 +234,17 @@ impl Report {
             ("server", self.server.map(|server| server.to_string())),
             ("instance", self.instance.clone()),
             ("epoch", self.epoch.map(|epoch| epoch.to_string())),
-            ("checkpoint", checkpoint.map(|it| format!("up to order number {}", it.last_order))),
-            ("after it", checkpoint.map(|it| format!("{} entries in {} frames", it.entries_after, it.frames_after))),
+            ("checkpoint", checkpoint.map(|checkpoint| format!("up to order number {}", checkpoint.last_order))),
+            (
+                "after it",
+                checkpoint.map(|checkpoint| {
+                    format!("{} entries in {} frames", checkpoint.entries_after, checkpoint.frames_after)
+                }),
+            ),
             (
                 "",
-                checkpoint.filter(|it| it.entries_after > 0).map(|it| {
-                    let most = it.last_order.saturating_add(it.entries_after);
+                checkpoint.filter(|checkpoint| checkpoint.entries_after > 0).map(|checkpoint| {
+                    let most = checkpoint.last_order.saturating_add(checkpoint.entries_after);
                     format!("these include retries and ends of sessions, so the last number is at most {most}")
                 }),
             ),

@@ -157,7 +157,7 @@ fn is_stdin(path: &Path) -> bool {
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let request = &args.request;
     let (tx, ids, data) = request.transaction()?;
-    let (cluster, config) = request.target.connector()?;
+    let (connector, config) = request.target.connector()?;
     let provisional = if args.provisional { Provisional::PassOn } else { Provisional::Hold };
     let timeout = request.timeout;
     let confirm_wait = confirm_wait(config.as_ref());
@@ -167,7 +167,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Options { in_flight_max: 1, instance, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
     let begun = clock::monotonic();
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
-    let connected = cluster.connect(options).map_err(|error| explained(error.into(), request, tx, None));
+    let connected = connector.connect(options).map_err(|error| explained(error.into(), request, tx, None));
     let asked = connected.and_then(|mut client| {
         let token = match request.retry_token {
             Some(token) => token,
@@ -207,7 +207,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             if let Some(place) = place
                 && let Some(number) = args.outcome
             {
-                print_outcomes(&cluster, &place, number, args, token)?;
+                print_outcomes(&connector, &place, number, args, token)?;
             }
             return Ok(Status::Done.into());
         }
@@ -234,9 +234,15 @@ fn print(
     Ok(())
 }
 
-fn print_outcomes(cluster: &Connector, place: &Place, number: u8, args: &Args, token: RetryToken) -> Result<(), Error> {
+fn print_outcomes(
+    connector: &Connector,
+    place: &Place,
+    number: u8,
+    args: &Args,
+    token: RetryToken,
+) -> Result<(), Error> {
     let failed = |error| without_outcome(error, &args.request, place.tx, token);
-    let mut outcomes = cluster.outcomes(None).map_err(failed)?;
+    let mut outcomes = connector.outcomes(None).map_err(failed)?;
     let mut failure = None;
     for id in place.parts().map(|part| part.id) {
         let outcome = match outcomes.wait(&place.ticket(), id, number, args.request.timeout) {

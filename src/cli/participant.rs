@@ -189,7 +189,7 @@ struct At {
 impl At {
     fn registry(&self) -> Result<Registry, Error> {
         let (cluster, config) = self.target.connector()?;
-        Ok(self.expected.reader((&cluster, config.as_ref()), None, self.timeout)?.into())
+        Ok(self.expected.reader(&cluster, config.as_ref(), None, self.timeout)?.into())
     }
 }
 
@@ -272,7 +272,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
 fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(), Error> {
     let (cluster, config) = at.target.connector()?;
     // This read checks the key's right, and the instance. In another instance, the number may be that of another call.
-    let mut reader = at.expected.reader((&cluster, config.as_ref()), None, at.timeout)?;
+    let mut reader = at.expected.reader(&cluster, config.as_ref(), None, at.timeout)?;
     let (batch, _) = reader.read(Lookup::Participant(service, seq), 1)?;
     cluster.with_instance(reader.instance()).fail_call(service, seq, reason, at.timeout)?;
     if let Some(call) = batch.iter().find(|call| call.seq == seq) {

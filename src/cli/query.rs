@@ -146,7 +146,7 @@ impl At {
         if let Some(server) = self.server {
             check_server(cluster.cluster(), server)?;
         }
-        let reader = self.expected.reader((&cluster, config.as_ref()), self.server, self.timeout)?;
+        let reader = self.expected.reader(&cluster, config.as_ref(), self.server, self.timeout)?;
         Ok((reader, cluster))
     }
 }

@@ -75,7 +75,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let path = locate(args.config.as_deref())?;
     let (cluster, config) = Target::of_config(&path, &args.set).cluster_and_config()?;
     let known = args.expected.instance.or_else(|| instance::remembered(config.as_ref()?));
-    let (seen, own) = ask_all(&cluster, known);
+    let (reports, own) = ask_all(&cluster, known);
 
     // Nothing is stopped unless it is the right cluster, all of it can be stopped, and it has room for its state.
     if let Some((known, running)) = known.zip(own).filter(|(known, own)| known != own) {
@@ -85,29 +85,29 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let why = instance::disagreement(known, running);
         return Err(Error::no(format!("nothing was stopped: {why}. To stop that instance, add --instance {running}")));
     }
-    if let Some(why) = obstacle(&seen, own, &cluster.servers) {
+    if let Some(why) = obstacle(&reports, own, &cluster.servers) {
         return Err(Error::unreachable(format!("nothing was stopped: {why}")));
     }
-    let mut fate = Fate::of(&seen, own);
+    let mut fate = Fate::of(&reports, own);
     if fate == Fate::NoRoom
-        && let Some(why) = no_room(&seen)
+        && let Some(why) = no_room(&reports)
     {
         return Err(Error::no(format!(
             "nothing was stopped, since the order could be lost: {why}. To stop all the same, send each server SIGTERM twice"
         )));
     }
-    for warning in warnings(fate, &seen, own).into_iter().chain(advice_at_stop(&seen)) {
+    for warning in warnings(fate, &reports, own).into_iter().chain(advice_at_stop(&reports)) {
         out::note(format_args!("ordain: {warning}"));
     }
 
     // The processes are noted first, while they still run.
     let processes = config.as_ref().map(local_processes).unwrap_or_default();
-    let outcomes = stop_only(&cluster, |server| is_own(&seen[server.index()], own));
+    let outcomes = stop_only(&cluster, |server| is_own(&reports[server.index()], own));
     let outcomes = outcomes.map_err(|cause| Error::io("socket", &cause))?;
-    let mut left = Vec::new();
+    let mut problems = Vec::new();
     let until = clock::monotonic().plus(END_MAX);
     for (id, address) in (1_u8..).zip(&cluster.servers) {
-        let server = &seen[usize::from(id) - 1];
+        let server = &reports[usize::from(id) - 1];
         let outcome = &outcomes[usize::from(id) - 1];
         let process = processes.get(&id);
         let is_own = is_own(server, own);
@@ -124,22 +124,22 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             Outcome::Silent => unfinished("no longer answers"),
         };
         match problem {
-            Some(problem) => left.push(problem),
+            Some(problem) => problems.push(problem),
             None => out::line(format_args!("server {id} has stopped"))?,
         }
     }
 
     // Only the stats files of this host show whether a state was saved.
     let has_failed = |id: &u8| {
-        let server = &seen[usize::from(*id) - 1];
+        let server = &reports[usize::from(*id) - 1];
         holds_order(server, own) && config.as_ref().is_some_and(|config| has_ended_unsaved(config, *id, &processes[id]))
     };
     let unsaved: Vec<u64> = processes.keys().copied().filter(has_failed).map(u64::from).collect();
     if !unsaved.is_empty() {
         let what = format!("the state of {} was not saved: the log there says why", named(unsaved.iter().copied()));
-        if unsaved.len() >= majority_of(seen.len()) {
-            left.insert(0, format!("{what}. That is a majority, so the order is probably lost: {AFTER_UNSAVED}"));
-            return Err(Error::no(left.join("; ")));
+        if unsaved.len() >= majority_of(reports.len()) {
+            problems.insert(0, format!("{what}. That is a majority, so the order is probably lost: {AFTER_UNSAVED}"));
+            return Err(Error::no(problems.join("; ")));
         }
         out::warning(format_args!("ordain: warning: {what}. The order is kept only if a majority has it on disk"));
         fate = Fate::Unknown;
@@ -151,8 +151,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             out::quoted(&path)
         ));
     }
-    if !left.is_empty() {
-        return Err(Error::unreachable(left.join("; ")));
+    if !problems.is_empty() {
+        return Err(Error::unreachable(problems.join("; ")));
     }
     Ok(Status::Done.into())
 }

@@ -128,6 +128,7 @@ pub fn text(report: &Report) -> String {
     text_among(report, Others::Unknown)
 }
 
+/// The report for people. `others` says whether other clients may have used the cluster.
 fn text_among(report: &Report, others: Others) -> String {
     if report.contradiction_counts.contains_key(&Kind::Instance) {
         return several_orders(report);
@@ -149,13 +150,7 @@ fn text_among(report: &Report, others: Others) -> String {
         if report.provisional > 0 { format!(", {} provisional", report.provisional) } else { String::new() },
     );
     if report.ordered > 0 {
-        let before = report.order_first.saturating_sub(1);
-        text += &format!("numbers       {:>12}..{}", report.order_first, report.order_last);
-        text += &match report.holes {
-            0 => ", dense".to_owned(),
-            holes => format!(", {holes} missing"),
-        };
-        text += &if before > 0 { format!("; the {before} before are of earlier runs\n") } else { "\n".to_owned() };
+        text += &numbers_line(report);
     }
     text +=
         &format!("participants  {:>12}: {} history entries compared\n", report.participants, report.history_entries);
@@ -171,6 +166,27 @@ fn text_among(report: &Report, others: Others) -> String {
         );
     }
     text += &limits(report, others);
+    text += &contradictions(report, others);
+    text + &verdict(report, others)
+}
+
+/// The range of order numbers, and how many are missing within it and before it.
+fn numbers_line(report: &Report) -> String {
+    let mut line = format!("numbers       {:>12}..{}", report.order_first, report.order_last);
+    match report.holes {
+        0 => line += ", dense",
+        holes => line += &format!(", {holes} missing"),
+    }
+    let before = report.order_first.saturating_sub(1);
+    if before > 0 {
+        line += &format!("; the {before} before are of earlier runs");
+    }
+    line + "\n"
+}
+
+/// The first contradictions of each kind with their lines, and how many more there are.
+fn contradictions(report: &Report, others: Others) -> String {
+    let mut text = String::new();
     let is_shown = |kind: Kind| !is_due_to_missing_trace(report, others, kind);
     for contradiction in report.contradictions.iter().filter(|contradiction| is_shown(contradiction.kind)) {
         text += &format!("{}: {}\n", word(contradiction.kind), contradiction.what);
@@ -183,7 +199,7 @@ fn text_among(report: &Report, others: Others) -> String {
     {
         text += &format!("{}: {} more\n", word(*kind), count - SHOWN_MAX);
     }
-    text + &verdict(report, others)
+    text
 }
 
 /// What the traces lack, and what could and could not be checked without it.

@@ -122,18 +122,19 @@ pub fn judge(measures: &[Measure]) -> Verdict {
     }
     // Centre each measure on zero and scale it by its own spread.
     let scaled: Vec<Vec<f64>> = measures.iter().map(scaled).collect();
-    let observed: Vec<bool> = (0..before + after).map(|run| run >= before).collect();
-    let slower = Difference::greatest(&scaled, &observed, SLOWER);
-    let faster = Difference::greatest(&scaled, &observed, FASTER);
-    let mut all = 0_usize;
+    let is_after: Vec<bool> = (0..before + after).map(|run| run >= before).collect();
+    let slower = Difference::greatest(&scaled, &is_after, SLOWER);
+    let faster = Difference::greatest(&scaled, &is_after, FASTER);
+    // The permutation test: how many ways to split the runs show a difference as large as the real one?
+    let mut split_count = 0_usize;
     let mut as_slow = 0_usize;
     let mut as_fast = 0_usize;
     splits(before + after, after, &mut |split| {
-        all += 1;
+        split_count += 1;
         as_slow += usize::from(Difference::greatest(&scaled, split, SLOWER).reaches(slower));
         as_fast += usize::from(Difference::greatest(&scaled, split, FASTER).reaches(faster));
     });
-    let chance = |as_much: usize| float(as_much.max(1)) / float(all.max(1));
+    let chance = |as_much: usize| float(as_much.max(1)) / float(split_count.max(1));
     if chance(as_slow) <= CHANCE_MAX {
         Verdict::Slower { measure: slower.measure, chance: chance(as_slow) }
     } else if chance(as_fast) <= CHANCE_MAX {

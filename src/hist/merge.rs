@@ -41,7 +41,7 @@ pub struct Merged {
 }
 
 /// Rows that are not complete yet, by second and tag.
-type Open = BTreeMap<(u64, Option<String>), Histogram<u64>>;
+type PendingRows = BTreeMap<(u64, Option<String>), Histogram<u64>>;
 
 struct Source {
     reader: Reader,
@@ -78,28 +78,28 @@ pub fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError>
     let mut sources = readers.into_iter().map(Source::new).collect::<Result<Vec<_>, _>>()?;
     let base = sources.iter().filter_map(Source::at).min().unwrap_or_default();
     let mut writer = Writer::begin(out, base)?;
-    let mut open = Open::new();
+    let mut pending = PendingRows::new();
     let mut merged = Merged::default();
     while let Some(index) = earliest(&sources) {
         let source = &mut sources[index];
-        let now = source.at().unwrap_or_default();
-        // Every row still to come begins at `now` or later.
-        let complete_before = now.get().saturating_sub(base.get()) / ROW.get();
-        while let Some(entry) = open.first_entry().filter(|entry| entry.key().0 < complete_before) {
+        let next_time = source.at().unwrap_or_default();
+        // Every row still to come begins at `next_time` or later.
+        let complete_before = next_time.get().saturating_sub(base.get()) / ROW.get();
+        while let Some(entry) = pending.first_entry().filter(|entry| entry.key().0 < complete_before) {
             let ((second, tag), histogram) = entry.remove_entry();
             writer.row(tag.as_deref(), Span::new(second * ROW.get()), ROW, &histogram)?;
         }
         match source.next.take() {
             Some(Item::Row(row)) => {
                 merged.count += row.histogram.len();
-                add(&mut open, base, row);
+                add(&mut pending, base, row);
             }
             Some(Item::Event(at, text)) => writer.event(Span::new(at.get().saturating_sub(base.get())), &text)?,
             None => {}
         }
         source.next = source.reader.next_item()?;
     }
-    for ((second, tag), histogram) in open {
+    for ((second, tag), histogram) in pending {
         writer.row(tag.as_deref(), Span::new(second * ROW.get()), ROW, &histogram)?;
     }
     merged.cut = sources
@@ -116,9 +116,9 @@ fn earliest(sources: &[Source]) -> Option<usize> {
     times.min().map(|(_, index)| index)
 }
 
-fn add(open: &mut Open, base: Timestamp, row: Row) {
+fn add(pending: &mut PendingRows, base: Timestamp, row: Row) {
     let middle = row.at.get().saturating_sub(base.get()).saturating_add(row.length.get().min(ROW.get()) / 2);
-    let sum = open.entry((middle / ROW.get(), row.tag)).or_insert_with(super::sum);
+    let sum = pending.entry((middle / ROW.get(), row.tag)).or_insert_with(super::sum);
     sum.add(&row.histogram).expect("a histogram that resizes takes any value");
 }
 

@@ -346,6 +346,7 @@ impl Reader {
         let Fields { tag, start, length, encoded } = Fields::split(text, separator.unwrap_or(',')).ok_or(NO_ROW)?;
         let histogram = decode::histogram(&encoded, &mut self.deserializer)?;
         let start_s = *self.start_s.get_or_insert(start);
+        // Without a base, a time long before the start counts from the start, and any other from 1970.
         let implied = *self.implied_base_s.get_or_insert(if start < start_s - YEAR_S { start_s } else { 0.0 });
         let at = timestamp(start + self.base_s.unwrap_or(implied));
         Ok(Some(Item::Row(Row { tag, start: span(start), at, length: span(length), histogram })))

@@ -48,7 +48,8 @@ impl Time {
             (Self::At(at), _) => return Ok(at),
             (Self::OfDay(time), Some(dated)) => (time.get(), dated),
         };
-        let (start, end) = (after.map_or(dated.start, |after| after.max(dated.start)).get(), dated.end.get());
+        let start = after.map_or(dated.start, |after| after.max(dated.start)).get();
+        let end = dated.end.get();
         let next = start + (time + DAY - start % DAY) % DAY;
         if after.is_none() && next + DAY < end {
             return Err("is in these logs on several days; give the date too, such as 2026-12-26T14:03");

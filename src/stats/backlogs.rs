@@ -159,20 +159,21 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
         cursors += 1;
         // A replica's own cursor shows its lag. The one for its votes stays a few behind, even while it is idle.
         let is_companion = votes::service_of_companion(state.cursor).is_some();
-        if !is_companion && state.oldest.is_some_and(|ts| oldest.is_none_or(|it| it.oldest > Some(ts))) {
+        if !is_companion && state.oldest.is_some_and(|ts| oldest.is_none_or(|so_far| so_far.oldest > Some(ts))) {
             oldest = Some(state);
         }
     }
     if let Some(state) = slowest {
         ranking.offer(state, Standing::Slowest);
     }
-    let mut fullest = ranking.0.map(|it| it.map(|(_, state)| state));
+    let mut fullest = ranking.0.map(|row| row.map(|(_, state)| state));
     // An alert needs the oldest cursor, however small its backlog is.
     if oldest.is_some() && !fullest.contains(&oldest) {
         fullest[FULLEST - 1] = oldest;
     }
-    fullest
-        .sort_unstable_by_key(|it| std::cmp::Reverse(it.map(|state| (share(&state), std::cmp::Reverse(state.cursor)))));
+    fullest.sort_unstable_by_key(|row| {
+        std::cmp::Reverse(row.map(|state| (share(&state), std::cmp::Reverse(state.cursor))))
+    });
     to.cursors.set(cursors);
     to.registered_participants.set(participants);
     to.backlog_quotas_bytes.set(quotas);
@@ -246,23 +247,24 @@ impl Lag {
     pub fn warning(fullest: &[Self]) -> Option<String> {
         let mut near = fullest.iter().filter(|lag| is_near(lag.bytes, lag.quota_bytes));
         let lag @ Self { cursor, transactions, quota_bytes, share, full, .. } = *near.next()?;
+        let more = if near.next().is_some() { ", and others are near theirs" } else { "" };
+        if lag.archived {
+            let state = if full { "is backlogged" } else { "will soon be backlogged" };
+            return Some(format!(
+                "{cursor} {state}, with {transactions} unacknowledged transactions{more}, because the archives of a \
+                 majority do not take more: see their state, or let it catch up"
+            ));
+        }
+
         let id = lag.sequence();
         let quota = size(quota_bytes);
         let name = if cursor.is_named() { format!(" --cursor {}", cursor.name()) } else { String::new() };
-        let what = if lag.archived {
-            let state = if full { "is backlogged" } else { "will soon be backlogged" };
-            format!("{cursor} {state}, with {transactions} unacknowledged transactions")
-        } else if full {
+        let what = if full {
             format!("{cursor} is backlogged: {transactions} unacknowledged transactions fill its quota of {quota}")
         } else {
             format!("{cursor} has used {:.0} % of its quota of {quota}", (share * 100.0).floor())
         };
-        let more = if near.next().is_some() { ", and others are near theirs" } else { "" };
-        if lag.archived {
-            return Some(format!(
-                "{what}{more}, because the archives of a majority do not take more: see their state, or let it catch up"
-            ));
-        }
+
         let or_remove = if cursor.is_named() { "; if its reader is gone for good, remove the cursor" } else { "" };
         Some(format!(
             "{what}{more}: let it catch up, or raise the quota with `ordain participant add {id}{name} --quota \

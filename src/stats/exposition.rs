@@ -105,22 +105,22 @@ pub fn page(read: &Snapshot) -> String {
 }
 
 /// The page for metrics that were read at `now_ns` of the server's monotonic clock.
-pub fn page_at(read: &Snapshot, now_ns: u64) -> String {
-    let server = read.labels.get("id").map_or_else(String::new, Value::to_string);
+pub fn page_at(snapshot: &Snapshot, now_ns: u64) -> String {
+    let server = snapshot.labels.get("id").map_or_else(String::new, Value::to_string);
     let mut page = Page { server, families: Vec::new() };
-    derived(read, &mut page);
-    in_touch(read, now_ns, &mut page);
-    troubles(read, now_ns, &mut page);
-    journals(read, &mut page);
-    backlogs(read, &mut page);
-    let state = read.block("order").and_then(|order| order.value("state"));
+    add_derived(snapshot, &mut page);
+    add_in_touch(snapshot, now_ns, &mut page);
+    add_troubles(snapshot, now_ns, &mut page);
+    add_journals(snapshot, &mut page);
+    add_backlogs(snapshot, &mut page);
+    let state = snapshot.block("order").and_then(|order| order.value("state"));
     let takes_part = state.is_some_and(State::takes_part);
-    for block in &read.blocks {
+    for block in &snapshot.blocks {
         let mut lead = String::new();
         for metric in &block.metrics {
             let help = help(&metric.entry, &mut lead);
             if !is_left_out(block, &metric.entry) && (takes_part || !GROWING.contains(&metric.entry.name.as_str())) {
-                metric_of(block, metric, help, &mut page);
+                add_metric(block, metric, help, &mut page);
             }
         }
     }
@@ -149,12 +149,12 @@ fn help(entry: &MetricEntry, lead: &mut String) -> String {
     }
 }
 
-fn metric_of(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
+fn add_metric(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
     let entry = &metric.entry;
     let name = SPELT_OUT.iter().find(|(short, _)| *short == entry.name).map_or(entry.name.as_str(), |(_, long)| long);
     let (name, unit) = name.strip_suffix("_ppm").map_or((name, entry.unit.as_str()), |bare| (bare, "ppm"));
     // The base unit in Prometheus, and the divisor that converts to it.
-    let (unit, per) = match unit {
+    let (unit, divisor) = match unit {
         "ns" => ("_seconds", 1e9),
         "bytes" => ("_bytes", 1.0),
         "ppb" => ("_ratio", 1e9),
@@ -162,36 +162,36 @@ fn metric_of(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
         _ => ("", 1.0),
     };
     let bare = name.strip_suffix(entry.unit.as_str()).map_or(name, |bare| bare.trim_end_matches('_'));
-    let part = if matches!(block.name.as_str(), "core" | "io") { format!("{}_", block.name) } else { String::new() };
+    let prefix = if matches!(block.name.as_str(), "core" | "io") { format!("{}_", block.name) } else { String::new() };
     let grows = entry.kind == Kind::Counter || GROWING.contains(&entry.name.as_str());
     let (kind, total) = match entry.kind {
         Kind::Histogram => ("histogram", ""),
         _ if grows => ("counter", "_total"),
         _ => ("gauge", ""),
     };
-    let name = format!("ordain_{part}{bare}{unit}{total}");
-    let which = match block.name.as_str() {
+    let name = format!("ordain_{prefix}{bare}{unit}{total}");
+    let block_label = match block.name.as_str() {
         "core" | "io" => format!(",core=\"{}\"", block.instance),
         "ingress" => format!(",ingress=\"{}\"", block.instance),
         _ => String::new(),
     };
     let family = page.family(&name, kind, help);
     let server = page.server.clone();
-    for at in 0..entry.elements.len().max(1) {
+    for index in 0..entry.elements.len().max(1) {
         let label = |element| format!(",{}=\"{element}\"", element_label(entry));
-        let element = entry.elements.get(at).map_or_else(String::new, label);
-        let labels = format!("server=\"{server}\"{which}{element}");
+        let element = entry.elements.get(index).map_or_else(String::new, label);
+        let labels = format!("server=\"{server}\"{block_label}{element}");
         let series = &mut page.families[family].series;
-        if let Some(times) = metric.distribution(at) {
+        if let Some(times) = metric.distribution(index) {
             // Skip the empty histograms of peers that do not exist.
             if entry.elements.is_empty() || times.count() > 0 {
                 histogram(&name, &labels, &times, series);
             }
-        } else if let Some(value) = metric.value(at) {
+        } else if let Some(value) = metric.value(index) {
             let is_known = value != u64::MAX && (entry.kind == Kind::Counter || entry.elements.is_empty() || value > 0);
             if is_known || SIGNED.contains(&entry.name.as_str()) {
                 let value = if SIGNED.contains(&entry.name.as_str()) { signed(value) } else { real(value) };
-                line(series, &name, &labels, value / per);
+                line(series, &name, &labels, value / divisor);
             }
         }
     }
@@ -259,9 +259,10 @@ impl Page {
 }
 
 /// Adds the series that are derived from several metrics, or that are not numbers in the file.
-fn derived(read: &Snapshot, page: &mut Page) {
-    let order = |name: &str| read.block("order").and_then(|order| order.value(name));
-    let word = |name: &str| read.labels.get(name).and_then(Value::as_str).unwrap_or_default().replace(['"', '\\'], "");
+fn add_derived(snapshot: &Snapshot, page: &mut Page) {
+    let order = |name: &str| snapshot.block("order").and_then(|order| order.value(name));
+    let word =
+        |name: &str| snapshot.labels.get(name).and_then(Value::as_str).unwrap_or_default().replace(['"', '\\'], "");
     let instance = order("instance").map_or_else(String::new, |instance| format!("{instance:016x}"));
     page.gauge(
         "ordain_info",
@@ -271,7 +272,7 @@ fn derived(read: &Snapshot, page: &mut Page) {
         1.0,
     );
     let help = "When the server started, in seconds since 1970.";
-    page.gauge("ordain_start_time_seconds", help, "", real(read.started_ns) / 1e9);
+    page.gauge("ordain_start_time_seconds", help, "", real(snapshot.started_ns) / 1e9);
     let state = order("state");
     for known in State::ALL {
         let is_current = f64::from(u8::from(state == Some(known.number())));
@@ -281,7 +282,7 @@ fn derived(read: &Snapshot, page: &mut Page) {
     if let Some(why) = order("clock_distrust") {
         page.gauge("ordain_clock_trusted", "1 while cluster time is trusted here.", "", f64::from(u8::from(why == 0)));
     }
-    for share in read.block("order").into_iter().flat_map(ReadBlock::shares) {
+    for share in snapshot.block("order").into_iter().flat_map(ReadBlock::shares) {
         let label = format!(",principal=\"{}\"", share.principal);
         let help = "Requests in flight of the busiest principals.";
         page.gauge("ordain_principal_under_way", help, &label, real(share.under_way));
@@ -291,13 +292,13 @@ fn derived(read: &Snapshot, page: &mut Page) {
 }
 
 /// Adds a series for each server's bit in the journal's masks.
-fn journals(read: &Snapshot, page: &mut Page) {
-    let servers = read.labels.get("servers").and_then(Value::as_u64).unwrap_or(0).min(SERVERS_MAX as u64);
+fn add_journals(snapshot: &Snapshot, page: &mut Page) {
+    let servers = snapshot.labels.get("servers").and_then(Value::as_u64).unwrap_or(0).min(SERVERS_MAX as u64);
     for (name, help) in [
         ("journal_durable", "1 while this peer is a member whose journal is whole and current."),
         ("journal_no_vote", "1 while this peer cannot vote because of its disk."),
     ] {
-        let Some(mask) = read.block("order").and_then(|order| order.value(name)) else { continue };
+        let Some(mask) = snapshot.block("order").and_then(|order| order.value(name)) else { continue };
         for at in 0..servers {
             page.gauge(&format!("ordain_{name}"), help, &format!(",peer=\"{}\"", at + 1), real((mask >> at) & 1));
         }
@@ -305,8 +306,8 @@ fn journals(read: &Snapshot, page: &mut Page) {
 }
 
 /// Adds the series of the registered participants that have used the largest share of their quota.
-fn backlogs(read: &Snapshot, page: &mut Page) {
-    for lag in Lag::read(|name, at| read.block("order")?.metric(name)?.value(at)) {
+fn add_backlogs(snapshot: &Snapshot, page: &mut Page) {
+    for lag in Lag::read(|name, at| snapshot.block("order")?.metric(name)?.value(at)) {
         let cursor = if lag.cursor.is_named() { format!(",cursor=\"{}\"", lag.cursor.name()) } else { String::new() };
         let label = format!(",participant=\"{}\"{cursor}", lag.sequence());
         for (name, help, value) in [
@@ -322,14 +323,14 @@ fn backlogs(read: &Snapshot, page: &mut Page) {
 }
 
 /// Adds the series for a disk that takes no writes, and for a second process.
-fn troubles(read: &Snapshot, now_ns: u64, page: &mut Page) {
+fn add_troubles(snapshot: &Snapshot, now_ns: u64, page: &mut Page) {
     if let Some(stored) =
-        read.block("house").and_then(|supervisor| supervisor.value("stored_local_ns")).filter(|ns| *ns > 0)
+        snapshot.block("house").and_then(|supervisor| supervisor.value("stored_local_ns")).filter(|ns| *ns > 0)
     {
         let help = "How long ago the disk last took this server's metrics.";
         page.gauge("ordain_stats_file_age_seconds", help, "", real(now_ns.saturating_sub(stored)) / 1e9);
     }
-    if let Some(second) = read.block("order").and_then(|order| SecondProcess::read(order, now_ns)) {
+    if let Some(second) = snapshot.block("order").and_then(|order| SecondProcess::read(order, now_ns)) {
         let help = "1 while a second process, at this address, claims the id of a peer that is alive.";
         let labels = format!(",peer=\"{}\",address=\"{}\"", second.id, second.address);
         page.gauge("ordain_second_process", help, &labels, 1.0);
@@ -337,35 +338,39 @@ fn troubles(read: &Snapshot, now_ns: u64, page: &mut Page) {
 }
 
 /// Adds the series that say which peers the server is in touch with, and whether they are enough to order.
-fn in_touch(read: &Snapshot, now_ns: u64, page: &mut Page) {
-    let state = read.block("order").and_then(|order| order.value("state"));
-    let servers = read.labels.get("servers").and_then(Value::as_u64).unwrap_or(0);
-    let me = read.labels.get("id").and_then(Value::as_u64);
-    let age = |name: &str, at: u64| {
-        let at = usize::try_from(at - 1).ok()?;
-        let since = read.block("order")?.metric(name)?.value(at).filter(|since| *since > 0)?;
+fn add_in_touch(snapshot: &Snapshot, now_ns: u64, page: &mut Page) {
+    let state = snapshot.block("order").and_then(|order| order.value("state"));
+    let servers = snapshot.labels.get("servers").and_then(Value::as_u64).unwrap_or(0);
+    let me = snapshot.labels.get("id").and_then(Value::as_u64);
+    let seconds_since = |name: &str, peer: u64| {
+        let index = usize::try_from(peer - 1).ok()?;
+        let since = snapshot.block("order")?.metric(name)?.value(index).filter(|since| *since > 0)?;
         Some(real(now_ns.saturating_sub(since)) / 1e9)
     };
-    let mut together = 1;
+    let mut servers_in_touch = 1_usize;
     for peer in (1..=servers).filter(|peer| Some(*peer) != me) {
         let label = format!(",peer=\"{peer}\"");
-        let heard = age("heard_ns", peer);
-        let hears = age("hears_ns", peer);
-        if let Some(heard) = heard {
-            page.gauge("ordain_peer_silence_seconds", "How long ago this peer was heard.", &label, heard);
+        let silence_s = seconds_since("heard_ns", peer);
+        let deafness_s = seconds_since("hears_ns", peer);
+        if let Some(silence_s) = silence_s {
+            page.gauge("ordain_peer_silence_seconds", "How long ago this peer was heard.", &label, silence_s);
         }
-        if let Some(hears) = hears {
+        if let Some(deafness_s) = deafness_s {
             let help = "How long ago this peer showed that it hears this server.";
-            page.gauge("ordain_peer_deafness_seconds", help, &label, hears);
+            page.gauge("ordain_peer_deafness_seconds", help, &label, deafness_s);
         }
-        together += usize::from(heard.is_some_and(|s| s < IN_TOUCH_S) && hears.is_some_and(|s| s < IN_TOUCH_S));
+        let is_recent = |seconds: f64| seconds < IN_TOUCH_S;
+        if silence_s.is_some_and(is_recent) && deafness_s.is_some_and(is_recent) {
+            servers_in_touch += 1;
+        }
     }
     page.gauge("ordain_servers", "How many servers the cluster has.", "", real(servers));
     let help = "How many servers are in touch with this one, both ways, itself included.";
-    page.gauge("ordain_servers_in_touch", help, "", real(together as u64));
+    page.gauge("ordain_servers_in_touch", help, "", real(servers_in_touch as u64));
     let is_member = [State::Member, State::Fenced].iter().any(|known| state == Some(known.number()));
-    let has_outage = read.block("order").and_then(|order| order.value("outage")).is_some_and(|cause| cause != 0);
-    let orders = is_member && !has_outage && together >= majority_of(usize::try_from(servers).unwrap_or(usize::MAX));
+    let has_outage = snapshot.block("order").and_then(|order| order.value("outage")).is_some_and(|cause| cause != 0);
+    let orders =
+        is_member && !has_outage && servers_in_touch >= majority_of(usize::try_from(servers).unwrap_or(usize::MAX));
     let help =
         "1 while this server takes requests: it is a member, a majority can vote, and no epoch change is overdue.";
     page.gauge("ordain_orders", help, "", f64::from(u8::from(orders)));

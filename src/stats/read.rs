@@ -211,7 +211,7 @@ impl Snapshot {
             if !held.is_file() {
                 return Err(ReadError::Front { path: path.to_owned(), what: FrontError::Foreign });
             }
-            let read = Self::of(&file, held.len());
+            let read = Self::of_file(&file, held.len());
             let now = fs::metadata(path).map_err(fail)?;
             if (now.dev(), now.ino()) == (held.dev(), held.ino()) {
                 return read.map_err(|unread| unread.at(path));
@@ -220,15 +220,16 @@ impl Snapshot {
         Err(ReadError::Replaced { path: path.to_owned() })
     }
 
-    fn of(file: &File, has: u64) -> Result<Self, Unread> {
-        let front = read_front(file, has)?;
+    fn of_file(file: &File, len_before: u64) -> Result<Self, Unread> {
+        let front = read_front(file, len_before)?;
         let region = Region::to_read(file, front.header.file_len)?;
-        let at = |name: &str| front.directory.blocks.iter().find(|block| block.name == name).map(|block| block.at);
+
         let errors = ErrorTable::read(&front.directory, &region, "");
         let mut changes = ErrorTable::read(&front.directory, &region, CHANGES);
         changes.entries.sort_by_key(|change| change.first_ns);
-        let last = at(PanicMessage::NAME).and_then(|at| region.block::<PanicMessage>(at));
-        let last = last.and_then(|last| last.slot.read().ok().flatten());
+        let panic_block = front.directory.blocks.iter().find(|block| block.name == PanicMessage::NAME);
+        let panic = panic_block.and_then(|block| region.block::<PanicMessage>(block.at));
+        let last_words = panic.and_then(|panic| panic.slot.read().ok().flatten());
         let snapshot = Self {
             process: front.header.process,
             started_ns: front.header.started_ns,
@@ -237,13 +238,13 @@ impl Snapshot {
             errors: errors.entries,
             changes: changes.entries,
             errors_torn: errors.torn + changes.torn,
-            last_words: last,
+            last_words,
         };
         // A file that was truncated meanwhile has read as zeros.
-        let now = file.metadata()?.len();
+        let len_after = file.metadata()?.len();
         let wants = front.header.file_len as u64;
-        if now != wants || region.is_hit() {
-            return Err(FrontError::Truncated { has: now.min(wants), wants }.into());
+        if len_after != wants || region.has_lost_page() {
+            return Err(FrontError::Truncated { has: len_after.min(wants), wants }.into());
         }
         Ok(snapshot)
     }

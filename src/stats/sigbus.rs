@@ -3,7 +3,7 @@
 //!
 //! **Why.** An access beyond the end of a mapped file raises SIGBUS, which ends the process; so does a write when the
 //! disk is full. Statistics must not kill a server. This handler replaces the page with empty memory and lets the
-//! access continue. The mapping's owner can detect that ([`Watch::is_hit`]) and reports it.
+//! access continue. The mapping's owner can detect that ([`Watch::has_lost_page`]) and reports it.
 //! **Invariants**: the handler uses only atomics, `mmap` and `sigaction`, which are safe in a signal handler. A SIGBUS
 //! at any other address goes to the previous handler.
 //! **Limits**: [`WATCHED_MAX`] mappings at a time; more are used unwatched.
@@ -58,7 +58,7 @@ impl Watch {
     }
 
     /// Whether a page was replaced, so that it no longer shows the file's contents.
-    pub(super) fn is_hit(&self) -> bool {
+    pub(super) fn has_lost_page(&self) -> bool {
         let range = self.0.and_then(|at| RANGES.get(at));
         // Relaxed: set by the handler on the thread that touched the page; others learn of it some time later.
         range.is_some_and(|range| range.hit.load(Ordering::Relaxed))
@@ -67,7 +67,7 @@ impl Watch {
     /// Notes that the whole range shows a file again.
     pub(super) fn clear(&self) {
         if let Some(range) = self.0.and_then(|at| RANGES.get(at)) {
-            // Relaxed: orders nothing else; its partner is `is_hit`.
+            // Relaxed: orders nothing else; its partner is `has_lost_page`.
             range.hit.store(false, Ordering::Relaxed);
         }
     }
@@ -118,7 +118,7 @@ extern "C" fn on_bus_error(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut l
         }
         let is_replaced = replace(address);
         if is_replaced {
-            // Relaxed: orders nothing else; its partner is `Watch::is_hit`.
+            // Relaxed: orders nothing else; its partner is `Watch::has_lost_page`.
             range.hit.store(true, Ordering::Relaxed);
             return;
         }

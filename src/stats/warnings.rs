@@ -121,7 +121,7 @@ impl Limit {
 
     /// Names the setting to raise, if the limit is near.
     #[must_use]
-    pub fn warning(&self, (used, limit): (u64, u64)) -> Option<String> {
+    pub fn warning(&self, used: u64, limit: u64) -> Option<String> {
         is_near(used, limit).then(|| format!("{used} of {limit} {} are in use: raise {}", self.what, self.setting))
     }
 }
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_limit_is_near_from_four_fifths_on() {
-        assert_eq!(LIMITS[2].warning((79, 100)), None);
-        assert_eq!(LIMITS[2].warning((80, 100)).unwrap(), "80 of 100 sessions are in use: raise ledger.sessions");
+        assert_eq!(LIMITS[2].warning(79, 100), None);
+        assert_eq!(LIMITS[2].warning(80, 100).unwrap(), "80 of 100 sessions are in use: raise ledger.sessions");
     }
 }

@@ -100,7 +100,8 @@ impl Chain {
     /// Sorts pieces so that each comes after those that can prove it: backwards from the newest mark, and then forwards.
     fn outwards(&self, pieces: Vec<Piece>) -> Vec<Piece> {
         let newest = self.marks.keys().next_back().copied().unwrap_or(0);
-        let (mut earlier, mut later): (Vec<_>, Vec<_>) = pieces.into_iter().partition(|it| it.first.order <= newest);
+        let (mut earlier, mut later): (Vec<_>, Vec<_>) =
+            pieces.into_iter().partition(|piece| piece.first.order <= newest);
         earlier.sort_by_key(|piece| Reverse((piece.last.order.min(newest), piece.last.ts)));
         later.sort_by_key(|piece| (piece.first.order, Reverse(piece.first.ts)));
         earlier.append(&mut later);

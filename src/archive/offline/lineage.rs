@@ -48,6 +48,7 @@ pub struct History {
 }
 
 impl<F: Files> Copies<F> {
+    /// Sorts the files into those of a lineage, those of a rival branch, and those that it has abandoned.
     pub fn history(&mut self, lineage: &Lineage) -> Result<History, Fault> {
         let anchors = || lineage.anchors.iter().copied();
         let mut history = History { chain: Chain::new(anchors()), ..History::default() };
@@ -60,15 +61,15 @@ impl<F: Files> Copies<F> {
             }
         }
 
-        let anchored = anchors().map(|mark| mark.order).max().unwrap_or(0);
-        let end = anchors().chain(history.pieces.iter().map(|piece| piece.last)).map(|mark| mark.ts).max();
+        let last_anchor = anchors().map(|mark| mark.order).max().unwrap_or(0);
+        let newest_ts = anchors().chain(history.pieces.iter().map(|piece| piece.last)).map(|mark| mark.ts).max();
         forked.sort_by_key(|(_, fork)| fork.theirs.order);
         for (piece, fork) in forked {
-            let may_continue = piece.last.order > anchored && !self.contradicts(&lineage.anchors, &piece)?;
+            let may_continue = piece.last.order > last_anchor && !self.contradicts(&lineage.anchors, &piece)?;
             // Then it is the ledger that is of the branch which a rollback has lost.
-            let is_newer = Some(piece.last.ts) > end;
+            let is_newer = Some(piece.last.ts) > newest_ts;
             if may_continue || is_newer {
-                let first = Rival { fork, files: Vec::new(), undisputed: fork.shared.max(anchored) };
+                let first = Rival { fork, files: Vec::new(), undisputed: fork.shared.max(last_anchor) };
                 history.rival.get_or_insert(first).files.push(piece.name);
             } else {
                 history.abandoned.push(piece.name);

@@ -26,8 +26,9 @@ use crate::writer::Writer;
 const AT_ONCE: usize = 256;
 
 impl<F: Files> Store<F> {
+    /// Compares the newest unjudged spares with our history, and takes those that fit into use.
     pub(super) fn admit_spares(&mut self) -> Result<(), Trouble> {
-        let unjudged = self.history.spares.those(|spare| spare.standing == Standing::Unjudged);
+        let unjudged = self.history.spares.matching(|spare| spare.standing == Standing::Unjudged);
         let mut pieces = Vec::new();
         for spare in unjudged.into_iter().rev() {
             if pieces.len() < AT_ONCE {
@@ -45,7 +46,7 @@ impl<F: Files> Store<F> {
 
         // Whole files come first, so that as little as possible is copied.
         verdicts.sort_by_key(|(piece, _)| piece.name);
-        let mut others = Vec::new();
+        let mut not_shelved = Vec::new();
         for (piece, fit) in verdicts {
             let numbers = piece.name.first..=piece.name.last;
             let is_whole = piece.name.kind == Kind::Closed && piece.last.order == piece.name.last;
@@ -53,10 +54,10 @@ impl<F: Files> Store<F> {
                 self.history.spares.remove(&piece.name);
                 self.shelve(Shelved::closed(piece.name, piece.size, piece.first.ts));
             } else {
-                others.push((piece, fit));
+                not_shelved.push((piece, fit));
             }
         }
-        for (piece, fit) in others {
+        for (piece, fit) in not_shelved {
             self.admit_in_part(&piece, fit)?;
         }
         Ok(())
@@ -112,12 +113,7 @@ impl<F: Files> Store<F> {
         indexes.sort_unstable();
         indexes.dedup();
 
-        let mut anchors: Vec<Mark> = self.view.anchors.into_iter().flatten().collect();
-        anchors.extend(self.history.outputs[Source::Feed as usize].origin.marks());
-        anchors.extend(&self.history.feed.contradictions);
-        // The head has no index on disk, and would have to be scanned. Its origin speaks for it.
-        anchors.extend(self.head().and_then(|head| head.before));
-        let mut chain = Chain::new(anchors);
+        let mut chain = Chain::new(self.known_marks());
         for file in indexes.into_iter().filter_map(|index| shelf.get(index)) {
             if matches!(file.index, Index::Head) {
                 continue;
@@ -128,6 +124,16 @@ impl<F: Files> Store<F> {
             }
         }
         Ok(chain)
+    }
+
+    /// The transactions of our history that are known without reading a file.
+    fn known_marks(&self) -> Vec<Mark> {
+        let mut anchors: Vec<Mark> = self.view.anchors.into_iter().flatten().collect();
+        anchors.extend(self.history.outputs[Source::Feed as usize].origin.marks());
+        anchors.extend(&self.history.feed.contradictions);
+        // The head has no index on disk, and would have to be scanned. Its origin speaks for it.
+        anchors.extend(self.head().and_then(|head| head.before));
+        anchors
     }
 
     /// If the ledger contradicts a file and nothing shows where they have parted, the files that lead only to that one

@@ -24,7 +24,7 @@ impl<F: Files> Store<F> {
 
         self.forget_vanished(known.difference(&listed));
         self.withdraw_resized();
-        for spare in self.history.spares.those(|_| true) {
+        for spare in self.history.spares.matching(|_| true) {
             self.watch_spare(spare);
         }
         for name in listed.difference(&known) {

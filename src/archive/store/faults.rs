@@ -91,7 +91,7 @@ impl<F: Files> Store<F> {
         let removed = self.files.remove(&trial);
         written.and(removed)?;
 
-        for spare in self.history.spares.those(|spare| spare.standing == Standing::Unsaved) {
+        for spare in self.history.spares.matching(|spare| spare.standing == Standing::Unsaved) {
             self.history.shelf.remove(&spare.name);
         }
         self.history.spares.judge_again(|standing| standing == Standing::Unsaved);
@@ -135,7 +135,7 @@ impl<F: Files> Store<F> {
         }
         let is_shelf_confirmed = self.history.feed.through > 0 && self.history.unconfirmed.is_none();
         let mut forks = Vec::new();
-        for spare in self.history.spares.those(|spare| !spare.is_dispensable()) {
+        for spare in self.history.spares.matching(|spare| !spare.is_dispensable()) {
             match spare.standing {
                 Standing::Damaged => self.rename_damaged(spare)?,
                 Standing::Rival(_) if !is_shelf_confirmed => {}

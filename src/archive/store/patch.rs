@@ -171,12 +171,13 @@ impl<F: Files> Store<F> {
         Ok(())
     }
 
-    fn compare_with_peer(&mut self, peers: Mark) -> Result<(), Trouble> {
-        let Some(stretch) = self.history.shelf.numbers().range_of(peers.order) else { return Ok(()) };
-        let Some(own) = self.mark_at(peers.order)? else { return Ok(()) };
-        let unconfirmed = self.history.unconfirmed.filter(|it| stretch.contains(&it.through));
-        if own == peers {
-            if unconfirmed.is_some_and(|it| own.order >= it.through) {
+    /// Compares a fetched transaction with our own of that number. If they differ, one of the two is given up.
+    fn compare_with_peer(&mut self, peer_mark: Mark) -> Result<(), Trouble> {
+        let Some(stretch) = self.history.shelf.numbers().range_of(peer_mark.order) else { return Ok(()) };
+        let Some(own) = self.mark_at(peer_mark.order)? else { return Ok(()) };
+        let unconfirmed = self.history.unconfirmed.filter(|unconfirmed| stretch.contains(&unconfirmed.through));
+        if own == peer_mark {
+            if unconfirmed.is_some_and(|unconfirmed| own.order >= unconfirmed.through) {
                 self.confirm();
             }
             return Ok(());
@@ -188,14 +189,14 @@ impl<F: Files> Store<F> {
         } else {
             Proof::Undisputed
         };
-        match judge_dispute(own, proof, peers) {
-            Winner::Own => self.refuse_fetch(Fork { ours: own, theirs: peers, shared: 0 }),
+        match judge_dispute(own, proof, peer_mark) {
+            Winner::Own => self.refuse_fetch(Fork { ours: own, theirs: peer_mark, shared: 0 }),
             Winner::Peer => {
                 self.discard_file(Source::Peer);
                 self.history.fetch = None;
                 // Nothing shows where in this stretch the histories part. What they share is fetched again.
-                let last = unconfirmed.map_or(*stretch.end(), |it| it.through);
-                self.withdraw_lost(&(*stretch.start()..=last), Fork { ours: peers, theirs: own, shared: 0 });
+                let last = unconfirmed.map_or(*stretch.end(), |unconfirmed| unconfirmed.through);
+                self.withdraw_lost(&(*stretch.start()..=last), Fork { ours: peer_mark, theirs: own, shared: 0 });
                 let before = self.history.shelf.numbers().within(1..=last).last();
                 self.history.unconfirmed = before.map(|through| Unconfirmed { through, since: self.view.now });
             }

@@ -139,7 +139,7 @@ impl Peers {
         for peer in &self.all {
             let is_given_up_after =
                 |patience| self.now.since(peer.heard_at) >= patience && self.is_majority_without(PeerArchive::Silent);
-            let lacks = match (asker, peer.archive) {
+            let missing_there = match (asker, peer.archive) {
                 (Asker::Peer, _) | (Asker::Reader, PeerArchive::Off) => continue,
                 (_, PeerArchive::Readable(_)) => peer.lacked(),
                 // A majority has stored what a cursor needs, so one of the archives that are on was among them.
@@ -152,7 +152,7 @@ impl Peers {
                 }
                 (Asker::Reader, PeerArchive::Silent) => peer.lacked(),
             };
-            gone = gone.shared_with(&lacks);
+            gone = gone.shared_with(&missing_there);
         }
         gone
     }

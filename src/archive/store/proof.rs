@@ -108,28 +108,29 @@ impl<F: Files> Store<F> {
         if self.history.doubts.is_empty() || self.has_failed() {
             return Ok(());
         }
-        let mut ended = self.history.doubts.clone();
-        let mut marked = Numbers::default();
-        for spare in self.history.spares.those(|spare| !spare.is_dispensable()) {
+        // Each file that is still in doubt takes its marker out of these.
+        let mut obsolete = self.history.doubts.clone();
+        let mut newly_marked = Numbers::default();
+        for spare in self.history.spares.matching(|spare| !spare.is_dispensable()) {
             let name = spare.name.marker();
-            let marker = ended.remove(&name);
+            let marker = obsolete.remove(&name);
             if marker == Some(Marker::Unwritten) && spare.standing == Standing::Unproven {
                 self.files.create(&name)?;
                 self.files.sync(&name)?;
                 // A rename closes the file, which frees its buffer.
                 self.files.rename(&name, &name)?;
                 self.history.doubts.insert(name, Marker::Written);
-                marked.insert(name.first..=spare.last);
+                newly_marked.insert(name.first..=spare.last);
             }
         }
-        if !marked.is_empty() {
+        if !newly_marked.is_empty() {
             self.log.notes.push(format!(
-                "the copied files with the numbers {marked} are not used yet, since a rollback may have taken them \
-                 back. Copy the files that follow them too. Or, if you are sure of their history, delete the empty \
-                 files that end in .unproven"
+                "the copied files with the numbers {newly_marked} are not used yet, since a rollback may have taken \
+                 them back. Copy the files that follow them too. Or, if you are sure of their history, delete the \
+                 empty files that end in .unproven"
             ));
         }
-        for (name, marker) in ended {
+        for (name, marker) in obsolete {
             if marker == Marker::Written {
                 self.files.remove(&name)?;
             }

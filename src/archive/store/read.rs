@@ -41,8 +41,8 @@ pub(crate) struct Walk {
     position: u64,
     direction: Direction,
     /// What was asked for, and all else that is skipped, lies between these order numbers.
-    after: u64,
-    before: u64,
+    skipped_after: u64,
+    skipped_before: u64,
     /// Walking back: the oldest number of the sequence so far, and where its file begins.
     oldest: Option<Hint>,
 }
@@ -56,8 +56,8 @@ enum Step {
     Undecided,
 }
 
-/// The next file of a walk.
-struct Stop {
+/// A file that a walk looks into: its index on the shelf, and its readable order numbers.
+struct FileSpan {
     index: usize,
     first: u64,
     last: u64,
@@ -65,10 +65,10 @@ struct Stop {
 }
 
 impl Walk {
-    const fn pass(&mut self, stop: &Stop) {
+    const fn move_past(&mut self, file: &FileSpan) {
         self.position = match self.direction {
-            Direction::Forward => stop.last + 1,
-            Direction::Back => stop.first - 1,
+            Direction::Forward => file.last + 1,
+            Direction::Back => file.first - 1,
         };
     }
 
@@ -83,7 +83,7 @@ impl Walk {
     }
 
     /// Ends a walk back, and goes on to read from the oldest file that it has found.
-    const fn turn(&mut self) -> Step {
+    const fn turn_forward(&mut self) -> Step {
         let Some(oldest) = self.oldest else { return Step::Done };
         self.position = oldest.order;
         self.direction = Direction::Forward;
@@ -148,13 +148,13 @@ impl<F: Files> Store<F> {
             readable: self.readable_from()..=newest,
             position,
             direction,
-            after: if direction == Direction::Forward { position.saturating_sub(1) } else { 0 },
-            before: chunk.retained_from.get(),
+            skipped_after: if direction == Direction::Forward { position.saturating_sub(1) } else { 0 },
+            skipped_before: chunk.retained_from.get(),
             oldest: None,
         }
     }
 
-    fn next_stop(&self, walk: &Walk) -> Option<Stop> {
+    fn next_file(&self, walk: &Walk) -> Option<FileSpan> {
         let shelf = &self.history.shelf;
         let (oldest, newest) = walk.readable.clone().into_inner();
         let index = match walk.direction {
@@ -164,101 +164,106 @@ impl<F: Files> Store<F> {
         };
         let file = shelf.get(index).filter(|file| walk.readable.contains(&file.extent.first))?;
         let is_behind_hole = !file.numbers().contains(&walk.position);
-        Some(Stop { index, first: file.extent.first, last: file.extent.last.min(newest), is_behind_hole })
+        Some(FileSpan { index, first: file.extent.first, last: file.extent.last.min(newest), is_behind_hole })
     }
 
     /// Looks into one file.
     fn step(&mut self, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
-        let Some(stop) = self.next_stop(walk) else {
-            return Ok(if walk.direction == Direction::Back { walk.turn() } else { Step::Done });
+        let Some(file) = self.next_file(walk) else {
+            return Ok(if walk.direction == Direction::Back { walk.turn_forward() } else { Step::Done });
         };
         match (chunk.ask.lookup, walk.direction) {
-            (Lookup::Order(_), _) => self.read_order(&stop, chunk, walk),
-            (Lookup::Participant(id, _), Direction::Back) => self.seek_sequence(id, &stop, chunk, walk),
-            (Lookup::Participant(id, _), Direction::Forward) => self.read_sequence(id, &stop, chunk, walk),
-            (Lookup::Tx(tx), _) => self.find(tx, &stop, chunk, walk),
+            (Lookup::Order(_), _) => self.read_order(&file, chunk, walk),
+            (Lookup::Participant(id, _), Direction::Back) => self.seek_sequence(id, &file, chunk, walk),
+            (Lookup::Participant(id, _), Direction::Forward) => self.read_sequence(id, &file, chunk, walk),
+            (Lookup::Tx(tx), _) => self.find(tx, &file, chunk, walk),
         }
     }
 
-    fn read_order(&mut self, stop: &Stop, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
-        let from = walk.position.max(stop.first);
+    fn read_order(&mut self, file: &FileSpan, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
+        let from = walk.position.max(file.first);
         chunk.found.from = from;
         chunk.found.next = from;
-        walk.before = walk.before.min(from);
-        self.look_into(stop.index, |segment, buffer| {
-            segment.by_order(from, chunk.ask.bytes, buffer, &mut |bytes, it| walk.take(chunk, bytes, it))
+        walk.skipped_before = walk.skipped_before.min(from);
+        self.look_into(file.index, |segment, buffer| {
+            let len = chunk.ask.bytes;
+            segment.by_order(from, len, buffer, &mut |bytes, transaction| walk.take(chunk, bytes, transaction))
         })?;
         Ok(Step::Done)
     }
 
     /// Whether the sequence may have begun in the holes after a file. Those then have room for all its numbers that a
     /// walk back has not found yet.
-    fn may_begin_after(&self, stop: &Stop, walk: &Walk, start: SequenceStart) -> bool {
+    fn may_begin_after(&self, file: &FileSpan, walk: &Walk, start: SequenceStart) -> bool {
         let SequenceStart::NotAfter(latest) = start else { return false };
         let found_from = walk.oldest.map_or(latest, |oldest| oldest.order);
         let not_found = walk.oldest.map_or(1, |oldest| oldest.seq.saturating_sub(1));
-        let holes = Numbers::from(stop.last..=found_from).without(self.history.shelf.numbers());
+        let holes = Numbers::from(file.last..=found_from).without(self.history.shelf.numbers());
         holes.first().is_some_and(|first| first <= latest) && not_found <= holes.count()
     }
 
-    fn note_undecided(&mut self, participant: NodeId, stop: &Stop) {
-        if self.view.now < self.log.undecided_at {
+    fn note_undecided(&mut self, participant: NodeId, file: &FileSpan) {
+        if self.view.now < self.log.next_undecided_note_at {
             return;
         }
-        self.log.undecided_at = self.view.now.plus(NOTE_EVERY);
+        self.log.next_undecided_note_at = self.view.now.plus(NOTE_EVERY);
         self.log.notes.push(format!(
             "participant {participant} may have expired in a hole after number {}, so readers of its earlier \
              transactions are sent to other servers. If all have that hole, read those by their order numbers",
-            stop.last
+            file.last
         ));
     }
 
-    /// Looks for the file that has the wanted number, or else for the first that has a later one.
+    /// One step of the walk back through a participant's sequence. The walk turns forward at the file that has the
+    /// wanted number, or else at the first that has a later one.
     fn seek_sequence(
         &mut self,
         participant: NodeId,
-        stop: &Stop,
+        file: &FileSpan,
         chunk: &Chunk,
         walk: &mut Walk,
     ) -> Result<Step, Trouble> {
         if let SequenceStart::At(first) = chunk.ask.start
-            && stop.last < first
+            && file.last < first
         {
-            walk.after = first - 1;
-            return Ok(walk.turn());
+            // The sequence begins after this file.
+            walk.skipped_after = first - 1;
+            return Ok(walk.turn_forward());
         }
-        walk.pass(stop);
-        let Some(run) = self.look_into(stop.index, |segment, _| segment.run(participant))? else {
+        walk.move_past(file);
+        let Some(run) = self.look_into(file.index, |segment, _| segment.run(participant))? else {
             return Ok(Step::Next);
         };
         let asked = chunk.found.from;
+        // Numbers that overlap those of a newer file are from before the sequence began again.
         let is_earlier_sequence = walk.oldest.is_some_and(|oldest| run.end() > oldest.seq);
         if run.end() <= asked || is_earlier_sequence {
-            walk.after = stop.last;
-            return Ok(walk.turn());
+            // Neither this file nor an older one has anything to read.
+            walk.skipped_after = file.last;
+            return Ok(walk.turn_forward());
         }
-        if self.may_begin_after(stop, walk, chunk.ask.start) {
-            self.note_undecided(participant, stop);
+        if self.may_begin_after(file, walk, chunk.ask.start) {
+            self.note_undecided(participant, file);
             return Ok(Step::Undecided);
         }
-        walk.oldest = Some(Hint { participant, seq: run.first, order: stop.first });
-        Ok(if run.first <= asked { walk.turn() } else { Step::Next })
+        walk.oldest = Some(Hint { participant, seq: run.first, order: file.first });
+        Ok(if run.first <= asked { walk.turn_forward() } else { Step::Next })
     }
 
     fn read_sequence(
         &mut self,
         participant: NodeId,
-        stop: &Stop,
+        file: &FileSpan,
         chunk: &mut Chunk,
         walk: &mut Walk,
     ) -> Result<Step, Trouble> {
-        walk.pass(stop);
-        let Some(run) = self.look_into(stop.index, |segment, _| segment.run(participant))? else {
+        walk.move_past(file);
+        let Some(run) = self.look_into(file.index, |segment, _| segment.run(participant))? else {
             return Ok(Step::Next);
         };
         if run.end() <= chunk.found.next {
             if chunk.bytes.is_empty() {
-                walk.after = stop.last;
+                walk.skipped_after = file.last;
             }
             return Ok(Step::Next);
         }
@@ -269,13 +274,13 @@ impl<F: Files> Store<F> {
             }
             chunk.found.from = run.first;
             chunk.found.next = run.first;
-            walk.before = walk.before.min(stop.first);
+            walk.skipped_before = walk.skipped_before.min(file.first);
         }
 
-        let most = chunk.ask.bytes.saturating_sub(chunk.bytes.len()) / TRANSACTION_HEAD_LEN + 1;
+        let count_max = chunk.ask.bytes.saturating_sub(chunk.bytes.len()) / TRANSACTION_HEAD_LEN + 1;
         let mut last_order = None;
-        self.look_into(stop.index, |segment, buffer| {
-            let offsets = segment.offsets(run, chunk.found.next, most)?;
+        self.look_into(file.index, |segment, buffer| {
+            let offsets = segment.offsets(run, chunk.found.next, count_max)?;
             segment.at(&offsets, buffer, &mut |bytes, transaction| {
                 let is_taken = walk.take(chunk, bytes, transaction);
                 if is_taken {
@@ -290,15 +295,15 @@ impl<F: Files> Store<F> {
         Ok(if chunk.found.next == run.end() && chunk.has_room() { Step::Next } else { Step::Done })
     }
 
-    fn find(&mut self, tx: TxId, stop: &Stop, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
+    fn find(&mut self, tx: TxId, file: &FileSpan, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
         let wants_first = walk.direction == Direction::Forward;
-        if wants_first && stop.is_behind_hole {
+        if wants_first && file.is_behind_hole {
             // The first place may be in the hole, and what follows a second use of the id.
             return Ok(Step::Done);
         }
-        walk.pass(stop);
-        let searched = walk.after + 1..=stop.last;
-        self.look_into(stop.index, |segment, buffer| {
+        walk.move_past(file);
+        let searched = walk.skipped_after + 1..=file.last;
+        self.look_into(file.index, |segment, buffer| {
             let offsets = segment.candidates(tx)?;
             segment.at(&offsets, buffer, &mut |bytes, transaction| {
                 let is_match = transaction.tx == tx && searched.contains(&transaction.order.get());
@@ -321,9 +326,9 @@ impl<F: Files> Store<F> {
             found.presence = Presence::Held;
             return;
         }
-        let mut last_skipped = walk.before.saturating_sub(1);
+        let mut last_skipped = walk.skipped_before.saturating_sub(1);
         let lookup = chunk.ask.lookup;
-        if let Some(later) = self.history.inquiries.later(lookup).filter(|later| later.order < walk.before) {
+        if let Some(later) = self.history.inquiries.later(lookup).filter(|later| later.order < walk.skipped_before) {
             // The sequence goes on at a peer. The reader learns here what is gone before that.
             last_skipped = later.order - 1;
             chunk.bytes.clear();
@@ -337,7 +342,7 @@ impl<F: Files> Store<F> {
                 OrderNo::new(cleared.range_of(walk.position).map_or(walk.position - 1, |range| *range.end()));
             walk.position..=walk.position.min(last_skipped)
         } else {
-            walk.after + 1..=last_skipped
+            walk.skipped_after + 1..=last_skipped
         };
         if walk.revision != self.revision && !skipped.is_empty() {
             // A hole may have been filled after the walk had passed it.
@@ -363,6 +368,7 @@ impl<F: Files> Store<F> {
             (_, presence) => presence,
         };
         if found.presence == Presence::Unknown && chunk.ask.asker != Asker::Peer {
+            // The peers are asked about these, so that a repeat of this read gets further.
             let unknown = match (lookup, chunk.ask.after) {
                 // These go forwards, so they get on if the start of the next hole is known.
                 (Lookup::Order(_), _) | (_, Some(_)) => {

@@ -33,7 +33,8 @@ impl<F: Files> Store<F> {
         // The survey may begin up to a file early.
         let first_needed_file =
             needed.first().filter(|first| held.contains(*first)).map(|first| &history.shelf[history.shelf.seek(first)]);
-        let kept = history.shelf.iter().filter(|it| self.view.keep_from.is_some_and(|ts| it.extent.last_ts >= ts));
+        let needed_files =
+            history.shelf.iter().filter(|file| self.view.keep_from.is_some_and(|ts| file.extent.last_ts >= ts));
         let (from, synced) = self.newest_synced_range();
         Status {
             health: match history.writing {
@@ -63,7 +64,7 @@ impl<F: Files> Store<F> {
             lost: history.lost.count(),
             unreadable_files: history.spares.count(Standing::Unreadable) as u64,
             bytes: self.bytes(),
-            needed_bytes: kept.map(|file| file.size).sum(),
+            needed_bytes: needed_files.map(|file| file.size).sum(),
             limit_bytes: self.limit_bytes,
             counters: self.counters,
             wanted: history.fetch.as_ref().map(|fetch| fetch.wanted),

@@ -116,7 +116,7 @@ impl<F: Files> Store<F> {
     /// Deletes what is too old, and what exceeds a lowered size.
     pub(super) fn expire(&mut self) -> Result<(), Trouble> {
         let before = expired_before(&self.view, self.limits.age);
-        for spare in self.history.spares.those(|spare| self.has_expired(spare, before)) {
+        for spare in self.history.spares.matching(|spare| self.has_expired(spare, before)) {
             self.history.shelf.remove(&spare.name);
             self.delete_spare(&spare.name)?;
         }
@@ -187,8 +187,8 @@ impl<F: Files> Store<F> {
         }
         history.lost.insert(extent.first..=extent.last);
         self.counters.unasked_deletions += 1;
-        if self.view.now >= self.log.shortened_at {
-            self.log.shortened_at = self.view.now.plus(NOTE_EVERY);
+        if self.view.now >= self.log.next_shortened_note_at {
+            self.log.next_shortened_note_at = self.view.now.plus(NOTE_EVERY);
             self.log.notes.push(format!(
                 "its disk is nearly full, so it deletes its oldest files before archive.size or archive.age is reached: \
                  so far up to number {}. Free the disk, and it fetches them from the others, or lower archive.size",

@@ -80,8 +80,8 @@ impl Spares {
         self.0.values().copied()
     }
 
-    pub(super) fn those(&self, are: impl Fn(&Spare) -> bool) -> Vec<Spare> {
-        self.iter().filter(are).collect()
+    pub(super) fn matching(&self, is_wanted: impl Fn(&Spare) -> bool) -> Vec<Spare> {
+        self.iter().filter(is_wanted).collect()
     }
 
     pub(super) fn count(&self, standing: Standing) -> usize {

@@ -173,11 +173,11 @@ pub(super) struct Log {
     pub(super) failure: Option<String>,
     /// When a file that cannot be read, and one deleted for the disk's sake, may be noted again.
     pub(super) unreadable_at: LocalTime,
-    pub(super) shortened_at: LocalTime,
+    pub(super) next_shortened_note_at: LocalTime,
     /// When a cursor's loss may be noted again.
     pub(super) loss_at: LocalTime,
     /// When a sequence that may have begun in a hole may be noted again.
-    pub(super) undecided_at: LocalTime,
+    pub(super) next_undecided_note_at: LocalTime,
 }
 
 pub(crate) struct Store<F> {
@@ -295,7 +295,8 @@ impl<F: Files> Store<F> {
     pub(super) fn survey(&self) -> Survey {
         let Some(need) = self.view.need else { return Survey::default() };
         let deleted = self.history.deleted.filter(|extent| extent.last_ts < need.since);
-        let extents: Vec<Extent> = deleted.into_iter().chain(self.history.shelf.iter().map(|it| it.extent)).collect();
+        let extents: Vec<Extent> =
+            deleted.into_iter().chain(self.history.shelf.iter().map(|file| file.extent)).collect();
         holdings::survey(need, &extents, &self.gone(Asker::Cursor))
     }
 

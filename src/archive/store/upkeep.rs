@@ -18,6 +18,7 @@ const CHECK_ALL_WITHIN: Span = Span::secs(86_400);
 const OPEN_MAX: Span = Span::secs(600);
 
 impl<F: Files> Store<F> {
+    /// Takes the server's latest view, does the upkeep that is due, and returns the archive's status.
     pub(crate) fn exchange(&mut self, view: &View) -> Status {
         if view.instance != self.view.instance || view.generation != self.view.generation {
             self.close();
@@ -31,8 +32,8 @@ impl<F: Files> Store<F> {
         let was_listed = self.history.is_listed;
 
         self.attempt(Self::tend_head);
-        let lists = view.now >= self.history.list_at;
-        if lists {
+        let is_listing_due = view.now >= self.history.list_at;
+        if is_listing_due {
             let files = self.history.shelf.len() as u64;
             self.history.list_at = view.now.plus(LIST_EVERY).plus(Span::new(files * LIST_PER_FILE.get()));
             self.attempt(Self::list_directory);
@@ -47,7 +48,7 @@ impl<F: Files> Store<F> {
             self.attempt(Self::admit_spares);
         }
         self.attempt(Self::update_markers);
-        if lists {
+        if is_listing_due {
             self.attempt(Self::expire);
             self.attempt(Self::check_one_file);
         }

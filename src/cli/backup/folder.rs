@@ -35,7 +35,7 @@ pub(crate) fn list(dir: &Path) -> Vec<PathBuf> {
     let has_form = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "0") == FORM;
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut all: Vec<_> =
-        entries.filter(|it| it.file_name().to_str().is_some_and(has_form)).map(|it| it.path()).collect();
+        entries.filter(|entry| entry.file_name().to_str().is_some_and(has_form)).map(|entry| entry.path()).collect();
     all.sort_unstable_by(|a, b| b.cmp(a));
     all
 }

@@ -74,8 +74,8 @@ fn replacement(name: &Name, all: &Listing) -> Option<Name> {
     }
 }
 
-/// Keeps the newest files of both directories that fit into `most` bytes, and at least one.
-fn plan(source: &Listing, held: &Listing, most: u64) -> Plan {
+/// Keeps the newest files of both directories that fit into `bytes_max` bytes, and at least one.
+fn plan(source: &Listing, held: &Listing, bytes_max: u64) -> Plan {
     // What the source's server has set aside stays there.
     let is_wanted = |name: &Name| {
         let is_better = |new: &Contents| held.get(name).is_none_or(|old| new.is_better_than(*old));
@@ -92,7 +92,7 @@ fn plan(source: &Listing, held: &Listing, most: u64) -> Plan {
     let mut bytes = 0_u64;
     for (index, (name, contents)) in newest_first.into_iter().enumerate() {
         bytes = bytes.saturating_add(contents.size);
-        let fits = index == 0 || bytes <= most;
+        let fits = index == 0 || bytes <= bytes_max;
         if fits && is_wanted(name) {
             plan.copy.push(*name);
         } else if !fits {
@@ -191,7 +191,7 @@ impl Mirror<'_> {
         Error::io(format!("copying {} to {}", self.from.display(), self.to.display()), cause)
     }
 
-    fn prepare(&self, most: u64) -> Result<Plan, Error> {
+    fn prepare(&self, bytes_max: u64) -> Result<Plan, Error> {
         // The source is read last, so that its server has little time to change it.
         let (mut both, _) = Archives::among(&[self.to.to_owned(), self.from.to_owned()], Depth::Ends)?;
         let branches = both.read(|copies| copies.branches())?;
@@ -207,7 +207,7 @@ impl Mirror<'_> {
         let kin = both.read(|copies| copies.kin_of(instances))?;
         let count = held.len();
         held.retain(|name, _| kin.contains(&name.instance));
-        if held.len() < count && most < u64::MAX {
+        if held.len() < count && bytes_max < u64::MAX {
             let others = count - held.len();
             out::note(format_args!(
                 "ordain: --size leaves out {others} files of instances that nothing joins to the source"
@@ -223,7 +223,7 @@ impl Mirror<'_> {
                 contents.end = Timestamp::default();
             }
         }
-        let mut plan = plan(&source, &held, most);
+        let mut plan = plan(&source, &held, bytes_max);
         if self.is_for_server {
             plan.delete.clear();
         }

@@ -90,7 +90,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some(server) = args.server {
         check_server(connector.cluster(), server)?;
     }
-    let instance = args.expected.reader((&connector, Some(&config)), args.server, args.timeout)?.instance();
+    let instance = args.expected.reader(&connector, Some(&config), args.server, args.timeout)?.instance();
     let site = Site::new(config)?;
     let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
         out::warning(format_args!("ordain: warning: {problem}. The backup has only the key file's revocations"));

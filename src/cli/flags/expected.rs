@@ -46,7 +46,8 @@ impl Expected {
     /// A reader of the cluster's own instance: the one given, or the majority's, or the one that this host remembers.
     pub(crate) fn reader(
         self,
-        (connector, config): (&Connector, Option<&Config>),
+        connector: &Connector,
+        config: Option<&Config>,
         server: Option<ServerId>,
         timeout: Span,
     ) -> Result<Reader, Error> {

@@ -52,7 +52,8 @@ fn ids(text: &str) -> Result<String, String> {
 pub(crate) fn doubts(config: &Config) -> Vec<String> {
     let known = principals::read(config);
     let rows = Right::rows(config).map(|(_, row)| row).collect::<Vec<_>>();
-    let is_unknown = |name: &&str| !known.is_empty() && !known.split_whitespace().chain([LOCAL]).any(|it| it == *name);
+    let is_unknown =
+        |name: &&str| !known.is_empty() && !known.split_whitespace().chain([LOCAL]).any(|listed| listed == *name);
     // A file that sets neither `act` nor `admin` may be of a release without them, and may leave out any list.
     // One that only adds to `inherit` restricts nobody.
     let is_closed =
@@ -108,33 +109,33 @@ impl Grants {
         for (((right, row), (_, in_force)), ids) in Right::rows(&in_file).zip(Right::rows(config)).zip(given) {
             let key = row.key;
             let list = row.value.as_str();
-            let unfit = |why: &str| Error::usage(format!("{}: no key was made: {key} {why}", path.display()));
-            let own = ids.filter(|ids| *ids != "none").map(|ids| format!("{name}={ids}"));
+            let refusal = |why: &str| Error::usage(format!("{}: no key was made: {key} {why}", path.display()));
+            let new_entry = ids.filter(|ids| *ids != "none").map(|ids| format!("{name}={ids}"));
             if ids.is_some() && matches!(in_force.origin, Origin::Set | Origin::Variable(_)) {
-                return Err(unfit(&format!("is set outside the file, by {}; give the right there", in_force.origin)));
+                return Err(refusal(&format!("is set outside the file, by {}; give the right there", in_force.origin)));
             }
             if list == "all" || inherits(list) {
                 open_lists.push(format!("{key} is `{}`", if list == "all" { list } else { INHERIT }));
             }
             // The right to give outcomes is never inherited, so it always needs an entry.
-            let needs_entry = right == Right::Act && own.is_some();
+            let needs_entry = right == Right::Act && new_entry.is_some();
             if list == "all" || (list == INHERIT && !needs_entry) {
                 // Changing such a list would take rights from others, so it must already cover what is wanted.
                 let rights = Rights::new(Config::parse(path, &after, &[])?.settings());
-                let wanted = own.and_then(|own| Allowed::parse(&own));
+                let wanted = new_entry.and_then(|new_entry| Allowed::parse(&new_entry));
                 if ids.is_some() && !wanted.is_some_and(|wanted| rights.to(right).covers(&wanted)) {
-                    return Err(unfit(&format!("is `{list}`; first set it to `none`, or to those who need it")));
+                    return Err(refusal(&format!("is `{list}`; first set it to `none`, or to those who need it")));
                 }
             } else if ids.is_some() {
                 if needs_entry && row.origin == Origin::Default {
                     after = with_act_list(&after);
                 }
-                let replaced = |entry: &&str| acl::name_in(entry) == Some(name) && Some(*entry) != own.as_deref();
+                let replaced = |entry: &&str| acl::name_in(entry) == Some(name) && Some(*entry) != new_entry.as_deref();
                 warnings.extend(acl::entries(list).filter(replaced).map(|entry| format!("{key} loses `{entry}`")));
                 let others = acl::entries(list).filter(|entry| acl::name_in(entry) != Some(name));
-                let list = others.chain(own.as_deref()).collect::<Vec<_>>().join(", ");
+                let list = others.chain(new_entry.as_deref()).collect::<Vec<_>>().join(", ");
                 after = template::with_value(&after, key, if list.is_empty() { "none" } else { &list })
-                    .ok_or_else(|| unfit("is not written under its section; move it there"))?;
+                    .ok_or_else(|| refusal("is not written under its section; move it there"))?;
             }
         }
         if is_given && !open_lists.is_empty() {

@@ -134,59 +134,60 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::usage(format!("{}: auth = \"none\": this cluster has no keys", config.path().display())));
     }
     let path = config.key_path();
-    let before = config.keyring()?;
+    let old_keys = config.keyring()?;
     let source = || Source::cluster(config.path(), &which.set);
     let witness = |is_piped| if is_piped { Ok(Witness::Piped(&config)) } else { source().map(Witness::Servers) };
-    let in_turn =
-        |after: Result<Keyring, StepError>| after.map_err(|error| Error::usage(format!("{}: {error}", path.display())));
-    let (after, done, then) = match &args.step {
+    let or_usage_error = |new_keys: Result<Keyring, StepError>| {
+        new_keys.map_err(|error| Error::usage(format!("{}: {error}", path.display())))
+    };
+    let (new_keys, summary, next_step) = match &args.step {
         Step::Add(_) => {
-            let after = in_turn(before.clone().add_key(generate()?))?;
-            (after, "added a new key".to_owned(), "run `ordain key switch`")
+            let new_keys = or_usage_error(old_keys.clone().add_key(generate()?))?;
+            (new_keys, "added a new key".to_owned(), "run `ordain key switch`")
         }
         Step::Switch { force, stdin, .. } => {
-            let after = in_turn(before.clone().switch())?;
+            let new_keys = or_usage_error(old_keys.clone().switch())?;
             if !force {
-                ready::to_switch(&witness(*stdin)?, KeyId::of(after.current()))?;
+                ready::to_switch(&witness(*stdin)?, KeyId::of(new_keys.current()))?;
             }
-            let then = "give participants and clients new keys with `ordain keygen`, and run `ordain key end`";
-            (after, "switched to the new key".to_owned(), then)
+            let next_step = "give participants and clients new keys with `ordain keygen`, and run `ordain key end`";
+            (new_keys, "switched to the new key".to_owned(), next_step)
         }
         Step::End { force, stdin, quiet_for, .. } => {
-            let after = in_turn(before.clone().end())?;
+            let new_keys = or_usage_error(old_keys.clone().end())?;
             if !force {
-                ready::to_end(&witness(*stdin)?, KeyId::of(after.current()), *quiet_for)?;
+                ready::to_end(&witness(*stdin)?, KeyId::of(new_keys.current()), *quiet_for)?;
             }
-            (after, "removed the old key".to_owned(), "remove the old keys from the participants")
+            (new_keys, "removed the old key".to_owned(), "remove the old keys from the participants")
         }
         Step::Revoke { name, force, .. } => {
             // A name that cannot be revoked at all is reported before any server is asked about it.
-            in_turn(before.clone().revoke(name))?;
-            let name = if *force { name.clone() } else { known(name, &config, &before, source)? };
-            let then = "give it a new key with `ordain keygen`, if it needs one";
-            (in_turn(before.clone().revoke(&name))?, format!("revoked the key of {name}"), then)
+            or_usage_error(old_keys.clone().revoke(name))?;
+            let name = if *force { name.clone() } else { resolve_name(name, &config, &old_keys, source)? };
+            let next_step = "give it a new key with `ordain keygen`, if it needs one";
+            (or_usage_error(old_keys.clone().revoke(&name))?, format!("revoked the key of {name}"), next_step)
         }
         Step::Reload { pid, force, .. } => {
             let servers = match pid {
                 Some(pid) => vec![reload::LocalServer { name: format!("process {pid}"), pid: Some(*pid) }],
                 None => reload::of_this_host(&config, &source()?.collect().servers)?,
             };
-            reload::all(&servers, &before, *force)?;
+            reload::all(&servers, &old_keys, *force)?;
             return Ok(ExitCode::SUCCESS);
         }
     };
-    let is_unchanged = |path: &Path| Ok(Keyring::read(path).map_err(std::io::Error::other)? == before);
+    let is_unchanged = |path: &Path| Ok(Keyring::read(path).map_err(std::io::Error::other)? == old_keys);
     let previous =
-        file::replace(&path, is_unchanged, &after.expose()).map_err(|cause| Error::io(path.display(), &cause))?;
+        file::replace(&path, is_unchanged, &new_keys.expose()).map_err(|cause| Error::io(path.display(), &cause))?;
     let path = path.display();
     let previous = previous.display();
-    out::note(format_args!("{path}: {done}; the file as it was is {previous}. {ROLL_OUT}. Then {then}"));
+    out::note(format_args!("{path}: {summary}; the file as it was is {previous}. {ROLL_OUT}. Then {next_step}"));
     Ok(ExitCode::SUCCESS)
 }
 
 /// The principal or monitor that `name` means. It must be in the list that `ordain keygen` keeps, have been revoked
 /// before, or be among the busiest at a server: a misspelt name would leave the stolen key valid.
-fn known(
+fn resolve_name(
     name: &str,
     config: &Config,
     ring: &Keyring,

@@ -76,8 +76,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     generator.follow(names);
     generator.send_data(args.data_bytes);
-    let first = generator.machine().instance();
-    instance::compare(config.as_ref(), first);
+    let first_instance = generator.machine().instance();
+    instance::compare(config.as_ref(), first_instance);
     for note in harm::notes(args, ids, config.as_ref()) {
         out::note(format_args!("ordain: {note}"));
     }
@@ -97,17 +97,19 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         }
     }
     let mut warnings = show::warnings(&result.report);
-    let last = generator.machine().instance();
-    if last != first {
-        warnings.push(format!("the order ended during the run: instance {first} was followed by {last}"));
+    let last_instance = generator.machine().instance();
+    if last_instance != first_instance {
+        warnings
+            .push(format!("the order ended during the run: instance {first_instance} was followed by {last_instance}"));
     }
     warnings.extend(generator.machine().other_instances().map(|(server, named)| instance::foreign(server, named)));
     if interrupted {
         warnings.push("interrupted: the results are of a part of the run".to_owned());
     }
     warnings.extend(verdict.targets_missed.iter().cloned());
-    let lost = generator.files().lost();
-    warnings.extend(lost.iter().map(|error| format!("{error}: it ends there; the results are of the whole run")));
+    let file_errors = generator.files().lost();
+    warnings
+        .extend(file_errors.iter().map(|error| format!("{error}: it ends there; the results are of the whole run")));
     for warning in &warnings {
         out::note(format_args!("ordain: {warning}"));
     }
@@ -118,7 +120,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let html = html.html().map_err(Error::no)?;
         page.whole(|mut file| file.write_all(html.as_bytes()).map_err(|error| page.failed(error)))?;
     }
-    let failed = !verdict.targets_missed.is_empty() || !lost.is_empty() || last != first;
+    let failed = !verdict.targets_missed.is_empty() || !file_errors.is_empty() || last_instance != first_instance;
     Ok(status(&result, failed, interrupted).into())
 }
 
@@ -129,7 +131,7 @@ fn connect(args: &Args, plan: Plan, files: Files, stop: &Interrupt) -> Result<Ge
     let client = if args.in_order { Machine::in_order } else { Machine::new };
     let is_stopped = || stop.is_set();
     let generator =
-        Generator::connect_with(client, (given.unwrap_or_default(), args.path), plan, files, timeout, &is_stopped)?;
+        Generator::connect_with(client, given.unwrap_or_default(), args.path, plan, files, timeout, &is_stopped)?;
     if !generator.engine().starts_with(Path::IoUring.name()) {
         out::note(format_args!("ordain: engine: {}", generator.engine()));
     }

@@ -46,11 +46,11 @@ impl Page<'_> {
         let title = if report.ordered > 0 {
             let rate = report.ordered_per_s;
             let p99 = report.latency_us.p99 / 1_000.0;
-            let not = match report.offered.saturating_sub(report.ordered) {
+            let shortfall = match report.offered.saturating_sub(report.ordered) {
                 0 => String::new(),
-                not => format!("; {not} of {} were not ordered", report.offered),
+                count => format!("; {count} of {} were not ordered", report.offered),
             };
-            format!("{rate:.0} requests a second ordered, p99 {p99:.3} ms{not}")
+            format!("{rate:.0} requests a second ordered, p99 {p99:.3} ms{shortfall}")
         } else {
             "No request was ordered".to_owned()
         };

@@ -10,7 +10,7 @@ pub(crate) fn write_line(transaction: &TransactionView<'_>, json: bool, text: &m
 }
 
 fn write_json(transaction: &TransactionView<'_>, text: &mut Vec<u8>) {
-    write_place(text, (transaction.order, transaction.ts, transaction.tx), transaction.parts());
+    write_place(text, transaction.order, transaction.ts, transaction.tx, transaction.parts());
     if let Some(sender) = transaction.sender {
         text.extend(format!(r#","sender":"{sender}","data":"{}""#, STANDARD.encode(transaction.data)).bytes());
     }

@@ -151,7 +151,8 @@ impl Bequest {
 
     /// Looks for each transaction that a cursor needs.
     fn find_lacking(&mut self, ledger: &Ledger, first: u64) -> Result<Sequences, Error> {
-        let mut found: Sequences = ledger.sequences_in_archives().map(|(of, _)| (of, Numbers::default())).collect();
+        let mut found: Sequences =
+            ledger.sequences_in_archives().map(|(participant, _)| (participant, Numbers::default())).collect();
         let mut note = |sequence: Option<NodeId>, number: u64| {
             if let Some(numbers) = found.get_mut(&sequence) {
                 numbers.insert(number..=number);
@@ -177,8 +178,9 @@ impl Bequest {
                 note(Some(part.id), part.seq.get());
             }
         }
-        let lacking =
-            ledger.sequences_in_archives().map(|(of, needed)| (of, Numbers::from(needed).without(&found[&of])));
+        let lacking = ledger
+            .sequences_in_archives()
+            .map(|(participant, needed)| (participant, Numbers::from(needed).without(&found[&participant])));
         Ok(lacking.filter(|(_, numbers)| !numbers.is_empty()).collect())
     }
 
@@ -217,7 +219,8 @@ impl Bequest {
             return None;
         }
         let named = self.lacking.iter().take(NAMED_MAX);
-        let mut parts: Vec<_> = named.map(|(of, numbers)| format!("{numbers} of {}", CursorId::unnamed(*of))).collect();
+        let mut parts: Vec<_> =
+            named.map(|(participant, numbers)| format!("{numbers} of {}", CursorId::unnamed(*participant))).collect();
         if self.lacking.len() > NAMED_MAX {
             parts.push(format!("some of {} more participants", self.lacking.len() - NAMED_MAX));
         }
@@ -271,6 +274,7 @@ impl Bequest {
         Ok(())
     }
 
+    /// Copies as much of the given archives to a server as its archive and its disk have room for.
     fn give_history(&mut self, config: &Config, id: ServerId) -> Result<(), Error> {
         let dir = config.archive_dir(id);
         let failed = |cause| Error::file("archive.dir", &dir, &cause);
@@ -295,9 +299,9 @@ impl Bequest {
         // A server keeps a sixteenth free for its open files.
         let allowed = (limit - limit / 16).saturating_sub(bytes_of(&present));
         let mut room = allowed.min(spare_room(&dir, &config.journal_dir(id)).map_err(failed)?);
-        let mut left = numbers_in(&given).within(0..=self.cut).without(&numbers_in(present));
+        let mut left_out = numbers_in(&given).within(0..=self.cut).without(&numbers_in(present));
         let mut chosen = Vec::new();
-        for piece in cover(&given, &left) {
+        for piece in cover(&given, &left_out) {
             if piece.size > room {
                 break;
             }
@@ -306,13 +310,13 @@ impl Bequest {
             if sound.as_ref() != Some(piece) {
                 out::warning(format_args!("ordain: warning: {} is damaged", piece.name));
             }
-            left = left.without(&numbers_in(&sound));
+            left_out = left_out.without(&numbers_in(&sound));
             chosen.push(piece);
         }
         self.copy(&chosen, &dir, Transfer::Copy).map_err(failed)?;
-        if !left.is_empty() {
+        if !left_out.is_empty() {
             out::note(format_args!(
-                "ordain: numbers {left} are left behind: server {id} gets only what is sound, and fits into archive.size and its disk. No cursor needs them"
+                "ordain: numbers {left_out} are left behind: server {id} gets only what is sound, and fits into archive.size and its disk. No cursor needs them"
             ));
         }
         Ok(())

@@ -82,10 +82,10 @@ pub(super) fn choose(
 
     let mut clusters = clusters_of(backups);
     let keys = site.key_ids();
-    let clues: [&Clue<'_>; 3] =
-        [&|header| confirmed.contains(&header.instance), &|header| keys.contains(&header.cluster), &|header| {
-            keys.contains(&header.cluster) && header.servers == site.addresses
-        }];
+    let is_confirmed: &Clue<'_> = &|header| confirmed.contains(&header.instance);
+    let has_own_key: &Clue<'_> = &|header| keys.contains(&header.cluster);
+    let has_own_key_and_hosts: &Clue<'_> = &|header| has_own_key(header) && header.servers == site.addresses;
+    let clues = [is_confirmed, has_own_key, has_own_key_and_hosts];
     let Some(meant) = meant_among(&clusters, &clues) else {
         let why = format!("the backups are of several clusters: {}. Give the file that you want", describe(&clusters));
         return Err(unchanged(Status::Usage, why));
@@ -190,7 +190,8 @@ fn check_branches(cluster: &[Backup], newest: &Backup) -> Result<(), Error> {
 
 fn describe(clusters: &[Vec<Backup>]) -> String {
     let newest = clusters.iter().map(|cluster| newest_of(cluster));
-    let parts: Vec<_> = newest.map(|it| format!("instance {} in {}", it.header.instance, it.path.display())).collect();
+    let parts: Vec<_> =
+        newest.map(|backup| format!("instance {} in {}", backup.header.instance, backup.path.display())).collect();
     parts.join(", ")
 }
 

@@ -28,7 +28,7 @@ use super::archives::{Archives, is_same_path};
 use super::bequest::{Bequest, dir_beside};
 use super::outlook;
 use super::receipts::Receipts;
-use super::site::{Beyond, Running, Site};
+use super::site::{LeftBehind, Running, Site};
 use super::sources::side_by_side;
 use super::stopped::Stopped;
 use crate::backup::file;
@@ -134,14 +134,14 @@ impl<'a> Install<'a> {
     }
 
     fn check_later_journals(&self, holdings: Vec<Holding>, ledger: &Ledger, steps: &[Step]) -> Result<(), Error> {
-        let beyond = Beyond::of(holdings, self.header, ledger);
+        let left_behind = LeftBehind::of(holdings, self.header, ledger);
         let is_lossless = ledger.ancestry().parent().is_some_and(|cut| cut.is_lossless);
         if steps.contains(&Step::First) {
-            return outlook::judge(&beyond, is_lossless);
+            return outlook::check_later_journal(&left_behind, is_lossless);
         }
         // Once the successor has begun, its promise cannot be taken back, so the operator may accept the loss.
         let parent = self.header.parent;
-        outlook::judge(&beyond, is_lossless && !self.yes.contains(&parent)).map_err(|error| {
+        outlook::check_later_journal(&left_behind, is_lossless && !self.yes.contains(&parent)).map_err(|error| {
             Error::new(error.status(), format!("{error}. To give that up instead, add --yes {parent}"))
         })
     }
@@ -203,9 +203,11 @@ impl<'a> Install<'a> {
         };
         let stopped = side_by_side(ids.into_iter().collect(), |id| Stopped::lock(&site.config, id));
         let mut stopped = stopped.into_iter().collect::<Result<Vec<_>, _>>()?;
-        stopped.retain(|it| all.contains(it.id) || self.server.id.is_some() || !it.holding.instances().is_empty());
+        stopped.retain(|server| {
+            all.contains(server.id) || self.server.id.is_some() || !server.holding.instances().is_empty()
+        });
         let known = [&[self.header.parent, self.header.instance], self.yes].concat();
-        for Stopped { id, holding, .. } in stopped.iter().filter(|it| all.contains(it.id)) {
+        for Stopped { id, holding, .. } in stopped.iter().filter(|server| all.contains(server.id)) {
             let own = &holding.journals[holding.own()];
             if own.location == Location::Elsewhere {
                 let there = own.journal.path();
@@ -290,14 +292,17 @@ impl<'a> Install<'a> {
         let alone: Vec<_> = stopped.iter().map(|server| self.step_alone(server, has_begun)).collect();
 
         let all = ServerSet::all(site.servers());
-        let answer_of =
-            |id: ServerId| running.iter().find(|it| it.instance == instance && it.at == site.addresses[id.index()]);
+        let answer_of = |id: ServerId| {
+            running.iter().find(|server| server.instance == instance && server.at == site.addresses[id.index()])
+        };
         let has_state = |id: ServerId| {
             if let Some(index) = stopped.iter().position(|server| server.id == id) {
                 return alone[index].is_ok();
             }
-            let is_here = |it: &Holding| it.state_dir == site.config.state_dir(id) && it.has_vote_in(instance);
-            answer_of(id).is_some_and(|it| is_member(&it.report) || is_heir(&it.report)) || holdings.iter().any(is_here)
+            let is_here =
+                |holding: &Holding| holding.state_dir == site.config.state_dir(id) && holding.has_vote_in(instance);
+            answer_of(id).is_some_and(|server| is_member(&server.report) || is_heir(&server.report))
+                || holdings.iter().any(is_here)
         };
         let can_fetch = all.filter(has_state).len() >= majority_of(site.servers());
 

@@ -26,7 +26,7 @@ use self::install::Install;
 use self::outlook::Outlook;
 use self::parent::{Parent, Request, successor_in};
 use self::replay::Point;
-use self::site::{Beyond, Site};
+use self::site::{LeftBehind, Site};
 use crate::backup::file::{self, Draft};
 use crate::error::{Error, Status, unchanged};
 use crate::flags::OneServer;
@@ -223,8 +223,9 @@ impl Restore<'_> {
         Ok(out::line(begun(instance, cut))?)
     }
 
+    /// Makes a successor of the parent. Nothing is written until its losses are shown, and the operator has confirmed.
     fn begin(&self, parent: Parent, holdings: Vec<Holding>) -> Result<(), Error> {
-        let Parent { sources, mut archives, next_time } = parent;
+        let Parent { sources, mut archives, first_lost_at } = parent;
         let site = self.site;
         let is_lossless = self.args.lossless;
         self.check_parent(&sources.remains, &holdings)?;
@@ -235,6 +236,7 @@ impl Restore<'_> {
         let instance = Instance::new(ordain_client::seed().max(1));
         let header = site.header(instance, remains.instance(), &site.revoked(&sources.state_dirs, &sources.headers)?);
 
+        // The successor also inherits from archives that the operator has not named.
         let in_sources = sources.state_dirs.iter().flat_map(|dir| dirs_under(dir));
         let beside_sources = self.args.sources.iter().map(|source| dir_beside(source));
         for dir in site.archive_dirs().into_iter().chain(in_sources).chain(beside_sources) {
@@ -243,25 +245,27 @@ impl Restore<'_> {
         let mut bequest = Bequest::of(archives, &remains)?;
 
         let in_use = holdings.iter().find(|holding| holding.is_in_use()).map(|holding| holding.state_dir.clone());
-        let beyond = Beyond::of(holdings, &header, remains.ledger());
-        // While a server runs, the table is still of use, but it is no news that its files go further.
-        let stopped = self.check_is_stopped(&sources.headers, sources.in_use.or(in_use));
-        if stopped.is_ok() {
-            outlook::judge(&beyond, is_lossless)?;
-            outlook::judge_branch(&bequest, is_lossless)?;
-            outlook::judge_need(&bequest, is_lossless)?;
-            // Otherwise the operator has chosen to lose what follows.
-            if next_time.is_none() {
-                outlook::judge_reach(&bequest, is_lossless)?;
+        let left_behind = LeftBehind::of(holdings, &header, remains.ledger());
+        // A running server fails the restore only after the table is shown. Its files are bound to go beyond the cut, so
+        // they are not checked.
+        let stopped_check = self.check_is_stopped(&sources.headers, sources.in_use.or(in_use));
+        if stopped_check.is_ok() {
+            outlook::check_later_journal(&left_behind, is_lossless)?;
+            outlook::check_lost_branch(&bequest, is_lossless)?;
+            outlook::check_cursor_needs(&bequest, is_lossless)?;
+            // If --to has set the cut, the operator has chosen to lose what follows.
+            if first_lost_at.is_none() {
+                outlook::check_later_archive(&bequest, is_lossless)?;
             }
         }
         let config = &site.config;
         let newest = &sources.newest;
-        out::notes(Outlook { config, remains: &remains, newest, next_time, bequest: &bequest, is_lossless }.table());
-        stopped?;
+        let outlook = Outlook { config, remains: &remains, newest, first_lost_at, bequest: &bequest, is_lossless };
+        out::notes(outlook.table());
+        stopped_check?;
         self.check_confirmed(header.parent)?;
 
-        let successor = Successor::in_place_of(&beyond.branches, remains, instance, site.servers(), is_lossless)
+        let successor = Successor::in_place_of(&left_behind.branches, remains, instance, site.servers(), is_lossless)
             .expect("the majority and the number of servers were checked");
         match &self.args.out {
             Some(out) => self.write_out(&successor, &header, &bequest, out),

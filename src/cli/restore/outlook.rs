@@ -10,7 +10,7 @@ use ordain_types::Timestamp;
 
 use super::archives::mark_at;
 use super::bequest::Bequest;
-use super::site::{Beyond, LaterJournal};
+use super::site::{LaterJournal, LeftBehind};
 use crate::error::{Error, Status, unchanged};
 use crate::out;
 
@@ -34,7 +34,7 @@ pub(super) struct Outlook<'a> {
     /// The source that reaches the cut.
     pub(super) newest: &'a Path,
     /// The time of the first transaction after the cut.
-    pub(super) next_time: Option<Timestamp>,
+    pub(super) first_lost_at: Option<Timestamp>,
     pub(super) bequest: &'a Bequest,
     pub(super) is_lossless: bool,
 }
@@ -63,7 +63,7 @@ impl Outlook<'_> {
         if let Some(last) = mark_at(ledger, ledger.last_order()) {
             sides.push(format!("the last kept is {last}"));
         }
-        if let Some(time) = self.next_time {
+        if let Some(time) = self.first_lost_at {
             sides.push(format!("the first lost is number {} at {}", ledger.last_order().next(), rfc3339(time)));
         }
         (!sides.is_empty()).then(|| format!("in cluster time, {}", sides.join(" and ")))
@@ -116,8 +116,8 @@ impl Outlook<'_> {
 }
 
 /// A restore that promises to lose nothing fails if this host holds more than it, and any other warns.
-pub(super) fn judge(beyond: &Beyond, is_lossless: bool) -> Result<(), Error> {
-    let (dir, refusal, better) = match &beyond.journal {
+pub(super) fn check_later_journal(left_behind: &LeftBehind, is_lossless: bool) -> Result<(), Error> {
+    let (dir, refusal, better) = match &left_behind.journal {
         None => return Ok(()),
         Some(LaterJournal::Parent(dir)) => {
             (dir, ", so the parent has run since. Restore again, from the current journals", "with it as a source")
@@ -137,7 +137,7 @@ pub(super) fn judge(beyond: &Beyond, is_lossless: bool) -> Result<(), Error> {
 }
 
 /// The same for an archive that goes beyond the cut.
-pub(super) fn judge_reach(bequest: &Bequest, is_lossless: bool) -> Result<(), Error> {
+pub(super) fn check_later_archive(bequest: &Bequest, is_lossless: bool) -> Result<(), Error> {
     let Some((dir, last)) = bequest.beyond() else { return Ok(()) };
     let newer = format!("the archive in {} goes beyond the cut, to number {last}", dir.display());
     if is_lossless {
@@ -149,7 +149,7 @@ pub(super) fn judge_reach(bequest: &Bequest, is_lossless: bool) -> Result<(), Er
 }
 
 /// The same for transactions that cursors need, and that no source has.
-pub(super) fn judge_need(bequest: &Bequest, is_lossless: bool) -> Result<(), Error> {
+pub(super) fn check_cursor_needs(bequest: &Bequest, is_lossless: bool) -> Result<(), Error> {
     let Some(lack) = bequest.lack() else { return Ok(()) };
     let fix = "Give a server's archive.dir, or a copy of it, as a source too";
     if is_lossless {
@@ -162,7 +162,7 @@ pub(super) fn judge_need(bequest: &Bequest, is_lossless: bool) -> Result<(), Err
 }
 
 /// No restore takes the lost branch of a rollback unawares. With the archives that were given, the replay has seen to that.
-pub(super) fn judge_branch(bequest: &Bequest, is_lossless: bool) -> Result<(), Error> {
+pub(super) fn check_lost_branch(bequest: &Bequest, is_lossless: bool) -> Result<(), Error> {
     let Some(dispute) = bequest.dispute() else { return Ok(()) };
     if is_lossless || bequest.overlooked_rival().is_some() {
         let fix = "Restore from that archive and a backup of its history; or to give it up, move those files away";

@@ -32,7 +32,7 @@ pub(super) struct Parent {
     pub(super) sources: Sources,
     pub(super) archives: Archives,
     /// The time of the first transaction after the cut, if an archive has it.
-    pub(super) next_time: Option<Timestamp>,
+    pub(super) first_lost_at: Option<Timestamp>,
 }
 
 impl Parent {
@@ -62,7 +62,7 @@ impl Parent {
         }
 
         let sources = Sources::read(&states, Some(&site.config), only)?;
-        let mut parent = Self { sources, archives, next_time: None };
+        let mut parent = Self { sources, archives, first_lost_at: None };
         // Only journals can show that nothing is lost, so archives then move no cut.
         if !request.is_lossless {
             parent.continue_with_archives(request, choice.as_ref())?;
@@ -87,7 +87,7 @@ impl Parent {
         }
 
         if let Stop::Reached(time) = continue_to(&mut self.archives, remains, &lineage, request.to)? {
-            self.next_time = Some(time);
+            self.first_lost_at = Some(time);
         }
         if remains.ledger().last_order() > start {
             self.sources.newest = "the archive".into();

@@ -256,7 +256,7 @@ fn later_rosters(
 /// The last number that is known to exist although it could not be read: by the name of a damaged file, or by a later backup.
 fn promised_after(cut: u64, archives: &Archives, lineage: &Lineage, history: &History) -> Option<u64> {
     let files =
-        archives.files().iter().filter(|it| it.name.kind != Kind::Lost && !history.abandoned.contains(&it.name));
+        archives.files().iter().filter(|file| file.name.kind != Kind::Lost && !history.abandoned.contains(&file.name));
     let in_names = files.filter_map(|file| {
         // The name of an open file has no last number.
         let last = if file.needs_repair() { file.name.last.max(file.name.first) } else { file.name.last };

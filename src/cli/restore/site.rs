@@ -48,7 +48,7 @@ pub(super) enum LaterJournal {
 
 /// What this host holds that a successor lacks.
 #[derive(Default)]
-pub(super) struct Beyond {
+pub(super) struct LeftBehind {
     pub(super) journal: Option<LaterJournal>,
     /// The instances of other restores.
     pub(super) branches: Vec<(Instance, Ancestry)>,
@@ -58,7 +58,8 @@ impl Site {
     pub(crate) fn new(config: Config) -> Result<Self, Error> {
         let found = server_list::addresses(config.servers(), |server| server.client_port);
         let nowhere = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-        let addresses = found.into_iter().zip(config.servers()).map(|(at, it)| at.unwrap_or(nowhere(it.client_port)));
+        let addresses =
+            found.into_iter().zip(config.servers()).map(|(at, server)| at.unwrap_or(nowhere(server.client_port)));
         Ok(Self { ring: config.keyring()?, addresses: addresses.collect(), config })
     }
 
@@ -117,14 +118,16 @@ impl Site {
 
     /// The servers that answer at the configured addresses, and at those in these files.
     pub(super) fn running<'a>(&self, headers: impl IntoIterator<Item = &'a Header>) -> Result<Vec<Running>, Error> {
-        let silent = self.config.servers().iter().filter(|it| self.addresses[it.id.index()].ip().is_unspecified());
+        let silent =
+            self.config.servers().iter().filter(|server| self.addresses[server.id.index()].ip().is_unspecified());
         for server in silent {
             out::note(format_args!(
                 "ordain: server {} is not asked: its name {} has no address",
                 server.id, server.host
             ));
         }
-        let mut all: Vec<_> = headers.into_iter().flat_map(|it| &it.servers).chain(&self.addresses).copied().collect();
+        let mut all: Vec<_> =
+            headers.into_iter().flat_map(|header| &header.servers).chain(&self.addresses).copied().collect();
         all.retain(|at| !at.ip().is_unspecified());
         all.sort_unstable();
         all.dedup();
@@ -171,10 +174,10 @@ impl Site {
     }
 }
 
-impl Beyond {
+impl LeftBehind {
     /// Compares all journals of this host with the ledger that a successor begins with.
     pub(super) fn of(holdings: Vec<Holding>, successor: &Header, ledger: &Ledger) -> Self {
-        let mut beyond = Self::default();
+        let mut left_behind = Self::default();
         for held in holdings.into_iter().flat_map(|holding| holding.journals) {
             let Some(instance) = held.instance() else { continue };
             let Some(contents) = held.journal.found().checkpoint else { continue };
@@ -182,7 +185,7 @@ impl Beyond {
             let path = held.journal.path();
             if instance == successor.parent {
                 if is_later {
-                    beyond.journal = Some(LaterJournal::Parent(path));
+                    left_behind.journal = Some(LaterJournal::Parent(path));
                 }
                 continue;
             }
@@ -195,10 +198,10 @@ impl Beyond {
             let ancestry = *other.ledger().ancestry();
             let its_cut = ancestry.cut_of(successor.parent);
             if its_cut.is_some_and(|cut| cut.order < other.ledger().last_order() || other.undecided() > 0) {
-                beyond.journal.get_or_insert(LaterJournal::OtherRestore(path));
+                left_behind.journal.get_or_insert(LaterJournal::OtherRestore(path));
             }
-            beyond.branches.push((instance, ancestry));
+            left_behind.branches.push((instance, ancestry));
         }
-        beyond
+        left_behind
     }
 }

@@ -54,7 +54,10 @@ pub(crate) fn replay(held: Held) -> Result<Option<Remains>, Error> {
 pub(super) fn side_by_side<T: Send, U: Send>(items: Vec<T>, work: impl Fn(T) -> U + Sync) -> Vec<U> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(|| work(item))).collect();
-        threads.into_iter().map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
     })
 }
 
@@ -157,7 +160,7 @@ impl Best {
 
     /// Replays journals, side by side if the host has the memory for that.
     fn add_journals(&mut self, mut journals: Vec<Candidate>) -> Result<(), Error> {
-        let sizes = journals.iter().map(|it| it.held.journal.found().allocated_bytes.max(LEDGER_BYTES));
+        let sizes = journals.iter().map(|candidate| candidate.held.journal.found().allocated_bytes.max(LEDGER_BYTES));
         let bytes = sizes.fold(0, u64::saturating_add);
         let at_once = if bytes.try_into().is_ok_and(has_memory) { SERVERS_MAX } else { 1 };
         while !journals.is_empty() {
@@ -212,7 +215,7 @@ impl Journals {
         let here = config.into_iter().flat_map(|config| {
             ServerSet::all(SERVERS_MAX).into_iter().map(|id| LineageFile::read(&config.state_dir(id), id))
         });
-        let lineages: Vec<_> = holdings.iter().map(|(_, it)| it.lineage.clone()).chain(here).collect();
+        let lineages: Vec<_> = holdings.iter().map(|(_, holding)| holding.lineage.clone()).chain(here).collect();
         let mut this = Self::default();
         let mut seen = BTreeSet::new();
         for (path, holding) in holdings {
@@ -242,7 +245,7 @@ impl Journals {
     /// Says what is wrong with the servers' own. Returns whether none is damaged.
     fn describe(&self) -> bool {
         let mut is_whole = true;
-        for Candidate { path, held, .. } in self.own.iter().filter(|it| !it.held.is_in_use) {
+        for Candidate { path, held, .. } in self.own.iter().filter(|candidate| !candidate.held.is_in_use) {
             let found = held.journal.found();
             if let Some(damage) = found.old_damage {
                 warn(path, format_args!("{damage}, but a whole checkpoint follows"));
@@ -268,8 +271,8 @@ impl Sources {
         let (files, dirs): (Vec<_>, Vec<_>) = paths.iter().partition(|path| file::is_file(path));
         let holdings = side_by_side(dirs, |path| Ok((path, holding(path, config)?)));
         let holdings = holdings.into_iter().collect::<Result<Vec<_>, Error>>()?;
-        let state_dirs = holdings.iter().map(|(_, it)| it.state_dir.clone()).collect();
-        let in_use = holdings.iter().find(|(_, it)| it.is_in_use()).map(|(path, _)| (*path).clone());
+        let state_dirs = holdings.iter().map(|(_, holding)| holding.state_dir.clone()).collect();
+        let in_use = holdings.iter().find(|(_, holding)| holding.is_in_use()).map(|(path, _)| (*path).clone());
         let journals = Journals::of(holdings, config, only);
         let is_whole = journals.describe();
 

@@ -67,7 +67,8 @@ impl<'a> Stopped<'a> {
     /// Fails if the files are another cluster's or another server's.
     pub(crate) fn lock(config: &'a Config, id: ServerId) -> Result<Self, Error> {
         let doubt = Marker::new(config, id, &config.keyring()?).doubt();
-        let is_missing = config.state_dir(id).symlink_metadata().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+        let is_missing =
+            config.state_dir(id).symlink_metadata().is_err_and(|cause| cause.kind() == io::ErrorKind::NotFound);
         let file = if is_missing { None } else { Some(lock(config, id)?) };
         let damage = match file.as_ref().map(InstanceFile::read) {
             Some(Err(damaged @ InstanceFileError::Damaged { .. })) => Some(damaged),
@@ -85,12 +86,12 @@ impl<'a> Stopped<'a> {
                 return Err(JournalError::OtherServer { dir, found, me: id }.into());
             }
         }
-        let lacks = holding.lacks_journal().then(|| {
+        let missing_journal = holding.lacks_journal().then(|| {
             let dir = config.journal_dir(id);
             let last = holding.lineage.elsewhere(&dir).unwrap_or(&dir).display();
             format!("the journal that it had is not in {last}; if that disk is only not mounted, mount it first")
         });
-        for text in doubt.into_iter().chain(lacks).chain(holding.unread.iter().map(ToString::to_string)) {
+        for text in doubt.into_iter().chain(missing_journal).chain(holding.unread.iter().map(ToString::to_string)) {
             out::warning(format_args!("ordain: warning: server {id}: {text}"));
         }
         Ok(Self { config, id, holding, damage, file })
@@ -122,7 +123,7 @@ impl<'a> Stopped<'a> {
         }
         let mut moved = Vec::new();
         let lineage = &self.holding.lineage;
-        let stays = |of: Option<Instance>| of == Some(next) && first.is_none();
+        let stays = |instance: Option<Instance>| instance == Some(next) && first.is_none();
         for held in self.holding.journals.iter().filter(|held| held.location != Location::Aside) {
             let path = held.journal.path();
             if stays(held.instance()) {
@@ -151,8 +152,8 @@ impl<'a> Stopped<'a> {
         };
         file.write(next)?;
         // A successor's own file may still be needed for the other servers of this host.
-        for (of, path) in unfinished(&self.holding.state_dir) {
-            if of != next.instance || path.metadata().is_ok_and(|it| it.len() == 0) {
+        for (instance, path) in unfinished(&self.holding.state_dir) {
+            if instance != next.instance || path.metadata().is_ok_and(|metadata| metadata.len() == 0) {
                 fs::remove_file(&path).map_err(|cause| Error::file("state_dir", &path, &cause))?;
             }
         }

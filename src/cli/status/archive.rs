@@ -67,7 +67,15 @@ pub(crate) fn advice_at_stop(servers: &[Report]) -> Option<String> {
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
     let warned = archives(servers).filter_map(|(_, archive)| Some((archive, archive.warning()?)));
     if let Some((worst, text)) = warned.min_by_key(|(archive, _)| !archive.is_trouble()) {
-        let kind = |it: &Archive| (it.health, it.is_trouble(), it.lost > 0, it.unreadable > 0, it.warning().is_some());
+        let kind = |archive: &Archive| {
+            (
+                archive.health,
+                archive.is_trouble(),
+                archive.lost > 0,
+                archive.unreadable > 0,
+                archive.warning().is_some(),
+            )
+        };
         let alike = ids(servers, |archive| kind(archive) == kind(&worst));
         return Some(format!("the archive of {} {text}", named(alike)));
     }

@@ -78,7 +78,7 @@ fn offers(server: &Report) -> Vec<String> {
     let line = |key: &str, in_force: Option<u64>, bytes: fn(&Offer) -> u64| {
         let usual = in_force.or(data.offers.first().map(bytes))?;
         let each: Vec<_> =
-            data.offers.iter().map(|it| format!("server {} offers {}", it.server, size(bytes(it)))).collect();
+            data.offers.iter().map(|offer| format!("server {} offers {}", offer.server, size(bytes(offer)))).collect();
         let in_force = in_force.map(|bytes| format!("{} is in force; ", size(bytes))).unwrap_or_default();
         data.offers.iter().any(|offer| bytes(offer) != usual).then(|| format!("{key}: {in_force}{}", each.join(", ")))
     };

@@ -79,7 +79,8 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
 
 /// Describes a disk that is steadily slow, and so keeps its server's vote.
 fn late_vote(server: &Report) -> Option<String> {
-    let journal = of_live(server).filter(|it| it.state == "synced" && it.unsynced_ms >= ms(SLOW_SYNC.get()))?;
+    let journal =
+        of_live(server).filter(|journal| journal.state == "synced" && journal.unsynced_ms >= ms(SLOW_SYNC.get()))?;
     Some(format!("server {} votes late, since its disk is slow ({} behind)", server.id?, long(journal.unsynced_ms)))
 }
 
@@ -113,7 +114,8 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
                     the others with a shorter one"
             .to_owned(),
         None if voters < needed => {
-            let stateless: Vec<u64> = servers.iter().filter(|it| has_no_state(it)).filter_map(|it| it.id).collect();
+            let stateless: Vec<u64> =
+                servers.iter().filter(|server| has_no_state(server)).filter_map(|server| server.id).collect();
             let none = if stateless.is_empty() { String::new() } else { format!(" ({} found none)", named(stateless)) };
             format!("it takes {needed} of {} servers with their state{none}, however long it waits", servers.len())
         }
@@ -157,7 +159,8 @@ fn power_cut(server: &Report, all: &[Report]) -> Option<String> {
 /// The warning, if journals are on and yet a power cut would end the order.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
     // After an epoch change, members count no journal until it has synced that, which takes a slow disk a while.
-    let is_current = |server: &&Report| of_live(server).is_some_and(|it| it.state == "synced" && !it.in_memory);
+    let is_current =
+        |server: &&Report| of_live(server).is_some_and(|journal| journal.state == "synced" && !journal.in_memory);
     if servers.iter().filter(|server| is_member(server)).filter(is_current).count() >= majority_of(servers.len()) {
         return None;
     }
@@ -246,7 +249,7 @@ mod tests {
         let mut buffer = [0; 1_400];
         let len = Digest::new(&order.view(), &house.view(), &[]).pack(&mut buffer);
         let is_cut =
-            |blocks: &Vec<ReadBlock>| blocks.iter().map(|it| it.metrics.len()).sum::<usize>() + cut <= ROWS.len();
+            |blocks: &Vec<ReadBlock>| blocks.iter().map(|block| block.metrics.len()).sum::<usize>() + cut <= ROWS.len();
         let labels = [("id", 1), ("servers", 3)].map(|(name, value)| (name.to_owned(), value.into()));
         let read = Snapshot {
             labels: labels.into_iter().collect(),

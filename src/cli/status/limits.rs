@@ -20,10 +20,10 @@ pub(super) fn warnings(servers: &[Report]) -> Vec<String> {
     let near = |limit: &Limit| {
         live()
             .filter_map(|server| server.limits.get(limit.name))
-            .find_map(|usage| limit.warning((usage.used, usage.limit)))
+            .find_map(|usage| limit.warning(usage.used, usage.limit))
     };
     // An archive answers the retries that come later.
-    let without_archive = live().filter(|server| server.archive.is_none_or(|it| it.health == Health::Off));
+    let without_archive = live().filter(|server| server.archive.is_none_or(|archive| archive.health == Health::Off));
     let retention = without_archive.filter_map(|server| server.retention.as_ref()?.warning()).take(1);
     LIMITS.iter().filter_map(near).chain(retention).collect()
 }

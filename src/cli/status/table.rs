@@ -100,6 +100,11 @@ fn head(report: &Report, page: &mut Page) {
     if let Some(keys) = &report.keys {
         page.line(format_args!("  key        {}", keys.words()));
     }
+    clock_lines(report, page);
+    engine_lines(report, page);
+}
+
+fn clock_lines(report: &Report, page: &mut Page) {
     let clock = &report.clock;
     let whose = clock.reference.map_or_else(|| "nobody".to_owned(), |server| format!("server {server}"));
     let error = or_dash(clock.error_ns.map(micros));
@@ -114,6 +119,9 @@ fn head(report: &Report, page: &mut Page) {
     if let Some(ns) = majority_offset_ns(report) {
         page.line(format_args!("             most hosts' wall clocks are {} ms ahead of cluster time", ns / 1_000_000));
     }
+}
+
+fn engine_lines(report: &Report, page: &mut Page) {
     page.line(format_args!("  engine     {}; {}", or_dash(report.engine.as_ref()), or_dash(report.waiting.as_ref())));
     let sum = |name| -> u64 {
         let blocks = report.metrics.iter().filter(|(block, _)| block.starts_with("io."));

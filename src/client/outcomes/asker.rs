@@ -291,8 +291,8 @@ impl Questions {
             self.burst_ends = now.plus(Span::millis(1));
             self.sent_in_burst = 0;
         }
-        let longest = Span::new((ROUND_NS / self.servers as u64).max(self.open.len() as u64 * PAUSE_EACH_NS));
-        let mut named = Vec::new();
+        let pause_max = Span::new((ROUND_NS / self.servers as u64).max(self.open.len() as u64 * PAUSE_EACH_NS));
+        let mut participant_bytes = Vec::new();
         while self.due() <= now {
             let Some(id) = self.pop_next() else { break };
             let Some(open) = self.open.get_mut(&id) else { break };
@@ -307,9 +307,9 @@ impl Questions {
                 continue;
             }
             let asker = Asker { id, ..Asker::EXTENDED };
-            named.clear();
-            named.extend(open.participants.iter().flat_map(|id| id.get().to_le_bytes()));
-            outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &named });
+            participant_bytes.clear();
+            participant_bytes.extend(open.participants.iter().flat_map(|id| id.get().to_le_bytes()));
+            outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &participant_bytes });
             if open.is_watched {
                 open.is_watched = false;
                 self.watches.doubt(subject.participant);
@@ -325,7 +325,7 @@ impl Questions {
             open.pieces.is_stale = true;
             open.unattended.remove(to);
             open.due = if Fix::AskAgain.is_undone() { open.deadline } else { now.plus(open.pause).min(open.deadline) };
-            open.pause = Span::new(2 * open.pause.get()).min(longest);
+            open.pause = Span::new(2 * open.pause.get()).min(pause_max);
             open.server = (open.server + 1) % self.servers;
             self.timers.insert((open.due, id));
             self.sent_in_burst += 1;

@@ -197,7 +197,8 @@ impl Outcomes {
     #[doc(hidden)]
     #[must_use]
     pub fn has_question(&self) -> bool {
-        self.sides.responder.as_ref().is_some_and(|it| !it.questions.is_empty()) || self.sides.refusal().is_some()
+        self.sides.responder.as_ref().is_some_and(|responder| !responder.questions.is_empty())
+            || self.sides.refusal().is_some()
     }
 
     fn drive_until(&mut self, until: LocalTime, is_done: impl Fn(&Self) -> bool) -> io::Result<()> {

@@ -103,7 +103,7 @@ impl Watchers {
 
     /// Where the results of a sender's transactions go unasked.
     pub(super) fn destination(&self, now: LocalTime, sender: Principal) -> Option<(ServerId, Asker)> {
-        let watcher = self.0.get(&sender).filter(|it| (it.shared_until..it.expires).contains(&now))?;
+        let watcher = self.0.get(&sender).filter(|watcher| (watcher.shared_until..watcher.expires).contains(&now))?;
         Some((watcher.server, watcher.asker))
     }
 

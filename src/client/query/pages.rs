@@ -75,7 +75,7 @@ impl Joiner {
 impl Record {
     /// Appends it as one JSON line.
     pub fn write_to(&self, out: &mut Vec<u8>) {
-        write_place(out, (self.order, self.ts, self.tx), self.parts.iter().copied());
+        write_place(out, self.order, self.ts, self.tx, self.parts.iter().copied());
         out.extend_from_slice(b"}\n");
     }
 }
@@ -84,7 +84,9 @@ impl Record {
 #[doc(hidden)]
 pub fn write_place(
     out: &mut Vec<u8>,
-    (order, ts, tx): (OrderNo, Timestamp, TxId),
+    order: OrderNo,
+    ts: Timestamp,
+    tx: TxId,
     parts: impl Iterator<Item = (NodeId, ParticipantSeq)>,
 ) {
     number(out, b"{\"order\":", order.get());

@@ -339,8 +339,8 @@ impl Registry {
             return Err(RegistryError::Unnamed);
         }
         // On the wire, 0 stands for no quota given, and a rule is sent as one more.
-        let quota = bytes.map_or(0, |it| it.max(1));
-        let drop_after = drop_after.map(|it| it.min(Span::new(u64::MAX - 1)));
+        let quota = bytes.map_or(0, |bytes| bytes.max(1));
+        let drop_after = drop_after.map(|span| span.min(Span::new(u64::MAX - 1)));
         let add = |seen| {
             if id.is_named() {
                 Change::AddCursor { quota, seen, after, drop_after }

@@ -58,6 +58,7 @@ impl WithData {
         Read::new(query, u16::try_from(received).unwrap_or(0))
     }
 
+    /// Turns a page of transactions into one of records, and keeps their data. Asks for the rest of a long transaction.
     pub(super) fn on_page(&mut self, page: &Transactions<'_>) -> Step {
         let number = page.from.number;
         let offset = usize::from(page.from.offset);
@@ -81,18 +82,18 @@ impl WithData {
         // A record is at most one byte longer than its transaction.
         let mut records = vec![0; RECORDS_HEAD_LEN + 2 * bytes.len()];
         let mut writer = RecordsWriter::new(&mut records, page.id);
-        let mut whole = 0;
+        let mut whole_len = 0;
         for (view, end) in split(&bytes) {
             let written = writer.push(&view, 0);
             if written.is_ok() {
-                whole = end;
+                whole_len = end;
             }
             if let Some(sender) = view.sender {
                 self.data.insert(view.order, (sender, view.data.to_vec()));
             }
         }
         // A page whose bytes do not end where it says counts as lost.
-        if bytes.len() - whole != usize::from(page.next.offset) {
+        if bytes.len() - whole_len != usize::from(page.next.offset) {
             return Step::Ignore;
         }
         let len = writer.finish(&Page { gone_below, ..page.page() });

@@ -179,11 +179,11 @@ pub(super) struct InFlight {
     /// Where the latest attempt ended in its datagram: a lower bound on the datagram's length.
     pub(super) datagram_len: u16,
     /// Attempts at the current server since it was chosen.
-    pub(super) here: u8,
+    pub(super) attempts_here: u8,
     /// Servers asked at least once.
-    pub(super) once: ServerSet,
+    pub(super) tried: ServerSet,
     /// Servers asked more than once: which attempt a refusal answers is not known.
-    pub(super) again: ServerSet,
+    pub(super) retried: ServerSet,
     /// Servers that have refused an attempt.
     pub(super) refused: ServerSet,
     /// An attempt that these sets do not show may have a place, so only the ledger's refusal proves that it has none.
@@ -203,7 +203,7 @@ pub(super) struct InFlight {
 impl InFlight {
     /// Servers that may have admitted an attempt: they were asked, and are not known to have refused every attempt.
     pub(super) fn may_be_admitted_at(&self) -> ServerSet {
-        self.once - (self.refused - self.again)
+        self.tried - (self.refused - self.retried)
     }
 
     /// Whether no attempt has a place, or can get one.
@@ -214,19 +214,19 @@ impl InFlight {
     /// Forgets the servers that were asked, because the request gets another number.
     pub(super) fn renumber(&mut self) {
         self.is_unsure = !self.is_nowhere();
-        self.once = ServerSet::EMPTY;
-        self.again = ServerSet::EMPTY;
+        self.tried = ServerSet::EMPTY;
+        self.retried = ServerSet::EMPTY;
         self.refused = ServerSet::EMPTY;
     }
 
     /// Forgets the attempts at a server that has read none of them.
     pub(super) fn forget_attempts_at(&mut self, server: ServerId) {
-        if self.attempts == 1 && self.once.contains(server) && self.once.len() == 1 {
+        if self.attempts == 1 && self.tried.contains(server) && self.tried.len() == 1 {
             self.attempts = 0;
-            self.here = 0;
+            self.attempts_here = 0;
         }
-        self.once.remove(server);
-        self.again.remove(server);
+        self.tried.remove(server);
+        self.retried.remove(server);
         if self.asked == server {
             self.data_sent = 0;
         }
@@ -238,10 +238,10 @@ impl InFlight {
     pub(super) fn note_written(&mut self, server: ServerId, bytes: usize) -> bool {
         if self.data_sent == 0 {
             // The first piece counts as an attempt, because the server may have the rest from an earlier one.
-            if self.once.contains(server) {
-                self.again.insert(server);
+            if self.tried.contains(server) {
+                self.retried.insert(server);
             }
-            self.once.insert(server);
+            self.tried.insert(server);
         } else {
             self.was_cut = true;
         }
@@ -263,12 +263,12 @@ impl InFlight {
 
     /// Whether no other server than the one asked last was ever asked.
     pub(super) const fn is_asked_of_one(&self) -> bool {
-        self.once.without(self.asked).is_empty()
+        self.tried.without(self.asked).is_empty()
     }
 
     /// The send time of the attempt that this server is answering, or of an earlier one; `None` if unknown.
     pub(super) fn asked_at(&self, server: ServerId) -> Option<LocalTime> {
-        if server == self.asked && !self.again.contains(server) {
+        if server == self.asked && !self.retried.contains(server) {
             Some(self.resent)
         } else if server == self.first {
             Some(self.sent)
@@ -463,13 +463,13 @@ mod tests {
     fn attempt_counts_as_refused_only_if_it_was_the_only_one_there() {
         let server = |index| ServerId::from_index(index).unwrap();
         let mut flight = InFlight::default();
-        flight.once.insert(server(0));
-        flight.once.insert(server(1));
+        flight.tried.insert(server(0));
+        flight.tried.insert(server(1));
         flight.refused.insert(server(0));
         assert!(flight.may_be_admitted_at().contains(server(1)) && !flight.may_be_admitted_at().contains(server(0)));
         flight.refused.insert(server(1));
         assert!(flight.may_be_admitted_at().is_empty());
-        flight.again.insert(server(0));
+        flight.retried.insert(server(0));
         assert!(flight.may_be_admitted_at().contains(server(0)));
     }
 }

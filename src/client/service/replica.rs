@@ -397,6 +397,7 @@ impl Replica {
         Ok(Next::Finished)
     }
 
+    /// Takes one call as far as it can go. While the batch is open, it waits up to [`HOLD_MAX`] for votes.
     fn apply_call(
         &mut self,
         call: Transaction<'_>,

@@ -28,7 +28,7 @@ pub(super) struct Search {
     pub(super) subscription: Subscription,
     /// The vote sequence, where the search has begun, and where it ends.
     sequence: NodeId,
-    begun: ParticipantSeq,
+    began_after: ParticipantSeq,
     last: ParticipantSeq,
     /// The reader needs the votes on the calls after this one.
     applied: CallNo,
@@ -44,7 +44,7 @@ impl Search {
             subscription: read_retained(&connector, cursor.id, cursor.acked)?,
             connector,
             sequence: cursor.id,
-            begun: cursor.acked,
+            began_after: cursor.acked,
             last: cursor.last,
             applied,
             retained_after: None,
@@ -52,30 +52,36 @@ impl Search {
         })
     }
 
-    /// `None` while it has to read on.
+    /// Reads one batch of votes, and returns the first checkpoint at which the reader can begin. `None` while it has to
+    /// read on.
     pub(super) fn poll(&mut self, wait: Span) -> Result<Option<Checkpoint>, ServeError> {
-        let start = ParticipantSeq::default();
         let batch = self.subscription.next_batch(YES_MAX, wait)?;
         let mut is_exhausted = batch.position().seq >= self.last;
         for transaction in batch.iter() {
             let retained_after = *self.retained_after.get_or_insert(ParticipantSeq::new(transaction.seq.get() - 1));
-            if retained_after == start {
+            if retained_after == ParticipantSeq::default() {
+                // The whole sequence is retained, so the reader can begin before its first message.
                 return Ok(Some(Checkpoint::default()));
             }
             let is_own = |message: &Message| votes::sequence_of(message.service) == Some(self.sequence);
             let Some(Message { checkpoint, author, .. }) = Message::of(&transaction).filter(is_own) else { continue };
             self.has_seen_vote |= !author.replica.is_empty();
-            if (retained_after..transaction.seq).contains(&checkpoint.read) && checkpoint.suffices_after(self.applied) {
+            let is_readable = (retained_after..transaction.seq).contains(&checkpoint.read);
+            if is_readable && checkpoint.suffices_after(self.applied) {
                 return Ok(Some(checkpoint));
             }
+            // This checkpoint is already past votes that the reader needs.
             is_exhausted |= checkpoint.voted > self.applied.seq;
         }
-        if !is_exhausted {
-            return Ok(None);
-        }
-        if self.begun > start {
+        if is_exhausted { self.on_none_found() } else { Ok(None) }
+    }
+
+    /// Searches again from the oldest retained vote. If that was done, only a service without votes can begin.
+    fn on_none_found(&mut self) -> Result<Option<Checkpoint>, ServeError> {
+        let start = ParticipantSeq::default();
+        if self.began_after > start {
             // The store is older than the cursor.
-            self.begun = start;
+            self.began_after = start;
             self.retained_after = None;
             self.subscription = read_retained(&self.connector, self.sequence, start)?;
             return Ok(None);

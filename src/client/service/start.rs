@@ -227,6 +227,7 @@ votes.bookmark().landmark.order));
         Ok(Next::Now(Step::Recall(membership, checkpoint, Box::new(calls))))
     }
 
+    /// Rebuilds the audit from the stored records of the calls that are applied, and then starts to vote.
     fn recall(
         &mut self,
         settings: &Settings,

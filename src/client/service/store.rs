@@ -204,7 +204,8 @@ impl Record {
 
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.strip_prefix("r1 ")?.split_whitespace();
-        let (ticket, result) = (words.next()?.parse().ok()?, words.next()?);
+        let ticket = words.next()?.parse().ok()?;
+        let result = words.next()?;
         let result = match result.split_at_checked(1)? {
             ("+", digits) => Ok(bytes(digits)?),
             ("!", digits) => Err(String::from_utf8(bytes(digits)?).ok()?),

@@ -745,12 +745,12 @@ impl Machine {
         self.on_answer(now, page);
         let cost = if page.bytes.is_empty() { 0 } else { page.bytes.len() as u64 + PAGE_CHARGE };
         let follows_gap = page.from > self.stream.frontier();
-        let lost = if follows_gap { page.spent.saturating_sub(self.current.spent + cost) } else { 0 };
-        let is_long_gap = lost > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE);
+        let lost_bytes = if follows_gap { page.spent.saturating_sub(self.current.spent + cost) } else { 0 };
+        let is_long_gap = lost_bytes > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE);
         let is_taken = if is_long_gap { false } else { self.stream.push(page).is_ok() };
         if is_taken {
             // The window grows by half in each round trip, until a fifth of the pages are lost.
-            let window = (self.window + cost / 2).saturating_sub(2 * lost);
+            let window = (self.window + cost / 2).saturating_sub(2 * lost_bytes);
             self.window = window.clamp(WINDOW_MIN, self.window_max);
             self.on_taken(now, page, follows_gap);
         } else {

@@ -189,7 +189,7 @@ impl Stream {
         let start = self.bytes.len() - usize::from(self.next.offset);
         self.bytes.extend_from_slice(bytes);
         let mut number = self.next.number;
-        let mut whole = start;
+        let mut whole_end = start;
         let mut newest = self.newest;
         for (view, end) in split(&self.bytes[start..]) {
             // Timestamps rise along one history. If they fall, the gap before this page was filled after a rollback.
@@ -198,12 +198,12 @@ impl Stream {
                 break;
             }
             number += 1;
-            whole = start + end;
+            whole_end = start + end;
             newest = Landmark::of(view.order, view.ts, view.tx);
         }
-        let end = whole + usize::from(until.offset);
+        let end = whole_end + usize::from(until.offset);
         let is_incomplete = |rest: &[u8]| TransactionView::split(rest) == Ok(None);
-        if until >= self.next && number == until.number && self.bytes.get(whole..end).is_some_and(is_incomplete) {
+        if until >= self.next && number == until.number && self.bytes.get(whole_end..end).is_some_and(is_incomplete) {
             self.bytes.truncate(end);
             self.next = until;
             self.newest = newest;

@@ -348,7 +348,7 @@ impl Client {
     ) -> Result<Sent, SendError> {
         let deadline = clock::monotonic().plus(self.timeout);
         let handle = loop {
-            self.check_turn(ask.tx)?;
+            self.check_not_out_of_turn(ask.tx)?;
             match self.submit_by(ask, data, token, deadline) {
                 Ok(Some(handle)) => break handle,
                 Ok(None) => self.turn(deadline)?,

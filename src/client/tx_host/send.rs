@@ -55,7 +55,7 @@ impl Client {
     /// [`SubmitError::Full`](crate::SubmitError::Full) is backpressure: see [`Client::held_back`].
     pub fn try_send(&mut self, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
         SendError::check(data)?;
-        self.check_turn(ask.tx)?;
+        self.check_not_out_of_turn(ask.tx)?;
         Ok(self.submit(ask, data, None)?)
     }
 
@@ -66,7 +66,7 @@ impl Client {
     /// of another instance.
     pub fn try_send_with(&mut self, token: RetryToken, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
         SendError::check(data)?;
-        self.check_turn(ask.tx)?;
+        self.check_not_out_of_turn(ask.tx)?;
         Ok(self.submit(ask, data, Some(token))?)
     }
 
@@ -89,7 +89,7 @@ impl Client {
         self.machine.tie_to_history();
     }
 
-    pub(super) fn check_turn(&self, tx: TxId) -> Result<(), SendError> {
+    pub(super) fn check_not_out_of_turn(&self, tx: TxId) -> Result<(), SendError> {
         if self.machine.is_stopped() { Err(self.in_context(tx, SendError::OutOfTurn)) } else { Ok(()) }
     }
 

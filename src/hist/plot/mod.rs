@@ -140,20 +140,21 @@ pub fn svg_of_part(logs: &[(String, Log)], zeros: &[Timestamp], is_stretch: bool
     }
     let time = time_shown(&curves, &events, is_stretch);
     let events = events_shown(events, &time);
-    let named = events.len().min(EVENTS_MAX);
-    let legend = rows(curves.len()) * LINE + 16;
-    let notes = if events.is_empty() { 8 } else { u32::try_from(named + 1).unwrap_or(1) * LINE + 16 };
+    let events_listed = events.len().min(EVENTS_MAX);
+    let legend_height = rows(curves.len()) * LINE + 16;
+    let list_height = if events.is_empty() { 8 } else { u32::try_from(events_listed + 1).unwrap_or(1) * LINE + 16 };
     let mut text = String::new();
     {
-        let root = SVGBackend::with_string(&mut text, (WIDTH, legend + 2 * PANEL + notes)).into_drawing_area();
+        let root =
+            SVGBackend::with_string(&mut text, (WIDTH, legend_height + 2 * PANEL + list_height)).into_drawing_area();
         root.fill(&WHITE)?;
-        let (top, rest) = root.split_vertically(legend);
-        let (upper, rest) = rest.split_vertically(PANEL);
-        let (lower, bottom) = rest.split_vertically(PANEL);
-        draw_legend(&top, &curves)?;
-        draw_distribution(&upper, &curves)?;
-        draw_over_time(&lower, &curves, &events, time)?;
-        draw_event_list(&bottom, &events)?;
+        let (legend_area, rest) = root.split_vertically(legend_height);
+        let (distribution_area, rest) = rest.split_vertically(PANEL);
+        let (time_area, list_area) = rest.split_vertically(PANEL);
+        draw_legend(&legend_area, &curves)?;
+        draw_distribution(&distribution_area, &curves)?;
+        draw_over_time(&time_area, &curves, &events, time)?;
+        draw_event_list(&list_area, &events)?;
         root.present()?;
     }
     Ok(text.replacen('>', &format!(">\n{MARK}"), 1))
@@ -200,8 +201,9 @@ fn draw_legend(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> {
 }
 
 fn draw_distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> {
-    let most = curves.iter().map(|curve| curve.total.len()).max().unwrap_or(1);
-    let end = digits(most).clamp(1.0, 7.0);
+    let count_max = curves.iter().map(|curve| curve.total.len()).max().unwrap_or(1);
+    // The horizontal axis counts nines: 2 stands for 99 %, and 3 for 99.9 %.
+    let end = digits(count_max).clamp(1.0, 7.0);
     let values = curves.iter().flat_map(|curve| [curve.total.min(), curve.total.max()]);
     let range = latencies(values);
     let shares = shares(end);
@@ -216,7 +218,7 @@ fn draw_distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotEr
         .light_line_style(TRANSPARENT)
         .x_desc("share of requests that took no longer")
         .y_desc("latency")
-        .x_label_formatter(&|at| share(*at))
+        .x_label_formatter(&|nines| share(*nines))
         .y_label_formatter(&|at| latency(*at))
         .label_style(("sans-serif", 14))
         .axis_desc_style(("sans-serif", 14))
@@ -224,8 +226,8 @@ fn draw_distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotEr
     for curve in curves {
         let end = digits(curve.total.len()).min(end);
         let points = (0..=400_u32).map(|step| {
-            let at = end * f64::from(step) / 400.0;
-            (at, log(curve.total.value_at_quantile(1.0 - 10_f64.powf(-at))))
+            let nines = end * f64::from(step) / 400.0;
+            (nines, log(curve.total.value_at_quantile(1.0 - 10_f64.powf(-nines))))
         });
         chart.draw_series(LineSeries::new(points, curve.colour.stroke_width(2)))?;
     }
@@ -265,16 +267,20 @@ fn draw_over_time(area: &Area<'_>, curves: &[Curve<'_>], events: &[Event], time:
         .axis_desc_style(("sans-serif", 14))
         .draw()?;
     let (left, top) = area.get_base_pixel();
-    let xs: Vec<i32> = events.iter().map(|event| chart.backend_coord(&(event.seconds, range.end)).0 - left).collect();
-    let ys = chart.plotting_area().get_pixel_range().1;
+    let mark_columns: Vec<i32> =
+        events.iter().map(|event| chart.backend_coord(&(event.seconds, range.end)).0 - left).collect();
+    let pixel_rows = chart.plotting_area().get_pixel_range().1;
     // The marks come first, because many of them would hide the curves.
-    draw_marks(area, &xs, ys.start - top..ys.end - top)?;
+    draw_marks(area, &mark_columns, pixel_rows.start - top..pixel_rows.end - top)?;
     for curve in curves {
-        for (width, value) in [(2, Point::p99 as fn(&Point) -> u64), (1, Point::p50)] {
+        for (width, percentile) in [(2, Point::p99 as fn(&Point) -> u64), (1, Point::p50)] {
             // Where nothing was recorded there is a gap, not a line.
-            for part in plot_points(curve, value).split(|point| point.1.is_none()).filter(|part| !part.is_empty()) {
-                let points = part.iter().filter_map(|(at, value)| Some((*at, log((*value)?))));
+            let samples = plot_points(curve, percentile);
+            let stretches = samples.split(|(_, ns)| ns.is_none());
+            for stretch in stretches.filter(|stretch| !stretch.is_empty()) {
+                let points = stretch.iter().filter_map(|&(seconds, ns)| Some((seconds, log(ns?))));
                 chart.draw_series(LineSeries::new(points.clone(), curve.colour.stroke_width(width)))?;
+                // A line through one point would not be visible.
                 if let [alone] = points.collect::<Vec<_>>()[..] {
                     chart.draw_series([Circle::new(alone, width + 1, curve.colour.filled())])?;
                 }

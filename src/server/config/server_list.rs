@@ -96,6 +96,7 @@ pub(crate) fn whoami(path: &Path, servers: &[Server], id: Option<u8>) -> Result<
     }
     let mut here = Vec::new();
     let mut unresolved = None;
+    // Only the hosts matter here, so any port will do.
     let mut names = names(servers, |_| 0);
     for (server, address) in servers.iter().zip(names.all(LOOKUP_TIMEOUT)) {
         match address {

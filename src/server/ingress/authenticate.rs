@@ -49,6 +49,7 @@ impl Ingress {
         self.plain = plain;
     }
 
+    /// Checks a datagram's key, version, encryption and address, and that it is no duplicate. Then passes its body on.
     fn open(&mut self, datagram: &[u8], address: SocketAddr, socket: SocketId, plain: &mut [u8]) {
         let is_encrypted = is_encrypted(datagram);
         let opened = if is_encrypted { self.keys.decrypt(datagram, plain) } else { self.keys.open(datagram) };

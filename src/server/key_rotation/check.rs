@@ -38,17 +38,18 @@ pub(super) enum Unfit {
 /// If a peer keeps out keys that `ring` lets in: what to log, and `ring` with what could be learnt from that peer.
 pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(String, Keyring)> {
     let own = RingDigest::of(ring);
-    let count = |keys: &RingDigest| keys.keys().find(|key| key.id == own.current.id).map(|key| key.revocations);
-    let ended = |peer: &RingDigest| own.second_id(KeySlot::Old).filter(|old| !peer.accepts(*old));
+    let revocations_in =
+        |keys: &RingDigest| keys.keys().find(|key| key.id == own.current.id).map(|key| key.revocations);
+    let key_ended_by = |peer: &RingDigest| own.second_id(KeySlot::Old).filter(|old| !peer.accepts(*old));
     let peers = ask([ring, ring]).into_iter().filter_map(|(id, keys)| Some((id, keys?)));
-    let ahead = peers.filter(|(_, peer)| count(peer) > count(&own) || ended(peer).is_some());
-    let (id, peer) = ahead.max_by_key(|(_, peer)| count(peer))?;
+    let ahead = peers.filter(|(_, peer)| revocations_in(peer) > revocations_in(&own) || key_ended_by(peer).is_some());
+    let (id, peer) = ahead.max_by_key(|(_, peer)| revocations_in(peer))?;
     let mut known = ring.clone();
-    if let Some(old) = ended(&peer) {
+    if let Some(old) = key_ended_by(&peer) {
         known.remove_key(old);
     }
     // A digest holds no names, but near enough to the peer it confirms each guess.
-    let is_near = count(&peer) <= Some(own.current.revocations + TERMS as u64);
+    let is_near = revocations_in(&peer) <= Some(own.current.revocations + TERMS as u64);
     let mut guessed = known.clone();
     if is_near {
         for name in names.split_whitespace() {

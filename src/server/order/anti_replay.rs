@@ -92,7 +92,7 @@ impl Order {
             Verdict::Fresh | Verdict::Checked => {}
             Verdict::Stale => self.out.metrics.peer_stale.add(1),
             Verdict::Met => self.replica.greet_again(),
-            Verdict::Restored => self.restored(Some(arrival.from.server), arrival.postmark.mark.sent.get()),
+            Verdict::Restored => self.on_vm_restored(Some(arrival.from.server), arrival.postmark.mark.sent.get()),
         }
         verdict == Verdict::Fresh
     }
@@ -124,7 +124,9 @@ impl Order {
     /// Begins a turn: checks whether the virtual machine was restored, and sends the challenges and responses.
     pub(super) fn poll_anti_replay(&mut self, now: LocalTime, io: &mut dyn Io) {
         if let Some(generation) = self.generation.as_mut().and_then(Generation::changed) {
-            self.restored(None, generation);
+            // The hypervisor says so, and no peer.
+            let witness = None;
+            self.on_vm_restored(witness, generation);
         }
         let Self { out, replies, replica, .. } = self;
         out.anti_replay.renew(now, replica.sender(), |marker, reply| {
@@ -151,7 +153,7 @@ impl Order {
 
     /// R-RESTORED. The kernel's randomness may be restored, too; `news` is a number that the snapshot does not hold.
     #[cold]
-    fn restored(&mut self, witness: Option<ServerId>, news: impl Hash) {
+    fn on_vm_restored(&mut self, witness: Option<ServerId>, news: impl Hash) {
         let seed = RandomState::new().hash_one((getrandom::u64().ok(), news, clock::monotonic().get()));
         // What is queued comes from the state that was rolled back, and may contradict what peers have got since.
         self.out.waiting.clear();

@@ -329,7 +329,7 @@ impl Order {
         let head = BacklogsHead::from_parts(id, declined, ledger.delivered(), default_quota, free_quota);
         out.reply(waiter, replica.instance(), 0, |body| {
             let fits = if action == Action::List {
-                let is_listed = |it: CursorId| (is_long || !it.is_named()) && may_see(it.participant());
+                let is_listed = |cursor: CursorId| (is_long || !cursor.is_named()) && may_see(cursor.participant());
                 head.put_as(body, is_long, ledger.backlogs_from(cursor).filter(|state| is_listed(state.cursor)))
             } else {
                 let state = match declined {

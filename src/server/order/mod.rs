@@ -554,7 +554,7 @@ impl Order {
     fn replica_datagram(
         &mut self,
         engine: EngineNow,
-        got: &Received<'_>,
+        datagram: &Received<'_>,
         envelope: PeerEnvelope,
         arrival: &Arrival<'_, SocketAddr>,
         age: Span,
@@ -564,7 +564,7 @@ impl Order {
         self.received = arrival.came;
         self.out.macs.note(engine.local, peer, from.features());
         self.out.sealer.note(peer, from.features());
-        self.out.sources.on_datagram(peer, got.socket, got.from, from.features(), engine.local);
+        self.out.sources.on_datagram(peer, datagram.socket, datagram.from, from.features(), engine.local);
 
         let clock_view = self.clock.dial();
         let now = Now { clock: clock_view.at(engine.oscillator), local: engine.local, heard: engine.local };
@@ -576,8 +576,8 @@ impl Order {
 
         // Before the first configuration, the replica says that of every datagram, so it must not move a peer.
         let is_news = proves_alive && self.replica.configuration().is_some();
-        if self.check_source(now.local, arrival, got.socket) {
-            let moved = self.addresses.came(got.from, (peer, envelope.inc, envelope.sent), is_news, now.local);
+        if self.check_source(now.local, arrival, datagram.socket) {
+            let moved = self.addresses.came(datagram.from, (peer, envelope.inc, envelope.sent), is_news, now.local);
             self.set_address(moved, now.local);
         }
         if proves_alive {
@@ -589,9 +589,9 @@ impl Order {
                 self.out.metrics.delay_ns[peer.index()].record(received.since(envelope.sent).get());
             }
         } else {
-            self.note_non_member(from, got.from, now);
+            self.note_non_member(from, datagram.from, now);
         }
-        self.answer_stranger(peer, got, queued_before);
+        self.answer_stranger(peer, datagram, queued_before);
     }
 
     /// Records that a member is alive, and when it last heard this server.

@@ -50,12 +50,12 @@ impl Out {
         finish(self.sealer.aegis(), &mut self.bytes[start..end]);
         let datagram = &self.bytes[start..end];
         // Rotate the set, so that the peer heard last comes first.
-        let mut left = self.recipients(to).bits().rotate_right(self.last_heard);
+        let mut recipient_bits = self.recipients(to).bits().rotate_right(self.last_heard);
         let mut is_queued = false;
-        while left != 0 {
-            let peer = ((left.trailing_zeros() + self.last_heard) % u8::BITS) as usize;
+        while recipient_bits != 0 {
+            let peer = ((recipient_bits.trailing_zeros() + self.last_heard) % u8::BITS) as usize;
             // Clear the lowest bit, which is this peer's.
-            left &= left - 1;
+            recipient_bits &= recipient_bits - 1;
             let Some(server) = ServerId::from_index(peer) else { continue };
             let Some((socket, address)) = self.route(index, peer) else { continue };
             let mut fill = |buffer: &mut [u8]| {

@@ -98,7 +98,7 @@ fn submit_part(
         tail.limit(0);
     } else if !writers.is_open() {
         // The first request that is not permitted becomes the next head, and is judged then.
-        let permitted = tail.clone().take_while(|it| writers.permits_naming(principal, it.participants)).count();
+        let permitted = tail.clone().take_while(|entry| writers.permits_naming(principal, entry.participants)).count();
         tail.limit(permitted);
     }
     // R-LATE: the ledger has forgotten entries since the first attempt, so only an archive knows if that was ordered.
@@ -112,7 +112,7 @@ fn submit_part(
             return 0;
         }
         // Any of the others may be late.
-        let certainly_new = tail.clone().take_while(|it| replica.ledger().is_unknown_since(it.tx, since)).count();
+        let certainly_new = tail.clone().take_while(|entry| replica.ledger().is_unknown_since(entry.tx, since)).count();
         tail.limit(certainly_new);
     }
     replica.submit(now, head, tail, waiter, out)

@@ -274,29 +274,32 @@ impl StatsFile {
     }
 
     fn update_rates(&mut self, metrics: &RoleMetrics, engine: &WorkerReport, now: LocalTime) {
-        let over = now.since(self.since);
+        let elapsed = now.since(self.since);
         let stamped = metrics.order.stamped.get();
         let answered = metrics.order.answered.get();
         let state = metrics.order.state.get();
         let known_until = metrics.order.known_until_ns.get();
         let ordered = State::takes_part(state).then(|| (metrics.ordered(), Timestamp::new(known_until)));
         let sums = Sums { ordered, stamped, answered, refused: metrics.refused(), engine: *engine };
-        let per_s = |now: u64, then: u64| per_second(now.saturating_sub(then), over);
-        let then = &self.then;
+        let per_s = |total: u64, earlier: u64| per_second(total.saturating_sub(earlier), elapsed);
+        let previous = &self.then;
         let io = &sums.engine.io;
-        let io_then = &then.engine.io;
+        let previous_io = &previous.engine.io;
         // A server that catches up reports the rate at which the entries were ordered, not its catch-up speed.
-        let ordered = sums.ordered.zip(then.ordered).map_or(0, |((now, until), (then, until_then))| {
-            per_second(now.saturating_sub(then), over.max(until.since(until_then)))
-        });
-        self.block.ordered_per_s.set(ordered);
-        self.block.stamped_per_s.set(per_s(sums.stamped, then.stamped));
-        self.block.answered_per_s.set(per_s(sums.answered, then.answered));
-        self.block.refused_per_s.set(per_s(sums.refused, then.refused));
-        self.block.received_per_s.set(per_s(io.received, io_then.received));
-        self.block.sent_per_s.set(per_s(io.sent, io_then.sent));
-        self.block.enters_per_s.set(per_s(io.enters, io_then.enters));
-        let busy_ns = per_s(sums.engine.core.busy_ns, then.engine.core.busy_ns);
+        let ordered_per_s = match (previous.ordered, sums.ordered) {
+            (Some((first, from)), Some((last, until))) => {
+                per_second(last.saturating_sub(first), elapsed.max(until.since(from)))
+            }
+            _ => 0,
+        };
+        self.block.ordered_per_s.set(ordered_per_s);
+        self.block.stamped_per_s.set(per_s(sums.stamped, previous.stamped));
+        self.block.answered_per_s.set(per_s(sums.answered, previous.answered));
+        self.block.refused_per_s.set(per_s(sums.refused, previous.refused));
+        self.block.received_per_s.set(per_s(io.received, previous_io.received));
+        self.block.sent_per_s.set(per_s(io.sent, previous_io.sent));
+        self.block.enters_per_s.set(per_s(io.enters, previous_io.enters));
+        let busy_ns = per_s(sums.engine.core.busy_ns, previous.engine.core.busy_ns);
         self.block.busy_ms_per_s.set(busy_ns / 1_000_000);
         self.since = now;
         self.then = sums;

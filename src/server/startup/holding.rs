@@ -148,7 +148,8 @@ impl Holding {
     }
 
     fn read(lineage: LineageFile, state_dir: PathBuf, dir: &Path, search: Search) -> Result<Self, JournalError> {
-        let named = Written::read(&state_dir).ok().flatten().map_or(Instance::NONE, |it| it.remembered.instance);
+        let named =
+            Written::read(&state_dir).ok().flatten().map_or(Instance::NONE, |written| written.remembered.instance);
         let journals = vec![Held::read(dir, Location::Configured)?];
         let mut holding = Self { state_dir, named, lineage, journals, unread: Vec::new() };
         holding.add_asides(dir);
@@ -212,7 +213,10 @@ impl Holding {
     /// Whether any file shows that the instance has got past its first state.
     #[must_use]
     pub fn has_seen_begin(&self, instance: Instance) -> bool {
-        let voted = self.lineage.lineage().is_some_and(|it| it.vote.instance == instance && it.vote.epoch.get() > 0);
+        let voted = self
+            .lineage
+            .lineage()
+            .is_some_and(|lineage| lineage.vote.instance == instance && lineage.vote.epoch.get() > 0);
         voted || self.journals.iter().any(|held| held.has_begun(instance))
     }
 

@@ -246,7 +246,7 @@ impl<'a> Recovery<'a> {
         let known = self.known(settings);
         let (dir, is_in_use) = Dir::open_read_only(&self.dir)?;
         access(space::nearest(&self.dir), AccessFlags::W_OK)
-            .map_err(|it| JournalError::io(&self.dir, "write", it.into()))?;
+            .map_err(|cause| JournalError::io(&self.dir, "write", cause.into()))?;
         // A running server has checked its journal, and changes it while it is read.
         let found = if is_in_use {
             Found { allocated_bytes: dir.bytes(), checkpoint: Some(Default::default()), ..Found::default() }

@@ -111,7 +111,7 @@ fn retry_of(error: &StartError) -> Option<Retry> {
 pub fn wait_for_names(config: &Config, is_stopped: &dyn Fn() -> bool) -> Result<(), StartError> {
     with_retries(is_stopped, || match config.whoami(None) {
         Err(faults)
-            if faults.iter().any(|it| matches!(it, ConfigFault::Resolve { host, .. } if !host.contains('%'))) =>
+            if faults.iter().any(|fault| matches!(fault, ConfigFault::Resolve { host, .. } if !host.contains('%'))) =>
         {
             Err(StartError::Elsewhere { text: faults.to_string(), is_name: true, is_anothers: false })
         }

@@ -328,7 +328,8 @@ impl<'a> Plan<'a> {
             host == server.host
                 || (configured.listen == schema::Listen::Loopback && is_loopback(host) && is_loopback(&server.host))
         };
-        let before = self.config.servers().iter().take(self.id.index()).filter(|it| shares_address(&it.host)).count();
+        let before =
+            self.config.servers().iter().take(self.id.index()).filter(|server| shares_address(&server.host)).count();
         if configured.port == 0 {
             return Vec::new();
         }
@@ -403,7 +404,7 @@ impl<'a> Plan<'a> {
             + queries::READERS_BYTES
             + order::relay::Relays::BYTES
             + self.egress().map_or(0, |_| order::egress::BYTES)
-            + self.archive_buffers().map_or(0, |it| it.memory() + ordain_archive::Dir::MEMORY);
+            + self.archive_buffers().map_or(0, |buffers| buffers.memory() + ordain_archive::Dir::MEMORY);
         let stats = self.stats_file().memory();
         let data = self.data_limits().memory(protocol.servers);
         order + data + self.map.ingresses() * per_ingress + workers + EVENTS * size_of::<Option<Event>>() + stats

@@ -173,7 +173,7 @@ impl Alarms {
 
     fn check_limits(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         for (limit, near) in LIMITS.iter().zip(&mut self.limits) {
-            let warning = limit.read(|name| metrics.gauge(name, 0)).and_then(|usage| limit.warning(usage));
+            let warning = limit.read(|name| metrics.gauge(name, 0)).and_then(|(used, most)| limit.warning(used, most));
             match (near.update(Some(warning.is_some()), now, WARNING_GRACE), warning) {
                 (Change::Begun, Some(text)) => {
                     stats.note(limit.name, &text);
@@ -281,17 +281,17 @@ impl Alarms {
     }
 
     fn check_retention(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime, orders: bool) {
-        let records = metrics.order.retention_ns.get();
+        let retention_ns = metrics.order.retention_ns.get();
         let checked = metrics.order.retries_checked.get();
         let least = if self.retention.is_logged { RETENTION_OVER } else { RETENTION_LEAST };
         // An archive answers the retries that come later.
-        let records = if metrics.order.archive_state.get() == 0 { records } else { 0 };
-        let is_short = (1..least.get()).contains(&records);
+        let retention_ns = if metrics.order.archive_state.get() == 0 { retention_ns } else { 0 };
+        let is_short = (1..least.get()).contains(&retention_ns);
         match self.retention.update(orders.then_some(is_short), now, Span::default()) {
             Change::Nothing => {}
             Change::Begun => {
                 let settings = retention_settings(|name| metrics.gauge(name, 0));
-                stats.warn("short_retention", &retention_message(Span::new(records), settings));
+                stats.warn("short_retention", &retention_message(Span::new(retention_ns), settings));
             }
             Change::Over(after) => info!("retention covers two default timeouts again after {} s", seconds(after)),
         }
@@ -331,22 +331,25 @@ impl Alarms {
             .map(|(why, (now, then))| (why, now.saturating_sub(then)))
             .filter(|(why, more)| *more > 0 && is_news(why))
             .collect();
-        let all: u64 = more.iter().map(|(_, more)| more).sum();
-        let requests = all.saturating_add(self.counted.stamped.saturating_sub(before.stamped));
-        if all >= BURST && all >= requests / BURST_SHARE {
+        let refused_count: u64 = more.iter().map(|(_, more)| more).sum();
+        let requests = refused_count.saturating_add(self.counted.stamped.saturating_sub(before.stamped));
+        if refused_count >= BURST && refused_count >= requests / BURST_SHARE {
             self.burst_seen_at = now;
         }
-        let goes_on = self.burst_seen_at != LocalTime::default() && now.since(self.burst_seen_at) < BURST_OVER;
-        if goes_on {
-            self.refused_in_burst = self.refused_in_burst.saturating_add(all);
+        let is_in_burst = self.burst_seen_at != LocalTime::default() && now.since(self.burst_seen_at) < BURST_OVER;
+        if is_in_burst {
+            self.refused_in_burst = self.refused_in_burst.saturating_add(refused_count);
         }
-        match self.refusals.update(Some(goes_on), now, Span::default()) {
+        match self.refusals.update(Some(is_in_burst), now, Span::default()) {
             Change::Nothing => {}
-            Change::Begun => stats.warn("refusals", &refused_message(all, &more, &shares(metrics))),
+            Change::Begun => stats.warn("refusals", &refused_message(refused_count, &more, &shares(metrics))),
             Change::Over(after) => {
-                let all = std::mem::take(&mut self.refused_in_burst);
-                let long = after.get().saturating_sub(BURST_OVER.get());
-                info!("the burst of refusals is over: {all} requests were refused in {} s", seconds(Span::new(long)));
+                let refused_count = std::mem::take(&mut self.refused_in_burst);
+                let burst_ns = after.get().saturating_sub(BURST_OVER.get());
+                info!(
+                    "the burst of refusals is over: {refused_count} requests were refused in {} s",
+                    seconds(Span::new(burst_ns))
+                );
             }
         }
     }

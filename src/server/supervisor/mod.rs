@@ -69,28 +69,16 @@ pub enum End {
 #[must_use]
 pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
     server.house = place(server.house_cpu, None);
-    for line in server.to_string().lines() {
-        info!("{line}");
-    }
-    match server.figures.path() {
-        Some(path) => info!("stats file at {}", path.display()),
-        None => warn!("{NO_STATS_FILE}"),
-    }
+    log_layout(&server);
     let probes = Arc::new(Probes::new(&server.counts, server.id, server.servers));
     serve_metrics(&mut server, Arc::clone(&probes));
     server.figures.detach();
     record_panics(&mut server.figures);
-    let refusals: Vec<String> = server.refusals().collect();
-    for refusal in &refusals {
-        server.figures.warn("not_granted", refusal);
-    }
-    if let Some(shortage) = &server.shortage {
-        server.figures.warn("socket_buffers", &shortage.to_string());
-    }
-    let mut manager = Manager::new(&server.counts);
+    warn_of_shortfalls(&mut server);
+    let mut systemd = Manager::new(&server.counts);
     let mut log = EventLog::new(server.journal.dir.clone());
     let mut restorer = FileRestorer::default();
-    let mut asked_at: Option<LocalTime> = None;
+    let mut stop_asked_at: Option<LocalTime> = None;
     let mut progress = Progress::default();
     let mut report = Report::new(&mut server);
     let mut alarms = Alarms::new(server.id, server.servers);
@@ -104,7 +92,7 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         server.figures.read_socket_drops(&mut engine);
         server.figures.poll(&server.counts, &engine, now);
         server.lookout.look(&server.counts, &mut server.figures, now);
-        progress.poll(&mut server, &manager, now);
+        progress.poll(&mut server, &systemd, now);
         report.poll(&mut server, &engine, progress.is_ready, now);
         for line in std::iter::from_fn(sandbox::next_line) {
             warn!("{line}");
@@ -112,32 +100,55 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         // The probes keep their history up to date even while nobody asks them.
         probes.poll();
         restorer.poll(&mut server, now);
-        manager.poll(&server.counts, alarms.outage(&server.counts), now);
+        systemd.poll(&server.counts, alarms.outage(&server.counts), now);
         alarms.poll(&server.counts, &mut server.figures, now);
         server.journal.poll(&server.counts.order, &mut server.figures, now);
         // Relaxed: the signal count guards no other data; its partner is the handler's add.
-        let signals = signals.load(Ordering::Relaxed);
+        let signal_count = signals.load(Ordering::Relaxed);
         // Not in the poll that begins the stop: the roles first say whether the order needs this server.
-        if let Some(asked_at) = asked_at {
-            let stayed = now.since(asked_at);
+        if let Some(stop_asked_at) = stop_asked_at {
+            let stayed = now.since(stop_asked_at);
             progress.log_stay(&server, stayed);
-            if stayed >= server.stay || signals > 1 {
+            if stayed >= server.stay || signal_count > 1 {
                 server.stop.force();
             }
         }
         // `ordain stop` requests a stop without a signal.
-        if (signals > 0 || server.stop.is_requested()) && asked_at.is_none() {
+        if (signal_count > 0 || server.stop.is_requested()) && stop_asked_at.is_none() {
             info!("asked to stop: finishing what is held");
-            manager.stopping();
+            systemd.stopping();
             server.stop.request();
-            asked_at = Some(now);
+            stop_asked_at = Some(now);
         }
     }
     restorer.check(&mut server);
-    end(server, asked_at)
+    end(server, stop_asked_at)
 }
 
-fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
+/// Logs what runs where, and where the stats file is.
+fn log_layout(server: &Assembly) {
+    for line in server.to_string().lines() {
+        info!("{line}");
+    }
+    match server.figures.path() {
+        Some(path) => info!("stats file at {}", path.display()),
+        None => warn!("{NO_STATS_FILE}"),
+    }
+}
+
+/// Warns of what the server has asked of the system, and not got.
+fn warn_of_shortfalls(server: &mut Assembly) {
+    let refusals: Vec<String> = server.refusals().collect();
+    for refusal in &refusals {
+        server.figures.warn("not_granted", refusal);
+    }
+    if let Some(shortage) = &server.shortage {
+        server.figures.warn("socket_buffers", &shortage.to_string());
+    }
+}
+
+/// Joins the workers, saves the state, and says how the server has ended.
+fn end(server: Assembly, stop_asked_at: Option<LocalTime>) -> End {
     let metrics = server.counts;
     let mut stats_file = server.figures;
     let mut died = false;
@@ -150,7 +161,7 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
     }
     stats_file.read_socket_drops(&mut engine);
     info!("counted: {metrics}{}", engine_counters(&engine));
-    if died || asked_at.is_none() {
+    if died || stop_asked_at.is_none() {
         error!("a worker thread ended unexpectedly");
         stats_file.ended(Ended::Died, &metrics);
         return End::Died;

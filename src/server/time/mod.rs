@@ -257,8 +257,8 @@ impl Timekeeper {
 
     /// How long ago a datagram arrived according to the kernel; zero if it has no stamp.
     #[must_use]
-    pub fn age(&mut self, came: ReceiveStamps, now: EngineNow) -> Span {
-        self.stamps.age(came, now.oscillator)
+    pub fn age(&mut self, stamps: ReceiveStamps, now: EngineNow) -> Span {
+        self.stamps.age(stamps, now.oscillator)
     }
 
     /// Records a peer's datagram that is known not to be a replay.
@@ -324,11 +324,11 @@ impl Timekeeper {
         mine: Sender,
         marker: &mut Marker,
         body: &[u8],
-        came: ReceiveStamps,
+        stamps: ReceiveStamps,
     ) -> bool {
         self.note_release(from);
         if let Some(wall) = Wall::of(body) {
-            let (_, received) = self.stamps.came(came);
+            let (_, received) = self.stamps.came(stamps);
             self.clock.take_wall(from.server, wall, self.hook.reading(received));
             // The start of cluster time may have waited for this.
             self.again = LocalTime::default();
@@ -336,13 +336,13 @@ impl Timekeeper {
         }
         let Some(Ok(PeerMessage::Clock(message))) = messages(body).next() else { return false };
         // Read the clock again: the reading from the start of the turn may precede the datagram's arrival.
-        self.received_dated |= came.kernel.is_some();
-        let (now, came) = self.stamps.came(came);
+        self.received_dated |= stamps.kernel.is_some();
+        let (now, received) = self.stamps.came(stamps);
         let here = self.hook.reading(now);
-        let came = self.hook.reading(came);
+        let received = self.hook.reading(received);
         match message {
-            ClockMessage::Request(request) => self.answer(from, mine, marker, request, came),
-            ClockMessage::Sync(sync) => self.clock.take(here, from.server, from.incarnation, &sync, came),
+            ClockMessage::Request(request) => self.answer(from, mine, marker, request, received),
+            ClockMessage::Sync(sync) => self.clock.take(here, from.server, from.incarnation, &sync, received),
             ClockMessage::FollowUp(got) => self.clock.follow_up(here, from.server, from.incarnation, &got),
         }
         self.update_view(now);
@@ -350,9 +350,9 @@ impl Timekeeper {
         true
     }
 
-    fn answer(&mut self, from: Sender, mine: Sender, marker: &mut Marker, request: DelayRequest, came: Reading) {
+    fn answer(&mut self, from: Sender, mine: Sender, marker: &mut Marker, request: DelayRequest, received: Reading) {
         let here = self.hook.reading(clock::oscillator());
-        let Some(sync) = self.clock.answer(here, from.server, from.incarnation, request, came) else { return };
+        let Some(sync) = self.clock.answer(here, from.server, from.incarnation, request, received) else { return };
         if let Some(left) = self.send(mine, marker, from.server, ClockMessage::Sync(sync)) {
             let follow = FollowUp { asker: sync.asker, asked: sync.asked, sent: left.max(sync.sent) };
             self.send(mine, marker, from.server, ClockMessage::FollowUp(follow));
@@ -369,22 +369,22 @@ impl Timekeeper {
         let len = body.len();
         let len = self.sealer.seal(&self.view, marker, &mut datagram, mine, Some(to), len);
         let Some(socket) = &mut self.socket else {
-            return simulated::send(address, &datagram[..len]).map(|left| self.hook.reading(left));
+            return simulated::send(address, &datagram[..len]).map(|sent_at| self.hook.reading(sent_at));
         };
         let source = self.sources[to.index()];
         // The host may have lost the source address.
         let id = socket.send_from(source, address, &datagram[..len]);
         let id = id.or_else(|| source.and_then(|_| socket.send(address, &datagram[..len])))?;
         // Skip the unused stamps of earlier follow-ups, which are queued before this one.
-        let mut left = None;
-        while let Some((of, stamp)) = socket.left() {
-            if of == id {
-                left = Some(stamp);
+        let mut sent_at = None;
+        while let Some((stamped_id, stamp)) = socket.left() {
+            if stamped_id == id {
+                sent_at = Some(stamp);
             }
         }
-        let left = left.and_then(|stamp| self.stamps.left(stamp));
-        self.sent_dated |= left.is_some();
-        left.map(|left| self.hook.reading(left))
+        let sent_at = sent_at.and_then(|stamp| self.stamps.left(stamp));
+        self.sent_dated |= sent_at.is_some();
+        sent_at.map(|sent_at| self.hook.reading(sent_at))
     }
 
     /// When the clock's next turn is due, unless it needs one now.

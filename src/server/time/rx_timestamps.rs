@@ -137,19 +137,19 @@ impl Stamps {
 
     /// Roughly how long ago a datagram arrived. For measuring delays; no clock bound depends on it.
     #[must_use]
-    pub fn age(&mut self, came: ReceiveStamps, now: Reading) -> Span {
-        self.newest = self.newest.max(came.device.unwrap_or_default());
-        let dated = came.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
+    pub fn age(&mut self, stamps: ReceiveStamps, now: Reading) -> Span {
+        self.newest = self.newest.max(stamps.device.unwrap_or_default());
+        let dated = stamps.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
         dated.map_or(Span::default(), |(_, late)| now.since(late))
     }
 
     /// Returns the current time and the arrival time of a datagram just read. The arrival time is never too early.
-    pub fn came(&mut self, came: ReceiveStamps) -> (Reading, Reading) {
+    pub fn came(&mut self, stamps: ReceiveStamps) -> (Reading, Reading) {
         self.sample_wall();
         let now = clock::oscillator();
-        let kernel = came.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
+        let kernel = stamps.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
         let kernel = kernel.filter(|(early, _)| *early <= now);
-        let device = self.dated_by_device(came.device, kernel);
+        let device = self.dated_by_device(stamps.device, kernel);
         let late = device.or(kernel.map(|(_, late)| late)).unwrap_or(now);
         (now, late.min(now))
     }

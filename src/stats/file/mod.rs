@@ -133,8 +133,8 @@ impl Region {
     }
 
     /// Whether the file lost a page under the mapping.
-    pub(super) fn is_hit(&self) -> bool {
-        self.watch.as_ref().is_some_and(Watch::is_hit)
+    pub(super) fn has_lost_page(&self) -> bool {
+        self.watch.as_ref().is_some_and(Watch::has_lost_page)
     }
 
     /// The block at an offset; `None` if it is out of bounds or misaligned.
@@ -467,7 +467,7 @@ impl Stats {
     /// Whether there is no file, or it was truncated, or its disk was full: metrics are then in memory only.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.on_disk.is_none() || self.mirror.file.is_hit()
+        self.on_disk.is_none() || self.mirror.file.has_lost_page()
     }
 }
 

@@ -16,18 +16,18 @@ impl Stats {
         };
         let region = &self.mirror.file;
         let len = region.map.len();
-        let is_whole = draft.file.metadata().is_ok_and(|found| found.len() == len as u64) && !region.is_hit();
+        let is_whole = draft.file.metadata().is_ok_and(|found| found.len() == len as u64) && !region.has_lost_page();
         if is_whole && is_at(&draft.file, &draft.path) {
             return Ok(false);
         }
-        let left: Vec<u8> = region.words(0, len).iter().flat_map(|word| word.get().to_ne_bytes()).collect();
-        let mut new = Draft::new(draft.path.clone(), left.as_slice())?;
+        let contents: Vec<u8> = region.words(0, len).iter().flat_map(|word| word.get().to_ne_bytes()).collect();
+        let mut new = Draft::new(draft.path.clone(), contents.as_slice())?;
         let access = libc::PROT_READ | libc::PROT_WRITE;
-        let kind = libc::MAP_SHARED | libc::MAP_FIXED;
+        let flags = libc::MAP_SHARED | libc::MAP_FIXED;
         // SAFETY: replaces exactly the region's own mapping, in one step, by a file of the same length. Blocks are
         // atomics alone, so any contents are valid.
-        let got = unsafe { libc::mmap(region.map.as_mut_ptr().cast(), len, access, kind, new.file.as_raw_fd(), 0) };
-        if got == libc::MAP_FAILED {
+        let mapped = unsafe { libc::mmap(region.map.as_mut_ptr().cast(), len, access, flags, new.file.as_raw_fd(), 0) };
+        if mapped == libc::MAP_FAILED {
             return Err(FileError::Make { path: draft.path.clone(), cause: io::Error::last_os_error() });
         }
         self.mirror.copy();

@@ -5,7 +5,7 @@
 //! Sources: Documentation/core-api/irq/irq-affinity.rst and managed_irq.rst, kernel/irq/proc.c, irqbalance(1).
 use std::collections::BTreeSet;
 
-use super::{Checker, Verdict};
+use super::{Checker, Values, Verdict};
 use crate::profile::{parse_list, show_list};
 use crate::record::Record;
 
@@ -15,12 +15,12 @@ pub const IRQBALANCE: &str = "/etc/systemd/system/irqbalance.service.d/50-ordain
 const BANNED: &str = "IRQBALANCE_BANNED_CPULIST";
 
 impl Checker<'_> {
-    pub(super) fn interrupts(&mut self) {
+    pub(super) fn check_interrupts(&mut self) {
         let reserved = self.processors.reserved.clone();
         if !self.profile.interrupts_away || reserved.is_empty() {
             return;
         }
-        self.irqbalance(&reserved);
+        self.check_irqbalance(&reserved);
         let others: BTreeSet<usize> = self.cpus.difference(&reserved).copied().collect();
         let is_away = |cpus: Option<BTreeSet<usize>>| cpus.is_some_and(|cpus| cpus.is_disjoint(&reserved));
         let effect = "documented: a device that comes up later interrupts the server";
@@ -43,41 +43,48 @@ impl Checker<'_> {
             let is_managed = refused.contains(&path) || self.host.is_read_only(&path);
             if is_managed && !self.host.read(&path).is_some_and(|value| is_good(&value)) {
                 let why = format!("the kernel manages the interrupt of {handler}, and lets nobody move it");
-                self.impossible(STAGE, &path, &why);
+                self.note_impossible(STAGE, &path, &why);
             } else {
                 self.check_kernel(STAGE, &path, &show_list(&others), is_good, effect);
             }
         }
     }
 
-    fn irqbalance(&mut self, reserved: &BTreeSet<usize>) {
+    fn check_irqbalance(&mut self, reserved: &BTreeSet<usize>) {
         let signs = ["/usr/sbin/irqbalance", "/usr/lib/systemd/system/irqbalance.service", "/run/irqbalance"];
         if !signs.iter().any(|path| self.host.has(path)) {
             return;
         }
         let effect = "documented: irqbalance moves interrupts back to the server's processors every 10 s";
-        // For irqbalance, its own file overrides a drop-in, and the mask overrides the list.
+        // For irqbalance, its own file overrides a drop-in.
         for path in ["/etc/default/irqbalance", "/etc/sysconfig/irqbalance"] {
-            let text = self.host.text(path);
-            let value = |name: &str| {
-                let last = text.lines().rev().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
-                last.map(|value| value.trim_matches(['"', '\'']))
-            };
-            let mask = value("IRQBALANCE_BANNED_CPUS").filter(|mask| !mask.is_empty());
-            let Some(banned) = mask.map(parse_mask).or(value(BANNED).map(parse_list)) else { continue };
-            let banned = banned.unwrap_or_default();
+            let Some(banned) = banned_in(&self.host.text(path)) else { continue };
             let want = show_list(&(&banned | reserved));
             let verdict = if banned.is_superset(reserved) { Verdict::Good } else { Verdict::ByHand };
             let fix = format!("ban them there by {BANNED}={want} alone, then: systemctl restart irqbalance");
-            let values = [format!("bans '{}'", show_list(&banned)), format!("bans '{want}'")];
-            return self.add(STAGE, path, values, verdict, effect, fix);
+            let values = Values { is: format!("bans '{}'", show_list(&banned)), want: format!("bans '{want}'") };
+            return self.add_finding(STAGE, path, values, verdict, effect, fix);
         }
         // A list replaces irqbalance's default, which is to avoid these processors, so it must include them.
         let avoided = ["isolated", "nohz_full"].map(|name| self.host.text(&format!("/sys/devices/system/cpu/{name}")));
         let banned = avoided.iter().filter_map(|list| parse_list(list)).flatten().chain(reserved.iter().copied());
         let line = format!("Environment={BANNED}={}", show_list(&banned.collect()));
-        self.drop_in(STAGE, IRQBALANCE, &[line], effect, "irqbalance.service");
+        self.check_drop_in(STAGE, IRQBALANCE, &[line], effect, "irqbalance.service");
     }
+}
+
+/// The processors that irqbalance's own file bans, if it has such a setting. The mask overrides the list.
+fn banned_in(text: &str) -> Option<BTreeSet<usize>> {
+    let value = |name: &str| {
+        let last = text.lines().rev().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
+        last.map(|value| value.trim_matches(['"', '\'']))
+    };
+    let mask = value("IRQBALANCE_BANNED_CPUS").filter(|mask| !mask.is_empty());
+    let banned = match mask {
+        Some(mask) => parse_mask(mask),
+        None => parse_list(value(BANNED)?),
+    };
+    Some(banned.unwrap_or_default())
 }
 
 /// Parses a mask of processors: hexadecimal words of 32 bits with commas between them, the highest first.

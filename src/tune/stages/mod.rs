@@ -85,19 +85,25 @@ struct Checker<'a> {
 pub fn look(host: &Host, profile: &Profile) -> Result<Vec<Finding>, ProfileError> {
     let processors = Processors::choose(host, profile)?;
     let mut checker = Checker { host, profile, cpus: host.cpus(), processors, found: Vec::new() };
-    checker.buffers();
-    checker.pages();
-    checker.clock();
-    checker.realtime();
-    checker.governor();
-    checker.idle();
-    checker.haltpoll();
-    checker.devices();
-    checker.interrupts();
-    checker.service();
-    checker.af_xdp();
-    checker.boot();
+    checker.check_buffers();
+    checker.check_pages();
+    checker.check_clock();
+    checker.check_realtime();
+    checker.check_governor();
+    checker.check_idle();
+    checker.check_haltpoll();
+    checker.check_devices();
+    checker.check_interrupts();
+    checker.check_service();
+    checker.check_af_xdp();
+    checker.check_boot();
     Ok(checker.found)
+}
+
+/// What a setting is, and what it should be.
+struct Values {
+    is: String,
+    want: String,
 }
 
 impl Checker<'_> {
@@ -117,16 +123,17 @@ impl Checker<'_> {
         } else {
             Verdict::Short(Knob::Kernel(path.to_owned()), want.to_owned())
         };
-        self.add(stage, path, [value, want.to_owned()], verdict, effect, format!("echo {want} > {path}"));
+        let values = Values { is: value, want: want.to_owned() };
+        self.add_finding(stage, path, values, verdict, effect, format!("echo {want} > {path}"));
         true
     }
 
     /// Adds a finding. Only those of the stage `boot` need a reboot.
-    fn add(
+    fn add_finding(
         &mut self,
         stage: &'static str,
         subject: &str,
-        [is, want]: [String; 2],
+        Values { is, want }: Values,
         verdict: Verdict,
         effect: &str,
         fix: String,
@@ -136,34 +143,34 @@ impl Checker<'_> {
         self.found.push(Finding { stage, subject, is, want, verdict, effect, mend: fix, reboot: stage == "boot" });
     }
 
-    fn impossible(&mut self, stage: &'static str, subject: &str, why: &str) {
-        let values = ["not there", "there"].map(str::to_owned);
-        self.add(stage, subject, values, Verdict::Impossible(why.to_owned()), "", String::new());
+    fn note_impossible(&mut self, stage: &'static str, subject: &str, why: &str) {
+        let values = Values { is: "not there".to_owned(), want: "there".to_owned() };
+        self.add_finding(stage, subject, values, Verdict::Impossible(why.to_owned()), "", String::new());
     }
 
-    fn buffers(&mut self) {
+    fn check_buffers(&mut self) {
         let Some(want) = self.profile.socket_buffer else { return };
         let enough = |value: &str| value.parse::<u64>().is_ok_and(|value| value >= want);
         let effect = "documented: a socket gets no larger buffer, so a burst that comes while its server is busy is dropped and retransmitted";
         for path in ["/proc/sys/net/core/rmem_max", "/proc/sys/net/core/wmem_max"] {
             let is_supported = self.check_kernel("buffers", path, &want.to_string(), enough, effect);
             if !is_supported {
-                self.impossible("buffers", path, "not visible here; set it on the host that runs this container");
+                self.note_impossible("buffers", path, "not visible here; set it on the host that runs this container");
             }
         }
     }
 
-    fn pages(&mut self) {
+    fn check_pages(&mut self) {
         let Some(want) = self.profile.large_pages.clone() else { return };
         let path = "/sys/kernel/mm/transparent_hugepage/enabled";
         let effect = "documented: the ledger's tables are in pages of 4 KiB, which causes more TLB misses";
         let is_supported = self.check_kernel("pages", path, &want, |value| value == want || value == "always", effect);
         if !is_supported {
-            self.impossible("pages", path, "this kernel has no transparent huge pages");
+            self.note_impossible("pages", path, "this kernel has no transparent huge pages");
         }
     }
 
-    fn clock(&mut self) {
+    fn check_clock(&mut self) {
         if !self.profile.fast_clock {
             return;
         }
@@ -176,12 +183,14 @@ impl Checker<'_> {
                 let effect = "documented: every reading of the clock is a system call, and a server reads it several times a turn";
                 self.check_kernel("clock", &path, best, |value| fast.contains(&value), effect);
             }
-            None => self.impossible("clock", &path, "the kernel offers no clock that is read without a system call"),
+            None => {
+                self.note_impossible("clock", &path, "the kernel offers no clock that is read without a system call")
+            }
         }
     }
 
     /// Checks that the processor share of real-time threads is not limited.
-    fn realtime(&mut self) {
+    fn check_realtime(&mut self) {
         if !self.profile.fifo {
             return;
         }
@@ -207,7 +216,7 @@ impl Checker<'_> {
         config.is_some_and(|config| config.contains("CONFIG_RT_GROUP_SCHED=y"))
     }
 
-    fn governor(&mut self) {
+    fn check_governor(&mut self) {
         let Some(want) = self.profile.governor.clone() else { return };
         let effect =
             "documented: a processor that was idle begins at a low frequency, and so does the work that woke it";
@@ -217,7 +226,7 @@ impl Checker<'_> {
             is_supported |= self.check_kernel("governor", &path, &want, |value| value == want, effect);
         }
         if !is_supported {
-            self.impossible(
+            self.note_impossible(
                 "governor",
                 "frequency of the processors",
                 "it is set by the firmware or the hypervisor, not by this kernel",
@@ -225,7 +234,7 @@ impl Checker<'_> {
         }
     }
 
-    fn idle(&mut self) {
+    fn check_idle(&mut self) {
         let Some(most) = self.profile.idle_exit_us else { return };
         let mut is_supported = false;
         for cpu in self.cpus.clone() {
@@ -244,7 +253,7 @@ impl Checker<'_> {
         }
         if !is_supported {
             let why = "this kernel manages none: in a virtual machine the hypervisor does";
-            self.impossible("idle", "idle states", why);
+            self.note_impossible("idle", "idle states", why);
         }
     }
 
@@ -253,7 +262,7 @@ impl Checker<'_> {
     }
 
     /// In a guest, waking a halted processor involves the hypervisor. Polling for a while before halting avoids that.
-    fn haltpoll(&mut self) {
+    fn check_haltpoll(&mut self) {
         let Some(want) = self.profile.halt_poll_ns else { return };
         if !self.is_guest() {
             return;
@@ -263,7 +272,7 @@ impl Checker<'_> {
         let enough = |value: &str| value.parse::<u64>().is_ok_and(|value| value >= want);
         let is_supported = self.check_kernel("haltpoll", path, &want.to_string(), enough, effect);
         if !is_supported {
-            self.impossible("haltpoll", path, "this kernel was built without CPU_IDLE_GOV_HALTPOLL");
+            self.note_impossible("haltpoll", path, "this kernel was built without CPU_IDLE_GOV_HALTPOLL");
         }
     }
 
@@ -275,14 +284,14 @@ impl Checker<'_> {
             && self.host.read("/sys/devices/system/cpu/cpuidle/current_driver").is_none_or(|driver| driver == "none")
     }
 
-    fn devices(&mut self) {
+    fn check_devices(&mut self) {
         let names = self.host.devices();
         let Profile { largest_rings, coalesce_us, hardware_stamps, .. } = *self.profile;
         for (stage, wanted) in
             [("rings", largest_rings), ("coalescing", coalesce_us.is_some()), ("stamps", hardware_stamps)]
         {
             if wanted && names.is_empty() {
-                self.impossible(stage, "network devices", "none is up; apply the profile again once one is");
+                self.note_impossible(stage, "network devices", "none is up; apply the profile again once one is");
             }
         }
         for name in &names {
@@ -290,22 +299,22 @@ impl Checker<'_> {
                 let read = device::rings(name).map(|rings| (rings.now, rings.most));
                 let effect = "documented: a burst longer than the ring is dropped by the device";
                 let fix = |[receive, send]: [u32; 2]| format!("ethtool -G {name} rx {receive} tx {send}");
-                self.device("rings", name, Knob::Rings(name.clone()), read, effect, fix);
+                self.check_device("rings", name, Knob::Rings(name.clone()), read, effect, fix);
             }
             if let Some(us) = self.profile.coalesce_us {
                 let read = device::coalescing(name).map(|now| (now, [0, us]));
                 let effect = "documented: the device delays received packets by up to this many microseconds";
                 let fix = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off rx-usecs {us}");
-                self.device("coalescing", name, Knob::Coalescing(name.clone()), read, effect, fix);
+                self.check_device("coalescing", name, Knob::Coalescing(name.clone()), read, effect, fix);
             }
             if self.profile.hardware_stamps {
                 if device::can_stamp(name) {
                     let read = device::stamps(name).map(|now| (now, stamping(now)));
                     let effect = "documented: clocks are read with the delay of an interrupt, which widens the bound on their error";
                     let fix = |_| format!("hwstamp_ctl -i {name} -r 1");
-                    self.device("stamps", name, Knob::Stamps(name.clone()), read, effect, fix);
+                    self.check_device("stamps", name, Knob::Stamps(name.clone()), read, effect, fix);
                 } else {
-                    self.impossible(
+                    self.note_impossible(
                         "stamps",
                         name,
                         "the device has no clock that stamps all received packets; the kernel stamps them instead",
@@ -315,7 +324,7 @@ impl Checker<'_> {
         }
     }
 
-    fn device(
+    fn check_device(
         &mut self,
         stage: &'static str,
         name: &str,
@@ -326,24 +335,27 @@ impl Checker<'_> {
     ) {
         let (value, want) = match read {
             Ok(read) => read,
-            Err(error) => return self.impossible(stage, name, &format!("its driver has no such setting ({error})")),
+            Err(error) => {
+                return self.note_impossible(stage, name, &format!("its driver has no such setting ({error})"));
+            }
         };
         let show = |[a, b]: [u32; 2]| format!("{a} {b}");
         let verdict = if value == want { Verdict::Good } else { Verdict::Short(knob, show(want)) };
-        self.add(stage, name, [show(value), show(want)], verdict, effect, fix(want));
+        let values = Values { is: show(value), want: show(want) };
+        self.add_finding(stage, name, values, verdict, effect, fix(want));
     }
 
     /// Adds a finding for a drop-in that gives `unit` these lines.
-    fn drop_in(&mut self, stage: &'static str, path: &str, lines: &[String], effect: &str, unit: &str) {
+    fn check_drop_in(&mut self, stage: &'static str, path: &str, lines: &[String], effect: &str, unit: &str) {
         let text = format!(
             "# Written by `ordain tune apply`; `ordain tune revert` removes it.\n[Service]\n{}\n",
             lines.join("\n")
         );
-        self.file(stage, path, &text, &lines.join("; "), effect, &format!("systemctl edit {unit}"));
+        self.check_file(stage, path, &text, &lines.join("; "), effect, &format!("systemctl edit {unit}"));
     }
 
     /// Adds a finding for a file that should hold `text`.
-    fn file(&mut self, stage: &'static str, path: &str, text: &str, want: &str, effect: &str, fix: &str) {
+    fn check_file(&mut self, stage: &'static str, path: &str, text: &str, want: &str, effect: &str, fix: &str) {
         let knob = Knob::File(path.to_owned());
         let value = self.host.get(&knob).ok().flatten();
         let verdict =
@@ -353,7 +365,8 @@ impl Checker<'_> {
             (_, Verdict::Good) => "there",
             _ => "something else",
         };
-        self.add(stage, path, [value, want].map(str::to_owned), verdict, effect, fix.to_owned());
+        let values = Values { is: value.to_owned(), want: want.to_owned() };
+        self.add_finding(stage, path, values, verdict, effect, fix.to_owned());
     }
 
     /// The parameters that the kernel's command line should have, each with the effect of its absence.
@@ -385,35 +398,36 @@ impl Checker<'_> {
     }
 
     /// Checks the settings that need the kernel's command line.
-    fn boot(&mut self) {
+    fn check_boot(&mut self) {
         if self.profile.isolate && self.processors.reserved.is_empty() {
             let why =
                 format!("it has {} processors; from four on, two can be kept for the server alone", self.cpus.len());
-            self.impossible("boot", "isolated processors", &why);
+            self.note_impossible("boot", "isolated processors", &why);
         }
         let wanted = self.boot_parameters();
-        let line = self.host.read("/proc/cmdline").unwrap_or_default();
-        let all: Vec<&str> = wanted.iter().map(|(parameter, _)| parameter.as_str()).collect();
+        let command_line = self.host.read("/proc/cmdline").unwrap_or_default();
+        let parameters: Vec<&str> = wanted.iter().map(|(parameter, _)| parameter.as_str()).collect();
         let has_grub = self.host.has("/etc/default/grub.d") || self.host.has("/etc/default/grub");
         let fix =
             if has_grub { "update-grub, then reboot" } else { "add it to the kernel's command line, then reboot" };
         for (parameter, effect) in &wanted {
-            let is_given = line.split_whitespace().any(|word| word == parameter);
+            let is_given = command_line.split_whitespace().any(|word| word == parameter);
             let (value, verdict) = if is_given { ("there", Verdict::Good) } else { ("not there", Verdict::ByHand) };
-            self.add("boot", parameter, [value, "there"].map(str::to_owned), verdict, effect, fix.to_owned());
+            let values = Values { is: value.to_owned(), want: "there".to_owned() };
+            self.add_finding("boot", parameter, values, verdict, effect, fix.to_owned());
         }
-        if has_grub && !all.is_empty() {
+        if has_grub && !parameters.is_empty() {
             let text = format!(
                 "# Written by `ordain tune apply`; `ordain tune revert` removes it. Run update-grub after either.\n\
                  GRUB_CMDLINE_LINUX=\"$GRUB_CMDLINE_LINUX {}\"\n",
-                all.join(" ")
+                parameters.join(" ")
             );
             let effect = "the parameters above are not passed at the next boot";
-            self.file(
+            self.check_file(
                 "boot",
                 "/etc/default/grub.d/50-ordain-tune.cfg",
                 &text,
-                &all.join(" "),
+                &parameters.join(" "),
                 effect,
                 "update-grub, then reboot",
             );

@@ -4,7 +4,7 @@
 //! comes after `ORDAIN_TUNING` on the command line, so it can override one setting without erasing the others.
 use std::collections::BTreeMap;
 
-use super::{Checker, Verdict};
+use super::{Checker, Values, Verdict};
 use crate::device;
 
 const STAGE: &str = "service";
@@ -17,7 +17,7 @@ pub const RIGHTS_DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/51-af-xd
 
 impl Checker<'_> {
     /// Checks for the rights that attaching needs. A server gives them up before it reads its first datagram.
-    pub(super) fn af_xdp(&mut self) {
+    pub(super) fn check_af_xdp(&mut self) {
         let lines = [
             "AmbientCapabilities=CAP_BPF CAP_NET_ADMIN CAP_NET_RAW",
             "CapabilityBoundingSet=CAP_BPF CAP_NET_ADMIN CAP_NET_RAW",
@@ -26,10 +26,10 @@ impl Checker<'_> {
         ];
         if self.profile.af_xdp {
             let effect = "documented: servers cannot bypass the kernel's network stack (engine.path)";
-            self.drop_in("af_xdp", RIGHTS_DROP_IN, &lines.map(str::to_owned), effect, "ordain@.service");
+            self.check_drop_in("af_xdp", RIGHTS_DROP_IN, &lines.map(str::to_owned), effect, "ordain@.service");
         }
     }
-    pub(super) fn service(&mut self) {
+    pub(super) fn check_service(&mut self) {
         let mut options = Vec::new();
         if self.profile.fifo {
             options.push("--set engine.fifo=true".to_owned());
@@ -44,13 +44,13 @@ impl Checker<'_> {
         }
         if self.processors.shares_cores {
             let why = "the profile names a thread of every core, so other work runs on their siblings: name fewer";
-            self.impossible(STAGE, "whole cores", why);
+            self.note_impossible(STAGE, "whole cores", why);
         }
         let mut lines = Vec::new();
         lines.extend(self.profile.memlock.iter().map(|limit| format!("LimitMEMLOCK={limit}")));
         if !options.is_empty() {
             lines.push(format!("Environment=\"ORDAIN_TUNING={}\"", options.join(" ")));
-            self.command_line();
+            self.check_command_line();
         }
         if self.profile.hardware_stamps && self.host.devices().iter().any(|name| device::can_stamp(name)) {
             // The clock of these stamps is a separate device.
@@ -58,12 +58,12 @@ impl Checker<'_> {
         }
         if !lines.is_empty() {
             let effect = "documented: servers run with the system's limits, on any processor, and with the priority of everybody else";
-            self.drop_in(STAGE, DROP_IN, &lines, effect, "ordain@.service");
+            self.check_drop_in(STAGE, DROP_IN, &lines, effect, "ordain@.service");
         }
     }
 
     /// Checks that an operator's own copy of the unit, or a drop-in that replaces its command, passes the options on.
-    fn command_line(&mut self) {
+    fn check_command_line(&mut self) {
         let dir = "/etc/systemd/system";
         let mut drop_ins = BTreeMap::new();
         for unit in self.host.list(dir).iter().filter(|name| name.starts_with("ordain@") && name.ends_with(".d")) {
@@ -79,10 +79,10 @@ impl Checker<'_> {
         // The last file that has a command decides.
         let Some((passes_tuning, path)) = commands.next_back() else { return };
         if !passes_tuning {
-            let values = ["ExecStart= without $ORDAIN_TUNING", "with it"].map(str::to_owned);
+            let values = Values { is: "ExecStart= without $ORDAIN_TUNING".to_owned(), want: "with it".to_owned() };
             let effect = "documented: servers get neither their processors nor their priority";
             let fix = "add $ORDAIN_TUNING after `--id %i`, then: systemctl daemon-reload".to_owned();
-            self.add(STAGE, &path, values, Verdict::ByHand, effect, fix);
+            self.add_finding(STAGE, &path, values, Verdict::ByHand, effect, fix);
         }
     }
 }

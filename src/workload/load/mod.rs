@@ -261,7 +261,7 @@ impl Generator {
         timeout: Span,
         stop: &dyn Fn() -> bool,
     ) -> Result<Self, LoadError> {
-        Self::connect_with(Machine::new, (instance, path), plan, files, timeout, stop)
+        Self::connect_with(Machine::new, instance, path, plan, files, timeout, stop)
     }
 
     /// The same with another kind of client, such as [`Machine::in_order`].
@@ -269,36 +269,29 @@ impl Generator {
     /// # Errors
     /// As [`Generator::connect`].
     pub fn connect_with(
-        client: fn(Config) -> Result<Machine, NameError>,
-        (instance, path): (Instance, Path),
+        new_machine: fn(Config) -> Result<Machine, NameError>,
+        instance: Instance,
+        path: Path,
         plan: Plan,
         files: Files,
         timeout: Span,
         stop: &dyn Fn() -> bool,
     ) -> Result<Self, LoadError> {
-        let Cluster { servers, name, key, payload_max } = &plan.cluster;
-        let mut config = Config::new(servers.len(), name.clone(), *key, plan.run);
-        config.instance = instance;
-        config.choice = plan.choice;
-        config.sessions = plan.sessions;
-        config.in_flight_max = IN_FLIGHT_MAX;
-        config.participants_max = plan.participants.1;
-        config.payload_max = *payload_max;
-        config.requests_per_datagram = plan.per_datagram;
-        config.confirm_wait = plan.confirm_wait;
-        config.timeout = plan.timeout;
+        let Cluster { servers, payload_max, .. } = &plan.cluster;
+        let mut config = Self::client_config(&plan, instance);
         let options = SocketOptions {
             receive_bytes: Some(SOCKET_BYTES),
             send_bytes: Some(SOCKET_BYTES),
             coalesce: plan.offload,
             shared_port: false,
         };
-        let bind = |local| Socket::bind_with(local, options, Fragments::LastResort, true);
+        let is_own_address = true;
+        let bind = |local| Socket::bind_with(local, options, Fragments::LastResort, is_own_address);
         let sockets = servers.iter().copied().map(Cluster::local_for).map(bind);
         let sockets: Vec<Socket> = sockets.collect::<Result<_, _>>()?;
         // Keep to one buffer's worth, as the library does with its one socket.
         config.receive_buffer = sockets.iter().map(|socket| socket.receive_buffer().got).min().unwrap_or(SOCKET_BYTES);
-        let mut machine = client(config)?;
+        let mut machine = new_machine(config)?;
         plan.cluster.measure_paths(&mut machine);
         let uring = UringConfig { receive_buffers: 1024, send_buffers: 256, payload_max: *payload_max };
         let mut backends = Backends::open(path, &[sockets.iter().collect()], servers.first().copied())?;
@@ -322,6 +315,22 @@ impl Generator {
         };
         generator.open_sessions(timeout, stop)?;
         Ok(generator)
+    }
+
+    fn client_config(plan: &Plan, instance: Instance) -> Config {
+        let Cluster { servers, name, key, payload_max } = &plan.cluster;
+        let (_, participants_max) = plan.participants;
+        let mut config = Config::new(servers.len(), name.clone(), *key, plan.run);
+        config.instance = instance;
+        config.choice = plan.choice;
+        config.sessions = plan.sessions;
+        config.in_flight_max = IN_FLIGHT_MAX;
+        config.participants_max = participants_max;
+        config.payload_max = *payload_max;
+        config.requests_per_datagram = plan.per_datagram;
+        config.confirm_wait = plan.confirm_wait;
+        config.timeout = plan.timeout;
+        config
     }
 
     /// The client that sends the requests.

@@ -108,23 +108,24 @@ impl Source<'_> {
         visit: &mut dyn FnMut(LinePosition, &Line) -> Result<(), ReadError>,
     ) -> Result<bool, ReadError> {
         let chunks = self.chunks();
-        let wanted = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
-        let wanted = wanted.min(usize::try_from(chunks).unwrap_or(THREADS_MAX));
+        let thread_count = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+        let thread_count = thread_count.min(usize::try_from(chunks).unwrap_or(THREADS_MAX));
         let file_error = |source| ReadError::File { path: path.to_owned(), source };
         thread::scope(|scope| {
             let mut threads = Vec::new();
-            for first in 0..wanted {
+            for first in 0..thread_count {
                 let (filled, batches) = sync_channel(AHEAD);
                 let (used, empty) = channel();
                 let worker = Worker { source: self, path, histories, filled, empty };
-                let its_chunks = (first as u64..chunks).step_by(wanted);
+                let its_chunks = (first as u64..chunks).step_by(thread_count);
                 let builder = thread::Builder::new().name("read".to_owned());
                 builder.spawn_scoped(scope, move || worker.run(its_chunks)).map_err(file_error)?;
                 threads.push((batches, used));
             }
             let mut lines_before = 0;
             let mut is_cut = false;
-            for (batches, used) in (0..chunks).zip((0..wanted).cycle()).map(|(_, thread)| &threads[thread]) {
+            // The threads have taken the chunks in turn.
+            for (_, (batches, used)) in (0..chunks).zip(threads.iter().cycle()) {
                 loop {
                     // A thread ends early only if the caller does.
                     let Ok(mut batch) = batches.recv() else { return Ok(is_cut) };

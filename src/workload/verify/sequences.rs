@@ -134,45 +134,48 @@ impl Budget {
 }
 
 /// A participant's sequence rises with the order, without gaps but those that unanswered requests explain.
-fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: ParticipantRows<'_>, budget: u64) {
+fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: ParticipantRows<'_>, unanswered: u64) {
     let lines = checker.lines;
-    let at = |row: Row| index.order[row.position as usize];
+    let line_of = |row: Row| index.order[row.position as usize];
     let gaps_before = |row: Row| index.gaps_before(lines, row.position as usize);
     let first = own.rows[0];
     let first_seq = own.seq(first);
     if first_seq == 0 {
-        checker.violation(Kind::SequenceTwice, &[at(first)], || format!("participant {id} at 0: sequences begin at 1"));
+        checker.violation(Kind::SequenceTwice, &[line_of(first)], || {
+            format!("participant {id} at 0: sequences begin at 1")
+        });
     }
-    let before = index.from.saturating_sub(1).saturating_add(gaps_before(first));
-    if first_seq.saturating_sub(1) > before {
-        checker.violation(Kind::SequenceHole, &[at(first)], || {
-            format!("participant {id} begins at {first_seq}, with {before} transactions that could come before")
+    let room_before = index.from.saturating_sub(1).saturating_add(gaps_before(first));
+    if first_seq.saturating_sub(1) > room_before {
+        checker.violation(Kind::SequenceHole, &[line_of(first)], || {
+            format!("participant {id} begins at {first_seq}, with {room_before} transactions that could come before")
         });
     }
     let mut missing_total = 0_u64;
     for pair in own.rows.windows(2) {
-        let one = own.seq(pair[0]);
-        let two = own.seq(pair[1]);
-        let both = [at(pair[0]), at(pair[1])];
-        if two == one {
-            checker.violation(Kind::SequenceTwice, &both, || format!("participant {id}: {one} has two transactions"));
-        } else if two < one {
+        let earlier = own.seq(pair[0]);
+        let later = own.seq(pair[1]);
+        let both = [line_of(pair[0]), line_of(pair[1])];
+        if later == earlier {
+            checker
+                .violation(Kind::SequenceTwice, &both, || format!("participant {id}: {earlier} has two transactions"));
+        } else if later < earlier {
             checker.violation(Kind::SequenceFalls, &both, || {
-                format!("participant {id}: from {one} to {two} while the order rises")
+                format!("participant {id}: from {earlier} to {later} while the order rises")
             });
-        } else if two - one > 1 {
-            let missing = two - one - 1;
+        } else if later - earlier > 1 {
+            let missing = later - earlier - 1;
             let gaps = gaps_before(pair[1]) - gaps_before(pair[0]);
             missing_total = missing_total.saturating_add(missing);
             let what = || {
                 format!(
-                    "participant {id}: {missing} missing between {one} and {two}; {gaps} numbers are missing there, and \
-                     {budget} unanswered requests may have named it"
+                    "participant {id}: {missing} missing between {earlier} and {later}; {gaps} numbers are missing there, and \
+                     {unanswered} unanswered requests may have named it"
                 )
             };
             if missing > gaps {
                 checker.violation(Kind::SequenceHole, &both, what);
-            } else if missing_total > budget {
+            } else if missing_total > unanswered {
                 checker.violation_if_alone(Kind::SequenceHole, &both, what);
             }
         }
@@ -209,6 +212,7 @@ fn check_length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'
     }
 }
 
+/// Compares each entry in a line's histories with the line that has that place, or else with other histories.
 fn check_histories(
     checker: &mut Checker<'_>,
     index: &Index,
@@ -329,20 +333,22 @@ impl Unplaced {
             }
         }
         let Earlier { order, tx } = self.earlier;
+        // The first history to name a place, a number or a transaction sets what all later ones must say.
         let key = (self.part.id, self.seq);
-        let (said, first) = *reported.by_seq.entry(key).or_insert((self.earlier, self.at));
-        let (tx_said, tx_first) = *reported.by_order.entry(order.get()).or_insert((tx, self.at));
-        let (order_said, order_first) = *reported.by_tx.entry(tx).or_insert((order.get(), self.at));
-        if said != self.earlier {
-            checker.violation(Kind::HistoryWrong, &[self.at, first], || {
-                format!("{says}; another history says number {}, {}", said.order, said.tx)
+        let (entry_at_seq, seq_line) = *reported.by_seq.entry(key).or_insert((self.earlier, self.at));
+        let (tx_at_order, order_line) = *reported.by_order.entry(order.get()).or_insert((tx, self.at));
+        let (order_of_tx, tx_line) = *reported.by_tx.entry(tx).or_insert((order.get(), self.at));
+        if entry_at_seq != self.earlier {
+            checker.violation(Kind::HistoryWrong, &[self.at, seq_line], || {
+                format!("{says}; another history says number {}, {}", entry_at_seq.order, entry_at_seq.tx)
             });
-        } else if tx_said != tx {
-            checker
-                .violation(Kind::HistoryWrong, &[self.at, tx_first], || format!("{says}; another history: {tx_said}"));
-        } else if order_said != order.get() {
-            checker.violation(Kind::HistoryWrong, &[self.at, order_first], || {
-                format!("{says}; another history has this transaction at number {order_said}")
+        } else if tx_at_order != tx {
+            checker.violation(Kind::HistoryWrong, &[self.at, order_line], || {
+                format!("{says}; another history: {tx_at_order}")
+            });
+        } else if order_of_tx != order.get() {
+            checker.violation(Kind::HistoryWrong, &[self.at, tx_line], || {
+                format!("{says}; another history has this transaction at number {order_of_tx}")
             });
         }
     }

@@ -129,18 +129,18 @@ pub(super) fn check_gaps(checker: &mut Checker<'_>, index: &Index) {
         // The gaps are the traces' own, so nothing points to another client.
         checker.others = Others::None;
     }
-    let say = |from: u64, to: u64| {
+    let describe = |from: u64, to: u64| {
         let unanswered = index.may_be_placed;
         format!("{from}..{to} missing; {gaps} in all, and only {unanswered} unanswered requests could have them")
     };
     if number(first) > index.from {
-        checker.violation_if_alone(Kind::NumberHole, &[first], || say(index.from, number(first) - 1));
+        checker.violation_if_alone(Kind::NumberHole, &[first], || describe(index.from, number(first) - 1));
     }
     for pair in index.order.windows(2) {
-        let one = number(pair[0]);
-        let two = number(pair[1]);
-        if two - one > 1 {
-            checker.violation_if_alone(Kind::NumberHole, pair, || say(one + 1, two - 1));
+        let earlier = number(pair[0]);
+        let later = number(pair[1]);
+        if later - earlier > 1 {
+            checker.violation_if_alone(Kind::NumberHole, pair, || describe(earlier + 1, later - 1));
         }
     }
 }
@@ -192,26 +192,26 @@ pub(super) fn check_real_time(checker: &mut Checker<'_>, index: &Index, options:
     let lines = checker.lines;
     let mut latest_sent: Vec<Option<(u64, LineIndex)>> = Vec::new();
     for at in &index.order {
-        let this = lines.entry(*at);
-        let clock = if options.clock_per_trace { usize::from(this.trace) } else { 0 };
+        let entry = lines.entry(*at);
+        let clock = if options.clock_per_trace { usize::from(entry.trace) } else { 0 };
         if latest_sent.len() <= clock {
             latest_sent.resize(clock + 1, None);
         }
         let latest = &mut latest_sent[clock];
         if let Some((sent_ns, other)) = *latest
-            && this.done_ns < sent_ns
+            && entry.done_ns < sent_ns
         {
             checker.violation(Kind::RealTime, &[*at, other], || {
                 format!(
                     "number {} was known {} ns before number {} was sent",
-                    this.order,
-                    sent_ns - this.done_ns,
+                    entry.order,
+                    sent_ns - entry.done_ns,
                     lines.entry(other).order
                 )
             });
         }
-        if latest.is_none_or(|(sent_ns, _)| sent_ns < this.sent_ns) {
-            *latest = Some((this.sent_ns, *at));
+        if latest.is_none_or(|(sent_ns, _)| sent_ns < entry.sent_ns) {
+            *latest = Some((entry.sent_ns, *at));
         }
     }
 }

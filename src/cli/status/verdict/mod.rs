@@ -63,12 +63,12 @@ impl Verdict {
         let members = servers.iter().filter(|server| is_member(server));
         let is_stuck = members.clone().any(|server| outage_of(server).is_some_and(Outage::lacks_votes));
         let mut judges = members.filter(|server| !is_stuck || of_order(server, "outage").is_some());
-        let orders = judges.any(|server| outage_of(server).is_none());
+        let is_ordering = judges.any(|server| outage_of(server).is_none());
         // A member notices only after a while that too few are left.
         let is_out = |server: &&Report| {
             server.running == Some(false) || is_copying(server) || is_heir(server) || lost_vote(server).is_some()
         };
-        if !orders || servers.iter().filter(is_out).count() >= majority_of(servers.len()) {
+        if !is_ordering || servers.iter().filter(is_out).count() >= majority_of(servers.len()) {
             let mut verdict = Self::of_outage(servers);
             verdict.line.extend(servers.iter().filter_map(absence::foreign).map(|words| format!("; {words}")));
             return verdict;

@@ -69,7 +69,7 @@ impl Machine {
         if flight.asked != server || !matches!(flight.queue, Queue::Wait(_)) {
             return;
         }
-        if change == IdChange::ServerRestarted && flight.here > 1 {
+        if change == IdChange::ServerRestarted && flight.attempts_here > 1 {
             // A server that restarts again and again would keep the request for ever.
             self.health[server.index()].avoid(now);
             self.resend(slot, self.first_healthy(server));

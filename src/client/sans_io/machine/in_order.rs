@@ -144,7 +144,7 @@ impl Machine {
             flight.attempts = flight.attempts.min(1);
             flight.request = request;
             flight.asked = server;
-            flight.here = 0;
+            flight.attempts_here = 0;
             flight.data_sent = 0;
             if flight.attempts == 0 {
                 flight.first = server;

@@ -34,7 +34,7 @@ impl Machine {
     pub(super) fn on_data_arrived(&mut self, now: LocalTime, slot: u32) {
         let flight = self.pool.get(slot);
         if flight.data_len > 0 {
-            for server in flight.once {
+            for server in flight.tried {
                 self.mtu[server.index()].on_data_arrived(flight, now);
             }
         }

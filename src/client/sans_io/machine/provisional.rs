@@ -70,7 +70,7 @@ impl Machine {
             return;
         };
         let flight = self.pool.get_mut(slot);
-        let asked_once = !flight.again.contains(server);
+        let asked_once = !flight.retried.contains(server);
         let kept = match &mut flight.early {
             // Only then can CONFIRMED mean no other answer than the one that was reported.
             Some(early) if asked_once && early.same.contains(server) && !early.others.contains(server) => {

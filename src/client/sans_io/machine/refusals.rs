@@ -139,7 +139,7 @@ impl Machine {
         let latest = *self.pool.repeated_in(slot, server);
         let is_for_all = packet.is_some_and(|packet| self.connections[server.index()].answers(packet, latest));
         if is_for_all || Fix::DoubtRefusalOfRetry.is_undone() {
-            self.pool.get_mut(slot).again.remove(server);
+            self.pool.get_mut(slot).retried.remove(server);
         }
         if self.is_follower(slot) {
             return self.on_follower_refused(now, server, slot, verdict);
@@ -195,13 +195,13 @@ impl Machine {
             // The clock may say when to stop waiting, but only refusals prove that there is no place.
             return if flight.is_nowhere() { Fate::Refused } else { Fate::Undecided };
         }
-        let have_all_refused = (flight.once - flight.refused).is_empty();
+        let have_all_refused = (flight.tried - flight.refused).is_empty();
         if have_all_refused && self.cluster_lacks_feature(server, refused) {
             // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle
             // it.
             return Fate::Undecided;
         }
-        if has_session_expired(refused) && !flight.again.is_empty() {
+        if has_session_expired(refused) && !flight.retried.is_empty() {
             // No server will ever tell, and the session cannot be reopened while the request waits.
             return Fate::Undecided;
         }
@@ -279,7 +279,7 @@ impl Machine {
         let may_help = |server: ServerId| {
             !is_older || (self.auth.has_read_data(server) && self.health[server.index()].silent_since.is_none())
         };
-        self.round_robin(flight.asked).find(|server| !flight.once.contains(*server) && may_help(*server))
+        self.round_robin(flight.asked).find(|server| !flight.tried.contains(*server) && may_help(*server))
     }
 
     /// How long a refused request waits: as the server advised. A server that sends no credit gives constant advice or
@@ -328,7 +328,7 @@ impl Machine {
             flight.session = session;
             flight.request = request;
             flight.asked = asked;
-            flight.here = 0;
+            flight.attempts_here = 0;
             flight.data_sent = 0;
             self.sessions.start_request(session, request, slot);
             self.enqueue(slot, Queue::Out);

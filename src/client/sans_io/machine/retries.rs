@@ -288,10 +288,10 @@ impl Machine {
         let flight = self.pool.get(slot);
         let asked = flight.asked;
         let is_alive = !self.health[asked.index()].avoid;
-        if is_alive && flight.here < ATTEMPTS_HERE {
+        if is_alive && flight.attempts_here < ATTEMPTS_HERE {
             return Retry::Repeat { is_free: flight.resent < self.health[asked.index()].recovered };
         }
-        let has_had = |server: ServerId| server == asked || flight.once.contains(server);
+        let has_had = |server: ServerId| server == asked || flight.tried.contains(server);
         // A probe starts only from a live server, or a few dead ones would pass the request round for ever.
         if is_alive
             && self.round_robin(asked).all(|server| self.health[server.index()].avoid || has_had(server))
@@ -327,7 +327,7 @@ impl Machine {
         flight.data_sent = 0;
         if flight.asked != server {
             flight.asked = server;
-            flight.here = 0;
+            flight.attempts_here = 0;
         }
         self.enqueue(slot, Queue::Out);
     }

@@ -26,23 +26,23 @@ impl Machine {
             return len;
         }
         self.rotate_sessions();
-        let full = self.config.payload_max.min(buf.len());
-        if full < PAYLOAD_MIN {
+        let payload_max = self.config.payload_max.min(buf.len());
+        if payload_max < PAYLOAD_MIN {
             return 0;
         }
         let is_blocked = self.latest.blocks_requests(self.config.servers);
         let is_handshake = !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || is_blocked;
-        let steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
-        let is_retry = steps > 0;
+        let size_steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
+        let is_retry = size_steps > 0;
         let mtu = &mut self.mtu[server.index()];
         mtu.outbound.expire(now);
         mtu.inbound.expire(now);
         // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
-        let steps = if is_handshake { self.open_attempts.div_ceil(2).max(steps) } else { steps };
-        let payload = mtu.outbound.below(full, steps);
-        let reply_max = mtu.inbound.below(full, steps);
+        let size_steps = if is_handshake { self.open_attempts.div_ceil(2).max(size_steps) } else { size_steps };
+        let payload = mtu.outbound.below(payload_max, size_steps);
+        let reply_max = mtu.inbound.below(payload_max, size_steps);
         // Zero leaves the size of replies to the server.
-        let reply_max = if reply_max < full { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
+        let reply_max = if reply_max < payload_max { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
         // Where clear text is allowed, an OPEN in clear also finds a server that has gone back to an older release.
         let encrypts = if is_handshake { self.auth.channel.is_required() } else { self.auth.channel.encrypts(server) };
         // A retry uses no extension, so that a server of any release can read it.
@@ -121,13 +121,13 @@ impl Machine {
         let packet = self.connections[server.index()].packet();
         // A server that cannot read data refuses the whole datagram, so such a request goes alone, under its label.
         let goes_alone = self.pool.get(first).data_len > 0 && !reads_data;
-        let envelope = if goes_alone { self.label(first) } else { packet.as_session() };
+        let envelope_session = if goes_alone { self.label(first) } else { packet.as_session() };
         let mut left = if goes_alone { 1 } else { self.config.requests_per_datagram };
-        let mut in_force = envelope;
+        let mut named_session = envelope_session;
         let mut named_since = None;
         let timeout = self.attempt_timeout(server, 0);
         // Where a label takes its place in the envelope, the packet is the first message.
-        let fits = put_session(body, &mut in_force, packet.as_session());
+        let fits = put_session(body, &mut named_session, packet.as_session());
         debug_assert!(fits.is_ok(), "the body is empty");
         let empty_len = body.len();
         let mut named_landmark = Landmark::NONE;
@@ -143,18 +143,18 @@ impl Machine {
                 needs_landmarks = true;
                 let landmark = self.landmark_for(slot);
                 if landmark != named_landmark && self.latest.is_enabled {
-                    let Ok(()) = landmark.put(body, &mut in_force) else { break };
+                    let Ok(()) = landmark.put(body, &mut named_session) else { break };
                     named_landmark = landmark;
                 }
             }
             // The first attempt fixes this number for all retries (R-ONCE).
             let since = *self.pool.get_mut(slot).since.get_or_insert(self.latest.last);
             if named_since != Some(since) && self.latest.is_enabled {
-                let Ok(()) = put_since(body, &mut in_force, since) else { break };
+                let Ok(()) = put_since(body, &mut named_session, since) else { break };
                 named_since = Some(since);
             }
             let flight = self.pool.get(slot);
-            let written = self.put_request(slot, is_first, reads_data, &mut in_force, body);
+            let written = self.put_request(slot, is_first, reads_data, &mut named_session, body);
             // A retry starts a new datagram if this one would exceed its size limit.
             let is_too_long =
                 flight.attempts > 0 && !is_first && body.len() + overhead > self.size_limit(server, flight);
@@ -165,7 +165,7 @@ impl Machine {
                     break;
                 }
             };
-            if flight.once.contains(server) && flight.data_sent == 0 {
+            if flight.tried.contains(server) && flight.data_sent == 0 {
                 // `forbidden` covers all attempts only if it answers this packet or a later one (R-RIGHTS).
                 *self.pool.repeated_in(slot, server) = packet.short_number();
             }
@@ -180,7 +180,7 @@ impl Machine {
                 left = self.put_run(slot, left, reads_data, overhead, body);
             }
         }
-        envelope
+        envelope_session
     }
 
     /// Writes one request behind its session. Returns how many bytes of data it wrote, or `None` if the request needs
@@ -221,11 +221,11 @@ impl Machine {
         let Some(first) = self.out[asked.index()].first() else { return left };
         let mut slot = first;
         let mut last = None;
-        let mut once = ServerSet::default();
-        once.insert(asked);
+        let mut tried = ServerSet::default();
+        tried.insert(asked);
         while left > 0 {
             let flight = self.pool.get(slot);
-            let is_new = flight.attempts == 0 && flight.once.is_empty() && !flight.has_token;
+            let is_new = flight.attempts == 0 && flight.tried.is_empty() && !flight.has_token;
             if !is_new || flight.session != session || flight.since.or(Some(self.latest.last)) != since {
                 break;
             }
@@ -243,8 +243,8 @@ impl Machine {
             flight.resent = sent;
             flight.expires = expires;
             flight.attempts = 1;
-            flight.here = 1;
-            flight.once = once;
+            flight.attempts_here = 1;
+            flight.tried = tried;
             flight.queue = Queue::Wait(0);
             flight.datagram_len = u16::try_from(body.len() + overhead).unwrap_or(u16::MAX);
             last = Some(slot);
@@ -283,11 +283,11 @@ impl Machine {
         } else {
             self.counters.retries += 1;
             // The first retry at a live server does not raise the backoff level.
-            let is_repeat = flight.here > 0 && !self.health[server_index].avoid;
+            let is_repeat = flight.attempts_here > 0 && !self.health[server_index].avoid;
             level = u8::try_from(flight.attempts - u32::from(is_repeat)).unwrap_or(LEVELS).min(LEVELS - 1);
         }
         flight.attempts += 1;
-        flight.here = flight.here.saturating_add(1);
+        flight.attempts_here = flight.attempts_here.saturating_add(1);
         flight.datagram_len = u16::try_from(datagram_len).unwrap_or(u16::MAX);
         flight.resent = now;
         flight.expires = now.plus(if level == 0 { timeout } else { backoff(timeout, level) });

@@ -200,7 +200,7 @@ impl Driver {
 
     fn offer(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, SendError> {
         let &Request { tx, token, ref participants, depth, ref data, deadline, .. } = request;
-        client.check_turn(tx)?;
+        client.check_not_out_of_turn(tx)?;
         let mut token = client.earliest(tx, token);
         if token.is_none() {
             token = client.token_by(deadline)?;

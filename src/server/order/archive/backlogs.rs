@@ -38,8 +38,8 @@ impl Order {
         let peers = &self.archive.peers;
         if now.local >= self.archive.full_noted_at.plus(FULL_EVERY)
             && self.archive_health(now.local) == Health::Full
-            && !peers.is_majority(|it| it.health == Health::Working)
-            && peers.is_majority(|it| it.health.is_readable())
+            && !peers.is_majority(|report| report.health == Health::Working)
+            && peers.is_majority(|report| report.health.is_readable())
             && self.replica.ledger().may_drop_from_archive()
         {
             self.archive.full_noted_at = now.local;
@@ -89,9 +89,9 @@ impl Order {
             return if required == Err(Declined::NotNow) { required } else { Ok(()) };
         }
         let is_archiving = replica.ledger().is_archiving();
-        let news = if is_archiving && peers.is_majority(|it| it.health == Health::Off) {
+        let news = if is_archiving && peers.is_majority(|report| report.health == Health::Off) {
             Health::Off
-        } else if !is_archiving && peers.is_majority(|it| it.health.is_readable()) {
+        } else if !is_archiving && peers.is_majority(|report| report.health.is_readable()) {
             Health::Working
         } else {
             return Ok(());

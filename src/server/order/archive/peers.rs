@@ -155,28 +155,28 @@ impl Peers {
         self.heard[server.index()].filter(|heard| self.now.since(heard.at) < CURRENT)
     }
 
-    fn those(&self, are: impl Fn(Report) -> bool) -> ServerSet {
-        ServerSet::all(self.servers).filter(|server| self.current(server).is_some_and(|heard| are(heard.report)))
+    fn matching(&self, is_wanted: impl Fn(Report) -> bool) -> ServerSet {
+        ServerSet::all(self.servers).filter(|server| self.current(server).is_some_and(|heard| is_wanted(heard.report)))
     }
 
     pub(super) const fn majority(&self) -> usize {
         majority_of(self.servers)
     }
 
-    pub(super) fn is_majority(&self, is: impl Fn(Report) -> bool) -> bool {
-        self.those(is).len() >= self.majority()
+    pub(super) fn is_majority(&self, is_wanted: impl Fn(Report) -> bool) -> bool {
+        self.matching(is_wanted).len() >= self.majority()
     }
 
     pub(super) fn readable(&self) -> ServerSet {
-        self.those(|it| it.health.is_readable())
+        self.matching(|report| report.health.is_readable())
     }
 
     pub(super) fn working(&self) -> usize {
-        self.those(|it| it.health == Health::Working).len()
+        self.matching(|report| report.health == Health::Working).len()
     }
 
     pub(super) fn is_any_on(&self) -> bool {
-        !self.those(|it| it.health != Health::Off).is_empty()
+        !self.matching(|report| report.health != Health::Off).is_empty()
     }
 
     /// Whether any server has reported an archive. An old report counts: a server that is silent still has its files.
@@ -191,7 +191,7 @@ impl Peers {
             Access::Here
         } else if self.knows_archive() {
             Access::NotHere
-        } else if is_archiving && !self.is_majority(|it| it.health == Health::Off) {
+        } else if is_archiving && !self.is_majority(|report| report.health == Health::Off) {
             // This server has only just started.
             Access::NotHere
         } else {
@@ -212,8 +212,8 @@ impl Peers {
 
     /// Whether a majority would keep up at a lower rate. For disks that have failed or stalled, nobody waits.
     pub(super) fn are_too_slow(&self) -> bool {
-        self.is_majority(|it| it.health == Health::Working)
-            && !self.is_majority(|it| it.health == Health::Working && !it.is_behind)
+        self.is_majority(|report| report.health == Health::Working)
+            && !self.is_majority(|report| report.health == Health::Working && !report.is_behind)
     }
 
     /// The last number up to which so many archives have synced what is relied on.
@@ -236,7 +236,7 @@ impl Peers {
         let will_have = |report: Report| report.health == Health::Working && report.from <= first;
         let is_lacking =
             |report: Report| report.health == Health::Off || (report.health.is_readable() && !will_have(report));
-        self.is_majority(will_have) || self.those(is_lacking).is_empty()
+        self.is_majority(will_have) || self.matching(is_lacking).is_empty()
     }
 
     /// How safely the archives keep what cursors need, if they need anything.

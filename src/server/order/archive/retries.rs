@@ -92,7 +92,7 @@ impl Out {
     #[inline]
     pub(in crate::order) fn forget_late_retry(&mut self, key: &RequestKey) {
         if let Some(late) = &mut self.late
-            && let Some(at) = late.waiting.iter().position(|it| it.key() == *key)
+            && let Some(at) = late.waiting.iter().position(|retry| retry.key() == *key)
         {
             late.waiting.remove(at);
         }
@@ -120,7 +120,7 @@ impl Out {
         new.slot.tx = request.tx;
         new.slot.set_payload(request.participants.bytes());
         new.slot.set_run(data, |_| (0, 0));
-        if let Some(known) = waiting.iter_mut().find(|it| it.key() == new.key()) {
+        if let Some(known) = waiting.iter_mut().find(|retry| retry.key() == new.key()) {
             if known.is(request.tx, request.participants.iter(), data) {
                 // The search need not begin again.
                 new.after = known.after;
@@ -128,7 +128,8 @@ impl Out {
             }
             *known = Waiting { entries: known.entries, ..new };
         } else if waiting.len() < waiting.capacity()
-            && waiting.iter().filter(|it| it.slot.reply.principal == request.principal).count() < waiting.capacity() / 4
+            && waiting.iter().filter(|retry| retry.slot.reply.principal == request.principal).count()
+                < waiting.capacity() / 4
         {
             waiting.push_back(new);
         } else {
@@ -255,18 +256,19 @@ impl Order {
         self.out.late = Some(late);
     }
 
+    /// Searches the archive for the place of a late retry, and then answers, submits or refuses it.
     fn settle(&mut self, now: Now, retry: &mut Waiting) -> Progress {
         let may_number = self.may_number();
         let Self { replica, out, readers, .. } = self;
-        let serves = may_number && !replica.turns_requests_away() && retry.slot.instance == replica.instance();
+        let can_serve = may_number && !replica.turns_requests_away() && retry.slot.instance == replica.instance();
         let tx = retry.slot.tx;
         let in_ledger = InLedger::of(replica.ledger(), tx);
         let search = match readers.cache().find(tx, Some(retry.after)) {
             Err(Unread::Pending) => return Progress::Waits,
-            Ok(Search::Gone) | Err(_) if serves && replica.omits(RemovedRule::RetryAcrossHoles) => {
+            Ok(Search::Gone) | Err(_) if can_serve && replica.omits(RemovedRule::RetryAcrossHoles) => {
                 Search::Absent { through: in_ledger.least_token }
             }
-            Ok(search) if serves => search,
+            Ok(search) if can_serve => search,
             _ => return send_elsewhere(replica, retry, out),
         };
         let mut place = None;

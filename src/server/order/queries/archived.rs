@@ -153,10 +153,12 @@ impl Readers {
         if !cache.is_concerned(source.ledger, lookup) {
             return Ok(found);
         }
-        if let Some(seen) = slot.seen.filter(|it| it.landmark != Landmark::NONE && !matches!(lookup, Lookup::Tx(_))) {
+        if let Some(seen) = slot.seen.filter(|seen| seen.landmark != Landmark::NONE && !matches!(lookup, Lookup::Tx(_)))
+        {
             let last =
                 lookup.at(if let Lookup::Order(_) = lookup { seen.landmark.order.get() } else { seen.seq.get() });
-            found.landmark = match first(cache, source, last, |it| Landmark::of(it.order, it.ts, it.tx)) {
+            let landmark_of = |view: &TransactionView<'_>| Landmark::of(view.order, view.ts, view.tx);
+            found.landmark = match first(cache, source, last, landmark_of) {
                 // The reader has that one already, so it need not be kept from those that follow.
                 Err(Unread::Elsewhere) => None,
                 Err(Unread::Pending) => return Err(Unread::Pending),
@@ -167,8 +169,9 @@ impl Readers {
             // An empty first page would tell the subscriber that it is served well, and end its search for a gap.
             await_read(cache, source, lookup)?;
         } else {
-            let may_read =
-                |it: &TransactionView<'_>| it.parts().any(|(id, _)| self.rules.allowed.names(slot.reply.principal, id));
+            let may_read = |transaction: &TransactionView<'_>| {
+                transaction.parts().any(|(id, _)| self.rules.allowed.names(slot.reply.principal, id))
+            };
             found.is_forbidden = first(cache, source, lookup, may_read)? == Some(false);
         }
         Ok(found)
@@ -187,7 +190,7 @@ impl Readers {
             _ => return Ok(Archived::default()),
         };
         let lookup = Position { participant: cursor.participant(), number: seq.get().saturating_add(1) }.lookup();
-        match first(&mut self.pager.cache, source, lookup, |it| (it.order, it.ts)) {
+        match first(&mut self.pager.cache, source, lookup, |transaction| (transaction.order, transaction.ts)) {
             // An acknowledgement does without. Its cursor then holds the archives a little longer.
             Err(Unread::Elsewhere) if known.is_some() => Ok(Archived::default()),
             next => Ok(Archived { next: next?, ..Archived::default() }),
