@@ -171,6 +171,7 @@ impl Control {
             if room == 0 {
                 break;
             }
+            // `room` is in units of cost. A request is admitted while any is left, so round up.
             let count = room.div_ceil(share.cost().get()).min(left);
             self.enter(share, count);
             left -= count;

@@ -339,10 +339,11 @@ impl Shares {
     }
 
     /// Fills `found` with the busiest principals by recent admissions, in descending order. Returns their number.
-    pub(super) fn largest(&self, size: u32, found: &mut [Asker]) -> usize {
+    pub(super) fn largest(&self, window_size: u32, found: &mut [Asker]) -> usize {
         let mut count = 0;
         for row in &self.used {
             let row = &self.rows[usize::from(*row)];
+            // An asker's `late` is its row's `recent`: the cost of its recent admissions.
             let rank = found[..count].iter().position(|other| other.late < row.recent).unwrap_or(count);
             if rank < found.len() {
                 count = (count + 1).min(found.len());
@@ -352,7 +353,7 @@ impl Shares {
                 found[rank] = Asker {
                     name,
                     under_way: in_flight,
-                    part: row.requests_for(self.part(row, size)).max(1),
+                    part: row.requests_for(self.part(row, window_size)).max(1),
                     late: recent,
                 };
             }

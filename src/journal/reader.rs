@@ -388,8 +388,8 @@ impl<'a, S: Storage> Cursor<'a, S> {
     /// Looks for blocks after the end of the chain. Returns the length of the torn tail, unless they prove damage.
     fn search_beyond(&mut self) -> Result<u64, Stop> {
         let end = self.at;
-        let readable = self.chain.map_or(0, |link| link.sequence);
-        let mut torn = 0;
+        let readable_blocks = self.chain.map_or(0, |link| link.sequence);
+        let mut torn_bytes = 0;
         for file in end.file..self.files.end() {
             let from = if file == end.file { end.offset } else { S::SECTOR };
             for offset in (from..self.files.len_of(file)).step_by(S::SECTOR as usize) {
@@ -399,18 +399,19 @@ impl<'a, S: Storage> Cursor<'a, S> {
                     break;
                 }
                 match self.sector(Position { file, offset })? {
-                    Sector::Valid { header, .. } if header.synced > readable => {
+                    // More blocks were synced than can be read, and a crash loses no synced block.
+                    Sector::Valid { header, .. } if header.synced > readable_blocks => {
                         return Err(Damage::LostBlock { file: end.file, offset: end.offset }.into());
                     }
                     // A lower number is left over from an earlier crash.
-                    Sector::Valid { header, .. } | Sector::Broken(header) if header.sequence >= readable => {
-                        torn += u64::from(block_len(header.len as usize, S::SECTOR));
+                    Sector::Valid { header, .. } | Sector::Broken(header) if header.sequence >= readable_blocks => {
+                        torn_bytes += u64::from(block_len(header.len as usize, S::SECTOR));
                     }
                     _ => {}
                 }
             }
         }
-        Ok(torn)
+        Ok(torn_bytes)
     }
 
     fn begins_with_block(&mut self, file: u64) -> Result<bool, Stop> {

@@ -86,6 +86,7 @@ impl<S: Storage> Journal<S> {
         // Any file may be a stray one, also the first. So the journal is the one that most headers name.
         let support =
             |header: &&FileHeader| headers.iter().flatten().filter(|other| other.journal == header.journal).count();
+        // `max_by_key` takes the last of equals, so in reverse the earliest file wins a tie.
         if let Some(usual) = headers.iter().flatten().rev().max_by_key(support) {
             self.found.server = Some(usual.server);
             files.server = usual.server;

@@ -51,6 +51,7 @@ pub struct KeyDigest {
 impl KeyDigest {
     fn of(entry: &Entry) -> Self {
         let key = blake3::derive_key(CONTEXT, entry.key.expose());
+        // The constant term is not stored, so zeros are the polynomial 1, and each `factor` begins as `1 + xt`.
         let mut digest = Self { id: KeyId::of(&entry.key), revocations: 0, terms: [0; TERMS] };
         for (name, times) in entry.revoked() {
             let [a, b, c, d, ..] = *blake3::keyed_hash(&key, name.as_bytes()).as_bytes();

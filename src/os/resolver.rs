@@ -148,22 +148,22 @@ impl Resolver {
     /// Looks up all names. Lookups that take longer than `timeout` fail with [`ErrorKind::TimedOut`].
     pub fn all(&mut self, timeout: Span) -> Vec<io::Result<SocketAddr>> {
         let until = clock::monotonic().plus(timeout);
-        let mut found: Vec<Option<io::Result<()>>> = self.hosts.iter().map(|_| None).collect();
-        for at in 0..found.len() {
+        let mut outcomes: Vec<Option<io::Result<()>>> = self.hosts.iter().map(|_| None).collect();
+        for at in 0..outcomes.len() {
             self.look_up(at);
         }
-        while found.iter().any(Option::is_none) {
+        while outcomes.iter().any(Option::is_none) {
             let left = until.since(clock::monotonic());
-            let Some((at, address)) = self.finished(Duration::from_nanos(left.get())) else { break };
-            found[at] = Some(address);
+            let Some((at, outcome)) = self.finished(Duration::from_nanos(left.get())) else { break };
+            outcomes[at] = Some(outcome);
         }
-        let late = || Err(io::Error::new(ErrorKind::TimedOut, "the name service does not answer"));
+        let timed_out = || Err(io::Error::new(ErrorKind::TimedOut, "the name service does not answer"));
         self.is_ipv6 = self.common_family();
         self.returned.fill(None);
         let now = clock::monotonic();
-        let mut addresses = Vec::with_capacity(found.len());
-        for (at, lookup) in found.into_iter().enumerate() {
-            let address = lookup.unwrap_or_else(late).map(|()| self.choose(at, now));
+        let mut addresses = Vec::with_capacity(outcomes.len());
+        for (at, lookup) in outcomes.into_iter().enumerate() {
+            let address = lookup.unwrap_or_else(timed_out).map(|()| self.choose(at, now));
             addresses.push(address);
         }
         addresses

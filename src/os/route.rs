@@ -182,7 +182,8 @@ pub fn send(socket: &UdpSocket, source: Option<IpAddr>, to: SocketAddr, data: &[
     send_batch(socket, source, to, data, data.len())
 }
 
-/// The same for datagrams of `segment` bytes that lie side by side. The kernel must support GSO if there are several.
+/// Like [`send`], for datagrams of `segment` bytes that lie side by side in `data`.
+/// The kernel must support GSO if there are several.
 pub fn send_batch(
     socket: &UdpSocket,
     source: Option<IpAddr>,

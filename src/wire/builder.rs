@@ -219,6 +219,7 @@ impl FrameWriter {
         let len = entry.len() + since.map_or(0, |_| Since::LEN) + data_len(data.len());
         let full = Full { need: len, room };
         let base = if self.count == 0 { entry.ts } else { self.base };
+        // A frame is also full if the entry's distance in time from the first one cannot be encoded.
         let Ok(delta) = u32::try_from(entry.ts.since(base).get()) else { return Err(full) };
         if delta > RUNS_SPAN_MAX && self.has_runs {
             return Err(full);
@@ -233,6 +234,7 @@ impl FrameWriter {
         let since_flag = if since.is_some() { Since::FLAG } else { 0 };
         let data_flag = if data.is_empty() { 0 } else { DATA };
         let flags = entry.flag() | since_flag | data_flag;
+        // Two bytes of `since` lie in every entry's fixed part. The rest follows only if its flag is set.
         let ([first, second], rest) = since.unwrap_or_default().bytes();
         // At most 64, asserted above.
         f.field(u8::try_from(participants).unwrap_or(u8::MAX)).bytes(&[flags, first, second]);

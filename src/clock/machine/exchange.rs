@@ -209,9 +209,12 @@ impl Clock {
     /// if it qualifies.
     pub(super) fn steer(&mut self, now: Reading, index: usize) {
         let peer = &self.peers[index];
-        let (Some(report), Some((apart, slope))) = (peer.report, peer.offset.estimate(now)) else { return };
-        let theirs = report.cluster_after(now.less(report.at).saturating_sub(apart));
-        let rate = report.rate_ppb.saturating_sub(slope).saturating_sub(part(report.rate_ppb, slope));
+        let (Some(report), Some((offset, drift_ppb))) = (peer.report, peer.offset.estimate(now)) else { return };
+        // `now` less the offset is what the peer's oscillator reads, so this extends its report to the present.
+        let theirs = report.cluster_after(now.less(report.at).saturating_sub(offset));
+        // The peer's rate refers to its own oscillator, and ours runs faster by the drift. So we need
+        // (1 + its rate) * (1 - drift) - 1, which is multiplied out here.
+        let rate = report.rate_ppb.saturating_sub(drift_ppb).saturating_sub(part(report.rate_ppb, drift_ppb));
         let rate = rate.clamp(-self.rate_max(), self.rate_max());
         if let Some(line) = self.line.as_mut().filter(|_| self.distrust.is_none()) {
             let error = line.at(now).get().wrapping_sub(theirs).cast_signed();

@@ -69,7 +69,7 @@ impl Clock {
         }
         let eligible = self.is_member && self.hears_majority(here) && !self.should_follow(here);
         if self.is_trusted() {
-            self.lead(here, eligible);
+            self.lead_or_run_free(here, eligible);
         } else {
             self.start_cluster_time(now, eligible);
         }
@@ -113,8 +113,8 @@ impl Clock {
         Span::new((3 * self.settings.interval.get()).max(2 * self.settings.silence.get()))
     }
 
-    /// For a trusted clock with no peer to follow: becomes the reference if enough peers are heard.
-    fn lead(&mut self, here: Reading, eligible: bool) {
+    /// For a trusted clock with no peer to follow: is the reference while it is `eligible`, and otherwise runs free.
+    fn lead_or_run_free(&mut self, here: Reading, eligible: bool) {
         if eligible && self.role != Role::Reference {
             self.counters.handovers += 1;
             // A follower's rate was an estimate. If references kept theirs, the errors would add up with each takeover.

@@ -316,8 +316,8 @@ impl Outbox {
         let mut staying = 0_u64;
         for index in self.submitted..self.begun {
             let Batch { socket, to, mut first, segments: Segments { mut count, .. }, .. } = self.batches[index];
-            let destination = 1 << hash_slot(socket, to);
-            if count < bulk && staying & destination == 0 {
+            let destination_bit = 1 << hash_slot(socket, to);
+            if count < bulk && staying & destination_bit == 0 {
                 while count > 0 {
                     let slot = self.slots[usize::from(first)];
                     if !take(socket, to, self.payload(slot)) {
@@ -328,10 +328,11 @@ impl Outbox {
                 }
             }
             if count > 0 {
-                staying |= destination;
+                staying |= destination_bit;
                 self.batches.swap(kept, index);
                 let batch = &mut self.batches[kept];
                 batch.first = first;
+                // What remains of the batch is closed: no later datagram may join it.
                 batch.segments = Segments::of(self.slots[usize::from(first)].len, false);
                 batch.segments.count = count;
                 kept += 1;

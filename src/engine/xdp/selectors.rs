@@ -157,8 +157,8 @@ const FAMILY_AT: usize = 40;
 const PROTOCOL_AT: usize = 44;
 const INDEX_AT: usize = 156;
 const DIRECTION_AT: usize = 160;
-const INFO: usize = 168;
-const ID: usize = 64;
+const INFO_LEN: usize = 168;
+const ID_LEN: usize = 64;
 
 /// A copy of the kernel's IPsec policies. Reading them needs CAP_NET_ADMIN, so it is kept up by notifications.
 #[derive(Default)]
@@ -233,7 +233,7 @@ impl Table {
         let kind = |list| attribute(list, POLICY_TYPE).and_then(<[u8]>::first).copied().unwrap_or(0);
         match message {
             NEW_POLICY | UPDATE_POLICY => {
-                let (info, list) = body.split_at_checked(INFO)?;
+                let (info, list) = body.split_at_checked(INFO_LEN)?;
                 // Protocol 0 stands for any.
                 if ![0, UDP].contains(&info[PROTOCOL_AT]) {
                     return None;
@@ -249,11 +249,11 @@ impl Table {
                     .insert(index(info)?, Policy { selector, direction: info[DIRECTION_AT], kind: kind(list) });
             }
             DELETE_POLICY => {
-                let info = attribute(body.get(ID..)?, POLICY)?;
+                let info = attribute(body.get(ID_LEN..)?, POLICY)?;
                 self.policies.remove(&index(info)?)?;
             }
-            // A soft expiry only asks for new keys.
-            POLICY_EXPIRED if *body.get(INFO)? != 0 => {
+            // The byte after the info says whether the expiry is hard. A soft one only asks for new keys.
+            POLICY_EXPIRED if *body.get(INFO_LEN)? != 0 => {
                 self.policies.remove(&index(body)?)?;
             }
             FLUSH_POLICIES => self.policies.retain(|_, policy| policy.kind != kind(body)),

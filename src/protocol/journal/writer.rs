@@ -587,16 +587,21 @@ impl Journal {
     /// Appends the next slices of the checkpoint, and its end. Returns true if more could be appended at once.
     #[inline(never)]
     fn append_slices<W>(&mut self, ledger: &mut Ledger, out: &mut impl Outbox<W>) -> bool {
-        let size = usize::try_from(self.options.checkpoint_bytes / 8).unwrap_or(usize::MAX).clamp(SLICE_MIN, SLICE_MAX);
+        let wanted_size =
+            usize::try_from(self.options.checkpoint_bytes / 8).unwrap_or(usize::MAX).clamp(SLICE_MIN, SLICE_MAX);
         let hurries = self.is_checkpoint_urgent() || self.checkpoint.as_ref().is_some_and(|it| it.is_behind(ledger));
         let slices = if hurries { SLICES_HURRIED } else { 1 };
         for _ in 0..slices {
-            // Half of the room stays free for frames and configurations.
             let room = out.journal_room();
             let unsynced = usize::try_from(self.appended - self.synced).unwrap_or(0);
-            let size = size.min(room.saturating_sub(HEAD_LEN));
-            let may_append = size >= SLICE_MIN && unsynced < room && (hurries || unsynced < SLICES_UNSYNCED * size);
-            let Some(checkpoint) = self.checkpoint.as_mut().filter(|_| may_append) else { return false };
+            let size = wanted_size.min(room.saturating_sub(HEAD_LEN));
+            // Half of the room stays free for frames and configurations.
+            let has_room = size >= SLICE_MIN && unsynced < room;
+            let waits_for_sync = !hurries && unsynced >= SLICES_UNSYNCED * size;
+            if !has_room || waits_for_sync {
+                return false;
+            }
+            let Some(checkpoint) = self.checkpoint.as_mut() else { return false };
             if checkpoint.is_written() {
                 self.last_checkpoint_bytes = checkpoint.bytes();
                 self.end_checkpoint(ledger, out);

@@ -61,13 +61,13 @@ impl BackupSender {
     }
 
     /// Writes the requested rows to `buffer`. Returns `None` if the backup must wait: for another, or because the
-    /// ledger's snapshot `is_needed`.
+    /// ledger's snapshot is needed elsewhere.
     pub(crate) fn on_request<'b>(
         &mut self,
         now: LocalTime,
         from: SessionId,
         request: Backup,
-        is_needed: bool,
+        is_snapshot_needed: bool,
         ledger: &mut Ledger,
         buffer: &'b mut [u8],
     ) -> Option<BackupRows<'b>> {
@@ -76,7 +76,7 @@ impl BackupSender {
         }
         let is_new = request.id == 0 && self.current.is_none_or(|transfer| transfer.owner != from);
         if is_new {
-            if is_needed || self.is_active(now) {
+            if is_snapshot_needed || self.is_active(now) {
                 return None;
             }
             let limits = ledger.limits_row();
@@ -90,11 +90,13 @@ impl BackupSender {
         };
         let mut writer = RowWriter::new(buffer);
         let Some(to) = transfer.fill(ledger, &request, &mut writer) else {
+            // The backup is complete, or has failed.
             ledger.end_snapshot();
             *self = Self::default();
             return Some(gone);
         };
         self.active_until = now.plus(IDLE_TIMEOUT);
+        // Position 0 holds the limits, so the backup is one longer than the snapshot.
         let end = transfer.snapshot.end() + 1;
         Some(BackupRows { id: transfer.snapshot.number(), from: request.from, to, end, rows: writer.into_bytes() })
     }

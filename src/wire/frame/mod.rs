@@ -405,42 +405,43 @@ impl<'a> FrameView<'a> {
         if IdShare::from_byte(quota & !MARK).is_none() {
             return Err(r.out_of_range("quota", quota, 0, 99));
         }
+        let may_have_runs = quota & MARK != 0;
         let count: u16 = r.field("entries")?;
         let opened = r.field("g")?;
         let number: FrameNo = r.field("s")?;
         let base: u64 = r.field("base ts")?;
         r.within("entries", count.into(), 1, usize::from(u16::MAX))?;
         r.within("s", number.get(), 1, usize::MAX)?;
-        let mut before = None;
+        let mut previous_delta = None;
         let mut last = Timestamp::new(base);
         let mut index = 0;
         while index < count {
             let run = r.rest();
             let (delta, entry) = read_entry(&mut r, base)?;
-            let rises = before.map_or(delta == 0, |before| delta > before);
+            let rises = previous_delta.map_or(delta == 0, |before| delta > before);
             if !rises {
                 core::hint::cold_path();
-                return Err(WireError::EntryOrder { index, delta, before: before.unwrap_or(0) });
+                return Err(WireError::EntryOrder { index, delta, before: previous_delta.unwrap_or(0) });
             }
             if duplicates == Duplicates::Check
                 && let Some(id) = entry.participants.repeated()
             {
                 return Err(WireError::ParticipantTwice { index, id: id.get() });
             }
-            let mut in_tail = 0;
-            if quota & MARK != 0 {
+            let mut tail_entries = 0;
+            if may_have_runs {
                 r.within("ts", delta.into(), 0, RUNS_SPAN_MAX as usize)?;
                 if !Tail::new(r.rest(), 1).is_empty() {
                     let (entries, len) = tail::read(r.rest(), run, entry.numbers_left(), index)?;
-                    in_tail = entries;
+                    tail_entries = entries;
                     r.slice(len)?;
-                    r.within("entries", count.into(), u64::from(index) + 1 + u64::from(in_tail), u16::MAX.into())?;
+                    r.within("entries", count.into(), u64::from(index) + 1 + u64::from(tail_entries), u16::MAX.into())?;
                 }
             }
             // Each entry of a tail is one nanosecond after the one before.
-            before = Some(delta + u32::from(in_tail));
-            last = Timestamp::new(entry.ts.get() + u64::from(in_tail));
-            index += 1 + u16::from(in_tail);
+            previous_delta = Some(delta + u32::from(tail_entries));
+            last = Timestamp::new(entry.ts.get() + u64::from(tail_entries));
+            index += 1 + u16::from(tail_entries);
         }
         r.end()?;
         Ok(Self { bytes: payload, stream: StreamId { server, opened }, number, count, last })

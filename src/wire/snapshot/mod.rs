@@ -554,7 +554,7 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         row_type::REQUIRED => Row::Required(r.field("features")?),
         row_type::SERVICE => Row::Service(r.field("service time")?),
         row_type::LONG_CURSOR => Row::LongCursor(r.field("cursor")?),
-        other => return Err(r.out_of_range("row type", other, 1, 25)),
+        other => return Err(r.out_of_range("row type", other, row_type::HEAD.into(), row_type::LONG_CURSOR.into())),
     })
 }
 

@@ -143,9 +143,11 @@ impl State {
         // R-FRESH: a new process gets no datagram that is older than itself, but its peers repeat theirs.
         network.retain(|(to, _)| *to != me || input != Input::Restart);
         for sent in cluster.servers[..table.bounds.servers].iter().filter_map(|id| table.sent(*id)) {
+            // Replace the copies of this message that are under way, so that none is listed twice.
             network.retain(|(_, at)| *at != sent.at);
             network.extend(sent.to.into_iter().map(|to| (to, sent.at)));
         }
+        // Drop the messages that would not change their receivers, to keep the search small.
         network.retain(|&(to, at)| {
             let receiver = cluster.servers[to.index()];
             table.step(receiver, Input::Receive(at)).0 != receiver
