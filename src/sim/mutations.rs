@@ -85,7 +85,7 @@ impl Mutant {
 
     /// Leaves out the faults that would hide it, also in the control run.
     fn world(self, schedule: &Schedule, has_data: bool) -> World {
-        let mut world = World::with(schedule, has_data);
+        let mut world = World::draw(schedule, has_data);
         match self {
             Self::RemovedRule(RemovedRule::VoteAfterDiskFailure) => world.keep_to(&[Fault::FailedDisk]),
             Self::RemovedRule(RemovedRule::KeepStopFile) => {
@@ -111,36 +111,41 @@ impl Mutant {
 
 /// Plays schedules until one violates `check` with a message that contains `words`. They have data if and only if the
 /// mutation is about data.
-fn is_caught(mutant: Mutant, faults: Faults, most: usize, check: &str, words: &str) {
+fn is_caught(mutant: Mutant, faults: Faults, schedules_max: usize, check: &str, words: &str) {
     let removes = |rule| mutant == Mutant::RemovedRule(rule);
     let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18" | "I22" | "I31" | "I32" | "I38")
         || removes(RemovedRule::IgnoreQuota)
         || removes(RemovedRule::RetryAcrossHoles);
     let has_data = has_data || check == "I33" || mutant == Mutant::Fix(Fix::AskAgain);
     let mode = if removes(RemovedRule::WithholdCorrections) { Mode::Deadline } else { Mode::Quorum };
-    let schedules = (0..1_000_000).map(|at| {
-        let seed = schedule_seed(SEED, at);
+    let schedules = (0..1_000_000).map(|index| {
+        let seed = schedule_seed(SEED, index);
         let servers = match faults {
             // A client then has nobody else to ask.
             _ if removes(RemovedRule::ForbidAdmitted) => 1,
             Faults::Loss => servers_of(seed),
-            _ => [3, 5][usize::from(at % 4 == 3)],
+            _ => [3, 5][usize::from(index % 4 == 3)],
         };
         Schedule { mode, ..Schedule::new(seed, servers, faults) }
     });
-    let schedules = schedules.filter(|it| !removes(RemovedRule::ForbidAdmitted) || Rights::draw(it).is_some());
-    let mut others = Vec::new();
-    for (at, control) in
-        schedules.filter(|it| mutant.may_show_in(&World::with(it, has_data), check)).take(most).enumerate()
+    let schedules =
+        schedules.filter(|schedule| !removes(RemovedRule::ForbidAdmitted) || Rights::draw(schedule).is_some());
+    let mut other_violations = Vec::new();
+    for (index, control) in schedules
+        .filter(|schedule| mutant.may_show_in(&World::draw(schedule, has_data), check))
+        .take(schedules_max)
+        .enumerate()
     {
         let Some(seen) = mutant.violation(&control, has_data) else { continue };
         assert_eq!(violation(&control, || mutant.world(&control, has_data)), None, "the control run of {control:?}");
         if seen.split_once(": ").is_some_and(|(rule, what)| rule == check && what.contains(words)) {
-            return println!("{mutant:?}: after {} schedules, {seen:.200}", at + 1);
+            return println!("{mutant:?}: after {} schedules, {seen:.200}", index + 1);
         }
-        others.push(format!("{at}: {seen:.130}"));
+        other_violations.push(format!("{index}: {seen:.130}"));
     }
-    panic!("{mutant:?} is not caught by {check} ({words}) within {most} schedules, only as {others:#?}");
+    panic!(
+        "{mutant:?} is not caught by {check} ({words}) within {schedules_max} schedules, only as {other_violations:#?}"
+    );
 }
 
 /// A test for each row: the mutation, the faults, the most schedules, the check and words of its message.

@@ -477,7 +477,7 @@ impl Sim {
         self.ask_run(server, &[tx], request, waiter);
     }
 
-    /// The same for a run that begins with number `request`. Returns how many requests were handled.
+    /// Like `ask_without_turn`, for a run that begins with number `request`. Returns how many requests were handled.
     pub(super) fn ask_run(&mut self, server: usize, run: &[TxId], request: u64, waiter: u32) -> usize {
         let participants = Self::request(run[0], request).participants;
         let mut tail = [0; 4_096];

@@ -120,17 +120,17 @@ impl Workload {
 
     /// Lets one or two clients submit many similar requests at the moment of an earlier one. A few repeat a transaction.
     pub(super) fn add_bursts(&mut self, rng: &mut fastrand::Rng) {
-        let Some(like) = rng.choice(&self.asks) else { return };
-        let client = like.client;
-        let start_ns = like.start_ns;
-        let data = Rc::clone(&like.body.data);
+        let Some(template) = rng.choice(&self.asks) else { return };
+        let client = template.client;
+        let start_ns = template.start_ns;
+        let data = Rc::clone(&template.body.data);
         let depth = rng.u8(0..3);
         let clients = rng.usize(1..=2);
         let longest = data.len().min([40, 250][rng.usize(0..2)]);
         let count = [4, 10, 20, 40][rng.usize(0..4)];
-        for at in self.asks.len()..self.asks.len() + count {
+        for index in self.asks.len()..self.asks.len() + count {
             // Those with a saved token name different numbers, which ends a run.
-            let mut id = tx(rng, at).bytes();
+            let mut id = tx(rng, index).bytes();
             id[8] |= 1;
             let data = data[..rng.usize(longest.min(1)..=longest)].into();
             let mut body = Body { tx: TxId::new(id), participants: draw_participants(rng, 12, 4), data };
@@ -139,7 +139,7 @@ impl Workload {
             {
                 body = if rng.bool() { other.body.clone() } else { Body { tx: other.body.tx, ..body } };
             }
-            let client = (client + at % clients) % self.clients;
+            let client = (client + index % clients) % self.clients;
             self.asks.push(Ask { client, body, depth, start_ns, tries: 0, is_done: false });
         }
         self.open += count;
@@ -169,14 +169,17 @@ impl Workload {
     /// Gives requests data, and makes many name a participant below `watched`. Some repeat an earlier transaction,
     /// with the same data or with other data.
     pub(super) fn add_data(&mut self, rng: &mut fastrand::Rng, watched: u32) {
-        let least = [1, 1, 700, DATA_MAX][rng.usize(0..4)];
-        let of_four = [1, 3, 4, 4][rng.usize(0..4)];
-        for at in 0..self.asks.len() {
-            let (earlier, [ask, ..]) = self.asks.split_at_mut(at) else { return };
-            let len =
-                if rng.bool() { rng.usize(least..=DATA_MAX) } else { rng.usize(least..=DATA_MAX.min(least + 60)) };
+        let len_min = [1, 1, 700, DATA_MAX][rng.usize(0..4)];
+        let quarters_with_data = [1, 3, 4, 4][rng.usize(0..4)];
+        for index in 0..self.asks.len() {
+            let (earlier, [ask, ..]) = self.asks.split_at_mut(index) else { return };
+            let len = if rng.bool() {
+                rng.usize(len_min..=DATA_MAX)
+            } else {
+                rng.usize(len_min..=DATA_MAX.min(len_min + 60))
+            };
             // With few requests, chance alone would leave some schedules without any data.
-            let mut data = vec![0; if rng.u32(0..4) < of_four || at == 0 { len } else { 0 }];
+            let mut data = vec![0; if rng.u32(0..4) < quarters_with_data || index == 0 { len } else { 0 }];
             rng.fill(&mut data);
             let id = rng.u32(0..watched).min(rng.u32(0..watched));
             if rng.bool() && !ask.body.participants.contains(&id) {

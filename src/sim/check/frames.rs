@@ -40,8 +40,8 @@ impl Checks {
         hold!(clock >= self.views[server].clock, "hlc", "of server {} fell to {clock}", server + 1);
         self.views[server].clock = clock;
         for stream in replica.streams().iter().filter(|stream| stream.id.server.index() == server) {
-            let at = self.row(stream.id);
-            let row = &mut self.rows[at];
+            let row_index = self.row(stream.id);
+            let row = &mut self.rows[row_index];
             // Frames of an earlier incarnation were checked when it made them.
             while (row.frames.len() as u64) < stream.store.len().get() {
                 let number = FrameNo::new(row.frames.len() as u64 + 1);
@@ -78,7 +78,7 @@ impl Checks {
                 }
                 row.frames.push(Frame { bytes: frame.bytes().into(), first_ts: first });
                 // Its author has held it, even if the same step has cut it off.
-                self.ever[server][at] = self.ever[server][at].max(number.get());
+                self.most_held[server][row_index] = self.most_held[server][row_index].max(number.get());
             }
         }
         Ok(())
@@ -87,10 +87,10 @@ impl Checks {
     /// I2 at receivers: they hold exactly the author's frames, without a gap, and have truncated only delivered frames.
     pub(super) fn frames_held(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
         for stream in replica.streams() {
-            let at = self.row(stream.id);
-            let row = &self.rows[at];
+            let row_index = self.row(stream.id);
+            let row = &self.rows[row_index];
             let view = &mut self.views[server];
-            let before = view.lens[at];
+            let before = view.lens[row_index];
             let len = stream.len().get();
             let closed = stream.fin().is_some();
             hold!(
@@ -101,9 +101,9 @@ impl Checks {
                 stream.id
             );
             hold!(len <= row.frames.len() as u64, "I2", "server {} holds {len} frames of {}", server + 1, stream.id);
-            view.lens[at] = len;
+            view.lens[row_index] = len;
             if replica.is_member_or_heir() {
-                self.ever[server][at] = self.ever[server][at].max(len);
+                self.most_held[server][row_index] = self.most_held[server][row_index].max(len);
             }
             for number in before + 1..=len {
                 if let Some(bytes) = stream.store.bytes(FrameNo::new(number)) {
@@ -176,7 +176,7 @@ impl Checks {
         for id in (0..configuration.servers()).filter_map(ServerId::from_index) {
             for (counted, configured) in acks.of(id).iter().zip(configuration.rows()) {
                 let at = self.row(configured.stream);
-                let held = self.ever[id.index()][at];
+                let held = self.most_held[id.index()][at];
                 hold!(
                     counted.get() <= held,
                     "I9",

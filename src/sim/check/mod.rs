@@ -123,9 +123,9 @@ struct View {
     delivered: usize,
     last: u64,
     clock: u64,
-    /// The process, and whether its ledger is complete.
+    /// The process.
     inc: Incarnation,
-    whole: bool,
+    has_whole_ledger: bool,
     /// Grows whenever it installs a snapshot.
     installed: u64,
     living: bool,
@@ -163,7 +163,7 @@ pub(super) struct Checks {
     /// The processes that have ended.
     ended: Vec<Incarnation>,
     /// By server and stream: the most frames that any process there ever held.
-    ever: [Vec<u64>; SERVERS_MAX],
+    most_held: [Vec<u64>; SERVERS_MAX],
     /// The largest order number answered anywhere.
     pub(super) answered: u64,
     /// Provisional answers.
@@ -192,7 +192,7 @@ impl Checks {
             voted: Default::default(),
             votes: Default::default(),
             ended: Vec::new(),
-            ever: Default::default(),
+            most_held: Default::default(),
             answered: 0,
             given: Vec::new(),
             numbers: Default::default(),
@@ -265,8 +265,8 @@ impl Checks {
         self.entered.insert(configuration.epoch, *configuration);
         self.votes.new.push(configuration.epoch);
         for configured in configuration.rows() {
-            let at = self.row(configured.stream);
-            let row = &mut self.rows[at];
+            let row_index = self.row(configured.stream);
+            let row = &mut self.rows[row_index];
             let placed = row.placed_frame();
             hold!(
                 configured.base.get() >= placed,
@@ -291,9 +291,9 @@ impl Checks {
         }
         self.rows.push(Row { id, frames: Vec::new(), entries: Vec::new(), promised: 0, placed: 0, cut: None });
         let at = self.rows.len() - 1;
-        for (view, ever) in self.views.iter_mut().zip(&mut self.ever) {
+        for (view, most_held) in self.views.iter_mut().zip(&mut self.most_held) {
             view.lens.resize(at + 1, 0);
-            ever.resize(at + 1, 0);
+            most_held.resize(at + 1, 0);
         }
         at
     }
@@ -340,7 +340,7 @@ impl Checks {
         let has_jumped = self.views[server].installed != installed;
         self.views[server].installed = installed;
         if has_jumped {
-            self.views[server].whole = false;
+            self.views[server].has_whole_ledger = false;
             self.release(server);
         }
         // An heir may have voted before it installed a configuration in this step.
@@ -419,8 +419,8 @@ impl Checks {
         workload: &Workload,
     ) -> Result<(), Broken> {
         let Some(configuration) = replica.configuration() else { return Ok(()) };
-        let has_changed = !self.views[server].whole || !output.merged.is_empty();
-        if !self.views[server].whole {
+        let has_changed = !self.views[server].has_whole_ledger || !output.merged.is_empty();
+        if !self.views[server].has_whole_ledger {
             self.continue_from_snapshot(server, replica, output)?;
         }
         for (stream, ts) in &output.merged {
@@ -449,7 +449,7 @@ impl Checks {
         let last = self.order.get(index(restored)).map_or(0, |placed| placed.last);
         let view = &mut self.views[server];
         hold!(restored >= view.delivered as u64, "I6", "server {} goes back to entry {restored}", server + 1);
-        view.whole = true;
+        view.has_whole_ledger = true;
         view.delivered = usize::try_from(restored).unwrap_or(usize::MAX);
         // The last record is left to `ledger`, which also compares its hash.
         view.last = last.saturating_sub(1);
@@ -472,13 +472,13 @@ impl Checks {
         workload: &Workload,
     ) -> Result<(), Broken> {
         let row = self.row(stream);
-        let at = self.views[server].delivered;
-        if let Some(placed) = self.order.get(at) {
+        let position = self.views[server].delivered;
+        if let Some(placed) = self.order.get(position) {
             hold!(
                 (placed.row, placed.ts) == (row, ts),
                 "I6",
                 "two orders: entry {} is {placed:?} of {}; server {} delivers {ts} of {stream}",
-                at + 1,
+                position + 1,
                 self.rows[placed.row].id,
                 server + 1
             );
@@ -487,7 +487,7 @@ impl Checks {
             self.extend_order(row, workload)?;
         }
         self.views[server].delivered += 1;
-        let Placed { row, server: owner, ts, entry, .. } = self.order[at];
+        let Placed { row, server: owner, ts, entry, .. } = self.order[position];
         if owner == server && !self.given.is_empty() {
             let inc = self.views[server].inc;
             let key = self.rows[row].entries[entry].key;
@@ -537,7 +537,8 @@ impl Checks {
         }
         let entry = &self.rows[row].entries[self.rows[row].placed];
         let frame = entry.frame;
-        let holders = self.ever.iter().filter(|ever| ever.get(row).is_some_and(|held| *held >= frame)).count();
+        let holders =
+            self.most_held.iter().filter(|most_held| most_held.get(row).is_some_and(|held| *held >= frame)).count();
         let servers = configuration.servers();
         hold!(holders * 2 > servers, "I5", "frame {frame} of {stream}: delivered, held by {holders} of {servers}");
         Ok(())

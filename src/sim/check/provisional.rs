@@ -60,8 +60,8 @@ impl Checks {
             self.given.push(Given { server, inc, answer: answer.clone(), due: false, ended: false });
         }
         for (_, key) in &output.confirmed {
-            let right = self.resolve(server, inc, key, workload);
-            hold!(right == Some(true), STANDS, "server {} confirms {key:?}: {right:?}", server + 1);
+            let was_right = self.resolve(server, inc, key, workload);
+            hold!(was_right == Some(true), STANDS, "server {} confirms {key:?}: {was_right:?}", server + 1);
         }
         for answer in output.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
             let ended = self.resolve(server, inc, &answer.key, workload);
@@ -71,12 +71,12 @@ impl Checks {
         for (_, refused) in &output.refusals {
             self.resolve(server, inc, &refused.key, workload);
         }
-        let left =
+        let unresolved =
             self.given.iter().find(|given| (given.server, given.inc, given.due) == (server, inc, true) && !given.ended);
         hold!(
-            left.is_none(),
+            unresolved.is_none(),
             STANDS,
-            "server {} has delivered what it answered, but neither confirms nor corrects it: {left:?}",
+            "server {} has delivered what it answered, but neither confirms nor corrects it: {unresolved:?}",
             server + 1
         );
         Ok(())

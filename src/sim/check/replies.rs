@@ -85,13 +85,13 @@ impl Checks {
         Ok(())
     }
 
-    /// Checks that a refusal has a cause, at a server that retains the numbers from `from` on.
+    /// Checks that a refusal has a cause.
     fn refusal(
         &self,
         server: usize,
         waiter: u32,
         refused: &Refused,
-        from: u64,
+        retained_from: u64,
         workload: &Workload,
     ) -> Result<(), Broken> {
         let key = plain(&refused.key);
@@ -103,8 +103,8 @@ impl Checks {
             Refusal::Overloaded | Refusal::NotMember | Refusal::NoQuorum => !refused.is_final,
             Refusal::WindowExceeded => {
                 let has_left_window =
-                    self.model.answer(&key).is_some_and(|order| order < from) || workload.is_overtaken(&key);
-                let is_late = since.is_some_and(|since| since.get() + 1 < from)
+                    self.model.answer(&key).is_some_and(|order| order < retained_from) || workload.is_overtaken(&key);
+                let is_late = since.is_some_and(|since| since.get() + 1 < retained_from)
                     || (may_be_forbidden && self.numbers.has(body.tx));
                 (has_left_window || is_late || self.model.was_refused(&key, body.tx, why, 0)) && !refused.is_final
             }

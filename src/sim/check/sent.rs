@@ -44,9 +44,9 @@ impl Checks {
             let Ok(message) = message else {
                 return Err(Broken { rule: "wire", what: format!("server {} sent {message:?}", server + 1) });
             };
-            let votes = matches!(message, PeerMessage::Report(_) | PeerMessage::Accept(_) | PeerMessage::Accepted(_));
+            let is_vote = matches!(message, PeerMessage::Report(_) | PeerMessage::Accept(_) | PeerMessage::Accepted(_));
             hold!(
-                !votes || self.views[server].living || self.views[server].is_heir,
+                !is_vote || self.views[server].living || self.views[server].is_heir,
                 "I9",
                 "server {} votes as a learner",
                 server + 1
@@ -65,10 +65,10 @@ impl Checks {
                 PeerMessage::Own(own) => self.promise(own.stream, own.last, own.promise)?,
                 PeerMessage::Report(report) => self.reported(server, &report)?,
                 PeerMessage::Frame(frame) => {
-                    let at = self.row(frame.stream());
-                    let made = self.rows[at].frames.get(index(frame.number().get()));
-                    let same = made.is_some_and(|made| *made.bytes == *frame.bytes());
-                    hold!(same, "I2", "server {} sent frame {} otherwise", server + 1, frame.number());
+                    let row_index = self.row(frame.stream());
+                    let original = self.rows[row_index].frames.get(index(frame.number().get()));
+                    let is_unaltered = original.is_some_and(|original| *original.bytes == *frame.bytes());
+                    hold!(is_unaltered, "I2", "server {} sent frame {} otherwise", server + 1, frame.number());
                 }
                 _ => {}
             }

@@ -21,7 +21,7 @@ const ROUNDING_NS: u64 = 8;
 struct Sample {
     /// The role, and how often the clock had lost trust or taken another reference.
     role: (Role, u64),
-    here: Reading,
+    oscillator: Reading,
     time: Timestamp,
 }
 
@@ -37,30 +37,43 @@ pub(crate) struct Rate {
 
 impl Rate {
     /// Checks a reading of a clock, which has a role if it is trusted. Returns whether it has just become the reference.
-    pub(crate) fn check(&mut self, role: Option<(Role, u64)>, here: Reading, time: Timestamp) -> Result<bool, Broken> {
+    ///
+    /// The number beside the role counts how often a role or the trust has ended. The rate is judged anew when
+    /// either the role or that number changes.
+    pub(crate) fn check(
+        &mut self,
+        role: Option<(Role, u64)>,
+        oscillator: Reading,
+        time: Timestamp,
+    ) -> Result<bool, Broken> {
         let is_reference = matches!(role, Some((Role::Reference, _)));
         self.corrects_since = match role {
-            Some((Role::Reference, _)) => self.corrects_since.or(Some(here)),
+            Some((Role::Reference, _)) => self.corrects_since.or(Some(oscillator)),
             Some((Role::Free, _)) => self.corrects_since,
             Some((Role::Follows(_), _)) | None => None,
         };
         let previous = self.latest;
-        self.latest = role.map(|role| Sample { role, here, time });
+        self.latest = role.map(|role| Sample { role, oscillator, time });
         if previous.is_none_or(|previous| Some(previous.role) != role) {
             self.first = self.latest;
             return Ok(is_reference);
         }
-        let most_ppm = self.corrects_since.map_or(STEERED_PPM, |since| {
-            let steps = 1 + here.since(since).get() / ADJUST_EVERY.get();
+        // A reference corrects its rate by one step in each interval, so its allowance grows with time.
+        let allowed_ppm = self.corrects_since.map_or(STEERED_PPM, |since| {
+            let steps = 1 + oscillator.since(since).get() / ADJUST_EVERY.get();
             CORRECTED_PPM.min(steps * STEP_PPB.unsigned_abs() / 1_000)
         });
         // The first reading shows a drift that rounding hides between two. The previous one shows a step, which the
         // allowance for a long time would hide.
         for earlier in [self.first, previous].into_iter().flatten() {
-            let passed = here.since(earlier.here).get();
-            let off = time.get().abs_diff(earlier.time.get() + passed);
-            let most = ROUNDING_NS + passed * most_ppm / 1_000_000;
-            hold!(off <= most, "I23", "cluster time leaves its oscillator by {off} ns in {passed} ns, as {role:?}");
+            let passed_ns = oscillator.since(earlier.oscillator).get();
+            let deviation_ns = time.get().abs_diff(earlier.time.get() + passed_ns);
+            let allowed_ns = ROUNDING_NS + passed_ns * allowed_ppm / 1_000_000;
+            hold!(
+                deviation_ns <= allowed_ns,
+                "I23",
+                "cluster time leaves its oscillator by {deviation_ns} ns in {passed_ns} ns, as {role:?}"
+            );
         }
         Ok(false)
     }
@@ -73,7 +86,8 @@ mod tests {
     #[test]
     fn a_step_is_seen_however_long_the_clock_was_steady() {
         let mut rate = Rate::default();
-        let mut check = |here, time| rate.check(Some((Role::Reference, 0)), Reading::new(here), Timestamp::new(time));
+        let mut check =
+            |oscillator, time| rate.check(Some((Role::Reference, 0)), Reading::new(oscillator), Timestamp::new(time));
         for ns in [0, 5_000_000_000] {
             check(ns, ns).unwrap();
         }

@@ -141,7 +141,7 @@ impl Checks {
         Ok(())
     }
 
-    /// The same with data.
+    /// Like `told_records`, and checks the data too.
     pub(crate) fn told_transactions(&self, lookup: Lookup, page: Page, batch: &Batch) -> Result<(), Broken> {
         self.told_records(lookup, page, &self.contents(batch)?)
     }

@@ -562,14 +562,16 @@ impl Model {
         let data = &self.data;
         let now = self.time - self.data.paused;
         let Registered { quota, last, .. } = data.registered[&participant];
-        let (dropped, others): (Vec<_>, Vec<_>) = data.cursors_of(participant).partition(|(_, it)| is_in_the_way(it));
+        let (dropped, others): (Vec<_>, Vec<_>) =
+            data.cursors_of(participant).partition(|(_, cursor)| is_in_the_way(cursor));
         let is_overdue =
             |cursor: &Cursor| cursor.drop_after > 0 && now.saturating_sub(cursor.still_since) >= cursor.drop_after;
         if !dropped.iter().all(|(_, cursor)| is_overdue(cursor)) {
             return Room::Denied;
         }
         // A participant must keep a replica that is alive, and near the end of the sequence.
-        let near: Vec<_> = others.into_iter().map(|(_, it)| it).filter(|it| 2 * it.used <= quota).collect();
+        let near: Vec<_> =
+            others.into_iter().map(|(_, cursor)| cursor).filter(|cursor| 2 * cursor.used <= quota).collect();
         let is_alive = |cursor: &&Cursor| {
             !data.is_extended || cursor.acked == last || now.saturating_sub(cursor.moved_at) < SECOND
         };

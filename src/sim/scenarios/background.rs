@@ -76,7 +76,8 @@ fn s231_a_stateless_process_needs_no_spare() {
     sim.is_short = true;
     sim.is_building = true;
     sim.restart(C);
-    let only_first = |it: &Datagram| !it.has(|message| matches!(message, PeerMessage::Snap(snap) if snap.from > 0));
+    let only_first =
+        |datagram: &Datagram| !datagram.has(|message| matches!(message, PeerMessage::Snap(snap) if snap.from > 0));
     sim.run_until(only_first, |sim| sim.replicas[C].configuration().is_some());
     let ledger = sim.replicas[C].ledger();
     assert_eq!((ledger.last_order().get(), ledger.limits()), (0, &LIMITS), "no half of a snapshot is shown");
@@ -162,7 +163,9 @@ fn s235_an_abandoned_checkpoint_waits_for_the_one_after_a_gap() {
     sim.disks[A].is_frozen = true;
     sim.restart(C);
     sim.disks[C].room = Some(2_000);
-    let asks_a = |it: &Datagram| it.to == A || !it.has(|message| matches!(message, PeerMessage::SnapRequest(_)));
+    let asks_a = |datagram: &Datagram| {
+        datagram.to == A || !datagram.has(|message| matches!(message, PeerMessage::SnapRequest(_)))
+    };
     sim.run_until(asks_a, |sim| snapshots_given(sim) > 0);
     assert!(!sim.replicas[A].journal_status(Default::default()).is_checkpointing);
     sim.disks[A].is_frozen = false;
@@ -213,34 +216,40 @@ fn s234_a_checkpoint_hurries_before_its_records_are_dropped() {
 
 #[test]
 fn large_checkpoints_are_further_apart_as_far_as_their_room_allows() {
-    const SIZE: u64 = 2_000;
+    const LEAST_DISTANCE: u64 = 2_000;
     // Returns the size of a late checkpoint, and the distance from it to the next.
     let measure = |room: u64| {
-        let mut sim = cluster(3, Options { checkpoint_bytes: SIZE, ..ON }, None);
+        let mut sim = cluster(3, Options { checkpoint_bytes: LEAST_DISTANCE, ..ON }, None);
         sim.replicas[C].set_checkpoint_room(room);
         for request in 1..=1_500 {
             ask(&mut sim, A, request);
             sim.step(all);
         }
         let mut measured = None;
-        let mut rows = 0;
+        let mut checkpoint_size = 0;
         let mut distance = 0;
         for (_, record) in sim.disks[C].records(0) {
             match record.kind {
                 Kind::Checkpoint => {
-                    measured = Some((rows, distance));
-                    rows = 0;
+                    measured = Some((checkpoint_size, distance));
+                    checkpoint_size = 0;
                 }
-                Kind::Rows => rows += record.body.len() as u64,
+                Kind::Rows => checkpoint_size += record.body.len() as u64,
                 Kind::CheckpointEnd => distance = 0,
                 _ => distance += record.body.len() as u64,
             }
         }
         measured.unwrap()
     };
-    let (rows, distance) = measure(1 << 30);
-    assert!(rows > SIZE && (2 * rows..=4 * rows).contains(&distance), "{distance} bytes after {rows}");
-    let room = 2 * rows;
-    let (rows, distance) = measure(room);
-    assert!(distance > SIZE && rows + distance <= SIZE + room, "{distance} bytes after {rows}, in {room}");
+    let (checkpoint_size, distance) = measure(1 << 30);
+    assert!(
+        checkpoint_size > LEAST_DISTANCE && (2 * checkpoint_size..=4 * checkpoint_size).contains(&distance),
+        "{distance} bytes after {checkpoint_size}"
+    );
+    let room = 2 * checkpoint_size;
+    let (checkpoint_size, distance) = measure(room);
+    assert!(
+        distance > LEAST_DISTANCE && checkpoint_size + distance <= LEAST_DISTANCE + room,
+        "{distance} bytes after {checkpoint_size}, in {room}"
+    );
 }

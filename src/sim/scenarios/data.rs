@@ -196,12 +196,12 @@ fn s104_without_the_check_the_backlog_overflows() {
 /// Returns what C reads at the snapshot's position.
 fn s105(removed: Option<RemovedRule>) -> Vec<(u64, Vec<u8>)> {
     let mut sim = with_full_backlog(4 * QUOTA_MIN, removed);
-    let no_frames = |it: &Datagram| it.to != C || it.frames().is_empty();
+    let no_frames = |datagram: &Datagram| datagram.to != C || datagram.frames().is_empty();
     let has_cells = |message: &PeerMessage<'_>| match message {
         PeerMessage::Snap(snap) => rows(snap.rows).flatten().any(|row| matches!(row, Row::Cells(_))),
         _ => false,
     };
-    let no_cells = |it: &Datagram| no_frames(it) && !it.has(has_cells);
+    let no_cells = |datagram: &Datagram| no_frames(datagram) && !datagram.has(has_cells);
     sim.restart(C);
     sim.run_until(no_cells, |sim| sim.replicas[C].awaits_first_snapshot() && sim.epoch(A) > 0);
     change(&mut sim, A, Change::Ack { seq: ParticipantSeq::new(FIT.into()) }, no_cells).unwrap();

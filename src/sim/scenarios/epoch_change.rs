@@ -60,8 +60,8 @@ fn r_suspect_a_replay_does_not_prove_a_server_alive() {
         }
     }
     assert!(kept.iter().any(|datagram| datagram.from == B) && kept.iter().any(|datagram| datagram.from == C));
-    let words = |sim: &Sim| (sim.replicas[A].suspects(), sim.replicas[A].has_quorum(sim.at(A)));
-    assert_eq!(words(&sim), (0, true));
+    let suspects_and_quorum = |sim: &Sim| (sim.replicas[A].suspects(), sim.replicas[A].has_quorum(sim.at(A)));
+    assert_eq!(suspects_and_quorum(&sim), (0, true));
     // Longer than twenty times D.
     for _ in 0..250 {
         sim.clocks[A] += 10_000_000;
@@ -71,15 +71,15 @@ fn r_suspect_a_replay_does_not_prove_a_server_alive() {
         }
         sim.queue.clear();
     }
-    assert_eq!(words(&sim), (0b110, false));
+    assert_eq!(suspects_and_quorum(&sim), (0b110, false));
     sim.heartbeat(B);
     sim.pass(B, A);
-    assert_eq!(words(&sim), (0b100, false));
+    assert_eq!(suspects_and_quorum(&sim), (0b100, false));
     for (from, to) in [(A, B), (B, A)] {
         sim.heartbeat(from);
         sim.pass(from, to);
     }
-    assert_eq!(words(&sim), (0b100, true));
+    assert_eq!(suspects_and_quorum(&sim), (0b100, true));
 }
 
 /// S10 (e). Under the first ballot, which A owns, A proposes to B that nothing changes, and C proposes to A that C's

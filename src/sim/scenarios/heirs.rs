@@ -170,8 +170,9 @@ fn s122(hearer: usize, is_set_back: bool, removed: Option<RemovedRule>) -> (Sim,
     let backup = sim.disks[B].clone();
     assert_eq!(try_order(&mut sim, B, 1, LONG, |datagram| datagram.to != A), Some(1));
     sim.begin_change(B);
-    let decides =
-        |it: &Datagram| it.has(|message| matches!(message, PeerMessage::Accepted(_) | PeerMessage::Config(_)));
+    let decides = |datagram: &Datagram| {
+        datagram.has(|message| matches!(message, PeerMessage::Accepted(_) | PeerMessage::Config(_)))
+    };
     sim.run_until(|it| it.to != A && !decides(it), |sim| sim.epoch(C) == 1);
     if is_set_back {
         sim.disks[B] = backup;
@@ -182,7 +183,7 @@ fn s122(hearer: usize, is_set_back: bool, removed: Option<RemovedRule>) -> (Sim,
     sim.run(Span::millis(30), |it| (it.from, it.to) == (C, hearer) && it.frames().is_empty() && !decides(it));
     sim.down.push(C);
     assert_eq!([A, B].map(|server| sim.epoch(server)), [0, 0]);
-    let is_report = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::Report(_)));
+    let is_report = |datagram: &Datagram| datagram.has(|message| matches!(message, PeerMessage::Report(_)));
     let number = try_order(&mut sim, A, 2, Span::secs(8), |it| it.to == B || !is_report(it));
     (sim, number)
 }

@@ -41,7 +41,7 @@ fn s162_the_successor_of_a_source_sends_the_snapshot() {
         let mut sim = cluster(5, ON, removed);
         order_all(&mut sim, A, [1]);
         sim.restart(E);
-        let is_request = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::SnapRequest(_)));
+        let is_request = |datagram: &Datagram| datagram.has(|message| matches!(message, PeerMessage::SnapRequest(_)));
         sim.run_until(|it| !is_request(it), |sim| sim.replicas[E].awaits_first_snapshot());
         sim.reboot(A);
         sim.run(Span::millis(400), all);
@@ -56,7 +56,7 @@ fn s163_the_change_that_ends_an_outage_promotes_only_heirs() {
         let mut sim = cluster(5, ON, removed);
         let member = sim.replicas[E].sender().incarnation;
         sim.restart(E);
-        let is_report = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::Report(_)));
+        let is_report = |datagram: &Datagram| datagram.has(|message| matches!(message, PeerMessage::Report(_)));
         sim.run_until(|it| !is_report(it), |sim| sim.has_ledger(E) && sim.replicas[A].fence() > 0);
         sim.down.push(E);
         for server in [B, C, D] {
@@ -86,7 +86,9 @@ fn s164_a_takeover_comes_sooner_once_d_has_fallen() {
 fn s240_heirs_go_on_beside_one_that_keeps_restarting() {
     holds_only_with(RemovedRule::AwaitRestartedOwner, |removed| {
         let mut sim = cluster(3, IMPATIENT, removed);
-        let arrives = |it: &Datagram| it.to != A || !it.has(|message| matches!(message, PeerMessage::Report(_)));
+        let arrives = |datagram: &Datagram| {
+            datagram.to != A || !datagram.has(|message| matches!(message, PeerMessage::Report(_)))
+        };
         sim.cut_power();
         for _ in 0..2 {
             sim.run(Span::millis(20), arrives);
@@ -97,7 +99,7 @@ fn s240_heirs_go_on_beside_one_that_keeps_restarting() {
 }
 
 fn hides_outcome_from_c(datagram: &Datagram) -> bool {
-    let tells = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Accepted(_) | PeerMessage::Config(_));
+    let tells = |message: &PeerMessage<'_>| matches!(message, PeerMessage::Accepted(_) | PeerMessage::Config(_));
     datagram.to != C || !(is_accept(datagram) || datagram.has(tells))
 }
 
@@ -124,8 +126,10 @@ fn s241_an_heir_does_not_rely_on_a_member_that_is_epochs_behind() {
 fn s242_an_overdue_change_gets_its_frames_through_an_undetected_black_hole() {
     holds_only_with(RemovedRule::TrustPathMtu, |removed| {
         let mut sim = Sim::fresh_with(3, removed, 0, Features::ALL).form();
-        let is_probe = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Path(PathMessage::Probe(it)) if it.padding > 0);
-        let arrives = |it: &Datagram| it.from != C || (it.body.len() < 600 && !it.has(is_probe));
+        let is_probe =
+            |part: &PeerMessage<'_>| matches!(part, PeerMessage::Path(PathMessage::Probe(it)) if it.padding > 0);
+        let arrives =
+            |datagram: &Datagram| datagram.from != C || (datagram.body.len() < 600 && !datagram.has(is_probe));
         sim.set_failure_timeout(Span::millis(20));
         sim.down.push(B);
         for request in 2..16 {
@@ -304,8 +308,9 @@ fn s251_a_new_leader_does_not_begin_the_wait_for_one_more_again() {
 fn s252_a_member_that_cannot_deliver_what_others_have_sends_its_clients_away() {
     holds_only_with(RemovedRule::OverloadedWhileBehind, |removed| {
         let mut sim = cluster(5, ON, removed);
-        let arrives =
-            |it: &Datagram| (it.to != D || [C, E].contains(&it.from)) && (it.to != E || it.frames().is_empty());
+        let arrives = |datagram: &Datagram| {
+            (datagram.to != D || [C, E].contains(&datagram.from)) && (datagram.to != E || datagram.frames().is_empty())
+        };
         assert_eq!(try_order(&mut sim, B, 1, LONG, arrives), Some(1));
         sim.run(Span::millis(1_100), arrives);
         assert!(sim.replicas[D].has_quorum(sim.at(D)) && sim.epoch(D) == 0);
@@ -325,7 +330,7 @@ fn s253_changes_that_close_nothing_do_not_put_off_a_suspicion() {
         sim.set_failure_timeout(Span::millis(100));
         sim.replicas[D].set_insurance(Insurance::Fixed(LONG));
         sim.down.push(C);
-        let is_vote = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Report(_) | PeerMessage::Prepare(_));
+        let is_vote = |message: &PeerMessage<'_>| matches!(message, PeerMessage::Report(_) | PeerMessage::Prepare(_));
         let order = try_order(&mut sim, A, 1, Span::secs(4), |it| it.from != B || (it.to == D && !it.has(is_vote)));
         assert!(sim.epoch(A) > 2, "several changes have closed nothing");
         order.is_some()
@@ -402,7 +407,7 @@ fn s256_a_clock_error_that_has_passed_does_not_put_off_a_suspicion() {
 #[test]
 fn s272_a_silent_coordinator_does_not_cost_its_voters_their_seats() {
     let mut sim = Sim::fresh(3, None);
-    let is_config = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::Config(_)));
+    let is_config = |datagram: &Datagram| datagram.has(|message| matches!(message, PeerMessage::Config(_)));
     sim.run_until(|it| !is_config(it), |sim| sim.replicas[A].is_member());
     sim.run(Span::secs(6), |it| it.from != A && it.to != A);
     sim.run(Span::secs(1), all);

@@ -166,8 +166,10 @@ fn s39_nothing_is_delivered_past_a_carried_stream_of_which_the_first_frames_are_
 /// Without that condition, every incarnation of A' skips the entries it lacks.
 #[test]
 fn s39_without_it_what_is_lacking_is_passed_over() {
-    assert!(s39(Some(RemovedRule::DeliverPastLacking), 0).1.starts_with('d'));
-    assert!(s39(Some(RemovedRule::DeliverPastLacking), 2).1.starts_with("abd"));
+    let (_, delivered) = s39(Some(RemovedRule::DeliverPastLacking), 0);
+    assert!(delivered.starts_with('d'));
+    let (_, delivered) = s39(Some(RemovedRule::DeliverPastLacking), 2);
+    assert!(delivered.starts_with("abd"));
 }
 
 /// S22. As S39, but E dies too before A' receives B's snapshot: A's old stream was closed by an epoch before the last,
@@ -238,7 +240,8 @@ fn s33(removed: Option<RemovedRule>) -> Sim {
     assert_eq!(sim.epoch(A), 1);
     // D and E must not learn the outcome from each other's votes.
     let ballot = sim.replicas[D].ballots().accepted;
-    let is_old_vote = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Accepted(vote) if vote.ballot == ballot);
+    let is_old_vote =
+        |message: &PeerMessage<'_>| matches!(message, PeerMessage::Accepted(vote) if vote.ballot == ballot);
     for _ in 0..20 {
         sim.settle_if(|it| ![it.from, it.to].iter().any(|at| [A, C].contains(at)) && !it.has(is_old_vote));
         if [B, D, E].iter().all(|server| sim.epoch(*server) > 0) {

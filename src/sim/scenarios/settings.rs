@@ -49,10 +49,10 @@ fn s51_limits_are_in_force_once_all_offer_them() {
     assert_eq!(in_force(&sim), [LIMITS; 3]);
     sim.ask(B, 'b', 2);
     sim.pass_all();
-    let stands =
+    let ledger_state =
         |replica: &Replica<u32>| (replica.ledger().delivered(), replica.ledger().last_order(), replica.ledger().hash());
-    assert_eq!(stands(&sim.replicas[A]).1, OrderNo::new(2));
-    assert!(sim.replicas.iter().all(|replica| stands(replica) == stands(&sim.replicas[A])));
+    assert_eq!(ledger_state(&sim.replicas[A]).1, OrderNo::new(2));
+    assert!(sim.replicas.iter().all(|replica| ledger_state(replica) == ledger_state(&sim.replicas[A])));
 }
 
 /// A server without enough memory for the limits in force joins later, instead of applying lower limits.

@@ -81,17 +81,17 @@ fn cut_at_random_moments(seed: u64) -> u32 {
     let mut rescued = 0;
     let mut servers = Vec::from_iter(0..[3, 5][rng.usize(..2)]);
     let mut sim = cluster(servers.len(), IMPATIENT, None);
-    let mut apart = A;
+    let mut isolated = A;
     for request in 1..=40 {
         let server = rng.usize(..servers.len());
         match rng.u8(..12) {
-            0 => apart = rng.usize(..=servers.len()),
+            0 => isolated = rng.usize(..=servers.len()),
             1 => sim.reboot(server),
             _ => ask(&mut sim, server, request),
         }
         let answered = sim.answers.len();
         for _ in 0..rng.u8(1..30) {
-            sim.step(|it: &Datagram| it.from != apart && it.to != apart && rng.u8(..4) > 0);
+            sim.step(|datagram: &Datagram| datagram.from != isolated && datagram.to != isolated && rng.u8(..4) > 0);
             if sim.answers.len() > answered {
                 break;
             }

@@ -71,7 +71,7 @@ impl Account {
         }
     }
 
-    /// The same as a database transaction of its own.
+    /// Applies a transfer as a database transaction of its own.
     pub(super) fn transact(&mut self, shard: NodeId, transfer: &Transfer) -> Outcome {
         let mut changed = *self;
         let result = changed.apply(shard, transfer)?;

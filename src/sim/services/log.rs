@@ -20,7 +20,7 @@ pub(super) struct Kept {
     pub(super) call: CallId,
     /// How many transactions were in the order when its process started.
     pub(super) ordered_at_start: usize,
-    /// The same when it kept the call.
+    /// How many were in the order when it kept the call.
     pub(super) ordered: usize,
     pub(super) at: u64,
 }

@@ -53,9 +53,9 @@ impl World {
                 self.workload.add_bursts(&mut random);
             }
             let may_mute = random.bool() && self.swarm.pick(&mut random, &[(Fault::Cut, 1)]).is_some();
-            let can_be = self.schedule.faults == Faults::All && self.schedule.restarts == 0;
+            let is_eligible = self.schedule.faults == Faults::All && self.schedule.restarts == 0;
             let is_quick = self.slow_disks.is_none() && !self.distances.are_drawn();
-            self.splits = (can_be && is_quick).then_some(Splits { random, may_mute, source: None, held: None });
+            self.splits = (is_eligible && is_quick).then_some(Splits { random, may_mute, source: None, held: None });
         }
     }
 

@@ -28,7 +28,7 @@ pub(super) struct Conditions {
     /// Maximum number of entries delivered per step; zero for no limit.
     slice: u32,
     /// Clients end their sessions.
-    ends: bool,
+    ends_sessions: bool,
     pub(super) releases: Releases,
     /// A server begins as a build from before the journal.
     is_upgrade: bool,
@@ -80,26 +80,28 @@ impl File {
 impl Conditions {
     pub(super) fn draw(schedule: &Schedule, settings: &mut Settings) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x6275_7264_656e);
-        let can_be = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
-        let is_loaded = can_be && random.u32(0..4) == 0;
+        let is_eligible = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
+        let is_loaded = is_eligible && random.u32(0..4) == 0;
         // Sometimes one server alone is slow.
         let cost = random.u64(50_000..2_000_000);
-        let alone = random.usize(0..3 * schedule.servers);
-        let cost_of = |index| if is_loaded && (alone >= schedule.servers || alone == index) { cost } else { 0 };
-        let has_quota = can_be && fastrand::Rng::with_seed(!schedule.seed).u32(0..4) == 0;
+        let only_slow_server = random.usize(0..3 * schedule.servers);
+        let cost_of = |index| {
+            if is_loaded && (only_slow_server >= schedule.servers || only_slow_server == index) { cost } else { 0 }
+        };
+        let has_quota = is_eligible && fastrand::Rng::with_seed(!schedule.seed).u32(0..4) == 0;
         settings.id_share = if has_quota { IdShare::percent(20).unwrap_or(IdShare::ALL) } else { IdShare::ALL };
         settings.participant_ttl = has_quota.then_some(Span::millis(20));
-        let releases = Releases::draw(&mut random, schedule.servers, can_be);
+        let releases = Releases::draw(&mut random, schedule.servers, is_eligible);
         let mut conditions = Self {
             cost_ns: (0..schedule.servers).map(cost_of).collect(),
-            slice: if can_be { [0, 1, 3, 16][random.usize(0..4)] } else { 0 },
-            ends: can_be && random.bool(),
+            slice: if is_eligible { [0, 1, 3, 16][random.usize(0..4)] } else { 0 },
+            ends_sessions: is_eligible && random.bool(),
             is_upgrade: !releases.without(Features::JOURNAL).is_empty(),
             releases,
             has_quota,
             file: None,
         };
-        let wants_edits = can_be && random.u32(0..8) == 0;
+        let wants_edits = is_eligible && random.u32(0..8) == 0;
         // Older builds would keep reconfigured servers out.
         if wants_edits && !conditions.is_upgrade && settings.servers > 1 {
             conditions.file = Some(File::new(random, settings));
@@ -124,7 +126,7 @@ impl Conditions {
     }
 
     pub(super) const fn ends_sessions(&self) -> bool {
-        self.ends
+        self.ends_sessions
     }
 
     pub(super) const fn is_upgrade(&self) -> bool {

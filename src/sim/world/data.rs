@@ -77,9 +77,9 @@ impl DataUse {
     }
 
     /// The servers that begin as a build without data, a bit each.
-    pub(super) fn first_older(&mut self, schedule: &Schedule) -> u32 {
-        let can_be = schedule.faults.is_general() && schedule.servers > 1;
-        if can_be && self.random.u32(0..16) == 0 { self.random.u32(..) } else { 0 }
+    pub(super) fn draw_builds_without_data(&mut self, schedule: &Schedule) -> u32 {
+        let is_eligible = schedule.faults.is_general() && schedule.servers > 1;
+        if is_eligible && self.random.u32(0..16) == 0 { self.random.u32(..) } else { 0 }
     }
 }
 
@@ -147,8 +147,8 @@ impl World {
         let mut running = (0..self.servers.len()).filter(|at| !self.servers[*at].dead);
         let is_in_force = self.checks.model.data.limits.is_some()
             && running.all(|at| self.servers[at].replica.ledger().data_limits().is_some() || self.is_fresh(at));
-        let can_be = is_in_force && self.disks.is_none() && self.healed_at.is_none();
-        let is_downgraded = can_be && self.data.as_mut().is_some_and(|data| data.random.u32(0..6) == 0);
+        let is_eligible = is_in_force && self.disks.is_none() && self.healed_at.is_none();
+        let is_downgraded = is_eligible && self.data.as_mut().is_some_and(|data| data.random.u32(0..6) == 0);
         self.tally.kept_out += u64::from(is_downgraded);
         is_downgraded
     }

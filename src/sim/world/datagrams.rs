@@ -86,8 +86,8 @@ pub(super) struct BlackHoles {
 impl BlackHoles {
     pub(super) fn draw(schedule: &Schedule) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x686f_6c65);
-        let can_be = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
-        let is_on = can_be && random.u32(0..4) == 0;
+        let is_eligible = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
+        let is_on = is_eligible && random.u32(0..4) == 0;
         let stays = random.u32(0..4) > 0;
         let in_four = random.u32(1..5);
         let mut links = [[None; SERVERS_MAX]; SERVERS_MAX];

@@ -102,8 +102,8 @@ impl World {
         let (Some(data), Some(configuration)) = (&mut self.data, replica.configuration()) else { return Ok(()) };
         let memory = &mut data.memory;
         // An older build tells no offer.
-        let tells = |id| self.servers[ServerId::index(id)].replica.sender().supports(Features::PROFILES);
-        memory.always_up = (memory.always_up & configuration.writers()).filter(tells);
+        let announces_offer = |id| self.servers[ServerId::index(id)].replica.sender().supports(Features::PROFILES);
+        memory.always_up = (memory.always_up & configuration.writers()).filter(announces_offer);
         if !memory.without_profiles.is_empty() {
             // Such a build puts its own offer in force, whatever the others have.
             return Ok(());
@@ -135,11 +135,12 @@ impl World {
         let most = offers.iter().fold(offers[0], |most, offer| most.with(*offer, usize::max));
         let is_in_use = ledger.data_retained() > least.retain_data && limits.retain_data <= most.retain_data;
         // `84588e9` writes its own offer whatever the quotas are, and nobody else overwrites it.
-        let is_older_offer = |(server, offer): (&Server, &DataLimits)| {
+        let is_older_offer = |server: &Server, offer: &DataLimits| {
             !server.replica.sender().supports(Features::PROFILES) && offer.backlog == limits.backlog
         };
         let is_backlog_right = limits.backlog as u64 == ledger.quotas().max(least.backlog as u64)
-            || (limits.backlog == least.backlog && self.servers.iter().zip(offers).any(is_older_offer));
+            || (limits.backlog == least.backlog
+                && self.servers.iter().zip(offers).any(|(server, offer)| is_older_offer(server, offer)));
         (is_backlog_right && (limits.retain_data == least.retain_data || is_in_use))
             || self.servers.iter().any(|server| server.dead)
     }

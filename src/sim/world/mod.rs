@@ -139,13 +139,14 @@ enum Event {
 #[derive(Debug)]
 struct Scheduled {
     at: u64,
-    made: u64,
+    /// Events of the same time happen in the order in which they were enqueued.
+    serial: u64,
     what: Event,
 }
 
 impl PartialEq for Scheduled {
     fn eq(&self, other: &Self) -> bool {
-        (self.at, self.made) == (other.at, other.made)
+        (self.at, self.serial) == (other.at, other.serial)
     }
 }
 impl Eq for Scheduled {}
@@ -156,7 +157,7 @@ impl PartialOrd for Scheduled {
 }
 impl Ord for Scheduled {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.made).cmp(&(other.at, other.made))
+        (self.at, self.serial).cmp(&(other.at, other.serial))
     }
 }
 
@@ -172,7 +173,7 @@ pub struct World {
     schedule: Schedule,
     rng: fastrand::Rng,
     now: u64,
-    made: u64,
+    events_enqueued: u64,
     heap: BinaryHeap<Reverse<Scheduled>>,
     network: Network,
     servers: Vec<Server>,
@@ -219,14 +220,18 @@ impl World {
     /// Draws everything a schedule begins with.
     #[must_use]
     pub fn new(asked: &Schedule) -> Self {
-        Self::with(asked, data::is_drawn(asked))
+        Self::draw(asked, data::is_drawn(asked))
     }
 
-    /// The same with data or without, whatever the seed says.
-    pub(super) fn with(asked: &Schedule, has_data: bool) -> Self {
-        // Only `Distances` tells the two apart.
-        let schedule =
-            &Schedule { faults: if asked.faults == Faults::Far { Faults::All } else { asked.faults }, ..*asked };
+    /// Like [`Self::new`], but the caller says whether requests should carry data.
+    ///
+    /// Each part adapts the settings and the workload that the earlier ones have left, and several share `rng`. So
+    /// another order of the draws would give every seed another schedule.
+    pub(super) fn draw(asked: &Schedule, wants_data: bool) -> Self {
+        // `Faults::Far` is `Faults::All` over long distances. Only the distances and the disks tell the two apart.
+        let is_far = asked.faults == Faults::Far;
+        let faults = if is_far { Faults::All } else { asked.faults };
+        let schedule = &Schedule { faults, ..*asked };
         let mut rng = fastrand::Rng::with_seed(schedule.seed);
         let holes = BlackHoles::draw(schedule);
         let mut settings = draw_settings(&mut rng, schedule);
@@ -239,30 +244,36 @@ impl World {
         let slowdowns = slow::Slowdowns::draw(schedule, &mut workload);
         let conditions = Conditions::draw(schedule, &mut settings);
         let distances = Distances::draw(asked, conditions.is_upgrade(), &mut network, &mut settings, &mut workload);
+
         // A single server cannot be upgraded, and data waits for a second after an upgrade, which takes many steps.
-        let has_data = has_data && (!conditions.is_upgrade() || (schedule.servers > 1 && schedule.seed % 4 == 1));
+        // So only one upgrade in four has data.
+        let may_upgrade_with_data = schedule.servers > 1 && schedule.seed % 4 == 1;
+        let has_data = wants_data && (!conditions.is_upgrade() || may_upgrade_with_data);
         let mut data = has_data.then(|| DataUse::draw(schedule, &mut settings, &mut workload));
-        let older = data.as_mut().map_or(0, |data| data.first_older(schedule));
+        let mask_without_data = data.as_mut().map_or(0, |data| data.draw_builds_without_data(schedule));
         workload.meets_older = conditions.is_upgrade();
-        workload.may_lack_data = older != 0 || conditions.is_upgrade();
-        let servers = (0..schedule.servers).filter_map(ServerId::from_index).map(|me| {
+        workload.may_lack_data = mask_without_data != 0 || conditions.is_upgrade();
+
+        let mut server_settings = Vec::new();
+        for me in (0..schedule.servers).filter_map(ServerId::from_index) {
             let seed = rng.u64(..);
-            let unsupported = if (older >> me.index()) & 1 == 1 { Features::DATA } else { Features::NOTHING };
-            Settings {
+            let is_without_data = (mask_without_data >> me.index()) & 1 == 1;
+            let unsupported = if is_without_data { Features::DATA } else { Features::NOTHING };
+            server_settings.push(Settings {
                 me,
                 seed,
                 table_seed: seed,
                 frames: storms::frames(&settings, storm.is_some(), seed),
                 speaks: conditions.releases.of(me).and(settings.speaks).without(unsupported),
                 ..settings.clone()
-            }
-        });
-        let servers: Vec<_> = servers.collect();
+            });
+        }
+
         let keyring = Keyring::new(ClusterKey::PUBLIC);
         let mut world = Self {
             schedule: *schedule,
             now: 0,
-            made: 0,
+            events_enqueued: 0,
             heap: BinaryHeap::new(),
             swarm: Swarm::draw(schedule, &mut network),
             lasting: None,
@@ -282,7 +293,7 @@ impl World {
             sessions_full_at: None,
             ends_at: u64::MAX,
             instances: 0,
-            disks: Disks::draw(schedule, conditions.is_upgrade(), asked.faults == Faults::Far),
+            disks: Disks::draw(schedule, conditions.is_upgrade(), is_far),
             conditions,
             distances,
             holes,
@@ -299,7 +310,7 @@ impl World {
             flapping: None,
             rng,
         };
-        world.begin(servers);
+        world.begin(server_settings);
         world
     }
 
@@ -401,18 +412,18 @@ impl World {
         if self.conditions.edits_settings() {
             self.enqueue(10_000_000, Event::Change);
         }
-        let latest = [2_000_000, 100_000_000, 5_500_000_000][self.rng.usize(0..3)];
-        self.ends_at = latest + AFTER_RESTARTS_NS[self.rng.usize(0..4)];
+        let restarts_until = [2_000_000, 100_000_000, 5_500_000_000][self.rng.usize(0..3)];
+        self.ends_at = restarts_until + AFTER_RESTARTS_NS[self.rng.usize(0..4)];
         for _ in 0..self.schedule.restarts {
             let server = self.rng.usize(0..self.servers.len());
-            let at = self.rng.u64(0..latest);
+            let at = self.rng.u64(0..restarts_until);
             self.enqueue(at, Event::Restart { server });
         }
     }
 
     fn enqueue(&mut self, at: u64, what: Event) {
-        self.made += 1;
-        self.heap.push(Reverse(Scheduled { at, made: self.made, what }));
+        self.events_enqueued += 1;
+        self.heap.push(Reverse(Scheduled { at, serial: self.events_enqueued, what }));
     }
 
     fn wake(&mut self, server: usize, at: u64) {
@@ -543,8 +554,8 @@ impl World {
         }
     }
 
-    fn handle(&mut self, what: Event) -> Result<(), Broken> {
-        match what {
+    fn handle(&mut self, event: Event) -> Result<(), Broken> {
+        match event {
             Event::Arrive { server, .. } | Event::Wake { server } if self.servers[server].dead => {}
             Event::Arrive { server, datagram } => self.arrive(server, datagram),
             Event::Wake { server } => {
@@ -556,16 +567,16 @@ impl World {
             Event::Reply { server, user, port, bytes } => self.reach_user(server, user, port, bytes),
             Event::User(user) => self.step_user(user)?,
             Event::Fault => self.fault(),
-            Event::Restart { server } if self.stays_away(server) => self.enqueue(self.now + 50_000_000, what),
+            Event::Restart { server } if self.stays_away(server) => self.enqueue(self.now + 50_000_000, event),
             Event::Restart { server } => self.restart(server)?,
-            Event::Disk(what) => self.on_disk_event(what)?,
-            Event::Archive(what) => self.on_archive_event(what)?,
+            Event::Disk(event) => self.on_disk_event(event)?,
+            Event::Archive(event) => self.on_archive_event(event)?,
             Event::Operate => self.operate()?,
             Event::Upgrade => self.upgrade(),
             Event::Rights => self.change_rights(),
             Event::Lasting => self.prolong_faults()?,
             Event::Storm(step) => self.advance_storm(step),
-            Event::Slow(what) => self.slow_down(what),
+            Event::Slow(event) => self.slow_down(event),
             Event::Replay => self.replay(),
             Event::Change => self.change_settings(),
         }

@@ -53,7 +53,7 @@ impl Replays {
         if schedule.faults != Faults::All || schedule.servers == 1 || random.u32(0..4) != 0 {
             return None;
         }
-        let mut earlier = World::with(&Schedule::new(random.u64(..), schedule.servers, Faults::Crash), false);
+        let mut earlier = World::draw(&Schedule::new(random.u64(..), schedule.servers, Faults::Crash), false);
         earlier.replays = Some(Self::new(random.fork()));
         earlier.checks_replays = true;
         earlier.enqueue(5_000_000, Event::Restart { server: random.usize(0..schedule.servers) });

@@ -172,7 +172,7 @@ impl World {
         let has_input = !node.inbox.is_empty();
         // A real loop may also expect input that does not come.
         let expects_input = has_input || chance(&mut self.rng, 50_000);
-        let again = node.replica.take_turns(&mut node.host, expects_input);
+        let next_turn_at = node.replica.take_turns(&mut node.host, expects_input);
         node.swap_output(&mut self.output);
         if node.cold_entries > 0 && node.replica.is_member() && !self.output.merged.is_empty() {
             node.cold_entries -= 1;
@@ -186,7 +186,7 @@ impl World {
             self.now + self.rng.u64(500..10_000)
         } else {
             // A timer fires a little late.
-            let timer = node.clock.when(again.unwrap_or(now.local)).max(self.now + 1);
+            let timer = node.clock.when(next_turn_at.unwrap_or(now.local)).max(self.now + 1);
             timer.saturating_add(self.rng.u64(0..50_000))
         };
         let busy = node.host.monotonic.since(now.local);
@@ -215,6 +215,6 @@ impl World {
         }
         // The host gets its buffer back, which saves an allocation in each step.
         self.servers[server].host.sent = sent;
-        self.leave_if_free(server, now, again.is_none())
+        self.leave_if_free(server, now, next_turn_at.is_none())
     }
 }

@@ -68,12 +68,12 @@ impl World {
         replicas().filter(|it| it.steps_aside()).map(|it| line(it.sender().server)).collect::<Vec<_>>().join("\n")
     }
 
-    pub(super) fn slow_down(&mut self, what: Slowdown) {
+    pub(super) fn slow_down(&mut self, step: Slowdown) {
         if self.healed_at.is_some() {
             return;
         }
         let Some(Slowdowns { random, .. }) = &mut self.slowdowns else { return };
-        match what {
+        match step {
             Slowdown::Begin => {
                 let victim = random.usize(0..self.servers.len());
                 let until = self.now + random.u64(10_000_000..120_000_000);
@@ -87,10 +87,10 @@ impl World {
                 self.enqueue(next, Event::Slow(Slowdown::Begin));
             }
             Slowdown::Stutter { victim, until } if self.now < until => {
-                let stopped = random.u64(1_000_000..3_000_000);
-                let runs = random.u64(50_000..500_000);
-                self.pause(victim, self.servers[victim].paused_until.max(self.now + stopped));
-                self.enqueue(self.now + stopped + runs, Event::Slow(what));
+                let stopped_ns = random.u64(1_000_000..3_000_000);
+                let running_ns = random.u64(50_000..500_000);
+                self.pause(victim, self.servers[victim].paused_until.max(self.now + stopped_ns));
+                self.enqueue(self.now + stopped_ns + running_ns, Event::Slow(step));
             }
             Slowdown::Stutter { .. } => {}
         }

@@ -49,11 +49,11 @@ impl World {
             let held = self.archived(archive.disk.files.clone())?;
             let Some(archives) = &mut self.archives else { continue };
             for order in held.range(..self.checks.model.retained_from()) {
-                if archives.of.iter().all(|archive| !archive.held.contains_key(order)) {
+                if archives.by_server.iter().all(|archive| !archive.held.contains_key(order)) {
                     archives.in_transit.insert(*order);
                 }
             }
-            let archive = &mut archives.of[server];
+            let archive = &mut archives.by_server[server];
             if !archive.had_hole && has_hole(&held) {
                 archive.had_hole = true;
                 self.tally.archive_holes += 1;
@@ -71,7 +71,7 @@ impl World {
             for lost in before.keys().filter(|order| !held.contains(order)) {
                 let is_reported =
                     |archive: &Archive| archive.held.get(lost).is_some_and(|known_from| *known_from <= self.now);
-                if !archives.of.iter().any(is_reported) {
+                if !archives.by_server.iter().any(is_reported) {
                     archives.in_transit.insert(*lost);
                 }
             }
@@ -102,7 +102,7 @@ impl World {
 
     /// I41: all servers say that one may be stopped, so an archive on a new host has no excuse any more.
     pub(in crate::world) fn check_may_stop(&mut self) -> Result<(), Broken> {
-        for archive in self.archives.iter_mut().flat_map(|archives| &mut archives.of) {
+        for archive in self.archives.iter_mut().flat_map(|archives| &mut archives.by_server) {
             if archive.loss == Some(Loss::Replaced) {
                 archive.loss = None;
                 archive.inherited = self.checks.model.retained_from()..self.checks.model.last() + 1;
@@ -119,7 +119,7 @@ impl World {
         let model = &self.checks.model;
         for id in model.data.registered.keys() {
             for order in model.data.left_to_archives(*id).map(|seq| model.order_of(*id, seq)) {
-                let each = archives.of.iter().zip(&synced);
+                let each = archives.by_server.iter().zip(&synced);
                 let count = each
                     .filter(|(archive, numbers)| {
                         archive.loss.is_some() || archive.inherited.contains(&order) || numbers.contains(&order)
@@ -146,7 +146,7 @@ impl World {
         if let Some(Ok(PeerMessage::Archive(ArchiveMessage::Report(report)))) = messages(datagram.body()).next()
             && report.health.is_readable()
         {
-            let heard_at = &mut archives.of[peer].heard_at[server];
+            let heard_at = &mut archives.by_server[peer].heard_at[server];
             *heard_at = datagram.written.unwrap_or(0).max(*heard_at);
         }
     }
@@ -162,7 +162,7 @@ impl World {
             // There the servers' timeout is longer than a schedule.
             return;
         }
-        for (peer, archive) in archives.of.iter_mut().enumerate() {
+        for (peer, archive) in archives.by_server.iter_mut().enumerate() {
             // A server may have discarded the latest reports as replays.
             let silence_ns = self.now - archive.heard_at[server] + REPORT_NS;
             archive.may_be_given_up |= peer != server && self.now.min(silence_ns) >= SHORT_PATIENCE.get();
@@ -171,28 +171,30 @@ impl World {
 
     /// I40: no archive has what a reader is told is gone, of a participant's sequence or of the whole order. The word
     /// takes time to reach the reader, so a number that was in transit does not count.
-    pub(in crate::world) fn check_gone(&mut self, of: Option<u32>, gone: Range<u64>) -> Result<(), Broken> {
+    pub(in crate::world) fn check_gone(&mut self, participant: Option<u32>, gone: Range<u64>) -> Result<(), Broken> {
         self.read_archives()?;
         let model = &self.checks.model;
         // A sequence that has begun again has each position twice.
-        if of.is_some_and(|id| model.was_forgotten(id)) {
+        if participant.is_some_and(|id| model.was_forgotten(id)) {
             return Ok(());
         }
         let Some(archives) = &self.archives else { return Ok(()) };
-        for (archive, server) in archives.of.iter().zip(1..) {
+        for (archive, server) in archives.by_server.iter().zip(1..) {
             if archive.was_hidden || archive.may_be_given_up {
                 // A server knows nothing of the files of an archive that is turned off, or long silent (R-GONE).
                 continue;
             }
             let mut held = &self.archived(archive.disk.files.clone())? - &archives.in_transit;
             held.retain(|order| *order >= archives.older_retained_from);
-            let found = match of {
+            let found = match participant {
                 None => held.iter().copied().find(|order| gone.contains(order)),
-                Some(_) => gone.clone().filter_map(|seq| model.order_at(of, seq)).find(|order| held.contains(order)),
+                Some(_) => {
+                    gone.clone().filter_map(|seq| model.order_at(participant, seq)).find(|order| held.contains(order))
+                }
             };
             if let Some(order) = found {
                 let what = format!(
-                    "{gone:?} of {of:?} are said to be gone, but server {server} has number {order}\n{archives:?}\n{held:?}"
+                    "{gone:?} of {participant:?} are said to be gone, but server {server} has number {order}\n{archives:?}\n{held:?}"
                 );
                 return Err(Broken { rule: "I40", what });
             }

@@ -42,7 +42,7 @@ impl World {
         self.tally.archive_faults += 1;
 
         let random = &mut archives.random;
-        let archive = &mut archives.of[server];
+        let archive = &mut archives.by_server[server];
         let choices: &[Fault] = if may_spoil && random.u32(0..4) > 0 { &SPOILING } else { &PASSING };
         let fault = choices[random.usize(0..choices.len())];
         match fault {

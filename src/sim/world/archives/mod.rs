@@ -89,7 +89,7 @@ enum Filling {
 /// The archives of a schedule that has some.
 pub(super) struct Archives {
     random: fastrand::Rng,
-    of: Vec<Archive>,
+    by_server: Vec<Archive>,
     /// How many faults are still to come.
     faults: u32,
     filling: Filling,
@@ -105,11 +105,11 @@ pub(super) struct Archives {
 impl std::fmt::Debug for Archives {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let each = self
-            .of
+            .by_server
             .iter()
             .map(|it| (it.worker.is_some(), it.loss, it.disk.condition.get(), it.disk.files.bytes(), it.size));
         write!(f, "archives (on, loss, disk, bytes, size) {:?}", each.collect::<Vec<_>>())?;
-        for worker in self.of.iter().filter_map(|archive| archive.worker.as_ref()) {
+        for worker in self.by_server.iter().filter_map(|archive| archive.worker.as_ref()) {
             write!(f, "\n{worker:?}")?;
         }
         Ok(())
@@ -133,7 +133,7 @@ impl World {
     }
 
     fn each_archive(&self) -> impl Iterator<Item = &Archive> {
-        self.archives.iter().flat_map(|archives| &archives.of)
+        self.archives.iter().flat_map(|archives| &archives.by_server)
     }
 
     pub(super) fn has_spoilt_archives(&self) -> bool {
@@ -147,7 +147,7 @@ impl World {
             return;
         }
         let servers = self.schedule.servers;
-        let short = match random.u32(0..6) {
+        let small_archives = match random.u32(0..6) {
             // By such clocks, a backlog that full archives cannot relieve would wait for hours.
             _ if resolution.has_ties() => 0,
             0..3 => 0,
@@ -156,20 +156,20 @@ impl World {
             3 => servers / 2,
             _ => servers,
         };
-        let come_back = self.schedule.faults.come_back();
-        let is_new = come_back && !self.is_production() && random.u32(0..8) == 0;
-        let awaits_filling = short == 0 && come_back && random.u32(0..4) == 0;
+        let servers_come_back = self.schedule.faults.come_back();
+        let is_new = servers_come_back && !self.is_production() && random.u32(0..8) == 0;
+        let awaits_filling = small_archives == 0 && servers_come_back && random.u32(0..4) == 0;
         let archive = |index| Archive {
-            size: if index < short { random.u64(24..64) << 10 } else { AMPLE },
+            size: if index < small_archives { random.u64(24..64) << 10 } else { AMPLE },
             slowest_ns: [50_000, 500_000, 500_000, 10_000_000][random.usize(0..4)],
             is_off: is_new && random.bool(),
             ..Archive::default()
         };
-        let mut of: Vec<_> = (0..servers).map(archive).collect();
-        random.shuffle(&mut of);
+        let mut by_server: Vec<_> = (0..servers).map(archive).collect();
+        random.shuffle(&mut by_server);
         let filling = if awaits_filling { Filling::Awaited } else { Filling::NotAwaited };
         self.archives = Some(Archives {
-            of,
+            by_server,
             faults: random.u32(0..8),
             filling,
             checked: 0,
@@ -179,7 +179,7 @@ impl World {
         });
         self.checks.has_archives = true;
         self.tally.with_archives = 1;
-        self.tally.archives_short = short as u64;
+        self.tally.archives_short = small_archives as u64;
     }
 
     /// Registers participants early, and lets their transactions fill the backlogs.
@@ -201,8 +201,8 @@ impl World {
     }
 
     pub(super) fn start_archive(&mut self, roles: &mut Roles, speaks: Features) {
-        let Some(Archives { of, random, .. }) = &mut self.archives else { return };
-        let archive = &mut of[roles.sender().server.index()];
+        let Some(Archives { by_server, random, .. }) = &mut self.archives else { return };
+        let archive = &mut by_server[roles.sender().server.index()];
         if archive.is_off || !speaks.has(Features::AFTER_8CEFF1D) {
             archive.worker = None;
             archive.was_hidden |= archive.disk.files.bytes() > 0;
@@ -217,8 +217,8 @@ impl World {
     }
 
     pub(super) fn close_archive(&mut self, server: usize, is_clean: bool) {
-        let Some(Archives { of, random, .. }) = &mut self.archives else { return };
-        let Archive { disk, worker, .. } = &mut of[server];
+        let Some(Archives { by_server, random, .. }) = &mut self.archives else { return };
+        let Archive { disk, worker, .. } = &mut by_server[server];
         if let Some(mut worker) = worker.take() {
             // A process that is killed may end at any point of its work.
             disk.files.fail_after(if is_clean { None } else { Some(random.u32(0..8)) });
@@ -236,19 +236,19 @@ impl World {
     /// Gives a server that is down an empty disk for its archive.
     pub(super) fn replace_archive(&mut self, server: usize) {
         let Some(archives) = &mut self.archives else { return };
-        archives.of[server].disk = Disk::default();
-        archives.of[server].loss = Some(Loss::Replaced);
+        archives.by_server[server].disk = Disk::default();
+        archives.by_server[server].loss = Some(Loss::Replaced);
     }
 
     /// After a step of a server: lets its worker do the new jobs.
     pub(super) fn feed_archive(&mut self, server: usize) -> Result<(), Broken> {
         self.watch_timers(server);
         self.note_blind_spots(server);
-        let Some(Archives { of, random, checked, .. }) = &mut self.archives else { return Ok(()) };
+        let Some(Archives { by_server, random, checked, .. }) = &mut self.archives else { return Ok(()) };
         let left = self.checks.model.tally.left_to_archives;
         let has_news = *checked != left;
         *checked = left;
-        let archive = &mut of[server];
+        let archive = &mut by_server[server];
         if !archive.is_busy && archive.worker.as_ref().is_some_and(Worker::has_work) {
             archive.is_busy = true;
             let at = self.now + random.u64(1..archive.slowest_ns);
@@ -259,7 +259,7 @@ impl World {
 
     pub(super) fn heal_archives(&mut self) {
         let Some(archives) = &mut self.archives else { return };
-        for archive in &mut archives.of {
+        for archive in &mut archives.by_server {
             archive.disk.repair();
             archive.frozen_until = 0;
             archive.is_off = false;
@@ -284,7 +284,7 @@ impl World {
         // A fault may have changed the files since the last step.
         self.read_archives()?;
         let Some(archives) = &mut self.archives else { return Ok(()) };
-        let archive = &mut archives.of[server];
+        let archive = &mut archives.by_server[server];
         if self.now < archive.frozen_until {
             self.enqueue(self.now + 5_000_000, Event::Archive(ArchiveEvent::Work(server)));
             return Ok(());

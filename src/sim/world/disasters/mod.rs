@@ -129,7 +129,9 @@ impl Disasters {
         self.order_some()?;
         self.network.heal();
         self.is_healed = true;
-        self.run_until("all users to have the whole order", |it| it.users.iter().all(|user| user.is_done(&it.order)))?;
+        self.run_until("all users to have the whole order", |world| {
+            world.users.iter().all(|user| user.is_done(&world.order))
+        })?;
         let until = self.now + LIVENESS_NS;
         while !self.are_archives_whole() {
             hold!(
@@ -222,7 +224,7 @@ impl Disasters {
             && self.tally.rollbacks == 0
             && self.rng.bool()
         {
-            // It goes on with one host's archive, up to some number.
+            // The restore extends the journals' order from one host's archive, up to some number.
             let last = self.rng.u64(0..=self.order.len() as u64);
             continue_with_archive(remains, self.archives[0].synced(), last).expect("the disk is sound");
         }
@@ -234,13 +236,18 @@ impl Disasters {
             }
         }
         self.instance = Instance::new(self.rng.u64(1..));
-        let successor = remains
-            .and_then(|it| Successor::in_place_of(branches, it, self.instance, self.schedule.servers, is_lossless));
+        let successor = remains.and_then(|remains| {
+            Successor::in_place_of(branches, remains, self.instance, self.schedule.servers, is_lossless)
+        });
         let successor = successor.ok_or(Broken { rule: "I30", what: "sound journals give no successor".to_owned() })?;
         let cut = successor.ledger().last_order();
-        let had = self.order.len();
+        let count_before = self.order.len();
         self.order.retain(|(landmark, _)| landmark.order <= cut);
-        hold!(!is_lossless || self.order.len() == had, "I30", "a lossless restore cuts {had} transactions at {cut}");
+        hold!(
+            !is_lossless || self.order.len() == count_before,
+            "I30",
+            "a lossless restore cuts {count_before} transactions at {cut}"
+        );
         self.tally.restores += 1;
         self.tally.lossless_restores += u64::from(is_lossless);
         let install = |me| {

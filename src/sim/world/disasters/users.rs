@@ -166,7 +166,7 @@ impl Disasters {
         let read = feed.next_batch(self.rng.usize(1..8), Span::default());
         let read = read.and_then(|batch| feed.acknowledge(batch.bookmark()).map(|()| batch));
         let sleep = u64::try_from(feed.sleep_max().as_nanos()).unwrap_or(u64::MAX);
-        let kept = match read {
+        let kept_through = match read {
             Ok(batch) if batch.is_empty() => return Ok(sleep),
             Ok(batch) => {
                 for tx in batch.iter() {
@@ -177,9 +177,9 @@ impl Disasters {
                         self.applied.push(landmark);
                     }
                 }
-                let is_one =
+                let is_of_one_history =
                     participant.is_within(&self.order) || self.ended.iter().any(|order| participant.is_within(order));
-                hold!(is_one, "I30", "after {saved}, a participant gets {batch:?} of another history");
+                hold!(is_of_one_history, "I30", "after {saved}, a participant gets {batch:?} of another history");
                 return Ok(sleep);
             }
             Err(SubscriptionError::BeyondCut { cut, .. }) => cut.order,
@@ -198,10 +198,14 @@ impl Disasters {
             }
             Err(error) => return Err(Broken { rule: "I30", what: format!("{saved} is told: {error}") }),
         };
-        hold!(!participant.is_within(&self.order), "I30", "{saved} is said to be lost after {kept}, but is not");
+        hold!(
+            !participant.is_within(&self.order),
+            "I30",
+            "{saved} is said to be lost after {kept_through}, but is not"
+        );
         self.tally.losses_told += 1;
         // As the manual says, it undoes what is lost, and subscribes again from there.
-        participant.applied.retain(|(landmark, _)| landmark.order <= kept);
+        participant.applied.retain(|(landmark, _)| landmark.order <= kept_through);
         participant.feed = None;
         Ok(0)
     }

@@ -32,6 +32,8 @@ use crate::{Faults, Schedule};
 
 /// Files are small, so that they are filled, released and reused.
 const SPACE: Space = Space { reserved: 8_192, file_bytes: 4_096 };
+/// The bit mask of all servers.
+const ALL_SERVERS: u32 = u32::MAX;
 
 /// What happens next to a disk. `life` counts a server's processes: an event of an earlier one is stale.
 #[derive(Clone, Copy, Debug)]
@@ -294,8 +296,13 @@ impl World {
             }
         };
         let is_damaged = matches!(start.problem, Some(JournalError::Damaged { .. }));
-        let may_be = disk.lies || disk.unmounted.is_some();
-        hold!(!is_damaged || may_be, "I13", "the journal of server {me} is taken for damaged: {:?}", start.problem);
+        let may_be_damaged = disk.lies || disk.unmounted.is_some();
+        hold!(
+            !is_damaged || may_be_damaged,
+            "I13",
+            "the journal of server {me} is taken for damaged: {:?}",
+            start.problem
+        );
         self.tally.journals_outdated += u64::from(matches!(start.problem, Some(JournalError::Outdated { .. })));
         node.replica.remember(start.instance);
         if is_empty {
@@ -401,11 +408,11 @@ impl World {
         let disk = &mut disks.by_server[server];
         let node = &self.servers[server];
         let process = &mut disk.process;
-        let is_new = disk
+        let begins_new_order = disk
             .unmounted
             .as_ref()
             .is_some_and(|it| ![Instance::NONE, it.state.remembered].contains(&node.replica.instance()));
-        hold!(!is_new, "R-BEGIN", "server {} begins an order on an empty disk", server + 1);
+        hold!(!begins_new_order, "R-BEGIN", "server {} begins an order on an empty disk", server + 1);
         disk.state.remembered = node.replica.remembered();
         let is_member = node.replica.is_member() && disk.state.remembered != Instance::NONE;
         let vote = node
@@ -566,9 +573,9 @@ impl World {
         match self.swarm.pick(&mut random, &weights) {
             _ if has_mount_accident => {}
             // Far schedules have time for few faults, and one accident of mounts may take all of it.
-            _ if is_far && random.bool() => self.cut_power(u32::MAX, &mut random),
+            _ if is_far && random.bool() => self.cut_power(ALL_SERVERS, &mut random),
             _ if has_lies && random.u32(0..3) == 0 => self.spoil_journal(server, &mut random),
-            Some(Fault::PowerCutOfAll) => self.cut_power(u32::MAX, &mut random),
+            Some(Fault::PowerCutOfAll) => self.cut_power(ALL_SERVERS, &mut random),
             Some(Fault::PowerCut) if random.u32(0..5) < 3 => self.cut_power(random.u32(..), &mut random),
             Some(Fault::PowerCut) => self.cut_power(1 << server, &mut random),
             Some(Fault::FrozenDisk) => {

@@ -55,9 +55,9 @@ impl World {
     /// vote, and keep it through a stop.
     pub(super) fn unmount(&mut self, first: usize, random: &mut fastrand::Rng) -> bool {
         let count = self.servers.len();
-        let is_well =
+        let can_stop_safely =
             |at| self.is_up(at) && self.keeps_vote(at, Exit::Clean) && self.remembered(at) != Default::default();
-        if !(0..count).all(is_well) {
+        if !(0..count).all(can_stop_safely) {
             return false;
         }
         let victims = if count == 1 || random.bool() { random.usize(count / 2 + 1..=count) } else { 1 };
@@ -69,7 +69,7 @@ impl World {
             let exit = if random.bool() || !self.keeps_vote(server, Exit::Killed) { Exit::Clean } else { Exit::Killed };
             self.end_process(server, exit);
             let Some(Disks { by_server, .. }) = &mut self.disks else { break };
-            let others = by_server[(server + 1) % count].files.copy();
+            let neighbours_files = by_server[(server + 1) % count].files.copy();
             let disk = &mut by_server[server];
             disk.files.cut_power(Loss::ALL[random.usize(0..Loss::ALL.len())], random);
             disk.unmounted = Some(Unmounted { kind, files: disk.files.clone(), state: disk.state });
@@ -81,7 +81,7 @@ impl World {
                     disk.state = StateDir { is_empty: true, ..StateDir::default() };
                 }
                 Kind::Unreadable => disk.files.set_unreadable(true),
-                Kind::Swapped => disk.files = others,
+                Kind::Swapped => disk.files = neighbours_files,
                 Kind::Restored => {
                     let id = |files: &Memory| mark_of(files).map(|mark| mark.journal);
                     let copy = disk.backup.take();

@@ -54,10 +54,10 @@ impl World {
     /// The other faults have ended. Slow disks have a server that stays away already.
     pub(crate) fn draw_lasting_faults(&mut self) {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ 0x6c61_7374);
-        let can_be = self.schedule.faults.is_general() && self.servers.len() > 1 && self.slow_disks.is_none();
+        let is_eligible = self.schedule.faults.is_general() && self.servers.len() > 1 && self.slow_disks.is_none();
         // Data is refused for as long as a broken server is an older build.
         let needs_upgrade = self.data.is_some() && self.workload.may_lack_data;
-        if can_be && !needs_upgrade && !self.has_spoilt_archives() && random.u32(0..ONE_IN) == 0 {
+        if is_eligible && !needs_upgrade && !self.has_spoilt_archives() && random.u32(0..ONE_IN) == 0 {
             self.lasting = Some(Lasting { random, defects: Vec::new(), probes: 0, since: self.now, waited_at: 0 });
             self.enqueue(self.now, Event::Lasting);
         }

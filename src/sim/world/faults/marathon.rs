@@ -35,11 +35,11 @@ impl World {
     pub(crate) fn draw_marathon(&mut self, first: &mut [Settings], resolution: Resolution) {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ 0x6c6f_6e67);
         let is_slow = self.distances.are_drawn() || self.slow_disks.is_some() || self.storm.is_some();
-        let can_be = self.schedule.faults.is_general() && self.schedule.restarts == 0 && resolution.is_true();
+        let is_eligible = self.schedule.faults.is_general() && self.schedule.restarts == 0 && resolution.is_true();
         // Few schedules have disks, so those are drawn twice as often.
         let chances = if self.disks.is_some() { 2 } else { 1 };
         let is_drawn = random.u32(0..ONE_IN) < chances;
-        if !is_drawn || !can_be || is_slow || self.conditions.edits_settings() {
+        if !is_drawn || !is_eligible || is_slow || self.conditions.edits_settings() {
             return;
         }
         for settings in first.iter_mut().chain([&mut self.settings]) {

@@ -32,10 +32,10 @@ impl World {
             self.enqueue(again, Event::Fault);
             return;
         }
-        let ends = u32::from(self.schedule.faults.come_back());
+        let exit_weight = u32::from(self.schedule.faults.come_back());
         let weights = [
-            (Fault::Kill, 8 * ends),
-            (Fault::Stop, 4 * ends),
+            (Fault::Kill, 8 * exit_weight),
+            (Fault::Stop, 4 * exit_weight),
             (Fault::Partition, 2),
             (Fault::Pause, 6),
             (Fault::ClockStep, 5),

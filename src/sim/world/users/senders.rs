@@ -317,6 +317,7 @@ impl World {
         Ok(!results.is_empty())
     }
 
+    /// Records a request when the library first sends it under a key. I19: its call is open, and the key is unused.
     fn note_attempt(
         &mut self,
         port: u16,
@@ -343,9 +344,10 @@ impl World {
             let attempt = Attempt { client, port, body, depth, floor: call.floor, since: message.since };
             hold!(self.workload.attempts(&key).is_empty(), "I19", "{key:?} is used again, for {attempt:?}");
             if let Some(turn) = call.turn {
+                // Its sender keeps its order, which is checked when the request is delivered.
                 self.checks.turns.open.insert(key, turn);
             } else {
-                self.send_twin(message.envelope, key, &attempt);
+                self.maybe_send_twin(message.envelope, key, &attempt);
             }
             self.workload.note_attempt(key, attempt);
         }
@@ -354,8 +356,8 @@ impl World {
 
     /// I19: a result ends its call, once.
     fn on_result(&mut self, sender: &mut Sender, sent: &Sent) -> Result<(), Broken> {
-        let is_its = |call: &Call| call.handle == sent.handle && call.ask as u64 == sent.user;
-        let Some(mut call) = sender.calls.remove(&sent.tx).filter(is_its) else {
+        let is_same_call = |call: &Call| call.handle == sent.handle && call.ask as u64 == sent.user;
+        let Some(mut call) = sender.calls.remove(&sent.tx).filter(is_same_call) else {
             return Err(Broken { rule: "I19", what: format!("nobody waits for {sent:?}") });
         };
         let is_done = match &sent.result {

@@ -120,7 +120,7 @@ impl World {
         let is_unsure =
             subscriber.may_be_unregistered && self.checks.model.data.cursors.contains_key(&subscriber.cursor);
         let most = self.rng.usize(1..=32);
-        let mut ends = self.is_unlucky(if is_unsure { 4 } else { 100 });
+        let mut ends_process = self.is_unlucky(if is_unsure { 4 } else { 100 });
         match process.host.run(|| feed.next_batch(most, Span::default())) {
             Ok(batch) => self.apply(process, subscriber, &batch)?,
             Err(SubscriptionError::Gone { next, oldest }) => {
@@ -133,7 +133,7 @@ impl World {
                 subscriber.saved =
                     Position::new(feed.position().instance, ParticipantSeq::new(oldest.get() - 1)).into();
                 self.tally.gaps_reported += 1;
-                ends = true;
+                ends_process = true;
             }
             Err(SubscriptionError::NoCursor(id)) if id == subscriber.cursor && id.is_named() => {
                 self.checks.told_registered(subscriber.began, Asked::One(id), &[])?;
@@ -143,11 +143,11 @@ impl World {
                         self.now + 1,
                     );
                 }
-                ends = true;
+                ends_process = true;
             }
             Err(error) => hold!(false, "I21", "the subscriber {subscriber:?} is told: {error}"),
         }
-        if ends {
+        if ends_process {
             process.close(subscriber.feed.take(), Exit::draw(&mut self.rng));
             self.tally.client_restarts += 1;
         }

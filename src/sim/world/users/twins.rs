@@ -21,7 +21,7 @@ pub(super) const PORT: u16 = 1;
 
 impl World {
     /// Now and then, sends a twin of this request to two servers.
-    pub(super) fn send_twin(&mut self, envelope: ClientEnvelope, mut key: Key, real: &Attempt) {
+    pub(super) fn maybe_send_twin(&mut self, envelope: ClientEnvelope, mut key: Key, real: &Attempt) {
         if self.healed_at.is_some() || !chance(&mut self.rng, self.workload.odd_ppm) {
             return;
         }
@@ -35,7 +35,7 @@ impl World {
         }
         let identity = Identity::derive(&ClusterKey::PUBLIC, &name_of(twin.client)).expect("the name is valid");
         let ids: Vec<u8> = twin.body.participants.iter().flat_map(|id| id.to_le_bytes()).collect();
-        for (retry, latest) in [(false, 300_000), (true, 40_000_000)] {
+        for (retry, delay_max_ns) in [(false, 300_000), (true, 40_000_000)] {
             let request = RequestNo::new(key.request);
             let participants = Participants::new(&ids);
             let request = RequestView { request, tx: twin.body.tx, depth: twin.depth, retry, participants };
@@ -49,7 +49,7 @@ impl World {
             let body_len = body.len();
             let len =
                 seal_client(&mut bytes, &ClientEnvelope { session: key.session, ..envelope }, body_len, identity.key());
-            let at = self.now + self.rng.u64(0..latest);
+            let at = self.now + self.rng.u64(0..delay_max_ns);
             let server = self.rng.usize(0..self.servers.len());
             let datagram = Datagram::of_user(Endpoint::User(twin.client, PORT).address(), bytes[..len].into(), at);
             self.enqueue(at, Event::Arrive { server, datagram });
