@@ -7,10 +7,10 @@ use ordain_binding::ordain::types::{DATA_MAX, PARTICIPANTS_MAX};
 use ordain_binding::ordain::{Client, Place, Sent, Span, Ticket, TxId};
 use ordain_binding::{Code, Error, Request, Result, drive};
 
-use crate::config::{COptions, Config, configured};
+use crate::config::{COptions, Config, read_settings};
 use crate::object::{Object, Returns};
 use crate::outcomes::{CTicket, participants_of, write_ticket};
-use crate::{CError, Earlier, Out, Part, Wait, cleared, given, report, slice, string, utf8};
+use crate::{CError, Earlier, Out, Part, Wait, optional_c_str, report, required, set_to_null, slice, utf8};
 
 #[repr(C)]
 pub struct CRequest {
@@ -42,7 +42,7 @@ impl CRequest {
         // SAFETY: the caller's promise.
         let data = unsafe { slice(self.data, len, "request.data") }?;
         // SAFETY: the caller's promise.
-        let token = unsafe { string(self.retry_token) };
+        let token = unsafe { optional_c_str(self.retry_token) };
         let retry_token = token.map(|token| utf8(token, "request.retry_token")).transpose()?;
         Ok(Request { tx: TxId::new(self.tx), participants, data, history: self.history, retry_token, is_call: false })
     }
@@ -87,12 +87,12 @@ fn ended(sent: Sent) -> Result<(Place, Option<Vec<u8>>)> {
 }
 
 impl Returned {
-    fn result(&mut self, user: u64, tx: TxId, ended: Result<(Place, Option<Vec<u8>>)>) -> *const CResult {
+    fn keep_result(&mut self, user: u64, tx: TxId, ended: Result<(Place, Option<Vec<u8>>)>) -> *const CResult {
         let mut result =
             CResult { user, tx: tx.bytes(), place: null(), error: null(), outcome: null(), outcome_len: 0 };
         match ended {
             Ok((place, outcome)) => {
-                result.place = self.place(&place);
+                result.place = self.keep_place(&place);
                 if let Some(outcome) = outcome {
                     self.outcome = outcome;
                     // So that a result of text is a string, and an empty one has a valid address.
@@ -106,7 +106,7 @@ impl Returned {
         self.result.insert(result)
     }
 
-    fn place(&mut self, place: &Place) -> *const CPlace {
+    fn keep_place(&mut self, place: &Place) -> *const CPlace {
         self.history.clear();
         let earlier = place.parts().flat_map(|part| part.history);
         self.history.extend(earlier.map(|(order, tx)| Earlier { order: order.get(), tx: tx.bytes() }));
@@ -140,8 +140,8 @@ pub unsafe extern "C" fn ordain_place_ticket(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let tx = TxId::new(*given(tx, "tx")?);
-        let place = given(place, "place")?;
+        let tx = TxId::new(*required(tx, "tx")?);
+        let place = required(place, "place")?;
         // SAFETY: the caller's promise.
         let ids = unsafe { participants_of(place.parts, place.part_count) }?;
         write_ticket(ticket, &Ticket::new((place.order, place.ts_ns, tx), 0, ids))
@@ -166,9 +166,9 @@ pub unsafe extern "C" fn ordain_connect_with(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let client = given(client, "client")?.write(None);
+        let client = required(client, "client")?.write(None);
         // SAFETY: the caller's promise.
-        let settings = unsafe { configured(config, options) }?;
+        let settings = unsafe { read_settings(config, options) }?;
         *client = Some(Object::open(settings, |settings| Ok(settings.connector.connect(settings.client)?))?);
         Ok(())
     })
@@ -192,9 +192,9 @@ pub unsafe extern "C" fn ordain_open_with(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let client = given(client, "client")?.write(None);
+        let client = required(client, "client")?.write(None);
         // SAFETY: the caller's promise.
-        let settings = unsafe { configured(config, options) }?;
+        let settings = unsafe { read_settings(config, options) }?;
         *client = Some(Object::open(settings, |settings| Ok(settings.connector.client(settings.client)?))?);
         Ok(())
     })
@@ -209,13 +209,13 @@ pub unsafe extern "C" fn ordain_send(
 ) -> c_int {
     report(error, || {
         let place = place.map(|place| place.write(null()));
-        let client = given(client, "client")?;
+        let client = required(client, "client")?;
         // SAFETY: the caller's promise.
-        let request = unsafe { given(request, "request")?.read() }?;
+        let request = unsafe { required(request, "request")?.read() }?;
         client.waiting(|client, returned| {
             let ordered = request.send(client)?;
             if let Some(place) = place {
-                *place = returned.place(&ordered);
+                *place = returned.keep_place(&ordered);
             }
             Ok(())
         })
@@ -229,9 +229,9 @@ pub unsafe extern "C" fn ordain_submit(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let request = given(request, "request")?;
+        let request = required(request, "request")?;
         // SAFETY: the caller's promise.
-        given(client, "client")?.with(|client, _| unsafe { request.read() }?.submit(client, request.user))
+        required(client, "client")?.with(|client, _| unsafe { request.read() }?.submit(client, request.user))
     })
 }
 
@@ -243,9 +243,9 @@ pub unsafe extern "C" fn ordain_call(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let result = cleared(result, "result")?;
-        let client = given(client, "client")?;
-        let request = given(request, "request")?;
+        let result = set_to_null(result, "result")?;
+        let client = required(client, "client")?;
+        let request = required(request, "request")?;
         let user = request.user;
         // SAFETY: the caller's promise.
         let request = unsafe { request.read() }?;
@@ -253,7 +253,7 @@ pub unsafe extern "C" fn ordain_call(
             let sent = request.call(client)?;
             // A failure goes into `error`, and leaves no result.
             let answer = ended(sent)?;
-            *result = returned.result(user, request.tx, Ok(answer));
+            *result = returned.keep_result(user, request.tx, Ok(answer));
             Ok(())
         })
     })
@@ -266,17 +266,17 @@ pub unsafe extern "C" fn ordain_submit_call(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let request = given(request, "request")?;
+        let request = required(request, "request")?;
         // SAFETY: the caller's promise.
         let call = Request { is_call: true, ..unsafe { request.read() }? };
-        given(client, "client")?.with(|client, _| call.submit(client, request.user))
+        required(client, "client")?.with(|client, _| call.submit(client, request.user))
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_poll(client: Option<&CClient>, wait_ms: u32, error: Out<'_, CError>) -> c_int {
     report(error, || {
-        given(client, "client")?.waiting_for(wait_ms, |client, returned| {
+        required(client, "client")?.waiting_for(wait_ms, |client, returned| {
             // Results that `ordain_drain` has left are ready at once.
             let wait_ms = if returned.drained.is_empty() { wait_ms } else { 0 };
             drive(client, Span::millis(wait_ms.into()))
@@ -292,8 +292,8 @@ pub extern "C" fn ordain_drain(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let failed = given(failed, "failed")?.write(0);
-        given(client, "client")?.waiting_for(wait_ms, |client, returned| {
+        let failed = required(failed, "failed")?.write(0);
+        required(client, "client")?.waiting_for(wait_ms, |client, returned| {
             returned.drained.extend(client.drain(Span::millis(wait_ms.into())));
             *failed = returned
                 .drained
@@ -312,11 +312,11 @@ pub extern "C" fn ordain_next_result(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let result = cleared(result, "result")?;
-        let client = given(client, "client")?;
+        let result = set_to_null(result, "result")?;
+        let client = required(client, "client")?;
         client.with(|client, returned| {
             let Some(sent) = returned.drained.pop_front().or_else(|| client.next_sent()) else { return Ok(()) };
-            *result = returned.result(sent.user, sent.tx, ended(sent));
+            *result = returned.keep_result(sent.user, sent.tx, ended(sent));
             Ok(())
         })
     })
@@ -324,14 +324,14 @@ pub extern "C" fn ordain_next_result(
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_resume(client: Option<&CClient>, error: Out<'_, CError>) -> c_int {
-    report(error, || given(client, "client")?.with(|client, _| Ok(client.resume())).map(drop))
+    report(error, || required(client, "client")?.with(|client, _| Ok(client.resume())).map(drop))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_client_wait(client: Option<&CClient>, wait: Out<'_, Wait>, error: Out<'_, CError>) -> c_int {
     report(error, || {
-        let wait = given(wait, "wait")?;
-        let client = given(client, "client")?;
+        let wait = required(wait, "wait")?;
+        let client = required(client, "client")?;
         wait.write(client.with(|client, _| Ok(Wait::of(client, client.sleep_max())))?);
         Ok(())
     })
@@ -344,8 +344,8 @@ pub extern "C" fn ordain_retry_token(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let token = cleared(token, "token")?;
-        let client = given(client, "client")?;
+        let token = set_to_null(token, "token")?;
+        let client = required(client, "client")?;
         client.waiting(|client, returned| {
             returned.token = CString::new(client.retry_token()?.to_string()).unwrap_or_default();
             *token = returned.token.as_ptr();

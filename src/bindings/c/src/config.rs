@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use ordain_binding::ordain::{Connector, Identity, Instance, Options, Span};
 use ordain_binding::{ClientOptions, Code, Error, Result};
 
-use crate::{given, string, text};
+use crate::{optional_c_str, required, text};
 
 #[repr(C)]
 pub struct Config {
@@ -70,14 +70,15 @@ pub(crate) struct Settings {
     pub(crate) reopens_after_fork: bool,
 }
 
-pub(crate) unsafe fn configured(config: Option<&Config>, options: *const COptions) -> Result<Settings> {
-    let config = given(config, "config")?;
+pub(crate) unsafe fn read_settings(config: Option<&Config>, options: *const COptions) -> Result<Settings> {
+    let config = required(config, "config")?;
     // SAFETY: the caller's promise.
     let servers = unsafe { text(config.servers, "config.servers") }?;
     // SAFETY: the caller's promise.
     let options = unsafe { COptions::read(options) }?;
     // SAFETY: the caller's promise.
-    let key_file = given(unsafe { string(config.key_file) }, "config.key_file")?;
+    let key_file = unsafe { optional_c_str(config.key_file) };
+    let key_file = required(key_file, "config.key_file")?;
     let identity = Identity::read(OsStr::from_bytes(key_file.to_bytes()).as_ref())?;
     let resolve = if options.flags & FOLLOW_NAMES == 0 { Connector::without_threads } else { Connector::new };
     let mut connector = resolve(servers, &identity)?.with_instance(Instance::new(options.instance));
@@ -85,6 +86,7 @@ pub(crate) unsafe fn configured(config: Option<&Config>, options: *const COption
         connector = connector.in_order();
     }
     if let Some(handler) = options.on_warning {
+        // The closure must be `Send`, which a pointer is not.
         let context = options.context.expose_provenance();
         connector = connector.on_warning(move |warning| {
             let warning = CString::new(warning).unwrap_or_default();

@@ -61,15 +61,16 @@ fn report(out: Out<'_, CError>, call: impl FnOnce() -> Result<()>) -> c_int {
     error.code as c_int
 }
 
+/// Refuses an argument that is NULL.
 #[inline]
-fn given<T>(pointer: Option<T>, name: &str) -> Result<T> {
+fn required<T>(pointer: Option<T>, name: &str) -> Result<T> {
     pointer.ok_or_else(|| Error::argument(format_args!("{name} is NULL")))
 }
 
 /// Sets a pointer that is returned to NULL, so that it is defined after any failure.
 #[inline]
-fn cleared<'a, T>(out: Out<'a, *const T>, name: &str) -> Result<&'a mut *const T> {
-    Ok(given(out, name)?.write(std::ptr::null()))
+fn set_to_null<'a, T>(out: Out<'a, *const T>, name: &str) -> Result<&'a mut *const T> {
+    Ok(required(out, name)?.write(std::ptr::null()))
 }
 
 unsafe fn slice<'a, T>(pointer: *const T, len: usize, name: &str) -> Result<&'a [T]> {
@@ -77,13 +78,13 @@ unsafe fn slice<'a, T>(pointer: *const T, len: usize, name: &str) -> Result<&'a 
         return Ok(&[]);
     }
     if pointer.is_null() {
-        return given(None, name);
+        return required(None, name);
     }
     // SAFETY: the caller's array has `len` elements.
     Ok(unsafe { std::slice::from_raw_parts(pointer, len) })
 }
 
-unsafe fn string<'a>(pointer: *const c_char) -> Option<&'a CStr> {
+unsafe fn optional_c_str<'a>(pointer: *const c_char) -> Option<&'a CStr> {
     // SAFETY: the caller's strings end with a zero.
     (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) })
 }
@@ -92,9 +93,11 @@ fn utf8<'a>(text: &'a CStr, name: &str) -> Result<&'a str> {
     text.to_str().map_err(|_| Error::argument(format_args!("{name} is not UTF-8")))
 }
 
+/// A string argument, which must be UTF-8 and not NULL.
 unsafe fn text<'a>(pointer: *const c_char, name: &str) -> Result<&'a str> {
     // SAFETY: the caller's promise.
-    utf8(given(unsafe { string(pointer) }, name)?, name)
+    let string = unsafe { optional_c_str(pointer) };
+    utf8(required(string, name)?, name)
 }
 
 #[repr(C)]
@@ -141,7 +144,7 @@ pub extern "C" fn ordain_code_name(code: c_int) -> *const c_char {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_error_fact(error: Option<&CError>, name: *const c_char, value: Out<'_, u64>) -> bool {
     // SAFETY: the caller's promise.
-    let name = unsafe { string(name) }.map(CStr::to_bytes);
+    let name = unsafe { optional_c_str(name) }.map(CStr::to_bytes);
     let fact = Fact::ALL.into_iter().find(|fact| Some(fact.name().as_bytes()) == name);
     let (Some(error), Some(fact)) = (error, fact) else { return false };
     // The text of an error without facts may reach into their slots.
@@ -159,7 +162,7 @@ pub unsafe extern "C" fn ordain_error_fact(error: Option<&CError>, name: *const 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_random_tx_id(tx: Out<'_, [u8; 16]>, error: Out<'_, CError>) -> c_int {
     report(error, || {
-        given(tx, "tx")?.write(TxId::random()?.bytes());
+        required(tx, "tx")?.write(TxId::random()?.bytes());
         Ok(())
     })
 }

@@ -6,9 +6,9 @@ use ordain_binding::ordain::types::PARTICIPANTS_MAX;
 use ordain_binding::ordain::{NodeId, OutcomeError, Outcomes, Span, Ticket};
 use ordain_binding::{Code, Error, Result};
 
-use crate::config::{COptions, Config, Settings, configured};
+use crate::config::{COptions, Config, Settings, read_settings};
 use crate::object::{Object, Returns};
-use crate::{CError, Out, Part, Wait, cleared, given, report, slice, text};
+use crate::{CError, Out, Part, Wait, report, required, set_to_null, slice, text};
 
 const OUTCOME_MAX: usize = ordain_binding::ordain::wire::data::relay::OUTCOME_MAX;
 /// What earlier headers promised. A program that was built with one may copy an outcome into so many bytes.
@@ -25,7 +25,7 @@ pub(crate) unsafe fn participants_of(parts: *const Part, count: usize) -> Result
 
 pub(crate) fn write_ticket(out: Out<'_, CTicket>, ticket: &Ticket) -> Result<()> {
     let text = ticket.to_string();
-    let out = given(out, "ticket")?.write([0; _]);
+    let out = required(out, "ticket")?.write([0; _]);
     out[..text.len()].copy_from_slice(text.as_bytes());
     Ok(())
 }
@@ -53,7 +53,7 @@ pub struct Returned {
 }
 
 impl Returned {
-    fn check(&self, outcome: Vec<u8>) -> Result<Vec<u8>> {
+    fn check_length(&self, outcome: Vec<u8>) -> Result<Vec<u8>> {
         if self.takes_long || outcome.len() <= SHORT_MAX {
             return Ok(outcome);
         }
@@ -64,7 +64,7 @@ impl Returned {
         Err(Error::new(Code::DataTooLong, text).undecided())
     }
 
-    fn outcome(&mut self, id: u32, result: Result<Vec<u8>>) -> *const COutcome {
+    fn keep_outcome(&mut self, id: u32, result: Result<Vec<u8>>) -> *const COutcome {
         let mut outcome = COutcome { id, error: null(), data_len: 0, data: [0; _] };
         match result {
             Ok(bytes) => {
@@ -98,9 +98,9 @@ pub unsafe extern "C" fn ordain_outcomes_open(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let outcomes = given(outcomes, "outcomes")?.write(None);
+        let outcomes = required(outcomes, "outcomes")?.write(None);
         // SAFETY: the caller's promise.
-        let settings = unsafe { configured(config, options) }?;
+        let settings = unsafe { read_settings(config, options) }?;
         let participant = participant.copied().map(NodeId::new);
         *outcomes = Some(Object::open(settings, move |settings| Ok(settings.connector.outcomes(participant)?))?);
         Ok(())
@@ -118,13 +118,13 @@ pub unsafe extern "C" fn ordain_await_outcome(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let outcome = cleared(outcome, "outcome")?;
+        let outcome = set_to_null(outcome, "outcome")?;
         // SAFETY: the caller's promise.
         let ticket = unsafe { text(ticket, "ticket") }?.parse()?;
-        given(outcomes, "outcomes")?.waiting(|outcomes, returned| {
+        required(outcomes, "outcomes")?.waiting(|outcomes, returned| {
             let bytes = outcomes.wait(&ticket, NodeId::new(participant), number, timeout(timeout_ms))?;
-            let bytes = returned.check(bytes)?;
-            *outcome = returned.outcome(0, Ok(bytes));
+            let bytes = returned.check_length(bytes)?;
+            *outcome = returned.keep_outcome(0, Ok(bytes));
             Ok(())
         })
     })
@@ -141,10 +141,10 @@ pub unsafe extern "C" fn ordain_ask_outcome(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let id = given(id, "id")?;
+        let id = required(id, "id")?;
         // SAFETY: the caller's promise.
         let ticket = unsafe { text(ticket, "ticket") }?.parse()?;
-        given(outcomes, "outcomes")?.with(|outcomes, _| {
+        required(outcomes, "outcomes")?.with(|outcomes, _| {
             id.write(outcomes.ask(&ticket, NodeId::new(participant), number, timeout(timeout_ms))?);
             Ok(())
         })
@@ -168,14 +168,14 @@ pub unsafe extern "C" fn ordain_give_outcome(
         let ticket = unsafe { text(ticket, "ticket") }?.parse()?;
         // SAFETY: the caller's promise.
         let data = unsafe { slice(data, data_len, "data") }?;
-        given(outcomes, "outcomes")?.with(|outcomes, _| Ok(outcomes.give(&ticket, number, data)?))
+        required(outcomes, "outcomes")?.with(|outcomes, _| Ok(outcomes.give(&ticket, number, data)?))
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_outcomes_poll(outcomes: Option<&COutcomes>, wait_ms: u32, error: Out<'_, CError>) -> c_int {
     report(error, || {
-        given(outcomes, "outcomes")?
+        required(outcomes, "outcomes")?
             .waiting_for(wait_ms, |outcomes, _| Ok(outcomes.poll(Span::millis(wait_ms.into()))?))
     })
 }
@@ -187,10 +187,11 @@ pub extern "C" fn ordain_next_outcome(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let outcome = cleared(outcome, "outcome")?;
-        given(outcomes, "outcomes")?.with(|outcomes, returned| {
+        let outcome = set_to_null(outcome, "outcome")?;
+        required(outcomes, "outcomes")?.with(|outcomes, returned| {
             if let Some((id, result)) = outcomes.next_outcome() {
-                *outcome = returned.outcome(id, result.map_err(Error::from).and_then(|bytes| returned.check(bytes)));
+                *outcome = returned
+                    .keep_outcome(id, result.map_err(Error::from).and_then(|bytes| returned.check_length(bytes)));
             }
             Ok(())
         })
@@ -204,8 +205,8 @@ pub extern "C" fn ordain_next_question(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let question = cleared(question, "question")?;
-        given(outcomes, "outcomes")?.with(|outcomes, returned| {
+        let question = set_to_null(question, "question")?;
+        required(outcomes, "outcomes")?.with(|outcomes, returned| {
             returned.question =
                 outcomes.next_question()?.map(|next| CQuestion { order: next.order.get(), number: next.number });
             *question = returned.question.as_ref().map_or(null(), std::ptr::from_ref);
@@ -221,8 +222,8 @@ pub extern "C" fn ordain_outcomes_wait(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let wait = given(wait, "wait")?;
-        let outcomes = given(outcomes, "outcomes")?;
+        let wait = required(wait, "wait")?;
+        let outcomes = required(outcomes, "outcomes")?;
         wait.write(outcomes.with(|outcomes, _| Ok(Wait::of(outcomes, outcomes.sleep_max())))?);
         Ok(())
     })

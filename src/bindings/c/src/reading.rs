@@ -8,11 +8,11 @@ use ordain_binding::ordain::{
 };
 use ordain_binding::{Error, Query, Result, next_batch};
 
-use crate::config::{COptions, Config, Settings, configured};
+use crate::config::{COptions, Config, Settings, read_settings};
 use crate::object::{Object, Returns};
 use crate::outcomes::{CTicket, participants_of, write_ticket};
 use crate::registry::cursor;
-use crate::{CError, Out, Part, Wait, cleared, given, report, text};
+use crate::{CError, Out, Part, Wait, report, required, set_to_null, text};
 
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
@@ -66,7 +66,8 @@ pub struct Returned {
 }
 
 impl Returned {
-    fn batch(&mut self, new: Batch) -> *const CBatch {
+    /// Keeps a batch, and returns its form for C, which is valid until the next one is kept.
+    fn keep_batch(&mut self, new: Batch) -> *const CBatch {
         let Self { batch, parts, transactions, bookmark, head } = self;
         // Empty batches repeat their bookmark, whose text need not be made again.
         if batch.as_ref().map(Batch::bookmark) != Some(new.bookmark()) {
@@ -74,18 +75,15 @@ impl Returned {
         }
         let bookmark = bookmark.get_or_insert_with(|| to_text(new.bookmark())).as_ptr().cast();
         let batch = &*batch.insert(new);
-        let part = |(id, seq): (NodeId, ParticipantSeq)| Part {
-            id: id.get(),
-            seq: seq.get(),
-            history: null(),
-            history_count: 0,
-        };
+        // All parts come first, because a vector that grows would move those that a transaction points to.
         parts.clear();
-        parts.extend(batch.iter().flat_map(|transaction| transaction.parts()).map(part));
+        for (id, seq) in batch.iter().flat_map(|transaction| transaction.parts()) {
+            parts.push(Part { id: id.get(), seq: seq.get(), history: null(), history_count: 0 });
+        }
         let mut rest = &parts[..];
         transactions.clear();
         for transaction in batch.iter() {
-            let parts = rest.split_off(..transaction.parts().len()).unwrap_or_default();
+            let own_parts = rest.split_off(..transaction.parts().len()).unwrap_or_default();
             transactions.push(CTransaction {
                 tx: transaction.tx.bytes(),
                 order: transaction.order.get(),
@@ -95,8 +93,8 @@ impl Returned {
                 // An empty slice may have an address that `memcpy` must not be given.
                 data: if transaction.data.is_empty() { c"".as_ptr().cast() } else { transaction.data.as_ptr() },
                 data_len: transaction.data.len(),
-                parts: parts.as_ptr(),
-                part_count: parts.len(),
+                parts: own_parts.as_ptr(),
+                part_count: own_parts.len(),
             });
         }
         let position = CPosition { instance: batch.position().instance.get(), seq: batch.position().seq.get() };
@@ -116,7 +114,7 @@ pub unsafe extern "C" fn ordain_transaction_ticket(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let found = given(transaction, "transaction")?;
+        let found = required(transaction, "transaction")?;
         // SAFETY: the caller's promise.
         let ids = unsafe { participants_of(found.parts, found.part_count) }?;
         write_ticket(ticket, &Ticket::new((found.order, found.ts_ns, TxId::new(found.tx)), found.sender, ids))
@@ -131,7 +129,7 @@ pub unsafe extern "C" fn ordain_transaction_bookmark(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let batch = given(batch, "batch")?;
+        let batch = required(batch, "batch")?;
         if index >= batch.count {
             return Err(Error::argument(format_args!("index {index}, but the batch has {} transactions", batch.count)));
         }
@@ -139,7 +137,7 @@ pub unsafe extern "C" fn ordain_transaction_bookmark(
         let last = unsafe { text(batch.bookmark, "batch.bookmark") }?;
         // SAFETY: the batch has more than `index` transactions.
         let found = unsafe { &*batch.transactions.add(index) };
-        let bookmark = given(bookmark, "bookmark")?;
+        let bookmark = required(bookmark, "bookmark")?;
         let last: Bookmark = last.parse()?;
         let seq = ParticipantSeq::new(found.seq);
         let after = last.after(seq, OrderNo::new(found.order), Timestamp::new(found.ts_ns), TxId::new(found.tx));
@@ -185,13 +183,14 @@ pub unsafe extern "C" fn ordain_subscribe_at(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let subscription = given(subscription, "subscription")?.write(None);
+        let subscription = required(subscription, "subscription")?.write(None);
         // SAFETY: the caller's promise.
-        let after = unsafe { if bookmark.is_null() { "" } else { text(bookmark, "bookmark")? } }.parse()?;
+        let bookmark = if bookmark.is_null() { "" } else { unsafe { text(bookmark, "bookmark") }? };
+        let after: Bookmark = bookmark.parse()?;
         // SAFETY: the caller's promise.
         let id = unsafe { cursor(participant, name) }?;
         // SAFETY: the caller's promise.
-        let mut settings = unsafe { configured(config, options) }?;
+        let mut settings = unsafe { read_settings(config, options) }?;
         // Two processes that went on from one position would both apply what follows.
         settings.reopens_after_fork = false;
         let open = move |settings: &Settings| {
@@ -213,16 +212,16 @@ pub extern "C" fn ordain_next_batch(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let batch = cleared(batch, "batch")?;
-        let feed = given(subscription, "subscription")?;
+        let batch = set_to_null(batch, "batch")?;
+        let feed = required(subscription, "subscription")?;
         let wait = Span::millis(wait_ms.into());
-        *batch = feed.waiting_for(wait_ms, |feed, returned| Ok(returned.batch(next_batch(feed, most, wait)?)))?;
+        *batch = feed.waiting_for(wait_ms, |feed, returned| Ok(returned.keep_batch(next_batch(feed, most, wait)?)))?;
         Ok(())
     })
 }
 
 fn acknowledge(subscription: Option<&CSubscription>, bookmark: Bookmark) -> Result<()> {
-    given(subscription, "subscription")?.with(|feed, _| Ok(feed.acknowledge(bookmark)?))
+    required(subscription, "subscription")?.with(|feed, _| Ok(feed.acknowledge(bookmark)?))
 }
 
 #[unsafe(no_mangle)]
@@ -240,8 +239,11 @@ pub unsafe extern "C" fn ordain_acknowledge(
     bookmark: *const c_char,
     error: Out<'_, CError>,
 ) -> c_int {
-    // SAFETY: the caller's promise.
-    report(error, || acknowledge(subscription, unsafe { text(bookmark, "bookmark") }?.parse()?))
+    report(error, || {
+        // SAFETY: the caller's promise.
+        let bookmark = unsafe { text(bookmark, "bookmark") }?;
+        acknowledge(subscription, bookmark.parse()?)
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -252,8 +254,8 @@ pub extern "C" fn ordain_is_acked(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let is_acked = given(is_acked, "is_acked")?.write(false);
-        let feed = given(subscription, "subscription")?;
+        let is_acked = required(is_acked, "is_acked")?.write(false);
+        let feed = required(subscription, "subscription")?;
         *is_acked = feed.waiting_for(wait_ms, |feed, _| Ok(feed.wait_acked(Span::millis(wait_ms.into()))?))?;
         Ok(())
     })
@@ -266,8 +268,8 @@ pub extern "C" fn ordain_subscription_wait(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let source = given(subscription, "subscription")?;
-        given(wait, "wait")?.write(source.with(|feed, _| Ok(Wait::of(feed, Some(feed.sleep_max()))))?);
+        let source = required(subscription, "subscription")?;
+        required(wait, "wait")?.write(source.with(|feed, _| Ok(Wait::of(feed, Some(feed.sleep_max()))))?);
         Ok(())
     })
 }
@@ -279,8 +281,8 @@ pub extern "C" fn ordain_subscription_silence(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let ms = given(ms, "ms")?;
-        let silence = given(subscription, "subscription")?.with(|feed, _| Ok(feed.silence()))?;
+        let ms = required(ms, "ms")?;
+        let silence = required(subscription, "subscription")?.with(|feed, _| Ok(feed.silence()))?;
         ms.write(silence.get() / 1_000_000);
         Ok(())
     })
@@ -313,9 +315,9 @@ pub unsafe extern "C" fn ordain_reader_open_with(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let reader = given(reader, "reader")?.write(None);
+        let reader = required(reader, "reader")?.write(None);
         // SAFETY: the caller's promise.
-        let settings = unsafe { configured(config, options) }?;
+        let settings = unsafe { read_settings(config, options) }?;
         *reader = Some(Object::open(settings, |settings| Ok(settings.connector.reader(settings.client.timeout)?))?);
         Ok(())
     })
@@ -329,10 +331,10 @@ fn query(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let batch = cleared(batch, "batch")?;
-        let reader = given(reader, "reader")?;
+        let batch = set_to_null(batch, "batch")?;
+        let reader = required(reader, "reader")?;
         let query = Query { lookup: lookup()?, limit };
-        *batch = reader.waiting(|reader, returned| Ok(returned.batch(query.run(reader)?)))?;
+        *batch = reader.waiting(|reader, returned| Ok(returned.keep_batch(query.run(reader)?)))?;
         Ok(())
     })
 }
@@ -344,7 +346,7 @@ pub extern "C" fn ordain_query_tx(
     batch: Out<'_, *const CBatch>,
     error: Out<'_, CError>,
 ) -> c_int {
-    query(reader, || Ok(Lookup::Tx(TxId::new(*given(tx, "tx")?))), 1, batch, error)
+    query(reader, || Ok(Lookup::Tx(TxId::new(*required(tx, "tx")?))), 1, batch, error)
 }
 
 #[unsafe(no_mangle)]
@@ -379,10 +381,10 @@ pub extern "C" fn ordain_bookmark_before(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let bookmark = given(bookmark, "bookmark")?;
+        let bookmark = required(bookmark, "bookmark")?;
         let id = participant.copied().map(NodeId::new);
         let find = |reader: &mut Reader, _: &mut _| Ok(reader.bookmark_before(id, Timestamp::new(time_ns))?);
-        let found = given(reader, "reader")?.waiting(find)?;
+        let found = required(reader, "reader")?.waiting(find)?;
         bookmark.write(to_text(found));
         Ok(())
     })
@@ -400,7 +402,7 @@ pub extern "C" fn ordain_reader_close(_: Option<Box<CReader>>) {}
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_principal(name: *const c_char, sender: Out<'_, u64>, error: Out<'_, CError>) -> c_int {
     report(error, || {
-        let sender = given(sender, "sender")?;
+        let sender = required(sender, "sender")?;
         // SAFETY: the caller's promise.
         let name = unsafe { text(name, "name") }?;
         let principal = Principal::of(name).map_err(Error::argument)?;

@@ -4,9 +4,9 @@ use std::ffi::{c_char, c_int};
 use ordain_binding::ordain::{BacklogState, CursorId, NodeId, ParticipantSeq, Registry, Span};
 use ordain_binding::{Result, cursor_id, cursor_options};
 
-use crate::config::{COptions, Config, configured};
+use crate::config::{COptions, Config, read_settings};
 use crate::object::{Object, Returns};
-use crate::{CError, Out, cleared, given, report, text};
+use crate::{CError, Out, report, required, set_to_null, text};
 
 #[repr(C)]
 pub struct CBacklog {
@@ -65,9 +65,9 @@ pub unsafe extern "C" fn ordain_registry_open(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let registry = given(registry, "registry")?.write(None);
+        let registry = required(registry, "registry")?.write(None);
         // SAFETY: the caller's promise.
-        let settings = unsafe { configured(config, options) }?;
+        let settings = unsafe { read_settings(config, options) }?;
         *registry =
             Some(Object::open(settings, |settings| Ok(settings.connector.reader(settings.client.timeout)?.into()))?);
         Ok(())
@@ -81,7 +81,7 @@ fn change(
     change: impl FnOnce(&mut Registry) -> Result<BacklogState>,
 ) -> c_int {
     report(error, || {
-        let state = given(registry, "registry")?.waiting(|registry, _| change(registry))?;
+        let state = required(registry, "registry")?.waiting(|registry, _| change(registry))?;
         if let Some(backlog) = backlog {
             backlog.write(state.into());
         }
@@ -119,7 +119,9 @@ pub extern "C" fn ordain_registry_remove(
     participant: u32,
     error: Out<'_, CError>,
 ) -> c_int {
-    report(error, || given(registry, "registry")?.waiting(|registry, _| Ok(registry.remove(NodeId::new(participant))?)))
+    report(error, || {
+        required(registry, "registry")?.waiting(|registry, _| Ok(registry.remove(NodeId::new(participant))?))
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -130,9 +132,9 @@ pub extern "C" fn ordain_registry_list(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let backlogs = cleared(backlogs, "backlogs")?;
-        let count = given(count, "count")?.write(0);
-        given(registry, "registry")?.waiting(|registry, returned| {
+        let backlogs = set_to_null(backlogs, "backlogs")?;
+        let count = required(count, "count")?.write(0);
+        required(registry, "registry")?.waiting(|registry, returned| {
             returned.backlogs = registry.list()?.into_iter().map(CBacklog::from).collect();
             *backlogs = returned.backlogs.as_ptr();
             *count = returned.backlogs.len();
@@ -182,7 +184,7 @@ pub unsafe extern "C" fn ordain_registry_remove_cursor(
 ) -> c_int {
     // SAFETY: the caller's promise.
     let id = unsafe { cursor(participant, name) };
-    report(error, || given(registry, "registry")?.waiting(|registry, _| Ok(registry.remove_cursor(id?)?)))
+    report(error, || required(registry, "registry")?.waiting(|registry, _| Ok(registry.remove_cursor(id?)?)))
 }
 
 #[unsafe(no_mangle)]
@@ -193,9 +195,9 @@ pub extern "C" fn ordain_registry_cursors(
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let cursors = cleared(cursors, "cursors")?;
-        let count = given(count, "count")?.write(0);
-        given(registry, "registry")?.waiting(|registry, returned| {
+        let cursors = set_to_null(cursors, "cursors")?;
+        let count = required(count, "count")?.write(0);
+        required(registry, "registry")?.waiting(|registry, returned| {
             returned.cursors = registry.cursors()?.into_iter().map(CCursor::from).collect();
             *cursors = returned.cursors.as_ptr();
             *count = returned.cursors.len();

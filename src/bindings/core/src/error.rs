@@ -171,7 +171,7 @@ impl Error {
         Self::why_no_room(client).into()
     }
 
-    /// The same for a transaction, of which an earlier attempt may have a place.
+    /// Like [`Self::no_room`], for a transaction of which an earlier attempt may have a place.
     #[must_use]
     pub fn no_room_for(client: &Client, tx: TxId) -> Self {
         client.in_context(tx, Self::why_no_room(client).into()).into()

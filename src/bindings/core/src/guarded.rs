@@ -59,7 +59,7 @@ impl<T> Guarded<T> {
 
     #[cold]
     fn why_not(&self) -> Error {
-        if let Err(forked) = self.owner.check() {
+        if let Err(forked) = self.owner.check_not_forked() {
             forked
         } else if self.inner.is_none() {
             Error::closed()
@@ -102,7 +102,7 @@ unsafe impl Send for Owner {}
 unsafe impl Sync for Owner {}
 
 impl Owner {
-    pub(crate) fn check(&self) -> Result<()> {
+    pub(crate) fn check_not_forked(&self) -> Result<()> {
         let text = "this object belongs to the parent process; open a new one after fork";
         if self.is_me() { Ok(()) } else { Err(Error::new(Code::Forked, text)) }
     }

@@ -26,7 +26,7 @@ pub(crate) struct Driver {
     /// Encoded requests that have found no room, each with its deadline.
     waiting: VecDeque<(LocalTime, Vec<u8>)>,
     participants: Vec<u32>,
-    woken: UnixStream,
+    wake_receiver: UnixStream,
     _waker: UnixStream,
 }
 
@@ -34,8 +34,8 @@ impl Driver {
     /// Writes the descriptor that ends a turn's wait.
     pub(crate) fn connect(connector: &Connector, options: Options, out: &mut Output) -> Result<Self> {
         let client = connector.connect(options)?;
-        let (woken, waker) = UnixStream::pair()?;
-        woken.set_nonblocking(true)?;
+        let (wake_receiver, waker) = UnixStream::pair()?;
+        wake_receiver.set_nonblocking(true)?;
         waker.set_nonblocking(true)?;
         out.u32(waker.as_raw_fd().cast_unsigned()).u64(client.instance().get());
         Ok(Self {
@@ -43,7 +43,7 @@ impl Driver {
             timeout: options.timeout,
             waiting: VecDeque::new(),
             participants: Vec::new(),
-            woken,
+            wake_receiver,
             _waker: waker,
         })
     }
@@ -65,38 +65,47 @@ impl Driver {
     pub(crate) fn turn(&mut self, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
         let now = clock::monotonic();
         let until = now.plus(Span::new(input.u64()?));
-        let mut has_results = false;
+        let has_failures = self.offer_all(input, now, out)?;
+        drive(&mut self.client, Span::default())?;
+        let has_results = self.collect(out);
+        if has_failures || has_results {
+            return Ok(());
+        }
+        poll::any_readable([self.client.as_fd(), self.wake_receiver.as_fd()], until.min(self.client.deadline()))?;
+        drive(&mut self.client, Span::default())?;
+        let has_results = self.collect(out);
+        if !has_results {
+            // Java may have ended the wait. If not, there is nothing to read.
+            let _ = self.wake_receiver.read(&mut [0; 256]);
+        }
+        Ok(())
+    }
+
+    /// Offers the requests that wait, and then the new ones. Returns whether it has written the error of any.
+    fn offer_all(&mut self, input: &mut Input<'_>, now: LocalTime, out: &mut Output) -> Result<bool> {
+        let mut has_failures = false;
         while let Some((deadline, request)) = self.waiting.pop_front() {
             match self.offer(&request, now >= deadline, out)? {
                 Offer::NoRoom => {
                     self.waiting.push_front((deadline, request));
                     break;
                 }
-                offer => has_results |= offer == Offer::Failed,
+                Offer::Failed => has_failures = true,
+                Offer::Taken => {}
             }
         }
-        while !input.0.is_empty() {
+        while input.has_more() {
             let request = input.bytes()?;
+            let is_late = false;
             // No request overtakes one that waits.
-            let offer = if self.waiting.is_empty() { self.offer(request, false, out)? } else { Offer::NoRoom };
+            let offer = if self.waiting.is_empty() { self.offer(request, is_late, out)? } else { Offer::NoRoom };
             match offer {
                 Offer::NoRoom => self.waiting.push_back((now.plus(self.timeout), request.to_vec())),
-                offer => has_results |= offer == Offer::Failed,
+                Offer::Failed => has_failures = true,
+                Offer::Taken => {}
             }
         }
-        drive(&mut self.client, Span::default())?;
-        has_results |= self.collect(out);
-        if has_results {
-            return Ok(());
-        }
-        poll::any_readable([self.client.as_fd(), self.woken.as_fd()], until.min(self.client.deadline()))?;
-        drive(&mut self.client, Span::default())?;
-        has_results = self.collect(out);
-        if !has_results {
-            // Java may have ended the wait. If not, there is nothing to read.
-            let _ = self.woken.read(&mut [0; 256]);
-        }
-        Ok(())
+        Ok(has_failures)
     }
 
     fn offer(&mut self, request: &[u8], is_late: bool, out: &mut Output) -> Result<Offer> {
@@ -112,7 +121,7 @@ impl Driver {
         let is_call = slot & CALLS != 0;
         let slot = slot & !(RESUMES | CALLS);
         self.participants.clear();
-        while !input.0.is_empty() {
+        while input.has_more() {
             self.participants.push(input.u32()?);
         }
         let retry_token = Some(token).filter(|token| !token.is_empty());

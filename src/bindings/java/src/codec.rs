@@ -11,6 +11,10 @@ use ordain_binding::{Error, Result, cursor_id};
 pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Input<'a> {
+    pub(crate) const fn has_more(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     fn take(&mut self, len: usize) -> Result<&'a [u8]> {
         self.0.split_off(..len).ok_or_else(|| Error::argument("the jar and its native library do not match"))
     }
@@ -42,6 +46,10 @@ impl<'a> Input<'a> {
 
     pub(crate) fn participant(&mut self) -> Result<NodeId> {
         self.u32().map(NodeId::new)
+    }
+
+    pub(crate) fn optional_participant(&mut self) -> Result<Option<NodeId>> {
+        Ok(self.optional()?.map(|id| NodeId::new(id as u32)))
     }
 
     /// A number, for which -1 stands for none.

@@ -1,9 +1,7 @@
 //! The objects behind handles, and their operations.
 use std::sync::{Mutex, PoisonError};
 
-use ordain_binding::ordain::{
-    Lookup, NodeId, Options, OrderNo, ParticipantSeq, Principal, Reader, Registry, Span, Timestamp,
-};
+use ordain_binding::ordain::{Lookup, Options, OrderNo, ParticipantSeq, Principal, Reader, Registry, Span, Timestamp};
 use ordain_binding::serve::{FreshReads, SqlWait};
 use ordain_binding::shared::{Exclusive, SharedOutcomes, SharedSubscription, connector};
 use ordain_binding::{ClientOptions, Error, Guarded, Query, Result, cursor_options};
@@ -57,13 +55,34 @@ impl Object {
     }
 }
 
+/// Runs one operation: reads its arguments from `input`, and writes its result to `out`.
 pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
-    match (object, operation) {
-        (None, op::PRINCIPAL) => {
+    let Some(object) = object else { return call_without_object(operation, input, out) };
+    match object {
+        Object::Client(driver, fresh_reads) => call_client(driver, fresh_reads, operation, input, out)?,
+        Object::Wait(wait) => {
+            let mut wait = wait.lock().unwrap_or_else(PoisonError::into_inner);
+            fresh::call(&mut wait, operation, input, out)?;
+        }
+        Object::Subscription(feed) => call_subscription(feed, operation, input, out)?,
+        Object::Outcomes(outcomes) if operation == op::CLOSE => outcomes.close(),
+        Object::Outcomes(outcomes) => outcomes::call(outcomes, operation, input, out)?,
+        Object::Reader(reader) => call_reader(reader, operation, input, out)?,
+        Object::Registry(registry) if operation == op::CLOSE => registry.close(),
+        Object::Registry(registry) => {
+            registry.call(no_check, |registry| call_registry(registry, operation, input, out))?;
+        }
+    }
+    Ok(())
+}
+
+fn call_without_object(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+    match operation {
+        op::PRINCIPAL => {
             let principal = Principal::of(input.text()?).map_err(Error::argument)?;
             out.u64(principal.get());
         }
-        (None, op::BOOKMARK_AT) => {
+        op::BOOKMARK_AT => {
             let last = input.bookmark()?;
             let seq = ParticipantSeq::new(input.u64()?);
             let order = OrderNo::new(input.u64()?);
@@ -71,51 +90,58 @@ pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_
             let tx = input.tx()?;
             out.bytes(last.after(seq, order, ts, tx).to_string().as_bytes());
         }
-        (None, outcomes::TICKET) => {
+        outcomes::TICKET => {
             let ticket = outcomes::ticket(input)?;
             out.bytes(ticket.to_string().as_bytes());
         }
-        (None, serve::VERDICT_BY_HAND) => serve::verdict_by_hand(input, out)?,
-        (None, _) => {
+        serve::VERDICT_BY_HAND => serve::verdict_by_hand(input, out)?,
+        _ => {
             let object = open(operation, input, out)?;
             out.u64(object.into_handle());
         }
-        (Some(Object::Client(_, fresh_reads)), fresh::BEGIN) => {
-            let wait = fresh::begin(fresh_reads, input)?;
-            out.u64(Object::Wait(Box::new(Mutex::new(wait))).into_handle());
+    }
+    Ok(())
+}
+
+fn call_client(
+    driver: &Mutex<Guarded<Driver>>,
+    fresh_reads: &FreshReads,
+    operation: i32,
+    input: &mut Input<'_>,
+    out: &mut Output,
+) -> Result<()> {
+    // This needs no driver, whose lock another thread may hold for a whole turn.
+    if operation == fresh::BEGIN {
+        let wait = fresh::begin(fresh_reads, input)?;
+        out.u64(Object::Wait(Box::new(Mutex::new(wait))).into_handle());
+        return Ok(());
+    }
+    let mut driver = driver.lock().unwrap_or_else(PoisonError::into_inner);
+    match operation {
+        op::TURN => driver.with(|driver| driver.turn(input, out))?,
+        op::RETRY_TOKEN => driver.with(|driver| driver.retry_token(Span::new(input.u64()?), out))?,
+        op::CLOSE => {
+            fresh_reads.close();
+            driver.close();
         }
-        (Some(Object::Wait(wait)), _) => {
-            let mut wait = wait.lock().unwrap_or_else(PoisonError::into_inner);
-            fresh::call(&mut wait, operation, input, out)?;
-        }
-        (Some(Object::Client(driver, fresh_reads)), _) => {
-            let mut driver = driver.lock().unwrap_or_else(PoisonError::into_inner);
-            match operation {
-                op::TURN => driver.with(|driver| driver.turn(input, out))?,
-                op::RETRY_TOKEN => driver.with(|driver| driver.retry_token(Span::new(input.u64()?), out))?,
-                op::CLOSE => {
-                    fresh_reads.close();
-                    driver.close();
-                }
-                _ => return Err(unknown(operation)),
-            }
-        }
-        (Some(Object::Subscription(feed)), _) => subscription(feed, operation, input, out)?,
-        (Some(Object::Outcomes(shared)), op::CLOSE) => shared.close(),
-        (Some(Object::Outcomes(shared)), _) => outcomes::call(shared, operation, input, out)?,
-        (Some(Object::Reader(reader)), op::CLOSE) => reader.close(),
-        (Some(Object::Reader(reader)), op::BOOKMARK_BEFORE) => {
-            let id = input.optional()?.map(|id| NodeId::new(id as u32));
+        _ => return Err(unknown(operation)),
+    }
+    Ok(())
+}
+
+fn call_reader(reader: &Exclusive<Reader>, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+    match operation {
+        op::CLOSE => reader.close(),
+        op::BOOKMARK_BEFORE => {
+            let id = input.optional_participant()?;
             let time = Timestamp::new(input.u64()?);
             let bookmark = reader.call(no_check, |reader| Ok(reader.bookmark_before(id, time)?))?;
             out.bytes(bookmark.to_string().as_bytes());
         }
-        (Some(Object::Reader(reader)), _) => {
+        _ => {
             let batch = reader.call(no_check, |reader| query(operation, input)?.run(reader))?;
             out.batch(&batch);
         }
-        (Some(Object::Registry(shared)), op::CLOSE) => shared.close(),
-        (Some(Object::Registry(shared)), _) => shared.call(no_check, |own| registry(own, operation, input, out))?,
     }
     Ok(())
 }
@@ -140,9 +166,7 @@ fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Objec
             Object::Subscription(SharedSubscription::open(|| Ok(connector.subscribe_at(cursor, from)?))?)
         }
         op::OPEN_READER => Object::Reader(Exclusive::open(options.timeout, reader)?.into()),
-        outcomes::OPEN => {
-            Object::Outcomes(SharedOutcomes::open(&connector, input.optional()?.map(|id| NodeId::new(id as u32)))?)
-        }
+        outcomes::OPEN => Object::Outcomes(SharedOutcomes::open(&connector, input.optional_participant()?)?),
         op::OPEN_REGISTRY => {
             Object::Registry(Exclusive::open(options.timeout, || reader().map(Registry::from))?.into())
         }
@@ -150,7 +174,7 @@ fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Objec
     })
 }
 
-fn subscription(feed: &SharedSubscription, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+fn call_subscription(feed: &SharedSubscription, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
     match operation {
         op::NEXT_BATCH => {
             let most = input.u32()? as usize;
@@ -188,7 +212,7 @@ fn query(operation: i32, input: &mut Input<'_>) -> Result<Query> {
     Ok(Query { lookup, limit: input.u32()? })
 }
 
-fn registry(registry: &mut Registry, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+fn call_registry(registry: &mut Registry, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
     match operation {
         op::ADD => out.backlog(&registry.add(input.participant()?, input.optional()?)?),
         op::ACK => out.backlog(&registry.ack(input.participant()?, ParticipantSeq::new(input.u64()?))?),

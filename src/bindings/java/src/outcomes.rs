@@ -24,7 +24,7 @@ pub(crate) fn ticket(input: &mut Input<'_>) -> Result<Ticket> {
 }
 
 fn queue_all(outcomes: &mut Outcomes, input: &mut Input<'_>) -> Result<()> {
-    while !input.0.is_empty() {
+    while input.has_more() {
         let ticket = input.text()?.parse()?;
         let number = input.u32()? as u8;
         let outcome = input.bytes()?;
@@ -33,7 +33,7 @@ fn queue_all(outcomes: &mut Outcomes, input: &mut Input<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A wait that finds nothing writes nothing.
+/// Runs one operation on `outcomes`. A wait that finds nothing writes nothing.
 pub(crate) fn call(outcomes: &SharedOutcomes, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
     match operation {
         ASK => {
@@ -54,7 +54,7 @@ pub(crate) fn call(outcomes: &SharedOutcomes, operation: i32, input: &mut Input<
         CANCEL => outcomes.cancel(input.u32()?),
         GIVE => outcomes.with(|outcomes| {
             let queued = queue_all(outcomes, input);
-            // Those before an invalid one are sent too.
+            // Giving nothing more sends the queue, so the outcomes before an invalid one are sent too.
             let sent = outcomes.give_all([]);
             queued?;
             Ok(sent?)

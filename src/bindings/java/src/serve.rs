@@ -149,7 +149,7 @@ pub(crate) fn verdict_by_hand(input: &mut Input<'_>, out: &mut Output) -> Result
         received.push((participant, outcome));
     }
     let mut verdicts = Verdicts::by_hand(own, participants, received).map_err(Error::argument)?;
-    while !input.0.is_empty() {
+    while input.has_more() {
         verdict(&mut verdicts, input, out)?;
     }
     Ok(())
@@ -163,7 +163,7 @@ fn read_participants(input: &mut Input<'_>) -> Result<Vec<NodeId>> {
 fn read_exception(input: &mut Input<'_>) -> Result<Exception> {
     let text = input.text()?;
     let mut causes = Vec::new();
-    while !input.0.is_empty() {
+    while input.has_more() {
         causes.push(match input.u32()? {
             SQL => Cause::Sql { state: input.text()?.into(), routine: input.text()?.into() },
             SQLITE => Cause::Sqlite { code: input.u32()?.cast_signed(), message: input.text()?.into() },
@@ -177,7 +177,7 @@ fn read_exception(input: &mut Input<'_>) -> Result<Exception> {
 /// Each row is its number of columns, then their texts.
 pub(crate) fn read_rows(input: &mut Input<'_>) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    while !input.0.is_empty() {
+    while input.has_more() {
         let columns = (0..input.u32()?).map(|_| input.text().map(String::from));
         rows.push(columns.collect::<Result<_>>()?);
     }

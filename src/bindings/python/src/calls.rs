@@ -23,7 +23,7 @@ fn log_warnings(py: Python<'_>) -> PyResult<()> {
 }
 
 /// Runs signal handlers during a wait. What one raises ends the wait, and replaces its error.
-pub(crate) fn check() -> Result<()> {
+pub(crate) fn check_signals() -> Result<()> {
     let handle = || Python::try_attach(|py| py.check_signals().and_then(|()| log_warnings(py)).err()).flatten();
     // What ends this wait must not end those of a handler.
     let raised = interruptible(|| false, handle);
@@ -33,11 +33,11 @@ pub(crate) fn check() -> Result<()> {
 }
 
 /// The result of a call, for Python.
-pub(crate) fn returned<R>(py: Python<'_>, result: Result<R>) -> PyResult<R> {
+pub(crate) fn or_raise<R>(py: Python<'_>, result: Result<R>) -> PyResult<R> {
     result.map_err(|error| exception(py, &error))
 }
 
-/// Runs a call that waits, and that calls [`check`] meanwhile.
+/// Runs a call that waits, and that calls [`check_signals`] meanwhile.
 pub(crate) fn blocking<R: Send>(py: Python<'_>, call: impl FnOnce() -> Result<R> + Send) -> PyResult<R> {
     let result = py.detach(call);
     let raised = RAISED.take();
@@ -47,13 +47,13 @@ pub(crate) fn blocking<R: Send>(py: Python<'_>, call: impl FnOnce() -> Result<R>
     }
     match raised {
         Some(raised) => Err(raised),
-        None => returned(py, result),
+        None => or_raise(py, result),
     }
 }
 
 /// Like [`blocking`], for a call that waits inside the Rust client.
-pub(crate) fn checked<R: Send>(py: Python<'_>, call: impl FnOnce() -> Result<R> + Send) -> PyResult<R> {
-    blocking(py, || interruptible(|| check().is_err(), call))
+pub(crate) fn blocking_in_client<R: Send>(py: Python<'_>, call: impl FnOnce() -> Result<R> + Send) -> PyResult<R> {
+    blocking(py, || interruptible(|| check_signals().is_err(), call))
 }
 
 /// This process's object. In a forked child, the first call opens it, which may wait.
@@ -61,7 +61,7 @@ pub(crate) fn checked<R: Send>(py: Python<'_>, call: impl FnOnce() -> Result<R> 
 pub(crate) fn of_this_process<'a, T: Send + Sync>(py: Python<'_>, object: &'a Reopening<T>) -> PyResult<&'a T> {
     match object.opened() {
         Some(opened) => Ok(opened),
-        None => checked(py, || object.get()),
+        None => blocking_in_client(py, || object.get()),
     }
 }
 
@@ -75,5 +75,5 @@ pub(crate) fn connector(
     let list =
         if servers.is_instance_of::<PyString>() { servers.extract().map(|one| vec![one]) } else { servers.extract() };
     let list: Vec<String> = list.map_err(|_| wrong_type(servers, "servers", "a str or a sequence of str"))?;
-    checked(servers.py(), || shared::connector(&list.join(","), key, instance))
+    blocking_in_client(servers.py(), || shared::connector(&list.join(","), key, instance))
 }

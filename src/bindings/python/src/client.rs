@@ -8,8 +8,8 @@ use ordain_binding::{Error, Reopening, Request, ordain};
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 
-use crate::calls::{blocking, check, checked, connector, of_this_process, returned};
-use crate::convert::{exception, number, number_or, options, tx_id, wait, wrong_type};
+use crate::calls::{blocking, blocking_in_client, check_signals, connector, of_this_process, or_raise};
+use crate::convert::{exception, number, number_or, options, span_of_seconds, tx_id, wrong_type};
 use crate::fresh::Wait;
 use crate::results::{Ended, Place, outcomes};
 
@@ -93,7 +93,7 @@ impl Client {
         let fresh_reads = FreshReads::new(&connector, options.timeout);
         let connect = move || Ok(if wait { connector.connect(options)? } else { connector.client(options)? });
         let open = move || SharedClient::open(&options, &connect);
-        let sender = checked(servers.py(), || Reopening::open(open))?;
+        let sender = blocking_in_client(servers.py(), || Reopening::open(open))?;
         Ok(Self { sender, fresh_reads })
     }
 
@@ -109,7 +109,7 @@ impl Client {
         let arguments = Arguments::of(tx, participants, data, history)?;
         let request = arguments.request(retry_token, false);
         let shared = self.shared(tx.py())?;
-        blocking(tx.py(), || shared.send(&request, check)?.place).map(Place::from)
+        blocking(tx.py(), || shared.send(&request, check_signals)?.place).map(Place::from)
     }
 
     #[pyo3(signature = (tx, participants, data = None, *, retry_token = None))]
@@ -124,7 +124,7 @@ impl Client {
         let request = arguments.request(retry_token, true);
         let shared = self.shared(tx.py())?;
         blocking(tx.py(), || {
-            let finished = shared.send(&request, check)?;
+            let finished = shared.send(&request, check_signals)?;
             finished.place?;
             finished.result.unwrap_or(Ok(Vec::new()))
         })
@@ -163,9 +163,9 @@ impl Client {
         let channel = Channel::Polled(channel);
         let shared = self.shared(tx.py())?;
         if wait {
-            return blocking(tx.py(), || shared.submit(&request, channel, user, check)).map(|()| true);
+            return blocking(tx.py(), || shared.submit(&request, channel, user, check_signals)).map(|()| true);
         }
-        returned(tx.py(), shared.try_submit(&request, channel, &mut user))
+        or_raise(tx.py(), shared.try_submit(&request, channel, &mut user))
     }
 
     #[pyo3(signature = (timeout = Some(0.0)))]
@@ -174,9 +174,9 @@ impl Client {
     }
 
     fn _poll(&self, py: Python<'_>, channel: u64, timeout: Option<f64>) -> PyResult<Vec<Ended>> {
-        let wait = wait(py, timeout)?;
+        let wait = span_of_seconds(py, timeout)?;
         let shared = self.shared(py)?;
-        outcomes(py, blocking(py, || shared.poll(Channel::Polled(channel), wait, check))?)
+        outcomes(py, blocking(py, || shared.poll(Channel::Polled(channel), wait, check_signals))?)
     }
 
     fn _begin_wait(
@@ -188,13 +188,13 @@ impl Client {
     ) -> PyResult<Wait> {
         let py = participant.py();
         let service = ordain::NodeId::new(number(participant, "participant")?);
-        let timeout = timeout.map(|seconds| wait(py, Some(seconds))).transpose()?;
+        let timeout = timeout.map(|seconds| span_of_seconds(py, Some(seconds))).transpose()?;
         let connection = ReadersConnection { product, is_in_transaction };
-        returned(py, self.fresh_reads.begin(service, timeout, &connection)).map(Wait::new)
+        or_raise(py, self.fresh_reads.begin(service, timeout, &connection)).map(Wait::new)
     }
 
     fn resume(&self, py: Python<'_>) -> PyResult<bool> {
-        returned(py, self.shared(py)?.with(|client| Ok(client.resume())))
+        or_raise(py, self.shared(py)?.with(|client| Ok(client.resume())))
     }
 
     fn _stop(&self) {
@@ -208,7 +208,7 @@ impl Client {
 
     fn _finish(&self, py: Python<'_>) -> PyResult<()> {
         let Some(shared) = self.sender.opened() else { return Ok(()) };
-        blocking(py, || Ok(shared.finish(check))).map(drop)
+        blocking(py, || Ok(shared.finish(check_signals))).map(drop)
     }
 
     fn _abandon(&self, channel: u64) {
@@ -219,15 +219,15 @@ impl Client {
 
     fn retry_token(&self, py: Python<'_>) -> PyResult<String> {
         let shared = self.shared(py)?;
-        blocking(py, || shared.retry_token(check))
+        blocking(py, || shared.retry_token(check_signals))
     }
 
     fn _try_retry_token(&self, py: Python<'_>) -> PyResult<Option<String>> {
-        returned(py, self.shared(py)?.with(|client| retry_token(client, false)))
+        or_raise(py, self.shared(py)?.with(|client| retry_token(client, false)))
     }
 
     fn _last_token(&self, py: Python<'_>) -> PyResult<Option<String>> {
-        returned(py, self.shared(py)?.with(|client| Ok(client.last_token().map(|token| token.to_string()))))
+        or_raise(py, self.shared(py)?.with(|client| Ok(client.last_token().map(|token| token.to_string()))))
     }
 
     fn _keep_token(&self, tx: &Bound<'_, PyAny>, token: &str) -> PyResult<()> {
@@ -237,7 +237,7 @@ impl Client {
             client.keep_token(id, token.parse().map_err(Error::argument)?);
             Ok(())
         });
-        returned(tx.py(), kept)
+        or_raise(tx.py(), kept)
     }
 
     fn _no_room(&self, py: Python<'_>, tx: Option<&Bound<'_, PyAny>>) -> PyResult<PyErr> {
@@ -245,31 +245,31 @@ impl Client {
         let why = |client: &mut ordain::Client| {
             Ok(tx.map_or_else(|| Error::no_room(client), |tx| Error::no_room_for(client, tx)))
         };
-        Ok(exception(py, &returned(py, self.shared(py)?.with(why))?))
+        Ok(exception(py, &or_raise(py, self.shared(py)?.with(why))?))
     }
 
     /// Asking for a token reports another instance than the expected one.
     fn _is_ready(&self, py: Python<'_>) -> PyResult<bool> {
-        returned(py, self.shared(py)?.with(|client| Ok(client.is_ready() && retry_token(client, false)?.is_some())))
+        or_raise(py, self.shared(py)?.with(|client| Ok(client.is_ready() && retry_token(client, false)?.is_some())))
     }
 
     fn instance(&self, py: Python<'_>) -> PyResult<u64> {
-        returned(py, self.shared(py)?.with(|client| Ok(client.instance().get())))
+        or_raise(py, self.shared(py)?.with(|client| Ok(client.instance().get())))
     }
 
     fn fileno(&self, py: Python<'_>) -> PyResult<i32> {
-        returned(py, self.shared(py)?.socket())
+        or_raise(py, self.shared(py)?.socket())
     }
 
     fn sleep_max(&self, py: Python<'_>) -> PyResult<Option<f64>> {
-        Ok(returned(py, self.shared(py)?.sleep_max())?.map(|sleep| sleep.as_secs_f64()))
+        Ok(or_raise(py, self.shared(py)?.sleep_max())?.map(|sleep| sleep.as_secs_f64()))
     }
 
     #[pyo3(signature = (timeout = None))]
     fn close(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Vec<Ended>> {
-        let wait = timeout.map(|seconds| wait(py, Some(seconds))).transpose()?;
+        let wait = timeout.map(|seconds| span_of_seconds(py, Some(seconds))).transpose()?;
         self.fresh_reads.close();
         let Some(shared) = self.sender.stop_reopening() else { return Ok(Vec::new()) };
-        outcomes(py, blocking(py, || Ok(shared.close(wait, check)))?)
+        outcomes(py, blocking(py, || Ok(shared.close(wait, check_signals)))?)
     }
 }

@@ -71,7 +71,7 @@ pub(crate) fn number<T: TryFrom<u64>>(value: &Bound<'_, PyAny>, name: &str) -> P
     }
 }
 
-/// The same for an optional argument.
+/// Like [`number`], for an optional argument.
 pub(crate) fn number_or<T: TryFrom<u64>>(value: Option<&Bound<'_, PyAny>>, name: &str, default: T) -> PyResult<T> {
     value.map_or(Ok(default), |value| number(value, name))
 }
@@ -82,7 +82,7 @@ pub(crate) fn wrong_type(value: &Bound<'_, PyAny>, name: &str, wanted: &str) -> 
 }
 
 /// A time in seconds; `None` is endless.
-pub(crate) fn wait(py: Python<'_>, seconds: Option<f64>) -> PyResult<Span> {
+pub(crate) fn span_of_seconds(py: Python<'_>, seconds: Option<f64>) -> PyResult<Span> {
     match seconds.unwrap_or(WAIT_MAX_S) {
         seconds if seconds >= 0.0 => Ok(Span::new((seconds.min(WAIT_MAX_S) * 1e9) as u64)),
         seconds => {

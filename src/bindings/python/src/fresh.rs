@@ -6,7 +6,7 @@ use ordain_binding::serve::{Row, SqlStep, SqlWait};
 use ordain_binding::{Error, Result, catch};
 use pyo3::prelude::*;
 
-use crate::calls::{blocking, returned};
+use crate::calls::{blocking, or_raise};
 
 /// Only `sleep` releases the GIL, and it takes no shared lock. So no such lock is held during a fork.
 #[pyclass(name = "_Wait", module = "ordain._native")]
@@ -32,7 +32,7 @@ impl Wait {
 #[pymethods]
 impl Wait {
     fn step(&mut self, py: Python<'_>) -> PyResult<Option<&'static str>> {
-        match returned(py, self.with(SqlWait::step))? {
+        match or_raise(py, self.with(SqlWait::step))? {
             SqlStep::Query(query) => return Ok(Some(query)),
             SqlStep::Sleep => {}
             SqlStep::Done => self.is_done = true,
@@ -41,7 +41,7 @@ impl Wait {
     }
 
     fn on_rows(&mut self, py: Python<'_>, rows: Vec<Row>) -> PyResult<()> {
-        returned(py, self.with(|wait| wait.on_rows(rows)))
+        or_raise(py, self.with(|wait| wait.on_rows(rows)))
     }
 
     fn sleep(&mut self, py: Python<'_>) -> PyResult<()> {
@@ -49,11 +49,11 @@ impl Wait {
     }
 
     fn socket(&mut self, py: Python<'_>) -> PyResult<Option<i32>> {
-        returned(py, self.with(|wait| Ok(wait.socket())))
+        or_raise(py, self.with(|wait| Ok(wait.socket())))
     }
 
     fn sleep_max(&mut self, py: Python<'_>) -> PyResult<f64> {
-        let span = returned(py, self.with(|wait| Ok(wait.sleep_max())))?;
+        let span = or_raise(py, self.with(|wait| Ok(wait.sleep_max())))?;
         Ok(Duration::from_nanos(span.get()).as_secs_f64())
     }
 

@@ -7,9 +7,9 @@ use ordain_binding::shared::SharedOutcomes;
 use ordain_binding::{Error, Reopening, Result};
 use pyo3::prelude::*;
 
-use crate::calls::{blocking, check, connector, returned};
+use crate::calls::{blocking, check_signals, connector, or_raise};
 use crate::client::bytes;
-use crate::convert::{self, Imports, exception, number_or, wait};
+use crate::convert::{self, Imports, exception, number_or, span_of_seconds};
 
 /// The id of a question, with its outcome or its error.
 type Ended = (u32, Vec<u8>, Option<PyErr>);
@@ -47,7 +47,7 @@ impl Outcomes {
     ) -> PyResult<Option<Vec<u8>>> {
         let id = self._ask(ticket, participant, number, timeout)?;
         // The question has the timeout, so the wait needs none.
-        let outcome = blocking(participant.py(), || self.0.get()?.take(id, Span::new(u64::MAX), check));
+        let outcome = blocking(participant.py(), || self.0.get()?.take(id, Span::new(u64::MAX), check_signals));
         if outcome.is_err() {
             self._cancel(id);
         }
@@ -58,7 +58,7 @@ impl Outcomes {
     fn give(&self, ticket: &str, outcome: &Bound<'_, PyAny>, number: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
         let outcome = bytes(outcome)?;
         let number = number_or(number, "number", 0)?;
-        returned(outcome.py(), self.with(|outcomes| Ok(outcomes.give(&ticket.parse()?, number, outcome.as_bytes())?)))
+        or_raise(outcome.py(), self.with(|outcomes| Ok(outcomes.give(&ticket.parse()?, number, outcome.as_bytes())?)))
     }
 
     /// The next turn sends it.
@@ -70,18 +70,18 @@ impl Outcomes {
             let checked = outcomes.check();
             Ok(queued.and(checked)?)
         });
-        returned(outcome.py(), result)
+        or_raise(outcome.py(), result)
     }
 
     fn _flush(&self, py: Python<'_>) -> PyResult<()> {
         let Some(shared) = self.0.opened() else { return Ok(()) };
-        returned(py, shared.with(|outcomes| Ok(outcomes.give_all([])?)))
+        or_raise(py, shared.with(|outcomes| Ok(outcomes.give_all([])?)))
     }
 
     #[pyo3(signature = (*, timeout = None))]
     fn next_question<'py>(&self, py: Python<'py>, timeout: Option<f64>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let wait = wait(py, timeout)?;
-        question(py, blocking(py, || self.0.get()?.next_question(wait, check))?)
+        let wait = span_of_seconds(py, timeout)?;
+        question(py, blocking(py, || self.0.get()?.next_question(wait, check_signals))?)
     }
 
     fn close(&self, py: Python<'_>) {
@@ -100,8 +100,8 @@ impl Outcomes {
         let py = participant.py();
         let id = NodeId::new(convert::number(participant, "participant")?);
         let number = number_or(number, "number", 0)?;
-        let timeout = wait(py, timeout)?;
-        returned(py, self.with(|outcomes| Ok(outcomes.ask(&ticket.parse()?, id, number, timeout)?)))
+        let timeout = span_of_seconds(py, timeout)?;
+        or_raise(py, self.with(|outcomes| Ok(outcomes.ask(&ticket.parse()?, id, number, timeout)?)))
     }
 
     fn _cancel(&self, id: u32) {
@@ -111,12 +111,12 @@ impl Outcomes {
     }
 
     fn _question<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        question(py, returned(py, self.with(|outcomes| Ok(outcomes.next_question()?)))?)
+        question(py, or_raise(py, self.with(|outcomes| Ok(outcomes.next_question()?)))?)
     }
 
     fn _attach(&self, py: Python<'_>) -> PyResult<i32> {
-        returned(py, self.0.get().and_then(SharedOutcomes::leave_to_caller))?;
-        returned(py, self.with(|outcomes| Ok(outcomes.as_fd().as_raw_fd())))
+        or_raise(py, self.0.get().and_then(SharedOutcomes::leave_to_caller))?;
+        or_raise(py, self.with(|outcomes| Ok(outcomes.as_fd().as_raw_fd())))
     }
 
     fn _turn(&self, py: Python<'_>) -> PyResult<(Vec<Ended>, bool, Option<f64>)> {

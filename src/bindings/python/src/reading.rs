@@ -8,13 +8,13 @@ use ordain_binding::{Error, Query, Reopening};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
-use crate::calls::{blocking, check, checked, connector, returned};
-use crate::convert::{number, number_or, options, tx_id, wait, wrong_type};
+use crate::calls::{blocking, blocking_in_client, check_signals, connector, or_raise};
+use crate::convert::{number, number_or, options, span_of_seconds, tx_id, wrong_type};
 use crate::results::{Batch, Transaction, bookmark, transactions};
 
 #[pyfunction]
 pub(crate) fn principal(py: Python<'_>, name: &str) -> PyResult<u64> {
-    Ok(returned(py, Principal::of(name).map_err(Error::argument))?.get())
+    Ok(or_raise(py, Principal::of(name).map_err(Error::argument))?.get())
 }
 
 fn position(value: &Bound<'_, PyAny>) -> PyResult<Bookmark> {
@@ -46,7 +46,7 @@ impl Subscription {
     ) -> PyResult<Self> {
         let id = crate::registry::cursor_id(servers.py(), participant, cursor)?;
         let from = position.map_or(Ok(Bookmark::START), self::position)?;
-        let limit = silence_limit.map(|seconds| wait(servers.py(), Some(seconds))).transpose()?;
+        let limit = silence_limit.map(|seconds| span_of_seconds(servers.py(), Some(seconds))).transpose()?;
         let connector = connector(servers, &key, instance)?;
         let open = || {
             let mut feed = connector.subscribe_at(id, from)?;
@@ -64,36 +64,36 @@ impl Subscription {
     ) -> PyResult<(Batch, bool)> {
         let py = most.py();
         let most = number(most, "most")?;
-        let wait = wait(py, timeout)?;
-        let (batch, is_ack_due) = blocking(py, || self.0.next_batch(most, wait, ends_for_ack, check))?;
+        let wait = span_of_seconds(py, timeout)?;
+        let (batch, is_ack_due) = blocking(py, || self.0.next_batch(most, wait, ends_for_ack, check_signals))?;
         Ok((Batch::of(py, &batch)?, is_ack_due))
     }
 
     fn ack(&self, position: &Bound<'_, PyAny>) -> PyResult<()> {
         let through = self::position(position)?;
-        returned(position.py(), self.0.with(|feed| Ok(feed.acknowledge(through)?)))
+        or_raise(position.py(), self.0.with(|feed| Ok(feed.acknowledge(through)?)))
     }
 
     fn is_acked(&self, py: Python<'_>) -> PyResult<bool> {
-        returned(py, self.0.with(|feed| Ok(feed.is_acked())))
+        or_raise(py, self.0.with(|feed| Ok(feed.is_acked())))
     }
 
     fn silence(&self, py: Python<'_>) -> PyResult<f64> {
-        returned(py, self.0.with(|feed| Ok(feed.silence().get() as f64 / 1e9)))
+        or_raise(py, self.0.with(|feed| Ok(feed.silence().get() as f64 / 1e9)))
     }
 
     fn fileno(&self, py: Python<'_>) -> PyResult<i32> {
-        returned(py, self.0.with(|feed| Ok(feed.as_fd().as_raw_fd())))
+        or_raise(py, self.0.with(|feed| Ok(feed.as_fd().as_raw_fd())))
     }
 
     fn sleep_max(&self, py: Python<'_>) -> PyResult<f64> {
-        Ok(returned(py, self.0.sleep_max())?.get() as f64 / 1e9)
+        Ok(or_raise(py, self.0.sleep_max())?.get() as f64 / 1e9)
     }
 
     #[pyo3(signature = (timeout = 2.0))]
     fn close(&self, py: Python<'_>, timeout: f64) -> PyResult<()> {
-        let wait = wait(py, Some(timeout))?;
-        checked(py, || {
+        let wait = span_of_seconds(py, Some(timeout))?;
+        blocking_in_client(py, || {
             self.0.close(wait);
             Ok(())
         })
@@ -106,7 +106,7 @@ pub(crate) struct Reader(Reopening<Exclusive<ordain::Reader>>);
 impl Reader {
     fn query(&self, py: Python<'_>, lookup: Lookup, limit: Option<&Bound<'_, PyAny>>) -> PyResult<Vec<Transaction>> {
         let query = Query { lookup, limit: number_or(limit, "limit", 1_000)? };
-        Ok(transactions(&blocking(py, || self.0.get()?.call(check, |reader| query.run(reader)))?))
+        Ok(transactions(&blocking(py, || self.0.get()?.call(check_signals, |reader| query.run(reader)))?))
     }
 }
 
@@ -123,7 +123,7 @@ impl Reader {
         let timeout = options(servers.py(), timeout, 1)?.timeout;
         let connector = connector(servers, &key, instance)?;
         let open = move || Exclusive::open(timeout, || Ok(connector.reader(timeout)?));
-        returned(servers.py(), Reopening::open(open)).map(Self)
+        or_raise(servers.py(), Reopening::open(open)).map(Self)
     }
 
     fn tx(&self, tx: &Bound<'_, PyAny>) -> PyResult<Option<Transaction>> {
@@ -156,8 +156,10 @@ impl Reader {
     fn bookmark_before(&self, time_ns: &Bound<'_, PyAny>, participant: Option<&Bound<'_, PyAny>>) -> PyResult<String> {
         let id = participant.map(|id| number(id, "participant")).transpose()?.map(NodeId::new);
         let time = ordain::Timestamp::new(number(time_ns, "time_ns")?);
-        Ok(blocking(time_ns.py(), || self.0.get()?.call(check, |reader| Ok(reader.bookmark_before(id, time)?)))?
-            .to_string())
+        Ok(blocking(time_ns.py(), || {
+            self.0.get()?.call(check_signals, |reader| Ok(reader.bookmark_before(id, time)?))
+        })?
+        .to_string())
     }
 
     fn close(&self) {

@@ -6,8 +6,8 @@ use ordain_binding::ordain::{self, BacklogState, CursorId, NodeId, ParticipantSe
 use ordain_binding::shared::Exclusive;
 use pyo3::prelude::*;
 
-use crate::calls::{blocking, check, connector, returned};
-use crate::convert::{Imports, number, options, wait};
+use crate::calls::{blocking, check_signals, connector, or_raise};
+use crate::convert::{Imports, number, options, span_of_seconds};
 
 fn backlog(py: Python<'_>, state: BacklogState) -> PyResult<Bound<'_, PyAny>> {
     let BacklogState { id, acked, last, bytes, quota, oldest, .. } = state;
@@ -30,7 +30,7 @@ fn cursor(py: Python<'_>, state: BacklogState) -> PyResult<Bound<'_, PyAny>> {
 }
 
 pub(crate) fn cursor_id(py: Python<'_>, participant: Option<&Bound<'_, PyAny>>, name: &str) -> PyResult<CursorId> {
-    returned(py, ordain_binding::cursor_id(participant.map(|id| number(id, "participant")).transpose()?, name))
+    or_raise(py, ordain_binding::cursor_id(participant.map(|id| number(id, "participant")).transpose()?, name))
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
@@ -49,7 +49,7 @@ impl Registry {
         let timeout = options(servers.py(), timeout, 1)?.timeout;
         let connector = connector(servers, &key, instance)?;
         let open = move || Exclusive::open(timeout, || Ok(connector.reader(timeout)?.into()));
-        returned(servers.py(), Reopening::open(open)).map(Self)
+        or_raise(servers.py(), Reopening::open(open)).map(Self)
     }
 
     #[pyo3(signature = (participant, quota = None))]
@@ -61,23 +61,23 @@ impl Registry {
         let py = participant.py();
         let id = NodeId::new(number(participant, "participant")?);
         let quota = quota.map(|quota| number(quota, "quota")).transpose()?;
-        backlog(py, blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.add(id, quota)?)))?)
+        backlog(py, blocking(py, || self.0.get()?.call(check_signals, |registry| Ok(registry.add(id, quota)?)))?)
     }
 
     fn ack<'py>(&self, participant: &Bound<'py, PyAny>, seq: &Bound<'_, PyAny>) -> PyResult<Bound<'py, PyAny>> {
         let py = participant.py();
         let id = NodeId::new(number(participant, "participant")?);
         let seq = ParticipantSeq::new(number(seq, "seq")?);
-        backlog(py, blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.ack(id, seq)?)))?)
+        backlog(py, blocking(py, || self.0.get()?.call(check_signals, |registry| Ok(registry.ack(id, seq)?)))?)
     }
 
     fn remove(&self, participant: &Bound<'_, PyAny>) -> PyResult<()> {
         let id = NodeId::new(number(participant, "participant")?);
-        blocking(participant.py(), || self.0.get()?.call(check, |registry| Ok(registry.remove(id)?)))
+        blocking(participant.py(), || self.0.get()?.call(check_signals, |registry| Ok(registry.remove(id)?)))
     }
 
     fn list<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let states = blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.list()?)))?;
+        let states = blocking(py, || self.0.get()?.call(check_signals, |registry| Ok(registry.list()?)))?;
         states.into_iter().map(|state| backlog(py, state)).collect()
     }
 
@@ -94,10 +94,13 @@ impl Registry {
         let options = ordain_binding::cursor_options(
             after.map(|after| number(after, "after")).transpose()?,
             quota.map(|quota| number(quota, "quota")).transpose()?,
-            drop_after.map(|seconds| wait(py, Some(seconds))).transpose()?,
+            drop_after.map(|seconds| span_of_seconds(py, Some(seconds))).transpose()?,
         );
         let id = cursor_id(py, participant, name)?;
-        cursor(py, blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.add_cursor(id, options)?)))?)
+        cursor(
+            py,
+            blocking(py, || self.0.get()?.call(check_signals, |registry| Ok(registry.add_cursor(id, options)?)))?,
+        )
     }
 
     fn ack_cursor<'py>(
@@ -109,16 +112,16 @@ impl Registry {
         let py = seq.py();
         let seq = ParticipantSeq::new(number(seq, "seq")?);
         let id = cursor_id(py, participant, name)?;
-        cursor(py, blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.ack_cursor(id, seq)?)))?)
+        cursor(py, blocking(py, || self.0.get()?.call(check_signals, |registry| Ok(registry.ack_cursor(id, seq)?)))?)
     }
 
     fn remove_cursor(&self, py: Python<'_>, participant: Option<&Bound<'_, PyAny>>, name: &str) -> PyResult<()> {
         let id = cursor_id(py, participant, name)?;
-        blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.remove_cursor(id)?)))
+        blocking(py, || self.0.get()?.call(check_signals, |registry| Ok(registry.remove_cursor(id)?)))
     }
 
     fn cursors<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let states = blocking(py, || self.0.get()?.call(check, |registry| Ok(registry.cursors()?)))?;
+        let states = blocking(py, || self.0.get()?.call(check_signals, |registry| Ok(registry.cursors()?)))?;
         states.into_iter().map(|state| cursor(py, state)).collect()
     }
 

@@ -4,7 +4,7 @@ use ordain_binding::{Error, shared};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyIterator, PyTuple};
 
-use crate::calls::returned;
+use crate::calls::or_raise;
 use crate::convert::{ErrorFields, Imports, error_fields, exception_of, uuid};
 
 type Id = [u8; 16];
@@ -22,7 +22,7 @@ fn parts<'py>(py: Python<'py>, parts: &Parts) -> PyResult<Bound<'py, PyTuple>> {
 }
 
 pub(crate) fn bookmark(py: Python<'_>, text: &str) -> PyResult<Bookmark> {
-    returned(py, text.parse().map_err(Error::argument))
+    or_raise(py, text.parse().map_err(Error::argument))
 }
 
 #[pyclass(frozen, eq, hash, module = "ordain")]

@@ -11,8 +11,8 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyString, PyTuple};
 
-use crate::calls::{blocking, check, connector, returned};
-use crate::convert::{number, wait, wrong_type};
+use crate::calls::{blocking, check_signals, connector, or_raise};
+use crate::convert::{number, span_of_seconds, wrong_type};
 use crate::results::Transaction;
 
 #[pyclass(name = "_Verdicts", module = "ordain._native")]
@@ -39,16 +39,16 @@ impl Verdicts {
             received.push((participant_id(&participant)?, verdict));
         }
         let made = ordain::Verdicts::by_hand(participant_id(own)?, participants, received);
-        returned(own.py(), made.map_err(Error::argument)).map(Self)
+        or_raise(own.py(), made.map_err(Error::argument)).map(Self)
     }
 
     fn give(&mut self, py: Python<'_>, verdict: &[u8]) -> PyResult<()> {
-        returned(py, give_verdict(&mut self.0, verdict))
+        or_raise(py, give_verdict(&mut self.0, verdict))
     }
 
     fn of(&mut self, participant: &Bound<'_, PyAny>) -> PyResult<Option<Vec<u8>>> {
         let id = participant_id(participant)?;
-        returned(participant.py(), verdict_of(&mut self.0, id))
+        or_raise(participant.py(), verdict_of(&mut self.0, id))
     }
 }
 
@@ -162,7 +162,7 @@ impl Host for PyHost {
     }
 
     fn goes_on(&mut self) -> Result<bool> {
-        check()?;
+        check_signals()?;
         Ok(self.call(|host| host.call_method0(intern!(host.py(), "goes_on"))?.extract())?)
     }
 }
@@ -185,7 +185,7 @@ pub(crate) fn _serve(
     let options = Options {
         participant: number(participant, "participant")?,
         replica,
-        keep_results: keep_results.map(|seconds| wait(py, Some(seconds))).transpose()?,
+        keep_results: keep_results.map(|seconds| span_of_seconds(py, Some(seconds))).transpose()?,
         together: together.collect::<PyResult<_>>()?,
         together_since: Timestamp::new(number(together_since_ns, "together_since_ns")?),
         trust_through: OrderNo::new(number(trust_through, "trust_through")?),

@@ -57,7 +57,7 @@ pub trait Host {
     fn execute_bound(&mut self, statement: &Statement) -> Sql<i64> {
         self.execute(&statement.inlined())
     }
-    /// The same for a query.
+    /// Like [`Self::execute_bound`], for a query.
     fn query_bound(&mut self, query: &Statement) -> Sql<Vec<Row>> {
         self.query(&query.inlined())
     }

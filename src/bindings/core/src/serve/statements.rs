@@ -27,7 +27,7 @@ const STATEFUL_WORDS: [&str; 19] = [
     "xmax",
     "xmin",
 ];
-/// The same for the server's own functions: locks, large objects and transaction ids.
+/// How the names of the server's own stateful functions begin: locks, large objects and transaction ids.
 const STATEFUL_PREFIXES: [&str; 3] = ["pg_", "lo_", "txid_"];
 
 const SETS_FOR_SESSION: &str = "the function uses SET, which may last until this replica restarts; use SET LOCAL";
@@ -86,7 +86,7 @@ fn is_stateful(word: &str) -> bool {
     STATEFUL_WORDS.contains(&word) || STATEFUL_PREFIXES.iter().any(|prefix| word.starts_with(prefix))
 }
 
-/// The same words as a regular expression of PostgreSQL.
+/// The words that `is_stateful` accepts, as a regular expression of PostgreSQL.
 pub(super) fn stateful_pattern() -> String {
     format!("[[:<:]](({})[[:>:]]|{})", STATEFUL_WORDS.join("|"), STATEFUL_PREFIXES.join("|"))
 }

@@ -29,7 +29,7 @@ pub(super) struct Tables {
     participant: u32,
     /// The bookmark that was last written.
     pub(super) bookmark: String,
-    /// The same for the position among the votes.
+    /// The position among the votes that was last written.
     pub(super) votes: String,
     /// The order number of the last call that this process has written.
     written_through: u64,

@@ -208,7 +208,7 @@ impl<U: Send + 'static> Driven for State<U> {
         driven
     }
 
-    fn wait(&self) -> Option<(RawFd, LocalTime)> {
+    fn socket_and_deadline(&self) -> Option<(RawFd, LocalTime)> {
         self.client.as_ref().map(|client| (client.as_raw_fd(), client.deadline()))
     }
 
@@ -216,7 +216,7 @@ impl<U: Send + 'static> Driven for State<U> {
         !self.has_event_loop && self.has_polled_requests()
     }
 
-    fn has_come(&self, send: u64) -> bool {
+    fn has_result_for(&self, send: u64) -> bool {
         self.queues.get(&Channel::Blocked(send)).is_none_or(|queue| queue.in_flight == 0)
     }
 }
@@ -293,12 +293,12 @@ impl<U: Send + 'static> SharedClient<U> {
             return Ok(());
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let result = self.shared.wait(Turn::InLine, clock::monotonic().plus(self.timeout), check, |state, is_late| {
+        let until = clock::monotonic().plus(self.timeout);
+        let result = self.shared.wait_until_done(Turn::InLine, until, check, |state, is_late| {
             if is_late {
                 return Err(Error::no_room_for(state.client()?, request.tx));
             }
-            let is_taken = state.submit(request, channel, &mut user)?;
-            Ok(is_taken.then_some(()))
+            state.submit(request, channel, &mut user)
         });
         // Relaxed: a poll that misses this sees it at its next check.
         self.waiting.fetch_sub(1, Ordering::Relaxed);
@@ -311,8 +311,8 @@ impl<U: Send + 'static> SharedClient<U> {
         let number = self.sends.fetch_add(1, Ordering::Relaxed);
         let channel = Channel::Blocked(number);
         self.submit(request, channel, None, check)?;
-        let waited = self.shared.wait(Turn::For(number), until, check, |state, is_late| {
-            Ok((is_late || state.queue(channel).in_flight == 0).then_some(()))
+        let waited = self.shared.wait_until_done(Turn::For(number), until, check, |state, is_late| {
+            Ok(is_late || state.queue(channel).in_flight == 0)
         });
         self.shared.with(|state| {
             if state.queue(channel).in_flight > 0 {
@@ -386,12 +386,12 @@ impl<U: Send + 'static> SharedClient<U> {
                     the same id";
         let reason = Error::new(Code::Closed, text).undecided();
         // However this wait ends, what is left is given up below.
-        let _ = self.shared.wait(Turn::Any, now.plus(wait), check, |state, is_late| {
+        let _ = self.shared.wait_until_done(Turn::Any, now.plus(wait), check, |state, is_late| {
             state.is_closing = true;
             if clock::monotonic().since(now) >= CLOSE_WAIT_BLOCKED {
                 state.give_up(|channel| matches!(channel, Channel::Blocked(_)), Some(&reason));
             }
-            Ok((is_late || state.requests.is_empty()).then_some(()))
+            Ok(is_late || state.requests.is_empty())
         });
         let closed = self.shared.close(|state| {
             state.is_closing = true;

@@ -35,7 +35,7 @@ struct Limits {
     owner: Arc<Owner>,
     is_closed: Arc<AtomicBool>,
     until: LocalTime,
-    check: Check,
+    check_signals: Check,
 }
 
 thread_local! {
@@ -47,7 +47,7 @@ impl Limits {
     /// Why the call must end now, apart from signals.
     fn reason_to_end(&self) -> Option<Error> {
         // A signal handler may have forked during this call.
-        if let Err(forked) = self.owner.check() {
+        if let Err(forked) = self.owner.check_not_forked() {
             return Some(forked);
         }
         // Relaxed: the store in `close` publishes nothing else.
@@ -59,8 +59,8 @@ impl Limits {
         (clock::monotonic() >= self.until).then(|| Error { retry: true, ..Error::new(Code::Unreachable, text) })
     }
 
-    fn check(&self) -> Result<()> {
-        (self.check)()?;
+    fn check_may_go_on(&self) -> Result<()> {
+        (self.check_signals)()?;
         self.reason_to_end().map_or(Ok(()), Err)
     }
 }
@@ -73,21 +73,22 @@ impl<T> Exclusive<T> {
     }
 
     /// Waits for its turn, and calls the object.
-    pub fn call<R>(&self, check: Check, call: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
-        self.owner.check()?;
+    pub fn call<R>(&self, check_signals: Check, call: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
+        self.owner.check_not_forked()?;
         let mut limits = Limits {
             owner: Arc::clone(&self.owner),
             is_closed: Arc::clone(&self.is_closed),
             until: LocalTime::NEVER,
-            check,
+            check_signals,
         };
         let mut object = self.take(&mut limits)?;
         // A signal handler may make a call within another one.
         let outer = RUNNING.replace(Some(limits.clone()));
-        let must_end = || RUNNING.with_borrow(Clone::clone).is_some_and(|limits| limits.check().is_err());
+        let must_end = || RUNNING.with_borrow(Clone::clone).is_some_and(|limits| limits.check_may_go_on().is_err());
         let result = poll::interruptible(must_end, || object.with(call));
         RUNNING.set(outer);
-        self.owner.check()?;
+        // A signal handler may have forked meanwhile, and copied the lock while another thread held it.
+        self.owner.check_not_forked()?;
         let mut state = lock(&self.state);
         // Relaxed: `close` takes the lock after its store, so one of the two drops the object.
         if self.is_closed.load(Ordering::Relaxed) {
@@ -116,8 +117,8 @@ impl<T> Exclusive<T> {
             let slept = self.changed.wait_timeout_while(state, duration(CHECK_EVERY), |state| !is_due(state));
             // The check runs signal handlers, which may use this object.
             drop(slept.unwrap_or_else(PoisonError::into_inner));
-            waited = limits.check();
-            self.owner.check()?;
+            waited = limits.check_may_go_on();
+            self.owner.check_not_forked()?;
             state = lock(&self.state);
         }
         state.line.retain(|other| *other != ticket);
@@ -128,7 +129,7 @@ impl<T> Exclusive<T> {
 
     /// Closes the object. Calls that wait fail with [`Code::Closed`].
     pub fn close(&self) {
-        if self.owner.check().is_ok() {
+        if self.owner.check_not_forked().is_ok() {
             self.is_closed.store(true, Ordering::Relaxed);
             lock(&self.state).object = None;
         }

@@ -18,7 +18,7 @@ impl Driven for Option<Outcomes> {
         Ok(open(self)?.poll(Span::default())?)
     }
 
-    fn wait(&self) -> Option<(RawFd, LocalTime)> {
+    fn socket_and_deadline(&self) -> Option<(RawFd, LocalTime)> {
         self.as_ref().map(|outcomes| (outcomes.as_fd().as_raw_fd(), outcomes.due()))
     }
 
@@ -26,7 +26,7 @@ impl Driven for Option<Outcomes> {
         self.as_ref().is_some_and(|outcomes| outcomes.due() != LocalTime::NEVER)
     }
 
-    fn has_come(&self, id: u64) -> bool {
+    fn has_result_for(&self, id: u64) -> bool {
         self.as_ref().is_none_or(|outcomes| outcomes.has_ended(id as u32))
     }
 }

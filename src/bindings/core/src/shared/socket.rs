@@ -26,11 +26,11 @@ pub(super) trait Driven: Send + 'static {
     /// Receives and sends, without waiting.
     fn drive(&mut self) -> Result<()>;
     /// The socket, and when to drive if nothing arrives. `None` once closed.
-    fn wait(&self) -> Option<(RawFd, LocalTime)>;
+    fn socket_and_deadline(&self) -> Option<(RawFd, LocalTime)>;
     /// Whether it must be driven even if no call comes.
     fn has_work(&self) -> bool;
     /// Whether what a call [waits for](Turn::For) has come.
-    fn has_come(&self, _key: u64) -> bool {
+    fn has_result_for(&self, _key: u64) -> bool {
         true
     }
 }
@@ -107,7 +107,7 @@ impl<T: Driven> Shared<T> {
     }
 
     fn lock(&self) -> Result<MutexGuard<'_, State<T>>> {
-        self.owner.check()?;
+        self.owner.check_not_forked()?;
         Ok(lock(&self.inner.state))
     }
 
@@ -130,7 +130,7 @@ impl<T: Driven> Shared<T> {
         &self,
         turn: Turn,
         until: LocalTime,
-        check: Check,
+        check_signals: Check,
         mut attempt: impl FnMut(&mut T, bool) -> Result<Option<R>>,
     ) -> Result<R> {
         let inner = &*self.inner;
@@ -143,12 +143,12 @@ impl<T: Driven> Shared<T> {
         }
         let result = loop {
             let now = clock::monotonic();
-            let may_attempt = turn != Turn::InLine || state.line.front() == Some(&ticket) || now >= until;
+            let is_late = now >= until;
+            let may_attempt = turn != Turn::InLine || state.line.front() == Some(&ticket) || is_late;
             if let Err(error) = inner.drive(&mut state, now) {
                 break Err(error);
             }
-            let attempted =
-                state.object.with(|object| if may_attempt { attempt(object, now >= until) } else { Ok(None) });
+            let attempted = state.object.with(|object| if may_attempt { attempt(object, is_late) } else { Ok(None) });
             if let Some(result) = attempted.transpose() {
                 break result;
             }
@@ -157,7 +157,7 @@ impl<T: Driven> Shared<T> {
                 // A signal handler may take long, or use this object, so it runs without the lock.
                 state.pass_on_polling();
                 drop(state);
-                waited = check();
+                waited = check_signals();
                 state = self.lock()?;
                 check_at = clock::monotonic().plus(CHECK_EVERY);
             } else {
@@ -174,6 +174,20 @@ impl<T: Driven> Shared<T> {
         state.pass_on_polling();
         self.hand_over(&mut state);
         result
+    }
+
+    /// Like [`Self::wait`], for an attempt that only says whether it is done.
+    pub(super) fn wait_until_done(
+        &self,
+        turn: Turn,
+        until: LocalTime,
+        check_signals: Check,
+        mut attempt: impl FnMut(&mut T, bool) -> Result<bool>,
+    ) -> Result<()> {
+        self.wait(turn, until, check_signals, |object, is_late| {
+            let is_done = attempt(object, is_late)?;
+            Ok(if is_done { Some(()) } else { None })
+        })
     }
 
     /// Runs `close`, which drops the socket, and ends the background thread.
@@ -227,7 +241,7 @@ impl<T: Driven> State<T> {
     fn notify(&mut self) {
         let Self { sleepers, object, .. } = self;
         let is_due = |(_, turn): &mut (Thread, Turn)| match *turn {
-            Turn::For(key) => object.with(|object| Ok(object.has_come(key))).unwrap_or(true),
+            Turn::For(key) => object.with(|object| Ok(object.has_result_for(key))).unwrap_or(true),
             Turn::Any | Turn::InLine => true,
         };
         for (thread, _) in sleepers.extract_if(.., is_due) {
@@ -248,8 +262,8 @@ impl<T: Driven> State<T> {
         self.object.with(|object| Ok(object.has_work())).unwrap_or(false)
     }
 
-    fn wait(&mut self) -> Option<(RawFd, LocalTime)> {
-        self.object.with(|object| Ok(object.wait())).ok().flatten()
+    fn socket_and_deadline(&mut self) -> Option<(RawFd, LocalTime)> {
+        self.object.with(|object| Ok(object.socket_and_deadline())).ok().flatten()
     }
 }
 
@@ -265,13 +279,14 @@ impl<T: Driven> Inner<T> {
         driven
     }
 
+    /// Waits without the lock, at most until `until`. It polls the socket, or parks if another thread has that.
     fn sleep<'a>(
         &'a self,
         mut state: MutexGuard<'a, State<T>>,
         turn: Turn,
         until: LocalTime,
     ) -> (MutexGuard<'a, State<T>>, Result<()>) {
-        let Some(((socket, due), waker)) = state.wait().zip(state.waker.clone()) else {
+        let (Some((socket, due)), Some(waker)) = (state.socket_and_deadline(), state.waker.clone()) else {
             return (state, Err(Error::closed()));
         };
         if state.is_socket_taken() {
@@ -288,7 +303,8 @@ impl<T: Driven> Inner<T> {
         state.polling = Polling::Until(until);
         drop(state);
         // SAFETY: `close` waits until nobody polls.
-        let polled = poll::any_readable([unsafe { BorrowedFd::borrow_raw(socket) }, waker.receiver.as_fd()], until);
+        let socket = unsafe { BorrowedFd::borrow_raw(socket) };
+        let polled = poll::any_readable([socket, waker.receiver.as_fd()], until);
         let mut state = lock(&self.state);
         if state.polling == Polling::Woken {
             // This fails only if the write has failed, and then there is no byte to remove.
@@ -320,7 +336,7 @@ impl<T: Driven> Inner<T> {
 
     fn wake_if_due(&self, state: &mut State<T>) {
         if let Polling::Until(until) = state.polling
-            && let Some((_, due)) = state.wait()
+            && let Some((_, due)) = state.socket_and_deadline()
             && due < until
         {
             self.wake_poller(state);

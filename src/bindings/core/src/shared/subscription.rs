@@ -25,7 +25,7 @@ impl Driven for Option<Subscription> {
         Ok(())
     }
 
-    fn wait(&self) -> Option<(RawFd, LocalTime)> {
+    fn socket_and_deadline(&self) -> Option<(RawFd, LocalTime)> {
         self.as_ref().map(|subscription| (subscription.as_fd().as_raw_fd(), due(subscription)))
     }
 
