@@ -26,6 +26,7 @@ struct Stock {
 }
 
 impl Drop for Stock {
+    #[expect(clippy::mem_forget, reason = "a forked child must not close these descriptors")]
     fn drop(&mut self) {
         if self.process != std::process::id() {
             // A child may have closed its parent's descriptors, and given their numbers to other files.
