@@ -70,6 +70,10 @@ impl ServeError {
         )
     }
 
+    pub(super) const fn is_missing_cursor(&self) -> bool {
+        matches!(self, Self::Subscription(SubscriptionError::NoCursor(_)))
+    }
+
     pub(super) fn is_lost_batch(&self) -> bool {
         matches!(self, Self::Store(error) if error.is::<BatchLost>())
     }

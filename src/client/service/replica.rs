@@ -117,7 +117,9 @@ impl Replica {
             self.start_again(Progress::read(program.store())?)?;
             return Ok(0);
         }
-        if error.is_loss() && self.start.is_none() && !self.batch.is_open {
+        // A cursor that was added after the cut of a restore is lost with it. The start adds it again.
+        let is_loss = error.is_loss() || (error.is_missing_cursor() && self.has_other_history());
+        if is_loss && self.start.is_none() && !self.batch.is_open {
             // The start finds out whether the store is affected, or only what the replica had read ahead.
             self.start_again(self.batch.progress)?;
             return Ok(0);

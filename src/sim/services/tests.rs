@@ -47,6 +47,12 @@ fn the_report_of_a_namesake_is_withdrawn() {
     }
 }
 
+/// The restore comes while a new replica waits for its acknowledgement.
+#[test]
+fn a_cursor_that_a_restore_has_lost_is_added_again() {
+    run(1_299_564_470_002_523_798, 3).unwrap();
+}
+
 #[test]
 fn a_seed_gives_the_same_schedule_again() {
     for seed in 0..5 {
