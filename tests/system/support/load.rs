@@ -36,7 +36,7 @@ struct HostWatch {
 impl HostWatch {
     fn start() -> Self {
         let (running, ended) = mpsc::channel();
-        let disturbed_ns = thread::spawn(move || {
+        let spawned = thread::Builder::new().name("host-watch".into()).spawn(move || {
             let mut disturbed_ns = 0;
             loop {
                 let began = clock::monotonic();
@@ -49,7 +49,7 @@ impl HostWatch {
                 }
             }
         });
-        Self { running, disturbed_ns }
+        Self { running, disturbed_ns: spawned.unwrap() }
     }
 
     fn finish(self) -> Span {
