@@ -75,6 +75,7 @@ pub(super) fn histogram(field: &str, deserializer: &mut Deserializer) -> Result<
 /// Rewrites an uncompressed histogram of any version as V2.
 fn as_v2(mut rest: &[u8]) -> Result<Vec<u8>, &'static str> {
     const RANGE_BYTES: usize = 20;
+    // The factor from stored integers to values. Only a histogram of doubles has another.
     let ratio = 1_f64.to_be_bytes();
     let cookie = word(&mut rest)?;
     let word_bytes = (cookie & WORD_BITS) as usize >> 4;
@@ -107,6 +108,7 @@ fn as_v2(mut rest: &[u8]) -> Result<Vec<u8>, &'static str> {
         _ => return Err(if DOUBLES.contains(&cookie) { DOUBLE } else { UNKNOWN }),
     };
     let len = u32::try_from(counts.len()).map_err(|_| DAMAGED)?;
+    // The header: V2's cookie, which has 1 in its `WORD_BITS`, the length, a shift of 0, the range and the ratio.
     Ok([&(V2 | 0x10).to_be_bytes(), &len.to_be_bytes(), &[0; 4], range, &ratio, &counts].concat())
 }
 

@@ -310,6 +310,7 @@ impl Reader {
     }
 
     fn parse(&mut self) -> Result<Option<Item>, &'static str> {
+        // The byte order marks of UTF-16.
         if self.line.starts_with(&[0xff, 0xfe]) || self.line.starts_with(&[0xfe, 0xff]) {
             return Err(WIDE);
         }

@@ -116,9 +116,9 @@ pub fn page_at(snapshot: &Snapshot, now_ns: u64) -> String {
     let state = snapshot.block("order").and_then(|order| order.value("state"));
     let takes_part = state.is_some_and(State::takes_part);
     for block in &snapshot.blocks {
-        let mut lead = String::new();
+        let mut last_full_help = String::new();
         for metric in &block.metrics {
-            let help = help(&metric.entry, &mut lead);
+            let help = help(&metric.entry, &mut last_full_help);
             if !is_left_out(block, &metric.entry) && (takes_part || !GROWING.contains(&metric.entry.name.as_str())) {
                 add_metric(block, metric, help, &mut page);
             }
@@ -188,6 +188,7 @@ fn add_metric(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
                 histogram(&name, &labels, &times, series);
             }
         } else if let Some(value) = metric.value(index) {
+            // `u64::MAX` stands for unknown, as does 0 in a gauge with elements. In a signed value, they are -1 and 0.
             let is_known = value != u64::MAX && (entry.kind == Kind::Counter || entry.elements.is_empty() || value > 0);
             if is_known || SIGNED.contains(&entry.name.as_str()) {
                 let value = if SIGNED.contains(&entry.name.as_str()) { signed(value) } else { real(value) };

@@ -135,6 +135,7 @@ impl Chain {
         }
         Ok(match conflict {
             Some(fork) => Fit::Forked(self.narrow(sources, piece, Fork { shared, ..fork })?),
+            // The shared transaction must be in the piece or just before. After an older one, they may have forked.
             None if shared > 0 && shared >= piece.first.order - 1 => Fit::Proven,
             None => Fit::Unproven,
         })

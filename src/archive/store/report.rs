@@ -30,7 +30,7 @@ impl<F: Files> Store<F> {
         }
         let is_storing = history.writing == Writing::Working;
         let needed = survey.held.with(&survey.gone).with(&survey.unknown);
-        // The survey may begin up to a file early.
+        // The survey may begin up to a file early, so `needed_from` is that file's last number, not its first.
         let first_needed_file =
             needed.first().filter(|first| held.contains(*first)).map(|first| &history.shelf[history.shelf.seek(first)]);
         let needed_files =

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ordain_server::startup::permissions;
 
-/// Returns where the previous file is.
+/// Replaces the file by `text`, if `is_unchanged` still holds for it. Returns where the previous file is.
 pub(super) fn replace(
     path: &Path,
     is_unchanged: impl Fn(&Path) -> io::Result<bool>,
@@ -19,6 +19,7 @@ pub(super) fn replace(
     let original = fs::metadata(&path)?;
     let new = path.with_added_extension("new");
     let previous = path.with_added_extension("previous");
+    // This file is also the lock: only one command can create it.
     let file = match File::options().write(true).create_new(true).mode(0o600).open(&new) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             return Err(io::Error::other(format!(
@@ -36,8 +37,9 @@ pub(super) fn replace(
         fill(&file, text.as_bytes(), &original)?;
         let copy = tempfile::Builder::new().prefix(".ordain-").tempfile_in(dir)?;
         fill(copy.as_file(), &fs::read(&path)?, &original)?;
-        let unkept = |cause: io::Error| io::Error::new(cause.kind(), format!("{}: {cause}", previous.display()));
-        copy.persist(&previous).map_err(|failed| unkept(failed.error))?;
+        let naming_previous =
+            |cause: io::Error| io::Error::new(cause.kind(), format!("{}: {cause}", previous.display()));
+        copy.persist(&previous).map_err(|failed| naming_previous(failed.error))?;
         fs::rename(&new, &path)
     };
     if let Err(error) = write() {

@@ -149,8 +149,8 @@ impl Bequest {
         });
     }
 
-    /// Looks for each transaction that a cursor needs.
-    fn find_lacking(&mut self, ledger: &Ledger, first: u64) -> Result<Sequences, Error> {
+    /// The numbers that cursors need, and that neither `self.archives` nor the ledger has.
+    fn find_lacking(&mut self, ledger: &Ledger, first_needed: u64) -> Result<Sequences, Error> {
         let mut found: Sequences =
             ledger.sequences_in_archives().map(|(participant, _)| (participant, Numbers::default())).collect();
         let mut note = |sequence: Option<NodeId>, number: u64| {
@@ -171,7 +171,7 @@ impl Bequest {
             note_all(transaction);
             ControlFlow::Continue(())
         };
-        self.archives.read(|copies| copies.follow(&self.pieces, first, &mut visit))?;
+        self.archives.read(|copies| copies.follow(&self.pieces, first_needed, &mut visit))?;
         for record in (ledger.retained_from().get()..=self.cut).filter_map(|order| ledger.record(OrderNo::new(order))) {
             note(None, record.order().get());
             for part in record.parts() {

@@ -222,6 +222,7 @@ impl Questions {
     pub(super) fn on_reply(&mut self, now: LocalTime, from: ServerId, reply: &Relay<'_>) {
         let order = reply.subject.landmark.order;
         let is_outcome = matches!(reply.verb, Verb::Outcome | Verb::Piece);
+        // A call's result may come unasked, with no question's id. Its order number then leads to the question.
         let is_unasked = is_outcome && reply.asker.id == 0;
         let id = if is_unasked { self.calls.get(&order).copied() } else { Some(reply.asker.id) };
         let Some(id) = id else {

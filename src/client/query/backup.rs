@@ -71,12 +71,14 @@ impl Reader {
         let slots = page_slots(&self.link);
         let transfer = Transfer::new(slots, IN_FLIGHT, RttEstimator::new(INITIAL_TIMEOUT));
         let mut fetch = Fetch { id: 0, transfer, chunks: vec![Vec::new(); slots], obstacle: QueryError::Unreachable };
+        // The first reply names the snapshot and its real end. Until then, `fetch.id` is 0.
         fetch.transfer.seek(0..1);
         let mut progressed = clock::monotonic();
         while fetch.transfer.next() < fetch.transfer.end() {
             let now = clock::monotonic();
             let waited = now.since(progressed);
             if fetch.id != 0 && waited.get() > SHRINK_AFTER.get() << self.page_size {
+                // The server has answered before, so the path may drop long datagrams. The next size is smaller.
                 self.page_size = (self.page_size + 1).min(PAGE_SIZES.len() - 1);
             }
             let requests: Vec<_> = std::iter::from_fn(|| fetch.request(now)).take(BATCH).collect();

@@ -671,6 +671,7 @@ impl Role for Order {
         }
 
         let taken = self.take_requests(now);
+        // `more_input` is what the engine reports. Requests may also still wait in the rings.
         let has_more_input = more_input || self.has_requests();
         if self.replica.under_way() > 0 {
             self.out.waits.look(now.clock, &self.replica);

@@ -611,7 +611,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let marker = Marker::new(config, id, &keyring);
     let objection = marker.at_start();
     let mut blocks = blocks(&plan, &keyring)?;
-    let (instance_file, before, kept) = open_instance_file(config, id, &keyring, &marker)?;
+    let (instance_file, before, saved_instance) = open_instance_file(config, id, &keyring, &marker)?;
     let mut quiet = QuietTime::begin(before.instance);
 
     // Check that the memory suffices, before the recovery allocates the tables.
@@ -627,7 +627,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let about = about(&plan, &metrics, &blocks.file);
     let sleepers = sleepers(&plan, &stop)?;
     let started = recovery::start(&plan, &mut protocol, objection, &mut blocks.file, &metrics, &sleepers)?;
-    let (journal, ended) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, &started);
+    let (journal, last_state) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, &started);
 
     // Create the roles, and the rings between them.
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
@@ -660,13 +660,13 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         events: events_in,
         counts: blocks.order,
         clock: plan.clock(blocks.probe)?,
-        kept: kept.clone(),
+        kept: saved_instance.clone(),
         done: done.clone(),
         stop: stop.clone(),
         slow: settings.engine_test.slow,
         slice: SLICE,
     };
-    let order = Order::resume(setup, started, ended).reloading(&mut reload, &sleepers[plan.order_worker()]);
+    let order = Order::resume(setup, started, last_state).reloading(&mut reload, &sleepers[plan.order_worker()]);
     let order = order.with_encryption(encryption).with_runs(settings.wire.runs).watching(&settings.cluster.vm_clock);
     let archive = archive::start(&plan, &sleepers)?;
     let (order, egress) = connect(&plan, order.with_archive(archive), &for_peers)?;
@@ -685,7 +685,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         stop,
         stay: settings.cluster.stay,
         memory: instance_file,
-        saved_instance: kept,
+        saved_instance,
         before,
         marker,
         stamped,

@@ -280,14 +280,14 @@ impl Alarms {
         }
     }
 
-    fn check_retention(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime, orders: bool) {
+    fn check_retention(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime, has_quorum: bool) {
         let retention_ns = metrics.order.retention_ns.get();
         let checked = metrics.order.retries_checked.get();
         let least = if self.retention.is_logged { RETENTION_OVER } else { RETENTION_LEAST };
-        // An archive answers the retries that come later.
+        // An archive answers the retries that come later. So its retention is taken as 0, which is never short.
         let retention_ns = if metrics.order.archive_state.get() == 0 { retention_ns } else { 0 };
         let is_short = (1..least.get()).contains(&retention_ns);
-        match self.retention.update(orders.then_some(is_short), now, Span::default()) {
+        match self.retention.update(has_quorum.then_some(is_short), now, Span::default()) {
             Change::Nothing => {}
             Change::Begun => {
                 let settings = retention_settings(|name| metrics.gauge(name, 0));
@@ -295,7 +295,7 @@ impl Alarms {
             }
             Change::Over(after) => info!("retention covers two default timeouts again after {} s", seconds(after)),
         }
-        match self.unchecked.update(orders.then_some(checked == 0), now, UNCHECKED_GRACE) {
+        match self.unchecked.update(has_quorum.then_some(checked == 0), now, UNCHECKED_GRACE) {
             Change::Nothing => {}
             Change::Begun => {
                 let text = "retries are not checked: a retry that comes after its record has expired is ordered a \

@@ -423,34 +423,38 @@ impl Model {
     fn start(&self, participant: Option<u32>, quota: u64, wanted: Option<WantedStart>) -> Option<Start> {
         let slowest = self.data.slowest(participant);
         let held = self.data.registered.get(&participant);
-        let kept = held.map_or(self.last_seq(participant), |held| held.start);
+        // Memory has all after this number. A new backlog is empty at first.
+        let backlog_start = held.map_or(self.last_seq(participant), |held| held.start);
         let Some(WantedStart { after, added_at, cell }) = wanted else {
             if let Some(slowest) = slowest {
-                return Some(Start { cursor: slowest.acked, backlog: kept });
+                // Without a wish, it joins the slowest cursor.
+                return Some(Start { cursor: slowest.acked, backlog: backlog_start });
             }
             // The first cursor gets what is retained, up to half of its quota.
             let half = self.suffixes(participant).take_while(|it| it.is_retained && it.bytes <= quota / 2).last()?;
             return Some(Start { cursor: half.after, backlog: half.after });
         };
-        let with_same_backlog = Start { cursor: after, backlog: kept };
-        if after >= kept {
+        let with_same_backlog = Start { cursor: after, backlog: backlog_start };
+        if after >= backlog_start {
             // What its server has found counts only if this is still the same backlog.
-            let is_seen = held.is_some_and(|held| held.added_at == added_at && after <= held.last);
-            return (after == kept || is_seen).then_some(with_same_backlog);
+            let is_in_same_backlog = held.is_some_and(|held| held.added_at == added_at && after <= held.last);
+            return (after == backlog_start || is_in_same_backlog).then_some(with_same_backlog);
         }
-        let archived = if self.data.is_extended { cell.checked_sub(BEFORE) } else { None };
+        // It wants to start before the backlog. The command may say up to which order number the archives reach.
+        let archived_through = if self.data.is_extended { cell.checked_sub(BEFORE) } else { None };
         if let Some(slowest) = slowest
-            && slowest.acked < kept
+            && slowest.acked < backlog_start
         {
             // The archives already keep all between that cursor and the backlog.
-            return (slowest.acked <= after || archived.is_some()).then_some(with_same_backlog);
+            return (slowest.acked <= after || archived_through.is_some()).then_some(with_same_backlog);
         }
         // The backlog must grow backwards by retained records, until it meets the archives or the cursor.
-        let archived = archived.filter(|through| self.retained_from() <= through + 1);
-        let is_archived = |seq| archived.is_some_and(|through| self.order_of(participant, seq) <= through);
-        let backlog = (after + 1..=kept).rev().find(|seq| is_archived(*seq)).unwrap_or(after);
+        // The archives help only if no gap lies between them and the retained records.
+        let archived_through = archived_through.filter(|through| self.retained_from() <= through + 1);
+        let is_archived = |seq| archived_through.is_some_and(|through| self.order_of(participant, seq) <= through);
+        let backlog = (after + 1..=backlog_start).rev().find(|seq| is_archived(*seq)).unwrap_or(after);
         let suffix = self.suffix_after(participant, backlog)?;
-        let fits = backlog == kept || (suffix.is_retained && suffix.bytes <= quota);
+        let fits = backlog == backlog_start || (suffix.is_retained && suffix.bytes <= quota);
         fits.then_some(Start { cursor: after, backlog })
     }
 
@@ -462,45 +466,50 @@ impl Model {
     }
 
     /// Adds a cursor, or changes its rule or its backlog's quota.
+    /// It does nothing if the backlog has changed after position `seen`, or if quota or start cannot be granted.
     fn add(&mut self, id: CursorId, quota: u64, seen: u64, wanted: Option<WantedStart>, drop_after: Option<u64>) {
         let participant = owner(&id);
-        let old = self.data.cursors.get(&id).copied();
+        let old_cursor = self.data.cursors.get(&id).copied();
         let position = self.delivered;
         let held = self.data.registered.get(&participant).copied();
         let [_, limit] = self.data.limits.unwrap_or(LEAST);
-        let usual = held.map_or(self.data.usual_quota(self.data.is_archiving), |held| held.quota);
+        let default_quota = held.map_or(self.data.usual_quota(self.data.is_archiving), |held| held.quota);
+        // A new backlog counts as changed at the last removal, so that a late duplicate does not undo that.
         let before = held.unwrap_or(Registered {
             added_at: position,
             changed_at: self.data.removed_at,
             ..Registered::default()
         });
+        // 0 asks for no particular quota. One that is asked for is a cap: the archives do not relieve that backlog.
         let (quota, is_capped) = match quota {
-            0 => (usual, before.is_capped),
-            NO_QUOTA if self.data.is_archiving => (usual, false),
+            0 => (default_quota, before.is_capped),
+            NO_QUOTA if self.data.is_archiving => (default_quota, false),
             _ => (quota.min(1 << 60).next_multiple_of(CELL), self.data.is_extended),
         };
-        let others = self.data.registered.values().map(|other| other.quota).sum::<u64>() - before.quota;
-        let fits = quota >= before.used.max(QUOTA_MIN) && (quota <= before.quota || others + quota <= limit);
-        let drop_after = drop_after.unwrap_or(old.map_or(0, |old| old.drop_after));
+        let other_quotas = self.data.registered.values().map(|other| other.quota).sum::<u64>() - before.quota;
+        // A quota must cover what is used. Only one that grows is checked against the limit for all backlogs.
+        let fits = quota >= before.used.max(QUOTA_MIN) && (quota <= before.quota || other_quotas + quota <= limit);
+        let drop_after = drop_after.unwrap_or(old_cursor.map_or(0, |old_cursor| old_cursor.drop_after));
         let has_same_quota = quota == before.quota && is_capped == before.is_capped;
-        let changes_nothing = has_same_quota && old.is_some_and(|old| old.drop_after == drop_after);
+        let changes_nothing =
+            has_same_quota && old_cursor.is_some_and(|old_cursor| old_cursor.drop_after == drop_after);
         let is_overtaken = seen < before.changed_at;
         if changes_nothing || is_overtaken || !fits {
             return;
         }
-        let start = match old {
-            Some(old) => Some(Start { cursor: old.acked, backlog: before.start }),
+        let start = match old_cursor {
+            Some(old_cursor) => Some(Start { cursor: old_cursor.acked, backlog: before.start }),
             None => self.start(participant, quota, wanted),
         };
         let Some(Start { cursor: acked, backlog: start }) = start else { return };
 
-        let used = |after| self.suffix_after(participant, after).map_or(0, |suffix| suffix.bytes);
+        let bytes_after = |after| self.suffix_after(participant, after).map_or(0, |suffix| suffix.bytes);
         let now = self.time - self.data.paused;
-        let cursor = match old {
-            Some(old) => Cursor { drop_after, still_since: now, ..old },
+        let cursor = match old_cursor {
+            Some(old_cursor) => Cursor { drop_after, still_since: now, ..old_cursor },
             None => Cursor {
                 added_at: position,
-                used: used(acked.max(start)),
+                used: bytes_after(acked.max(start)),
                 acked,
                 drop_after,
                 still_since: now,
@@ -508,14 +517,16 @@ impl Model {
             },
         };
         let slowest = self.data.slowest(participant);
-        let protected = slowest.map_or(start, |slowest| slowest.acked.min(start));
+        // All after this number is kept, in memory or for another cursor. Nothing before it is promised.
+        let kept_after = slowest.map_or(start, |slowest| slowest.acked.min(start));
         // One more cursor that needs nothing new leaves the backlog as it is, so it overtakes no other change.
-        let only_joins = has_same_quota && old.is_none() && slowest.is_some_and(|slowest| slowest.acked <= acked);
+        let only_joins =
+            has_same_quota && old_cursor.is_none() && slowest.is_some_and(|slowest| slowest.acked <= acked);
         let registered = Registered {
             changed_at: if self.data.is_extended && only_joins { before.changed_at } else { position },
             last: self.last_seq(participant),
-            used: used(start),
-            promised_after: before.promised_after.max(if acked < protected { protected } else { 0 }),
+            used: bytes_after(start),
+            promised_after: before.promised_after.max(if acked < kept_after { kept_after } else { 0 }),
             full_since: if quota == before.quota { before.full_since } else { None },
             quota,
             start,
@@ -525,7 +536,7 @@ impl Model {
         self.data.cursors.insert(id, cursor);
         self.data.registered.insert(participant, registered);
         self.tally.registrations += 1;
-        self.tally.cursors += u64::from(id.is_named() && old.is_none());
+        self.tally.cursors += u64::from(id.is_named() && old_cursor.is_none());
     }
 
     fn remove(&mut self, id: CursorId) {

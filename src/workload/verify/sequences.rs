@@ -232,6 +232,8 @@ fn check_histories(
         let mut row = first_not(own.rows.len(), guess, |row| (own.rows[row].position as usize) < position);
         let mut seq = part.seq.get();
         let mut above = line.order.get();
+        // A history goes backwards. `row` follows it, one past the row that may have `seq`. `above` is the order number
+        // of the entry before, which the next must be below.
         for earlier in history {
             checker.report.history_entries += 1;
             seq = seq.saturating_sub(1);

@@ -110,16 +110,16 @@ impl Driver {
 
     fn offer(&mut self, request: &[u8], is_late: bool, out: &mut Output) -> Result<Offer> {
         let input = &mut Input(request);
-        let slot = input.u32()?;
+        let slot_and_flags = input.u32()?;
         let tx = input.tx()?;
         let history = input.u32()?;
         let data = input.bytes()?;
         let token = input.text()?;
-        if slot & RESUMES != 0 {
+        if slot_and_flags & RESUMES != 0 {
             self.client.resume();
         }
-        let is_call = slot & CALLS != 0;
-        let slot = slot & !(RESUMES | CALLS);
+        let is_call = slot_and_flags & CALLS != 0;
+        let slot = slot_and_flags & !(RESUMES | CALLS);
         self.participants.clear();
         while input.has_more() {
             self.participants.push(input.u32()?);

@@ -165,6 +165,7 @@ impl Client {
         if wait {
             return blocking(tx.py(), || shared.submit(&request, channel, user, check_signals)).map(|()| true);
         }
+        // False tells Python that there is no room, so the request is not queued.
         or_raise(tx.py(), shared.try_submit(&request, channel, &mut user))
     }
 

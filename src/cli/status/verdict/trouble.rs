@@ -88,8 +88,9 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
             "server {id} has read the order from its disk, and catches up: it counts again in a moment"
         ));
     }
-    let weak = of_weak(id, server, all);
-    if let Some(slow) = slowness(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weak.is_none())) {
+    let weakness = of_weak(id, server, all);
+    // A slow host is known by evidence. The network is blamed for lack of any, so a weakness goes before that.
+    if let Some(slow) = slowness(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weakness.is_none())) {
         return Some(slow.words());
     }
     match server.state {
@@ -99,7 +100,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         _ if is_copying(server) => {
             return Some(format!("server {id} is far behind, and copies the order: stop no other until it is done"));
         }
-        _ if weak.is_some() => return weak,
+        _ if weakness.is_some() => return weakness,
         Some("no_quorum") if all.iter().any(|other| other.commit.is_some() && other.commit != server.commit) => {
             return Some(format!(
                 "server {id} has another build, and is in touch with too few others: upgrade it if their logs say that it is \

@@ -422,18 +422,24 @@ impl World {
             .map(|it| journal::Vote { instance: it.instance, epoch: it.epoch });
         disk.state.follow(process.writer.as_ref().map_or(Mark { vote, ..Mark::default() }, Writer::synced));
         for event in &self.output.events {
-            let is_exposed = matches!(event, ReplicaEvent::GaveUp { why: SnapshotReason::SetBack { .. } });
-            hold!(!is_exposed || disk.lies, "R-WITNESS", "the journal of server {} is taken for set back", server + 1);
-            self.tally.journals_outdated += u64::from(is_exposed);
+            let is_taken_for_set_back = matches!(event, ReplicaEvent::GaveUp { why: SnapshotReason::SetBack { .. } });
+            hold!(
+                !is_taken_for_set_back || disk.lies,
+                "R-WITNESS",
+                "the journal of server {} is taken for set back",
+                server + 1
+            );
+            self.tally.journals_outdated += u64::from(is_taken_for_set_back);
             self.tally.journals_trusted += u64::from(matches!(event, ReplicaEvent::TrustsJournals { .. }));
         }
-        let was_lost = self.now < disks.was_lost_until;
+        let is_soon_after_outage = self.now < disks.was_lost_until;
         process.unwritten.extend_from_slice(&self.output.journal);
         self.start_write(server);
+        // A server may call the instance lost only if fewer than half are up, or before it hears that they are back.
         let is_lost = self.output.events.iter().any(|event| matches!(event, ReplicaEvent::Lost { .. }));
         let up = (0..self.servers.len()).filter(|at| self.is_up(*at)).count();
         hold!(
-            !is_lost || was_lost || up * 2 < self.servers.len(),
+            !is_lost || is_soon_after_outage || up * 2 < self.servers.len(),
             "I11",
             "server {} calls {up} votes lost",
             server + 1

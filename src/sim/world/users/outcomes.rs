@@ -99,7 +99,9 @@ impl World {
         let asks = party.role == Role::Asker && party.left > 0 && self.healed_at.is_none();
         if asks && model.last() > model.origin {
             let orders = [BEYOND, model.last(), model.last(), party.random.u64(model.origin + 1..=model.last())];
-            wanted.push((orders[party.random.usize(0..orders.len())], party.random.u8(0..3)));
+            let order = orders[party.random.usize(0..orders.len())];
+            let outcome_number = party.random.u8(0..3);
+            wanted.push((order, outcome_number));
             party.left -= 1;
         }
         let due = process.host.run(|| self.run_party(party, wanted))?;

@@ -103,6 +103,7 @@ impl<'h> SqlStore<'h> {
             self.roll_back().map_err(Failure::Store)?;
             self.savepoint().map_err(Failure::Store)?;
             if has_run_out_of_ids(self.host).map_err(Exception::fatal)? {
+                // Unlike a full disk, this hits every replica alike. Without causes, the error is not local.
                 exception.causes.clear();
             }
         }

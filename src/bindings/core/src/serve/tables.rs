@@ -52,6 +52,7 @@ impl Tables {
             host.run("DELETE FROM ordain_ids")?;
             host.run("DELETE FROM ordain_state")?;
         }
+        // This prefix is stored only if the user's function has committed in the middle of a call.
         if tables.bookmark.starts_with(OPEN) {
             let text = "the function has committed, so this database has effects that would be applied again; remove \
                         that commit, and start the replica from an earlier copy or an empty database";
