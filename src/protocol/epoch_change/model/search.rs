@@ -143,7 +143,7 @@ impl State {
         // R-FRESH: a new process gets no datagram that is older than itself, but its peers repeat theirs.
         network.retain(|(to, _)| *to != me || input != Input::Restart);
         for sent in cluster.servers[..table.bounds.servers].iter().filter_map(|id| table.sent(*id)) {
-            // Replace the copies of this message that are under way, so that none is listed twice.
+            // Replace the copies of this message that are in flight, so that none is listed twice.
             network.retain(|(_, at)| *at != sent.at);
             network.extend(sent.to.into_iter().map(|to| (to, sent.at)));
         }
