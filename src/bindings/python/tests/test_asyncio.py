@@ -175,3 +175,24 @@ def test_the_late_repeat_of_a_cancelled_send_gets_no_second_place(cluster):
             assert refused.value.name == "window_exceeded"
 
     run(main())
+
+
+def test_a_client_serves_one_event_loop_after_another(cluster):
+    client = ordain.AsyncClient(*cluster.address, timeout=60, in_flight_max=2, in_order=True)
+
+    async def send_and_leave_five_behind():
+        await asyncio.gather(client.retry_token(), client.retry_token())
+        place = await client.send(uuid4(), [7], b"x")
+        tasks = [asyncio.create_task(client.send(uuid4(), [7], b"x")) for _ in range(5)]
+        await asyncio.sleep(0)
+        assert not tasks[-1].done()
+        return place.parts[0].seq
+
+    async def send_from_two_loops():
+        await client.send(uuid4(), [7], b"x")
+        with pytest.raises(RuntimeError, match="open one for each loop"):
+            await asyncio.to_thread(run, client.send(uuid4(), [7], b"x"))
+        await client.aclose()
+
+    assert [asyncio.run(send_and_leave_five_behind()) for _ in range(3)] == [1, 7, 13]
+    run(send_from_two_loops())

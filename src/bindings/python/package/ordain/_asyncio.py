@@ -1,8 +1,9 @@
-"""The classes for asyncio. Each belongs to the event loop in which it is first used, and needs no thread to send."""
+"""The classes for asyncio. Each belongs to one event loop at a time, and needs no thread to send."""
 
 import asyncio
 import contextlib
 import logging
+import threading
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
@@ -82,6 +83,8 @@ class AsyncClient(PerProcess):
 
     A task that is cancelled stops waiting, but its transaction may still be ordered. If it fails, that is logged.
     With `in_order` it keeps its turn, so a cancellation fails no other transaction.
+
+    Another event loop may use the client once the last one has ended its tasks and is closed, as after `asyncio.run`.
     """
 
     def __init__(
@@ -107,6 +110,12 @@ class AsyncClient(PerProcess):
         self._loop: asyncio.AbstractEventLoop | None = None
         self._in_flight: dict[asyncio.Future[Any], UUID] = {}
         self._unsent: deque[_Unsent] = deque()
+        # The loops of two threads may find the client free at the same time.
+        self._attaching = threading.Lock()
+        self._reset_turns()
+
+    def _reset_turns(self) -> None:
+        """Sets the fields of which each event loop has its own."""
         self._timer: asyncio.Handle | None = None
         self._is_due = False
         self._waiting = 0
@@ -267,14 +276,29 @@ class AsyncClient(PerProcess):
         if self._is_closing:
             raise closed(may_have_place=False)
         loop = asyncio.get_running_loop()
-        if self._loop is None:
-            self._fd = self._native.fileno()
-            loop.add_reader(self._fd, self._turn)
+        if loop is self._loop:
+            return loop
+        with self._attaching:
+            fd = self._native.fileno()
+            if not self._is_free():
+                raise RuntimeError(
+                    "this AsyncClient belongs to another event loop; open one for each loop, or share a Client"
+                )
+            # Cancelled requests stay, so that they keep their turn and their failures are logged.
+            self._reset_turns()
+            loop.add_reader(fd, self._turn)
+            self._fd = fd
             self._loop = loop
-        elif loop is not self._loop:
-            self._native.fileno()
-            raise RuntimeError("this AsyncClient belongs to another event loop")
         return loop
+
+    def _is_free(self) -> bool:
+        """Whether a new event loop may take the client. It could not wake a task that still waits in the old one."""
+        if self._loop is None:
+            return True
+        if not self._loop.is_closed() or self._waiting:
+            return False
+        futures = [*self._in_flight, *(request.future for request in self._unsent)]
+        return all(future.done() for future in futures)
 
     async def _until(self, attempt: Callable[[], _T | None]) -> _T:
         """Repeats `attempt` after every turn, until it succeeds or the timeout has passed."""
