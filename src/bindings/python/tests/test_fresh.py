@@ -14,6 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import aiosqlite
 import asyncpg
+import django.conf
+import django.db
 import ordain
 import psycopg
 import pytest
@@ -111,6 +113,59 @@ def test_work_at_read_committed_is_neither_committed_nor_lost(cluster, connect, 
     assert db.execute(COUNT).fetchone() == (2,)
     db.rollback()
     assert db.execute(COUNT).fetchone() == (1,)
+
+
+@only_postgres
+def test_a_wait_prepares_no_statement_which_a_pooler_would_lose(cluster, connect, client, postgres):
+    prepared = "SELECT statement FROM pg_prepared_statements"
+
+    async def wait_async():
+        async with (
+            ordain.AsyncClient(*cluster.address, timeout=60) as shared,
+            await psycopg.AsyncConnection.connect(postgres, prepare_threshold=0) as db,
+        ):
+            await shared.wait_applied(1, db)
+            cursor = await db.execute(prepared, prepare=False)
+            assert await cursor.fetchall() == []
+
+    with replica(cluster, connect(), insert), psycopg.connect(postgres, prepare_threshold=0) as db:
+        send(client)
+        client.wait_applied(1, db)
+        assert db.execute(prepared, prepare=False).fetchall() == []
+        asyncio.run(wait_async())
+
+
+@pytest.fixture
+def django_db(connect, tmp_path):
+    """Django's connection to the same database. Its transactions keep their snapshots."""
+    if not django.conf.settings.configured:
+        django.conf.settings.configure(TIME_ZONE=None, LOGGING_CONFIG=None)
+        django.setup()
+    db = connect()
+    if isinstance(db, sqlite3.Connection):
+        settings = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "db", "OPTIONS": {"timeout": 60}}
+    else:
+        options = {**db.info.get_parameters(), "isolation_level": psycopg.IsolationLevel.REPEATABLE_READ}
+        settings = {"ENGINE": "django.db.backends.postgresql", "NAME": db.info.dbname, "OPTIONS": options}
+    with contextlib.closing(django.db.ConnectionHandler({"default": settings})["default"]) as wrapper:
+        yield wrapper
+
+
+def test_djangos_connection_is_treated_like_its_drivers(cluster, connect, client, django_db):
+    assert_times_out(client, django_db, "no replica has ever run on it")
+    with replica(cluster, connect(), insert), django_db.cursor() as cursor:
+        send(client)
+        client.wait_applied(1, django_db)
+        assert cursor.execute(COUNT).fetchall() == [(1,)]
+    django_db.set_autocommit(False)
+    with pytest.raises(ordain.InvalidArgumentError, match="snapshot"):
+        client.wait_applied(1, django_db)
+
+
+@only_sqlite
+def test_what_is_no_connection_is_refused_with_advice(client):
+    with pytest.raises(TypeError, match="With SQLAlchemy, pass"):
+        client.wait_applied(1, object())
 
 
 @only_sqlite

@@ -20,7 +20,10 @@ class _Connection:
         # SQLAlchemy's pools wrap the driver's connection.
         db = getattr(db, "driver_connection", db)
         if not hasattr(db, "cursor"):
-            raise TypeError(f"db must be a connection of a database driver, not {type(db).__name__}")
+            raise TypeError(
+                f"db must be a connection of a database driver, not {type(db).__name__}. With SQLAlchemy, pass "
+                "`session.connection().connection`, `connection.connection` or `await connection.get_raw_connection()`"
+            )
         self.db = db
         self.is_asyncpg = hasattr(db, "is_in_transaction")
         # Whether a query begins a transaction, which is then the library's own.
@@ -36,6 +39,10 @@ class _Connection:
         elif hasattr(db, "executescript"):
             self.product = "SQLite"
             self.is_in_transaction = db.in_transaction
+        elif hasattr(db, "in_atomic_block"):
+            # Django's wrapper runs the queries itself, or it would never notice and replace a broken connection.
+            self.product = db.display_name
+            self.is_in_transaction = not db.get_autocommit()
         else:
             self.product = ""
             self.is_in_transaction = True
@@ -43,18 +50,20 @@ class _Connection:
     def is_async(self) -> bool:
         return self.is_asyncpg or inspect.iscoroutinefunction(getattr(self.db, "commit", None))
 
-    def prepare(self, cursor: Any) -> None:
-        """Makes the cursor give plain rows, whatever the program's row factory is."""
+    def execute(self, cursor: Any, sql: str) -> Any:
+        """Asks for plain rows, whatever the program's row factory is. An async driver returns what is to be awaited."""
         self.has_queried = True
         if self.product == "SQLite":
             cursor.row_factory = None
         elif is_of_psycopg(cursor):
             cursor.row_factory = sys.modules["psycopg"].rows.tuple_row
+            # psycopg prepares a query that is repeated. Behind a pooler, the next one may run in another session.
+            return cursor.execute(sql, prepare=False)
+        return cursor.execute(sql)
 
     def query(self, sql: str) -> list[list[str]]:
         with contextlib.closing(self.db.cursor()) as cursor:
-            self.prepare(cursor)
-            cursor.execute(sql)
+            self.execute(cursor, sql)
             return texts_of(cursor.fetchall())
 
     async def query_async(self, sql: str) -> list[list[str]]:
@@ -63,8 +72,7 @@ class _Connection:
         if not self.is_async():
             return self.query(sql)
         async with self.db.cursor() as cursor:
-            self.prepare(cursor)
-            await cursor.execute(sql)
+            await self.execute(cursor, sql)
             return texts_of(await cursor.fetchall())
 
     def end_own_transaction(self) -> Any:
