@@ -237,6 +237,7 @@ def test_the_web_service_stores_each_order_once_and_no_read_is_stale(shell, code
         site.read_from_a_dead_replica()
         with customers.ordering():
             shell.run(migrate)
+        site.break_off_a_copy(add_replica.splitlines()[0])
         with customers.ordering():
             shell.run(add_replica)
         with customers.ordering():

@@ -133,6 +133,12 @@ class Site:
         assert self.customers.statuses() == [503, 503], "a stale read"
         self.shell.run("python replica.py b &")
 
+    def break_off_a_copy(self, copy):
+        """A position without its orders would pass for fresh, and its replica would lack them for good."""
+        self.shell.enter(f'(pg_dump() {{ command pg_dump "$@" | head --bytes=-20; }}; {copy})')
+        assert self.sql("orders_c", "SELECT tablename FROM pg_tables WHERE schemaname = 'public'") == []
+        self.shell.run("dropdb --force orders_c")
+
     def check_that_each_order_is_stored_once_and_whole(self, until):
         numbers = self.customers.numbers
         assert sorted(numbers.values()) == list(range(1, len(numbers) + 1))
