@@ -83,6 +83,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         set.push(format!("act.allowed={}", given("read.allowed").unwrap_or("all")));
     }
     let mut servers = Servers::start("dev", args.servers, args.base_port, &SETTINGS, &set, &stop)?;
+    servers.wait_for_archives(&stop)?;
     let ready = ready(&servers)?;
     if args.json {
         out::line(serde_json::to_string(&ready).map_err(Error::no)?)?;

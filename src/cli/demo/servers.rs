@@ -10,12 +10,15 @@ use std::process::Command;
 use ordain_server::config::{Config, template};
 use ordain_server::launch::{self, Files, LocalError};
 use ordain_types::Span;
+use ordain_wire::archive::Health;
 
 use crate::error::Error;
 use crate::flags::Target;
 use crate::flags::config::load;
 use crate::out;
 use crate::signals::Interrupt;
+use crate::status::collect::Source;
+use crate::status::report::Report;
 
 /// How long servers may take to form an instance, and to end.
 pub(super) const START_STOP_TIMEOUT: Span = Span::secs(15);
@@ -33,6 +36,10 @@ pub(crate) struct Servers {
 /// Reads a number of servers.
 pub(crate) fn count(text: &str) -> Result<u8, String> {
     text.parse().ok().filter(|n| matches!(n, 1 | 3 | 5 | 7)).ok_or_else(|| "allowed: 1, 3, 5 or 7".to_owned())
+}
+
+fn has_archive_started(server: &Report) -> bool {
+    server.archive.as_ref().is_some_and(|archive| !matches!(archive.health, Health::Off | Health::Waiting))
 }
 
 impl Servers {
@@ -69,6 +76,21 @@ impl Servers {
             out::note(format_args!("ordain: {fallback}"));
         }
         Ok(servers)
+    }
+
+    /// Waits until their archives have started, if they have any. A participant that is registered before then gets a
+    /// sixteenth of `ledger.backlog` for good.
+    pub(crate) fn wait_for_archives(&self, stop: &Interrupt) -> Result<(), Error> {
+        if self.settings()?.settings().archive.size == 0 {
+            return Ok(());
+        }
+        let status = Source::quietly(&self.files.config(), &self.set)?;
+        let is_over = || stop.is_set() || status.collect().servers.iter().all(has_archive_started);
+        let is_in_time = launch::wait_for(START_STOP_TIMEOUT, is_over);
+        if !is_in_time {
+            out::note("ordain: warning: the archives still wait for the disk, so there is room for fewer services");
+        }
+        Ok(())
     }
 
     /// Their configuration, as it is in force.

@@ -8,6 +8,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import ordain
+import pytest
 from conftest import replica
 
 NO_SERVER = "127.0.0.1:1"
@@ -53,7 +54,35 @@ def test_commands_take_flags_then_a_configuration_then_the_exported_servers(clus
         assert run.returncode == 2 and words in run.stderr, run.stderr
 
 
-def test_dev_has_room_for_300_services(cluster):
+SLOW_FIRST_SYNC = """
+#include <string.h>
+#include <sys/prctl.h>
+#include <unistd.h>
+
+int fsync(int file) {
+    static int has_slept;
+    char thread[16];
+    prctl(PR_GET_NAME, thread);
+    if (strstr(thread, "archive") && !has_slept) {
+        has_slept = 1;
+        sleep(5);
+    }
+    return 0;
+}
+
+int fdatasync(int file) { return fsync(file); }
+"""
+
+
+@pytest.fixture
+def late_archives(monkeypatch, tmp_path):
+    """The servers of a later fixture are ready before their archives."""
+    library = tmp_path / "slow.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"], input=SLOW_FIRST_SYNC, text=True, check=True)
+    monkeypatch.setenv("LD_PRELOAD", str(library))
+
+
+def test_dev_has_room_for_300_services(late_archives, cluster):
     def register(participant):
         with ordain.Registry(*cluster.address, timeout=60) as registry:
             registry.add_cursor(participant, "a")
