@@ -212,6 +212,8 @@ pub struct Status {
     /// How much it has of what cursors need, and a number near the first that they need.
     pub keeping: Keeping,
     pub needed_from: OrderNo,
+    /// Some numbers that cursors may need are gone, so `keeping` speaks only of the sequence in [`View::need`].
+    pub is_of_one_sequence: bool,
     /// How many transactions between the oldest and the newest are missing.
     pub missing: u64,
     /// How many were deleted unasked, and are not back.

@@ -57,6 +57,7 @@ impl<F: Files> Store<F> {
             from: OrderNo::new(from),
             synced: OrderNo::new(synced),
             keeping,
+            is_of_one_sequence: survey.presence() == Presence::Gone,
             needed_from: OrderNo::new(
                 first_needed_file.map(|file| file.extent.last).or(needed.first()).unwrap_or(u64::MAX),
             ),

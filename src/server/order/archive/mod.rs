@@ -73,6 +73,8 @@ pub(super) struct Archive {
     status: Status,
     /// Says which of the sequences that cursors need the thread checks next.
     sequence_turn: usize,
+    /// How many of them in a row it has found whole, since a member was last replaced.
+    whole_sequences: usize,
     /// Whose ledger is archived, and how often that has changed.
     instance: Instance,
     incarnation: Incarnation,
@@ -99,6 +101,7 @@ impl Archive {
             is_sync_awaited: false,
             status: Status::default(),
             sequence_turn: 0,
+            whole_sequences: 0,
             instance: Instance::default(),
             incarnation: Incarnation::default(),
             generation: 0,
@@ -112,6 +115,19 @@ impl Archive {
             polled_entries: 0,
             full_noted_at: LocalTime::default(),
         })
+    }
+
+    fn note_status(&mut self, status: &Status) {
+        let counts = status.keeping == Keeping::Whole && status.is_of_one_sequence;
+        self.whole_sequences = if counts { self.whole_sequences.saturating_add(1) } else { 0 };
+        self.status = *status;
+    }
+
+    /// Whether the status says "whole" of one sequence, while some of the others have not had their turn.
+    fn is_checking(&self, sequences: impl Iterator) -> bool {
+        self.status.keeping == Keeping::Whole
+            && self.status.is_of_one_sequence
+            && self.whole_sequences < sequences.count()
     }
 
     #[inline]
@@ -168,7 +184,7 @@ impl Order {
                             self.readers.cache().clear();
                             wakes_readers = true;
                         }
-                        archive.status = exchange.status;
+                        archive.note_status(&exchange.status);
                         feed.follow_status(&archive.status, self.replica.ledger());
                     }
                     archive.exchange = Some(exchange);
@@ -297,7 +313,9 @@ impl Order {
         let can_sync_more = archive.status.health == Health::Working && feed.has_passed(synced);
         let must_sync = can_sync_more && (archive.is_sync_awaited || is_half_unsynced);
         let has_fetched = archive.status.wanted.is_some_and(|wanted| archive.fetcher.has_ended(&wanted));
-        let is_urgent = must_sync || has_fetched || feed.is_new();
+        let is_checking =
+            archive.is_checking(ledger.sequences_in_archives()) && archive.peers.is_informed(ledger.delivered());
+        let is_urgent = must_sync || is_checking || has_fetched || feed.is_new();
         let due = archive.exchanged_at.plus(if is_urgent { POLL_EVERY } else { REPORT_EVERY });
         if archive.exchange.is_some() && now.local < due {
             return due.min(feed_due);
@@ -356,4 +374,24 @@ fn need_of(ledger: &Ledger, turn: usize) -> Option<ArchiveNeed> {
     // What has left its backlog may still be retained, and is then not needed yet.
     let in_ledger = Position { participant, number: first_seq }.first_in(ledger);
     Some(ArchiveNeed { participant, first_seq, last_seq: last_seq.min(in_ledger.saturating_sub(1)), ..need })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_with_a_hole_is_whole_only_once_each_sequence_has_had_its_turn() {
+        let mut archive = Archive::new(ServerId::default(), 3);
+        for (keeping, is_of_one_sequence, is_checking) in [
+            (Keeping::Whole, false, false),
+            (Keeping::Whole, true, true),
+            (Keeping::Lost, true, false),
+            (Keeping::Whole, true, true),
+            (Keeping::Whole, true, false),
+        ] {
+            archive.note_status(&Status { keeping, is_of_one_sequence, ..Status::default() });
+            assert_eq!(archive.is_checking(0..2), is_checking);
+        }
+    }
 }

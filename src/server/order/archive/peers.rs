@@ -151,6 +151,11 @@ impl Peers {
         Some(entries)
     }
 
+    /// Whether an archive that has seen so many entries knows of all that.
+    pub(super) fn is_informed(&self, seen: u64) -> bool {
+        self.informed_after().is_some_and(|entries| seen >= entries)
+    }
+
     fn current(&self, server: ServerId) -> Option<Heard> {
         self.heard[server.index()].filter(|heard| self.now.since(heard.at) < CURRENT)
     }
@@ -241,11 +246,10 @@ impl Peers {
 
     /// How safely the archives keep what cursors need, if they need anything.
     pub(super) fn custody(&self) -> Custody {
-        let informed_after = self.informed_after();
         let mut keepings = [Keeping::Unknown; SERVERS_MAX];
         for server in ServerSet::all(self.servers) {
             if let Some(heard) = self.current(server) {
-                let is_informed = informed_after.is_some_and(|entries| heard.report.seen >= entries);
+                let is_informed = self.is_informed(heard.report.seen);
                 keepings[server.index()] = match self.holding(heard).keeping {
                     // Cursors may need more by now, of which the replaced host had one of the copies.
                     Keeping::Whole if !is_informed => Keeping::Fetching,

@@ -65,6 +65,9 @@ impl Order {
             // It may be on a new host. The next server must not be stopped before that shows.
             Thread::Starting => Keeping::Fetching,
             Thread::Stalled => Keeping::Unknown,
+            Thread::Running if self.archive.is_checking(self.replica.ledger().sequences_in_archives()) => {
+                Keeping::Fetching
+            }
             Thread::Running => self.archive.status.keeping,
         }
     }
@@ -83,6 +86,9 @@ impl Order {
         }
         if !archive.peers.is_settled() && self.replica.is_member() && self.replica.has_delivered_freeing() {
             archive.peers.note_settled(self.replica.ledger().delivered());
+        }
+        if archive.whole_sequences > 0 && !archive.peers.is_informed(archive.status.seen) {
+            archive.whole_sequences = 0;
         }
         let own = self.own_report(now);
         self.archive.peers.note_own(own, self.archive.status.needed_from);
