@@ -125,7 +125,7 @@ needed! {
     blaming_calls_for_an_outage: TestWrite, "I50", "cannot write", |plan| plan.trouble == Trouble::Outage;
     committing_before_all_shards_vote: CommitTogether, "I50", "not None", |plan| plan.coupling == Coupling::Together;
     freeing_needed_votes: KeepVotes, "I53", "needs votes", |plan| plan.retention == Retention::Few && plan.trouble == Trouble::DeadPeer;
-    forgetting_the_position_among_votes: StoreVotePosition, "stuck", "", |plan| plan.has_restore && plan.allows_races();
+    forgetting_the_position_among_votes: StoreVotePosition, "I53", "at only some shards", |plan| plan.has_restore && plan.allows_races();
     applying_an_id_again: ApplyIdOnce, "I50", "", |plan| plan.retention != Retention::All;
     applying_held_calls_after_a_restore: CheckHeldCalls, "stuck", "", |plan| plan.has_restore;
     reading_behind_the_last_call: AwaitLastCall, "I55", "is stale", |_| true;
