@@ -35,6 +35,8 @@ const YES_WORTH: usize = 256;
 /// The longest sleep while something is unfinished, and otherwise. The replica's own timers are no finer.
 const BUSY_TICK: Span = Span::millis(20);
 const IDLE_TICK: Span = Span::millis(250);
+/// A sleep that ends this late may have spanned a restore.
+const FROZEN_AFTER: Span = Span::secs(1);
 /// How often a replica without votes asks whether the servers have been upgraded.
 const REJOIN_EVERY: Span = Span::secs(10);
 /// The longest that a replica which ends waits for its last vote.
@@ -446,7 +448,7 @@ impl Replica {
     }
 
     /// Waits until the next turn has something to do, or until `until`.
-    pub(super) fn sleep(&self, until: LocalTime) -> Result<(), ServeError> {
+    pub(super) fn sleep(&mut self, until: LocalTime) -> Result<(), ServeError> {
         if let Some(start) = &self.start {
             return start.sleep(&self.calls, until);
         }
@@ -456,7 +458,14 @@ impl Replica {
             return Ok(());
         }
         let tick = if self.hand.is_some() || self.audit.unsettled() > 0 { BUSY_TICK } else { IDLE_TICK };
-        self.await_datagram(until.min(clock::monotonic().plus(tick)))
+        let now = clock::monotonic();
+        let until = until.clamp(now, now.plus(tick));
+        self.await_datagram(until)?;
+        // The process was frozen. A restore may meanwhile have lost the calls that wait in its socket.
+        if clock::monotonic().since(until) >= FROZEN_AFTER && !Fix::CheckHeldCalls.is_undone() {
+            self.read_again()?;
+        }
+        Ok(())
     }
 
     fn await_datagram(&self, until: LocalTime) -> Result<(), ServeError> {

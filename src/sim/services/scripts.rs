@@ -54,6 +54,20 @@ fn order_a_call(world: &mut World) -> Result<(), Broken> {
 }
 
 #[test]
+fn a_replica_that_was_frozen_through_a_restore_drops_the_calls_in_its_socket() {
+    assert_needed(Fix::CheckHeldCalls, "after a restore has lost it", 2, |world| {
+        order_a_call(world)?;
+        world.run_until("the call to settle", World::is_settled)?;
+        let backup = world.cluster.backup();
+        let wakes_at = world.cluster.now + 400 * MS;
+        world.replicas[0].process.pause(wakes_at);
+        order_a_call(world)?;
+        world.advance_to(world.cluster.now + 20 * MS)?;
+        world.restore_from(backup)
+    });
+}
+
+#[test]
 fn held_calls_are_read_again_after_a_long_listing() {
     assert_needed(Fix::ReadAgainAfterListing, "after a restore has lost it", 2, |world| {
         // After a call, a replica lists its peers again, as soon as its last listing is old enough.
@@ -62,7 +76,8 @@ fn held_calls_are_read_again_after_a_long_listing() {
         let backup = world.cluster.backup();
 
         // It finds the next call and its peer's yes in its sockets, and begins that listing.
-        let lists_at = world.cluster.now + 80 * MS;
+        // The pause is just too short for it to take itself for frozen.
+        let lists_at = world.cluster.now + 62 * MS;
         world.replicas[0].process.pause(lists_at);
         order_a_call(world)?;
         world.advance_to(lists_at)?;
