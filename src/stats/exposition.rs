@@ -23,7 +23,7 @@ use super::warnings::SecondProcess;
 /// The HTTP content type.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Gauges and counters that are meaningless as numbers, or that [`derived`] presents better.
+/// Gauges and counters that are meaningless as numbers, or that [`add_derived`] presents better.
 const LEFT_OUT: &[&str] = &[
     "state",
     "instance",

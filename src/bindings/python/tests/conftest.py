@@ -14,6 +14,9 @@ import ordain
 import psycopg
 import pytest
 
+# A shell starts a background job with SIGINT ignored, and the tests of Ctrl-C would then wait for ever.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+
 
 class Cluster:
     def __init__(self, ready):
