@@ -241,8 +241,10 @@ def test_the_database_of_a_forgotten_sequence_does_not_pass_for_the_new_one(clus
         is_expired = False
         while not is_expired:
             is_expired = time.monotonic() > called_at + 2
-            for outcome in client.send_many((uuid.uuid4(), [2], b"x") for _ in range(3000)):
-                outcome.result()
+            # With more in flight than the servers retain, a request could be past retention at its first attempt.
+            for _ in range(30):
+                for outcome in client.send_many((uuid.uuid4(), [2], b"x") for _ in range(100)):
+                    outcome.result()
         send_when_there_is_room([5])
         assert send(client) == 1
         registry.add_cursor(1, "b")
