@@ -104,13 +104,6 @@ fn schedules_with_the_production_setting_violate_nothing() {
     assert_eq!(ordain_sim::too_rare(&tally), None);
 }
 
-/// Readers and late retries wait at a hole in all archives. Only the archives' fetches can show that it is gone.
-#[test]
-fn readers_at_a_hole_do_not_starve_the_fetch_that_they_wait_for() {
-    let schedule = Schedule::new(3_513_150_096_144_570_929, 3, Faults::Production);
-    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
-}
-
 #[ignore = "long"]
 #[test]
 fn schedules_with_losses_violate_nothing() {

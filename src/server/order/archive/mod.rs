@@ -193,11 +193,6 @@ impl Order {
         }
         archive.due = LocalTime::default();
         if wakes_readers {
-            // Peers come first. A reader that is at the same number would use their chunk up, and have it overwritten.
-            if self.replica.is_member() {
-                self.note_ledger();
-                self.serve_fetches(now.local);
-            }
             self.readers.on_chunks();
         }
     }
