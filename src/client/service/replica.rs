@@ -35,7 +35,7 @@ const YES_WORTH: usize = 256;
 /// The longest sleep while something is unfinished, and otherwise. The replica's own timers are no finer.
 const BUSY_TICK: Span = Span::millis(20);
 const IDLE_TICK: Span = Span::millis(250);
-/// A sleep that ends this late may have spanned a restore.
+/// A sleep that ends this late, or a batch that takes this long, may have spanned a restore.
 const FROZEN_AFTER: Span = Span::secs(1);
 /// How often a replica without votes asks whether the servers have been upgraded.
 const REJOIN_EVERY: Span = Span::secs(10);
@@ -357,7 +357,9 @@ impl Replica {
         let next = next?;
         self.answer(program.store())?;
         self.has_work = matches!(next, Next::Finished | Next::Commit);
-        if next == Next::ReadAgain {
+        // The process or its database was frozen, and a restore may meanwhile have lost the calls that come next.
+        let was_frozen = clock::monotonic().since(begun_at) >= FROZEN_AFTER && !Fix::CheckHeldCalls.is_undone();
+        if next == Next::ReadAgain || was_frozen {
             self.read_again()?;
         }
         self.acknowledge()?;

@@ -54,6 +54,11 @@ fn a_cursor_that_a_restore_has_lost_is_added_again() {
 }
 
 #[test]
+fn calls_are_read_again_after_a_commit_that_has_outlasted_a_restore() {
+    run(4_318_464_182_969_396_782, 3).unwrap();
+}
+
+#[test]
 fn a_seed_gives_the_same_schedule_again() {
     for seed in 0..5 {
         assert_eq!(run(seed, 3).unwrap(), run(seed, 3).unwrap());
