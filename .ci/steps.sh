@@ -8,6 +8,7 @@ rm -rf "${logs:?}" && mkdir -p "$logs"
 # Tests note here when a stall of the host makes them repeat a measurement.
 export ORDAIN_TEST_REPEATED=$logs/repeated
 : >"$ORDAIN_TEST_REPEATED"
+: >"$logs/failures"
 
 # Every `cargo test` names the whole workspace, so all use one build.
 tests=(cargo test --workspace --locked)
@@ -22,6 +23,18 @@ step() {
   printf '%-6s at %4d s, took %4d s: %s\n' "$verdict" "$begun" "$((SECONDS - begun))" "$*" >>"$logs/steps"
 }
 
+# Runs tests, and fails if their filter has matched none. It notes each failed test, with the start of its panic.
+# shellcheck disable=SC2317,SC2329 # `step` calls it.
+some() {
+  "$@" | awk -v failures="$logs/failures" '
+    { print; fflush() }
+    /^test result: ok\. [1-9]/ { ran = 1 }
+    /^---- .* ----$/ { lines = 1 }
+    / panicked at / { lines = 2 }
+    lines-- > 0 { print substr($0, 1, 300) >>failures }
+    END { exit !ran }'
+}
+
 # shellcheck disable=SC2317,SC2329 # The trap calls it.
 summarize() {
   wait
@@ -31,6 +44,7 @@ summarize() {
     "$ORDAIN_TEST_REPEATED"
   # What failed comes last.
   sort --stable --reverse --key 1,1 "$logs/steps"
+  head -n 30 "$logs/failures"
   echo "$(((SECONDS + 30) / 60)) minutes in all"
   echo "steps: $(grep -c '^ok' "$logs/steps") passed, $(grep -c '^FAILED' "$logs/steps") failed"
 }
@@ -52,7 +66,7 @@ first_tier() {
   step "${tests[@]}" --no-run --quiet
   if grep -q '^FAILED.* --no-run' "$logs/steps"; then exit 1; fi
   wait
-  step "${tests[@]}" --no-fail-fast
+  step some "${tests[@]}" --no-fail-fast
 }
 
 all_passed() { ! grep -q '^FAILED' "$logs/steps"; }
