@@ -11,6 +11,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 use ordain_disk::{Buffer, DirectFile, hand_over};
 use ordain_os::sandbox;
@@ -22,7 +23,7 @@ const HANDLES: usize = 16;
 /// Shorter appends are written at once.
 const GATHERED_MIN: usize = 8 << 10;
 /// The archive leaves a twentieth of its disk to the journal and the logs, but no more than this.
-const RESERVE_MAX: u64 = 1 << 30;
+const LEFT_FREE_MAX: u64 = 1 << 30;
 
 #[derive(Debug)]
 pub struct Dir {
@@ -35,6 +36,8 @@ pub struct Dir {
     reading: Vec<(Name, DirectFile)>,
     /// That of the file that was closed last.
     spare_buffer: Buffer,
+    /// The file that has room set aside beyond its end, and up to which size.
+    reserved: Option<(Name, u64)>,
 }
 
 impl Dir {
@@ -52,6 +55,7 @@ impl Dir {
             writing: Vec::new(),
             reading: Vec::new(),
             spare_buffer: Buffer::default(),
+            reserved: None,
         }
     }
 
@@ -129,7 +133,26 @@ impl Dir {
         Ok(&mut self.reading[0].1)
     }
 
+    /// Gives back the room that was set aside and not used.
+    fn release_reserve(&mut self) {
+        if let Some((name, _)) = self.reserved.take()
+            && let Ok(written) = self.written(&name)
+            && let Ok(found) = written.file().metadata()
+        {
+            // If this fails, the room comes back when the file is deleted.
+            _ = written.file().set_len(found.len());
+        }
+    }
+
+    fn unused_reserve(&mut self) -> u64 {
+        let Some((name, size)) = self.reserved else { return 0 };
+        self.written(&name).map_or(0, |file| size.saturating_sub(file.position()))
+    }
+
     fn forget(&mut self, name: &Name) {
+        if self.reserved.is_some_and(|(reserved, _)| reserved == *name) {
+            self.release_reserve();
+        }
         if let Some(index) = index_of(&self.writing, name) {
             let (_, file) = self.writing.remove(index);
             self.spare_buffer = file.into_buffer();
@@ -180,6 +203,17 @@ impl Files for Dir {
         Ok(())
     }
 
+    fn reserve(&mut self, name: &Name, size: u64) {
+        self.release_reserve();
+        let Ok(written) = self.written(name) else { return };
+        let allocated = fallocate(written.file(), FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, size.cast_signed());
+        self.reserved = Some((*name, size));
+        if allocated.is_err() {
+            // It may have got a part. Without the room, the file grows for as long as the disk lets it.
+            self.release_reserve();
+        }
+    }
+
     fn append(&mut self, name: &Name, bytes: &[u8]) -> io::Result<()> {
         let file = self.written(name)?;
         file.append(bytes)?;
@@ -209,7 +243,8 @@ impl Files for Dir {
         let Some(found) = sandbox::call(sandbox::FREE_SPACE, statvfs(&self.path))? else { return Ok(u64::MAX) };
         let [all, free] =
             [found.blocks(), found.blocks_available()].map(|blocks| blocks.saturating_mul(found.fragment_size()));
+        let free = free.saturating_add(self.unused_reserve());
         // Some file systems do not say how large they are.
-        Ok(if all == 0 { u64::MAX } else { free.saturating_sub(RESERVE_MAX.min(all / 20)) })
+        Ok(if all == 0 { u64::MAX } else { free.saturating_sub(LEFT_FREE_MAX.min(all / 20)) })
     }
 }

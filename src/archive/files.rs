@@ -12,6 +12,8 @@ pub trait Files {
     /// Fills `buf`, unless the file ends first. Returns how many bytes it has read.
     fn read(&mut self, name: &Name, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
     fn create(&mut self, name: &Name) -> io::Result<()>;
+    /// Sets room aside for a new file to grow to this size, if the disk can. One file at a time has such room.
+    fn reserve(&mut self, _name: &Name, _size: u64) {}
     fn append(&mut self, name: &Name, bytes: &[u8]) -> io::Result<()>;
     /// Makes a file's bytes and its name survive a power cut.
     fn sync(&mut self, name: &Name) -> io::Result<()>;

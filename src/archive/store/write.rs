@@ -100,11 +100,14 @@ impl<F: Files> Store<F> {
         let origin = Origin { before, starts: starts.collect() };
         let name = self.new_name(first.order);
         let mut writer = Writer::create(&mut self.files, name, &origin)?;
-        if source == Source::Feed
-            && let Some(roster) = self.history.roster.for_file(self.file_size())
-        {
-            writer.write_roster(&mut self.files, roster)?;
-            self.history.roster.note_written();
+        if source == Source::Feed {
+            let size = self.file_size();
+            // Only this source cannot wait: if others fill the disk for a moment, its transactions leave memory.
+            self.files.reserve(&name, size);
+            if let Some(roster) = self.history.roster.for_file(size) {
+                writer.write_roster(&mut self.files, roster)?;
+                self.history.roster.note_written();
+            }
         }
         self.output(source).file = Some(OpenFile { writer, before, first_ts: first.ts, opened_at: self.view.now });
         Ok(())

@@ -1,12 +1,14 @@
 //! The archive: readers, retries and restores that reach beyond memory.
 use std::fs;
 use std::ops::RangeInclusive;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use ordain::{Ask, Bookmark, Client, Connector, NodeId, Place, SendError, Span, Subscription, Timestamp};
 
 use super::backlog::expect;
-use crate::support::data::{connect, data_of, servers};
+use crate::support::data::{connect, data_of, registry_at, servers};
+use crate::support::disk::with_disks;
 use crate::support::keys::command;
 use crate::support::outage::{JOURNAL, wait_all_durable};
 use crate::support::releases::{FIFTH, FOURTH, each_since, only};
@@ -98,6 +100,32 @@ fn wait_check(cluster: &Cluster, status: i32, words: &str) {
     wait_until(words, || {
         let output = command(cluster, "status --check --config ordain.toml").output().unwrap();
         output.status.code() == Some(status) && text(&output.stdout).contains(words)
+    });
+}
+
+#[test]
+fn a_disk_that_others_fill_for_a_moment_leaves_no_hole() {
+    with_disks(|disks| {
+        let cluster = Cluster::prepare(1, &SMALL);
+        let disk = disks.mount(&dir(&cluster, 1));
+        let mut cluster = cluster.started();
+        let mut client = connect(&cluster, "local");
+        let mut places = send(&mut client, 1..=1);
+        wait_archived(&cluster, 1, 1);
+        disk.fill();
+        for _ in 0..3 {
+            let last = places.len() as u64 + RETAINED / 2;
+            places.extend(send(&mut client, places.len() as u64 + 1..=last));
+            wait_archived(&cluster, 1, last);
+        }
+        disk.make_room();
+        assert_brings(&mut subscribe(&cluster), &places);
+
+        assert!(cluster.terminate(1).success());
+        for file in fs::read_dir(dir(&cluster, 1)).unwrap() {
+            let found = file.unwrap().metadata().unwrap();
+            assert!(found.blocks() * 512 < found.len() + (16 << 10), "a closed file keeps unused room: {found:?}");
+        }
     });
 }
 
@@ -395,6 +423,11 @@ fn archives_that_come_later_take_what_only_a_backlog_has_and_are_missed_when_the
         replace(&mut cluster, id, ordain(), &["archive.size=64MiB"]);
     }
     wait_status(&cluster, 1, |it| it["archive"]["in_force"] == true);
+    // Each of its transactions becomes a file, which can take longer than a full backlog lets senders wait.
+    let mut registry = registry_at(&cluster, None);
+    wait_until("the archives to take the backlog", || {
+        registry.list().unwrap().iter().all(|backlog| backlog.bytes < backlog.quota / 8 * 3)
+    });
     places.extend(send(&mut client, 2 * RETAINED + 1..=6 * RETAINED));
 
     replace(&mut cluster, 1, ordain(), &[]);
