@@ -22,7 +22,7 @@ use serde_json::Value;
 use crate::support::data::{assert_holds, connect, registry_at, send, servers};
 use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
 use crate::support::releases::{FIRST, FOURTH, THIRD, each_since, only};
-use crate::support::status::{is_safe, metric, wait_status};
+use crate::support::status::{is_safe, metric, wait_archives, wait_status};
 use crate::support::{Cluster, RawClient, UNLIMITED, ordain, tx_id, wait_for, wait_until};
 
 const SECOND: &str = "13f2b22";
@@ -113,6 +113,7 @@ fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_direction
                     cluster.wait_log(id, "ready: instance");
                 }
                 wait_until("all to be members", || is_safe(&cluster));
+                wait_archives(&cluster);
                 for id in cluster.ids() {
                     assert_holds(&cluster, id, &lens);
                     wait_until("the same backlogs", || registry_at(&cluster, Some(id)).list().unwrap() == backlogs);

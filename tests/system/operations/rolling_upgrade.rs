@@ -8,7 +8,7 @@ use crate::support::load::{self, Load};
 use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
 use crate::support::probes::wait_check;
 use crate::support::releases::{FIRST, FOURTH, THIRD, each_since, only};
-use crate::support::status::{is_safe, metric, wait_status};
+use crate::support::status::{is_safe, metric, wait_archives, wait_status};
 use crate::support::{Cluster, RawClient, assert_verified, ordain, replace, wait_for, wait_until};
 
 #[ignore = "long"]
@@ -105,6 +105,7 @@ fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load() {
             cluster.spawn_by(old(), id, &[]);
         }
         wait_all_durable(&cluster);
+        wait_archives(&cluster);
         let cursor = CursorId::new(Some(NodeId::new(5_000)), "replica").unwrap();
         let mut registry = registry_at(&cluster, None);
         let added = wait_for("the cursor", || registry.add_cursor(cursor, CursorOptions::default()).ok());

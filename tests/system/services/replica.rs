@@ -174,8 +174,13 @@ pub(super) fn pass_retention(cluster: &Cluster) {
         user: 0,
     };
     let mut submitted = 0;
+    let mut allowed = 0;
     while submitted < 2_100 || client.in_flight() > 0 {
-        while submitted < 2_100 && client.in_flight() < 64 && client.try_send(&ask(submitted), b"").is_ok() {
+        // A request that backs off must not be overtaken by more than the servers retain.
+        if client.in_flight() == 0 {
+            allowed = (submitted + 64).min(2_100);
+        }
+        while submitted < allowed && client.try_send(&ask(submitted), b"").is_ok() {
             submitted += 1;
         }
         client.poll(Span::millis(100)).unwrap();

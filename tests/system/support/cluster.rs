@@ -8,7 +8,7 @@ use ordain::types::Span;
 use ordain::wire::auth::ClusterKey;
 use ordain_server::launch::{Ports, Servers, serve};
 
-use super::status::{fresh, is_safe, of, wait_status};
+use super::status::{fresh, is_safe, of, wait_archives, wait_status};
 use super::{TIMEOUT, keep_checking, ordain, poll_until, wait_for, wait_until};
 use crate::counted::assert_is_counter;
 use crate::hosts::Host;
@@ -106,6 +106,7 @@ impl Cluster {
         for id in self.ids() {
             wait_status(&self, id, |server| server["state"] == "member" && server["safe_to_stop"] == tolerates_faults);
         }
+        wait_archives(&self);
         self
     }
 

@@ -45,6 +45,19 @@ pub(crate) fn wait_all_safe(cluster: &Cluster) {
     wait_until("all servers to be members", is_whole);
 }
 
+/// Waits until each server with an archive knows that all archives work. A cursor that is added earlier becomes archived
+/// only a moment later.
+#[track_caller]
+pub(crate) fn wait_archives(cluster: &Cluster) {
+    for id in cluster.ids() {
+        wait_status(cluster, id, |server| {
+            let metrics = &server["metrics"]["order"];
+            let has_archive = metrics["archive_state"].as_u64().is_some_and(|state| state != 0);
+            !has_archive || metrics["archives_working"] == cluster.ids().len()
+        });
+    }
+}
+
 /// A status that includes all that the server did before this call.
 pub(crate) fn fresh(cluster: &Cluster, id: u8) -> Value {
     let written = |server: &Value| server["metrics"]["house"]["written_local_ns"].as_u64().unwrap();

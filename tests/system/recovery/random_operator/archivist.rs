@@ -1,5 +1,5 @@
 //! An operator with archives: takes backups and copies, rolls all disks back, replaces hosts, resizes, and restores to any point.
-//! It waits for nothing but `ordain status --check`, as the manual says.
+//! Before it stops or erases a server, it waits for nothing but `ordain status --check`, as the manual says.
 //!
 //! **What must hold.** A participant that never acknowledges can read its whole history at any time. A restore gives the
 //! beginning of an order that has existed, with its registrations; without a rollback, it gives the newest, and refuses nothing.
@@ -184,6 +184,10 @@ impl Archivist {
     fn copy_archives(&mut self) {
         let mut problem = None;
         for id in 1..=self.site.size {
+            // A start does not wait for the archive, and `copy` takes an empty one for a disk that is not mounted.
+            wait_until("the archive's first file", || {
+                fs::read_dir(self.site.archive_dir(id)).is_ok_and(|mut files| files.next().is_some())
+            });
             let (status, said) = self.run(id, &format!("journal copy {} copies/archive", self.archive(id)));
             if said.contains("would hold two histories") {
                 assert!(!self.branches.is_empty(), "a fork without a rollback");
