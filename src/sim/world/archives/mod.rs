@@ -140,6 +140,18 @@ impl World {
         self.each_archive().any(|archive| archive.loss == Some(Loss::Spoilt))
     }
 
+    /// Those of these servers whose archive has a number that is past retention, and that all other servers lack.
+    pub(super) fn sole_holders(&self, servers: &[usize]) -> Vec<usize> {
+        let (ours, others): (Vec<_>, Vec<_>) =
+            self.each_archive().enumerate().partition(|(at, _)| servers.contains(at));
+        let is_only_here = |order: &u64| {
+            *order < self.checks.model.retained_from()
+                && others.iter().all(|(_, other)| !other.held.contains_key(order))
+        };
+        let holders = ours.into_iter().filter(|(_, archive)| archive.held.keys().any(is_only_here));
+        holders.map(|(server, _)| server).collect()
+    }
+
     pub(super) fn draw_archives(&mut self, resolution: Resolution) {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ SALT);
         let is_drawn = self.data.is_some() && random.u32(0..3) == 0;

@@ -48,6 +48,7 @@ pub(crate) struct Lasting {
     since: u64,
     /// When a bare majority with an heir last waited for one more server, as it is told to (R-ONE-MORE).
     waited_at: u64,
+    has_stopped_holders: bool,
 }
 
 impl World {
@@ -58,7 +59,14 @@ impl World {
         // Data is refused for as long as a broken server is an older build.
         let needs_upgrade = self.data.is_some() && self.workload.may_lack_data;
         if is_eligible && !needs_upgrade && !self.has_spoilt_archives() && random.u32(0..ONE_IN) == 0 {
-            self.lasting = Some(Lasting { random, defects: Vec::new(), probes: 0, since: self.now, waited_at: 0 });
+            self.lasting = Some(Lasting {
+                random,
+                defects: Vec::new(),
+                probes: 0,
+                since: self.now,
+                waited_at: 0,
+                has_stopped_holders: false,
+            });
             self.enqueue(self.now, Event::Lasting);
         }
     }
@@ -76,7 +84,7 @@ impl World {
         }
         let has_waited = lasting.waited_at >= lasting.since;
         let patience = if has_waited { self.patience().unwrap_or_default().get() } else { 0 };
-        if self.now > self.deadline(lasting.since) + patience {
+        if self.now > self.deadline(lasting.since) + patience && !self.stop_sole_holders(&mut lasting) {
             return Err(
                 self.stuck(&format!("a majority is sound beside {:?} at probe {}", lasting.defects, lasting.probes))
             );
@@ -96,6 +104,20 @@ impl World {
         self.lasting = Some(lasting);
         self.enqueue(self.now + pause, Event::Lasting);
         Ok(())
+    }
+
+    /// R-GONE: a late retry must wait for a server that is still heard, if only its archive has the numbers. The manual
+    /// says to stop such a server. Returns whether there was one; the requests' time then begins again.
+    fn stop_sole_holders(&self, lasting: &mut Lasting) -> bool {
+        let broken: Vec<usize> = lasting.defects.iter().map(|(server, _)| *server).collect();
+        let holders = self.sole_holders(&broken);
+        if holders.is_empty() || lasting.has_stopped_holders {
+            return false;
+        }
+        lasting.defects.extend(holders.into_iter().map(|server| (server, Defect::Vanishes(self.now))));
+        lasting.has_stopped_holders = true;
+        lasting.since = self.now;
+        true
     }
 
     /// Adds the next request that the majority must answer.
