@@ -68,6 +68,8 @@ pub struct Found {
     pub through: OrderNo,
     /// All peers whose word counts had seen so many entries.
     pub peers_seen: u64,
+    /// [`View::resumptions`].
+    pub resumptions: u64,
 }
 
 /// One read.
@@ -144,6 +146,8 @@ pub struct View {
     pub wall: Timestamp,
     /// By index; `None` for this server, and for those that do not exist.
     pub peers: [Option<PeerArchive>; SERVERS_MAX],
+    /// How often a full peer has begun to store again, or has restarted. A "gone" from before that does not count.
+    pub resumptions: u64,
     /// All that was appended is to be synced now.
     pub syncs: bool,
     /// The fetch that has ended last.

@@ -104,6 +104,25 @@ fn schedules_with_the_production_setting_violate_nothing() {
     assert_eq!(ordain_sim::too_rare(&tally), None);
 }
 
+/// Readers and late retries wait at a hole in all archives. Only the archives' fetches can show that it is gone.
+#[test]
+fn readers_at_a_hole_do_not_starve_the_fetch_that_they_wait_for() {
+    let schedule = Schedule::new(3_513_150_096_144_570_929, 3, Faults::Production);
+    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+#[test]
+fn a_full_archive_that_stores_again_is_not_held_to_its_word() {
+    let schedule = Schedule::new(2_002_211_834_484_302_596, 3, Faults::Production);
+    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+#[test]
+fn subscriptions_that_have_ended_at_a_hole_leave_the_disk_to_other_readers() {
+    let schedule = Schedule::new(10_820_701_222_457_063_790, 3, Faults::Production);
+    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
 #[ignore = "long"]
 #[test]
 fn schedules_with_losses_violate_nothing() {

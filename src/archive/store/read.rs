@@ -322,6 +322,7 @@ impl<F: Files> Store<F> {
         let asked = asked_by(chunk.ask.lookup);
         let found = &mut chunk.found;
         found.peers_seen = self.history.peers.seen();
+        found.resumptions = self.view.resumptions;
         if !chunk.bytes.is_empty() && found.from == asked {
             found.presence = Presence::Held;
             return;

@@ -52,10 +52,9 @@ impl fmt::Display for QueryError {
                 write!(f, "server {server} is not a member of the cluster at the moment; try another, or retry later")
             }
             Self::Overloaded(server) => write!(f, "server {server} has too many readers; try another, or retry later"),
-            Self::Gone { from } => write!(
-                f,
-                "these records are past retention; read from {from} on, the oldest that the servers still have"
-            ),
+            Self::Gone { from } => {
+                write!(f, "these records are past retention; read from {from} on, the next that the servers still have")
+            }
             Self::InstanceChanged(instance) => {
                 write!(
                     f,

@@ -60,6 +60,8 @@ pub(crate) struct Cache {
     kept_for_peer_until: LocalTime,
     pub(crate) now: LocalTime,
     access: Access,
+    /// [`ordain_archive::View::resumptions`], as it is by now.
+    resumptions: u64,
     suspicions: Suspicions,
     may_renumber: bool,
     ids_forgotten: u64,
@@ -72,8 +74,9 @@ impl Cache {
         Self { slots, chunk_bytes: buffers.bytes, access: Access::NotHere, ..Self::default() }
     }
 
-    pub(super) fn note(&mut self, access: Access, replica: &Replica<Waiter>) {
+    pub(super) fn note(&mut self, access: Access, resumptions: u64, replica: &Replica<Waiter>) {
         self.access = access;
+        self.resumptions = resumptions;
         self.may_renumber = replica.may_renumber();
         if self.ids_forgotten != replica.counters().ids_forgotten {
             // A participant that was forgotten gets its numbers again.
@@ -217,18 +220,27 @@ impl Cache {
         let slot = &mut self.slots[index];
         slot.note_use(self.now);
         let next = slot.serve(from..end.min(from.saturating_add(most.max(1) as u64)), each);
-        self.read_ahead(ledger, index, position, asker);
+        // Most readers stop at a gap.
+        if from == asked {
+            self.read_ahead(ledger, index, position, asker);
+        }
         Ok(Some(Page { more: next < end, gone_below: from > asked, from, next }))
+    }
+
+    /// What a read says of the numbers that it has not found. The thread hears of the peers later than this role does.
+    fn presence(&self, chunk: &Chunk) -> Presence {
+        let is_outdated = chunk.ask.asker != Asker::Peer && chunk.found.resumptions != self.resumptions;
+        if chunk.found.presence == Presence::Gone && is_outdated { Presence::Unknown } else { chunk.found.presence }
     }
 
     /// Gathers what is known of a number that the read in a slot has not found.
     fn lack(&mut self, ledger: &Ledger, position: Position, index: usize) -> Lack {
         let Position { participant, number: asked } = position;
         let slot = &self.slots[index];
-        let Chunk { found, ask, .. } = slot.loaded().expect("it has answered");
+        let chunk @ Chunk { found, ask, .. } = slot.loaded().expect("it has answered");
         // The read says nothing of what has left the ledger since.
         let resumes = if found.from > asked { found.from.min(slot.in_ledger) } else { slot.in_ledger };
-        let mut presence = found.presence;
+        let mut presence = self.presence(chunk);
         if ask.asker == Asker::Cursor && presence == Presence::Gone {
             let suspected_at =
                 self.suspicions.note(Suspicion { participant, before: resumes, delivered: ledger.delivered() });
@@ -255,7 +267,7 @@ impl Cache {
         }
         let index = self.answer_to(Ask { after, ..Ask::new(Lookup::Tx(tx), Asker::Reader, 0) })?;
         let chunk = self.slots[index].loaded().expect("it has answered");
-        match chunk.found.presence {
+        match self.presence(chunk) {
             Presence::Held if chunk.bytes.is_empty() => Ok(Search::Absent { through: chunk.found.through }),
             Presence::Held => Ok(Search::Found(&chunk.bytes)),
             Presence::Gone => Ok(Search::Gone),

@@ -193,6 +193,11 @@ impl Order {
         }
         archive.due = LocalTime::default();
         if wakes_readers {
+            // Peers come first. A reader that is at the same number would use their chunk up, and have it overwritten.
+            if self.replica.is_member() {
+                self.note_ledger();
+                self.serve_fetches(now.local);
+            }
             self.readers.on_chunks();
         }
     }
@@ -257,7 +262,7 @@ impl Order {
             peers.note_joined(now);
         }
         let access = peers.access(self.replica.ledger().is_archiving(), word);
-        self.readers.cache().note(access, &self.replica);
+        self.readers.cache().note(access, peers.resumptions(), &self.replica);
         if self.out.feed.is_none() {
             self.out.late = (access == Access::NotHere).then(LateRetries::without_archive);
         }
@@ -315,7 +320,9 @@ impl Order {
         let has_fetched = archive.status.wanted.is_some_and(|wanted| archive.fetcher.has_ended(&wanted));
         let is_checking =
             archive.is_checking(ledger.sequences_in_archives()) && archive.peers.is_informed(ledger.delivered());
-        let is_urgent = must_sync || is_checking || has_fetched || feed.is_new();
+        let resumptions = archive.peers.resumptions();
+        let is_outdated = archive.exchange.as_ref().is_some_and(|last| last.view.resumptions != resumptions);
+        let is_urgent = must_sync || is_checking || has_fetched || is_outdated || feed.is_new();
         let due = archive.exchanged_at.plus(if is_urgent { POLL_EVERY } else { REPORT_EVERY });
         if archive.exchange.is_some() && now.local < due {
             return due.min(feed_due);
@@ -345,6 +352,7 @@ impl Order {
             clock: if self.clock.is_known() { now.clock.max(ledger.time()) } else { ledger.time() },
             wall: self.clock.wall(oscillator),
             peers: archive.peers.archives(),
+            resumptions,
             syncs,
             fetched: archive.fetcher.ended(),
         };

@@ -70,6 +70,8 @@ pub(super) struct Peers {
     now: LocalTime,
     /// About the first number that cursors need, as far as this server's archive can tell.
     needed_from: OrderNo,
+    /// How often a peer's word that it stores nothing more has ceased to hold.
+    resumptions: u64,
 }
 
 impl Peers {
@@ -83,6 +85,7 @@ impl Peers {
             joined_at: None,
             now: LocalTime::default(),
             needed_from: OrderNo::default(),
+            resumptions: 0,
         }
     }
 
@@ -102,7 +105,19 @@ impl Peers {
     }
 
     pub(super) fn note(&mut self, server: ServerId, heard: Heard) {
-        self.heard[server.index()] = Some(heard);
+        self.replace(server, Some(heard));
+    }
+
+    fn replace(&mut self, server: ServerId, heard: Option<Heard>) {
+        let before = std::mem::replace(&mut self.heard[server.index()], heard);
+        let newest = |heard: Option<Heard>| heard.map_or(OrderNo::new(u64::MAX), |heard| self.holding(heard).newest);
+        if server != self.me && newest(before) < newest(heard) {
+            self.resumptions += 1;
+        }
+    }
+
+    pub(super) const fn resumptions(&self) -> u64 {
+        self.resumptions
     }
 
     /// Forgets what earlier processes of a server have said. This one may be on another host, or have no archive.
@@ -111,9 +126,9 @@ impl Peers {
             self.members[server.index()] = member;
             self.settled = None;
         }
-        let heard = &mut self.heard[server.index()];
+        let heard = self.heard[server.index()];
         if member.get() != 0 && heard.is_some_and(|heard| heard.incarnation != member) {
-            *heard = None;
+            self.replace(server, None);
         }
     }
 
@@ -361,6 +376,22 @@ mod tests {
             peers.note_joined(LocalTime::default());
             assert_eq!(peers.access(false, word), access, "{word:?} after {second} s");
         }
+    }
+
+    #[test]
+    fn the_word_of_a_full_archive_ends_when_it_stores_again_or_restarts() {
+        let reaching = |newest| {
+            let mut heard = report(Health::Full, 0, 0, (0, 0));
+            heard.holding = heard.holding.map(|holding| Holding { newest: OrderNo::new(newest), ..holding });
+            heard
+        };
+        let mut peers = Peers::new(server(0), 3);
+        for (newest, resumptions) in [(u64::MAX, 0), (56, 0), (56, 0), (80, 1), (u64::MAX, 2), (90, 2)] {
+            peers.note(server(1), reaching(newest));
+            assert_eq!(peers.resumptions(), resumptions, "{newest}");
+        }
+        peers.note_member(server(1), Incarnation::new(8));
+        assert_eq!(peers.resumptions(), 3);
     }
 
     #[test]

@@ -181,7 +181,9 @@ impl Slot {
         }
         let chunk = self.loaded()?;
         let was_used = self.first_used_at.is_some();
-        if was_used && self.next_number >= chunk.found.next {
+        // A request may need two reads that find nothing. If the second took the slot of the first, it would never end.
+        let shows_gap = chunk.bytes.is_empty() && Position::of(chunk.ask.lookup).is_some() && self.is_fresh(now);
+        if was_used && self.next_number >= chunk.found.next && !shows_gap {
             return Some(Reuse::Spent(self.touched_at));
         }
         let is_idle = now.since(self.touched_at) >= RESERVED;
@@ -218,4 +220,21 @@ pub(super) enum Reuse {
     Void,
     Spent(LocalTime),
     Unfinished(LocalTime),
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_archive::Asker;
+
+    use super::*;
+
+    #[test]
+    fn a_read_that_has_found_nothing_is_not_the_first_to_be_overwritten_while_it_counts() {
+        let now = LocalTime::new(1);
+        let mut slot = Slot::new(0);
+        slot.state = State::Loaded(Ask::new(Lookup::Order(OrderNo::new(7)), Asker::Reader, 0));
+        slot.note_use(now);
+        assert_eq!(slot.cost_of_reuse(Purpose::Awaited, now), Some(Reuse::Unfinished(now)));
+        assert_eq!(slot.cost_of_reuse(Purpose::Awaited, now.plus(LACK_LASTS)), Some(Reuse::Spent(now)));
+    }
 }

@@ -283,6 +283,12 @@ impl Subscriber {
                     if len > 0 {
                         spent = spent.saturating_add(len as u64 + PAGE_CHARGE);
                     }
+                    let is_after_hole = head.gone_below && from.number > 1;
+                    if is_after_hole && source.ledger.is_past_retention(self.lookup.at(head.next.number)) {
+                        // Most subscriptions end at a hole, so reading on would only take the disk from other readers.
+                        // One that goes on renews its credit.
+                        self.until = spent;
+                    }
                     probes = 0;
                     self.next = head.next;
                     self.set_pace(from, &head, now);
