@@ -84,6 +84,8 @@ pub(super) struct OpenFile {
     pub(super) before: Option<Mark>,
     pub(super) first_ts: Timestamp,
     pub(super) opened_at: LocalTime,
+    /// It is closed at this size, also if the disk has less room by then.
+    pub(super) size_max: u64,
 }
 
 /// What is written from one source.

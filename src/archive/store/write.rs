@@ -62,13 +62,11 @@ impl<F: Files> Store<F> {
 
     /// Returns how many bytes the open file has taken.
     fn append_to_file(&mut self, source: Source, records: &mut [u8]) -> Result<usize, Trouble> {
-        // A spare is saved in one piece. If only its beginning were, a failed disk could not lend the rest.
-        let size = if source == Source::Spare { u64::MAX } else { self.file_size() };
         let history = &mut self.history;
         let file = history.outputs[source as usize].file.as_mut().expect("the caller has opened it");
         let writer = &mut file.writer;
-        let taken =
-            writer.append(&mut self.files, records, size, &mut |participant| history.hints.forget(participant))?;
+        let taken = writer
+            .append(&mut self.files, records, file.size_max, &mut |participant| history.hints.forget(participant))?;
         if source == Source::Feed {
             let name = writer.name;
             let extent =
@@ -100,16 +98,18 @@ impl<F: Files> Store<F> {
         let origin = Origin { before, starts: starts.collect() };
         let name = self.new_name(first.order);
         let mut writer = Writer::create(&mut self.files, name, &origin)?;
+        // A spare is saved in one piece. If only its beginning were, a failed disk could not lend the rest.
+        let size_max = if source == Source::Spare { u64::MAX } else { self.file_size() };
         if source == Source::Feed {
-            let size = self.file_size();
             // Only this source cannot wait: if others fill the disk for a moment, its transactions leave memory.
-            self.files.reserve(&name, size);
-            if let Some(roster) = self.history.roster.for_file(size) {
+            self.files.reserve(&name, size_max);
+            if let Some(roster) = self.history.roster.for_file(size_max) {
                 writer.write_roster(&mut self.files, roster)?;
                 self.history.roster.note_written();
             }
         }
-        self.output(source).file = Some(OpenFile { writer, before, first_ts: first.ts, opened_at: self.view.now });
+        self.output(source).file =
+            Some(OpenFile { writer, before, first_ts: first.ts, opened_at: self.view.now, size_max });
         Ok(())
     }
 
