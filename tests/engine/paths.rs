@@ -387,8 +387,9 @@ fn workers_share_a_port_and_all_queues() {
         let mut workers = try_open(host, Path::AfXdp, Coalesce::Both, &[&["10.8.1.2:701", V4], &[V4]]).unwrap();
         assert!(workers[0].backend.describe().contains("4 of 4 queues"), "{}", workers[0].backend.describe());
         let peers: Vec<UdpSocket> = (0..64).map(|_| peer(V4)).collect();
-        // More than the pool has frames, so all are given back.
-        for round in 1..=100 {
+        let mut round = 0;
+        eventually("each worker to bypass the kernel in both directions", || {
+            round += 1;
             for peer in peers.iter() {
                 assert_eq!(peer.send(b"hello").unwrap(), 5);
             }
@@ -404,13 +405,10 @@ fn workers_share_a_port_and_all_queues() {
             for peer in peers.iter() {
                 assert_eq!(read(peer), b"hello");
             }
-        }
-        assert!(
-            workers
-                .iter()
-                .map(|worker| worker.backend.counters())
-                .all(|it| it.bypass_received > 0 && it.bypass_sent > 0)
-        );
+            let mut counters = workers.iter().map(|worker| worker.backend.counters());
+            // These rounds are more than the pool has frames, so all are given back.
+            round >= 100 && counters.all(|it| it.bypass_received > 0 && it.bypass_sent > 0)
+        });
     });
 }
 

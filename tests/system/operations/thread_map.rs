@@ -81,12 +81,13 @@ fn egress_encrypts_and_sends_under_load_and_through_a_restart() {
     let settings = ["engine.map=order+ingress|egress", "ledger.profile=laptop", "encryption=required"];
     let mut cluster = Cluster::start_with(3, &settings);
     let trace = cluster.config().with_file_name("load.trace");
-    let load = Load::endless(&cluster, 2_000, &trace, &["--data-bytes", "1024"]);
     let burst = ["--data-bytes", "1024", "--rate", "50000", "--duration", "100ms", "--warmup", "0s"];
     wait_until("each server to hand over", || {
         Load::start(&cluster, &burst).report();
         cluster.ids().all(|id| metric(&cluster, id, "peer_handed_over") > 100)
     });
+    // The bursts are an overload, so the load that must be served begins after them.
+    let load = Load::endless(&cluster, 2_000, &trace, &["--data-bytes", "1024"]);
     replace(&mut cluster, 3, ordain(), &[]);
     load.assert_nothing_lost();
     for id in cluster.ids() {
