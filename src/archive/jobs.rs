@@ -146,7 +146,7 @@ pub struct View {
     pub wall: Timestamp,
     /// By index; `None` for this server, and for those that do not exist.
     pub peers: [Option<PeerArchive>; SERVERS_MAX],
-    /// How often a full peer has begun to store again, or has restarted. A "gone" from before that does not count.
+    /// How often a full peer has begun to store again, or has left. A "gone" from before that does not count.
     pub resumptions: u64,
     /// All that was appended is to be synced now.
     pub syncs: bool,

@@ -113,8 +113,10 @@ fn readers_at_a_hole_do_not_starve_the_fetch_that_they_wait_for() {
 
 #[test]
 fn a_full_archive_that_stores_again_is_not_held_to_its_word() {
-    let schedule = Schedule::new(2_002_211_834_484_302_596, 3, Faults::Production);
-    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+    // In the first it does so after a restart, in the second at its stop.
+    for seed in [2_002_211_834_484_302_596, 8_921_171_830_333_646_841] {
+        run(&Schedule::new(seed, 3, Faults::Production)).unwrap_or_else(|violation| panic!("{violation}"));
+    }
 }
 
 #[test]

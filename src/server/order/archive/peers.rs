@@ -63,6 +63,7 @@ pub(super) struct Peers {
     servers: usize,
     heard: [Option<Heard>; SERVERS_MAX],
     members: [Incarnation; SERVERS_MAX],
+    writers: ServerSet,
     /// After so many entries, this server had delivered all that it has freed on the word of former members.
     settled: Option<u64>,
     /// `None` while this server is no member.
@@ -81,6 +82,7 @@ impl Peers {
             servers,
             heard: [None; SERVERS_MAX],
             members: Default::default(),
+            writers: ServerSet::all(servers),
             settled: None,
             joined_at: None,
             now: LocalTime::default(),
@@ -129,6 +131,16 @@ impl Peers {
         let heard = self.heard[server.index()];
         if member.get() != 0 && heard.is_some_and(|heard| heard.incarnation != member) {
             self.replace(server, None);
+        }
+    }
+
+    /// A server that has left reports no more, but may still store: a full archive marks the end when it stops.
+    pub(super) fn note_writers(&mut self, writers: ServerSet) {
+        let before = std::mem::replace(&mut self.writers, writers);
+        for server in before.filter(|server| !writers.contains(server)) {
+            let Some(heard) = self.heard[server.index()] else { continue };
+            let holding = heard.holding.map(|holding| Holding { newest: OrderNo::new(u64::MAX), ..holding });
+            self.note(server, Heard { holding, ..heard });
         }
     }
 
@@ -379,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn the_word_of_a_full_archive_ends_when_it_stores_again_or_restarts() {
+    fn the_word_of_a_full_archive_ends_when_it_stores_again_or_leaves() {
         let reaching = |newest| {
             let mut heard = report(Health::Full, 0, 0, (0, 0));
             heard.holding = heard.holding.map(|holding| Holding { newest: OrderNo::new(newest), ..holding });
@@ -392,6 +404,9 @@ mod tests {
         }
         peers.note_member(server(1), Incarnation::new(8));
         assert_eq!(peers.resumptions(), 3);
+        peers.note(server(1), reaching(90));
+        peers.note_writers(ServerSet::all(3).without(server(1)));
+        assert_eq!(peers.resumptions(), 4);
     }
 
     #[test]

@@ -84,6 +84,9 @@ impl Order {
                 archive.peers.note(peer, Heard { report: OFF, holding: None, incarnation, at: now });
             }
         }
+        if let Some(configuration) = self.replica.configuration() {
+            archive.peers.note_writers(configuration.writers());
+        }
         if !archive.peers.is_settled() && self.replica.is_member() && self.replica.has_delivered_freeing() {
             archive.peers.note_settled(self.replica.ledger().delivered());
         }
