@@ -26,13 +26,11 @@ step() {
 # Runs tests, and fails if their filter has matched none. It notes each failed test, with the start of its panic.
 # shellcheck disable=SC2317,SC2329 # `step` calls it.
 some() {
-  "$@" | awk -v failures="$logs/failures" '
-    { print; fflush() }
-    /^test result: ok\. [1-9]/ { ran = 1 }
-    /^---- .* ----$/ { lines = 1 }
-    / panicked at / { lines = 2 }
-    lines-- > 0 { print substr($0, 1, 300) >>failures }
-    END { exit !ran }'
+  local output status=0
+  output=$(mktemp "$logs/output.XXXX")
+  "$@" | tee "$output" || status=$?
+  awk '/^---- .* ----$/ { lines = 1 } / panicked at / { lines = 2 } lines-- > 0' "$output" | cut -c 1-300 >>"$logs/failures"
+  [ "$status" = 0 ] && grep -q '^test result: ok\. [1-9]' "$output"
 }
 
 # shellcheck disable=SC2317,SC2329 # The trap calls it.
