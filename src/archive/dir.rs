@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
-use ordain_disk::{Buffer, DirectFile, hand_over};
+use ordain_disk::{Buffer, DirectFile, copy_on_write, hand_over};
 use ordain_os::sandbox;
 
 use crate::files::Files;
-use crate::name::Name;
+use crate::name::{Kind, Name};
 
 const HANDLES: usize = 16;
 /// Shorter appends are written at once.
@@ -137,10 +137,18 @@ impl Dir {
     fn release_reserve(&mut self) {
         if let Some((name, _)) = self.reserved.take()
             && let Ok(written) = self.written(&name)
-            && let Ok(found) = written.file().metadata()
         {
-            // If this fails, the room comes back when the file is deleted.
-            _ = written.file().set_len(found.len());
+            trim(written.file());
+        }
+    }
+
+    /// The same for the files that a killed process has left open.
+    fn release_old_reserves(&self, names: &[Name]) {
+        let flags = nix::libc::O_NONBLOCK | nix::libc::O_NOFOLLOW;
+        for name in names.iter().filter(|name| name.kind == Kind::Open) {
+            if let Ok(file) = OpenOptions::new().write(true).custom_flags(flags).open(self.path_of(name)) {
+                trim(&file);
+            }
         }
     }
 
@@ -161,12 +169,22 @@ impl Dir {
     }
 }
 
+/// Frees what is allocated beyond the end of a file. If that fails, the room comes back when the file is deleted.
+fn trim(file: &File) {
+    if let Ok(found) = file.metadata()
+        && found.blocks() * 512 > found.len().saturating_add(found.blksize())
+    {
+        _ = file.set_len(found.len());
+    }
+}
+
 fn index_of(handles: &[(Name, DirectFile)], name: &Name) -> Option<usize> {
     handles.iter().position(|(open, _)| open == name)
 }
 
 impl Files for Dir {
     fn list(&mut self) -> io::Result<Vec<Name>> {
+        let takes_over = !self.is_read_only && self.lock.is_none();
         if !self.is_read_only {
             self.hold()?;
         }
@@ -175,6 +193,9 @@ impl Files for Dir {
             names.extend(entry?.file_name().to_str().and_then(Name::parse));
         }
         names.sort_unstable();
+        if takes_over {
+            self.release_old_reserves(&names);
+        }
         // A file that somebody has deleted keeps its space while it is open.
         self.reading.clear();
         self.writing.retain(|(name, _)| names.binary_search(name).is_ok());
@@ -205,6 +226,10 @@ impl Files for Dir {
 
     fn reserve(&mut self, name: &Name, size: u64) {
         self.release_reserve();
+        // Such a disk promises nothing by it, and may keep all of the room for as long as a part is in use.
+        if copy_on_write(&self.path).is_some() {
+            return;
+        }
         let Ok(written) = self.written(name) else { return };
         let allocated = fallocate(written.file(), FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, size.cast_signed());
         self.reserved = Some((*name, size));
@@ -246,5 +271,32 @@ impl Files for Dir {
         let free = free.saturating_add(self.unused_reserve());
         // Some file systems do not say how large they are.
         Ok(if all == 0 { u64::MAX } else { free.saturating_sub(LEFT_FREE_MAX.min(all / 20)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::{Instance, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn the_next_process_frees_the_room_that_a_killed_one_has_set_aside() {
+        const SIZE: u64 = 1 << 20;
+        let temporary = tempfile::tempdir().unwrap();
+        let name =
+            Name { first: 1, last: 0, ts: Timestamp::default(), instance: Instance::new(1), salt: 1, kind: Kind::Open };
+        let mut killed = Dir::new(temporary.path());
+        let path = killed.path_of(&name);
+        let has_room = || fs::metadata(&path).unwrap().blocks() * 512 >= SIZE;
+        killed.create(&name).unwrap();
+        killed.reserve(&name, SIZE);
+        killed.append(&name, b"kept").unwrap();
+        assert_eq!(has_room(), killed.unused_reserve() > 0);
+        drop(killed);
+
+        assert_eq!(Dir::new(temporary.path()).list().unwrap(), [name]);
+        assert!(!has_room());
+        assert_eq!(fs::read(&path).unwrap(), b"kept");
     }
 }

@@ -385,17 +385,17 @@ fn a_file_that_cannot_be_read_is_not_gone_and_hides_no_other() {
 fn what_a_full_disk_has_cost_is_told_is_not_gone_and_is_fetched_back() {
     let files = Memory::default();
     let mut server = Server::start(&files, AMPLE, None, 0);
-    server.meet(kept, 1..=1_100, Keeping::Whole);
+    server.meet(kept, 1..=1_200, Keeping::Whole);
     server.append(1_000);
     files.set_capacity(Some(100 << 10));
     server.status();
-    let status = server.append(1_100);
+    let status = server.append(1_200);
     assert!(status.lost > 0 && status.counters.unasked_deletions > 0, "{status:?}");
     assert!(server.has_noted("its disk is nearly full"));
     assert_eq!(server.presence(1), Presence::Unknown);
     files.set_capacity(None);
     assert_eq!(server.status().lost, 0);
-    assert_eq!(server.all(), (1..=1_100).into());
+    assert_eq!(server.all(), (1..=1_200).into());
 }
 
 #[test]

@@ -14,9 +14,11 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, fchown};
+use std::path::Path;
 
 use memmap2::{Advice, MmapMut};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::sys::statfs::statfs;
 use nix::unistd::geteuid;
 use ordain_os::sandbox;
 
@@ -28,6 +30,9 @@ const GATHERED_MAX: usize = 1 << 20;
 pub const BUFFER_BYTES: usize = 2 << 20;
 /// Bytes that begin or end within a sector need the cache anyway. Fewer than these are not worth a direct write besides.
 const UNALIGNED_DIRECT_MIN: usize = 64 << 10;
+/// File systems on which a write may need new space, even in an allocated file.
+const COPY_ON_WRITE: [(i128, &str); 4] =
+    [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0xca45_1a4e, "bcachefs"), (0x3434, "NILFS")];
 
 /// The way that a write takes to the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -237,6 +242,13 @@ pub fn hand_over(created: &File, directory: &File) {
         // Some file systems have no owners. If the service is then denied, its error names the fix.
         _ = fchown(created, Some(owner.uid()), Some(owner.gid()));
     }
+}
+
+/// The name of the file system under `path`, if it copies on write.
+#[must_use]
+pub fn copy_on_write(path: &Path) -> Option<&'static str> {
+    let kind = i128::from(statfs(path).ok()?.filesystem_type().0);
+    COPY_ON_WRITE.into_iter().find_map(|(known, name)| (known == kind).then_some(name))
 }
 
 fn map_buffer() -> io::Result<MmapMut> {

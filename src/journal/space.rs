@@ -12,9 +12,6 @@ use ordain_os::sandbox;
 pub(super) const ASIDE: &str = "aside-";
 /// tmpfs and ramfs, by their types in `statfs`.
 const IN_MEMORY: [i128; 2] = [0x0102_1994, 0x8584_58f6];
-/// File systems on which a write may need new space, even in an allocated file.
-const COPY_ON_WRITE: [(i128, &str); 4] =
-    [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0xca45_1a4e, "bcachefs"), (0x3434, "NILFS")];
 
 /// `path`, or the directory in which it would be created.
 #[must_use]
@@ -41,8 +38,7 @@ pub fn is_in_memory(path: &Path) -> bool {
 /// The name of the file system, if it copies on write.
 #[must_use]
 pub fn copy_on_write(path: &Path) -> Option<&'static str> {
-    let kind = kind(path);
-    COPY_ON_WRITE.into_iter().find_map(|(known, name)| (known == kind).then_some(name))
+    ordain_disk::copy_on_write(nearest(path))
 }
 
 pub(super) fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
