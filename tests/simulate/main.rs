@@ -120,6 +120,12 @@ fn a_full_archive_that_stores_again_is_not_held_to_its_word() {
 }
 
 #[test]
+fn what_only_a_restarting_server_has_is_not_gone() {
+    let schedule = Schedule::new(15_695_865_138_945_421_139, 3, Faults::Production);
+    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+#[test]
 fn subscriptions_that_have_ended_at_a_hole_leave_the_disk_to_other_readers() {
     let schedule = Schedule::new(10_820_701_222_457_063_790, 3, Faults::Production);
     run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));

@@ -13,8 +13,9 @@ use crate::numbers::Numbers;
 
 /// How long readers without a cursor wait for an archive that is silent.
 pub(super) const PATIENCE: Span = Span::secs(600);
-/// How long they wait for it if this server's own settings have deleted what they ask for. It may be a longer archive.
-const PATIENCE_IF_EXPIRED: Span = Span::secs(2);
+/// How long they wait for it if this server's own settings have deleted what they ask for. It may be a longer archive,
+/// so this outlasts a restart.
+const PATIENCE_IF_EXPIRED: Span = Span::secs(30);
 /// The pause after a round that has left something to ask again.
 const REPEAT_AFTER: Span = Span::millis(500);
 /// About how many numbers are asked for at once, if they are only searched.
@@ -278,9 +279,9 @@ mod tests {
         for (before, now, seconds, for_reader, for_cursor) in [
             ([long, short], [long, short], 1, "1 to 10, 91 to 99", "1 to 10, 91 to 99"),
             ([long, short], [Silent, short], 1, "1 to 10", ""),
-            ([Silent, short], [Silent, short], 1, "", ""),
-            ([Silent, short], [Silent, short], 2, "1 to 5", ""),
-            ([Silent, Silent], [Silent, Silent], 2, "", ""),
+            ([Silent, short], [Silent, short], 29, "", ""),
+            ([Silent, short], [Silent, short], 30, "1 to 5", ""),
+            ([Silent, Silent], [Silent, Silent], 30, "", ""),
             ([long, short], [Silent, short], 600, "1 to 30, 81 to 99", ""),
             ([long, short], [Silent, Silent], 600, "1 to 10", ""),
             ([long, short], [Off, short], 1, "1 to 30, 81 to 99", "1 to 30, 81 to 99"),
