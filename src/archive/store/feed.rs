@@ -16,7 +16,8 @@ const CONTRADICTIONS_KEPT: usize = 64;
 
 impl<F: Files> Store<F> {
     pub(crate) fn append(&mut self, batch: &mut Batch) {
-        if batch.id == self.feed_id && self.history.is_listed {
+        let id = if batch.id == 0 { self.history.feed.first_id } else { batch.id };
+        if id == self.feed_id && self.history.is_listed {
             self.attempt(|store| store.append_fed(batch));
         }
     }

@@ -99,6 +99,8 @@ pub(super) struct Output {
 /// How far the ledger has passed its transactions on.
 #[derive(Debug, Default)]
 pub(super) struct Feed {
+    /// The id in the first status. Batches that were sent before that have none, and count as its own.
+    pub(super) first_id: u64,
     /// The number at which it was last told to begin.
     pub(super) resume: u64,
     /// Numbers before this one are not stored, since they have expired or would not fit.

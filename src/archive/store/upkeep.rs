@@ -20,7 +20,8 @@ const OPEN_MAX: Span = Span::secs(600);
 impl<F: Files> Store<F> {
     /// Takes the server's latest view, does the upkeep that is due, and returns the archive's status.
     pub(crate) fn exchange(&mut self, view: &View) -> Status {
-        if view.instance != self.view.instance || view.generation != self.view.generation {
+        let is_first_view = view.instance != self.view.instance || view.generation != self.view.generation;
+        if is_first_view {
             self.close();
             self.history = History::default();
             self.history.feed.start = Some(view.last.get() + 1);
@@ -54,6 +55,9 @@ impl<F: Files> Store<F> {
         }
         if !was_listed || (!was_storing && self.history.writing == Writing::Working) {
             self.restart_feed();
+        }
+        if is_first_view {
+            self.history.feed.first_id = self.feed_id;
         }
         self.attempt(Self::poll_fetch);
         self.status()

@@ -130,6 +130,22 @@ fn a_disk_that_others_fill_for_a_moment_leaves_no_hole() {
 }
 
 #[test]
+fn what_is_ordered_while_the_archive_starts_leaves_no_hole() {
+    with_disks(|disks| {
+        let mut cluster = Cluster::prepare(1, &SMALL);
+        let mut disk = disks.mount(&dir(&cluster, 1));
+        disk.freeze();
+        // Its thread hangs as it creates this directory.
+        cluster.spawn(1, &[&format!("archive.dir={}", dir(&cluster, 1).join("new").display())]);
+        cluster.wait_log(1, "ready: instance");
+        let places = send(&mut connect(&cluster, "local"), 1..=2 * RETAINED);
+        disk.thaw();
+        wait_archived(&cluster, 1, 2 * RETAINED);
+        assert_brings(&mut subscribe(&cluster), &places);
+    });
+}
+
+#[test]
 fn the_check_passes_only_while_a_majority_has_what_a_cursor_needs() {
     let mut cluster = Cluster::start_with(3, &SMALL);
     expect(&cluster, "add 7", 0, "in memory and in the archives");

@@ -2,6 +2,8 @@
 //!
 //! **Why the ledger is the queue.** If no batch is free, the feed falls behind and later catches up from what is
 //! retained. Only what has left retention by then becomes a hole, which peers fill.
+//! **Why it begins before the first status.** After a crash of all servers no peer could fill a hole, and the requests
+//! that have piled up come while the thread still loads its files.
 
 use ordain_archive::{Batch, Exchange, Job, Link, Status};
 use ordain_protocol::ledger::Ledger;
@@ -16,15 +18,17 @@ const AFTER_RUN: u64 = 128;
 const IN_TURN: u64 = 1_024;
 /// A batch that is not full is passed on after this time.
 const GATHER: Span = Span::millis(10);
+/// No ledger reaches this number.
+const PAUSED: u64 = u64::MAX;
 
 #[derive(Debug)]
 pub(crate) struct Feed {
     pub(super) link: Link,
     /// The last is being filled.
     free: Vec<Batch>,
-    /// The [`Status::feed_id`] that it follows; 0 while it is paused.
+    /// The [`Status::feed_id`] that it follows; 0 until a status has come.
     id: u64,
-    /// The next number to pass on.
+    /// The next number to pass on, or [`PAUSED`].
     next: u64,
     /// No status has come that knows of this feed.
     is_new: bool,
@@ -43,7 +47,7 @@ impl Feed {
             link,
             free,
             id: 0,
-            next: u64::MAX,
+            next: PAUSED,
             is_new: true,
             flush_at: None,
             roster: Some(Vec::with_capacity(Roster::LEN_MAX)),
@@ -53,7 +57,7 @@ impl Feed {
     }
 
     pub(super) fn pause(&mut self) {
-        self.restart(0, u64::MAX);
+        self.restart(0, PAUSED);
         self.roster_revision = None;
     }
 
@@ -85,7 +89,7 @@ impl Feed {
     }
 
     pub(super) const fn is_ahead_of(&self, ledger: &Ledger) -> bool {
-        self.id != 0 && self.next > ledger.last_order().get() + 1
+        self.next != PAUSED && self.next > ledger.last_order().get() + 1
     }
 
     /// Whether the disk is so slow that half of what is retained waits for it.
@@ -122,11 +126,15 @@ impl Feed {
 
     /// Returns when it is due again.
     pub(super) fn poll(&mut self, ledger: &Ledger, now: LocalTime) -> LocalTime {
-        if self.id != 0 {
+        if self.next != PAUSED {
             self.pass_roster(ledger);
             self.take(ledger, IN_TURN);
         }
-        if self.free.last().is_some_and(|batch| !batch.is_empty()) {
+        // While the thread is busy, the few batches must not be used up half empty.
+        let is_thread_busy = 2 * self.free.len() <= self.free.capacity();
+        if is_thread_busy {
+            self.flush_at = None;
+        } else if self.free.last().is_some_and(|batch| !batch.is_empty()) {
             let flush_at = *self.flush_at.get_or_insert(now.plus(GATHER));
             if now >= flush_at {
                 self.flush();
@@ -159,9 +167,14 @@ impl Feed {
         }
     }
 
-    pub(super) fn exchange(&mut self, exchange: Box<Exchange>) {
+    pub(super) fn exchange(&mut self, exchange: Box<Exchange>, ledger: &Ledger) {
         self.flush();
         self.link.send(Job::Exchange(exchange));
+        if self.next == PAUSED {
+            self.next = ledger.retained_from().get().max(1);
+            self.pass_roster(ledger);
+            self.take(ledger, IN_TURN);
+        }
     }
 
     pub(super) fn take_back(&mut self, mut batch: Batch) {
@@ -171,7 +184,7 @@ impl Feed {
     }
 
     pub(super) fn finish(mut self, ledger: &Ledger) -> Link {
-        if self.id != 0 {
+        if self.next != PAUSED {
             self.take(ledger, u64::MAX);
         }
         self.flush();

@@ -357,7 +357,7 @@ impl Order {
             fetched: archive.fetcher.ended(),
         };
         archive.exchanged_at = now.local;
-        feed.exchange(exchange);
+        feed.exchange(exchange, ledger);
         feed_due
     }
 
