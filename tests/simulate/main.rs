@@ -126,6 +126,18 @@ fn what_only_a_restarting_server_has_is_not_gone() {
 }
 
 #[test]
+fn a_reader_is_not_sent_round_for_what_only_the_backlog_of_the_whole_order_has() {
+    let schedule = Schedule::new(15_603_729_615_279_278_365, 3, Faults::Production);
+    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+#[test]
+fn requests_that_need_two_reads_do_not_thrash_the_cache() {
+    let schedule = Schedule::new(15_616_607_406_503_506_971, 3, Faults::Production);
+    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+#[test]
 fn subscriptions_that_have_ended_at_a_hole_leave_the_disk_to_other_readers() {
     let schedule = Schedule::new(10_820_701_222_457_063_790, 3, Faults::Production);
     run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));

@@ -156,12 +156,12 @@ impl Cache {
         each: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<Page, Unread> {
         let position = Position { participant: None, number: number.max(1) };
-        if ledger.is_past_retention(position.lookup())
-            && let Some(page) = self.read_archived(ledger, position, Asker::Peer, most, each)?
-        {
-            return Ok(page);
+        let retained = position.first_for(Asker::Peer, ledger);
+        if retained == position.number {
+            return Ok(ledger.read(position.lookup(), most, each));
         }
-        Ok(ledger.read(position.lookup(), most, each))
+        let page = self.read_archived(ledger, position, Asker::Peer, most, each)?;
+        Ok(page.unwrap_or(Page { more: true, gone_below: true, from: retained, next: retained }))
     }
 
     /// `None` if the ledger has the answer.
@@ -253,7 +253,7 @@ impl Cache {
             presence,
             resumes,
             in_chunk: (found.from < found.next).then_some(found.from),
-            in_ledger: position.first_in(ledger),
+            in_ledger: position.first_for(ask.asker, ledger),
             needed_from: ledger.slowest(participant).map(|cursor| cursor.acked.get() + 1),
         }
     }

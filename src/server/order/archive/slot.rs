@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use ordain_archive::{Ask, Chunk};
+use ordain_archive::{Ask, Asker, Chunk};
 use ordain_protocol::ledger::Ledger;
 use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span};
 use ordain_wire::records::Lookup;
@@ -42,6 +42,15 @@ impl Position {
     /// The first number from here on that the ledger has, or will give.
     pub(super) fn first_in(self, ledger: &Ledger) -> u64 {
         ledger.read(self.lookup(), 1, |_| false).from
+    }
+
+    /// The same, as far as it counts for this asker. A peer is not served from the backlog of the whole order: it would
+    /// send a participant's reader here for those transactions, and no lookup by participant finds them.
+    pub(super) fn first_for(self, asker: Asker, ledger: &Ledger) -> u64 {
+        match asker {
+            Asker::Peer => self.number.max(ledger.retained_from().get()),
+            Asker::Reader | Asker::Cursor => self.first_in(ledger),
+        }
     }
 }
 
@@ -116,7 +125,7 @@ impl Slot {
         let mut chunk = self.chunk.take()?;
         chunk.ask = ask;
         chunk.retained_from = ledger.retained_from();
-        self.in_ledger = Position::of(ask.lookup).map_or(0, |position| position.first_in(ledger));
+        self.in_ledger = Position::of(ask.lookup).map_or(0, |position| position.first_for(ask.asker, ledger));
         self.state = State::Reading(ask);
         Some(chunk)
     }
@@ -181,9 +190,7 @@ impl Slot {
         }
         let chunk = self.loaded()?;
         let was_used = self.first_used_at.is_some();
-        // A request may need two reads that find nothing. If the second took the slot of the first, it would never end.
-        let shows_gap = chunk.bytes.is_empty() && Position::of(chunk.ask.lookup).is_some() && self.is_fresh(now);
-        if was_used && self.next_number >= chunk.found.next && !shows_gap {
+        if was_used && self.next_number >= chunk.found.next {
             return Some(Reuse::Spent(self.touched_at));
         }
         let is_idle = now.since(self.touched_at) >= RESERVED;
@@ -220,21 +227,4 @@ pub(super) enum Reuse {
     Void,
     Spent(LocalTime),
     Unfinished(LocalTime),
-}
-
-#[cfg(test)]
-mod tests {
-    use ordain_archive::Asker;
-
-    use super::*;
-
-    #[test]
-    fn a_read_that_has_found_nothing_is_not_the_first_to_be_overwritten_while_it_counts() {
-        let now = LocalTime::new(1);
-        let mut slot = Slot::new(0);
-        slot.state = State::Loaded(Ask::new(Lookup::Order(OrderNo::new(7)), Asker::Reader, 0));
-        slot.note_use(now);
-        assert_eq!(slot.cost_of_reuse(Purpose::Awaited, now), Some(Reuse::Unfinished(now)));
-        assert_eq!(slot.cost_of_reuse(Purpose::Awaited, now.plus(LACK_LASTS)), Some(Reuse::Spent(now)));
-    }
 }

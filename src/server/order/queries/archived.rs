@@ -26,6 +26,16 @@ struct Request {
     link: usize,
     slot: QuerySlot,
     since: LocalTime,
+    landmark: LandmarkRead,
+}
+
+/// The first of a request's two reads. Its result stays with the request: in a busy cache, each of the two would
+/// otherwise be overwritten while the request waits for the other.
+#[derive(Clone, Copy, Debug, Default)]
+enum LandmarkRead {
+    #[default]
+    Due,
+    Done(Option<Landmark>),
 }
 
 /// A request does not wait, because too many do, or because it has waited for too long.
@@ -38,8 +48,9 @@ pub(super) struct Parked {
     waiting: VecDeque<Request>,
     /// So many of the first are tried again.
     due: usize,
-    /// Since when the one that is being served has waited.
+    /// Since when the one that is being served has waited, and how far it has come.
     since: Option<LocalTime>,
+    landmark: LandmarkRead,
 }
 
 impl Parked {
@@ -56,9 +67,11 @@ impl Parked {
 
     pub(super) fn pop(&mut self) -> Option<(usize, QuerySlot)> {
         self.since = None;
+        self.landmark = LandmarkRead::Due;
         self.due = self.due.checked_sub(1)?;
-        let Request { link, slot, since } = self.waiting.pop_front()?;
+        let Request { link, slot, since, landmark } = self.waiting.pop_front()?;
         self.since = Some(since);
+        self.landmark = landmark;
         Some((link, slot))
     }
 
@@ -75,7 +88,12 @@ impl Parked {
         if !may_wait || self.waiting.len() == PARKED_MAX {
             return Err(Dropped);
         }
-        self.waiting.push_back(Request { link, slot: *slot, since: self.since.unwrap_or(now) });
+        self.waiting.push_back(Request {
+            link,
+            slot: *slot,
+            since: self.since.unwrap_or(now),
+            landmark: self.landmark,
+        });
         Ok(())
     }
 }
@@ -125,7 +143,7 @@ impl Readers {
         self.parked.due = self.parked.waiting.len();
         if self.pager.has_blocked {
             self.pager.has_blocked = false;
-            self.table.update_all(Subscriber::unblock);
+            self.table.update_all(Subscriber::on_chunk);
         }
     }
 
@@ -153,7 +171,10 @@ impl Readers {
         if !cache.is_concerned(source.ledger, lookup) {
             return Ok(found);
         }
-        if let Some(seen) = slot.seen.filter(|seen| seen.landmark != Landmark::NONE && !matches!(lookup, Lookup::Tx(_)))
+        if let LandmarkRead::Done(landmark) = self.parked.landmark {
+            found.landmark = landmark;
+        } else if let Some(seen) =
+            slot.seen.filter(|seen| seen.landmark != Landmark::NONE && !matches!(lookup, Lookup::Tx(_)))
         {
             let last =
                 lookup.at(if let Lookup::Order(_) = lookup { seen.landmark.order.get() } else { seen.seq.get() });
@@ -164,6 +185,7 @@ impl Readers {
                 Err(Unread::Pending) => return Err(Unread::Pending),
                 Ok(landmark) => landmark,
             };
+            self.parked.landmark = LandmarkRead::Done(found.landmark);
         }
         if let Some(Reading::Subscribe(_) | Reading::Follow(_)) = slot.reading {
             // An empty first page would tell the subscriber that it is served well, and end its search for a gap.

@@ -25,7 +25,7 @@ pub(super) const BURST: u64 = 8;
 /// The pace after a page of one transaction. A caller that waits for each result sends no second one to gather.
 pub(super) const PACE_OF_ONE: Span = Span::micros(80);
 
-/// A subscriber that the archive cannot serve is tried again after this time, or when a chunk comes.
+/// A subscriber that the archive cannot serve is tried again after this time, or when the chunk comes that it awaits.
 const BLOCKED: Span = Span::millis(50);
 
 /// What identifies a subscription. That of a FOLLOW has no session.
@@ -83,6 +83,7 @@ pub(super) struct Subscriber {
     /// From this many waiting records on, the next page counts as full.
     full: u64,
     blocked_until: LocalTime,
+    awaits_chunk: bool,
 }
 
 impl Subscriber {
@@ -103,6 +104,7 @@ impl Subscriber {
             paced: LocalTime::default(),
             full: 0,
             blocked_until: LocalTime::default(),
+            awaits_chunk: false,
         }
     }
 
@@ -169,13 +171,22 @@ impl Subscriber {
         self.awaits_reply |= self.has_slot();
     }
 
-    pub(super) fn unblock(&mut self) {
-        self.blocked_until = LocalTime::default();
+    pub(super) fn on_chunk(&mut self) {
+        if self.awaits_chunk {
+            self.blocked_until = LocalTime::default();
+        }
     }
 
-    fn block(&mut self, pager: &mut Pager, now: LocalTime) {
-        self.blocked_until = now.plus(BLOCKED);
-        pager.has_blocked = true;
+    fn block(&mut self, pager: &mut Pager, cause: Unread, now: LocalTime) {
+        self.awaits_chunk = cause == Unread::Pending;
+        pager.has_blocked |= self.awaits_chunk;
+        let silence = now.plus(SILENCE_MAX).since(self.expires);
+        let pause = match cause {
+            Unread::Pending => BLOCKED,
+            // Each try reads the disk, and a subscriber that stays silent has probably gone to another server.
+            Unread::Elsewhere => BLOCKED.max(Span::new(silence.get() / 4)),
+        };
+        self.blocked_until = now.plus(pause);
     }
 
     /// How many records could be sent now, as far as the sequence and the credit go.
@@ -206,7 +217,7 @@ impl Subscriber {
     /// position has moved.
     pub(super) fn send(&mut self, pager: &mut Pager, source: Source<'_>, now: LocalTime) -> bool {
         let before = self.next;
-        self.unblock();
+        self.blocked_until = LocalTime::default();
         self.full = pager.full();
         self.end = end_of(source.ledger, self.lookup);
         self.kind = match self.kind {
@@ -241,7 +252,7 @@ impl Subscriber {
         let filled = match pager.send_records(source, self.link, self.reply, &query, part) {
             Ok(filled) => filled,
             Err(unread) => {
-                self.block(pager, now);
+                self.block(pager, unread, now);
                 if unread == Unread::Elsewhere {
                     pager.refuse(source, self.link, self.reply, &ELSEWHERE);
                 }
@@ -297,11 +308,11 @@ impl Subscriber {
                     // This makes the subscriber turn to another server.
                     head.stalled = true;
                     head.more = false;
-                    self.block(pager, now);
+                    self.block(pager, Unread::Elsewhere, now);
                 }
                 Err(Unread::Pending) => {
                     head.more = true;
-                    self.block(pager, now);
+                    self.block(pager, Unread::Pending, now);
                     if !self.awaits_reply {
                         return Kind::Transactions { spent, probes };
                     }
