@@ -138,6 +138,12 @@ fn requests_that_need_two_reads_do_not_thrash_the_cache() {
 }
 
 #[test]
+fn a_page_that_is_lost_just_before_a_hole_is_not_gone() {
+    let schedule = Schedule::new(5_165_861_125_112_745_324, 1, Faults::All);
+    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+#[test]
 fn subscriptions_that_have_ended_at_a_hole_leave_the_disk_to_other_readers() {
     let schedule = Schedule::new(10_820_701_222_457_063_790, 3, Faults::Production);
     run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));

@@ -31,6 +31,7 @@ use super::ack::Acks;
 use super::batch::Batch;
 use super::bookmark::{Bookmark, Position};
 use super::error::SubscriptionError;
+use super::outgoing::{Message, Outgoing};
 use super::search::{Obstacle, Search};
 use super::stream::{Invalid, Stream};
 use crate::channel::is_unreadable;
@@ -75,36 +76,6 @@ pub(super) struct Config {
     pub(super) buffer: usize,
     /// Chooses the first server, and the order of the probes.
     pub(super) seed: u64,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Message {
-    Subscribe(Subscribe),
-    Read(Read),
-    Ack(Backlog),
-}
-
-/// A datagram to send. Each message goes alone.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Outgoing {
-    pub(super) server: ServerId,
-    /// The size limit for replies.
-    pub(super) reply_max: usize,
-    pub(super) message: Message,
-}
-
-impl Message {
-    pub(super) fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
-        match self {
-            Self::Subscribe(subscribe) => subscribe.put(body),
-            Self::Read(read) => read.put(body),
-            Self::Ack(backlog) => backlog.put(body),
-        }
-    }
-
-    const fn to(self, server: ServerId) -> Outgoing {
-        Outgoing { server, reply_max: PAYLOAD_MIN, message: self }
-    }
 }
 
 fn is_wrong_instance(message: &ToClient<'_>) -> bool {
@@ -735,6 +706,13 @@ impl Machine {
             self.fill(now, page);
             return;
         }
+        let cost = if page.bytes.is_empty() { 0 } else { page.bytes.len() as u64 + PAGE_CHARGE };
+        if page.gone_below && !self.may_skip && self.has_missed_pages(page.spent.saturating_sub(cost)) {
+            // The server may still have the missed transactions, before a hole in its archive. A new run shows that.
+            self.stream.rewind();
+            self.on_long_gap(now);
+            return;
+        }
         let Some(health) = self.judge(self.current.server, page) else {
             self.restart();
             return;
@@ -743,7 +721,6 @@ impl Machine {
             self.stream = Stream::after(self.stream.participant, page.from.number - 1);
         }
         self.on_answer(now, page);
-        let cost = if page.bytes.is_empty() { 0 } else { page.bytes.len() as u64 + PAGE_CHARGE };
         let follows_gap = page.from > self.stream.frontier();
         let lost_bytes = if follows_gap { page.spent.saturating_sub(self.current.spent + cost) } else { 0 };
         let is_long_gap = lost_bytes > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE);
@@ -761,6 +738,11 @@ impl Machine {
         if self.current.health == Health::Good {
             self.search.end();
         }
+    }
+
+    /// Whether any of the pages is missing on which the server has spent this much credit.
+    fn has_missed_pages(&self, spent: u64) -> bool {
+        spent > self.current.spent || self.stream.repair_due() != LocalTime::NEVER
     }
 
     fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {

@@ -5,6 +5,7 @@
 //! | `blocking` | [`Subscription`]: the socket, and waiting |
 //! | `async_subscription` | [`AsyncSubscription`]: a thread that drives one |
 //! | `machine` | the logic, without I/O: credit, renewal, repair of losses, failover |
+//! | `outgoing` | the messages that it sends |
 //! | `search` | probes of the other servers, and when their replies are an error |
 //! | `stream` | joins pages into transactions |
 //! | `ack` | repeats an acknowledgement until it is in force |
@@ -20,6 +21,7 @@ pub(crate) mod blocking;
 pub(crate) mod bookmark;
 pub(crate) mod error;
 mod machine;
+mod outgoing;
 mod search;
 mod stream;
 #[cfg(test)]

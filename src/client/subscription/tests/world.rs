@@ -14,7 +14,8 @@ use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{self, TRANSACTION_MAX};
 use ordain_wire::{BodyWriter, Full, OVERHEAD, PAYLOAD_DEFAULT, body_max};
 
-use crate::subscription::machine::{Config, Machine, Message, Outgoing};
+use crate::subscription::machine::{Config, Machine};
+use crate::subscription::outgoing::{Message, Outgoing};
 use crate::subscription::{Position, SubscriptionError};
 
 pub(super) const US: u64 = 1_000;
