@@ -4,6 +4,5 @@ mod burst;
 mod command;
 mod delayed_acks;
 mod idle_cpu;
-mod latency;
 mod memory;
 mod overload;
