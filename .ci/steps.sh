@@ -9,6 +9,7 @@ rm -rf "${logs:?}" && mkdir -p "$logs"
 export ORDAIN_TEST_REPEATED=$logs/repeated
 : >"$ORDAIN_TEST_REPEATED"
 : >"$logs/failures"
+: >"$logs/steps"
 
 # Every `cargo test` names the whole workspace, so all use one build.
 tests=(cargo test --workspace --locked)
@@ -18,6 +19,8 @@ bindings=(env --chdir=src/bindings CARGO_TARGET_DIR="$PWD/target/bindings" cargo
 # Runs a program, and notes its verdict.
 step() {
   local begun=$SECONDS verdict=ok
+  # A job in the background would ignore Ctrl-C.
+  trap - INT
   echo "+ [$begun s] $*"
   "$@" || verdict=FAILED
   printf '%-6s at %4d s, took %4d s: %s\n' "$verdict" "$begun" "$((SECONDS - begun))" "$*" >>"$logs/steps"
