@@ -15,5 +15,7 @@ jobs:
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install 1.95 --component clippy,rustfmt && rustup default 1.95
+      # Some tests start the program in a user namespace, where root cannot enter another user's private home.
+      - run: chmod o+x "$HOME"
       # The tests make namespaces, loop devices and containers.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
