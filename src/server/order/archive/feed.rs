@@ -2,8 +2,8 @@
 //!
 //! **Why the ledger is the queue.** If no batch is free, the feed falls behind and later catches up from what is
 //! retained. Only what has left retention by then becomes a hole, which peers fill.
-//! **Why it begins before the first status.** After a crash of all servers no peer could fill a hole, and the requests
-//! that have piled up come while the thread still loads its files.
+//! **Why it begins before the first status.** After a crash of all servers no peer could fill a hole. What was in flight
+//! is delivered before the server is a member, and the requests that have piled up come while the thread loads its files.
 
 use ordain_archive::{Batch, Exchange, Job, Link, Status};
 use ordain_protocol::ledger::Ledger;
@@ -21,17 +21,27 @@ const GATHER: Span = Span::millis(10);
 /// No ledger reaches this number.
 const PAUSED: u64 = u64::MAX;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The thread has had no view of this ledger, and would drop its batches. So they are held back.
+    Unannounced,
+    /// No status has come that knows of this feed.
+    Announced,
+    Confirmed,
+}
+
 #[derive(Debug)]
 pub(crate) struct Feed {
     pub(super) link: Link,
     /// The last is being filled.
     free: Vec<Batch>,
+    /// Filled before the first view, the oldest first.
+    held_back: Vec<Batch>,
     /// The [`Status::feed_id`] that it follows; 0 until a status has come.
     id: u64,
     /// The next number to pass on, or [`PAUSED`].
     next: u64,
-    /// No status has come that knows of this feed.
-    is_new: bool,
+    stage: Stage,
     flush_at: Option<LocalTime>,
     /// Memory for the list of cursors; `None` while the thread has it.
     roster: Option<Vec<u8>>,
@@ -46,9 +56,10 @@ impl Feed {
         Box::new(Self {
             link,
             free,
+            held_back: Vec::with_capacity(buffers.count),
             id: 0,
             next: PAUSED,
-            is_new: true,
+            stage: Stage::Unannounced,
             flush_at: None,
             roster: Some(Vec::with_capacity(Roster::LEN_MAX)),
             roster_revision: None,
@@ -57,27 +68,43 @@ impl Feed {
     }
 
     pub(super) fn pause(&mut self) {
-        self.restart(0, PAUSED);
+        self.restart(0, PAUSED, Stage::Unannounced);
         self.roster_revision = None;
-    }
-
-    fn restart(&mut self, id: u64, next: u64) {
-        self.flush();
-        self.id = id;
-        self.next = next;
-        self.is_new = true;
-    }
-
-    pub(super) fn follow_status(&mut self, status: &Status, ledger: &Ledger) {
-        self.is_new = false;
-        if status.feed_id != self.id && status.is_readable {
-            // If the archive is ahead, it still gets one transaction to compare its files with.
-            self.restart(status.feed_id, status.resume.min(ledger.last_order()).get().max(1));
+        while let Some(batch) = self.held_back.pop() {
+            self.take_back(batch);
         }
     }
 
-    pub(super) const fn is_new(&self) -> bool {
-        self.is_new
+    pub(super) fn is_announced(&self) -> bool {
+        self.stage != Stage::Unannounced
+    }
+
+    /// Begins with what the ledger retains, unless it has begun.
+    pub(super) fn begin(&mut self, ledger: &Ledger) {
+        if self.next == PAUSED {
+            self.next = ledger.retained_from().get().max(1);
+        }
+        self.take(ledger, IN_TURN);
+    }
+
+    fn restart(&mut self, id: u64, next: u64, stage: Stage) {
+        self.flush();
+        self.id = id;
+        self.next = next;
+        self.stage = stage;
+    }
+
+    pub(super) fn follow_status(&mut self, status: &Status, ledger: &Ledger) {
+        self.stage = Stage::Confirmed;
+        if status.feed_id != self.id && status.is_readable {
+            // If the archive is ahead, it still gets one transaction to compare its files with.
+            let next = status.resume.min(ledger.last_order()).get().max(1);
+            self.restart(status.feed_id, next, Stage::Announced);
+        }
+    }
+
+    pub(super) fn is_new(&self) -> bool {
+        self.stage != Stage::Confirmed
     }
 
     pub(super) const fn has_passed(&self, order: u64) -> bool {
@@ -126,12 +153,14 @@ impl Feed {
 
     /// Returns when it is due again.
     pub(super) fn poll(&mut self, ledger: &Ledger, now: LocalTime) -> LocalTime {
-        if self.next != PAUSED {
-            self.pass_roster(ledger);
-            self.take(ledger, IN_TURN);
+        if !self.is_announced() {
+            return LocalTime::NEVER;
         }
+        self.pass_roster(ledger);
+        self.take(ledger, IN_TURN);
         // While the thread is busy, the few batches must not be used up half empty.
-        let is_thread_busy = 2 * self.free.len() <= self.free.capacity();
+        let is_thread_loading = self.id == 0;
+        let is_thread_busy = is_thread_loading || 2 * self.free.len() <= self.free.capacity();
         if is_thread_busy {
             self.flush_at = None;
         } else if self.free.last().is_some_and(|batch| !batch.is_empty()) {
@@ -163,18 +192,26 @@ impl Feed {
         if let Some(mut batch) = self.free.pop_if(|batch| !batch.is_empty()) {
             batch.id = self.id;
             self.flush_at = None;
-            self.link.send(Job::Append(batch));
+            match self.stage {
+                Stage::Unannounced => self.held_back.push(batch),
+                Stage::Announced | Stage::Confirmed => self.link.send(Job::Append(batch)),
+            }
         }
     }
 
     pub(super) fn exchange(&mut self, exchange: Box<Exchange>, ledger: &Ledger) {
-        self.flush();
-        self.link.send(Job::Exchange(exchange));
-        if self.next == PAUSED {
-            self.next = ledger.retained_from().get().max(1);
-            self.pass_roster(ledger);
-            self.take(ledger, IN_TURN);
+        if self.is_announced() {
+            self.flush();
+            self.link.send(Job::Exchange(exchange));
+            return;
         }
+        self.stage = Stage::Announced;
+        self.link.send(Job::Exchange(exchange));
+        self.pass_roster(ledger);
+        for batch in self.held_back.drain(..) {
+            self.link.send(Job::Append(batch));
+        }
+        self.begin(ledger);
     }
 
     pub(super) fn take_back(&mut self, mut batch: Batch) {
@@ -189,5 +226,48 @@ impl Feed {
         }
         self.flush();
         self.link
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_archive::{Memory, View};
+    use ordain_protocol::ledger::Limits;
+    use ordain_types::Instance;
+
+    use super::*;
+    use crate::order::queries::tests::entry;
+
+    #[test]
+    fn what_a_recovery_delivers_before_the_first_view_is_archived_unless_the_ledger_is_given_up() {
+        for is_given_up in [false, true] {
+            let buffers = Buffers { count: 8, bytes: 16 << 10 };
+            let limits = ordain_archive::Limits { size: 1 << 30, age: None };
+            let (link, mut worker) = ordain_archive::link(Memory::default(), limits, 1, buffers.jobs());
+            let mut feed = Feed::new(link, buffers);
+            let mut ledger = Ledger::new(Limits { retain_entries: 100, ..Limits::laptop() });
+            feed.begin(&ledger);
+            for number in 1..=500 {
+                ledger.deliver_entry(&entry(number));
+                feed.on_run(&ledger);
+            }
+            if is_given_up {
+                feed.pause();
+            }
+
+            let view = View { instance: Instance::new(1), last: ledger.last_order(), syncs: true, ..View::default() };
+            let mut status = Status::default();
+            for _ in 0..2 {
+                feed.exchange(Box::new(Exchange { view, ..Exchange::default() }), &ledger);
+                while worker.step(&|| {}) {}
+                while let Some(job) = feed.link.receive() {
+                    if let Job::Exchange(exchange) = job {
+                        status = exchange.status;
+                    }
+                }
+            }
+            assert_eq!(status.from.get(), if is_given_up { 401 } else { 1 });
+            assert_eq!(status.synced.get(), 500);
+        }
     }
 }

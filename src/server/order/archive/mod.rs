@@ -141,6 +141,9 @@ impl Order {
     pub(crate) fn with_archive(mut self, archive: Option<(Link, Buffers)>) -> Self {
         if let Some((link, buffers)) = archive {
             self.start_archive(link, buffers);
+            // The first turn may deliver before it polls the archive.
+            self.note_ledger();
+            self.feed_before_membership();
         }
         self
     }
@@ -243,6 +246,7 @@ impl Order {
             }
         } else {
             self.out.forget_late_retries();
+            self.feed_before_membership();
         }
         if let Some(feed) = &mut self.out.feed {
             self.readers.cache().send_reads(feed, self.replica.ledger());
@@ -251,6 +255,17 @@ impl Order {
         // Only the next turn sends what this has queued.
         let has_queued = stamped != self.replica.counters().stamped || queued != self.out.waiting.len();
         if has_queued { LocalTime::default() } else { due }
+    }
+
+    /// An heir delivers before it is a member, and the feed must not miss that.
+    fn feed_before_membership(&mut self) {
+        let Some(feed) = self.out.feed.as_mut().filter(|feed| !feed.is_announced()) else { return };
+        if self.replica.is_member_or_heir() {
+            feed.begin(self.replica.ledger());
+        } else if !self.replica.is_named_or_heir() {
+            // A snapshot may replace this ledger.
+            feed.pause();
+        }
     }
 
     /// Tells readers and late retries where archived transactions can be read.

@@ -51,7 +51,7 @@ mod past_the_end;
 mod subscriber;
 mod table;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 /// Maximum number of pages queued for each ingress.
 pub const PAGE_SLOTS: usize = 32;

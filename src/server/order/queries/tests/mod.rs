@@ -41,7 +41,7 @@ fn reply(port: u16) -> Reply {
 }
 
 /// The entry that gets this order number, for participant 1.
-fn entry(order: u64) -> Entry<'static> {
+pub(in crate::order) fn entry(order: u64) -> Entry<'static> {
     Entry {
         ts: Timestamp::new(order),
         principal: Principal::new(1),
