@@ -10,11 +10,15 @@ use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 use ordain_disk::{Buffer, DirectFile, copy_on_write, hand_over};
+use ordain_os::clock::monotonic;
 use ordain_os::sandbox;
+use ordain_types::{LocalTime, Span};
 
 use crate::files::Files;
 use crate::name::{Kind, Name};
@@ -24,6 +28,11 @@ const HANDLES: usize = 16;
 const GATHERED_MIN: usize = 8 << 10;
 /// The archive leaves a twentieth of its disk to the journal and the logs, but no more than this.
 const LEFT_FREE_MAX: u64 = 1 << 30;
+/// How long a full disk is waited for. A stopping server waits longer than this for its archive.
+const ROOM_WAIT_MAX: Span = Span::secs(3);
+const ROOM_POLL_EVERY: Duration = Duration::from_millis(10);
+/// A disk that has stayed full is not waited for again until it has had room for so long, since readers wait too.
+const ROOM_WAIT_PAUSE: Span = Span::secs(60);
 
 #[derive(Debug)]
 pub struct Dir {
@@ -38,6 +47,8 @@ pub struct Dir {
     spare_buffer: Buffer,
     /// The file that has room set aside beyond its end, and up to which size.
     reserved: Option<(Name, u64)>,
+    /// When the disk was last found full, and no wait had helped.
+    stayed_full_at: Option<LocalTime>,
 }
 
 impl Dir {
@@ -56,6 +67,7 @@ impl Dir {
             reading: Vec::new(),
             spare_buffer: Buffer::default(),
             reserved: None,
+            stayed_full_at: None,
         }
     }
 
@@ -271,6 +283,19 @@ impl Files for Dir {
         let free = free.saturating_add(self.unused_reserve());
         // Some file systems do not say how large they are.
         Ok(if all == 0 { u64::MAX } else { free.saturating_sub(LEFT_FREE_MAX.min(all / 20)) })
+    }
+
+    fn wait_for_room(&mut self) {
+        let began = monotonic();
+        let is_hopeless = self.stayed_full_at.is_some_and(|at| began.since(at) < ROOM_WAIT_PAUSE);
+        while matches!(self.room(), Ok(0)) {
+            if is_hopeless || monotonic().since(began) >= ROOM_WAIT_MAX {
+                self.stayed_full_at = Some(monotonic());
+                return;
+            }
+            #[expect(clippy::disallowed_methods, reason = "no event tells that a disk has room again")]
+            thread::sleep(ROOM_POLL_EVERY);
+        }
     }
 }
 

@@ -22,6 +22,8 @@ pub trait Files {
     fn remove(&mut self, name: &Name) -> io::Result<()>;
     /// How many more bytes the archive may take of the disk.
     fn room(&mut self) -> io::Result<u64>;
+    /// If other programs have taken all room, gives them a moment to free some. To the caller, that is a slow disk.
+    fn wait_for_room(&mut self) {}
 }
 
 /// Why something could not be done.

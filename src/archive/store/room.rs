@@ -37,8 +37,17 @@ fn is_unneeded(view: &View, file: Extent) -> bool {
 }
 
 impl<F: Files> Store<F> {
+    /// A disk that is full only for a moment should cost neither old files nor new transactions, which wait in memory.
+    fn disk_room(&mut self) -> Result<u64, Trouble> {
+        // An open head has room of its own, and goes on.
+        if self.head().is_none() {
+            self.files.wait_for_room();
+        }
+        Ok(self.files.room()?)
+    }
+
     pub(super) fn measure_disk(&mut self) -> Result<(), Trouble> {
-        self.limit_bytes = self.limits.size.min(self.bytes().saturating_add(self.files.room()?));
+        self.limit_bytes = self.limits.size.min(self.bytes().saturating_add(self.disk_room()?));
         Ok(())
     }
 
@@ -53,7 +62,7 @@ impl<F: Files> Store<F> {
         let files = if self.view.is_current { 2 } else { 1 };
         if self.size_with(files) > self.limits.size {
             Ok(Some(Reason::Settings))
-        } else if files * self.file_size() > self.files.room()? {
+        } else if files * self.file_size() > self.disk_room()? {
             Ok(Some(Reason::Disk))
         } else {
             Ok(None)
@@ -82,7 +91,7 @@ impl<F: Files> Store<F> {
     /// one that is full could never take the place of one that was lost, and no server could be stopped to enlarge them.
     fn may_overdraw(&mut self, first: u64) -> Result<bool, Trouble> {
         let is_at_risk = self.survey().unknown.contains(first) && !self.history.peers.are_enough_whole();
-        Ok(is_at_risk && self.size_with(1) / 2 <= self.limits.size && self.file_size() <= self.files.room()?)
+        Ok(is_at_risk && self.size_with(1) / 2 <= self.limits.size && self.file_size() <= self.disk_room()?)
     }
 
     /// Makes room for a file that begins with this number, at the cost of older ones. Returns whether there is room.
@@ -101,7 +110,7 @@ impl<F: Files> Store<F> {
 
     /// Makes room for one file where others have filled the disk.
     pub(super) fn free_disk(&mut self) -> Result<(), Trouble> {
-        while self.files.room()? < self.file_size() {
+        while self.disk_room()? < self.file_size() {
             if let Some(name) = self.most_dispensable() {
                 self.delete_spare(&name)?;
             } else if self.oldest_unneeded().is_some() {

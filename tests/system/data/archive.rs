@@ -130,6 +130,24 @@ fn a_disk_that_others_fill_for_a_moment_leaves_no_hole() {
 }
 
 #[test]
+fn a_start_on_a_disk_that_is_full_for_a_moment_costs_neither_old_nor_new_transactions() {
+    with_disks(|disks| {
+        let cluster = Cluster::prepare(1, &SMALL);
+        let disk = disks.mount(&dir(&cluster, 1));
+        let mut cluster = cluster.started();
+        let mut places = send(&mut connect(&cluster, "local"), 1..=RETAINED);
+        assert!(cluster.terminate(1).success());
+        disk.fill();
+        cluster.spawn(1, &[]);
+        cluster.wait_log(1, "ready: instance");
+        places.extend(send(&mut connect(&cluster, "local"), RETAINED + 1..=2 * RETAINED + 100));
+        disk.make_room();
+        wait_archived(&cluster, 1, places.len() as u64);
+        assert_brings(&mut subscribe(&cluster), &places);
+    });
+}
+
+#[test]
 fn what_is_ordered_while_the_archive_starts_leaves_no_hole() {
     with_disks(|disks| {
         let mut cluster = Cluster::prepare(1, &SMALL);
