@@ -139,16 +139,18 @@ fixed_message! {
     /// that drops the other three. It goes only to servers of a release after `0f955e9`.
     ///
     /// ```text
-    /// offset  0          8            12
-    ///         | wall, ns | correction |
+    /// offset  0          8            12           20
+    ///         | wall, ns | correction | oscillator |
     /// ```
     ///
     /// Replayed: only R-FRESH stops it. Its sender's wall clock would seem to be behind.
-    Wall = 31, 12 {
+    Wall = 31, 20 {
         /// The time since 1970 when the sender wrote this.
         time: Timestamp,
         /// The largest correction of the reference's rate that the sender can follow, in 1e-9.
         correction_max_ppb: u32,
+        /// What the sender's oscillator read at `time`.
+        at: Reading,
     }
 }
 
@@ -210,10 +212,10 @@ mod tests {
 
     #[test]
     fn a_wall_has_a_fixed_layout_and_is_read_only_if_whole_and_in_range() {
-        let wall = Wall { time: Timestamp::new(0x0201), correction_max_ppb: 7 };
-        let mut bytes = [0; 16];
+        let wall = Wall { time: Timestamp::new(0x0201), correction_max_ppb: 7, at: Reading::new(9) };
+        let mut bytes = [0; 24];
         wall.put(&mut BodyWriter::new(&mut bytes)).unwrap();
-        assert_eq!(bytes, [31, 0, 12, 0, 1, 2, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0]);
+        assert_eq!(bytes, [31, 0, 20, 0, 1, 2, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(Wall::of(&bytes), Some(wall));
         assert!((0..bytes.len()).all(|len| Wall::of(&bytes[..len]).is_none()));
         bytes[4..12].fill(0xff);

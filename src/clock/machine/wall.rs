@@ -16,6 +16,8 @@ use crate::wall_clocks::{Missing, WallClocks};
 const TELL_EVERY: Span = Span::millis(500);
 /// How long a peer's wall clock counts after it was told.
 const VALID_FOR: Span = Span::secs(5);
+/// A wall clock that seems to have been in transit for longer was dated by an oscillator that has jumped since.
+const TRANSIT_MAX: Span = Span::millis(500);
 /// How long a start waits for further servers while the known wall clocks disagree.
 const PATIENCE: Span = Span::secs(10);
 
@@ -42,7 +44,7 @@ impl Clock {
         }
         self.wall_told_at = Some(now.here);
         let correction_max_ppb = u32::try_from(self.drift.pair_ppb).unwrap_or(u32::MAX);
-        Some((Wall { time: now.wall, correction_max_ppb }, listeners))
+        Some((Wall { time: now.wall, correction_max_ppb, at: now.here }, listeners))
     }
 
     /// Records a peer's wall clock, which arrived at `received`.
@@ -71,11 +73,23 @@ impl Clock {
         let mut clocks = WallClocks::new(self.settings.servers, now.wall);
         for index in self.others() {
             if let Some(wall) = self.fresh_wall(now.here, index) {
-                let in_transit = Span::new(self.round_trip(index).get() / 2);
-                clocks.add(wall.told.time.plus(in_transit).plus(now.here.since(wall.received)));
+                let without_transit = wall.told.time.plus(now.here.since(wall.received));
+                let (shortest, longest) = self.transit_bounds(now.here, index, wall);
+                // A delay must not pass for a difference between the clocks, which cluster time would then chase.
+                clocks.add(now.wall.clamp(without_transit.plus(shortest), without_transit.plus(longest)));
             }
         }
         clocks
+    }
+
+    /// How long a peer's wall clock was in transit, at least and at most. Without readings, both are an estimate.
+    fn transit_bounds(&self, here: Reading, index: usize, wall: PeerWall) -> (Span, Span) {
+        let estimate = Span::new(self.round_trip(index).get() / 2);
+        let Some((low, high)) = self.peers[index].offset.bounds(here) else { return (estimate, estimate) };
+        let apparent = wall.received.less(wall.told.at);
+        let given = |offset: i64| Span::new(apparent.saturating_sub(offset).max(0).unsigned_abs());
+        let longest = given(low);
+        if longest > TRANSIT_MAX { (estimate, estimate) } else { (given(high).min(longest), longest) }
     }
 
     /// The time at which to start cluster time, or `None` to wait for more wall clocks.

@@ -44,6 +44,22 @@ fn a_minority_of_wrong_clocks_does_not_move_the_start_even_without_readings() {
 }
 
 #[test]
+fn the_delay_of_equal_wall_clocks_is_no_offset() {
+    let mut world = cluster(1, &[0; 3]);
+    world.run(1_000 * MS);
+    let read = [1, 2].map(|index| (index, world.read_clocks(index)));
+    world.run(20 * MS);
+    let now = world.read_clocks(0);
+    let clock = &mut world.servers[0].clock;
+    for (index, then) in read {
+        let wall = Wall { time: then.wall, correction_max_ppb: 100_000, at: then.here };
+        clock.take_wall(ServerId::from_index(index).unwrap(), wall, now.here);
+    }
+    // An oscillator that is off by 100 ppm explains this much.
+    assert!(clock.majority_offset(now).abs() <= 105_000, "{} ns", clock.majority_offset(now));
+}
+
+#[test]
 fn two_clocks_that_disagree_wait_for_the_third() {
     let mut world = cluster(1, &[-MONTH, 0, 0]);
     world.servers[2].asleep = Some(0);
