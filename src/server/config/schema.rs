@@ -103,7 +103,7 @@ choice! {
     Profile {
         /// For a dedicated host.
         Standard = "standard",
-        /// For a small or shared machine: a fifth of the records, about 135 MB in all.
+        /// For a small or shared machine: a fifth of the records, about 120 MB in all.
         Laptop = "laptop",
     }
 }
@@ -446,7 +446,7 @@ settings! {
     /// Retention and table sizes. All of this memory is allocated at start.
     ledger("ledger."): Ledger {
         /// Selects the defaults for sizes, in this section and others: `standard`, or `laptop` for small and shared
-        /// machines (about 135 MB a server, besides the program).
+        /// machines (about 120 MB a server, besides the program).
         profile: Profile = "standard", Local, Kind::Choice(Profile::WORDS);
         /// How many records are retained for retries, histories and queries.
         retain_entries: usize = "1000000" / "200000", Agreed, Kind::Count { min: 1_000, max: 1 << 28, unit: "entries" };
