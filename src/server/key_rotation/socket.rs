@@ -8,6 +8,7 @@
 //! it was asked to.
 use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
+use std::os::fd::AsFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::Path;
@@ -16,6 +17,8 @@ use std::time::Duration;
 use nix::sys::socket::{UnixCredentials, getsockopt, sockopt};
 use ordain_keys::FILE_BYTES_MAX;
 use ordain_keys::keyring::Keyring;
+use ordain_os::poll;
+use ordain_types::LocalTime;
 
 /// How long either side waits for the other.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,6 +54,10 @@ impl Listener {
 
     /// The next command that may reload this server. Never waits.
     pub(super) fn accept(&self) -> Option<UnixStream> {
+        // The kernel builds a socket for each `accept`, also in vain, which would be a twentieth of an idle server's work.
+        if matches!(poll::readable(self.socket.as_fd(), LocalTime::default()), Ok(false)) {
+            return None;
+        }
         for mut stream in self.socket.incoming().map_while(Result::ok).take(STRANGERS_MAX) {
             let is_permitted = peer(&stream).is_ok_and(|peer| peer.uid() == 0 || peer.uid() == self.user);
             if is_permitted {
