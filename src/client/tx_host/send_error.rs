@@ -162,13 +162,13 @@ impl fmt::Display for SendError {
         match self {
             Self::Backlogged(id) => write!(
                 f,
-                "participant {id} is backlogged: the transactions that it has not acknowledged fill its quota; retry \
-                 once it has caught up (see `ordain participant list`)"
+                "participant {id} is backlogged: the transactions that it has not acknowledged fill its quota or \
+                 the servers' room; retry once it has caught up (see `ordain participant list`)"
             ),
             Self::OrderBacklogged => write!(
                 f,
                 "the whole order is backlogged: the transactions that one of its cursors has not acknowledged fill its \
-                 quota; retry once that has caught up or is removed (see `ordain participant list`)"
+                 quota or the servers' room; retry once that has caught up or is removed (see `ordain participant list`)"
             ),
             Self::Forbidden => write!(
                 f,
