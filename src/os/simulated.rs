@@ -261,8 +261,8 @@ pub enum Fix {
     ApplyIdOnce,
     /// A replica drops the calls in its hand that a restore has lost.
     CheckHeldCalls,
-    /// A replica reads the calls in its hand again after a long listing of its peers.
-    ReadAgainAfterListing,
+    /// A replica acts only on calls that a server has lately confirmed.
+    ConfirmCalls,
     /// A fresh read waits for the service's last call, and not only for the last that a replica has acknowledged.
     AwaitLastCall,
     /// A fresh read takes only the reply to its own question.

@@ -10,7 +10,6 @@ use ordain_os::clock;
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, OrderNo, Span};
 use ordain_wire::data::relay::OUTCOME_MAX;
-use ordain_wire::history::Landmark;
 
 use super::answers::{Answers, RESULT, VERDICT};
 use super::audit::{Audit, Effect, digest};
@@ -32,8 +31,6 @@ const PATIENCE: Span = Span::secs(3);
 const SHORT_PATIENCE: Span = Span::secs(1);
 /// After this long without a shard's vote, the replica asks whether that shard has committed alone.
 const ASK_SHARD_AFTER: Span = Span::secs(1);
-/// After a wait this long for a verdict, the calls in hand are read again.
-pub(super) const LONG_WAIT: Span = Span::millis(100);
 
 /// The user's store and function.
 pub(super) trait Program {
@@ -54,8 +51,6 @@ pub(super) enum Next {
     Pause,
     /// A commit, and then another step.
     Commit,
-    /// A commit, and then the servers' word that the calls in hand are still in the order.
-    ReadAgain,
 }
 
 /// What this replica makes of a call.
@@ -83,7 +78,6 @@ struct Patience {
 /// What a replica remembers of the call that it is working on.
 #[derive(Debug)]
 pub(super) struct Attempt {
-    pub(super) landmark: Landmark,
     number: CallNo,
     id: StoredId,
     begun_at: LocalTime,
@@ -101,7 +95,6 @@ pub(super) struct Attempt {
 impl Attempt {
     pub(super) fn new(call: &Transaction<'_>, together: &Together, now: LocalTime) -> Self {
         Self {
-            landmark: call.bookmark().landmark,
             number: call.bookmark().into(),
             id: id_of(call),
             begun_at: now,
@@ -139,6 +132,8 @@ enum Run {
 /// A call, and the parts of the replica that work on it.
 pub(super) struct Turn<'a> {
     pub(super) call: Transaction<'a>,
+    /// R-CONFIRMED: from then on, a restore may have lost the call unnoticed.
+    pub(super) confirmed_until: LocalTime,
     pub(super) attempt: &'a mut Attempt,
     pub(super) settings: &'a Settings,
     pub(super) program: &'a mut dyn Program,
@@ -226,13 +221,15 @@ impl Turn<'_> {
         }
     }
 
-    /// Runs the function, unless its success is held. Without a success, the stance says what has happened.
+    /// Runs the function, unless its success is held. `None` if another step must follow first.
     fn succeed(&mut self) -> Result<Option<Record>, ServeError> {
         if let Some(record) = self.attempt.held.take() {
             return Ok(Some(record));
         }
         match self.run_function()? {
-            Run::Succeeded(record) => return Ok(Some(record)),
+            Run::Succeeded(record) if clock::monotonic() < self.confirmed_until => return Ok(Some(record)),
+            // The effects wait for the next confirmation. A second run might outlast that one too.
+            Run::Succeeded(record) => self.attempt.held = Some(record),
             Run::Raised(reason) => self.begin_doubt(reason)?,
             Run::Lacks { participant, given } => {
                 if let Some(verdict) = given {
@@ -279,9 +276,7 @@ impl Turn<'_> {
         let Some(verdict) = self.answers.ask(&self.call, participant, VERDICT)? else { return Ok(Next::Pause) };
         self.attempt.received.push((participant, verdict));
         self.attempt.stance = Stance::None;
-        // The verdict may come from a restored cluster, before the subscription has heard of that.
-        let was_long = clock::monotonic().since(self.attempt.begun_at) >= LONG_WAIT;
-        Ok(if was_long && !Fix::CheckHeldCalls.is_undone() { Next::ReadAgain } else { Next::Again })
+        Ok(Next::Again)
     }
 
     fn apply_unvoted(&mut self) -> Result<Next, ServeError> {

@@ -4,11 +4,13 @@ use std::collections::HashMap;
 use ordain_os::simulated::Fix;
 use ordain_types::{Span, Timestamp};
 
+use super::error::ServeError;
 use super::settings::Progress;
 use super::store::{Commit, Failure, Record, Store, StoreError, StoredId};
 use super::vote::{hash, put_words};
 use crate::subscription::batch::{Batch, Transaction};
 use crate::subscription::bookmark::Bookmark;
+use crate::subscription::error::SubscriptionError;
 
 /// The longest time between two deletions of expired results.
 const EXPIRE_EVERY: Span = Span::secs(60);
@@ -86,6 +88,16 @@ impl OpenBatch {
 
     pub(super) fn records(&self) -> &[(Timestamp, Record)] {
         &self.records
+    }
+
+    /// Whether the order surely still has its calls, and the votes on which they rest.
+    pub(super) fn survives(&self, loss: &ServeError) -> bool {
+        if self.records.is_empty() {
+            return true;
+        }
+        let ServeError::Subscription(SubscriptionError::BeyondCut { cut, .. }) = loss else { return false };
+        let basis = self.progress.votes.map_or(Bookmark::START, |position| position.basis);
+        self.progress.bookmark.landmark.order <= cut.order && basis.landmark.order <= cut.order
     }
 
     /// Notes that the next call's commit rests on this vote, and its timestamp if shards commit it together.

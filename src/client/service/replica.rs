@@ -9,7 +9,7 @@ use ordain_os::{clock, poll};
 use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span};
 
 use super::answers::Answers;
-use super::attempt::{Attempt, LONG_WAIT, Next, Program, Turn};
+use super::attempt::{Attempt, Next, Program, Turn};
 use super::audit::{Audit, UNSETTLED_MAX};
 use super::batch::{OpenBatch, find_originals};
 use super::error::ServeError;
@@ -35,8 +35,11 @@ const YES_WORTH: usize = 256;
 /// The longest sleep while something is unfinished, and otherwise. The replica's own timers are no finer.
 const BUSY_TICK: Span = Span::millis(20);
 const IDLE_TICK: Span = Span::millis(250);
-/// A sleep that ends this late, or a batch that takes this long, may have spanned a restore.
-const FROZEN_AFTER: Span = Span::secs(1);
+/// How long a server's confirmation of the calls in hand holds, and the longest wait for a new one.
+const CONFIRMED_FOR: Span = Span::secs(1);
+const CONFIRM_WAIT: Span = Span::secs(1);
+/// How often a replica with calls left in hand asks for one in advance, so that it need not wait.
+const CONFIRM_EVERY: Span = Span::millis(100);
 /// How often a replica without votes asks whether the servers have been upgraded.
 const REJOIN_EVERY: Span = Span::secs(10);
 /// The longest that a replica which ends waits for its last vote.
@@ -133,17 +136,13 @@ impl Replica {
         Err(error)
     }
 
+    /// Drops all that it has read, and subscribes after `progress`.
     fn start_again(&mut self, progress: Progress) -> Result<(), ServeError> {
         self.batch = OpenBatch::after(progress);
         self.start = Some(Start::new(progress));
         self.voter = None;
         self.attempt = None;
         self.answers.reset();
-        self.read_again()
-    }
-
-    /// Drops the calls in hand, and subscribes after the last commit.
-    fn read_again(&mut self) -> Result<(), ServeError> {
         let calls = self.settings.connector.subscribe_at(self.settings.cursor, self.batch.progress.bookmark)?;
         self.calls.abandon();
         self.calls = calls;
@@ -219,6 +218,9 @@ impl Replica {
 
     /// Handles what has arrived, and compares the finished calls with the votes.
     fn receive(&mut self) -> Result<(), ServeError> {
+        if self.hand.is_some() {
+            self.calls.renew(CONFIRM_EVERY);
+        }
         let kept_up = self.calls.keep_up();
         if !self.skips_history_check() {
             kept_up?;
@@ -342,7 +344,7 @@ impl Replica {
         self.hand = Some(hand).filter(|hand| hand.index < hand.calls.len());
         // An interrupted wait, or a loss that no kept call can be part of, leaves the batch sound.
         let next = match ended {
-            Err(error) if error.is_loss() && self.batch.records().is_empty() => Err(error),
+            Err(error) if error.is_loss() && self.batch.survives(&error) => Err(error),
             Err(error @ ServeError::Io(_)) => Err(error),
             ended => Ok(ended?),
         };
@@ -357,11 +359,6 @@ impl Replica {
         let next = next?;
         self.answer(program.store())?;
         self.has_work = matches!(next, Next::Finished | Next::Commit);
-        // The process or its database was frozen, and a restore may meanwhile have lost the calls that come next.
-        let was_frozen = clock::monotonic().since(begun_at) >= FROZEN_AFTER && !Fix::CheckHeldCalls.is_undone();
-        if next == Next::ReadAgain || was_frozen {
-            self.read_again()?;
-        }
         self.acknowledge()?;
         Ok(count)
     }
@@ -410,20 +407,12 @@ impl Replica {
         program: &mut dyn Program,
         now: LocalTime,
     ) -> Result<Next, ServeError> {
-        // The calls were read again, and a rollback has put another in this place.
-        if self.attempt.as_ref().is_some_and(|attempt| attempt.landmark != call.bookmark().landmark) {
-            self.attempt = None;
-            self.answers.end_call();
-        }
         let mut hold_until = LocalTime::NEVER;
         loop {
-            // A listing blocks. It may have outlasted a restore, of which the subscription has not heard yet.
-            let waited = self.voter.as_mut().map(|voter| voter.peers.take_longest_wait()).unwrap_or_default();
-            if waited >= LONG_WAIT && !Fix::ReadAgainAfterListing.is_undone() && !Fix::CheckHeldCalls.is_undone() {
-                return Ok(Next::ReadAgain);
-            }
+            let Some(confirmed_until) = self.await_confirmation()? else { return Ok(Next::Pause) };
             let mut turn = Turn {
                 call,
+                confirmed_until,
                 attempt: self.attempt.get_or_insert_with(|| Attempt::new(&call, &self.settings.together, now)),
                 settings: &self.settings,
                 program,
@@ -449,8 +438,33 @@ impl Replica {
         }
     }
 
+    /// R-CONFIRMED: until when the replica may act on the calls in hand. `None` if no server confirms them now.
+    ///
+    /// The page that brings a call also confirms it, so this waits only after the replica has stood still.
+    fn await_confirmation(&mut self) -> Result<Option<LocalTime>, ServeError> {
+        if Fix::ConfirmCalls.is_undone() || Fix::CheckHeldCalls.is_undone() {
+            return Ok(Some(LocalTime::NEVER));
+        }
+        let mut now = clock::monotonic();
+        let give_up_at = now.plus(CONFIRM_WAIT);
+        while !self.has_other_history() {
+            let confirmed_until = self.calls.confirmed_at().map(|at| at.plus(CONFIRMED_FOR));
+            if confirmed_until.is_some_and(|until| now < until) {
+                return Ok(confirmed_until);
+            }
+            if now >= give_up_at {
+                break;
+            }
+            self.calls.renew(Span::default());
+            poll::readable(self.calls.as_fd(), self.calls.due().min(now.plus(BUSY_TICK)))?;
+            self.calls.keep_up()?;
+            now = clock::monotonic();
+        }
+        Ok(None)
+    }
+
     /// Waits until the next turn has something to do, or until `until`.
-    pub(super) fn sleep(&mut self, until: LocalTime) -> Result<(), ServeError> {
+    pub(super) fn sleep(&self, until: LocalTime) -> Result<(), ServeError> {
         if let Some(start) = &self.start {
             return start.sleep(&self.calls, until);
         }
@@ -460,14 +474,7 @@ impl Replica {
             return Ok(());
         }
         let tick = if self.hand.is_some() || self.audit.unsettled() > 0 { BUSY_TICK } else { IDLE_TICK };
-        let now = clock::monotonic();
-        let until = until.clamp(now, now.plus(tick));
-        self.await_datagram(until)?;
-        // The process was frozen. A restore may meanwhile have lost the calls that wait in its socket.
-        if clock::monotonic().since(until) >= FROZEN_AFTER && !Fix::CheckHeldCalls.is_undone() {
-            self.read_again()?;
-        }
-        Ok(())
+        self.await_datagram(until.min(clock::monotonic().plus(tick)))
     }
 
     fn await_datagram(&self, until: LocalTime) -> Result<(), ServeError> {

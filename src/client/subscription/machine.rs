@@ -119,6 +119,8 @@ struct Attachment {
     heard: LocalTime,
     end: u64,
     more: bool,
+    /// That page reached the socket after this time, however long it then lay there.
+    confirmed_at: Option<LocalTime>,
     /// The credit used, and how far it may go.
     spent: u64,
     granted: u64,
@@ -143,6 +145,7 @@ impl Attachment {
             heard: LocalTime::default(),
             end: 0,
             more: false,
+            confirmed_at: None,
             spent: 0,
             granted: 0,
             restarts: 0,
@@ -196,6 +199,8 @@ pub(super) struct Machine {
     lost: Option<Loss>,
     /// The caller has been [`AWAY`] since the last poll.
     was_away: bool,
+    /// When the socket was last found empty.
+    pub(super) emptied_at: LocalTime,
     stream: Stream,
     may_skip: bool,
     current: Attachment,
@@ -235,6 +240,7 @@ impl Machine {
             last_inherited: ParticipantSeq::default(),
             lost: None,
             was_away: false,
+            emptied_at: now,
             stream: Stream::after(participant, position.seq.get()),
             may_skip,
             current: Attachment::to(pick(first), health),
@@ -293,6 +299,15 @@ impl Machine {
 
     pub(super) const fn server(&self) -> Option<ServerId> {
         if matches!(self.current.health, Health::Good | Health::Poor) { Some(self.current.server) } else { None }
+    }
+
+    pub(super) const fn confirmed_at(&self) -> Option<LocalTime> {
+        self.current.confirmed_at
+    }
+
+    /// Asks for a page, unless one is awaited, or was asked for within `pause`.
+    pub(super) fn renew(&mut self, now: LocalTime, pause: Span) {
+        self.current.must_ask |= self.current.tries == 0 && now.since(self.current.asked) >= pause;
     }
 
     pub(super) const fn silence(&self) -> Span {
@@ -747,6 +762,7 @@ impl Machine {
 
     fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
         self.current.on_answer(now, page);
+        self.current.confirmed_at = Some(self.emptied_at);
         self.silence = Span::default();
         self.is_stalled = page.stalled && page.bytes.is_empty();
         if !self.is_stalled {

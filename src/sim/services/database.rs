@@ -8,8 +8,11 @@ use ordain_types::{NodeId, OrderNo, Span};
 
 use super::bank::Account;
 use super::coverage::Tried;
-use super::log::{Kept, Row, SharedLog};
+use super::log::{Kept, Place, Row, SharedLog};
 use super::process::Crashed;
+
+/// By a replica's clock. It outlasts a restore.
+const FREEZE: Span = Span::secs(5);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tables {
@@ -76,6 +79,15 @@ impl Connection {
             self.crashed.set(true);
         }
         if self.crashed.get() { Err("crashed".into()) } else { Ok(()) }
+    }
+
+    /// Stands still, if a script wants that at this place.
+    pub(super) fn pass(&self, place: Place) -> Result<(), StoreError> {
+        if self.host.log.borrow().freezes_in == Some(place) {
+            self.host.log.borrow_mut().freezes += 1;
+            poll::pause(FREEZE)?;
+        }
+        Ok(())
     }
 
     fn sync(&self) {
@@ -158,6 +170,7 @@ impl Store for Connection {
     }
 
     fn find_ids(&mut self, keys: &[i64]) -> Result<Vec<StoredId>, StoreError> {
+        self.pass(Place::FindIds)?;
         Ok(self.host.disk.borrow().ids.iter().filter(|id| keys.contains(&id.key)).copied().collect())
     }
 }

@@ -52,12 +52,24 @@ pub(super) struct FreshRead {
     pub(super) rows: Vec<Rc<Row>>,
 }
 
+/// A place in the user's code at which a script can make replicas stand still.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    FindIds,
+    Function,
+    /// The function, while an earlier call is kept but not synced.
+    FunctionAmidBatch,
+}
+
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) now: u64,
     /// How many transactions are in the order.
     pub(super) ordered: usize,
     pub(super) is_healed: bool,
+    /// Where replicas freeze, each time that they get there, and how often one has.
+    pub(super) freezes_in: Option<Place>,
+    pub(super) freezes: usize,
     /// When the restored servers start.
     pub(super) restored_at: Option<u64>,
     /// How many transactions the restore has kept.

@@ -13,7 +13,7 @@ use ordain_wire::data::votes;
 use super::bank::{Kind, Transfer};
 use super::coverage::Tried;
 use super::database::{Connection, Disk, Surroundings, Tables};
-use super::log::Row;
+use super::log::{Place, Row};
 use super::plan::{Coupling, Plan, Retention, Trouble, pick};
 use super::process::{Process, Step};
 use super::world::World;
@@ -93,6 +93,10 @@ impl Program {
 
     fn function(&self, database: &mut Connection, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
         database.work().map_err(Failure::Store)?;
+        database.pass(Place::Function).map_err(Failure::Store)?;
+        if database.open.rows.len() > database.host.disk.borrow().rows.len() {
+            database.pass(Place::FunctionAmidBatch).map_err(Failure::Store)?;
+        }
         let shard = database.host.shard;
         let transfer = transfer_of(call);
         let outcome = database.open.account.apply(shard, &transfer);

@@ -3,6 +3,7 @@ use ordain_os::simulated::Fix;
 use ordain_types::{Mutated, NodeId, ParticipantSeq};
 
 use super::callers::deposit;
+use super::log::Place;
 use super::plan::{Coupling, Plan, Retention, Trouble};
 use super::world::World;
 use crate::check::Broken;
@@ -55,7 +56,7 @@ fn order_a_call(world: &mut World) -> Result<(), Broken> {
 
 #[test]
 fn a_replica_that_was_frozen_through_a_restore_drops_the_calls_in_its_socket() {
-    assert_needed(Fix::CheckHeldCalls, "after a restore has lost it", 2, |world| {
+    assert_needed(Fix::ConfirmCalls, "after a restore has lost it", 2, |world| {
         order_a_call(world)?;
         world.run_until("the call to settle", World::is_settled)?;
         let backup = world.cluster.backup();
@@ -67,16 +68,83 @@ fn a_replica_that_was_frozen_through_a_restore_drops_the_calls_in_its_socket() {
     });
 }
 
+/// Freezes the first replica at a new call. It has read its peer's yes by then, so it need not wait for a vote.
+fn freeze_at_a_call(world: &mut World, place: Place) -> Result<(), Broken> {
+    world.replicas[0].process.pause(world.cluster.now + 30 * MS);
+    order_a_call(world)?;
+    let calls = world.cluster.sequence(SHARD).count();
+    world.run_until("the peer to commit", |world| world.replicas[1].disk.borrow().rows.len() == calls)?;
+    world.log.borrow_mut().freezes_in = Some(place);
+    world.run_until("the freeze", |world| world.log.borrow().freezes > 0)?;
+    world.log.borrow_mut().freezes_in = None;
+    Ok(())
+}
+
+fn lose_a_call_during_a_freeze(world: &mut World, place: Place) -> Result<(), Broken> {
+    order_a_call(world)?;
+    world.run_until("the call to settle", World::is_settled)?;
+    let backup = world.cluster.backup();
+    freeze_at_a_call(world, place)?;
+    world.restore_from(backup)
+}
+
 #[test]
-fn held_calls_are_read_again_after_a_long_listing() {
-    assert_needed(Fix::ReadAgainAfterListing, "after a restore has lost it", 2, |world| {
+fn a_call_that_is_lost_during_a_freeze_before_the_function_is_dropped() {
+    assert_needed(Fix::ConfirmCalls, "after a restore has lost it", 2, |world| {
+        lose_a_call_during_a_freeze(world, Place::FindIds)
+    });
+}
+
+#[test]
+fn a_call_that_is_lost_during_a_freeze_in_the_function_is_undone() {
+    assert_needed(Fix::ConfirmCalls, "after a restore has lost it", 2, |world| {
+        lose_a_call_during_a_freeze(world, Place::Function)
+    });
+}
+
+#[test]
+fn a_batch_that_ends_before_the_cut_does_not_stop_its_replica() {
+    for seed in 0..SEEDS {
+        let played = play(seed, 2, |world| {
+            order_a_call(world)?;
+            world.run_until("the call to settle", World::is_settled)?;
+            world.replicas[0].process.pause(world.cluster.now + 1_000 * MS);
+            for _ in 0..8 {
+                order_a_call(world)?;
+            }
+            world.advance_to(world.cluster.now + 20 * MS)?;
+            let backup = world.cluster.backup();
+            freeze_at_a_call(world, Place::FunctionAmidBatch)?;
+            world.restore_from(backup)?;
+            world.run_until("the calls to end", World::have_calls_ended)?;
+            assert_eq!(world.replicas[0].last_stop, None);
+            Ok(())
+        });
+        played.unwrap();
+    }
+}
+
+#[test]
+fn a_function_that_is_always_slow_makes_progress() {
+    for replicas in [1, 2] {
+        let played = play(0, replicas, |world| {
+            world.log.borrow_mut().freezes_in = Some(Place::Function);
+            order_a_call(world)?;
+            order_a_call(world)
+        });
+        played.unwrap();
+    }
+}
+
+#[test]
+fn held_calls_are_confirmed_after_a_long_listing() {
+    assert_needed(Fix::ConfirmCalls, "after a restore has lost it", 2, |world| {
         // After a call, a replica lists its peers again, as soon as its last listing is old enough.
         order_a_call(world)?;
         world.run_until("the call to settle", World::is_settled)?;
         let backup = world.cluster.backup();
 
         // It finds the next call and its peer's yes in its sockets, and begins that listing.
-        // The pause is just too short for it to take itself for frozen.
         let lists_at = world.cluster.now + 62 * MS;
         world.replicas[0].process.pause(lists_at);
         order_a_call(world)?;

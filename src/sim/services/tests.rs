@@ -54,7 +54,7 @@ fn a_cursor_that_a_restore_has_lost_is_added_again() {
 }
 
 #[test]
-fn calls_are_read_again_after_a_commit_that_has_outlasted_a_restore() {
+fn calls_are_confirmed_after_a_commit_that_has_outlasted_a_restore() {
     run(4_318_464_182_969_396_782, 3).unwrap();
 }
 
