@@ -31,6 +31,8 @@ const PATIENCE: Span = Span::secs(3);
 const SHORT_PATIENCE: Span = Span::secs(1);
 /// After this long without a shard's vote, the replica asks whether that shard has committed alone.
 const ASK_SHARD_AFTER: Span = Span::secs(1);
+/// After a wait this long for a verdict or a listing, the calls in hand need a new confirmation.
+pub(super) const LONG_WAIT: Span = Span::millis(100);
 
 /// The user's store and function.
 pub(super) trait Program {
@@ -51,6 +53,8 @@ pub(super) enum Next {
     Pause,
     /// A commit, and then another step.
     Commit,
+    /// A new confirmation of the calls in hand, and then another step.
+    Confirm,
 }
 
 /// What this replica makes of a call.
@@ -276,7 +280,9 @@ impl Turn<'_> {
         let Some(verdict) = self.answers.ask(&self.call, participant, VERDICT)? else { return Ok(Next::Pause) };
         self.attempt.received.push((participant, verdict));
         self.attempt.stance = Stance::None;
-        Ok(Next::Again)
+        // The verdict may come from a restored cluster, before the subscription has heard of that.
+        let was_long = clock::monotonic().since(self.attempt.begun_at) >= LONG_WAIT;
+        Ok(if was_long { Next::Confirm } else { Next::Again })
     }
 
     fn apply_unvoted(&mut self) -> Result<Next, ServeError> {

@@ -33,6 +33,8 @@ pub(super) struct Peers {
     service: NodeId,
     listed: Vec<Peer>,
     list_at: LocalTime,
+    /// The longest time that a listing has taken since the replica last asked.
+    longest_wait: Span,
     alone_until: LocalTime,
     /// The service's last call at the last listing.
     pub(super) last_call: ParticipantSeq,
@@ -62,6 +64,7 @@ impl Peers {
             service: settings.service,
             listed: Vec::new(),
             list_at: LocalTime::default(),
+            longest_wait: Span::default(),
             alone_until: LocalTime::default(),
             last_call: ParticipantSeq::default(),
             is_reported: false,
@@ -93,9 +96,16 @@ impl Peers {
 
     /// Lists the cursors again. `None` if the servers do not answer now.
     pub(super) fn refresh(&mut self) -> Result<Option<&mut Self>, ServeError> {
+        let asked_at = clock::monotonic();
         let listed = or_later(self.list())?;
-        self.list_at = clock::monotonic().plus(LIST_EVERY);
+        let now = clock::monotonic();
+        self.longest_wait = self.longest_wait.max(now.since(asked_at));
+        self.list_at = now.plus(LIST_EVERY);
         Ok(listed.map(|()| self))
+    }
+
+    pub(super) fn take_longest_wait(&mut self) -> Span {
+        std::mem::take(&mut self.longest_wait)
     }
 
     pub(super) fn is_stale(&self, now: LocalTime) -> bool {

@@ -9,7 +9,7 @@ use ordain_os::{clock, poll};
 use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span};
 
 use super::answers::Answers;
-use super::attempt::{Attempt, Next, Program, Turn};
+use super::attempt::{Attempt, LONG_WAIT, Next, Program, Turn};
 use super::audit::{Audit, UNSETTLED_MAX};
 use super::batch::{OpenBatch, find_originals};
 use super::error::ServeError;
@@ -66,6 +66,8 @@ pub(super) struct Replica {
     batch: OpenBatch,
     hand: Option<Hand>,
     attempt: Option<Attempt>,
+    /// When the last [`LONG_WAIT`] has ended. Earlier confirmations do not count.
+    waited_until: LocalTime,
     /// The last call that was committed at the start.
     started_after: ParticipantSeq,
     /// Doubles with each batch after a start. If a call kills the process, a few restarts bring its cursor right before it.
@@ -97,6 +99,7 @@ impl Replica {
             batch: OpenBatch::after(progress),
             hand: None,
             attempt: None,
+            waited_until: LocalTime::default(),
             started_after: ParticipantSeq::default(),
             batch_max: 1,
             yes_at: LocalTime::NEVER,
@@ -423,6 +426,10 @@ impl Replica {
             };
             match turn.step()? {
                 Next::Again => continue,
+                Next::Confirm => {
+                    self.waited_until = clock::monotonic();
+                    continue;
+                }
                 // This saves a sync and a second run of the function.
                 Next::AwaitVotes if self.batch.is_open => {}
                 next => return Ok(next),
@@ -446,9 +453,15 @@ impl Replica {
             return Ok(Some(LocalTime::NEVER));
         }
         let mut now = clock::monotonic();
+        // A listing blocks. It may have outlasted a restore, of which the subscription has not heard yet.
+        let listing = self.voter.as_mut().map(|voter| voter.peers.take_longest_wait()).unwrap_or_default();
+        if listing >= LONG_WAIT {
+            self.waited_until = now;
+        }
         let give_up_at = now.plus(CONFIRM_WAIT);
         while !self.has_other_history() {
-            let confirmed_until = self.calls.confirmed_at().map(|at| at.plus(CONFIRMED_FOR));
+            let confirmed_at = self.calls.confirmed_at().filter(|at| *at >= self.waited_until);
+            let confirmed_until = confirmed_at.map(|at| at.plus(CONFIRMED_FOR));
             if confirmed_until.is_some_and(|until| now < until) {
                 return Ok(confirmed_until);
             }
