@@ -168,7 +168,8 @@ impl fmt::Display for SendError {
             Self::OrderBacklogged => write!(
                 f,
                 "the whole order is backlogged: the transactions that one of its cursors has not acknowledged fill its \
-                 quota or the servers' room; retry once that has caught up or is removed (see `ordain participant list`)"
+                 quota or the servers' room; retry once that has caught up or is removed (see \
+                 `ordain participant list`)"
             ),
             Self::Forbidden => write!(
                 f,
