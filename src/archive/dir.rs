@@ -28,8 +28,6 @@ const HANDLES: usize = 16;
 const GATHERED_MIN: usize = 8 << 10;
 /// The archive leaves a twentieth of its disk to the journal and the logs, but no more than this.
 const LEFT_FREE_MAX: u64 = 1 << 30;
-/// How long a full disk is waited for. A stopping server waits longer than this for its archive.
-const ROOM_WAIT_MAX: Span = Span::secs(3);
 const ROOM_POLL_EVERY: Duration = Duration::from_millis(10);
 /// A disk that has stayed full is not waited for again until it has had room for so long, since readers wait too.
 const ROOM_WAIT_PAUSE: Span = Span::secs(60);
@@ -285,11 +283,11 @@ impl Files for Dir {
         Ok(if all == 0 { u64::MAX } else { free.saturating_sub(LEFT_FREE_MAX.min(all / 20)) })
     }
 
-    fn wait_for_room(&mut self) {
+    fn wait_for_room(&mut self, timeout: Span) {
         let began = monotonic();
         let is_hopeless = self.stayed_full_at.is_some_and(|at| began.since(at) < ROOM_WAIT_PAUSE);
         while matches!(self.room(), Ok(0)) {
-            if is_hopeless || monotonic().since(began) >= ROOM_WAIT_MAX {
+            if is_hopeless || monotonic().since(began) >= timeout {
                 self.stayed_full_at = Some(monotonic());
                 return;
             }

@@ -2,6 +2,8 @@
 
 use std::{fmt, io};
 
+use ordain_types::Span;
+
 use crate::name::Name;
 
 /// A directory of files.
@@ -23,7 +25,7 @@ pub trait Files {
     /// How many more bytes the archive may take of the disk.
     fn room(&mut self) -> io::Result<u64>;
     /// If other programs have taken all room, gives them a moment to free some. To the caller, that is a slow disk.
-    fn wait_for_room(&mut self) {}
+    fn wait_for_room(&mut self, _timeout: Span) {}
 }
 
 /// Why something could not be done.

@@ -15,6 +15,10 @@ use crate::holdings::Extent;
 use crate::jobs::View;
 use crate::name::Name;
 
+/// How long a full disk is waited for. Backpressure protects a running archive only until it counts as stalled, at 2 s.
+const ROOM_WAIT_AT_START: Span = Span::secs(3);
+const ROOM_WAIT: Span = Span::millis(1_500);
+
 /// Why a file is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
@@ -41,7 +45,8 @@ impl<F: Files> Store<F> {
     fn disk_room(&mut self) -> Result<u64, Trouble> {
         // An open head has room of its own, and goes on.
         if self.head().is_none() {
-            self.files.wait_for_room();
+            let is_starting = self.history.feed.through == 0;
+            self.files.wait_for_room(if is_starting { ROOM_WAIT_AT_START } else { ROOM_WAIT });
         }
         Ok(self.files.room()?)
     }

@@ -23,7 +23,7 @@ const PAUSED: u64 = u64::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The thread has had no view of this ledger, and would drop its batches. So they are held back.
+    /// The thread has had no view of this ledger, and would drop its batches. So they are withheld.
     Unannounced,
     /// No status has come that knows of this feed.
     Announced,
@@ -36,7 +36,7 @@ pub(crate) struct Feed {
     /// The last is being filled.
     free: Vec<Batch>,
     /// Filled before the first view, the oldest first.
-    held_back: Vec<Batch>,
+    withheld: Vec<Batch>,
     /// The [`Status::feed_id`] that it follows; 0 until a status has come.
     id: u64,
     /// The next number to pass on, or [`PAUSED`].
@@ -56,7 +56,7 @@ impl Feed {
         Box::new(Self {
             link,
             free,
-            held_back: Vec::with_capacity(buffers.count),
+            withheld: Vec::with_capacity(buffers.count),
             id: 0,
             next: PAUSED,
             stage: Stage::Unannounced,
@@ -70,7 +70,7 @@ impl Feed {
     pub(super) fn pause(&mut self) {
         self.restart(0, PAUSED, Stage::Unannounced);
         self.roster_revision = None;
-        while let Some(batch) = self.held_back.pop() {
+        while let Some(batch) = self.withheld.pop() {
             self.take_back(batch);
         }
     }
@@ -193,7 +193,7 @@ impl Feed {
             batch.id = self.id;
             self.flush_at = None;
             match self.stage {
-                Stage::Unannounced => self.held_back.push(batch),
+                Stage::Unannounced => self.withheld.push(batch),
                 Stage::Announced | Stage::Confirmed => self.link.send(Job::Append(batch)),
             }
         }
@@ -208,7 +208,7 @@ impl Feed {
         self.stage = Stage::Announced;
         self.link.send(Job::Exchange(exchange));
         self.pass_roster(ledger);
-        for batch in self.held_back.drain(..) {
+        for batch in self.withheld.drain(..) {
             self.link.send(Job::Append(batch));
         }
         self.begin(ledger);
