@@ -161,6 +161,7 @@ impl<S: Store> Service<S> {
     }
 
     /// Like [`Service::serve`], but returns after one commit, or after `wait`, with the number of transactions applied.
+    /// Servers that fall silent during a batch can delay that by a second.
     ///
     /// # Errors
     /// Why the replica has stopped. After a failure of the store, or a difference, only a new one can go on.

@@ -24,6 +24,7 @@ use crate::query::votes::{Joined, NoVotes};
 use crate::subscription::batch::{Batch, Transaction};
 use crate::subscription::blocking::Subscription;
 use crate::subscription::bookmark::Position;
+use crate::subscription::error::SubscriptionError;
 
 const BATCH_MAX: usize = YES_MAX;
 const BATCH_TIME: Span = Span::millis(100);
@@ -349,6 +350,12 @@ impl Replica {
         let next = match ended {
             Err(error) if error.is_loss() && self.batch.survives(&error) => Err(error),
             Err(error @ ServeError::Io(_)) => Err(error),
+            // This does not say which calls are lost. The next start judges the store by its last commit.
+            Err(ServeError::Subscription(SubscriptionError::RolledBack { .. })) => {
+                let advice =
+                    "the cluster was rolled back during a batch; roll back what is open, and start the replica again";
+                return Err(ServeError::Store(advice.into()));
+            }
             ended => Ok(ended?),
         };
         if let Some(attempt) = &mut self.attempt {
@@ -465,7 +472,8 @@ impl Replica {
             if confirmed_until.is_some_and(|until| now < until) {
                 return Ok(confirmed_until);
             }
-            if now >= give_up_at {
+            let has_nothing_to_hold = self.calls.server().is_none() && !self.batch.is_open;
+            if now >= give_up_at || has_nothing_to_hold {
                 break;
             }
             self.calls.renew(Span::default());
