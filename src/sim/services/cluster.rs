@@ -210,7 +210,7 @@ impl Cluster {
     }
 
     /// Cuts a server off from its peers. Readers still reach it, and it must not tell them what it has last known.
-    fn isolate(&mut self, victim: usize, until: u64) {
+    pub(super) fn isolate(&mut self, victim: usize, until: u64) {
         for peer in (0..self.machines.len()).filter(|peer| *peer != victim) {
             self.network.cut(victim, peer, until);
             self.network.cut(peer, victim, until);

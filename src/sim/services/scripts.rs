@@ -1,10 +1,12 @@
 //! Scripts of cases that random schedules seldom reach. Each passes with all rules, and fails without its own.
 use ordain_os::simulated::Fix;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_types::{Mutated, NodeId, ParticipantSeq};
 
 use super::callers::deposit;
 use super::log::Place;
 use super::plan::{Coupling, Plan, Retention, Trouble};
+use super::readers::Reader;
 use super::world::World;
 use crate::check::Broken;
 use crate::journaled::MS;
@@ -16,7 +18,7 @@ const SEEDS: u64 = 8;
 
 type Script = fn(&mut World) -> Result<(), Broken>;
 
-fn play(seed: u64, replicas: usize, script: Script) -> Result<(), Broken> {
+fn calm_world(seed: u64, servers: usize, replicas: usize) -> World {
     let plan = Plan {
         shards: 1,
         replicas,
@@ -28,7 +30,14 @@ fn play(seed: u64, replicas: usize, script: Script) -> Result<(), Broken> {
         has_server_faults: false,
         has_restore: true,
     };
-    let mut world = World::with_plan(&Schedule::new(seed, 1, Faults::All), plan, fastrand::Rng::with_seed(seed));
+    World::with_plan(&Schedule::new(seed, servers, Faults::All), plan, fastrand::Rng::with_seed(seed))
+}
+
+fn play(seed: u64, replicas: usize, script: Script) -> Result<(), Broken> {
+    play_in(calm_world(seed, 1, replicas), script)
+}
+
+fn play_in(mut world: World, script: Script) -> Result<(), Broken> {
     world.start_replicas()?;
     script(&mut world)?;
     world.finish()
@@ -183,4 +192,29 @@ fn a_fresh_read_refuses_a_lost_call_whose_number_was_given_again() {
         reader.pause(world.cluster.now + 100 * MS);
         order_a_call(world)
     });
+}
+
+/// A server that is cut off would tell a reader the end that it has last known.
+#[test]
+fn reading_without_a_barrier() {
+    let script: Script = |world| {
+        let until = world.cluster.now + 500 * MS;
+        world.replicas[0].process.pause(until);
+        world.cluster.isolate(world.rng.usize(..3), until);
+        order_a_call(world)?;
+        // Each reader picks its own server.
+        for _ in 0..4 {
+            world.add_reader(world.databases(), Reader::read_all);
+        }
+        world.run_until("the reads", World::have_calls_ended)
+    };
+    let mut violations = Vec::new();
+    for seed in 0..SEEDS {
+        play_in(calm_world(seed, 3, 1), script).unwrap();
+        let mut world = calm_world(seed, 3, 1);
+        world.cluster.settings.plant = Mutated::new(RemovedRule::ReadWithoutBarrier);
+        violations.extend(play_in(world, script).err());
+    }
+    println!("{violations:?}");
+    assert!(violations.iter().any(|broken| broken.rule == "I55" && broken.what.contains("is stale")));
 }

@@ -1,12 +1,9 @@
 //! Services pass their schedules, and fail them without any one of their rules.
 use ordain_os::simulated::Fix;
-use ordain_protocol::mutations::RemovedRule;
 use ordain_types::Mutated;
 
 use super::plan::{Coupling, Plan, Retention, Trouble};
-use super::world::World;
 use super::{replay, run, run_all};
-use crate::{Faults, Schedule};
 
 /// How many suitable schedules may pass without a rule.
 const SCHEDULES_MAX: usize = 400;
@@ -79,21 +76,6 @@ fn assert_needed(rule: Fix, invariant: &str, words: &str, suits: fn(&Plan) -> bo
         }
     }
     panic!("{SCHEDULES_MAX} schedules do not miss {rule:?}");
-}
-
-/// A server that lags, or is cut off, would tell a reader the end that it has last known.
-#[test]
-fn reading_without_a_barrier() {
-    for seed in seeds(|plan| plan.has_server_faults).take(SCHEDULES_MAX) {
-        let mut world = World::new(&Schedule::new(seed, 3, Faults::All));
-        world.cluster.settings.plant = Mutated::new(RemovedRule::ReadWithoutBarrier);
-        let played = world.play();
-        if played.is_err_and(|broken| broken.rule == "I55" && broken.what.contains("is stale")) {
-            run(seed, 3).unwrap();
-            return println!("a stale read with seed {seed}");
-        }
-    }
-    panic!("{SCHEDULES_MAX} schedules do not miss the barrier");
 }
 
 macro_rules! needed {

@@ -130,12 +130,12 @@ impl World {
     }
 
     /// The stand-in for a released replica stores no bookmark.
-    fn databases(&self) -> Vec<Database> {
+    pub(super) fn databases(&self) -> Vec<Database> {
         let replicas = self.replicas.iter().filter(|replica| replica.health != Health::Released);
         replicas.map(|replica| Database { shard: replica.shard, disk: Rc::clone(&replica.disk) }).collect()
     }
 
-    fn add_reader(&mut self, databases: Vec<Database>, program: fn(Reader) -> Exit) {
+    pub(super) fn add_reader(&mut self, databases: Vec<Database>, program: fn(Reader) -> Exit) {
         let fresh = self.cluster.connector("responder").fresh_reader();
         let reader = Reader { fresh, databases, log: Rc::clone(&self.log), rng: self.rng.fork() };
         self.add_program(move || program(reader));
