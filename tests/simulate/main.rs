@@ -144,6 +144,12 @@ fn a_page_that_is_lost_just_before_a_hole_is_not_gone() {
 }
 
 #[test]
+fn unreadable_files_are_not_gone_during_an_upgrade() {
+    let schedule = Schedule::new(10_454_554_905_168_311_994, 3, Faults::All);
+    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+#[test]
 fn subscriptions_that_have_ended_at_a_hole_leave_the_disk_to_other_readers() {
     let schedule = Schedule::new(10_820_701_222_457_063_790, 3, Faults::Production);
     run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));

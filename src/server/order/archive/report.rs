@@ -161,10 +161,16 @@ impl Order {
                 Some(holding) if self.replica.speaks_of_holdings(peer) => {
                     self.send_to_archive(peer, &[report, ArchiveMessage::Holding(holding)]);
                 }
-                _ => self.send_to_archive(peer, &[report]),
+                _ => self.send_to_archive(peer, &[ArchiveMessage::Report(self.without_holding(own.report))]),
             }
         }
         own.at.plus(REPORT_EVERY)
+    }
+
+    /// Without HOLDING, "full" says that the archive ends at `synced`. Files that cannot be read may reach further.
+    fn without_holding(&self, report: Report) -> Report {
+        let hides_files = report.health == Health::Full && self.archive.status.unreadable_files > 0;
+        if hides_files { Report { health: Health::Waiting, ..report } } else { report }
     }
 
     /// Handles a peer's datagram for the archive.
