@@ -36,6 +36,13 @@ const OFF: Report = Report {
     backfilled: OrderNo::new(0),
 };
 
+/// Without HOLDING, "full" says that the archive ends at `synced`. Files that are not in use yet may reach further, and
+/// the peer would tell readers that their transactions are gone.
+fn without_holding(report: Report, may_hold_through: OrderNo) -> Report {
+    let hides_files = report.health == Health::Full && may_hold_through > report.synced;
+    if hides_files { Report { health: Health::Waiting, ..report } } else { report }
+}
+
 impl Order {
     fn archive_thread(&self, now: LocalTime) -> Thread {
         let archive = &self.archive;
@@ -156,21 +163,16 @@ impl Order {
         }
         archive.told = Some(own);
         let report = ArchiveMessage::Report(own.report);
+        let report_alone = ArchiveMessage::Report(without_holding(own.report, archive.status.may_hold_through));
         for peer in self.out.others.filter(|peer| self.replica.speaks_of_archives(peer)) {
             match own.holding {
                 Some(holding) if self.replica.speaks_of_holdings(peer) => {
                     self.send_to_archive(peer, &[report, ArchiveMessage::Holding(holding)]);
                 }
-                _ => self.send_to_archive(peer, &[ArchiveMessage::Report(self.without_holding(own.report))]),
+                _ => self.send_to_archive(peer, &[report_alone]),
             }
         }
         own.at.plus(REPORT_EVERY)
-    }
-
-    /// Without HOLDING, "full" says that the archive ends at `synced`. Files that cannot be read may reach further.
-    fn without_holding(&self, report: Report) -> Report {
-        let hides_files = report.health == Health::Full && self.archive.status.unreadable_files > 0;
-        if hides_files { Report { health: Health::Waiting, ..report } } else { report }
     }
 
     /// Handles a peer's datagram for the archive.
@@ -230,5 +232,21 @@ impl Order {
         metrics.archive_deleted_unasked.set(status.counters.unasked_deletions);
         metrics.archive_reads.set(reads.reads);
         metrics.archive_reads_refused.set(reads.refused_reads);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_peer_hears_full_only_of_an_archive_that_ends_at_its_synced_number() {
+        let told = |health, may_hold_through| {
+            let report = Report { health, synced: OrderNo::new(10), ..OFF };
+            without_holding(report, OrderNo::new(may_hold_through)).health
+        };
+        assert_eq!(told(Health::Full, 10), Health::Full);
+        assert_eq!(told(Health::Full, 11), Health::Waiting);
+        assert_eq!(told(Health::Working, u64::MAX), Health::Working);
     }
 }
