@@ -107,8 +107,7 @@ fn schedules_with_the_production_setting_violate_nothing() {
 /// Readers and late retries wait at a hole in all archives. Only the archives' fetches can show that it is gone.
 #[test]
 fn readers_at_a_hole_do_not_starve_the_fetch_that_they_wait_for() {
-    let schedule = Schedule::new(3_513_150_096_144_570_929, 3, Faults::Production);
-    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+    assert_passes(3_513_150_096_144_570_929, 3, Faults::Production);
 }
 
 #[test]
@@ -121,38 +120,37 @@ fn a_full_archive_that_stores_again_is_not_held_to_its_word() {
 
 #[test]
 fn what_only_a_restarting_server_has_is_not_gone() {
-    let schedule = Schedule::new(15_695_865_138_945_421_139, 3, Faults::Production);
-    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+    assert_passes(15_695_865_138_945_421_139, 3, Faults::Production);
 }
 
 #[test]
 fn a_reader_is_not_sent_round_for_what_only_the_backlog_of_the_whole_order_has() {
-    let schedule = Schedule::new(15_603_729_615_279_278_365, 3, Faults::Production);
-    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+    assert_passes(15_603_729_615_279_278_365, 3, Faults::Production);
 }
 
 #[test]
 fn requests_that_need_two_reads_do_not_thrash_the_cache() {
-    let schedule = Schedule::new(15_616_607_406_503_506_971, 3, Faults::Production);
-    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+    assert_passes(15_616_607_406_503_506_971, 3, Faults::Production);
 }
 
 #[test]
 fn a_page_that_is_lost_just_before_a_hole_is_not_gone() {
-    let schedule = Schedule::new(5_165_861_125_112_745_324, 1, Faults::All);
-    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+    assert_passes(5_165_861_125_112_745_324, 1, Faults::All);
+}
+
+#[test]
+fn a_repeat_whose_place_is_before_its_token_is_not_refused_for_a_later_use_of_its_id() {
+    assert_passes(8_239_430_572_807_835_003, 3, Faults::Production);
 }
 
 #[test]
 fn unreadable_files_are_not_gone_during_an_upgrade() {
-    let schedule = Schedule::new(10_454_554_905_168_311_994, 3, Faults::All);
-    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+    assert_passes(10_454_554_905_168_311_994, 3, Faults::All);
 }
 
 #[test]
 fn subscriptions_that_have_ended_at_a_hole_leave_the_disk_to_other_readers() {
-    let schedule = Schedule::new(10_820_701_222_457_063_790, 3, Faults::Production);
-    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+    assert_passes(10_820_701_222_457_063_790, 3, Faults::Production);
 }
 
 #[ignore = "long"]
@@ -313,5 +311,12 @@ fn restarts_while_the_cluster_forms_and_later_misorder_nothing() {
         // A planned restart may fall after the schedule's end; half of them do.
         assert!(report.tally.restarts > report.tally.schedules / 4, "{:?}", report.tally);
         assert!(report.tally.instances > report.tally.schedules / 2, "{:?}", report.tally);
+    }
+}
+
+/// Replays a schedule that has found a fault.
+fn assert_passes(seed: u64, servers: usize, faults: Faults) {
+    if let Err(violation) = run(&Schedule::new(seed, servers, faults)) {
+        panic!("{violation}");
     }
 }

@@ -69,7 +69,7 @@ macro_rules! with_counters {
         answered: Counter, "";
         /// Retries of a request that was still being ordered.
         retries_joined: Counter, "";
-        /// Retries whose large answer was not sent again, because their principal was above its share.
+        /// Repeats that got no reply, because their principal was above its share, or the archive must answer.
         repeats_withheld: Counter, "";
         /// The highest order number that a client has seen and this order lacks. Not 0: the cluster was rolled back.
         rolled_back_from: Gauge, "";

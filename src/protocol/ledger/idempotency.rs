@@ -50,6 +50,11 @@ impl Ledger {
         self.records.find(tx).is_some()
     }
 
+    /// The number of a remembered transaction id.
+    pub(crate) fn number_of(&self, tx: TxId) -> Option<OrderNo> {
+        self.records.find(tx)
+    }
+
     /// Whether this very transaction may have a place. Whoever knows only its id learns nothing from that, as long as
     /// its record is retained.
     pub(crate) fn may_have(&self, tx: TxId, participants: ordain_types::Participants<'_>, data: &[u8]) -> bool {

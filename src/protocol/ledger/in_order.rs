@@ -10,6 +10,7 @@ use ordain_wire::Features;
 
 use super::sessions::RequestOutcome;
 use super::state::Ledger;
+use super::state::verdict::InSession;
 use crate::mutations::RemovedRule;
 
 impl Ledger {
@@ -68,6 +69,18 @@ impl Ledger {
             RequestOutcome::Refused(..) => !request.is_in_order(),
             RequestOutcome::Open | RequestOutcome::TooOld => true,
         })
+    }
+
+    /// What a session remembers of a request.
+    #[must_use]
+    pub fn in_session(&self, principal: Principal, session: SessionId, request: RequestNo) -> InSession {
+        let Some(Ok(row)) = self.sessions.find(principal, session) else { return InSession::Open };
+        match self.sessions.recall(row, request) {
+            RequestOutcome::Open => InSession::Open,
+            RequestOutcome::Answered(order) => InSession::Placed(order),
+            RequestOutcome::Refused(..) => InSession::Refused,
+            RequestOutcome::TooOld => InSession::Forgotten,
+        }
     }
 
     /// Whether a session remembers a place for this request.

@@ -8,7 +8,7 @@ use ordain_wire::command::Declined;
 use ordain_wire::{Features, StateFlags};
 
 use crate::interface::io::{Now, Outbox};
-use crate::ledger::Command;
+use crate::ledger::{Command, InSession, Why};
 use crate::log::stream::Stream;
 use crate::membership::features::Consent;
 use crate::mutations::RemovedRule;
@@ -161,8 +161,27 @@ impl<W: Copy> Replica<W> {
             Some(Err(why)) => why.refusal() != Refusal::WindowExceeded,
             None => false,
         };
-        // Only a place after the token counts. An earlier one does not keep another copy from being numbered.
-        if session_knows { None } else { Some(since) }
+        if session_knows {
+            return None;
+        }
+        // A repeat that has lost its token brings a new one, which is later than its place.
+        let place = match self.ledger.in_session(request.principal, request.session, request.request) {
+            InSession::Placed(order) => Some(order),
+            InSession::Open | InSession::Refused | InSession::Forgotten => self.ledger.number_of(request.tx),
+        };
+        let before_place = place.map(|order| OrderNo::new(order.get().saturating_sub(1)));
+        Some(before_place.map_or(since, |before| before.min(since)))
+    }
+
+    /// R-LATE: whether to keep quiet about a refusal at delivery, because an archive may have the record that the ledger
+    /// lacks. The client then retransmits, and gets the place or this refusal. So first attempts need no look-up.
+    pub(crate) fn leaves_to_archive(&self, key: RequestKey, why: Why) -> bool {
+        let has_ids_without_records = self.ledger.ids_from() < self.ledger.retained_from();
+        // In a sender's order the refusal stands, since it has put the requests behind it out of turn.
+        why == Why::Plain(Refusal::WindowExceeded)
+            && has_ids_without_records
+            && self.commands.knows_archive
+            && !key.request.is_in_order()
     }
 
     /// R-LATE: whether a request may be told the place that an archive has for it. Its session must remember that first,

@@ -374,6 +374,7 @@ impl<W: Copy> Replica<W> {
                     self.counters.answered += u64::from(count);
                 }
             }
+            Verdict::Refused(why) if self.leaves_to_archive(key, why) => self.counters.repeats_withheld += 1,
             Verdict::Refused(why) => {
                 if let Why::Plain(refusal) = why {
                     self.state.participant_expiry.on_refusal(refusal);

@@ -102,8 +102,9 @@ fn submit_part(
         tail.limit(permitted);
     }
     // R-LATE: the ledger has forgotten entries since the first attempt, so only an archive knows if that was ordered.
+    // Whatever its token, a retransmission may repeat a transaction of which the ledger has only the id.
     if let Some(since) = slot.since
-        && since.get() < replica.ledger().retained_from().get().wrapping_sub(1)
+        && (slot.is_retry || since.get() < replica.ledger().retained_from().get().wrapping_sub(1))
         && out.late.is_some()
     {
         std::hint::cold_path();

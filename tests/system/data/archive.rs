@@ -567,3 +567,19 @@ fn a_late_retry_gets_its_place_also_if_another_transaction_used_its_id_before() 
     assert_eq!(retry(1).unwrap().order, second_use.order);
     assert!(matches!(retry(2), Err(SendError::Order(ordain::OrderError::TxDiffers))));
 }
+
+#[test]
+fn a_repeat_without_a_token_gets_its_place_while_memory_has_only_its_id() {
+    // The data of 5,000 transactions does not fit, but their ids do.
+    let cluster =
+        Cluster::start_with(3, &[STEADY, UNLIMITED, "ledger.retain_entries=10000", "ledger.retain_data=1MiB"]);
+    let places = send(&mut connect(&cluster, "local"), 1..=5_000);
+    let orders = |places: &[Place]| places.iter().map(|place| place.order).collect::<Vec<_>>();
+
+    let repeated = send(&mut connect(&cluster, "local"), 1..=40);
+    assert_eq!(orders(&repeated), orders(&places[..40]));
+    let other_data = connect(&cluster, "local").send(tx_id(10), &[AWAY], &data_of(10, 1));
+    assert!(matches!(other_data, Err(SendError::Order(ordain::OrderError::TxDiffers))), "{other_data:?}");
+    let next = send(&mut connect(&cluster, "local"), 5_001..=5_001);
+    assert_eq!(next[0].order.get(), 5_001);
+}

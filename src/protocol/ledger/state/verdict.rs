@@ -87,3 +87,17 @@ pub enum Lookup {
     /// The outcome is unknown until the request is ordered.
     Unknown,
 }
+
+/// What a session remembers of a request, and so gives to every further copy of it (R-LATE).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum InSession {
+    /// Nothing. A copy may still be numbered.
+    Open,
+    /// It has this place, whose record may be past retention.
+    Placed(OrderNo),
+    /// No copy will be numbered.
+    Refused,
+    /// The request has left the session's window, with or without a place.
+    Forgotten,
+}

@@ -1,4 +1,4 @@
-//! R-LATE: a retry whose token is older than the ledger's ids waits until the archive has looked for its transaction.
+//! R-LATE: a retry that may be older than the ledger's records waits until the archive has looked for its transaction.
 //!
 //! If that is there, its place is the answer. If the archive has all after the token and not this one, the request goes
 //! on with the archive's last number as its token, unless another transaction has used the id: then it is `tx_differs`.
@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use ordain_protocol::ledger::Ledger;
+use ordain_protocol::ledger::{InSession, Ledger};
 use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Now, Replica, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
@@ -175,20 +175,25 @@ enum Finding {
     Gone,
 }
 
-/// What the ledger knows of a retry's id.
+/// What the ledger knows of a retry and its id.
 #[derive(Clone, Copy, Debug)]
 struct InLedger {
     /// It retains a transaction with the id.
     has_record: bool,
     /// It can judge a request with this token, or with a later one.
     least_token: OrderNo,
+    session: InSession,
 }
 
 impl InLedger {
-    fn of(ledger: &Ledger, tx: TxId) -> Self {
+    fn of(ledger: &Ledger, key: RequestKey, tx: TxId) -> Self {
         // It remembers ids for longer than transactions, but an id alone does not tell the place.
         let first = if ledger.has_id(tx) { ledger.retained_from().max(ledger.ids_from()) } else { ledger.ids_from() };
-        Self { has_record: ledger.by_tx(tx).is_some(), least_token: OrderNo::new(first.get().saturating_sub(1)) }
+        Self {
+            has_record: ledger.by_tx(tx).is_some(),
+            least_token: OrderNo::new(first.get().saturating_sub(1)),
+            session: ledger.in_session(key.principal, key.session, key.request),
+        }
     }
 }
 
@@ -216,6 +221,8 @@ fn judge_retry(finding: Finding, ledger: InLedger, is_id_taken: bool) -> Action 
         Finding::Absent(through) if through < ledger.least_token => Action::SearchAfter(through),
         Finding::Absent(through) if !is_id_taken => Action::SubmitWithToken(through),
         Finding::Absent(_) if ledger.has_record => Action::Submit,
+        // A copy of the request has got a place before its token, or may have. A refusal would deny that.
+        Finding::Absent(_) if matches!(ledger.session, InSession::Placed(_) | InSession::Forgotten) => Action::Submit,
         Finding::Absent(_) => Action::Refuse,
     }
 }
@@ -262,7 +269,7 @@ impl Order {
         let Self { replica, out, readers, .. } = self;
         let can_serve = may_number && !replica.turns_requests_away() && retry.slot.instance == replica.instance();
         let tx = retry.slot.tx;
-        let in_ledger = InLedger::of(replica.ledger(), tx);
+        let in_ledger = InLedger::of(replica.ledger(), retry.key(), tx);
         let search = match readers.cache().find(tx, Some(retry.after)) {
             Err(Unread::Pending) => return Progress::Waits,
             Ok(Search::Gone) | Err(_) if can_serve && replica.omits(RemovedRule::RetryAcrossHoles) => {
@@ -285,7 +292,9 @@ impl Order {
                     place = Some(found);
                     Finding::Same
                 } else {
-                    retry.is_id_taken = true;
+                    // A use before the token will be forgotten, and then only the session can stop another copy.
+                    let is_after_token = retry.slot.since.is_none_or(|token| found.order > token);
+                    retry.is_id_taken |= is_after_token || in_ledger.session == InSession::Refused;
                     Finding::Other(found.order)
                 }
             }
@@ -357,7 +366,9 @@ mod tests {
     #[test]
     fn a_retry_gets_a_later_token_only_if_its_id_was_never_used() {
         let [early, least] = [50, 100].map(OrderNo::new);
-        let unknown = InLedger { has_record: false, least_token: least };
+        let unknown = InLedger { has_record: false, least_token: least, session: InSession::Open };
+        let placed = InLedger { session: InSession::Placed(early), ..unknown };
+        let forgotten = InLedger { session: InSession::Forgotten, ..unknown };
         let retained = InLedger { has_record: true, ..unknown };
         for (finding, ledger, if_id_is_free, if_id_is_taken) in [
             (Finding::Same, unknown, Action::Answer, Action::Answer),
@@ -367,6 +378,8 @@ mod tests {
             (Finding::Absent(early), unknown, Action::SearchAfter(early), Action::SearchAfter(early)),
             (Finding::Absent(least), unknown, Action::SubmitWithToken(least), Action::Refuse),
             (Finding::Absent(least), retained, Action::SubmitWithToken(least), Action::Submit),
+            (Finding::Absent(least), placed, Action::SubmitWithToken(least), Action::Submit),
+            (Finding::Absent(least), forgotten, Action::SubmitWithToken(least), Action::Submit),
             (Finding::BeyondCut, unknown, Action::Submit, Action::Submit),
             (Finding::Gone, unknown, Action::Submit, Action::Submit),
         ] {
