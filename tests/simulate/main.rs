@@ -144,6 +144,11 @@ fn a_repeat_whose_place_is_before_its_token_is_not_refused_for_a_later_use_of_it
 }
 
 #[test]
+fn data_is_ordered_in_time_after_a_late_upgrade_of_distant_servers() {
+    assert_passes(4_114_824_525_304_951_125, 3, Faults::Far);
+}
+
+#[test]
 fn unreadable_files_are_not_gone_during_an_upgrade() {
     assert_passes(10_454_554_905_168_311_994, 3, Faults::All);
 }

@@ -102,7 +102,9 @@ impl World {
         }
         self.begin_replicas();
         self.begin_archives();
-        self.enqueue(random.u64(0..2 * span_ns), Event::Upgrade);
+        // Data is refused until the upgrade, so the operator must have begun when the time for recovery starts to count.
+        let upgrade_at = random.u64(0..2 * span_ns).min(self.distances.faults_end());
+        self.enqueue(upgrade_at, Event::Upgrade);
         for server in 0..self.servers.len() {
             self.reserve_data(server);
         }
