@@ -149,6 +149,11 @@ fn data_is_ordered_in_time_after_a_late_upgrade_of_distant_servers() {
 }
 
 #[test]
+fn a_learner_joins_once_its_disk_keeps_up() {
+    assert_passes(13_293_961_049_486_501_916, 5, Faults::Production);
+}
+
+#[test]
 fn unreadable_files_are_not_gone_during_an_upgrade() {
     assert_passes(10_454_554_905_168_311_994, 3, Faults::All);
 }

@@ -150,14 +150,14 @@ impl Disks {
         if !schedule.faults.come_back() || schedule.restarts > 0 || !is_drawn {
             return None;
         }
-        let usual = [50_000, 500_000, 3_000_000][random.usize(0..3)];
+        let usual = [50_000, 500_000, USUAL_SYNC_MAX_NS][random.usize(0..3)];
         let disk = |_| Disk { slowest_ns: if random.u32(0..12) == 0 { 20_000_000 } else { usual }, ..Disk::default() };
         // Slow disks would take hundreds of syncs through a tiny ring. And a server stays away, so journals are trusted.
         let is_slow = SlowDisks::draw(schedule).is_some();
         Some(Self {
             by_server: (0..schedule.servers).map(disk).collect(),
             on_of_four: if is_production { 4 } else { [4, 4, 4, 4, 3, 2, 0][random.usize(0..7)] },
-            room: [3_000, 10_000, 1 << 20][if is_slow { 2 } else { random.usize(0..3) }],
+            room: [TINY_RING, 10_000, 1 << 20][if is_slow { 2 } else { random.usize(0..3) }],
             checkpoint_bytes: [500, 4_000, 1 << 20][random.usize(0..3)],
             patience: Span::millis([5, 50, 300][random.usize(0..3)]),
             has_lies: random.u32(0..2) == 0 && !is_slow && !is_production,
@@ -171,6 +171,10 @@ impl Disks {
 }
 
 const SALT: u64 = 0x6469_736b_0032;
+/// The smallest ring between a server and its disk, in bytes.
+const TINY_RING: usize = 3_000;
+/// The longest sync of a disk that is not slower than the others.
+const USUAL_SYNC_MAX_NS: u64 = 3_000_000;
 
 fn records_in(bytes: &[u8]) -> impl Iterator<Item = Record<'_>> {
     std::iter::successors(Record::split(bytes), |(_, rest)| Record::split(rest)).map(|(record, _)| record)
@@ -236,6 +240,10 @@ impl World {
         let Some(disks) = &mut self.disks else { return };
         for disk in &mut disks.by_server {
             disk.frozen_until = 0;
+            // Through this ring a slower disk writes less than the clients send. That is an overload, which ends too.
+            if disks.room == TINY_RING {
+                disk.slowest_ns = disk.slowest_ns.min(USUAL_SYNC_MAX_NS);
+            }
         }
         for server in &mut self.servers {
             server.replica.set_patience(patience);
