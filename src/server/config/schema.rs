@@ -491,8 +491,9 @@ settings! {
     }
     /// The archive: the transactions of the last days on disk, for readers, late retries and restores.
     archive("archive."): Archive {
-        /// The most disk space that a server's archive takes; the oldest transactions are deleted first, unless a
-        /// cursor needs them. `0`: no archive. Otherwise at least 1MiB.
+        /// The disk space that a server's archive may fill; the oldest transactions are deleted first, unless a
+        /// cursor needs them. Making up for a lost archive can take twice as much.
+        /// `0`: no archive. Otherwise at least 1MiB.
         size: u64 = "0", Local, Kind::Bytes { min: 0, max: 1 << 44 };
         /// Older transactions are deleted, unless a cursor needs them. `none`: only `size` limits the archive.
         age: Option<Span> = "7d", Local, Kind::DurationOrNone { min: SECOND, max: 36_500 * 86_400 * SECOND };
