@@ -169,11 +169,34 @@ impl World {
                 self.count(Tried::ServerFault);
             }
             if self.plan.trouble == Trouble::HastyOperator {
+                if self.plan.has_crashes {
+                    self.veto_next_kept_call()?;
+                }
                 let shard = pick(&mut self.rng, &self.plan.shard_ids());
                 self.veto(shard, ParticipantSeq::new(self.cluster.sequence(shard).count() as u64));
             }
         }
         Ok(())
+    }
+
+    /// Pauses a shard between keeping a call and voting on it, so that the operator's no comes first. A veto at a random
+    /// time hardly ever wins that race.
+    fn veto_next_kept_call(&mut self) -> Result<(), Broken> {
+        let next = self.log.borrow().kept.len();
+        let give_up_at = self.cluster.now + 10 * MS;
+        while self.log.borrow().kept.len() == next && self.cluster.now < give_up_at {
+            self.advance_to(self.cluster.now + MS / 20)?;
+        }
+        let Some((shard, (order, _))) = self.log.borrow().kept.get(next).map(|kept| (kept.shard, kept.call)) else {
+            return Ok(());
+        };
+        let until = self.cluster.now + 50 * MS;
+        for replica in self.replicas.iter_mut().filter(|replica| replica.shard == shard) {
+            replica.process.pause(until);
+        }
+        let seq = self.cluster.sequence(shard).take_while(|call| call.order <= order).count();
+        self.veto(shard, ParticipantSeq::new(seq as u64));
+        self.advance_to(until)
     }
 
     fn restore(&mut self) -> Result<(), Broken> {
