@@ -154,6 +154,11 @@ fn a_learner_joins_once_its_disk_keeps_up() {
 }
 
 #[test]
+fn the_copies_of_a_repeat_get_one_place_if_its_id_has_two() {
+    assert_passes(16_475_298_515_210_807_510, 3, Faults::Loss);
+}
+
+#[test]
 fn unreadable_files_are_not_gone_during_an_upgrade() {
     assert_passes(10_454_554_905_168_311_994, 3, Faults::All);
 }

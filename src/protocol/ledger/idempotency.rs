@@ -51,7 +51,8 @@ impl Ledger {
     }
 
     /// The number of a remembered transaction id.
-    pub(crate) fn number_of(&self, tx: TxId) -> Option<OrderNo> {
+    #[must_use]
+    pub fn number_of(&self, tx: TxId) -> Option<OrderNo> {
         self.records.find(tx)
     }
 

@@ -172,6 +172,8 @@ enum Finding {
     Absent(OrderNo),
     /// A transaction of the successor, while the retry asks for its place in the parent.
     BeyondCut,
+    /// One after the token of a refused request. The refusal stands: a copy may have been told a place before the token.
+    AfterRefusal,
     Gone,
 }
 
@@ -183,9 +185,20 @@ struct InLedger {
     /// It can judge a request with this token, or with a later one.
     least_token: OrderNo,
     session: InSession,
+    /// The latest number with the id, while that is remembered.
+    number: Option<OrderNo>,
 }
 
 impl InLedger {
+    /// Whether a place from before a retry's token counts. Only one does, so that all copies of the request agree.
+    fn vouches_for(self, place: OrderNo) -> bool {
+        match self.session {
+            InSession::Placed(remembered) => remembered == place,
+            InSession::Open | InSession::Refused => self.number == Some(place),
+            _ => false,
+        }
+    }
+
     fn of(ledger: &Ledger, key: RequestKey, tx: TxId) -> Self {
         // It remembers ids for longer than transactions, but an id alone does not tell the place.
         let first = if ledger.has_id(tx) { ledger.retained_from().max(ledger.ids_from()) } else { ledger.ids_from() };
@@ -193,6 +206,7 @@ impl InLedger {
             has_record: ledger.by_tx(tx).is_some(),
             least_token: OrderNo::new(first.get().saturating_sub(1)),
             session: ledger.in_session(key.principal, key.session, key.request),
+            number: ledger.number_of(tx),
         }
     }
 }
@@ -212,7 +226,7 @@ enum Action {
 
 fn judge_retry(finding: Finding, ledger: InLedger, is_id_taken: bool) -> Action {
     match finding {
-        Finding::Gone | Finding::BeyondCut => Action::Submit,
+        Finding::Gone | Finding::BeyondCut | Finding::AfterRefusal => Action::Submit,
         // Another attempt has been numbered meanwhile. The ledger's answer has the histories too.
         Finding::Same | Finding::Other(_) if ledger.has_record => Action::Submit,
         Finding::Same => Action::Answer,
@@ -286,14 +300,18 @@ impl Order {
                 let Ok(Some((found, _))) = TransactionView::split(bytes) else {
                     return send_elsewhere(replica, retry, out);
                 };
+                let is_after_token = retry.slot.since.is_none_or(|token| found.order > token);
                 if retry.slot.cut().is_some_and(|cut| found.order > cut) {
                     Finding::BeyondCut
+                } else if is_after_token && in_ledger.session == InSession::Refused {
+                    Finding::AfterRefusal
+                } else if !is_after_token && !in_ledger.vouches_for(found.order) {
+                    Finding::Other(found.order)
                 } else if retry.is(found.tx, found.parts().map(|(id, _)| id), found.data) {
                     place = Some(found);
                     Finding::Same
                 } else {
                     // A use before the token will be forgotten, and then only the session can stop another copy.
-                    let is_after_token = retry.slot.since.is_none_or(|token| found.order > token);
                     retry.is_id_taken |= is_after_token || in_ledger.session == InSession::Refused;
                     Finding::Other(found.order)
                 }
@@ -366,7 +384,7 @@ mod tests {
     #[test]
     fn a_retry_gets_a_later_token_only_if_its_id_was_never_used() {
         let [early, least] = [50, 100].map(OrderNo::new);
-        let unknown = InLedger { has_record: false, least_token: least, session: InSession::Open };
+        let unknown = InLedger { has_record: false, least_token: least, session: InSession::Open, number: None };
         let placed = InLedger { session: InSession::Placed(early), ..unknown };
         let forgotten = InLedger { session: InSession::Forgotten, ..unknown };
         let retained = InLedger { has_record: true, ..unknown };
@@ -381,6 +399,7 @@ mod tests {
             (Finding::Absent(least), placed, Action::SubmitWithToken(least), Action::Submit),
             (Finding::Absent(least), forgotten, Action::SubmitWithToken(least), Action::Submit),
             (Finding::BeyondCut, unknown, Action::Submit, Action::Submit),
+            (Finding::AfterRefusal, unknown, Action::Submit, Action::Submit),
             (Finding::Gone, unknown, Action::Submit, Action::Submit),
         ] {
             let actions = [false, true].map(|is_id_taken| judge_retry(finding, ledger, is_id_taken));
