@@ -159,6 +159,11 @@ fn the_copies_of_a_repeat_get_one_place_if_its_id_has_two() {
 }
 
 #[test]
+fn refused_retries_leave_the_disk_to_readers() {
+    assert_passes(17_956_982_373_746_746_622, 3, Faults::Production);
+}
+
+#[test]
 fn unreadable_files_are_not_gone_during_an_upgrade() {
     assert_passes(10_454_554_905_168_311_994, 3, Faults::All);
 }

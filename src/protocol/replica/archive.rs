@@ -167,7 +167,13 @@ impl<W: Copy> Replica<W> {
         // A repeat that has lost its token brings a new one, which is later than its place.
         let place = match self.ledger.in_session(request.principal, request.session, request.request) {
             InSession::Placed(order) => Some(order),
-            InSession::Open | InSession::Refused | InSession::Forgotten => self.ledger.number_of(request.tx),
+            InSession::Open => self.ledger.number_of(request.tx),
+            InSession::Forgotten => None,
+            InSession::Refused => match self.ledger.number_of(request.tx) {
+                Some(order) if order <= since => Some(order),
+                // The refusal stands, whatever the archive has.
+                _ => return None,
+            },
         };
         let before_place = place.map(|order| OrderNo::new(order.get().saturating_sub(1)));
         Some(before_place.map_or(since, |before| before.min(since)))
