@@ -164,6 +164,11 @@ fn refused_retries_leave_the_disk_to_readers() {
 }
 
 #[test]
+fn a_reader_on_a_narrow_path_tries_every_server_with_small_pages() {
+    assert_passes(17_860_422_265_559_198_158, 3, Faults::All);
+}
+
+#[test]
 fn unreadable_files_are_not_gone_during_an_upgrade() {
     assert_passes(10_454_554_905_168_311_994, 3, Faults::All);
 }

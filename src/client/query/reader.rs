@@ -137,6 +137,13 @@ impl FirstPage {
     }
 }
 
+/// The index in [`PAGE_SIZES`] after so many failed attempts. Each round through the servers begins one size further, so
+/// that every server is tried with every size. Only one server may be able to answer.
+const fn page_size_after(first: usize, failures: usize, servers: usize) -> usize {
+    let rounds = failures / servers;
+    (first + rounds + failures % servers) % PAGE_SIZES.len()
+}
+
 /// How many pages may be in flight: as many as the socket's buffer holds.
 pub(super) fn page_slots(link: &Link) -> usize {
     (link.buffer_bytes / link.cluster.payload_max.max(1)).clamp(SLOTS_MIN, SLOTS_MAX)
@@ -232,6 +239,8 @@ impl Reader {
         self.find_instance()?;
         let mut last_error = QueryError::Unreachable;
         let mut waited = Span::default();
+        let first_size = self.page_size;
+        let mut failures = 0;
         while waited < self.timeout {
             let begun = clock::monotonic();
             let server_timeout = self.server_timeout();
@@ -248,7 +257,8 @@ impl Reader {
             // Time during which this process was stopped does not count as the servers' silence.
             waited = sum(waited, clock::monotonic().since(begun).min(server_timeout));
             self.fail_over();
-            self.page_size = (self.page_size + 1) % PAGE_SIZES.len();
+            failures += 1;
+            self.page_size = page_size_after(first_size, failures, self.link.cluster.servers.len());
         }
         Err(last_error)
     }
