@@ -2,7 +2,7 @@
 use std::collections::HashMap;
 
 use ordain_os::simulated::Fix;
-use ordain_types::{Span, Timestamp};
+use ordain_types::{ParticipantSeq, Span, Timestamp};
 
 use super::error::ServeError;
 use super::settings::Progress;
@@ -107,6 +107,15 @@ impl OpenBatch {
             position.basis = vote;
         }
         position.together_at = together_at.unwrap_or(position.together_at);
+        self.votes = position.to_string();
+    }
+
+    /// Lets the next commit store up to which vote the store has been compared.
+    pub(super) fn note_compared(&mut self, compared: ParticipantSeq) {
+        let Some(position) = self.progress.votes.as_mut().filter(|position| position.compared != compared) else {
+            return;
+        };
+        position.compared = compared;
         self.votes = position.to_string();
     }
 

@@ -128,7 +128,9 @@ impl Replica {
         }
         // A cursor that was added after the cut of a restore is lost with it. The start adds it again.
         let is_loss = error.is_loss() || (error.is_missing_cursor() && self.has_other_history());
-        if is_loss && self.start.is_none() && !self.batch.is_open {
+        let has_lost_old_votes = matches!(error, ServeError::VotesGone)
+            && self.voter.as_ref().is_some_and(|voter| voter.reads_before_cursor());
+        if (is_loss || has_lost_old_votes) && self.start.is_none() && !self.batch.is_open {
             // The start finds out whether the store is affected, or only what the replica had read ahead.
             self.start_again(self.batch.progress)?;
             return Ok(0);
@@ -343,6 +345,9 @@ impl Replica {
 
     fn apply_batch(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         let Some(mut hand) = self.hand.take() else { return Ok(0) };
+        if let Some(voter) = &self.voter {
+            self.batch.note_compared(voter.compared);
+        }
         let begun_at = clock::monotonic();
         let ended = self.apply_calls(&mut hand, program, begun_at);
         self.hand = Some(hand).filter(|hand| hand.index < hand.calls.len());

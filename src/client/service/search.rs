@@ -38,13 +38,18 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// Looks first after a vote cursor, and then in all that is retained.
-    pub(super) fn open(connector: Connector, cursor: &BacklogState, applied: CallNo) -> Result<Self, ServeError> {
+    /// Looks first after the vote `after` of a cursor's sequence, and then in all that is retained.
+    pub(super) fn open(
+        connector: Connector,
+        cursor: &BacklogState,
+        after: ParticipantSeq,
+        applied: CallNo,
+    ) -> Result<Self, ServeError> {
         Ok(Self {
-            subscription: read_retained(&connector, cursor.id, cursor.acked)?,
+            subscription: read_retained(&connector, cursor.id, after)?,
             connector,
             sequence: cursor.id,
-            began_after: cursor.acked,
+            began_after: after,
             last: cursor.last,
             applied,
             retained_after: None,

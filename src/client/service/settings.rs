@@ -1,7 +1,7 @@
 //! What a replica was told, and what it stores beside its bookmark.
 use std::fmt;
 
-use ordain_types::{Instance, NodeId, OrderNo, Span, Timestamp};
+use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Span, Timestamp};
 use ordain_wire::data::cursor::CursorId;
 
 use super::store::{Store, StoreError};
@@ -30,13 +30,16 @@ impl Settings {
     }
 }
 
-/// A store's position among the votes. Its text is `v1 IDS_AFTER TOGETHER_AT BASIS`.
+/// A store's position among the votes. Its text is `v1 IDS_AFTER TOGETHER_AT COMPARED BASIS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct VotePosition {
     /// The store has the ids of the calls after this one.
     pub(super) ids_after: OrderNo,
     /// The timestamp of the last call that was decided together with other shards; 0 if there is none.
     pub(super) together_at: Timestamp,
+    /// The votes up to this one say nothing of a call that was unsettled at the last commit. A cursor cannot tell that
+    /// of a store that was copied from a peer.
+    pub(super) compared: ParticipantSeq,
     /// The last vote on which a commit rests. If a restore loses it, that call may be decided differently.
     pub(super) basis: Bookmark,
 }
@@ -54,10 +57,12 @@ impl VotePosition {
 
     fn parse(text: &str) -> Option<Self> {
         let (ids_after, rest) = text.strip_prefix("v1 ")?.split_once(' ')?;
-        let (together_at, basis) = rest.split_once(' ')?;
+        let (together_at, rest) = rest.split_once(' ')?;
+        let (compared, basis) = rest.split_once(' ')?;
         Some(Self {
             ids_after: OrderNo::new(ids_after.parse().ok()?),
             together_at: Timestamp::new(together_at.parse().ok()?),
+            compared: ParticipantSeq::new(compared.parse().ok()?),
             basis: basis.parse().ok()?,
         })
     }
@@ -65,7 +70,7 @@ impl VotePosition {
 
 impl fmt::Display for VotePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "v1 {} {} {}", self.ids_after, self.together_at.get(), self.basis)
+        write!(f, "v1 {} {} {} {}", self.ids_after, self.together_at.get(), self.compared, self.basis)
     }
 }
 

@@ -167,7 +167,9 @@ votes.bookmark().landmark.order));
         let obstacle = match self.add_cursors(settings) {
             Ok(Ok(membership)) => {
                 let applied = self.progress.bookmark.into();
-                let search = Search::open(settings.connector_to(self.instance), &membership.cursor, applied)?;
+                let cursor = &membership.cursor;
+                let after = self.progress.votes.map_or(cursor.acked, |position| position.compared.min(cursor.acked));
+                let search = Search::open(settings.connector_to(self.instance), cursor, after, applied)?;
                 return Ok(Next::Now(Step::Search(Box::new(membership), Box::new(search))));
             }
             Ok(Err(why)) if !needs_votes => return Ok(Next::Done(Started::WithoutVotes(why))),
@@ -205,6 +207,7 @@ votes.bookmark().landmark.order));
         let position = self.progress.votes.get_or_insert(VotePosition {
             ids_after: applied.order,
             together_at: Timestamp::default(),
+            compared: cursor.acked,
             basis: Bookmark::START,
         });
         Ok(Ok(Membership { instance: self.instance, cursor, joined_at, peers, ids_after: position.ids_after }))

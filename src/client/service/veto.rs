@@ -101,7 +101,7 @@ impl Observer {
         deadline: LocalTime,
     ) -> Result<Self, FailCallError> {
         let before = CallNo { seq: ParticipantSeq::new(call.seq.get() - 1), order: OrderNo::new(call.order.get() - 1) };
-        let mut search = Search::open(connector.clone(), cursor, before)?;
+        let mut search = Search::open(connector.clone(), cursor, cursor.acked, before)?;
         let mut found = search.poll(Span::default())?;
         let checkpoint = loop {
             match found {

@@ -71,6 +71,10 @@ pub(super) struct Voter {
     own_ids_after: OrderNo,
     /// The last message when the replica started.
     last_at_start: ParticipantSeq,
+    /// Where its cursor was then. Earlier votes may pass retention at any moment.
+    acked_at_start: ParticipantSeq,
+    /// The unsettled calls need no vote up to this one.
+    pub(super) compared: ParticipantSeq,
     in_flight: Option<InFlight>,
     send_at: LocalTime,
     hello_at: LocalTime,
@@ -122,6 +126,8 @@ impl Voter {
             author: Author { replica: settings.cursor.name().to_owned(), process: seed(), ..Author::default() },
             own_ids_after: ids_after,
             last_at_start: cursor.last,
+            acked_at_start: cursor.acked,
+            compared: start.read,
             in_flight: None,
             send_at: joined_at,
             hello_at: if has_news { joined_at } else { joined_at.plus(HELLO_AFTER) },
@@ -139,6 +145,10 @@ impl Voter {
     /// Whether the cluster was restored or rolled back. Its votes may then be about other calls than those in hand.
     pub(super) fn has_other_history(&self) -> bool {
         self.has_client_lost_history || self.subscription.position().instance != self.instance
+    }
+
+    pub(super) fn reads_before_cursor(&self) -> bool {
+        self.tally.state().read < self.acked_at_start
     }
 
     pub(super) const fn is_served(&self) -> bool {
@@ -355,6 +365,7 @@ impl Voter {
         let slowest = without_cursor.map(|peer| peer.acked).min().unwrap_or(settled.seq);
         let count = self.waypoints.partition_point(|waypoint| waypoint.after.is_some_and(|after| after <= slowest));
         if let Some(waypoint) = self.waypoints.drain(..count).next_back() {
+            self.compared = waypoint.checkpoint.read;
             self.subscription.acknowledge(Position::new(self.instance, waypoint.checkpoint.read).into())?;
         }
         Ok(())

@@ -55,6 +55,13 @@ fn calls_are_confirmed_after_a_commit_that_has_outlasted_a_restore() {
     run(4_318_464_182_969_396_782, 3).unwrap();
 }
 
+/// The copy has applied a vetoed call, and starts under a name whose cursor is past that veto.
+#[test]
+fn a_copy_of_a_store_that_has_lost_a_race_stops_for_that_call() {
+    run(17_593_053_243_191_981_711, 3).unwrap();
+    run(1_309_826_275_186_279_919, 3).unwrap();
+}
+
 #[test]
 fn a_seed_gives_the_same_schedule_again() {
     for seed in 0..5 {
