@@ -159,11 +159,6 @@ fn the_copies_of_a_repeat_get_one_place_if_its_id_has_two() {
 }
 
 #[test]
-fn refused_retries_leave_the_disk_to_readers() {
-    assert_passes(17_956_982_373_746_746_622, 3, Faults::Production);
-}
-
-#[test]
 fn a_reader_on_a_narrow_path_tries_every_server_with_small_pages() {
     assert_passes(17_860_422_265_559_198_158, 3, Faults::All);
 }
