@@ -70,6 +70,11 @@ impl ServeError {
         )
     }
 
+    /// Whether the servers no longer have some calls or votes.
+    pub(super) const fn is_gone(&self) -> bool {
+        matches!(self, Self::VotesGone | Self::Subscription(SubscriptionError::Gone { .. }))
+    }
+
     pub(super) const fn is_missing_cursor(&self) -> bool {
         matches!(self, Self::Subscription(SubscriptionError::NoCursor(_)))
     }

@@ -15,7 +15,7 @@ use super::batch::{OpenBatch, find_originals};
 use super::error::ServeError;
 use super::peers::report_stop;
 use super::settings::{Progress, Settings};
-use super::start::{REGISTRY_WAIT, Start, Started};
+use super::start::{REGISTRY_WAIT, Recheck, Start, Started};
 use super::store::Store;
 use super::vote::{CallNo, YES_MAX};
 use super::voter::Voter;
@@ -64,6 +64,7 @@ pub(super) struct Replica {
     instance: Instance,
     voter: Option<Box<Voter>>,
     audit: Audit,
+    recheck: Recheck,
     batch: OpenBatch,
     hand: Option<Hand>,
     attempt: Option<Attempt>,
@@ -93,10 +94,11 @@ impl Replica {
             settings,
             calls,
             answers,
-            start: Some(Start::new(progress)),
+            start: Some(Start::new(progress, Recheck::SinceLastCommit)),
             instance: Instance::NONE,
             voter: None,
             audit: Audit::default(),
+            recheck: Recheck::SinceLastCommit,
             batch: OpenBatch::after(progress),
             hand: None,
             attempt: None,
@@ -128,10 +130,14 @@ impl Replica {
         }
         // A cursor that was added after the cut of a restore is lost with it. The start adds it again.
         let is_loss = error.is_loss() || (error.is_missing_cursor() && self.has_other_history());
-        let has_lost_old_votes = matches!(error, ServeError::VotesGone)
-            && self.voter.as_ref().is_some_and(|voter| voter.reads_before_cursor());
-        if (is_loss || has_lost_old_votes) && self.start.is_none() && !self.batch.is_open {
+        if is_loss && self.start.is_none() && !self.batch.is_open {
             // The start finds out whether the store is affected, or only what the replica had read ahead.
+            self.start_again(self.batch.progress)?;
+            return Ok(0);
+        }
+        if error.is_gone() && self.recheck == Recheck::SinceLastCommit && !self.batch.is_open {
+            // No cursor keeps what lies before it. If the replica needs what is gone, it fails again.
+            self.recheck = Recheck::SinceCursor;
             self.start_again(self.batch.progress)?;
             return Ok(0);
         }
@@ -145,7 +151,7 @@ impl Replica {
     /// Drops all that it has read, and subscribes after `progress`.
     fn start_again(&mut self, progress: Progress) -> Result<(), ServeError> {
         self.batch = OpenBatch::after(progress);
-        self.start = Some(Start::new(progress));
+        self.start = Some(Start::new(progress, self.recheck));
         self.voter = None;
         self.attempt = None;
         self.answers.reset();

@@ -40,6 +40,15 @@ enum Step {
     Recall(Box<Membership>, Checkpoint, Box<Subscription>),
 }
 
+/// Which votes a start compares the store with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Recheck {
+    /// All that the store's last commit had not been compared with.
+    SinceLastCommit,
+    /// Only those that its cursor keeps, because earlier votes or calls are gone.
+    SinceCursor,
+}
+
 /// How a start has ended.
 #[derive(Debug)]
 pub(super) enum Started {
@@ -58,17 +67,19 @@ pub(super) struct Start {
     step: Step,
     instance: Instance,
     pub(super) progress: Progress,
+    recheck: Recheck,
     audit: Audit,
     begun_at: LocalTime,
     warnings: Warnings,
 }
 
 impl Start {
-    pub(super) fn new(progress: Progress) -> Self {
+    pub(super) fn new(progress: Progress, recheck: Recheck) -> Self {
         Self {
             step: Step::CheckBookmark,
             instance: Instance::NONE,
             progress,
+            recheck,
             audit: Audit::default(),
             begun_at: clock::monotonic(),
             warnings: Warnings::default(),
@@ -168,7 +179,10 @@ votes.bookmark().landmark.order));
             Ok(Ok(membership)) => {
                 let applied = self.progress.bookmark.into();
                 let cursor = &membership.cursor;
-                let after = self.progress.votes.map_or(cursor.acked, |position| position.compared.min(cursor.acked));
+                let after = match (self.recheck, self.progress.votes) {
+                    (Recheck::SinceLastCommit, Some(position)) => position.compared.min(cursor.acked),
+                    _ => cursor.acked,
+                };
                 let search = Search::open(settings.connector_to(self.instance), cursor, after, applied)?;
                 return Ok(Next::Now(Step::Search(Box::new(membership), Box::new(search))));
             }

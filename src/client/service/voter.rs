@@ -71,8 +71,6 @@ pub(super) struct Voter {
     own_ids_after: OrderNo,
     /// The last message when the replica started.
     last_at_start: ParticipantSeq,
-    /// Where its cursor was then. Earlier votes may pass retention at any moment.
-    acked_at_start: ParticipantSeq,
     /// The unsettled calls need no vote up to this one.
     pub(super) compared: ParticipantSeq,
     in_flight: Option<InFlight>,
@@ -126,7 +124,6 @@ impl Voter {
             author: Author { replica: settings.cursor.name().to_owned(), process: seed(), ..Author::default() },
             own_ids_after: ids_after,
             last_at_start: cursor.last,
-            acked_at_start: cursor.acked,
             compared: start.read,
             in_flight: None,
             send_at: joined_at,
@@ -145,10 +142,6 @@ impl Voter {
     /// Whether the cluster was restored or rolled back. Its votes may then be about other calls than those in hand.
     pub(super) fn has_other_history(&self) -> bool {
         self.has_client_lost_history || self.subscription.position().instance != self.instance
-    }
-
-    pub(super) fn reads_before_cursor(&self) -> bool {
-        self.tally.state().read < self.acked_at_start
     }
 
     pub(super) const fn is_served(&self) -> bool {
