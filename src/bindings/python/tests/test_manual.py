@@ -45,7 +45,7 @@ esac
 # What is tested outside this file: a page, a pattern for its code, the file that tests it, and the words that do so.
 ELSEWHERE = [
     (README, r"dpkg -i .*", "tests/systemd/run.sh", "## Install under systemd"),
-    (README, r"ordain hist", "tests/systemd/run.sh", "ordain hist plot"),
+    (README, r"ordain hist plot", "tests/systemd/run.sh", "ordain hist plot"),
     (BANK, r"(///?|let|CREATE) .*", "tests/tidy.rs", "fn the_code_of_the_postgres_tutorial_is_that_of_the_example"),
     # These take minutes, or need a browser, so CI runs them with other options.
     (README, r"cargo test", ".ci/steps.sh", "cargo test --workspace"),
