@@ -149,6 +149,11 @@ fn data_is_ordered_in_time_after_a_late_upgrade_of_distant_servers() {
 }
 
 #[test]
+fn readers_and_late_retries_do_not_thrash_the_caches_of_slow_archives() {
+    assert_passes(17_956_982_373_746_746_622, 3, Faults::Production);
+}
+
+#[test]
 fn a_learner_joins_once_its_disk_keeps_up() {
     assert_passes(13_293_961_049_486_501_916, 5, Faults::Production);
 }

@@ -1,6 +1,7 @@
 //! Lets readers go on where the ledger ends: holds the chunks that the archive's thread has read, and asks for more.
 //!
-//! **Limits**: [`Buffers::count`] chunks. A first read is short, and each read ahead is twice as long.
+//! **Limits**: [`Buffers::count`] chunks. Clients wait while half of them are being read, and late retries while a
+//! quarter are theirs. A first read is short, and each read ahead is twice as long.
 //! **Not here**: what a reader is told of a transaction that is not found (`miss`).
 
 use ordain_archive::holdings::Presence;
@@ -320,10 +321,25 @@ impl Cache {
         Err(Unread::Pending)
     }
 
-    fn queue_read(&mut self, ask: Ask, purpose: Purpose) {
+    /// Whether a read may begin that no peer waits for.
+    fn has_turn(&self, ask: Ask) -> bool {
         // Readers that keep asking for unknown numbers must not crowd out the fetches that would settle those.
+        if self.now < self.kept_for_peer_until {
+            return false;
+        }
+        let reads = self.slots.iter().filter_map(Slot::in_flight);
+        // The thread reads one at a time. A longer queue would only evict the chunks that are still being served.
+        if 2 * reads.clone().count() >= self.slots.len() {
+            return false;
+        }
+        // Late retries ask at every poll, so they would take every turn.
+        let is_retry = |read: &Ask| read.after.is_some();
+        !is_retry(&ask) || 4 * reads.filter(is_retry).count() < self.slots.len()
+    }
+
+    fn queue_read(&mut self, ask: Ask, purpose: Purpose) {
         let is_awaited_by_peer = ask.asker == Asker::Peer && purpose == Purpose::Awaited;
-        let has_turn = is_awaited_by_peer || self.now >= self.kept_for_peer_until;
+        let has_turn = is_awaited_by_peer || self.has_turn(ask);
         let reusable = self.slots.iter_mut().filter_map(|slot| Some((slot.cost_of_reuse(purpose, self.now)?, slot)));
         let cheapest = if has_turn { reusable.min_by_key(|(cost, _)| *cost) } else { None };
         if is_awaited_by_peer {
@@ -356,5 +372,30 @@ impl Cache {
             }
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retries_leave_chunks_to_readers_and_both_leave_some_to_peers() {
+        let mut cache = Cache::new(Buffers { count: 8, bytes: FIRST_READ });
+        let read = |number: u8, asker| Ask::new(Lookup::Order(OrderNo::new(number.into())), asker, FIRST_READ);
+        let mut in_flight_after_many = |ask: &dyn Fn(u8) -> Ask| {
+            for number in 1..100 {
+                cache.queue_read(ask(number), Purpose::Awaited);
+            }
+            cache.slots.iter().filter_map(Slot::in_flight).count()
+        };
+        let retry = |number| Ask {
+            after: Some(OrderNo::default()),
+            ..Ask::new(Lookup::Tx(TxId::new([number; 16])), Asker::Reader, 0)
+        };
+        assert_eq!(in_flight_after_many(&retry), 2);
+        assert_eq!(in_flight_after_many(&|number| read(number, Asker::Reader)), 4);
+        assert_eq!(in_flight_after_many(&|number| read(number, Asker::Peer)), 8);
+        assert_eq!(cache.counters.refused_reads, 3 * 99 - 8);
     }
 }

@@ -108,6 +108,14 @@ impl Slot {
         }
     }
 
+    /// The read that the thread has yet to answer.
+    pub(super) const fn in_flight(&self) -> Option<Ask> {
+        match self.state {
+            State::Queued(ask) | State::Reading(ask) => Some(ask),
+            State::Void | State::Loaded(_) => None,
+        }
+    }
+
     pub(super) const fn forget(&mut self) {
         self.state = State::Void;
     }
@@ -157,7 +165,7 @@ impl Slot {
 
     /// Whether the read that is in flight is likely to answer this one too.
     pub(super) fn will_answer(&self, wanted: Ask) -> bool {
-        let (State::Queued(own) | State::Reading(own)) = self.state else { return false };
+        let Some(own) = self.in_flight() else { return false };
         match Position::of(own.lookup).zip(Position::of(wanted.lookup)) {
             Some((own, wanted)) => {
                 own.participant == wanted.participant && wanted.number.wrapping_sub(own.number) < NEAR
