@@ -263,6 +263,8 @@ pub enum Fix {
     CheckHeldCalls,
     /// A replica acts only on calls that a server has lately confirmed.
     ConfirmCalls,
+    /// A replica that waits for a verdict gives its own, also those that it has yet to compare with the votes.
+    GiveVerdictsWhileWaiting,
     /// A fresh read waits for the service's last call, and not only for the last that a replica has acknowledged.
     AwaitLastCall,
     /// A fresh read takes only the reply to its own question.

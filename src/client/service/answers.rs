@@ -24,6 +24,13 @@ type Outcome = Result<Vec<u8>, String>;
 /// The records that were given, but are not yet settled, oldest first. Another thread gives them during a long call.
 pub(super) type Unsettled = Arc<Mutex<VecDeque<Record>>>;
 
+/// The last calls whose outcomes may be given.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Through {
+    pub(super) results: OrderNo,
+    pub(super) verdicts: OrderNo,
+}
+
 #[derive(Debug)]
 enum Question {
     Open(u32),
@@ -35,6 +42,8 @@ pub(super) struct Answers {
     pub(super) outcomes: Outcomes,
     /// Committed records that are yet to be given, oldest first.
     pub(super) committed: VecDeque<Record>,
+    /// The last of those whose verdict was given ahead of its result.
+    verdicts_given: OrderNo,
     pub(super) unsettled: Unsettled,
     /// The questions about the current call, by participant and number.
     questions: BTreeMap<(NodeId, u8), Question>,
@@ -47,6 +56,7 @@ impl Answers {
         Self {
             outcomes,
             committed: VecDeque::new(),
+            verdicts_given: OrderNo::default(),
             unsettled: Unsettled::default(),
             questions: BTreeMap::new(),
             sent_verdict: None,
@@ -99,6 +109,7 @@ impl Answers {
     pub(super) fn reset(&mut self) {
         self.end_call();
         self.committed.clear();
+        self.verdicts_given = OrderNo::default();
         lock(&self.unsettled).clear();
     }
 
@@ -114,28 +125,36 @@ impl Answers {
 
     pub(super) fn give(&mut self, record: &Record) -> Result<(), OutcomeError> {
         self.outcomes.queue(&record.ticket, RESULT, record.result())?;
-        if record.ticket.participants.len() > 1 {
-            self.outcomes.queue(&record.ticket, VERDICT, record.verdict())?;
+        give_verdict(&mut self.outcomes, record)
+    }
+
+    fn give_verdicts_ahead(&mut self, through: OrderNo) -> Result<(), OutcomeError> {
+        let first = self.committed.partition_point(|record| record.order() <= self.verdicts_given);
+        for record in self.committed.range(first..).take_while(|record| record.order() <= through) {
+            give_verdict(&mut self.outcomes, record)?;
+            self.verdicts_given = record.order();
         }
         Ok(())
     }
 
-    /// Gives the new results up to `through`, and answers the questions that the responder's memory cannot.
-    pub(super) fn answer(&mut self, store: &mut dyn Store, through: OrderNo) -> Result<(), ServeError> {
-        while self.committed.front().is_some_and(|record| record.order() <= through)
+    /// Gives the new outcomes, and answers the questions that the responder's memory cannot.
+    pub(super) fn answer(&mut self, store: &mut dyn Store, through: Through) -> Result<(), ServeError> {
+        while self.committed.front().is_some_and(|record| record.order() <= through.results)
             && let Some(record) = self.committed.pop_front()
         {
             self.give(&record)?;
             lock(&self.unsettled).push_back(record);
         }
+        self.give_verdicts_ahead(through.verdicts)?;
         for _ in 0..LOOKUPS_MAX {
             let Some(question) = self.outcomes.next_question()? else { break };
+            let last = if question.number == RESULT { through.results } else { through.verdicts };
             if let Some((ticket, verdict)) = &self.sent_verdict
                 && ticket.order() == question.order
             {
                 self.outcomes.queue(ticket, VERDICT, Ok(verdict))?;
             } else if question.number <= VERDICT
-                && question.order <= through
+                && question.order <= last
                 && let Some(record) = store.find(question.order)?
             {
                 let outcome = if question.number == RESULT { record.result() } else { record.verdict() };
@@ -145,4 +164,11 @@ impl Answers {
         self.outcomes.flush();
         Ok(())
     }
+}
+
+fn give_verdict(outcomes: &mut Outcomes, record: &Record) -> Result<(), OutcomeError> {
+    if record.ticket.participants.len() > 1 {
+        outcomes.queue(&record.ticket, VERDICT, record.verdict())?;
+    }
+    Ok(())
 }

@@ -112,6 +112,10 @@ impl Attempt {
         }
     }
 
+    pub(super) const fn lacks_verdict(&self) -> bool {
+        matches!(self.stance, Stance::Lacks(_))
+    }
+
     /// Undoes the effects that wait for a decision. After a yes, the function runs again.
     pub(super) fn release(&mut self, store: &mut dyn Store) -> Result<(), ServeError> {
         if self.held.take().is_some() {

@@ -8,7 +8,7 @@ use ordain_os::simulated::Fix;
 use ordain_os::{clock, poll};
 use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span};
 
-use super::answers::Answers;
+use super::answers::{Answers, Through};
 use super::attempt::{Attempt, LONG_WAIT, Next, Program, Turn};
 use super::audit::{Audit, UNSETTLED_MAX};
 use super::batch::{OpenBatch, find_originals};
@@ -263,15 +263,19 @@ impl Replica {
             return Ok(());
         }
         let committed = CallNo::from(self.batch.progress.bookmark);
-        let through = match self.audit.oldest() {
+        let results = match self.audit.oldest() {
             // The service has voted on these calls, and the comparison is not complete.
             Some(oldest) if !self.owes_vote() => OrderNo::new(oldest.order.get() - 1),
             // A bookmark that was made from a bare position has no order number.
             _ if committed.order == OrderNo::default() => OrderNo::new(u64::MAX),
             _ => committed.order,
         };
+        // The comparison cannot end without that verdict, and its shard may be waiting for one of this replica's.
+        let lacks_verdict = self.attempt.as_ref().is_some_and(Attempt::lacks_verdict);
+        let gives_all_verdicts = lacks_verdict && !Fix::GiveVerdictsWhileWaiting.is_undone();
+        let verdicts = if gives_all_verdicts { results.max(committed.order) } else { results };
         self.answers.note_settled(self.audit.settled().order);
-        self.answers.answer(store, through)
+        self.answers.answer(store, Through { results, verdicts })
     }
 
     /// Moves both cursors. The first keeps the unsettled calls, which a restart reads again.

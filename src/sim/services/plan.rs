@@ -128,6 +128,11 @@ impl Plan {
         self.trouble == Trouble::HastyOperator || (self.trouble == Trouble::Raises && !self.is_calm())
     }
 
+    /// Whether replicas with empty databases find all calls, and come to the results of the votes.
+    pub(super) fn can_be_replayed(&self) -> bool {
+        self.trouble == Trouble::None && self.retention != Retention::Few
+    }
+
     pub(super) fn shard_ids(&self) -> Vec<NodeId> {
         (1..=self.shards).map(NodeId::new).collect()
     }

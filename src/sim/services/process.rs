@@ -86,6 +86,11 @@ impl<T> Process<T> {
         self.blocked = rng.choice(self.ports().received.keys()).map(|port| (*port, until));
     }
 
+    #[cfg(test)]
+    pub(super) fn block_newest_socket(&mut self, until: u64) {
+        self.blocked = self.ports().received.keys().max().map(|port| (*port, until));
+    }
+
     fn is_blocked(&self, port: u16, now: u64) -> bool {
         self.blocked.is_some_and(|(blocked, until)| blocked == port && now < until)
     }

@@ -217,6 +217,15 @@ impl World {
         self.plan_restart(index);
     }
 
+    /// Then all shards catch up at once, and no peer that is ahead answers in their place.
+    pub(super) fn empty_all_databases(&mut self) {
+        for index in 0..self.replicas.len() {
+            self.replicas[index].process.kill();
+            *self.replicas[index].disk.borrow_mut() = Tables::default();
+            self.plan_restart(index);
+        }
+    }
+
     /// Gives a replica a copy of a peer's database, or an empty one.
     fn rebuild(&mut self, index: usize) {
         let first_peer = index - index % self.plan.replicas;

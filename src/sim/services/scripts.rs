@@ -3,6 +3,7 @@ use ordain_os::simulated::Fix;
 use ordain_protocol::mutations::RemovedRule;
 use ordain_types::{Mutated, NodeId, ParticipantSeq};
 
+use super::bank::Transfer;
 use super::callers::deposit;
 use super::log::Place;
 use super::plan::{Coupling, Plan, Retention, Trouble};
@@ -18,8 +19,8 @@ const SEEDS: u64 = 8;
 
 type Script = fn(&mut World) -> Result<(), Broken>;
 
-fn calm_world(seed: u64, servers: usize, replicas: usize) -> World {
-    let plan = Plan {
+const fn calm_plan(replicas: usize) -> Plan {
+    Plan {
         shards: 1,
         replicas,
         coupling: Coupling::Alone,
@@ -29,12 +30,15 @@ fn calm_world(seed: u64, servers: usize, replicas: usize) -> World {
         has_crashes: false,
         has_server_faults: false,
         has_restore: true,
-    };
+    }
+}
+
+fn world_of(seed: u64, servers: usize, plan: Plan) -> World {
     World::with_plan(&Schedule::new(seed, servers, Faults::All), plan, fastrand::Rng::with_seed(seed))
 }
 
 fn play(seed: u64, replicas: usize, script: Script) -> Result<(), Broken> {
-    play_in(calm_world(seed, 1, replicas), script)
+    play_in(world_of(seed, 1, calm_plan(replicas)), script)
 }
 
 fn play_in(mut world: World, script: Script) -> Result<(), Broken> {
@@ -44,11 +48,15 @@ fn play_in(mut world: World, script: Script) -> Result<(), Broken> {
 }
 
 fn assert_needed(rule: Fix, words: &str, replicas: usize, script: Script) {
+    assert_needed_in(calm_plan(replicas), rule, words, script);
+}
+
+fn assert_needed_in(plan: Plan, rule: Fix, words: &str, script: Script) {
     let mut violations = Vec::new();
     for seed in 0..SEEDS {
-        play(seed, replicas, script).unwrap();
+        play_in(world_of(seed, 1, plan), script).unwrap();
         Fix::undo(Mutated::new(rule));
-        let played = play(seed, replicas, script);
+        let played = play_in(world_of(seed, 1, plan), script);
         Fix::undo(Mutated::NONE);
         violations.extend(played.err());
     }
@@ -166,6 +174,26 @@ fn held_calls_are_confirmed_after_a_long_listing() {
 }
 
 #[test]
+fn shards_that_replay_a_long_yes_do_not_wait_for_each_other_for_ever() {
+    let plan = Plan { shards: 2, coupling: Coupling::Verdicts, ..calm_plan(1) };
+    assert_needed_in(plan, Fix::GiveVerdictsWhileWaiting, "catch up", |world| {
+        order_a_call(world)?;
+        world.run_until("the call to settle", World::is_settled)?;
+        // That socket sends the votes, so one yes will cover calls whose verdicts go both ways.
+        world.replicas[0].process.block_newest_socket(world.cluster.now + 100 * MS);
+        let mut shards = world.plan.shard_ids();
+        for _ in 0..8 {
+            shards.reverse();
+            let transfer = Transfer { shards: shards.clone(), ..deposit(&mut world.rng, SHARD) };
+            world.add_caller(vec![transfer]);
+        }
+        world.finish()?;
+        world.empty_all_databases();
+        Ok(())
+    });
+}
+
+#[test]
 fn a_fresh_read_refuses_a_failure_that_a_restore_has_taken_back() {
     assert_needed(Fix::ConfirmVotes, "a fresh read sees the outcome", 1, |world| {
         world.replicas[0].process.kill();
@@ -210,8 +238,8 @@ fn reading_without_a_barrier() {
     };
     let mut violations = Vec::new();
     for seed in 0..SEEDS {
-        play_in(calm_world(seed, 3, 1), script).unwrap();
-        let mut world = calm_world(seed, 3, 1);
+        play_in(world_of(seed, 3, calm_plan(1)), script).unwrap();
+        let mut world = world_of(seed, 3, calm_plan(1));
         world.cluster.settings.plant = Mutated::new(RemovedRule::ReadWithoutBarrier);
         violations.extend(play_in(world, script).err());
     }

@@ -55,6 +55,12 @@ fn calls_are_confirmed_after_a_commit_that_has_outlasted_a_restore() {
     run(4_318_464_182_969_396_782, 3).unwrap();
 }
 
+/// Each shard is amid a yes for several calls, and needs a verdict from amid the other's.
+#[test]
+fn shards_that_catch_up_at_once_give_each_other_their_verdicts() {
+    run(1_076_886_906_472_739_228, 3).unwrap();
+}
+
 /// The copy has applied a vetoed call, and starts under a name whose cursor is past that veto.
 #[test]
 fn a_copy_of_a_store_that_has_lost_a_race_stops_for_that_call() {

@@ -75,7 +75,13 @@ impl World {
             self.restore()?;
             self.strike_for_a_while()?;
         }
-        self.finish()
+        self.finish()?;
+        if self.plan.can_be_replayed() && self.rng.bool() {
+            self.empty_all_databases();
+            self.strike_for_a_while()?;
+            self.finish()?;
+        }
+        Ok(())
     }
 
     /// Ends the faults, lets all work end, and checks it.
