@@ -13,7 +13,7 @@ use ordain_wire::data::relay::OUTCOME_MAX;
 
 use super::answers::{Answers, RESULT, VERDICT};
 use super::audit::{Audit, Effect, digest};
-use super::batch::{OpenBatch, id_of};
+use super::batch::{OpenBatch, id_of, with_verdict};
 use super::call::{Call, Received, Verdicts, check_length};
 use super::error::{Difference, ServeError};
 use super::peers::Peer;
@@ -21,7 +21,7 @@ use super::settings::Settings;
 use super::store::{Failure, Record, Store, StoredId};
 use super::tally::{Decision, Source, Vote};
 use super::together::{ADVICE, Together, manner, mismatch};
-use super::vote::{Body, CallNo, Rejection, shortened};
+use super::vote::{Body, CallNo, Digest, Rejection, shortened};
 use super::voter::Voter;
 use crate::subscription::batch::Transaction;
 
@@ -66,8 +66,8 @@ enum Stance {
     Lacks(NodeId),
     /// It has failed for this reason.
     Doubt(String),
-    /// It has succeeded, with this digest.
-    Yes(u64),
+    /// It has succeeded.
+    Yes(Digest),
     No(Rejection),
 }
 
@@ -282,6 +282,7 @@ impl Turn<'_> {
 
     fn await_verdict(&mut self, participant: NodeId) -> Result<Next, ServeError> {
         let Some(verdict) = self.answers.ask(&self.call, participant, VERDICT)? else { return Ok(Next::Pause) };
+        self.attempt.id = with_verdict(self.attempt.id, participant, verdict.as_deref().ok());
         self.attempt.received.push((participant, verdict));
         self.attempt.stance = Stance::None;
         // The verdict may come from a restored cluster, before the subscription has heard of that.
@@ -322,13 +323,13 @@ impl Turn<'_> {
         if let Err(failure) = self.program.store().check() {
             return self.on_refusal(failure);
         }
-        let stance = Stance::Yes(digest(&record));
+        let stance = Stance::Yes(digest(&record, Some(&self.attempt.id)));
         self.attempt.held = Some(record);
         Ok(self.adopt(stance))
     }
 
     fn keep_at_once(&mut self, record: Record) -> Result<Next, ServeError> {
-        let effect = Effect::Applied(digest(&record));
+        let effect = Effect::Applied(digest(&record, Some(&self.attempt.id)));
         if let Err(failure) = self.batch.keep(self.program.store(), &self.call, record, self.attempt.id) {
             return self.on_refusal(failure);
         }
@@ -353,7 +354,7 @@ impl Turn<'_> {
     fn follow_yes(&mut self) -> Result<Next, ServeError> {
         let Some(record) = self.succeed()? else { return Ok(Next::Again) };
         // The comparison comes first, since a store may commit what it keeps.
-        self.submit_to_audit(Effect::Applied(digest(&record)))?;
+        self.submit_to_audit(Effect::Applied(digest(&record, Some(&self.attempt.id))))?;
         if let Err(failure) = self.batch.keep(self.program.store(), &self.call, record, self.attempt.id) {
             let reason = self.undo(failure)?;
             return Err(self.differs(Difference::Raised(reason)));
@@ -452,7 +453,7 @@ impl Turn<'_> {
         self.audit.unsettled() == 0 || Fix::VoteInTurn.is_undone()
     }
 
-    fn vote(&mut self, says: Result<u64, &Rejection>) -> Result<Next, ServeError> {
+    fn vote(&mut self, says: Result<Digest, &Rejection>) -> Result<Next, ServeError> {
         if self.is_in_turn() && self.voter().can_send() {
             let call = self.attempt.number;
             let body = match says {

@@ -9,24 +9,23 @@ use ordain_os::simulated::Fix;
 use ordain_types::OrderNo;
 
 use super::error::{Difference, ServeError};
-use super::store::Record;
+use super::store::{Record, StoredId};
 use super::tally::{Decision, Successes, Tally};
-use super::vote::{Body, CallNo, Rejection, YES_MAX, hash, put_words};
+use super::vote::{Body, CallNo, Digest, Rejection, YES_MAX, hash, put_words};
 
 pub(super) const UNSETTLED_MAX: usize = 4 * YES_MAX;
 
 /// What a replica has made of a call.
 #[derive(Clone, Debug)]
 pub(super) enum Effect {
-    /// With its result's digest.
-    Applied(u64),
+    Applied(Digest),
     /// The same, or it was a repeat that got its original's result. A record alone does not tell.
-    Answered(u64),
+    Answered(Digest),
     Rejected(Rejection),
 }
 
 impl Effect {
-    const fn digest(&self) -> Option<u64> {
+    const fn digest(&self) -> Option<Digest> {
         match self {
             Self::Applied(digest) | Self::Answered(digest) => Some(*digest),
             Self::Rejected(_) => None,
@@ -34,15 +33,14 @@ impl Effect {
     }
 }
 
-/// The digest of a call's result and verdict.
-pub(super) fn digest(record: &Record) -> u64 {
+pub(super) fn digest(record: &Record, id: Option<&StoredId>) -> Digest {
     let result = record.result().unwrap_or_default();
     let verdict = record.verdict().unwrap_or_default();
     let mut bytes = Vec::with_capacity(16 + result.len() + verdict.len());
     put_words(&mut bytes, &[record.order().get(), result.len() as u64]);
     bytes.extend(result);
     bytes.extend(verdict);
-    hash(&bytes)
+    Digest { outputs: hash(&bytes), inputs: id.map(|id| id.request.cast_unsigned()) }
 }
 
 #[derive(Debug, Default)]
@@ -101,7 +99,7 @@ impl Audit {
 
     /// Compares the oldest `count` calls, with which the yes ends.
     fn compare_with_yes(&self, count: usize, successes: Successes) -> Result<(), ServeError> {
-        let mut sum = 0_u64;
+        let mut sum = Digest::EMPTY;
         for (call, effect) in self.unsettled.range(..count) {
             if let Effect::Rejected(Rejection::Failed { reason, .. }) = effect {
                 if Fix::StopDespiteYes.is_undone() {
@@ -109,17 +107,16 @@ impl Audit {
                 }
                 return Err(ServeError::Differs { order: call.order, how: Difference::Raised(reason.clone()) });
             }
-            sum = sum.wrapping_add(effect.digest().unwrap_or_default());
+            sum = sum.plus(effect.digest().unwrap_or(Digest::EMPTY));
         }
         // After a start, the yes may begin with calls whose results have expired.
         let is_whole = self.unsettled[0].0.seq == successes.first;
-        if is_whole && sum != successes.digest && !Fix::CompareDigests.is_undone() {
-            return Err(ServeError::Differs {
-                order: self.unsettled[count - 1].0.order,
-                how: Difference::OtherResults,
-            });
+        match difference(sum, successes.digest) {
+            Some(how) if is_whole && !Fix::CompareDigests.is_undone() => {
+                Err(ServeError::Differs { order: self.unsettled[count - 1].0.order, how })
+            }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Whether the service has yet to vote on the oldest unsettled call.
@@ -134,15 +131,23 @@ impl Audit {
             return Some(tally.next_for_no(*first, rejection));
         }
         let mut last = *first;
-        let mut sum = 0_u64;
+        let mut sum = Digest::EMPTY;
         for (call, effect) in self.unsettled.iter().take(YES_MAX) {
             // A yes that covered a vetoed call would be void.
             let Some(digest) = effect.digest().filter(|_| tally.own_vote(*call).is_none()) else { break };
             last = *call;
-            sum = sum.wrapping_add(digest);
+            sum = sum.plus(digest);
         }
         Some(Body::Yes { first: first.seq, last, digest: sum })
     }
+}
+
+fn difference(own: Digest, voted: Digest) -> Option<Difference> {
+    // This comes first, since it would explain other results too.
+    if own.inputs.zip(voted.inputs).is_some_and(|(own, voted)| own != voted) {
+        return Some(Difference::OtherVerdicts);
+    }
+    (own.outputs != voted.outputs).then_some(Difference::OtherResults)
 }
 
 fn compare_with_no(call: CallNo, effect: &Effect, rejection: &Rejection) -> Result<(), ServeError> {

@@ -2,7 +2,7 @@
 use std::collections::HashMap;
 
 use ordain_os::simulated::Fix;
-use ordain_types::{ParticipantSeq, Span, Timestamp};
+use ordain_types::{NodeId, ParticipantSeq, Span, Timestamp};
 
 use super::error::ServeError;
 use super::settings::Progress;
@@ -33,6 +33,16 @@ pub(super) fn id_of(call: &Transaction<'_>) -> StoredId {
     }
     request.extend(call.data);
     StoredId::new(key_of(call), short_hash(&request), call.order, call.ts)
+}
+
+/// Adds a verdict that the call has read, or `None` for a failure in its place.
+///
+/// A function may store a verdict without showing it in its result, so replicas compare what they have read.
+pub(super) fn with_verdict(id: StoredId, participant: NodeId, verdict: Option<&[u8]>) -> StoredId {
+    let mut request = Vec::new();
+    put_words(&mut request, &[id.request.cast_unsigned(), participant.get().into(), verdict.is_some().into()]);
+    request.extend(verdict.unwrap_or_default());
+    StoredId { request: short_hash(&request), ..id }
 }
 
 /// The stored ids that these calls have too, the newest for each key.

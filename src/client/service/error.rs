@@ -22,6 +22,8 @@ pub enum Difference {
     AppliedFailedCall,
     /// Its result or verdict is not that of the replica which voted first.
     OtherResults,
+    /// It has read another verdict of some shard than the replica which voted first.
+    OtherVerdicts,
 }
 
 /// Why a replica has stopped. Its store has the state of its last commit, once what is open has been rolled back.
@@ -105,6 +107,11 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         Difference::AppliedFailedCall => {
             write!(f, "it has applied transaction {order}, which another replica or the operator has failed; {REBUILD}")
         }
+        Difference::OtherVerdicts => write!(
+            f,
+            "up to transaction {order}, it has read other verdicts than the replica that voted first; make the \
+             function of the shard that gives them deterministic. Then {REBUILD}"
+        ),
         Difference::OtherResults => write!(
             f,
             "its results up to transaction {order} are not those of the replica that voted first; make the function \

@@ -278,8 +278,8 @@ votes.bookmark().landmark.order));
                     Some(Record { result: Err(reason), verdict, .. }) => {
                         self.audit.push(number, Effect::Rejected(Rejection::Failed { reason, verdict }));
                     }
-                    Some(record) if has_own_id => self.audit.push(number, Effect::Applied(digest(&record))),
-                    Some(record) => self.audit.push(number, Effect::Answered(digest(&record))),
+                    Some(record) if has_own_id => self.audit.push(number, Effect::Applied(digest(&record, id))),
+                    Some(record) => self.audit.push(number, Effect::Answered(digest(&record, None))),
                     None => self.audit = Audit::after(number),
                 }
             }

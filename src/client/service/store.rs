@@ -143,7 +143,7 @@ pub trait Store {
 pub struct StoredId {
     /// A hash of the id, by which [`Store::find_ids`] looks it up. It is not negative.
     pub key: i64,
-    /// A hash of the id, the sender, the participants and the data. It is not negative.
+    /// A hash of the id, the sender, the participants, the data, and any verdicts that were read. It is not negative.
     pub request: i64,
     /// The call's order number.
     pub order: OrderNo,

@@ -9,7 +9,7 @@ use ordain_os::simulated::Fix;
 use ordain_types::{NodeId, OrderNo, ParticipantSeq};
 
 use super::together::mismatch;
-use super::vote::{Body, CallNo, Checkpoint, Message, PIECE_MAX, Rejection, hash};
+use super::vote::{Body, CallNo, Checkpoint, Digest, Message, PIECE_MAX, Rejection, hash};
 use crate::subscription::bookmark::Bookmark;
 
 /// Consecutive calls that succeed.
@@ -17,7 +17,7 @@ use crate::subscription::bookmark::Bookmark;
 pub(super) struct Successes {
     pub(super) first: ParticipantSeq,
     pub(super) last: ParticipantSeq,
-    pub(super) digest: u64,
+    pub(super) digest: Digest,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,8 +48,7 @@ pub(super) struct Vote {
     /// The shards that commit the call together. Only a replica's vote has any.
     pub(super) shards: Vec<NodeId>,
     pub(super) first: ParticipantSeq,
-    /// A yes has a digest.
-    pub(super) says: Result<u64, Rejection>,
+    pub(super) says: Result<Digest, Rejection>,
     /// Where it is in the vote sequence.
     position: Bookmark,
 }
@@ -115,7 +114,7 @@ impl Tally {
             }
             Body::Veto { reason, .. } => self.count(call, vote(Source::Operator, Err(Rejection::because(reason)))),
             Body::Witness { shard, result, .. } if is_own => {
-                let says = result.as_ref().map(|()| 0).map_err(|reason| Rejection::because(reason));
+                let says = result.as_ref().map(|()| Digest::EMPTY).map_err(|reason| Rejection::because(reason));
                 self.count(call, Vote { service: *shard, ..vote(Source::Witness, says) });
             }
             Body::Doubt { .. } if is_own => {

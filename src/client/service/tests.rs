@@ -4,7 +4,7 @@ use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use super::audit::{Audit, Effect};
 use super::error::{Difference, ServeError};
 use super::tally::{Decision, Successes, Tally};
-use super::vote::{Author, Body, CallNo, Checkpoint, Message, Rejection};
+use super::vote::{Author, Body, CallNo, Checkpoint, Digest, Message, Rejection};
 use crate::subscription::bookmark::Bookmark;
 
 const OWN: NodeId = NodeId::new(1);
@@ -13,8 +13,12 @@ const fn call(number: u64) -> CallNo {
     CallNo { seq: ParticipantSeq::new(number), order: OrderNo::new(10 * number) }
 }
 
-const fn yes(first: u64, last: u64, digest: u64) -> Body {
-    Body::Yes { first: call(first).seq, last: call(last), digest }
+const fn digest(sum: u64) -> Digest {
+    Digest { outputs: sum, ..Digest::EMPTY }
+}
+
+const fn yes(first: u64, last: u64, sum: u64) -> Body {
+    Body::Yes { first: call(first).seq, last: call(last), digest: digest(sum) }
 }
 
 fn no(number: u64, rejection: &Rejection) -> Body {
@@ -50,8 +54,8 @@ fn alone<const N: usize>(bodies: [Body; N]) -> Tally {
     read(Checkpoint::default(), &bodies.map(|body| message(1, &[], body)))
 }
 
-const fn success(first: u64, last: u64, digest: u64) -> Decision {
-    Decision::Yes(Successes { first: call(first).seq, last: call(last).seq, digest })
+const fn success(first: u64, last: u64, sum: u64) -> Decision {
+    Decision::Yes(Successes { first: call(first).seq, last: call(last).seq, digest: digest(sum) })
 }
 
 #[test]
@@ -116,8 +120,8 @@ fn a_reader_decides_alike_from_every_checkpoint() {
 fn a_replica_settles_what_it_agrees_with_and_names_each_difference() {
     let settle = |tally: Tally| {
         let mut audit = Audit::default();
-        audit.push(call(1), Effect::Applied(3));
-        audit.push(call(2), Effect::Applied(4));
+        audit.push(call(1), Effect::Applied(digest(3)));
+        audit.push(call(2), Effect::Applied(digest(4)));
         audit.push(call(3), Effect::Rejected(Rejection::because("here")));
         match audit.settle(&tally, OrderNo::default()) {
             Ok(()) => Ok(audit.next_vote(&tally)),
@@ -130,6 +134,9 @@ fn a_replica_settles_what_it_agrees_with_and_names_each_difference() {
     assert_eq!(settle(alone([yes(1, 1, 3)])), Ok(Some(yes(2, 2, 4))));
     assert_eq!(settle(alone([yes(1, 2, 7), veto(3)])), Ok(None));
     assert_eq!(settle(alone([yes(1, 2, 8)])), Err(Difference::OtherResults));
+    let after = |inputs| Body::Yes { first: call(1).seq, last: call(2), digest: Digest { outputs: 7, inputs } };
+    assert_eq!(settle(alone([after(Some(1))])), Err(Difference::OtherVerdicts));
+    assert_eq!(settle(alone([after(None), veto(3)])), Ok(None));
     assert_eq!(settle(alone([veto(1)])), Err(Difference::AppliedFailedCall));
     assert_eq!(settle(alone([yes(1, 3, 7)])), Err(Difference::Raised("here".to_owned())));
 }

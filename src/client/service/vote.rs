@@ -59,6 +59,24 @@ impl From<Bookmark> for CallNo {
     }
 }
 
+/// What replicas compare of some calls that have succeeded. Each field is a sum of hashes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Digest {
+    /// Of their results and verdicts.
+    pub(super) outputs: u64,
+    /// Of the calls, and the verdicts that they have read. `None` if the store lacks the id of one.
+    pub(super) inputs: Option<u64>,
+}
+
+impl Digest {
+    pub(super) const EMPTY: Self = Self { outputs: 0, inputs: Some(0) };
+
+    pub(super) fn plus(self, other: Self) -> Self {
+        let inputs = self.inputs.zip(other.inputs).map(|(own, other)| own.wrapping_add(other));
+        Self { outputs: self.outputs.wrapping_add(other.outputs), inputs }
+    }
+}
+
 /// Why a call has no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
@@ -108,8 +126,8 @@ impl Rejection {
 pub(super) enum Body {
     /// A process runs. From `since` on, it commits together with the shards that the message names.
     Hello { since: Timestamp },
-    /// These calls succeed, and this is the sum of their results' digests.
-    Yes { first: ParticipantSeq, last: CallNo, digest: u64 },
+    /// These calls succeed.
+    Yes { first: ParticipantSeq, last: CallNo, digest: Digest },
     /// The call has no effect. The explanation is the pieces with these hashes, and then `rest`.
     No { call: CallNo, pieces: Vec<u64>, rest: Vec<u8> },
     /// The function has failed at this replica.
@@ -223,7 +241,11 @@ impl Body {
         }
         match self {
             Self::Hello { since } => put_words(out, &[since.get()]),
-            Self::Yes { first, digest, .. } => put_words(out, &[first.get(), *digest]),
+            Self::Yes { first, digest, .. } => {
+                put_words(out, &[first.get(), digest.outputs]);
+                out.push(digest.inputs.is_some().into());
+                put_words(out, digest.inputs.as_slice());
+            }
             Self::No { pieces, rest, .. } => {
                 out.push(count(pieces.len()));
                 put_words(out, pieces);
@@ -252,7 +274,9 @@ impl Body {
             b'Y' => {
                 let first = fields.seq()?;
                 let is_valid = call.seq.get().checked_sub(first.get())? < YES_MAX as u64;
-                is_valid.then_some(Self::Yes { first, last: call, digest: fields.word()? })
+                let outputs = fields.word()?;
+                let inputs = if fields.byte()? == 0 { None } else { Some(fields.word()?) };
+                is_valid.then_some(Self::Yes { first, last: call, digest: Digest { outputs, inputs } })
             }
             b'N' => {
                 let pieces = (0..fields.byte()?).map(|_| fields.word()).collect::<Option<_>>()?;
@@ -317,6 +341,7 @@ mod tests {
     use super::*;
 
     const CALL: CallNo = CallNo { seq: ParticipantSeq::new(8), order: OrderNo::new(9) };
+    const DIGEST: Digest = Digest { outputs: 10, inputs: Some(11) };
 
     fn message(replica: &str, body: Body) -> Message {
         let author = Author { replica: replica.to_owned(), process: 1, first_message: ParticipantSeq::new(2) };
@@ -333,7 +358,8 @@ mod tests {
     fn the_longest_messages_fit_a_transaction_and_no_part_is_taken_for_the_whole() {
         for body in [
             Body::Hello { since: Timestamp::new(7) },
-            Body::Yes { first: CALL.seq, last: CALL, digest: 7 },
+            Body::Yes { first: CALL.seq, last: CALL, digest: DIGEST },
+            Body::Yes { first: CALL.seq, last: CALL, digest: Digest { inputs: None, ..DIGEST } },
             Body::No { call: CALL, pieces: vec![1, 2], rest: vec![7; PIECE_MAX] },
             Body::Doubt { call: CALL },
             Body::Piece { call: CALL, bytes: vec![7; PIECE_MAX] },
@@ -356,8 +382,10 @@ mod tests {
         put_words(&mut expected, &[1, 2, 3, 4, 5, 6]);
         expected.push(b'Y');
         put_words(&mut expected, &[8, 9, 7, 10]);
+        expected.push(1);
+        put_words(&mut expected, &[11]);
         assert_eq!(
-            message("a", Body::Yes { first: ParticipantSeq::new(7), last: CALL, digest: 10 }).encode(),
+            message("a", Body::Yes { first: ParticipantSeq::new(7), last: CALL, digest: DIGEST }).encode(),
             expected
         );
     }

@@ -1,5 +1,5 @@
 //! Calls to several services.
-use ordain::{Call, Connector, NodeId, ParticipantSeq, ServeError, Span, Timestamp};
+use ordain::{Call, Connector, Difference, NodeId, ParticipantSeq, ServeError, Span, Timestamp};
 
 use super::replica::{
     Account, Disk, ONE, Returned, Running, TWO, await_cursor, deposit, failure, open, pass_retention, run,
@@ -142,4 +142,38 @@ fn the_operator_ends_the_wait_for_a_shard_that_has_never_run() {
     assert_eq!(disks[0].balance_after(1), 0);
     let _two = start(&cluster, TWO, "two", &disks[1], &BOTH);
     assert_eq!(disks[1].balance_after(1), 0);
+}
+
+#[test]
+fn a_replica_that_has_read_another_verdict_stops_although_its_result_is_the_same() {
+    let cluster = start_cluster();
+    let sell = |name, price: &'static [u8]| {
+        run(open(&cluster, ONE, name, &Disk::default()), move |_, call| {
+            call.give_verdict(price)?;
+            Ok(call.verdict_of(TWO)?.to_vec())
+        })
+    };
+    let buy = |name, disk: &Disk| {
+        run(open(&cluster, TWO, name, disk), |account, call| {
+            account.balance -= i64::from(call.verdict_of(ONE)?[0]);
+            Ok(Vec::new())
+        })
+    };
+    let disk = Disk::default();
+    let sound = [sell("a", &[10]), buy("b", &disk)];
+    connect(&cluster, "alice").call(tx_id(1), &BOTH, b"seat").unwrap();
+    await_cursor(&cluster, "a", Some(1));
+    await_cursor(&cluster, "b", Some(1));
+    drop(sound);
+
+    let faulty = sell("c", &[99]);
+    let stop = buy("d", &Disk::default()).stopped();
+    assert!(matches!(stop, ServeError::Differs { how: Difference::OtherVerdicts, .. }), "{stop}");
+
+    // After a restart, a replica compares the verdicts that it had read from what it has stored.
+    let _restarted = buy("b", &disk);
+    assert!(matches!(faulty.stopped(), ServeError::Differs { how: Difference::OtherResults, .. }));
+    let _rebuilt = sell("e", &[10]);
+    connect(&cluster, "alice").call(tx_id(2), &BOTH, b"seat").unwrap();
+    assert_eq!(disk.balance_after(2), -20);
 }
