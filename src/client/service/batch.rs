@@ -39,10 +39,11 @@ pub(super) fn id_of(call: &Transaction<'_>) -> StoredId {
 ///
 /// A function may store a verdict without showing it in its result, so replicas compare what they have read.
 pub(super) fn with_verdict(id: StoredId, participant: NodeId, verdict: Option<&[u8]>) -> StoredId {
-    let mut request = Vec::new();
-    put_words(&mut request, &[id.request.cast_unsigned(), participant.get().into(), verdict.is_some().into()]);
-    request.extend(verdict.unwrap_or_default());
-    StoredId { request: short_hash(&request), ..id }
+    let mut read = Vec::new();
+    put_words(&mut read, &[id.order.get(), participant.get().into(), verdict.is_some().into()]);
+    read.extend(verdict.unwrap_or_default());
+    // It must not matter in which order a function reads its verdicts.
+    StoredId { request: id.request ^ short_hash(&read), ..id }
 }
 
 /// The stored ids that these calls have too, the newest for each key.

@@ -95,6 +95,8 @@ impl ServeError {
 }
 
 const REBUILD: &str = "start it from a new copy of another replica's store";
+const TRUST: &str = "If this replica is the right one, stop the others, start it with `trust_through` set to the last \
+                     order number, and rebuild them from it, with the same setting";
 
 fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference) -> fmt::Result {
     f.write_str("this replica differs from its service, and stops: ")?;
@@ -109,14 +111,14 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         }
         Difference::OtherVerdicts => write!(
             f,
-            "up to transaction {order}, it has read other verdicts than the replica that voted first; make the \
-             function of the shard that gives them deterministic. Then {REBUILD}"
+            "up to transaction {order}, it has read other verdicts than the replica that voted first, so the shard \
+             that gives them has a replica that differs, or has failed a call after its verdict; repair that shard \
+             first. Then {REBUILD}. {TRUST}"
         ),
         Difference::OtherResults => write!(
             f,
             "its results up to transaction {order} are not those of the replica that voted first; make the function \
-             deterministic, and {REBUILD}. If this replica is the right one, stop the others, start it with \
-             `trust_through` set to the last order number, and rebuild them from it, with the same setting"
+             deterministic, and {REBUILD}. {TRUST}"
         ),
     }
 }

@@ -2,7 +2,9 @@
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 
 use super::audit::{Audit, Effect};
+use super::batch::with_verdict;
 use super::error::{Difference, ServeError};
+use super::store::StoredId;
 use super::tally::{Decision, Successes, Tally};
 use super::vote::{Author, Body, CallNo, Checkpoint, Digest, Message, Rejection};
 use crate::subscription::bookmark::Bookmark;
@@ -139,4 +141,16 @@ fn a_replica_settles_what_it_agrees_with_and_names_each_difference() {
     assert_eq!(settle(alone([after(None), veto(3)])), Ok(None));
     assert_eq!(settle(alone([veto(1)])), Err(Difference::AppliedFailedCall));
     assert_eq!(settle(alone([yes(1, 3, 7)])), Err(Difference::Raised("here".to_owned())));
+}
+
+#[test]
+fn it_counts_who_gave_which_verdict_but_not_which_was_read_first() {
+    let after = |verdicts: [(u32, Option<&[u8]>); 2]| {
+        let id = StoredId::new(1, 2, OrderNo::new(3), Timestamp::default());
+        verdicts.into_iter().fold(id, |id, (shard, verdict)| with_verdict(id, NodeId::new(shard), verdict))
+    };
+    let id = after([(1, Some(b"yes")), (2, Some(b""))]);
+    assert_eq!(id, after([(2, Some(b"")), (1, Some(b"yes"))]));
+    assert_ne!(id, after([(2, Some(b"yes")), (1, Some(b""))]));
+    assert_ne!(id, after([(1, Some(b"yes")), (2, None)]));
 }
