@@ -323,13 +323,17 @@ impl Turn<'_> {
         if let Err(failure) = self.program.store().check() {
             return self.on_refusal(failure);
         }
-        let stance = Stance::Yes(digest(&record, Some(&self.attempt.id)));
+        let stance = Stance::Yes(self.digest_of(&record));
         self.attempt.held = Some(record);
         Ok(self.adopt(stance))
     }
 
+    fn digest_of(&self, record: &Record) -> Digest {
+        digest(record, Some(&self.attempt.id))
+    }
+
     fn keep_at_once(&mut self, record: Record) -> Result<Next, ServeError> {
-        let effect = Effect::Applied(digest(&record, Some(&self.attempt.id)));
+        let effect = Effect::Applied(self.digest_of(&record));
         if let Err(failure) = self.batch.keep(self.program.store(), &self.call, record, self.attempt.id) {
             return self.on_refusal(failure);
         }
@@ -354,7 +358,7 @@ impl Turn<'_> {
     fn follow_yes(&mut self) -> Result<Next, ServeError> {
         let Some(record) = self.succeed()? else { return Ok(Next::Again) };
         // The comparison comes first, since a store may commit what it keeps.
-        self.submit_to_audit(Effect::Applied(digest(&record, Some(&self.attempt.id))))?;
+        self.submit_to_audit(Effect::Applied(self.digest_of(&record)))?;
         if let Err(failure) = self.batch.keep(self.program.store(), &self.call, record, self.attempt.id) {
             let reason = self.undo(failure)?;
             return Err(self.differs(Difference::Raised(reason)));
