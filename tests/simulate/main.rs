@@ -154,6 +154,11 @@ fn readers_and_late_retries_do_not_thrash_the_caches_of_slow_archives() {
 }
 
 #[test]
+fn a_backlog_that_stays_full_causes_no_storm_of_retries() {
+    assert_passes(1_577_720_637_661_226_151, 5, Faults::Production);
+}
+
+#[test]
 fn a_learner_joins_once_its_disk_keeps_up() {
     assert_passes(13_293_961_049_486_501_916, 5, Faults::Production);
 }

@@ -453,7 +453,7 @@ impl Ledger {
         let remembered = match verdict {
             Verdict::Numbered(order) | Verdict::Repeated(order) => RequestOutcome::Answered(order),
             // The backlog is about to get room, so a retry must be evaluated afresh.
-            Verdict::Refused(Why::Plain(Refusal::Overloaded)) => return verdict,
+            Verdict::Refused(Why::NoRoomYet { .. }) => return verdict,
             Verdict::Refused(why) => RequestOutcome::Refused(why, hash::body(entry.tx, entry.participants, data)),
         };
         self.sessions.remember(row, entry.request, remembered);

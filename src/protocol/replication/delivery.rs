@@ -21,7 +21,6 @@ use crate::interface::settings::Settings;
 use crate::ledger::{Format, Ledger, Verdict, Why};
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
-use crate::requests::admission::NO_ROOM;
 use crate::requests::answer::{Answer, Standing};
 use crate::requests::control;
 use crate::requests::deadline_mode::Prediction;
@@ -396,7 +395,7 @@ fn retry_after(ledger: &Ledger, settings: &Settings, why: Why, session: SessionI
     };
     match why {
         // A backlog or the session table may have room later, and a session from the future becomes valid.
-        Why::Plain(Refusal::Overloaded) => Some(NO_ROOM),
+        Why::NoRoomYet { retry_after_ms } => Some(Span::millis(retry_after_ms.into())),
         Why::Plain(Refusal::SessionsFull) => Some(Span::secs(1)),
         Why::Plain(Refusal::SessionUnknown) if is_early() => Some(Span::secs(1)),
         // A request that has left the window may have been numbered. One that is out of turn is taken once its

@@ -26,7 +26,7 @@ use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 /// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
-pub(crate) const NO_ROOM: Span = Span::millis(5);
+const NO_ROOM: Span = Span::millis(5);
 const UNAVAILABLE: Span = Span::millis(50);
 /// The request number of an entry that ends a session.
 const END: RequestNo = RequestNo::new(u64::MAX);

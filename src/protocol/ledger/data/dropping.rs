@@ -4,7 +4,7 @@
 //! ledger sees an outage as a gap between timestamps. While a timeout runs in an idle order, servers order barriers.
 //! **In force**: service time, the sign of life and waiting come with the archive's format (`archived`).
 
-use ordain_types::{Cause, NodeId, Participants, Refusal, Span, Timestamp};
+use ordain_types::{Cause, NodeId, Participants, Span, Timestamp};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 use ordain_wire::snapshot::CursorRow;
@@ -22,25 +22,25 @@ const OUTAGE: Span = Span::secs(1);
 const ALIVE: Span = Span::secs(1);
 /// How long a full backlog waits for the archives or for a sign of life. Meanwhile its senders are told to retry.
 const GRACE: Span = Span::secs(2);
+/// The bounds of a sender's wait. The upper one is low, because the sender's other requests wait as well.
+const RETRY_MIN_MS: u8 = 5;
+const RETRY_MAX_MS: u8 = 50;
 
-/// Whether a transaction gets into a backlog.
+/// When dropping cursors makes room in a backlog.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Room {
     Now,
-    /// The archives, or a replica's sign of life, may still make room. The sender is told to retry.
+    /// After a replica's sign of life.
     Soon,
-    /// The transaction is refused.
     None,
 }
 
-impl Room {
-    fn or_refuse(self, cause: Cause) -> Result<(), Why> {
-        match self {
-            Self::Now => Ok(()),
-            Self::Soon => Err(Refusal::Overloaded.into()),
-            Self::None => Err(cause.into()),
-        }
-    }
+/// Tells a sender to retry after an eighth of the time for which its backlog has been full. All servers order and
+/// journal each retry, so retries must become rarer while a backlog stays full.
+fn back_off(full_for: Span) -> Why {
+    let full_for_ms = full_for.get() / Span::millis(1).get();
+    let wait_ms = u8::try_from(full_for_ms / 8).unwrap_or(u8::MAX);
+    Why::NoRoomYet { retry_after_ms: wait_ms.clamp(RETRY_MIN_MS, RETRY_MAX_MS) }
 }
 
 impl DataState {
@@ -61,35 +61,35 @@ impl DataState {
         self.service_time(ts)
     }
 
-    /// Finds room for so many cells in a participant's backlog, if it has one, for the entry at `position`.
+    /// The index of a participant's backlog, if it has one that lacks room for so many cells.
     #[inline]
-    fn find_room(&mut self, participant: Option<NodeId>, cells: u64, now: Timestamp, position: u64) -> Room {
-        match self.backlogs.index(participant) {
-            Ok(index) if !self.backlogs.all()[index].has_room(cells) => self.make_room(index, cells, now, position),
-            _ => Room::Now,
-        }
+    fn full_backlog(&self, participant: Option<NodeId>, cells: u64) -> Option<usize> {
+        let index = self.backlogs.index(participant).ok()?;
+        (!self.backlogs.all()[index].has_room(cells)).then_some(index)
     }
 
+    /// Makes room for the entry at `position`. If there is none to be had, the entry is refused for `cause`.
     #[cold]
-    fn make_room(&mut self, index: usize, cells: u64, now: Timestamp, position: u64) -> Room {
-        let mut is_in_grace = false;
+    fn make_room(&mut self, index: usize, cells: u64, now: Timestamp, position: u64, cause: Cause) -> Result<(), Why> {
+        let mut full_for = Span::default();
         if self.has_archive_format {
             let full_since = self.backlogs.cap_mut(index).full_since.get_or_insert(now);
-            is_in_grace = now.since(*full_since) < GRACE;
+            full_for = now.since(*full_since);
         }
+        let is_in_grace = self.has_archive_format && full_for < GRACE;
         let backlog = self.backlogs.all()[index];
         if is_in_grace && self.is_archived(&backlog) {
             // The archives can free it without the loss of a cursor.
-            return Room::Soon;
+            return Err(back_off(full_for));
         }
         let is_in_the_way = |cursor: &CursorRow| backlog.held_by(cursor) + cells > backlog.row.quota;
         match self.judge_drop(&backlog, now, is_in_the_way) {
             Room::Now => {
                 self.drop_cursors(index, position, is_in_the_way);
-                Room::Now
+                Ok(())
             }
-            Room::Soon if is_in_grace => Room::Soon,
-            Room::Soon | Room::None => Room::None,
+            Room::Soon if is_in_grace => Err(back_off(full_for)),
+            Room::Soon | Room::None => Err(cause.into()),
         }
     }
 
@@ -176,9 +176,14 @@ impl Ledger {
         let now = self.data.tick(self.time);
         let position = self.counters.delivered;
         for (id, index) in participants.iter().zip(0..u8::MAX) {
-            self.data.find_room(Some(id), cells, now, position).or_refuse(Cause::Backlogged(index))?;
+            if let Some(full) = self.data.full_backlog(Some(id), cells) {
+                self.data.make_room(full, cells, now, position, Cause::Backlogged(index))?;
+            }
         }
-        self.data.find_room(None, cells, now, position).or_refuse(Cause::OrderBacklogged)
+        if let Some(full) = self.data.full_backlog(None, cells) {
+            self.data.make_room(full, cells, now, position, Cause::OrderBacklogged)?;
+        }
+        Ok(())
     }
 
     /// Whether service time has stood still for `idle` up to `clock`, although a rule waits for it.

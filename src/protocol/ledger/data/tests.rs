@@ -621,6 +621,22 @@ fn s260_an_outage_does_not_count_against_a_cursor() {
 }
 
 #[test]
+fn senders_wait_longer_while_a_backlog_stays_full() {
+    let mut ledger = Timed::new(Health::Working);
+    ledger.change(cursor(None, "audit"), add(None, 0));
+    // The second round shows that the waits begin anew once the archives have made room.
+    for _ in 0..2 {
+        assert_eq!(ledger.fill(), Some(Refusal::Overloaded));
+        for (later_ms, retry_after_ms) in [(0, 5), (40, 5), (120, 20), (900, 50), (900, 50)] {
+            assert_eq!(ledger.offer(Span::millis(later_ms)), Some(Refusal::Overloaded));
+            let why = ledger.0.first_full(Participants::held(&[1_u32.to_le_bytes()]), DATA_MAX);
+            assert_eq!(why, Some(Why::NoRoomYet { retry_after_ms }));
+        }
+        ledger.command(Command::Archived(ledger.0.archived(None, ledger.0.last_order()).unwrap()));
+    }
+}
+
+#[test]
 fn archives_relieve_a_backlog_only_while_a_majority_has_one_and_full_ones_drop_cursors_by_their_rules() {
     let mut ledger = Timed::new(Health::Working);
     let audit = cursor(None, "audit");

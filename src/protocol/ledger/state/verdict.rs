@@ -14,6 +14,8 @@ pub(crate) enum Why {
     BeyondCut,
     /// The client has seen a place that this ledger has lost (R-LANDMARK).
     RolledBack,
+    /// A backlog is full, but may soon get room (R-DROP).
+    NoRoomYet { retry_after_ms: u8 },
 }
 
 impl Why {
@@ -23,12 +25,13 @@ impl Why {
             Self::Plain(refusal) => refusal,
             Self::Cause(cause) => cause.refusal(),
             Self::BeyondCut | Self::RolledBack => Refusal::WindowExceeded,
+            Self::NoRoomYet { .. } => Refusal::Overloaded,
         }
     }
 
     pub(crate) const fn detail(self) -> u8 {
         match self {
-            Self::Plain(_) => 0,
+            Self::Plain(_) | Self::NoRoomYet { .. } => 0,
             Self::Cause(cause) => cause.detail(),
             Self::BeyondCut => Refused::BEYOND_CUT,
             Self::RolledBack => Refused::ROLLED_BACK,
