@@ -22,7 +22,7 @@ const OUTAGE: Span = Span::secs(1);
 const ALIVE: Span = Span::secs(1);
 /// How long a full backlog waits for the archives or for a sign of life. Meanwhile its senders are told to retry.
 const GRACE: Span = Span::secs(2);
-/// The bounds of a sender's wait. The upper one is low, because the sender's other requests wait as well.
+/// The bounds of the advised wait. The upper one is low, because the sender's other requests wait as well.
 const RETRY_MIN_MS: u8 = 5;
 const RETRY_MAX_MS: u8 = 50;
 
