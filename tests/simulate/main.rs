@@ -159,6 +159,11 @@ fn a_backlog_that_stays_full_causes_no_storm_of_retries() {
 }
 
 #[test]
+fn a_backlog_brings_back_what_only_an_archive_has_that_is_turned_off() {
+    assert_passes(13_118_890_002_223_966_989, 3, Faults::Production);
+}
+
+#[test]
 fn a_learner_joins_once_its_disk_keeps_up() {
     assert_passes(13_293_961_049_486_501_916, 5, Faults::Production);
 }

@@ -23,6 +23,13 @@ fn has_hole(numbers: &BTreeSet<u64>) -> bool {
     numbers.first().zip(numbers.last()).is_some_and(|(first, last)| last - first >= numbers.len() as u64)
 }
 
+impl Archive {
+    /// From when its peers can know that it has this number.
+    fn reported_from(&self, order: u64) -> Option<u64> {
+        if self.is_hidden { None } else { self.held.get(&order).copied() }
+    }
+}
+
 impl World {
     /// I39: the order numbers on a disk, whose transactions must be those of the order.
     fn archived(&self, files: Memory) -> Result<BTreeSet<u64>, Broken> {
@@ -49,7 +56,7 @@ impl World {
             let held = self.archived(archive.disk.files.clone())?;
             let Some(archives) = &mut self.archives else { continue };
             for order in held.range(..self.checks.model.retained_from()) {
-                if archives.by_server.iter().all(|archive| !archive.held.contains_key(order)) {
+                if archives.by_server.iter().all(|archive| archive.reported_from(*order).is_none()) {
                     archives.in_transit.insert(*order);
                 }
             }
@@ -69,8 +76,7 @@ impl World {
             archive.held = held.iter().map(|order| (*order, known_from(order))).collect();
             archive.read_bytes = archive.disk.files.bytes();
             for lost in before.keys().filter(|order| !held.contains(order)) {
-                let is_reported =
-                    |archive: &Archive| archive.held.get(lost).is_some_and(|known_from| *known_from <= self.now);
+                let is_reported = |archive: &Archive| archive.reported_from(*lost).is_some_and(|from| from <= self.now);
                 if !archives.by_server.iter().any(is_reported) {
                     archives.in_transit.insert(*lost);
                 }

@@ -61,6 +61,8 @@ struct Archive {
     is_busy: bool,
     /// Its next process has no archive.
     is_off: bool,
+    /// Its latest process has none, so nobody reports its files.
+    is_hidden: bool,
     /// A process has run without it, although it had files.
     was_hidden: bool,
     /// By server: when it sent the latest report that told that server that it is readable.
@@ -215,7 +217,8 @@ impl World {
     pub(super) fn start_archive(&mut self, roles: &mut Roles, speaks: Features) {
         let Some(Archives { by_server, random, .. }) = &mut self.archives else { return };
         let archive = &mut by_server[roles.sender().server.index()];
-        if archive.is_off || !speaks.has(Features::AFTER_8CEFF1D) {
+        archive.is_hidden = archive.is_off || !speaks.has(Features::AFTER_8CEFF1D);
+        if archive.is_hidden {
             archive.worker = None;
             archive.was_hidden |= archive.disk.files.bytes() > 0;
         } else {
