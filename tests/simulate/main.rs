@@ -164,6 +164,11 @@ fn a_backlog_brings_back_what_only_an_archive_has_that_is_turned_off() {
 }
 
 #[test]
+fn a_refusal_that_no_archive_can_change_needs_no_retransmission() {
+    assert_passes(3_954_114_679_291_040_346, 3, Faults::Production);
+}
+
+#[test]
 fn a_learner_joins_once_its_disk_keeps_up() {
     assert_passes(13_293_961_049_486_501_916, 5, Faults::Production);
 }

@@ -503,7 +503,7 @@ impl Ledger {
         }
         if self.may_have_forgotten() {
             // An earlier attempt may have a place whose id is forgotten, and this would be its second (R-ONCE).
-            return Verdict::Refused(Refusal::WindowExceeded.into());
+            return Verdict::Refused(Why::TokenTooOld);
         }
         if !self.data.backlogs.is_empty()
             && let Some(why) = self.first_full(entry.participants, data.len())

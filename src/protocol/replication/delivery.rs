@@ -400,7 +400,7 @@ fn retry_after(ledger: &Ledger, settings: &Settings, why: Why, session: SessionI
         Why::Plain(Refusal::SessionUnknown) if is_early() => Some(Span::secs(1)),
         // A request that has left the window may have been numbered. One that is out of turn is taken once its
         // predecessor has a place.
-        Why::Plain(Refusal::WindowExceeded) | Why::Cause(Cause::OutOfTurn) => Some(Span::default()),
+        Why::Plain(Refusal::WindowExceeded) | Why::TokenTooOld | Why::Cause(Cause::OutOfTurn) => Some(Span::default()),
         _ => None,
     }
 }

@@ -14,6 +14,8 @@ pub(crate) enum Why {
     BeyondCut,
     /// The client has seen a place that this ledger has lost (R-LANDMARK).
     RolledBack,
+    /// Its id is unknown, but ids after its token are forgotten (R-ONCE). No archive can change this refusal.
+    TokenTooOld,
     /// A backlog is full, but may soon get room (R-DROP).
     NoRoomYet { retry_after_ms: u8 },
 }
@@ -24,14 +26,14 @@ impl Why {
         match self {
             Self::Plain(refusal) => refusal,
             Self::Cause(cause) => cause.refusal(),
-            Self::BeyondCut | Self::RolledBack => Refusal::WindowExceeded,
+            Self::BeyondCut | Self::RolledBack | Self::TokenTooOld => Refusal::WindowExceeded,
             Self::NoRoomYet { .. } => Refusal::Overloaded,
         }
     }
 
     pub(crate) const fn detail(self) -> u8 {
         match self {
-            Self::Plain(_) | Self::NoRoomYet { .. } => 0,
+            Self::Plain(_) | Self::TokenTooOld | Self::NoRoomYet { .. } => 0,
             Self::Cause(cause) => cause.detail(),
             Self::BeyondCut => Refused::BEYOND_CUT,
             Self::RolledBack => Refused::ROLLED_BACK,
