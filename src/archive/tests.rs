@@ -362,6 +362,31 @@ fn a_failed_write_stops_no_read_also_after_a_restart() {
 }
 
 #[test]
+fn what_a_failed_disk_may_not_have_synced_is_read_but_makes_no_archive_whole() {
+    let files = Memory::default();
+    let mut server = Server::start(&files, AMPLE, None, 0);
+    server.view.syncs = false;
+    server.append(100);
+    files.fail_after(Some(0));
+    assert_eq!(server.append(101).health, Health::Failed);
+    server.need(1..=60);
+    assert_eq!((server.status().keeping, server.presence(30)), (Keeping::Partial, Presence::Held));
+    files.fail_after(None);
+    assert_eq!(server.status().keeping, Keeping::Whole);
+}
+
+#[test]
+fn readers_need_not_wait_for_the_first_transaction_of_a_ledger_that_retains_none() {
+    let files = Memory::default();
+    put_file(&files, kept, 41..=60);
+    let mut server = Server::new(&files, AMPLE, None, 60);
+    server.view.retained_from = OrderNo::new(61);
+    server.meet(kept, 41..=60, Keeping::Whole);
+    server.status();
+    assert_eq!([30, 50].map(|order| server.presence(order)), [Presence::Gone, Presence::Held]);
+}
+
+#[test]
 fn a_file_that_cannot_be_read_is_not_gone_and_hides_no_other() {
     let files = Memory::default();
     let [_, middle, _] = [1..=20, 21..=40, 41..=60].map(|numbers| put_file(&files, kept, numbers));

@@ -49,6 +49,16 @@ impl<F: Files> Store<F> {
         self.feed_id += 1;
     }
 
+    /// A ledger that retains nothing feeds nothing until its next transaction. Readers must not wait for that.
+    pub(super) fn pass_empty_ledger(&mut self) {
+        let last = self.view.last.get();
+        let retains_nothing = last > 0 && self.view.retained_from.get() > last;
+        if retains_nothing && self.history.feed.through == 0 {
+            self.note_skip(last + 1);
+            self.history.feed.through = last;
+        }
+    }
+
     fn append_fed(&mut self, batch: &mut Batch) -> Result<(), Trouble> {
         let records = batch.records();
         let (Some(first), Some(last)) = (records.first(), records.last()) else { return Ok(()) };

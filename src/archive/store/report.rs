@@ -4,6 +4,7 @@ use ordain_types::OrderNo;
 use ordain_wire::archive::{ArchiveNeed, Health, Keeping};
 
 use super::faults::NOTE_EVERY;
+use super::shelf::Index;
 use super::spares::Standing;
 use super::state::{Store, Trouble, Writing};
 use crate::files::Files;
@@ -92,10 +93,11 @@ impl<F: Files> Store<F> {
             self.history.sequences.clear();
             return Ok(Keeping::Whole);
         };
+        let if_complete = if self.borrows_any(&survey.held) { Keeping::Partial } else { Keeping::Whole };
         Ok(match survey.presence() {
-            Presence::Held => Keeping::Whole,
+            Presence::Held => if_complete,
             // A hole that all archives share is usual after they were full. It has only what no cursor needs.
-            Presence::Gone if self.has_sequence(need)? => Keeping::Whole,
+            Presence::Gone if self.has_sequence(need)? => if_complete,
             Presence::Gone => {
                 self.note_loss(need, survey);
                 Keeping::Lost
@@ -103,6 +105,12 @@ impl<F: Files> Store<F> {
             Presence::Unknown if self.expects(&survey.unknown) => Keeping::Fetching,
             Presence::Unknown => Keeping::Partial,
         })
+    }
+
+    /// Whether some of these numbers are in a file that a failed disk may never have synced. A power cut can take them.
+    fn borrows_any(&self, numbers: &Numbers) -> bool {
+        let mut borrowed = self.history.shelf.iter().filter(|file| matches!(file.index, Index::Borrowed(_)));
+        borrowed.any(|file| !numbers.within(file.numbers()).is_empty())
     }
 
     /// Whether more will be known of these numbers without anybody's help.

@@ -59,6 +59,7 @@ impl<F: Files> Store<F> {
         if is_first_view {
             self.history.feed.first_id = self.feed_id;
         }
+        self.pass_empty_ledger();
         self.attempt(Self::poll_fetch);
         self.status()
     }
