@@ -169,6 +169,11 @@ fn a_refusal_that_no_archive_can_change_needs_no_retransmission() {
 }
 
 #[test]
+fn what_a_full_archive_stores_at_a_stop_is_not_gone_if_its_server_was_set_aside() {
+    assert_passes(12_842_545_887_787_724_404, 3, Faults::Production);
+}
+
+#[test]
 fn a_learner_joins_once_its_disk_keeps_up() {
     assert_passes(13_293_961_049_486_501_916, 5, Faults::Production);
 }

@@ -106,7 +106,12 @@ impl Peers {
         self.joined_at = Some(now);
     }
 
-    pub(super) fn note(&mut self, server: ServerId, heard: Heard) {
+    pub(super) fn note(&mut self, server: ServerId, mut heard: Heard) {
+        // A full archive marks the end when it stops. Unless its server is a writer, no epoch change tells of that.
+        let may_store_unnoticed = server != self.me && !self.writers.contains(server);
+        if may_store_unnoticed && let Some(holding) = &mut heard.holding {
+            holding.newest = OrderNo::new(u64::MAX);
+        }
         self.replace(server, Some(heard));
     }
 
@@ -134,13 +139,12 @@ impl Peers {
         }
     }
 
-    /// A server that has left reports no more, but may still store: a full archive marks the end when it stops.
+    /// Judges anew the last report of each server that is no longer a writer.
     pub(super) fn note_writers(&mut self, writers: ServerSet) {
         let before = std::mem::replace(&mut self.writers, writers);
         for server in before.filter(|server| !writers.contains(server)) {
             let Some(heard) = self.heard[server.index()] else { continue };
-            let holding = heard.holding.map(|holding| Holding { newest: OrderNo::new(u64::MAX), ..holding });
-            self.note(server, Heard { holding, ..heard });
+            self.note(server, heard);
         }
     }
 
@@ -407,6 +411,9 @@ mod tests {
         peers.note(server(1), reaching(90));
         peers.note_writers(ServerSet::all(3).without(server(1)));
         assert_eq!(peers.resumptions(), 4);
+        peers.note(server(1), reaching(90));
+        let late = peers.current(server(1)).unwrap();
+        assert_eq!(peers.holding(late).newest.get(), u64::MAX, "a later report does not renew its word");
     }
 
     #[test]
