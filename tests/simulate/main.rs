@@ -174,6 +174,11 @@ fn what_a_full_archive_stores_at_a_stop_is_not_gone_if_its_server_was_set_aside(
 }
 
 #[test]
+fn a_subscriber_hears_what_is_gone_if_only_another_server_has_an_archive() {
+    assert_passes(14_170_683_734_456_860_648, 3, Faults::Far);
+}
+
+#[test]
 fn a_learner_joins_once_its_disk_keeps_up() {
     assert_passes(13_293_961_049_486_501_916, 5, Faults::Production);
 }

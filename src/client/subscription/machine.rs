@@ -457,9 +457,7 @@ impl Machine {
             self.drop_loose_bytes();
         }
         if now >= self.search.due(self.is_searching()) {
-            let all = self.search.servers;
-            let among = if self.instance == Instance::NONE { all } else { all.without(self.current.server) };
-            self.search.probe(now, among, self.is_searching());
+            self.search.probe(now, self.servers_to_probe(), self.is_searching());
             let is_overdue = now >= self.current.asked.plus(self.current.round_trip.timeout(self.current.tries));
             self.current.must_ask |= self.current.health == Health::Down && is_overdue;
         }
@@ -470,6 +468,13 @@ impl Machine {
             return Some(Message::Read(self.read(Cursor::new(self.stream.next(), 0), 1)).to(server));
         }
         self.poll_repair(now).or_else(|| self.farewell.take()).or_else(|| self.poll_ack(now))
+    }
+
+    fn servers_to_probe(&self) -> ServerSet {
+        let all = self.search.servers;
+        // A stalled page does not say that its server has no archive. Only the refusal of a READ does.
+        let may_abstain = self.is_stalled && self.search.has_any_said_gone(self.stream.next());
+        if self.instance == Instance::NONE || may_abstain { all } else { all.without(self.current.server) }
     }
 
     fn poll_repair(&mut self, now: LocalTime) -> Option<Outgoing> {

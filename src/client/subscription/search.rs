@@ -145,6 +145,10 @@ impl Search {
         self.without_archive.insert(server);
     }
 
+    pub(super) fn has_any_said_gone(&self, number: u64) -> bool {
+        self.obstacles.iter().any(|said| matches!(said, Some(Obstacle::Gone(from)) if *from > number))
+    }
+
     pub(super) const fn record(&mut self, server: ServerId, obstacle: Option<Obstacle>) {
         self.obstacles[server.index()] = obstacle;
         self.replied_in[server.index()] = self.rounds_behind;

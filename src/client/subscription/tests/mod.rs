@@ -216,6 +216,20 @@ fn narrow_path_does_not_hide_that_transactions_are_gone() {
 }
 
 #[test]
+fn subscriber_of_a_server_without_an_archive_is_told_what_is_gone() {
+    // A silent server gets 5 s, in case its archive has more.
+    for (third, limit) in [(State::WithoutArchive, 1_000 * MS), (State::Dead, 6_000 * MS)] {
+        for seed in 0..12 {
+            let mut world = World::new(seed, at(1), 20);
+            world.states = [State::RetainsFrom(10), State::WithoutArchive, third];
+            let deadline = world.now + limit;
+            let told = world.until(|world| world.now > deadline);
+            assert!(matches!(told, Err(SubscriptionError::Gone { .. })), "{third:?}, {seed}: {told:?}");
+        }
+    }
+}
+
+#[test]
 fn what_a_majority_says_is_an_error_and_what_one_server_says_is_not() {
     type Expected = fn(&SubscriptionError) -> bool;
     let cases: [(State, Expected); 5] = [

@@ -49,6 +49,8 @@ pub(super) enum State {
     Full,
     Of(Instance),
     RetainsFrom(u64),
+    /// It lacks every transaction, and leaves them to the servers that have archives.
+    WithoutArchive,
 }
 
 /// A subscription at a server.
@@ -262,6 +264,7 @@ impl World {
             (State::Refuses(reason, detail), _) => self.refuse(at, reason, detail),
             (State::Of(_), _) => self.refuse(at, Refusal::WrongInstance, 0),
             (State::Full, Message::Subscribe(_)) => self.refuse(at, Refusal::Overloaded, 0),
+            (State::WithoutArchive, Message::Read(_)) => self.refuse(at, Refusal::NotMember, Refused::NO_ARCHIVE),
             (_, Message::Subscribe(subscribe)) => self.subscribe(at, &subscribe, outgoing.reply_max),
             (_, Message::Read(read)) => {
                 let Lookup::Participant(ME, from) = read.query.lookup else { panic!("{read:?}") };
@@ -318,6 +321,9 @@ impl World {
     fn page(&mut self, at: usize, asked: Cursor, limit: u64, reply_max: usize) -> (Transactions<'static>, Vec<u8>) {
         let state = self.states[at];
         let end = if let State::Lagging(end) | State::Stalled(end) = state { end } else { self.end };
+        if state == State::WithoutArchive {
+            return (updated!(Transactions::default(), stalled = true, from = asked, next = asked, end), Vec::new());
+        }
         let from = asked.max(Cursor::new(if let State::RetainsFrom(oldest) = state { oldest } else { 1 }, 0));
         let room = body_max(reply_max) - HEAD_LEN - Transactions::HEAD_LEN;
         let mut bytes = Vec::new();
