@@ -387,6 +387,23 @@ fn readers_need_not_wait_for_the_first_transaction_of_a_ledger_that_retains_none
 }
 
 #[test]
+fn a_ledger_that_retains_nothing_vouches_for_no_lost_branch() {
+    for lost_through in [20, 30] {
+        let files = Memory::default();
+        put_file(&files, kept, 1..=FORK);
+        put_linked(&files, lost, FORK + 1..=lost_through);
+        let mut server = Server::new(&files, AMPLE, None, 20);
+        server.view.retained_from = OrderNo::new(21);
+        server.meet(kept, 1..=20, Keeping::Whole);
+        server.status();
+        // This fails on any transaction of the lost branch.
+        server.all();
+        server.append(21);
+        assert_eq!(server.all(), (1..=21).into());
+    }
+}
+
+#[test]
 fn a_file_that_cannot_be_read_is_not_gone_and_hides_no_other() {
     let files = Memory::default();
     let [_, middle, _] = [1..=20, 21..=40, 41..=60].map(|numbers| put_file(&files, kept, numbers));

@@ -53,7 +53,9 @@ impl<F: Files> Store<F> {
     pub(super) fn pass_empty_ledger(&mut self) {
         let last = self.view.last.get();
         let retains_nothing = last > 0 && self.view.retained_from.get() > last;
-        if retains_nothing && self.history.feed.through == 0 {
+        // Such files may be of a lost branch, which only that transaction can show.
+        let has_later_files = self.history.shelf.numbers().last().is_some_and(|newest| newest > last);
+        if retains_nothing && !has_later_files && self.history.feed.through == 0 {
             self.note_skip(last + 1);
             self.history.feed.through = last;
         }
