@@ -24,10 +24,10 @@ use ordain_wire::data::read::{Cursor, PAGE_CHARGE, RENEW_EVERY, Read, Subscribe,
 use ordain_wire::history::{Ancestry, Fit, HistoryView, Landmark};
 use ordain_wire::records::Query;
 use ordain_wire::since::put_since;
-use ordain_wire::transfer::RttEstimator;
 use ordain_wire::{BodyWriter, Full, OVERHEAD, PAYLOAD_MIN};
 
 use super::ack::Acks;
+use super::attachment::{Attachment, Health, Lead};
 use super::batch::Batch;
 use super::bookmark::{Bookmark, Position};
 use super::error::SubscriptionError;
@@ -36,14 +36,9 @@ use super::search::{Obstacle, Search};
 use super::stream::{Invalid, Stream};
 use crate::channel::is_unreadable;
 use crate::instance_quorum::InstanceVotes;
-use crate::sans_io::path_mtu::SizeLimit;
 
 /// The id of READs and acknowledgements. No subscription has it.
 const READ_ID: u32 = 0;
-/// The timeout until a round trip is measured.
-const INITIAL_TIMEOUT: Span = Span::millis(5);
-/// A longer wait for the first page comes from an outage, not from the distance.
-const ROUND_TRIP_MAX: Span = Span::millis(250);
 /// A server is down after so many unanswered SUBSCRIBEs: about 40 ms on a local network.
 const TRIES: u32 = 5;
 /// After a transaction, the server is asked whether it is alive after this much silence. The interval then grows.
@@ -80,104 +75,6 @@ pub(super) struct Config {
 
 fn is_wrong_instance(message: &ToClient<'_>) -> bool {
     matches!(message, ToClient::Refused(refused) if refused.reason == Refusal::WrongInstance)
-}
-
-/// How well the current server serves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Health {
-    /// It was just chosen.
-    Unknown,
-    Good,
-    /// It answers, but is stalled, draining or behind the subscriber.
-    Poor,
-    /// It is silent, or refuses.
-    Down,
-}
-
-/// Another server that had delivered more than the current one.
-#[derive(Clone, Copy, Debug)]
-struct Lead {
-    server: ServerId,
-    end: u64,
-    /// The subscriber moves there unless the current server has caught up by then.
-    until: LocalTime,
-}
-
-/// The subscription at the current server.
-#[derive(Debug)]
-struct Attachment {
-    server: ServerId,
-    health: Health,
-    /// A SUBSCRIBE is to be sent at once.
-    must_ask: bool,
-    /// When the last SUBSCRIBE left, how many no page has followed, and how long they were waited for.
-    asked: LocalTime,
-    tries: u32,
-    waited: Span,
-    round_trip: RttEstimator,
-    /// When the last page came, and what it said.
-    heard: LocalTime,
-    end: u64,
-    more: bool,
-    /// That page reached the socket after this time, however long it then lay there.
-    confirmed_at: Option<LocalTime>,
-    /// The credit used, and how far it may go.
-    spent: u64,
-    granted: u64,
-    /// Restarts since the last page that was taken.
-    restarts: u8,
-    /// A sample of the round trip may have been an outage, so the next exact one replaces the estimate.
-    has_timed_outage: bool,
-    size: SizeLimit,
-    lead: Option<Lead>,
-}
-
-impl Attachment {
-    fn to(server: ServerId, health: Health) -> Self {
-        Self {
-            server,
-            health,
-            must_ask: true,
-            asked: LocalTime::default(),
-            tries: 0,
-            waited: Span::default(),
-            round_trip: RttEstimator::new(INITIAL_TIMEOUT),
-            heard: LocalTime::default(),
-            end: 0,
-            more: false,
-            confirmed_at: None,
-            spent: 0,
-            granted: 0,
-            restarts: 0,
-            has_timed_outage: false,
-            size: SizeLimit::default(),
-            lead: None,
-        }
-    }
-
-    /// Notes that the server has sent a page, and measures the round trip by it if possible.
-    fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
-        // A page with bytes may have been pushed before the SUBSCRIBE arrived. The answer to a repeated one only bounds
-        // the round trip. It counts if the subscriber is idle, or renewals would flood a slow server.
-        let is_sample = page.bytes.is_empty() && (self.tries == 1 || (self.tries > 1 && !page.more));
-        if is_sample && self.tries == 1 && self.has_timed_outage {
-            self.has_timed_outage = false;
-            self.round_trip = RttEstimator::new(INITIAL_TIMEOUT);
-        }
-        if is_sample || !self.round_trip.is_measured() {
-            self.has_timed_outage |= self.tries > 1 && self.waited >= ROUND_TRIP_MAX;
-            self.round_trip.sample(self.waited.min(ROUND_TRIP_MAX));
-        }
-        self.tries = 0;
-        self.waited = Span::default();
-        self.heard = now;
-        self.end = page.end;
-        self.more = page.more;
-        let has_caught_up = self.lead.is_some_and(|lead| page.end >= lead.end);
-        if has_caught_up {
-            self.lead = None;
-        }
-    }
 }
 
 /// The cluster no longer has a transaction that the caller has taken.

@@ -16,6 +16,7 @@
 
 mod ack;
 mod async_subscription;
+mod attachment;
 pub(crate) mod batch;
 pub(crate) mod blocking;
 pub(crate) mod bookmark;
