@@ -369,9 +369,13 @@ impl Machine {
 
     fn servers_to_probe(&self) -> ServerSet {
         let all = self.search.servers;
-        // A stalled page does not say that its server has no archive. Only the refusal of a READ does.
-        let may_abstain = self.is_stalled && self.search.has_any_said_gone(self.stream.next());
-        if self.instance == Instance::NONE || may_abstain { all } else { all.without(self.current.server) }
+        if self.instance == Instance::NONE || self.probes_own_server() { all } else { all.without(self.current.server) }
+    }
+
+    /// A server without an archive counts towards the majority for "gone". Its stalled pages do not say that it has
+    /// none; only its refusal of a READ does.
+    fn probes_own_server(&self) -> bool {
+        self.is_stalled && self.search.has_any_said_gone(self.stream.next())
     }
 
     fn poll_repair(&mut self, now: LocalTime) -> Option<Outgoing> {
@@ -545,6 +549,8 @@ impl Machine {
             _ if is_unreadable(refused) => self.on_obstacle(server, Obstacle::Unsupported),
             Refusal::Malformed => self.on_obstacle(server, Obstacle::Forbidden),
             Refusal::Version => self.on_obstacle(server, Obstacle::Version(refused.detail)),
+            // It still takes acknowledgements. If it has left the cluster, its SUBSCRIBEs time out.
+            Refusal::NotMember if self.probes_own_server() => {}
             Refusal::NotMember if server == self.current.server => self.current.health = Health::Down,
             // A server that stays overloaded counts as silent, and its pages show if it has no quorum.
             _ => {}

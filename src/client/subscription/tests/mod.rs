@@ -230,6 +230,17 @@ fn subscriber_of_a_server_without_an_archive_is_told_what_is_gone() {
 }
 
 #[test]
+fn server_that_has_no_archive_is_not_taken_to_be_down() {
+    let mut world = following(1);
+    let own = world.server();
+    world.states = [State::Dead; 3];
+    world.states[own] = State::WithoutArchive;
+    world.states[(own + 1) % 3] = State::RetainsFrom(10_000);
+    let told = world.until(|world| world.machine.server().is_none());
+    assert!(matches!(told, Err(SubscriptionError::Gone { .. })), "{told:?}");
+}
+
+#[test]
 fn what_a_majority_says_is_an_error_and_what_one_server_says_is_not() {
     type Expected = fn(&SubscriptionError) -> bool;
     let cases: [(State, Expected); 5] = [
