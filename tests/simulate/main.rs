@@ -179,6 +179,11 @@ fn a_subscriber_hears_what_is_gone_if_only_another_server_has_an_archive() {
 }
 
 #[test]
+fn a_slow_server_that_is_deaf_does_not_set_the_pace() {
+    assert_passes(7_909_850_011_592_400_149, 3, Faults::Far);
+}
+
+#[test]
 fn a_learner_joins_once_its_disk_keeps_up() {
     assert_passes(13_293_961_049_486_501_916, 5, Faults::Production);
 }

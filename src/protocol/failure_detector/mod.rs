@@ -1,8 +1,8 @@
 //! The failure detector (R-SUSPECT): a timeout detector whose timeout D adapts to the measured delays.
 //!
 //! **Rule.** A server is suspected when an entry held here has waited for its promise for longer than D, or when it has
-//! been silent for too long. One server's suspicion has no effect; a majority's starts an epoch change. The detector
-//! also tells which peers lag, and whether a majority is reachable.
+//! been silent or deaf for too long. One server's suspicion has no effect; a majority's starts an epoch change. The
+//! detector also tells which peers lag, and whether a majority is reachable.
 //! **Invariants**: a suspicion only ever costs time. Time in which this process was stalled, or left its input unread,
 //! does not count against peers, unless they stay silent over several stalls.
 //! **Limits**: the check runs at the earliest deadline, and in every turn while a server is suspected or lags.
@@ -44,6 +44,8 @@ const QUORUM_TIMEOUTS: u64 = 20;
 const STALLS_EXCUSED: usize = 3;
 /// A server that is set aside (R-ASIDE) may be silent or behind for this much longer than others.
 const GRACE: Span = Span::secs(1);
+/// A deaf writer is not suspected sooner than this. Its promises keep the order going, so there is no hurry.
+const DEAF_MIN: Span = Span::secs(1);
 
 /// The timeouts that follow from a value of D.
 #[derive(Clone, Copy, Debug)]
@@ -115,7 +117,7 @@ struct Raised {
 enum Finding {
     /// Nothing times out before `due`.
     InTime { due: LocalTime },
-    /// It is heard, but an entry has waited too long for its promise.
+    /// It is heard, but an entry has waited too long for its promise, or it has been deaf for too long.
     Late(Waited),
     /// It has not been heard for too long.
     Silent(Waited),
@@ -132,6 +134,8 @@ pub(crate) struct FailureDetector {
     since: LocalTime,
     /// By server: when its timeouts last restarted.
     watched_since: [LocalTime; SERVERS_MAX],
+    /// By server: when its silence last exceeded the timeout.
+    silent_at: [LocalTime; SERVERS_MAX],
     /// When this process resumed after its last few stalls in this configuration, the oldest first.
     stalls: [LocalTime; STALLS_EXCUSED],
     /// The earliest time at which anything can time out, also an entry that has not arrived yet.
@@ -284,6 +288,9 @@ impl FailureDetector {
         let mut next = LocalTime::NEVER;
         for row in streams.open_rows().filter(|row| Some(*row) != streams.own_row()) {
             let server = streams[row].id.server;
+            if self.read_until.since(view.heard(server)) >= timeouts.silence() {
+                self.silent_at[server.index()] = now.local;
+            }
             match self.judge_writer(now, &streams[row], view) {
                 Finding::InTime { due } => next = next.min(due),
                 Finding::Late(waited) => {
@@ -334,7 +341,7 @@ impl FailureDetector {
         };
         let due = silence_due.min(promise_due);
         if due > self.read_until {
-            return Finding::InTime { due };
+            return self.deafness(server, timeouts, view).map_or(Finding::InTime { due }, Finding::Late);
         }
         // The log names the timeout that has expired first.
         let is_silence_first = silence_due <= promise_due;
@@ -342,6 +349,24 @@ impl FailureDetector {
         let overdue = now.local.since(due);
         let waited = Waited { waited: Span::new(bound.get() + overdue.get()), bound, silent: is_silence_first };
         if silence_due <= self.read_until { Finding::Silent(waited) } else { Finding::Late(waited) }
+    }
+
+    /// How long a writer has been deaf, if that is too long: it is heard, but hears no peer.
+    /// Its stream serves no client, and if it is slow, no verdict can reach it to set it aside (R-ASIDE).
+    ///
+    /// This needs no timer, because such a peer lags, and is then checked in every turn.
+    fn deafness(&self, server: ServerId, timeouts: Timeouts<'_>, view: &View<'_>) -> Option<Waited> {
+        let peer = &view.peers[server.index()];
+        let heard_there = view.quorum.all().without(server) - peer.status.suspects;
+        if !heard_there.is_empty() {
+            // Such a peer would give it a new stream, again and again.
+            return None;
+        }
+        // After a partition, it is heard a round trip before it can show that it hears.
+        let heard_since = self.watched_since[server.index()].max(self.silent_at[server.index()]);
+        let waited = self.read_until.since(self.last_heard_by(peer).max(heard_since));
+        let bound = timeouts.recent().max(DEAF_MIN);
+        (waited > bound).then_some(Waited { waited, bound, silent: false })
     }
 
     /// Keeps the wait with which a suspicion began.

@@ -261,9 +261,9 @@ pub enum SnapshotReason {
 pub struct Waited {
     /// The time waited.
     pub waited: Span,
-    /// The timeout that was exceeded: D plus the clock error.
+    /// The timeout that was exceeded: as a rule, D plus the clock error.
     pub bound: Span,
-    /// True if the peer was completely silent; false if only its promise for a waiting entry was missing.
+    /// True if the peer was completely silent; false if it was deaf, or only its promise for an entry was missing.
     pub silent: bool,
 }
 

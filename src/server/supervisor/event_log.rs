@@ -244,7 +244,7 @@ const fn is_about_catching_up(event: &Event) -> bool {
 fn of_wait(waited: Option<Waited>) -> String {
     let us = |span: Span| span.get() / 1_000;
     waited.map_or_else(String::new, |Waited { waited, bound, silent }| {
-        let what = if silent { "nothing came from it" } else { "it held up a transaction" };
+        let what = if silent { "nothing came from it" } else { "it held up a transaction, or heard no peer," };
         format!(" ({what} for {} us; the failure timeout is {} us)", us(waited), us(bound))
     })
 }

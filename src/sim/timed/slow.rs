@@ -116,6 +116,38 @@ fn s80_a_far_server_costs_the_others_nothing_and_stays_a_voter() {
 }
 
 #[test]
+fn s80_a_far_server_that_hears_no_verdict_loses_its_stream_until_it_hears_again() {
+    let mut timed = Timed::warm(3, None, Features::ALL);
+    let usual = timed.median_at(&[A]);
+    // D grows with the distance, so no promise is late.
+    timed.move_to(C, FAR);
+    timed.load(&[A], MS, 500 * MS);
+    assert_eq!(timed.writers(A), 0b111);
+    timed.delay[A][C] = None;
+    timed.delay[B][C] = None;
+    assert!((SECOND..2 * SECOND).contains(&timed.until_writers(&[A], 0b011)));
+    timed.load(&[A], MS, SECOND);
+    let epoch = timed.sim.epoch(A);
+    for _ in 0..5 {
+        assert!(timed.median_at(&[A]) <= usual);
+    }
+    assert_eq!(timed.sim.epoch(A), epoch, "it does not flap");
+    timed.move_to(C, WAY);
+    timed.until_writers(&[A], 0b111);
+}
+
+#[test]
+fn a_server_that_hears_one_peer_of_four_costs_no_epoch() {
+    let mut timed = Timed::warm(5, None, Features::ALL);
+    let epoch = timed.sim.epoch(A);
+    for unheard in [A, B, C] {
+        timed.delay[unheard][E] = None;
+    }
+    timed.run(timed.now + 5 * SECOND);
+    assert_eq!(timed.sim.epoch(A), epoch);
+}
+
+#[test]
 fn s80_a_server_that_is_stopped_most_of_the_time_costs_the_others_nothing() {
     for period in [10 * MS, 25 * MS, 100 * MS, 400 * MS, SECOND] {
         let mut timed = Timed::warm(3, None, Features::ALL);
