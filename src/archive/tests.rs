@@ -441,6 +441,22 @@ fn what_a_full_disk_has_cost_is_told_is_not_gone_and_is_fetched_back() {
 }
 
 #[test]
+fn what_a_full_disk_has_cost_comes_back_while_the_ledger_still_retains_it() {
+    let files = Memory::default();
+    let mut server = Server::start(&files, AMPLE, None, 0);
+    server.meet(kept, 1..=1_200, Keeping::Whole);
+    server.view.last = OrderNo::new(1_000);
+    server.status();
+    files.set_capacity(Some(100 << 10));
+    server.status();
+    server.view.last = OrderNo::new(1_200);
+    assert!(server.status().lost > 0);
+    files.set_capacity(None);
+    assert_eq!(server.status().lost, 0);
+    assert_eq!(server.all(), (1..=1_200).into());
+}
+
+#[test]
 fn a_short_archive_searches_its_peers_for_a_reader_that_comes_back() {
     let files = Memory::default();
     let mut server = Server::start(&files, 32 << 10, None, 0);

@@ -199,6 +199,12 @@ fn a_reader_on_a_narrow_path_tries_every_server_with_small_pages() {
 }
 
 #[test]
+fn a_full_disk_leaves_no_lasting_hole_within_retention() {
+    let schedule = Schedule { mode: Mode::Deadline, ..Schedule::new(16_380_537_699_944_218_917, 3, Faults::All) };
+    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+#[test]
 fn unreadable_files_are_not_gone_during_an_upgrade() {
     assert_passes(10_454_554_905_168_311_994, 3, Faults::All);
 }

@@ -115,6 +115,15 @@ pub(super) struct Feed {
     pub(super) contradictions: Vec<Mark>,
 }
 
+impl Feed {
+    /// The files up to this number were deleted. The feed does not go back for what it has passed, so the peers are
+    /// asked for that even while the ledger retains it.
+    pub(super) fn leave_to_peers(&mut self, deleted_through: u64) {
+        let passed = self.through.max(self.resume);
+        self.stores_from = self.stores_from.max(deleted_through.min(passed) + 1);
+    }
+}
+
 /// The ledger has skipped the newest of the files that were here before. They are not read until the peers were asked
 /// whether they are of this history.
 #[derive(Clone, Copy, Debug)]
