@@ -31,7 +31,7 @@ image() {
   find "$cargo" -maxdepth 1 -name 'config*' -exec cp {} "$root/cargo" \;
   # Optimising would take ten minutes, and read no other file.
   printf '%s\n' '[profile.dist]' 'opt-level = 0' 'lto = "off"' 'debug = false' 'codegen-units = 16' '[profile.dist.package]' \
-    '"*".opt-level = 0' 'ordain-cli.opt-level = 0' 'ordain-tune.opt-level = 0' >"$root/cargo/quick.toml"
+    '"*".opt-level = 0' ordain-{cli,sim,tune}'.opt-level = 0' >"$root/cargo/quick.toml"
   printf '#!/bin/sh\nexec /rust/bin/cargo --offline --quiet --config /cargo/quick.toml "$@"\n' >"$root/tools/cargo"
   chmod +x "$root/tools/cargo"
   "${builder[@]}" config --env PATH=/tools:/rust/bin:/usr/bin --env CARGO_HOME=/cargo "$base"
