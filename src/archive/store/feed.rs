@@ -75,17 +75,7 @@ impl<F: Files> Store<F> {
             self.note_skip(first);
         }
         if self.history.writing == Writing::Working {
-            if self.head().is_some() && self.history.roster.wants_file(self.file_size(), self.view.now) {
-                self.history.roster.note_early_close(self.view.now);
-                self.close_file(Source::Feed)?;
-            }
-            let stores_from = self.history.feed.stores_from.max(self.history.expired_through + 1);
-            if self.write(Source::Feed, batch, &records, &(stores_from..=last).into())? == Written::NoRoom {
-                self.history.writing = Writing::Full;
-            } else if self.head().is_some() && self.log.failure.is_some() {
-                self.log.failure = None;
-                self.log.notes.push("it works again".to_owned());
-            }
+            self.store_fed(batch, &records, last)?;
         }
         self.history.feed.through = self.history.feed.through.max(last);
         if self.history.writing == Writing::Full {
@@ -93,6 +83,28 @@ impl<F: Files> Store<F> {
             batch.bytes[newest][CHECK_LEN..].clone_into(&mut self.history.feed.unstored);
         }
         self.note_start(batch, &records)
+    }
+
+    fn store_fed(&mut self, batch: &mut Batch, records: &[Record], last: u64) -> Result<(), Trouble> {
+        if self.head().is_some() && self.history.roster.wants_file(self.file_size(), self.view.now) {
+            self.history.roster.note_early_close(self.view.now);
+            self.close_file(Source::Feed)?;
+        }
+        let feed_id = self.feed_id;
+        let stores_from = self.history.feed.stores_from.max(self.history.expired_through + 1);
+        if self.write(Source::Feed, batch, records, &(stores_from..=last).into())? == Written::NoRoom {
+            self.history.writing = Writing::Full;
+            return Ok(());
+        }
+        // Making room may have withdrawn a file, for which the feed begins again.
+        if self.feed_id == feed_id {
+            self.history.feed.stores_from = stores_from.max(last + 1);
+        }
+        if self.head().is_some() && self.log.failure.is_some() {
+            self.log.failure = None;
+            self.log.notes.push("it works again".to_owned());
+        }
+        Ok(())
     }
 
     /// Has later files name the first transaction that was ordered after the load. The first that was stored may be older,

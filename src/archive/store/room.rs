@@ -200,7 +200,6 @@ impl<F: Files> Store<F> {
             return Ok(());
         }
         history.lost.insert(extent.first..=extent.last);
-        history.feed.leave_to_peers(extent.last);
         self.counters.unasked_deletions += 1;
         if self.view.now >= self.log.next_shortened_note_at {
             self.log.next_shortened_note_at = self.view.now.plus(NOTE_EVERY);

@@ -103,7 +103,8 @@ pub(super) struct Feed {
     pub(super) first_id: u64,
     /// The number at which it was last told to begin.
     pub(super) resume: u64,
-    /// Numbers before this one are not stored, since they have expired or would not fit.
+    /// It stores no number before this one: those have expired, would not fit, or were stored already. If one of them is
+    /// missing later, the peers are asked for it, even while the ledger retains it.
     pub(super) stores_from: u64,
     /// The last number that it has passed on. Files are not read beyond it, since a rollback may have taken that back.
     pub(super) through: u64,
@@ -113,15 +114,6 @@ pub(super) struct Feed {
     pub(super) unstored: Vec<u8>,
     /// The ledger's transactions that have contradicted a file, the latest first.
     pub(super) contradictions: Vec<Mark>,
-}
-
-impl Feed {
-    /// The files up to this number were deleted. The feed does not go back for what it has passed, so the peers are
-    /// asked for that even while the ledger retains it.
-    pub(super) fn leave_to_peers(&mut self, deleted_through: u64) {
-        let passed = self.through.max(self.resume);
-        self.stores_from = self.stores_from.max(deleted_through.min(passed) + 1);
-    }
 }
 
 /// The ledger has skipped the newest of the files that were here before. They are not read until the peers were asked
