@@ -177,6 +177,13 @@ fn definition() -> clap::Command {
     ))
 }
 
+fn parse_arguments() -> Result<Cli, clap::Error> {
+    // Laying out the examples costs more than most commands, and only help shows them. Help comes as an error.
+    let with_examples = |_| manual::examples::for_pasting(definition()).try_get_matches();
+    let matches = definition().try_get_matches().or_else(with_examples)?;
+    Cli::from_arg_matches(&matches)
+}
+
 /// What `ordain --version` says after the name.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let wire = ordain_wire::VERSION;
@@ -207,8 +214,7 @@ pub fn main() -> ExitCode {
         // If this fails, `serve` tries again and reports it.
         let _ = ordain_server::supervisor::sighup::catch();
     }
-    let matches = manual::examples::for_pasting(definition()).try_get_matches();
-    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
+    let cli = match parse_arguments() {
         Ok(cli) => cli,
         Err(error) => {
             let (name, _) = command(std::env::args_os().skip(1));
