@@ -33,6 +33,7 @@ pub(crate) use wait::{TIMEOUT, keep_checking, poll_until, wait_for, wait_until};
 
 /// This build's program, or the one whose absolute path is in `ORDAIN_TEST_PROGRAM`, such as the build that ships.
 pub(crate) fn ordain() -> Command {
+    wait::note_program();
     Command::new(std::env::var_os("ORDAIN_TEST_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_ordain").into()))
 }
 

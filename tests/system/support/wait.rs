@@ -1,4 +1,5 @@
 //! Waits for a condition, with a deadline that fails the test.
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use ordain::engine::clock;
@@ -6,6 +7,19 @@ use ordain::types::Span;
 
 /// The longest any condition may take on a loaded machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between two checks of a condition.
+const PAUSE: Duration = Duration::from_millis(2);
+/// A check that runs the program would otherwise occupy a processor. A stats file changes only every 50 ms.
+const PAUSE_AFTER_PROGRAM: Duration = Duration::from_millis(25);
+
+thread_local! {
+    static NEXT_PAUSE: Cell<Duration> = const { Cell::new(PAUSE) };
+}
+
+/// The check that is running on this thread, if any, starts a program.
+pub(super) fn note_program() {
+    NEXT_PAUSE.set(PAUSE_AFTER_PROGRAM);
+}
 
 /// Waits until `condition` gives something.
 #[track_caller]
@@ -23,11 +37,12 @@ pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 pub(crate) fn poll_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
+        NEXT_PAUSE.set(PAUSE);
         let got = condition();
         if got.is_some() || Instant::now() >= deadline {
             return got;
         }
-        std::thread::sleep(Duration::from_millis(2));
+        std::thread::sleep(NEXT_PAUSE.get());
     }
 }
 
@@ -36,6 +51,8 @@ pub(crate) fn keep_checking(long: Span, mut check: impl FnMut()) {
     let until = clock::monotonic().plus(long);
     wait_until("the time to pass", || {
         check();
+        // A longer pause could miss a short change.
+        NEXT_PAUSE.set(PAUSE);
         clock::monotonic() >= until
     });
 }
