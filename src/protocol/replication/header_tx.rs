@@ -103,6 +103,13 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// How long routine work, such as a report without news, may wait for another wake-up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn timer_slack(&self, now: LocalTime) -> Span {
+        self.state.heartbeat.timer_slack(now)
+    }
+
     /// The longest time for which this server may be silent now.
     fn heartbeat_interval(&mut self, now: Now) -> Span {
         let is_changing = || self.is_draining() || self.wants_open() || self.is_fenced() || self.suspects() != 0;

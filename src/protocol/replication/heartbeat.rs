@@ -18,6 +18,9 @@ const IDLE_AFTER: Span = Span::secs(1);
 /// nearly the whole cost of an idle cluster.
 pub(crate) const IDLE_BEATS: u64 = 2;
 
+/// How long routine work waits in an idle cluster, so that it shares the wake-up of a heartbeat at the default interval.
+const IDLE_SLACK: Span = Span::millis(20);
+
 /// The parts of a header, other than acknowledgements and promise, that peers act on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Advertised {
@@ -170,7 +173,17 @@ impl Heartbeat {
             self.idle_since = now;
             self.last_delivered = delivered;
         }
-        if now.since(self.idle_since) >= IDLE_AFTER { Span::new(beat.get() * IDLE_BEATS) } else { beat }
+        if self.is_idle(now) { Span::new(beat.get() * IDLE_BEATS) } else { beat }
+    }
+
+    #[inline]
+    fn is_idle(&self, now: LocalTime) -> bool {
+        now.since(self.idle_since) >= IDLE_AFTER
+    }
+
+    #[inline]
+    pub(crate) fn timer_slack(&self, now: LocalTime) -> Span {
+        if self.is_idle(now) && self.has_sent { IDLE_SLACK } else { Span::default() }
     }
 
     /// Returns when the next heartbeat is due, and whether to send it now. If a peer woke this server, half the

@@ -11,6 +11,7 @@ mod black_holes;
 mod delayed_acks;
 mod distances;
 mod failover;
+mod idle;
 mod lagging;
 mod rejoin;
 mod retransmit;

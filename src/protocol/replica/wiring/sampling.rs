@@ -125,7 +125,7 @@ impl<W: Copy> Replica<W> {
                 self.send_sketches(now, out);
             }
         }
-        self.delays.refresh_at()
+        self.delays.refresh_at().plus(self.timer_slack(now.local))
     }
 
     /// Broadcasts the sketches of this server's links, as many per datagram as fit.

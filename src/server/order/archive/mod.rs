@@ -8,6 +8,7 @@
 //! | `report`, `peers` | tells how this archive stands; knows what all archives hold (R-HELD) |
 //! | `fetch`, `serve` | fills this archive's holes; those of the peers |
 //! | `backlogs`, `backfill` | frees what a majority has archived (R-ARCHIVED); archives what only a backlog has |
+//! | `due` | says when to poll all of these next |
 //!
 //! **Invariants**: a turn neither waits, locks nor allocates for the archive. A server without one still takes part:
 //! it says so, and sends readers and late retries to those that have one.
@@ -17,6 +18,7 @@ mod backfill;
 mod backlogs;
 mod buffers;
 pub(super) mod cache;
+mod due;
 pub(super) mod feed;
 mod fetch;
 mod miss;
@@ -40,6 +42,7 @@ use ordain_wire::transaction::TRANSACTION_MAX;
 use self::backfill::Backfill;
 pub use self::buffers::Buffers;
 use self::cache::Cache;
+use self::due::Due;
 use self::feed::Feed;
 use self::fetch::Fetcher;
 use self::peers::{Access, Heard, Peers};
@@ -86,7 +89,7 @@ pub(super) struct Archive {
     /// The last report that was sent.
     told: Option<Heard>,
     /// When the next poll is due, when the last was, and how many entries were delivered then.
-    due: LocalTime,
+    due: Due,
     polled_at: LocalTime,
     polled_entries: u64,
     full_noted_at: LocalTime,
@@ -110,7 +113,7 @@ impl Archive {
             backfill: Backfill::default(),
             serving: [Serving::default(); SERVERS_MAX],
             told: None,
-            due: LocalTime::default(),
+            due: Due::default(),
             polled_at: LocalTime::default(),
             polled_entries: 0,
             full_noted_at: LocalTime::default(),
@@ -131,8 +134,8 @@ impl Archive {
     }
 
     #[inline]
-    fn poll_soon(&mut self) {
-        self.due = self.due.min(self.polled_at.plus(POLL_EVERY));
+    fn poll_soon(&mut self, slack: Span) {
+        self.due = self.due.and(Due::with_slack(self.polled_at.plus(POLL_EVERY), slack));
     }
 }
 
@@ -194,7 +197,7 @@ impl Order {
                 }
             }
         }
-        archive.due = LocalTime::default();
+        archive.due = Due::default();
         if wakes_readers {
             // Peers come first. A reader that is at the same number would use their chunk up, and have it overwritten.
             if self.replica.is_member() {
@@ -214,10 +217,10 @@ impl Order {
         let archive = &mut self.archive;
         let is_on = self.out.feed.is_some();
         if is_on && (archive.polled_entries != self.replica.ledger().delivered() || self.out.has_late_retries()) {
-            archive.poll_soon();
+            archive.poll_soon(Span::default());
         }
-        if now.local < archive.due && !(is_on && self.readers.cache().has_queued_reads()) {
-            return archive.due;
+        if now.local < archive.due.from && !(is_on && self.readers.cache().has_queued_reads()) {
+            return archive.due.wake;
         }
         self.poll_archive_now(now, oscillator)
     }
@@ -233,14 +236,15 @@ impl Order {
         self.replica.wait_for_archives(self.archive.peers.are_too_slow());
         self.note_access(now.local);
 
-        let mut due = now.local.plus(REPORT_EVERY);
+        let slack = self.replica.timer_slack(now.local);
+        let mut due = Due::with_slack(now.local.plus(REPORT_EVERY), slack);
         if self.replica.is_member() {
             self.answer_late_retries(now);
             self.relieve_backlogs(now);
             self.serve_fetches(now.local);
-            due = due.min(self.poll_fetcher(now.local));
-            due = due.min(self.tell_peers(own));
-            due = due.min(self.poll_thread(now, oscillator));
+            due = due.and(Due::at(self.poll_fetcher(now.local)));
+            due = due.and(self.tell_peers(own, slack));
+            due = due.and(self.poll_thread(now, oscillator, slack));
             if self.has_archive_started() {
                 self.replica.set_archive_starting(false);
             }
@@ -254,7 +258,7 @@ impl Order {
         self.archive.due = due;
         // Only the next turn sends what this has queued.
         let has_queued = stamped != self.replica.counters().stamped || queued != self.out.waiting.len();
-        if has_queued { LocalTime::default() } else { due }
+        if has_queued { LocalTime::default() } else { due.wake }
     }
 
     /// An heir delivers before it is a member, and the feed must not miss that.
@@ -320,11 +324,11 @@ impl Order {
     }
 
     /// Passes on what is new, and exchanges view and status. Returns when that is due next.
-    fn poll_thread(&mut self, now: Now, oscillator: Reading) -> LocalTime {
-        let Some(feed) = &mut self.out.feed else { return LocalTime::NEVER };
+    fn poll_thread(&mut self, now: Now, oscillator: Reading, slack: Span) -> Due {
+        let Some(feed) = &mut self.out.feed else { return Due::at(LocalTime::NEVER) };
         let archive = &mut self.archive;
         let ledger = self.replica.ledger();
-        let feed_due = feed.poll(ledger, now.local);
+        let feed_due = Due::at(feed.poll(ledger, now.local));
 
         // After a power cut, the archive must find in the ledger all that it had not synced.
         let synced = archive.status.synced.get();
@@ -338,9 +342,13 @@ impl Order {
         let resumptions = archive.peers.resumptions();
         let is_outdated = archive.exchange.as_ref().is_some_and(|last| last.view.resumptions != resumptions);
         let is_urgent = must_sync || is_checking || has_fetched || is_outdated || feed.is_new();
-        let due = archive.exchanged_at.plus(if is_urgent { POLL_EVERY } else { REPORT_EVERY });
-        if archive.exchange.is_some() && now.local < due {
-            return due.min(feed_due);
+        let due = if is_urgent {
+            Due::at(archive.exchanged_at.plus(POLL_EVERY))
+        } else {
+            Due::with_slack(archive.exchanged_at.plus(REPORT_EVERY), slack)
+        };
+        if archive.exchange.is_some() && now.local < due.from {
+            return due.and(feed_due);
         }
         let Some(mut exchange) = archive.exchange.take() else { return feed_due };
 

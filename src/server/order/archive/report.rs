@@ -5,6 +5,7 @@ use ordain_types::{LocalTime, OrderNo, Span};
 use ordain_wire::archive::{ArchiveMessage, Custody, Health, Holding, Keeping, Report};
 use ordain_wire::peer::{PeerMessage, messages};
 
+use super::due::Due;
 use super::peers::{Heard, Word};
 use crate::order::Order;
 
@@ -147,17 +148,21 @@ impl Order {
 
     /// Reports to the peers, and returns when that is due next. A server without an archive does so only while somebody
     /// cares.
-    pub(super) fn tell_peers(&mut self, own: Heard) -> LocalTime {
+    pub(super) fn tell_peers(&mut self, own: Heard, slack: Span) -> Due {
         let archive = &mut self.archive;
         let ledger = self.replica.ledger();
         if !archive.peers.is_any_on() && !ledger.is_archiving() && ledger.left_to_archives().is_none() {
-            return LocalTime::NEVER;
+            return Due::at(LocalTime::NEVER);
         }
         if let Some(told) = archive.told {
             // `seen` changes with every entry, so it alone is no news.
             let has_news = Report { seen: own.report.seen, ..told.report } != own.report || told.holding != own.holding;
-            let due = told.at.plus(if has_news { POLL_EVERY } else { REPORT_EVERY });
-            if own.at < due {
+            let due = if has_news {
+                Due::at(told.at.plus(POLL_EVERY))
+            } else {
+                Due::with_slack(told.at.plus(REPORT_EVERY), slack)
+            };
+            if own.at < due.from {
                 return due;
             }
         }
@@ -172,7 +177,7 @@ impl Order {
                 _ => self.send_to_archive(peer, &[report_alone]),
             }
         }
-        own.at.plus(REPORT_EVERY)
+        Due::with_slack(own.at.plus(REPORT_EVERY), slack)
     }
 
     /// Handles a peer's datagram for the archive.
@@ -192,6 +197,8 @@ impl Order {
                 let holding =
                     if let Some(ArchiveMessage::Holding(holding)) = messages.next() { Some(holding) } else { None };
                 archive.peers.note(peer, Heard { report, holding, incarnation: from.incarnation, at: received_at });
+                archive.poll_soon(self.replica.timer_slack(received_at));
+                return;
             }
             (Some(ArchiveMessage::Fetch(fetch)), _) => archive.serving[peer.index()].note(fetch, received_at),
             (Some(ArchiveMessage::Fetched(fetched)), Some(feed)) => {
@@ -199,7 +206,7 @@ impl Order {
             }
             _ => return,
         }
-        archive.poll_soon();
+        archive.poll_soon(Span::default());
     }
 
     /// How safely all archives keep what cursors need (R-HELD).
