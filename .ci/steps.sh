@@ -1,13 +1,10 @@
 # shellcheck shell=bash
-# What .ci/quick and .ci/run share. They source it at the top of the checkout, with `logs` set to a directory.
+# What the checks share. They source it at the top of the checkout, with `logs` set to a directory of their own.
 
 # Such variables of the caller would change what is tested.
 unset "${!ORDAIN_@}"
 export PROPTEST_RNG_SEED=1
 rm -rf "${logs:?}" && mkdir -p "$logs"
-# Tests note here when a stall of the host makes them repeat a measurement.
-export ORDAIN_TEST_REPEATED=$logs/repeated
-: >"$ORDAIN_TEST_REPEATED"
 : >"$logs/failures"
 : >"$logs/steps"
 
@@ -16,40 +13,65 @@ tests=(cargo test --workspace --locked)
 # In the target directory of the bindings' checks, which then find most of their build.
 bindings=(env --chdir=src/bindings CARGO_TARGET_DIR="$PWD/target/bindings" cargo)
 
+# The long tests that .ci/run keeps: those where a fault would lose data. .ci/full runs all others.
+# shellcheck disable=SC2034
+vital_tests=(recovery:: journal::power_cuts:: services::)
+
+# Runs a program. It also fails if the program says that it has left out a check, or if it runs tests and none passes.
+# Each failed test is noted, with the start of its panic.
+judge() {
+  local output status=0
+  output=$(mktemp "$logs/output.XXXX")
+  "$@" 2>&1 | tee "$output" || status=$?
+  awk '/^---- .* ----$/ { lines = 1 } / panicked at / { lines = 2 } lines-- > 0' "$output" | cut -c 1-300 >"$output.panics"
+  if [ "$status" != 0 ]; then cat "$output.panics" >>"$logs/failures"; fi
+  if grep 'NOT TESTED' "$output" >>"$logs/failures"; then status=1; fi
+  if grep -q '^test result: ' "$output" && ! grep -q '^test result: [a-zA-Z]*\. [1-9]' "$output"; then
+    echo "no test has passed: $*" >>"$logs/failures"
+    status=1
+  fi
+  rm "$output" "$output.panics"
+  return "$status"
+}
+
 # Runs a program, and notes its verdict.
 step() {
   local begun=$SECONDS verdict=ok
   # A job in the background would ignore Ctrl-C.
   trap - INT
   echo "+ [$begun s] $*"
-  "$@" || verdict=FAILED
+  judge "$@" || verdict=FAILED
   printf '%-6s at %4d s, took %4d s: %s\n' "$verdict" "$begun" "$((SECONDS - begun))" "$*" >>"$logs/steps"
 }
 
-# Runs tests, and fails if their filter has matched none. It notes each failed test, with the start of its panic.
-# shellcheck disable=SC2317,SC2329 # `step` calls it.
-some() {
-  local output status=0
-  output=$(mktemp "$logs/output.XXXX")
-  "$@" | tee "$output" || status=$?
-  awk '/^---- .* ----$/ { lines = 1 } / panicked at / { lines = 2 } lines-- > 0' "$output" | cut -c 1-300 >>"$logs/failures"
-  [ "$status" = 0 ] && grep -q '^test result: ok\. [1-9]' "$output"
-}
+all_passed() { ! grep -q '^FAILED' "$logs/steps"; }
 
-# shellcheck disable=SC2317,SC2329 # The trap calls it.
+# Waits for the jobs in the background, shows their logs, and lists each step.
+# shellcheck disable=SC2317,SC2329 # A trap calls it.
 summarize() {
   wait
   find "$logs" -name '*.log' -exec cat {} +
-  awk '!times[$2]++ { tests++ }
-    END { for (test in times) print times[test], test; printf "%d tests were repeated, %d times in all\n", tests, NR }' \
-    "$ORDAIN_TEST_REPEATED"
   # What failed comes last.
   sort --stable --reverse --key 1,1 "$logs/steps"
   head -n 30 "$logs/failures"
   echo "$(((SECONDS + 30) / 60)) minutes in all"
   echo "steps: $(grep -c '^ok' "$logs/steps") passed, $(grep -c '^FAILED' "$logs/steps") failed"
 }
-trap summarize EXIT
+
+# The job that calls this gets the processors only while the others leave them idle.
+become_idle() { chrt --idle --pid 0 "$BASHPID"; }
+
+# Installs all that tests need. From then on, a test that lacks something fails instead of saying so.
+prepare() {
+  .ci/install
+  # Each build is made once. As one unit, a crate takes a fifth less processor time to compile.
+  export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+  export ORDAIN_TEST_REQUIRED=1
+  export ORDAIN_TEST_PYTHON=$PWD/target/python/bin/python
+  export ORDAIN_TEST_RELEASES=$PWD/target/releases
+  # The first look at a fresh clone rewrites git's index, on which the program depends for its version.
+  git status --short
+}
 
 lint_rust() {
   step cargo clippy --workspace --all-targets --quiet -- -D warnings
@@ -62,12 +84,8 @@ lint_rust() {
 
 lint_bindings() { step "${bindings[@]}" clippy --all-targets --quiet -- -D warnings; }
 
-# Builds the tests beside the jobs in the background, and then runs them alone. Without the build, the script ends.
-first_tier() {
+# Without the build of the tests, the script ends.
+build_tests() {
   step "${tests[@]}" --no-run --quiet
   if grep -q '^FAILED.* --no-run' "$logs/steps"; then exit 1; fi
-  wait
-  step some "${tests[@]}" --no-fail-fast
 }
-
-all_passed() { ! grep -q '^FAILED' "$logs/steps"; }

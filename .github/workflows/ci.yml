@@ -3,12 +3,13 @@ on:
   push:
     branches: ["**"]
   pull_request:
+  workflow_call:
 permissions:
   contents: read
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
         # The upgrade tests build earlier releases.

@@ -6,6 +6,8 @@ on:
 permissions:
   contents: read
 jobs:
+  full:
+    uses: ./.github/workflows/full.yml
   search:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
@@ -14,7 +16,6 @@ jobs:
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install 1.95 && rustup default 1.95
-      - run: sudo .ci/install
       - run: sudo --preserve-env env "PATH=$PATH" .ci/nightly 180 --all
       # The logs are root's.
       - if: failure()

@@ -5,7 +5,12 @@ on:
 permissions:
   contents: write
 jobs:
+  run:
+    uses: ./.github/workflows/ci.yml
+  full:
+    uses: ./.github/workflows/full.yml
   build:
+    needs: [run, full]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
