@@ -28,6 +28,7 @@ src/bindings/c/package | while read -r package; do dpkg-deb --extract "$package"
 cc -O2 -o "$1/c" -I "$1/usr/include" bench/bindings/bench.c "$1"/usr/lib/*/libordain.a -lpthread -ldl -lm
 cp "$(src/bindings/java/package)" bench/bindings/bench.py "$1"
 javac -cp "$1/ordain.jar" -d "$1" bench/bindings/Bench.java
+export CARGO_TARGET_DIR="$PWD/target/bindings" MATURIN_PEP517_ARGS="--profile dist"
 python3 -m venv "$1/python" && "$1/python/bin/pip" install --quiet src/bindings/python"#;
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {

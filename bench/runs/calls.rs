@@ -24,10 +24,10 @@ use crate::support::{Args, Failure, Found, process};
 
 const SERVICE: [NodeId; 1] = [NodeId::new(7)];
 const DATA: [u8; 16] = [0; 16];
-/// It shares the target directory of the bindings' checks, and their version of psycopg.
+/// It has the packages' profile, and shares the target directory of the bindings' checks and their version of psycopg.
 const BUILD: &str = r#"set -e
 python3 -m venv "$1"
-export CARGO_TARGET_DIR="$PWD/target/bindings"
+export CARGO_TARGET_DIR="$PWD/target/bindings" MATURIN_PEP517_ARGS="--profile dist"
 "$1/bin/pip" install --quiet src/bindings/python "$(grep '^psycopg\[' src/bindings/python/tests/requirements.txt)"
 "#;
 /// Each measurement's name, and its load.

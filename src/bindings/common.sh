@@ -4,9 +4,14 @@ set -euo pipefail
 cd "$(dirname "$0")"
 root=$(cd ../../.. && pwd)
 export CARGO_TARGET_DIR=$root/target/bindings
+# Packages are built with `dist`. With `dev`, a check builds in a fraction of the time, and leaves out what only a
+# package has.
+profile=${ORDAIN_TEST_PROFILE:-dist}
 # shellcheck disable=SC2034
-built=$CARGO_TARGET_DIR/release
+built=$CARGO_TARGET_DIR/${profile/dev/debug}
 out=$root/target/package
+# An unoptimised library must not be taken for one that ships.
+if [ "$profile" = dev ]; then out=$built/package; fi
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' ../Cargo.toml)
 export version
 mkdir -p "$out"

@@ -50,7 +50,7 @@ ELSEWHERE = [
     # These take minutes, or need a browser, so CI runs them with other options.
     (README, r"cargo test", ".ci/steps.sh", "cargo test --workspace"),
     (README, r"cargo doc --open", ".ci/steps.sh", "cargo doc -p ordain"),
-    (README, r"cargo bench -p ordain-bench -- figures", ".ci/run", "ordain-bench -- figures --quick"),
+    (README, r"cargo bench -p ordain-bench -- figures", ".ci/full", "ordain-bench -- figures --quick"),
     (BANK, r"sudo apt-get install postgresql", ".ci/install", "apt-get install -y -qq postgresql"),
     (BANK, r"cargo run --release --example postgres|kill -9", ".ci/run", "examples/postgres --quick"),
 ]
