@@ -19,10 +19,12 @@ use crate::support::status::{fresh, is_safe, metric, wait_status};
 use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, ordain, replace, tx_id, wait_for, wait_until};
 
 const SMALL: [&str; 2] = ["ledger.retain_entries=1000", "ledger.retain_parts=1000"];
+/// A session that is first used after a pause must not have expired, however long a slow host makes the pause.
+const LONG_SESSIONS: &str = "ledger.session_ttl=1h";
 const MINE: [NodeId; 1] = [NodeId::new(5_001)];
 
 fn start(settings: &[&str]) -> Cluster {
-    let cluster = Cluster::start_with(3, &[settings, &[NO_ARCHIVE]].concat());
+    let cluster = Cluster::start_with(3, &[settings, &[NO_ARCHIVE, LONG_SESSIONS]].concat());
     for id in 1..=3 {
         drop(wait_status(&cluster, id, |server| server["retention"]["retries_checked"] == true));
     }
@@ -34,16 +36,27 @@ fn target(cluster: &Cluster, servers: Vec<SocketAddr>) -> Target {
 }
 
 fn client(cluster: &Cluster, server: u8) -> Client {
-    let options = Options { timeout: Span::secs(30), ..Options::default() };
+    let options = Options { timeout: Span::secs(120), ..Options::default() };
     Client::connect(target(cluster, vec![cluster.client_address(server)]), options).unwrap()
 }
 
 /// Orders `count` other transactions of `width` participants each.
 fn others(cluster: &Cluster, server: u8, count: usize, width: u32) {
-    let mut client = client(cluster, server);
+    let options = Options { timeout: Span::secs(120), insist: true, ..Options::default() };
+    let mut client = Client::connect(target(cluster, vec![cluster.client_address(server)]), options).unwrap();
     let ids = (1..=width).map(NodeId::new).collect::<Vec<_>>();
-    for _ in 0..count {
-        drop(client.order(TxId::new(fastrand::u128(..).to_le_bytes()), &ids, 0).unwrap());
+    let ask = || Ask { tx: TxId::new(fastrand::u128(..).to_le_bytes()), participants: &ids, depth: 0, user: 0 };
+    let mut submitted = 0;
+    while submitted < count || client.in_flight() > 0 {
+        // In batches, so that none of these is pushed past retention itself.
+        let batch_end = if client.in_flight() == 0 { count.min(submitted + 32) } else { submitted };
+        while submitted < batch_end && client.try_submit(&ask()).is_ok() {
+            submitted += 1;
+        }
+        client.poll(Span::millis(20)).unwrap();
+        while let Some(done) = client.next() {
+            done.result.unwrap();
+        }
     }
 }
 
@@ -205,6 +218,29 @@ fn a_first_attempt_that_waits_at_a_paused_server_is_refused_once_its_retry_is_fo
         wait_for("the first attempt's end", || first.poll(Span::millis(20)).map(|_| first.next()).unwrap()).result,
     );
     assert_eq!((places(&cluster), metric(&cluster, 3, "retries_checked")), (1, 1));
+}
+
+/// The servers cannot know that it is a first attempt, so they refuse it rather than risk a second place.
+#[test]
+fn a_request_that_others_push_past_retention_is_refused_and_gets_no_place() {
+    let cluster = start(&SMALL);
+    let mut late = client(&cluster, 3);
+    // With a current token, the client sends the request as soon as it is driven.
+    late.retry_token().unwrap();
+    late.try_submit(&Ask { tx: tx_id(1), participants: &MINE, depth: 0, user: 0 }).unwrap();
+    cluster.stop(3);
+    late.drive().unwrap();
+    others(&cluster, 1, 1_001, 1);
+    cluster.signal(3, "-CONT");
+    let done = wait_for("the request's end", || {
+        late.poll(Span::millis(20)).unwrap();
+        late.next()
+    });
+    let error = done.result.unwrap_err();
+    assert!(matches!(error, OrderError::WindowExceeded) && error.is_undecided() && !error.may_mend(), "{error}");
+    cannot_tell(late.order(tx_id(1), &MINE, 0));
+    assert_eq!(places(&cluster), 0);
+    assert_eq!(late.order(tx_id(2), &MINE, 0).unwrap().order.get(), 1_003, "the client goes on");
 }
 
 #[ignore = "long"]

@@ -176,7 +176,8 @@ pub(super) fn pass_retention(cluster: &Cluster) {
     let mut submitted = 0;
     let mut allowed = 0;
     while submitted < 2_100 || client.in_flight() > 0 {
-        // A request that backs off must not be overtaken by more than the servers retain.
+        // A request that backs off must not be overtaken by more than the servers retain, or they refuse it.
+        // `faults::idempotency` tests that refusal.
         if client.in_flight() == 0 {
             allowed = (submitted + 64).min(2_100);
         }

@@ -111,6 +111,19 @@ def test_ctrl_c_ends_every_wait_and_the_gil_is_free_meanwhile(cluster):
     assert client.send(tx, [1], b"x").order == 1
 
 
+@pytest.mark.parametrize("cluster", [["ledger.retain_entries=1000", "archive.size=0"]], indirect=True)
+def test_a_first_attempt_that_others_push_past_retention_is_refused_and_gets_no_place(cluster):
+    with ordain.Client(*cluster.address, timeout=60) as client:
+        token = client.retry_token()
+        for _ in range(21):
+            for outcome in client.send_many((uuid4(), [2], b"x") for _ in range(100)):
+                outcome.result()
+        with pytest.raises(ordain.OrdainError) as refused:
+            client.send(uuid4(), [1], b"x", retry_token=token)
+        assert refused.value.name == "window_exceeded" and refused.value.may_have_place and not refused.value.retry
+        assert client.send(uuid4(), [1], b"x").parts[0].seq == 1
+
+
 def test_timeout_may_have_a_place(cluster):
     with ordain.Client(*cluster.address, timeout=2) as client:
         cluster.signal([1, 2, 3])

@@ -242,6 +242,7 @@ def test_the_database_of_a_forgotten_sequence_does_not_pass_for_the_new_one(clus
         while not is_expired:
             is_expired = time.monotonic() > called_at + 2
             # With more in flight than the servers retain, a request could be past retention at its first attempt.
+            # test_blocking.py tests that refusal.
             for _ in range(30):
                 for outcome in client.send_many((uuid.uuid4(), [2], b"x") for _ in range(100)):
                     outcome.result()
