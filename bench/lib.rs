@@ -11,8 +11,9 @@ use runs::production::client;
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 16] = [
+const BENCHMARKS: [(&str, Measure, &str); 17] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
+    ("bounds", runs::bounds::run, "fails if a bound on speed or processor time is missed, beside a baseline (as root)"),
     ("calls", runs::calls::run, "calls beside sends, from Rust and Python"),
     ("case2", runs::case2::run, "the paper's Case 2: how often ordering at the deadline would be wrong"),
     ("clock", runs::clock::run, "cluster time against the true time, with drifting oscillators"),

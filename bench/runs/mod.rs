@@ -4,6 +4,7 @@
 
 pub(super) mod archive;
 pub(super) mod bindings;
+pub(super) mod bounds;
 pub(super) mod budget;
 pub(super) mod callgrind;
 pub(super) mod calls;

@@ -3,10 +3,9 @@
 //! **Rounds.** Each round runs every case on a new network and cluster, and the sides of a ratio follow each other on
 //! that cluster. `--before` adds an older program to each round. A table of the medians goes to stderr.
 //! **Time limits.** Every wait has one. A metric that is missing from any round "did not end", and misses its target.
-//! **Limits**: one host; a round takes two minutes. **Not here**: each case (`cases`), its processes (`rig`).
+//! **Limits**: one host; a round takes two minutes. **Not here**: each case (`cases`), its processes (`support::rig`).
 
 mod cases;
-mod rig;
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -17,10 +16,10 @@ use ordain_engine::clock;
 use serde_json::{Map, Value, json};
 
 use self::cases::{Case, Fault};
-use self::rig::{DidNotEnd, Rig};
 use crate::support::floor::Floor;
 use crate::support::metrics::{Metrics, count, spread, spreads};
 use crate::support::network_namespace::Links;
+use crate::support::rig::{DidNotEnd, Rig};
 use crate::support::targets::Targets;
 use crate::support::wan::Wan;
 use crate::support::{self, Args, Failure, Found};

@@ -10,6 +10,8 @@ pub(crate) mod args;
 pub(crate) mod cluster;
 pub(crate) mod crowd;
 pub(crate) mod curves;
+#[path = "../../tests/support/flooder.rs"]
+pub(crate) mod flooder;
 pub(crate) mod floor;
 pub(crate) mod gauges;
 #[path = "../../tests/support/hosts.rs"]
@@ -21,8 +23,8 @@ pub(crate) mod metrics;
 pub(crate) mod network_namespace;
 pub(crate) mod plot;
 pub(crate) mod process;
+pub(crate) mod rig;
 pub(crate) mod settling;
-#[path = "../../tests/support/stalls.rs"]
 pub(crate) mod stalls;
 pub(crate) mod targets;
 pub(crate) mod throttle;

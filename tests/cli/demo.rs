@@ -111,19 +111,9 @@ fn crash_with_answers_in_time_is_verified_too() {
     assert_eq!(count("provisional"), count("confirmed") + count("corrected"), "{report}");
 }
 
-/// After a stall of the host, flow control refuses requests, and clients may have left the server before it is killed.
+/// The benchmark `bounds` judges the share that is ordered, and the gap of the killed server's clients. On a busy host,
+/// they may have left that server before it is killed.
 fn crash(mode: &str) -> Value {
-    let mut report = Value::Null;
-    crate::retry::until_undisturbed(|| {
-        report = crash_once(mode);
-        let number = |name: &str| report[name].as_f64().unwrap();
-        let is_felt = number("stall_ms") > 0.0 && number("stall_killed_ms") > 0.0;
-        (is_felt && number("ordered") > 0.8 * number("offered"), report.to_string())
-    });
-    report
-}
-
-fn crash_once(mode: &str) -> Value {
     let mut demo = Command::new(env!("CARGO_BIN_EXE_ordain"));
     demo.args(["demo", "--crash", "--duration", "4s", "--rate", "1000", "--json"]);
     demo.args(["--set", &format!("insurance.mode={mode}")]);
@@ -135,6 +125,7 @@ fn crash_once(mode: &str) -> Value {
     let ms = |name: &str| report[name].as_f64().unwrap_or_else(|| panic!("{name}: {said}"));
     assert!(report["verified"] == true && report["killed"] == 1, "{said}");
     assert!(report["unanswered"] == 0 && ms("d_ms") > 0.0 && ms("back_ms") > 0.0, "{said}");
+    assert!(ms("ordered") > 0.0 && ms("stall_ms").max(ms("stall_killed_ms")) > 0.0, "{said}");
     assert!(errors.contains("server 1 killed") && errors.contains("server 1 is a member again"), "{errors}");
     report
 }

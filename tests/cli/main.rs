@@ -5,6 +5,4 @@ mod config;
 mod demo;
 mod journal;
 mod order_and_load;
-#[path = "../support/retry.rs"]
-mod retry;
 mod verify;

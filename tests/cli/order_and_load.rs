@@ -23,8 +23,6 @@ use ordain::wire::client::{Confirmed, OpenedSession, Refused, RequestView, ToSer
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, open_client, seal_server};
 use serde_json::{Value, json};
 
-use crate::retry::until_undisturbed;
-
 const PAYLOAD: usize = 1472;
 const INSTANCE: Instance = Instance::new(0x0123_4567_89ab_cdef);
 
@@ -37,8 +35,8 @@ struct Manners {
     refuse_every: u64,
     /// The time that each request counts for. As a real server does, it refuses what would wait for long.
     cost: Span,
-    /// When to fall silent, counted from the first request, and for how long.
-    stall: Option<(Span, Span)>,
+    /// How long to be silent, from the first request on.
+    stall: Span,
     /// Open no session: no server is a member.
     no_members: bool,
     /// Answer provisionally first, wrongly every third time, and settle after this delay.
@@ -178,7 +176,7 @@ struct Serving<'a> {
     ledger: Ledger,
     random: fastrand::Rng,
     sessions: u64,
-    first_request: Option<u64>,
+    first_request: Option<LocalTime>,
     guessed: VecDeque<Guessed<'a>>,
 }
 
@@ -234,24 +232,14 @@ impl<'a> Serving<'a> {
     }
 
     fn stalled(&self) -> bool {
-        let (Some((after, length)), Some(first)) = (self.stand_in.manners.stall, self.first_request) else {
-            return false;
-        };
-        let now = clock::monotonic().get() - first;
-        now >= after.get() && now < after.get() + length.get()
+        self.first_request.is_some_and(|first| clock::monotonic().since(first) < self.stand_in.manners.stall)
     }
 
     fn serve(&mut self, socket: &'a UdpSocket, from: SocketAddr, datagram: &[u8]) {
         let Ok(Opened::Body(envelope, body)) = open_client(datagram, &mut self.keys) else { return };
         let opening = envelope.session == SessionId::default();
-        if !opening {
-            self.first_request.get_or_insert(clock::monotonic().get());
-            while self.stalled() {
-                std::thread::park_timeout(Duration::from_millis(1));
-            }
-            if self.lost() {
-                return;
-            }
+        if !opening && self.lost() {
+            return;
         }
         let key = self.keys.key(envelope.principal);
         let mut out = Out::new(socket, from, envelope.principal, key);
@@ -287,6 +275,10 @@ impl<'a> Serving<'a> {
     }
 
     fn request(&mut self, out: &mut Out<'a>, session: SessionId, view: &RequestView<'_>) {
+        self.first_request.get_or_insert(clock::monotonic());
+        while self.stalled() {
+            std::thread::park_timeout(Duration::from_millis(1));
+        }
         self.ledger.requests += 1;
         let every = self.stand_in.manners.refuse_every;
         let known = self.ledger.by_tx.contains_key(&view.tx);
@@ -626,7 +618,8 @@ fn load_orders_all_and_its_trace_and_log_are_right() {
     let trace = dir.path().join("run.trace");
     let hist = dir.path().join("run.hlog");
     let report = StandIn::new(Manners::default()).during(|stand_in| {
-        let flags = ["load", "--rate", "5000", "--duration", "1200ms", "--warmup", "300ms", "--json"];
+        let flags =
+            ["load", "--rate", "5000", "--duration", "1200ms", "--warmup", "300ms", "--timeout", "60s", "--json"];
         let files = ["--trace", trace.to_str().unwrap(), "--hist", hist.to_str().unwrap()];
         let output = stand_in.ordain(&[&flags[..], &files[..]].concat());
         assert!(output.status.success(), "{output:?}");
@@ -634,7 +627,7 @@ fn load_orders_all_and_its_trace_and_log_are_right() {
     });
     let offered = report["offered"].as_u64().unwrap();
     assert!((5_000..7_000).contains(&offered), "{report}");
-    assert_eq!((&report["ordered"], &report["sent"]), (&offered.into(), &offered.into()));
+    assert_eq!((&report["ordered"], &report["sent"]), (&offered.into(), &offered.into()), "{report}");
     for zero in ["unanswered", "duplicates", "contradictions", "provisional", "corrected"] {
         assert_eq!(report[zero], 0, "{zero}");
     }
@@ -658,7 +651,8 @@ fn load_orders_all_and_its_trace_and_log_are_right() {
     let show = Command::new(env!("CARGO_BIN_EXE_ordain")).args(["hist", "show", "--json"]).arg(&hist).output();
     let show = json(&show.unwrap());
     assert_eq!(show["logs"][0]["count"], offered);
-    assert_eq!(show["logs"][0]["intervals"], 2);
+    // A row is a second, and a slow host's last answers may fall into a further one.
+    assert!(show["logs"][0]["intervals"].as_u64() >= Some(2), "{show}");
 }
 
 #[test]
@@ -678,7 +672,7 @@ fn load_through_loss_and_refusals_still_verifies() {
     let trace = dir.path().join("run.trace");
     let manners = Manners { lost_percent: 5, refuse_every: 97, ..Manners::default() };
     let report = StandIn::new(manners).during(|stand_in| {
-        let flags = ["load", "--rate", "2000", "--duration", "1s", "--warmup", "0s", "--json", "--timeout", "800ms"];
+        let flags = ["load", "--rate", "2000", "--duration", "1s", "--warmup", "0s", "--json", "--timeout", "5s"];
         let more = ["--skew", "zipf:1.1", "--participants", "1..8", "--history", "16", "--clients", "40"];
         let files = ["--trace", trace.to_str().unwrap()];
         json(&stand_in.ordain(&[&flags[..], &more[..], &files[..]].concat()))
@@ -697,39 +691,39 @@ fn load_through_loss_and_refusals_still_verifies() {
     assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stdout));
 }
 
+/// The stall begins with the first request, so a slow host can only make each of these times longer.
 #[test]
 fn stall_of_the_servers_shows_in_the_latency_and_as_a_gap() {
-    until_undisturbed(|| {
-        let stall = Some((Span::millis(400), Span::millis(300)));
-        let report = StandIn::new(Manners { stall, ..Manners::default() }).during(|stand_in| {
-            let flags = ["load", "--rate", "1000", "--duration", "1s", "--warmup", "0s", "--json"];
-            json(&stand_in.ordain(&flags))
-        });
-        let gap = &report["longest_gap_ms"]["overall"];
-        let max = &report["latency_us"]["max"];
-        let is_seen = gap.as_f64().unwrap() >= 290.0 && max.as_f64().unwrap() >= 290_000.0;
-        // A third of the requests were due in the stall, and all of them count.
-        (is_seen && report["latency_us"]["p90"].as_f64().unwrap() > 150_000.0, report)
+    let report = StandIn::new(Manners { stall: Span::millis(300), ..Manners::default() }).during(|stand_in| {
+        json(&stand_in.ordain(&["load", "--rate", "1000", "--duration", "500ms", "--warmup", "0s", "--json"]))
     });
+    assert!(report["longest_gap_ms"]["overall"].as_f64().unwrap() >= 290.0, "{report}");
+    assert!(report["latency_us"]["max"].as_f64().unwrap() >= 290_000.0, "{report}");
+    // More than half of the requests were due in the stall, and all of them count.
+    assert!(report["latency_us"]["p90"].as_f64().unwrap() > 150_000.0, "{report}");
 }
 
+/// Which steps pass depends on the host. The benchmark `bounds` judges that a search finds a rate, and reaches it.
 #[ignore = "long"]
 #[test]
-fn search_reports_its_best_step() {
-    until_undisturbed(|| {
-        let report = StandIn::new(Manners { cost: Span::new(50_000), ..Manners::default() }).during(|stand_in| {
-            let output =
-                stand_in.ordain(&["load", "--rate", "max", "--duration", "3s", "--target-p99", "500ms", "--json"]);
-            assert_eq!(output.status.success(), json(&output)["best_rate"].is_number(), "{output:?}");
-            json(&output)
-        });
-        let Some(best) = report["best_rate"].as_f64() else { return (false, report) };
-        let steps = report["steps"].as_array().unwrap();
-        let step = steps.iter().rfind(|step| step["passed"] == true && step["rate"].as_f64() == Some(best)).unwrap();
-        assert!(step["confirmation"] == true && step["seconds"] == report["seconds"], "{report}");
-        assert!(steps[0]["confirmation"] == false, "{report}");
-        (step["seconds"].as_f64().unwrap() > 0.25 && report["ordered_per_s"].as_f64().unwrap() > best * 0.8, report)
+fn search_reports_the_best_of_its_confirmed_steps() {
+    let output = StandIn::new(Manners { cost: Span::new(50_000), ..Manners::default() }).during(|stand_in| {
+        stand_in.ordain(&["load", "--rate", "max", "--duration", "3s", "--target-p99", "500ms", "--json"])
     });
+    let report = json(&output);
+    let steps = report["steps"].as_array().unwrap();
+    assert_eq!(steps[0]["confirmation"], false, "{report}");
+    let rate = |step: &Value| step["rate"].as_f64().unwrap();
+    let confirmed = steps.iter().filter(|step| step["passed"] == true && step["confirmation"] == true);
+    let best = confirmed.max_by(|one, other| rate(one).total_cmp(&rate(other)));
+    assert_eq!(report["best_rate"].as_f64(), best.map(rate), "{report}");
+    assert_eq!(output.status.success(), best.is_some(), "{output:?}");
+    match best {
+        Some(step) => {
+            assert!(step["seconds"] == report["seconds"] && step["seconds"].as_f64() > Some(0.25), "{report}")
+        }
+        None => assert!(stderr(&output).contains("no rate kept the target"), "{output:?}"),
+    }
 }
 
 #[test]
@@ -745,17 +739,16 @@ fn missed_target_is_reported_with_what_was_measured() {
 
 #[test]
 fn search_in_which_some_are_refused_has_no_best_step_and_says_why() {
-    until_undisturbed(|| {
-        StandIn::new(Manners { refuse_every: 50, ..Manners::default() }).during(|stand_in| {
-            let flags =
-                ["load", "--rate", "max", "--duration", "1s", "--target-p99", "5s", "--timeout", "2s", "--json"];
-            let output = stand_in.ordain(&flags);
-            let text = stderr(&output);
-            let report = json(&output);
-            let has_failed = output.status.code() == Some(1) && report["best_rate"].is_null();
-            // A step may also be too short for a refusal, or fail first because the host stalled.
-            (has_failed && text.contains("no rate kept the target") && text.contains("refused: overloaded"), text)
-        })
+    // So often that even the shortest step has a refusal.
+    StandIn::new(Manners { refuse_every: 10, ..Manners::default() }).during(|stand_in| {
+        let output = stand_in.ordain(&["load", "--rate", "max", "--duration", "1s", "--target-p99", "5s", "--json"]);
+        let text = stderr(&output);
+        assert_eq!((output.status.code(), &json(&output)["best_rate"]), (Some(1), &Value::Null), "{text}");
+        assert!(text.contains("no rate kept the target"), "{text}");
+        assert!(
+            text.split_once("requests refused: ").is_some_and(|(_, reasons)| reasons.contains("overloaded")),
+            "{text}"
+        );
     });
 }
 

@@ -6,6 +6,4 @@ mod blocking;
 mod closing;
 mod gate;
 mod released;
-#[path = "../support/retry.rs"]
-mod retry;
 mod send;

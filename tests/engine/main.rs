@@ -7,8 +7,6 @@ mod hosts;
 #[expect(dead_code, reason = "no links are cut here")]
 mod network_namespace;
 mod paths;
-#[path = "../support/retry.rs"]
-mod retry;
 mod ring;
 #[path = "../support/untested.rs"]
 mod untested;

@@ -10,8 +10,6 @@ use ordain::engine::uring::{Uring, UringConfig};
 use ordain::types::{LocalTime, Span};
 use ordain_engine::waker::{Sleeper, Waker};
 
-use crate::retry::until_undisturbed;
-
 const FIRST: SocketId = SocketId::new(0);
 
 fn socket(host: &str, options: SocketOptions) -> Socket {
@@ -236,20 +234,20 @@ fn failed_sends_are_counted_by_reason_and_harm_nobody() {
 
 #[test]
 fn sleep_ends_at_its_deadline() {
-    until_undisturbed(|| {
-        let (mut uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
-        let begun = clock::monotonic();
-        let until = begun.plus(Span::millis(20));
+    let (mut uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
+    let end = deadline();
+    // If this thread is preempted, a deadline can pass before the sleep begins.
+    while uring.counters().waits == 0 {
+        assert!(clock::monotonic() < end, "it never sleeps");
+        let until = clock::monotonic().plus(Span::millis(20));
         uring.receive(8, &mut |_| ());
         uring.wait(Some(until));
         let ended = clock::monotonic();
         assert!(ended >= until, "woke {} early", until.since(ended));
-        assert!(ended.since(begun) < Span::secs(5));
-        let waits = uring.counters().waits;
-        uring.wait(Some(begun));
-        assert_eq!(uring.counters().waits, waits, "a deadline in the past is no sleep");
-        (waits == 1, waits)
-    });
+    }
+    assert_eq!(uring.counters().waits, 1);
+    uring.wait(Some(clock::monotonic()));
+    assert_eq!(uring.counters().waits, 1, "a deadline in the past is no sleep");
 }
 
 /// Each sleep ends in time, whatever timeout the previous one had, and the worker really sleeps.
@@ -257,7 +255,7 @@ fn sleep_ends_at_its_deadline() {
 fn each_sleep_ends_at_its_own_deadline() {
     let (mut uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
     let to = local(&uring);
-    for (first, second) in [(60_000, 20), (20, 60), (20, 25), (20, 20), (1, 1)] {
+    for (first, second) in [(120_000, 20), (20, 60), (20, 25), (20, 20), (1, 1)] {
         // The datagram ends the first sleep before its timeout.
         send(&mut uring, to, b"wake up");
         uring.wait(Some(clock::monotonic().plus(Span::millis(first))));
@@ -270,7 +268,7 @@ fn each_sleep_ends_at_its_own_deadline() {
             uring.fetch();
             uring.receive(8, &mut |_| ());
         }
-        assert!(clock::monotonic().since(until) < Span::secs(10), "the timeout stayed at {first} ms");
+        assert!(clock::monotonic().since(until) < Span::secs(60), "the timeout stayed at {first} ms");
         assert!(uring.counters().waits - waits <= 4, "{first} ms, {second} ms: {:?}", uring.counters());
     }
 }

@@ -501,7 +501,8 @@ fn check(
     Ok(())
 }
 
-fn shares(count: u64, out: &mut impl io::Write) -> Result<Vec<f64>, Failure> {
+/// Runs with each of the [`DEPTHS`], and returns the shares of the transactions that waited.
+pub(crate) fn shares(count: u64, out: &mut impl io::Write) -> Result<Vec<f64>, Failure> {
     let cluster = LocalCluster::start(3)?;
     writeln!(
         out,
@@ -549,18 +550,11 @@ fn main() -> ExitCode {
     }
 }
 
-#[cfg(test)]
-#[path = "../support/retry.rs"]
-mod retry;
-
-/// Balances are right whatever the machine does meanwhile. Deeper histories spare waits, unless a stall makes a burst.
+/// Balances are right whatever the machine does meanwhile. The benchmark `bounds` judges that histories spare waits.
 #[test]
-fn balances_equal_serial_execution_and_histories_spare_waits() {
-    retry::until_undisturbed(|| {
-        let mut out = Vec::new();
-        let shares = shares(300, &mut out).expect("a run");
-        let text = String::from_utf8(out).expect("text");
-        assert!(text.ends_with("balances equal serial execution\n"), "{text}");
-        (shares[0] > 0.1 && shares[3] * 2.0 < shares[0], text)
-    });
+fn balances_equal_serial_execution() {
+    let mut out = Vec::new();
+    shares(300, &mut out).expect("a run");
+    let text = String::from_utf8(out).expect("text");
+    assert!(text.ends_with("balances equal serial execution\n"), "{text}");
 }

@@ -22,6 +22,8 @@
 mod counted;
 mod data;
 mod faults;
+#[path = "../support/flooder.rs"]
+mod flooder;
 #[path = "../support/hosts.rs"]
 mod hosts;
 mod journal;
@@ -32,8 +34,6 @@ mod network;
 mod network_namespace;
 mod operations;
 mod recovery;
-#[path = "../support/retry.rs"]
-mod retry;
 mod security;
 mod services;
 mod support;

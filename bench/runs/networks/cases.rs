@@ -5,10 +5,10 @@ use std::time::Duration;
 use ordain::types::Span;
 use ordain_engine::clock;
 
-use super::rig::{Job, Report, Rig, set_round_trip, within};
 use crate::support::cluster::WAIT_MAX;
 use crate::support::gauges::Gauges;
 use crate::support::metrics::{Metrics, count};
+use crate::support::rig::{Job, Report, Rig, set_round_trip, within};
 use crate::support::stalls::with_longest_stall;
 use crate::support::targets::Target::{self, Least, Most, Never};
 use crate::support::throttle::throttle;

@@ -3,7 +3,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::support::load::{Load, has_ordered};
+use crate::support::load::{Load, assert_all_ordered};
 use crate::support::{Cluster, STEADY, UNLIMITED, ordain, wait_for};
 
 #[test]
@@ -14,7 +14,7 @@ fn reader_gets_what_a_load_sent_and_any_change_of_it_is_found() {
     let records = dir.path().join("got.jsonl");
     let flags = ["--rate", "500", "--duration", "500ms", "--warmup", "0s", "--data-bytes", "1024", "--trace"];
     let report = Load::start(&cluster, &[&flags[..], &[trace.to_str().unwrap()]].concat()).report();
-    assert!(has_ordered(&report, 100), "{report}");
+    assert_all_ordered(&report);
     let got = wait_for("a reader to get all", || {
         let mut query = ordain();
         query.args(["query", "stream", "--from", "1", "--limit", "10000", "--json", "--config"]).arg(cluster.config());

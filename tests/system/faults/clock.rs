@@ -10,10 +10,9 @@ use ordain::stats::read::Live;
 use ordain_stats::clock_probe::ClockState;
 use serde_json::Value;
 
-use crate::retry::until_undisturbed;
 use crate::support::load::Load;
 use crate::support::status::{fresh, of, wait_status};
-use crate::support::{Cluster, RawClient, TIMEOUT, ordain, wait_for, wait_until};
+use crate::support::{Cluster, RawClient, TIMEOUT, TRUSTING, ordain, wait_for, wait_until};
 
 const FAULTS: [&[&str]; 3] = [
     &["clock.test.enabled=true", "clock.test.drift_ppm=200"],
@@ -136,11 +135,11 @@ fn stamp(cluster: &Cluster, number: u64) -> u64 {
     record["ts"].as_u64().unwrap_or_else(|| panic!("{output:?}"))
 }
 
-/// Starts a cluster whose third server's wall clock is a day off until `set_at` after its start. Also returns that
-/// server's status from when its clock became trusted, if that was earlier.
-fn day_off(set_at: &str) -> (Cluster, Option<Value>) {
+/// Starts a cluster whose third server's wall clock is a day off until `set_at` after its start. Returns it once that
+/// server's cluster time is trusted, unless the wall clock was set by then.
+fn day_off(set_at: &str) -> Option<Cluster> {
     const DAY_NS: i64 = 86_400_000_000_000;
-    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
+    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop", TRUSTING]);
     let set_at = format!("clock.test.wall_set_at={set_at}");
     let wrong = ["clock.test.enabled=true", "clock.test.wall_offset=86400s", &set_at];
     for id in 1..=3 {
@@ -149,12 +148,22 @@ fn day_off(set_at: &str) -> (Cluster, Option<Value>) {
     for id in 1..=3 {
         cluster.wait_log(id, "ready: instance");
     }
-    let reported = wait_for("status to tell the day, or that it is over", || {
-        let reported = of(&cluster, 3)["clock"].clone();
-        let day = (reported["offset_ns"].as_i64()? - DAY_NS).abs() < 1_000_000_000;
-        (reported["state"] == "trusted" && reported["reference"] == 1).then_some(day.then_some(reported))
-    });
-    (cluster, reported)
+    wait_status(&cluster, 3, |server| server["clock"]["state"] == "trusted" && server["clock"]["reference"] == 1);
+    assert_stamp_is_right(&cluster, 1);
+    let reported = &fresh(&cluster, 3)["clock"];
+    let is_day_off = reported["offset_ns"].as_i64().is_some_and(|ns| (ns - DAY_NS).abs() < 1_000_000_000);
+    (is_day_off && injected_steps(&cluster, reported) == 0).then_some(cluster)
+}
+
+/// Has server 3 order transaction `number`, and checks that its timestamp is not a day off.
+#[track_caller]
+fn assert_stamp_is_right(cluster: &Cluster, number: u64) {
+    let second = 1_000_000_000;
+    let sent = clock::realtime().get();
+    let mut client = RawClient::connect(cluster, "local", cluster.client_address(3));
+    drop(client.order(cluster.client_address(3), number, number, &[1, 2], 1));
+    let stamped = stamp(cluster, number);
+    assert!((sent - second..clock::realtime().get() + second).contains(&stamped), "{stamped}, sent at {sent}");
 }
 
 /// How many more wall-clock steps a server saw than server 1. This excludes real steps of the machine's clock, which
@@ -168,32 +177,27 @@ fn injected_steps(cluster: &Cluster, reported: &Value) -> i64 {
 #[ignore = "long"]
 #[test]
 fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
-    // On a busy machine it takes longer until the clock is trusted; it is to be set after that.
-    let mut set_at = ["4s", "16s"].into_iter();
-    until_undisturbed(|| {
-        let (cluster, reported) = day_off(set_at.next().unwrap_or("50s"));
-        let Some(reported) = reported else { return (false, "the clock was set before it was trusted".to_owned()) };
-        let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
-        let mut order = |number: u64| {
-            drop(client.order(cluster.client_address(3), number, number, &[1, 2], 1));
-            stamp(&cluster, number)
-        };
-        let off = |ts: u64| ts.abs_diff(clock::realtime().get());
-        assert!(off(order(1)) < 10_000_000_000, "stamped a day off");
-        let injected = injected_steps(&cluster, &reported);
-        // Until it was trusted first it may have stepped.
-        let before = of(&cluster, 3)["metrics"]["order"].clone();
-        wait_status(&cluster, 3, |server| {
-            let reported = &server["clock"];
-            injected_steps(&cluster, reported) == 1
-                && reported["offset_ns"].as_i64().is_some_and(|ns| ns.abs() < 1_000_000_000)
-        });
-        assert!(off(order(2)) < 10_000_000_000);
-        let metrics = &fresh(&cluster, 3)["metrics"]["order"];
-        let counts = ["clock_losses", "clock_steps_made", "clock_odd", "clock_steps"];
-        let is_same = counts.iter().all(|count| metrics[count] == before[count]);
-        (injected == 0 && is_same, format!("{reported}: {before}, then {metrics}"))
+    // The time of the step is fixed when the server starts, and a slow host needs longer to get ready for it.
+    let cluster = ["4s", "16s", "50s"].into_iter().find_map(day_off).expect("a trusted clock that is a day off");
+    // Only the moments around the step are compared, since a stall of the host at another time may cost the trust.
+    let mut before = of(&cluster, 3);
+    let mut latest = before.clone();
+    wait_until("the wall clock to be set", || {
+        let server = fresh(&cluster, 3);
+        if injected_steps(&cluster, &server["clock"]) == 1 {
+            return true;
+        }
+        // The counts of a status are not all from one moment, so the last one may already show effects of the step.
+        before = std::mem::replace(&mut latest, server);
+        false
     });
+    wait_status(&cluster, 3, |server| server["clock"]["offset_ns"].as_i64().is_some_and(|ns| ns.abs() < 1_000_000_000));
+    assert_stamp_is_right(&cluster, 2);
+    let after = fresh(&cluster, 3);
+    for name in ["clock_losses", "clock_steps_made", "clock_odd"] {
+        let [before, after] = [&before, &after].map(|server| server["metrics"]["order"][name].as_u64().unwrap());
+        assert_eq!(after, before, "{name}");
+    }
 }
 
 /// Waits until `ordain status --check` passes with these words, and returns its line.
@@ -215,13 +219,7 @@ fn a_first_server_whose_wall_clock_is_wrong_is_named_and_moves_no_timestamp() {
     let line = wait_for_warning(&cluster, warning);
     assert!(!line.contains("most hosts"), "{line}");
     cluster.wait_log(1, warning);
-
-    let second = 1_000_000_000;
-    let before = clock::realtime().get();
-    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
-    drop(client.order(cluster.client_address(3), 1, 1, &[1, 2], 1));
-    let stamped = stamp(&cluster, 1);
-    assert!((before - second..clock::realtime().get() + second).contains(&stamped), "{stamped}, sent at {before}");
+    assert_stamp_is_right(&cluster, 1);
 }
 
 #[test]

@@ -1,15 +1,14 @@
-//! The back-off for a server that comes and goes never delays the recovery from a crash.
+//! The order survives a crash while the other servers are in their back-off.
+//!
+//! That the back-off does not delay the recovery is judged by S64 in the simulator, and by the benchmark `bounds`.
 use ordain::engine::clock;
 use ordain::types::Span;
 
-use crate::retry::until_no_stall_explains;
 use crate::support::status::fresh;
 use crate::support::survival::Survival;
 
-/// After so many hiccups a back-off that doubles from 10 ms is longer than [`RECOVERY_MAX`].
+/// After so many hiccups a back-off that doubles from 10 ms is seconds long.
 const HICCUPS: usize = 9;
-/// Many times the greatest D.
-const RECOVERY_MAX: Span = Span::millis(1_500);
 
 /// Pauses a server until the others have gone on without it.
 fn hiccup(survival: &Survival, id: u8) {
@@ -28,28 +27,22 @@ fn time_of(work: impl FnOnce()) -> Span {
 
 #[ignore = "long"]
 #[test]
-fn a_crash_after_many_hiccups_of_the_other_two_costs_no_back_off() {
-    until_no_stall_explains(|| {
-        let mut survival = Survival::begin(3, &[]);
-        for id in [2, 3] {
-            for _ in 0..HICCUPS {
-                hiccup(&survival, id);
-                // The next back-off is twice as long, which is enough.
-                if time_of(|| survival.wait_all_safe()) > Span::secs(1) {
-                    break;
-                }
+fn a_crash_after_many_hiccups_of_the_other_two_loses_nothing() {
+    let mut survival = Survival::begin(3, &[]);
+    for id in [2, 3] {
+        for _ in 0..HICCUPS {
+            hiccup(&survival, id);
+            // The next back-off is twice as long, which is enough.
+            if time_of(|| survival.wait_all_safe()) > Span::secs(1) {
+                break;
             }
         }
-        for id in [2, 3] {
-            hiccup(&survival, id);
-        }
-        survival.cluster.kill(1);
-        let begun = clock::monotonic();
-        let load = survival.ask(2, 1);
-        let took = clock::monotonic().since(begun);
-        survival.finish(2, load);
-        survival.cluster.spawn(1, &[]);
-        survival.end();
-        if took < RECOVERY_MAX { Ok(()) } else { Err((Span::millis(250), format!("nothing was ordered for {took}"))) }
-    });
+    }
+    for id in [2, 3] {
+        hiccup(&survival, id);
+    }
+    survival.cluster.kill(1);
+    survival.orders(2, 1);
+    survival.cluster.spawn(1, &[]);
+    survival.end();
 }

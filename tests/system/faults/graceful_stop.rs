@@ -58,9 +58,7 @@ fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
 #[test]
 fn all_servers_exit_cleanly_on_a_simultaneous_sigterm() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    for id in 1..=3 {
-        cluster.signal(id, "-TERM");
-    }
+    cluster.signal_together(&[1, 2, 3], "-TERM");
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0), "{}", cluster.log(id));
     }

@@ -1,12 +1,10 @@
 //! SIGTERM never interrupts the order, unless every server gets it.
-use ordain::engine::clock;
 use ordain::types::Span;
 
-use crate::retry::until_no_stall_explains;
 use crate::support::network::in_own_network;
 use crate::support::status::wait_status;
 use crate::support::survival::{Survival, TWO_MIB};
-use crate::support::{Cluster, keep_checking, wait_for};
+use crate::support::{Cluster, STEADY, keep_checking, wait_for};
 
 /// Longer than a server takes to suspect a peer, or to find that it has no quorum: twenty times the greatest D.
 const SILENCE: Span = Span::millis(2_500);
@@ -120,16 +118,12 @@ fn two_servers_that_stop_together_do_not_take_a_silent_third_for_one_that_stops(
     end_one_after_the_other(survival);
 }
 
+/// A server that believed itself needed would stay for a day.
 #[test]
-fn three_servers_that_stop_together_end_at_once() {
-    until_no_stall_explains(|| {
-        let mut cluster = Survival::begin(3, &[]).cluster;
-        let begun = clock::monotonic();
-        cluster.signal_together(&[1, 2, 3], "-TERM");
-        for id in 1..=3 {
-            assert_eq!(cluster.ended(id).code(), Some(0), "server {id}");
-        }
-        let took = clock::monotonic().since(begun);
-        if took < SILENCE { Ok(()) } else { Err((Span::millis(250), format!("the last ended after {took}"))) }
-    });
+fn three_servers_that_stop_together_do_not_wait_for_each_other() {
+    let mut cluster = Survival::begin(3, &["stay=86400s", STEADY]).cluster;
+    cluster.signal_together(&[1, 2, 3], "-TERM");
+    for id in 1..=3 {
+        assert_eq!(cluster.ended(id).code(), Some(0), "server {id}");
+    }
 }

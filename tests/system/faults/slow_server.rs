@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use ordain::types::Span;
 
-use crate::retry::until_undisturbed;
-use crate::support::load::{Load, SERVED, has_ordered};
+use crate::support::load::Load;
 use crate::support::network::on_wan;
 use crate::support::status::{wait_all_safe, wait_status};
 use crate::support::{Cluster, assert_verified, ordain, wait_for};
 use crate::wan::CLIENTS;
 
 /// Waits until server 3 is set aside for this cause. The cluster must pass its check, and clients that would use any
-/// server must not wait for it.
+/// server must be served. The benchmark `bounds` judges that they do not wait for it.
 fn assert_set_aside(cluster: &Cluster, cause: &str) {
     wait_status(cluster, 1, |server| server["slow"][0]["set_aside"] == true && server["slow"][0]["cause"] == cause);
     let line = wait_for("a passed check", || {
@@ -20,10 +19,8 @@ fn assert_set_aside(cluster: &Cluster, cause: &str) {
         check.status.success().then(|| String::from_utf8_lossy(&check.stdout).into_owned())
     });
     assert!(line.starts_with("orders; any one server may be stopped; server 3 is set aside: its "), "{line}");
-    until_undisturbed(|| {
-        let report = Load::start(cluster, &["--rate", "1000", "--warmup", "500ms", "--duration", "1s"]).report();
-        (has_ordered(&report, SERVED) && report["latency_us"]["p90"].as_f64().unwrap() < 10_000.0, report)
-    });
+    let trace = cluster.config().with_file_name("aside.trace");
+    Load::endless(cluster, 1_000, &trace, &["--timeout", "30s"]).assert_nothing_lost();
 }
 
 #[ignore = "long"]

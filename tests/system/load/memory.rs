@@ -19,7 +19,7 @@ fn stated(cluster: &Cluster, id: u8) -> u64 {
 /// Orders `wanted` requests and more, as fast as the machine at hand allows.
 fn order(cluster: &Cluster, wanted: u64, data_bytes: &str) {
     let mut ordered = 0;
-    for _ in 0..20 {
+    while ordered < wanted {
         let load = ordain()
             .args(["load", "--json", "--rate", "25000", "--duration", "4s", "--warmup", "0s", "--history", "4"])
             .args(["--clients", "64", "--participants", "3..3", "--participant-space", "50000", "--config"])
@@ -29,12 +29,10 @@ fn order(cluster: &Cluster, wanted: u64, data_bytes: &str) {
             .output()
             .unwrap();
         let report: serde_json::Value = serde_json::from_slice(&load.stdout).unwrap();
-        ordered += report["ordered"].as_u64().unwrap();
-        if ordered >= wanted {
-            return;
-        }
+        let more = report["ordered"].as_u64().unwrap();
+        assert!(more > 0, "the order has stopped after {ordered} of {wanted}: {report}");
+        ordered += more;
     }
-    panic!("only {ordered} of {wanted} ordered");
 }
 
 #[ignore = "long"]

@@ -48,7 +48,7 @@ fn load_kill_cut_and_rejoin_keep_the_order() {
         let details = ordain().arg("status").arg(crate::support::status::file(&cluster, 1)).output().unwrap();
         assert!(String::from_utf8_lossy(&details.stdout).contains("\n  bypassed   "));
         let [load] = load;
-        load.assert_little_shed();
+        load.assert_nothing_lost();
         assert_verified(&[trace]);
     });
 }

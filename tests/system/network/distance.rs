@@ -34,7 +34,7 @@ fn survives_at(round_trip_ms: u64) {
         assert_eq!(cluster.terminate(2).code(), Some(0), "{}", cluster.log(2));
         cluster.wait_log(3, "server 2 has left gracefully");
         orders_on(&cluster);
-        load.assert_little_shed();
+        load.assert_nothing_lost();
         assert_verified(&[trace]);
     });
 }

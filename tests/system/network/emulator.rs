@@ -4,10 +4,9 @@ use std::net::UdpSocket;
 use ordain::engine::clock;
 use ordain::types::Span;
 
-use crate::retry::until_undisturbed;
-use crate::support::load::{Load, SERVED, has_ordered};
+use crate::support::load::{Load, assert_all_ordered};
 use crate::support::network::on_wan;
-use crate::support::{Cluster, STEADY, TIMEOUT, wait_until};
+use crate::support::{Cluster, STEADY, TIMEOUT, UNLIMITED};
 use crate::wan::{CLIENTS, Wan};
 
 /// An answer needs one round trip between the servers, and the client's own.
@@ -16,16 +15,13 @@ use crate::wan::{CLIENTS, Wan};
 fn round_trips_show_in_the_latency() {
     on_wan(|wan| {
         wan.set(&[1, 2, 3], &[1, 2, 3], Span::millis(2), 0.0).unwrap();
-        let cluster = Cluster::start_on(wan, 3, &["ledger.profile=laptop", STEADY]);
+        let cluster = Cluster::start_on(wan, 3, &["ledger.profile=laptop", STEADY, UNLIMITED]);
         for (to_clients_ms, least_us) in [(0, 4_000.0), (3, 10_000.0), (0, 4_000.0)] {
             wan.set(&[CLIENTS], &[1, 2, 3], Span::millis(to_clients_ms), 0.0).unwrap();
-            until_undisturbed(|| {
-                let report =
-                    Load::start(&cluster, &["--rate", "200", "--warmup", "200ms", "--duration", "1s"]).report();
-                let median = report["latency_us"]["p50"].as_f64().unwrap();
-                assert!(median >= least_us, "{report}");
-                (has_ordered(&report, SERVED) && median < least_us + 4_000.0, report)
-            });
+            let flags = ["--rate", "200", "--warmup", "200ms", "--duration", "1s", "--timeout", "60s"];
+            let report = Load::start(&cluster, &flags).report();
+            assert_all_ordered(&report);
+            assert!(report["latency_us"]["p50"].as_f64().unwrap() >= least_us, "{report}");
         }
         assert_eq!(wan.overflows(), 0);
     });
@@ -38,23 +34,25 @@ fn sockets() -> (UdpSocket, UdpSocket) {
     (UdpSocket::bind("0.0.0.0:0").unwrap(), server)
 }
 
+/// A busy host makes datagrams late, but never early. The benchmark `bounds` judges how late they are.
 #[test]
-fn the_emulator_delays_by_what_it_is_told() {
+fn the_emulator_delays_each_datagram_by_what_its_path_was_told() {
     on_wan(|wan| {
         let (client, server) = sockets();
+        let to = server.local_addr().unwrap();
         let delay = Span::millis(2);
         wan.set_one_way(CLIENTS, 1, delay, 0.0).unwrap();
-        // A busy host makes datagrams late, but never early. So a wrong delay cannot meet both checks.
-        let mut on_time = 0;
-        wait_until("51 datagrams that are less than 500 us late", || {
+        // This one is sent first, and must neither arrive nor hold up the others.
+        wan.set_one_way(2, 1, Span::secs(3_600), 0.0).unwrap();
+        UdpSocket::bind((Wan::address(2), 0)).unwrap().send_to(&[u8::MAX], to).unwrap();
+        for number in 0..50 {
             let sent = clock::monotonic();
-            client.send_to(&[0], server.local_addr().unwrap()).unwrap();
-            server.recv(&mut [0]).unwrap();
+            client.send_to(&[number], to).unwrap();
+            let mut got = [0];
+            server.recv(&mut got).unwrap();
             let taken = clock::monotonic().since(sent);
-            assert!(taken >= delay, "{taken}");
-            on_time += u32::from(taken.get() - delay.get() < 500_000);
-            on_time == 51
-        });
+            assert!(got == [number] && taken >= delay, "{got:?} after {taken}");
+        }
     });
 }
 

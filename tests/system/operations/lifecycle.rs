@@ -1,16 +1,14 @@
 //! A server's life cycle: started, stopped, killed, restarted.
 use std::net::UdpSocket;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ordain::types::{
-    Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, StreamId,
-    Timestamp,
+    Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, StreamId, Timestamp,
 };
 use ordain::wire::clock::{ClockMessage, Sync};
 use ordain::wire::peer::{PeerMessage, Pull, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, PeerEnvelope, open_peer, seal_peer};
 
-use crate::retry::until_no_stall_explains;
 use crate::support::status::{fresh, of, wait_status};
 use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for, wait_until};
 
@@ -62,20 +60,13 @@ fn ingress_and_order_run_on_threads_of_their_own() {
     }
 }
 
-/// `order` ends first and must wake `ingress`, because no datagram may come to do so.
+/// `order` ends first and must wake `ingress`, because no datagram may come to do so. Otherwise the server would stay
+/// for a day.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "how long the end takes is what is asked")]
-fn a_server_that_holds_nothing_ends_at_once() {
+fn a_server_that_holds_nothing_ends_without_being_forced() {
     for map in ["engine.map=order+ingress", "engine.map=order | ingress", "engine.map=ingress | order+ingress"] {
-        until_no_stall_explains(|| {
-            let mut cluster = Cluster::start_with(1, &[map]);
-            let asked = Instant::now();
-            assert!(cluster.terminate(1).success(), "{}", cluster.log(1));
-            let took = asked.elapsed();
-            let Some(excess) = took.checked_sub(Duration::from_secs(2)) else { return Ok(()) };
-            let stall = Span::new(excess.as_nanos().try_into().unwrap()).max(Span::millis(250));
-            Err((stall, format!("{map}: {took:?}\n{}", cluster.log(1))))
-        });
+        let mut cluster = Cluster::start_with(1, &[map, "stay=86400s"]);
+        assert!(cluster.terminate(1).success(), "{map}: {}", cluster.log(1));
     }
 }
 

@@ -160,7 +160,7 @@ fn subscriber_gets_what_was_ordered_and_what_comes_later() {
 /// refusals.
 #[test]
 fn hostile_queries_are_refused_or_answered_and_the_order_goes_on() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, &[STEADY]);
     let (mut client, records) = order_twenty(&cluster);
     let to = cluster.client_address(1);
     let unreadable = Reply::Refused {

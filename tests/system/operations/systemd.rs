@@ -2,7 +2,6 @@
 //! A server under a service manager: its notifications, its watchdog, and stopping it while it starts.
 use std::fs;
 
-use crate::retry::until_undisturbed;
 use crate::support::service_manager::Manager;
 use crate::support::{Cluster, ordain, wait_until};
 
@@ -36,14 +35,14 @@ fn service_manager_is_told_the_truth_and_the_watchdog_is_fed_by_turns_alone() {
     // Without a majority it asks for more time, and stays alive.
     manager.wait("EXTEND_TIMEOUT_USEC=");
     manager.wait("STATUS=waits for");
-    until_undisturbed(|| (manager.count("WATCHDOG=1") >= 4, manager.told.join(" ")));
+    manager.wait_more("WATCHDOG=1", 4);
     assert!(!manager.told.iter().any(|line| line == "READY=1"), "{:?}", manager.told);
     for id in 2..=3 {
         cluster.spawn(id, &[]);
     }
     manager.wait("READY=1");
     manager.wait("STATUS=orders: member");
-    until_undisturbed(|| (manager.count("WATCHDOG=1") >= 4, manager.told.join(" ")));
+    manager.wait_more("WATCHDOG=1", 4);
     // The ordering loop hangs, and every other thread is well.
     let thread = halt(cluster.pid(1), "order-1");
     manager.count("WATCHDOG=1");
@@ -68,11 +67,10 @@ fn order_and_watchdog_go_on_while_removed_files_cannot_be_written() {
     let thread = halt(cluster.pid(1), "ordain");
     let dir = cluster.config().with_file_name("state-1");
     fs::remove_dir_all(&dir).unwrap();
-    manager.count("WATCHDOG=1");
-    let fed = manager.count("WATCHDOG=1");
+    manager.wait_more("WATCHDOG=1", 4);
     let order = ordain().args(["order", "--participants", "1", "--config"]).arg(cluster.config()).output().unwrap();
     go_on(thread);
-    assert!(fed > 0 && order.status.success(), "fed {fed} times; {order:?}");
+    assert!(order.status.success(), "{order:?}");
     wait_until("the instance file", || dir.join("instance").exists());
 }
 

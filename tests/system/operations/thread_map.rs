@@ -3,10 +3,10 @@ use std::process::Command;
 
 use crate::support::load::Load;
 use crate::support::status::{self, metric};
-use crate::support::{Cluster, RawClient, Reply, ordain, replace, wait_until};
+use crate::support::{Cluster, RawClient, Reply, STEADY, ordain, replace, wait_until};
 
 fn orders_and_ends(map: &str) -> String {
-    let mut cluster = Cluster::start_with(3, &[&format!("engine.map={map}"), "ledger.profile=laptop"]);
+    let mut cluster = Cluster::start_with(3, &[&format!("engine.map={map}"), "ledger.profile=laptop", STEADY]);
     // Several clients, so that with several sockets at the port each has some.
     for (session, name) in ["local", "tx-host-1", "tx-host-2", "tx-host-3"].into_iter().enumerate() {
         let mut client = RawClient::connect(&cluster, name, cluster.client_address(1));
@@ -17,9 +17,7 @@ fn orders_and_ends(map: &str) -> String {
             assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == number), "{map}: {said:?}");
         }
     }
-    for id in 1..=3 {
-        cluster.signal(id, "-TERM");
-    }
+    cluster.signal_together(&[1, 2, 3], "-TERM");
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0), "{map}: {}", cluster.log(id));
         assert!(cluster.log(id).contains("stopped gracefully"), "{map}: {}", cluster.log(id));

@@ -1,59 +1,21 @@
 //! Floods a server with ten times more invalid datagrams than its receive rings hold, while it orders; and tests a
 //! noisy client.
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 
-use ordain::engine::clock;
-use ordain::types::{Incarnation, Instance, ServerId, Span, Timestamp};
-use ordain::wire::auth::{ClusterKey, principal_id};
-use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, PeerEnvelope, seal_client, seal_peer};
+use ordain::types::Span;
 
-use crate::retry::until_undisturbed;
-use crate::support::load::{Load, has_ordered};
+use crate::flooder::Flooder;
+use crate::support::load::{Load, assert_all_ordered, command_as};
 use crate::support::status::{fresh, of, wait_status};
-use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, keep_checking, ordain, wait_for, wait_until};
+use crate::support::{
+    Cluster, RawClient, Reply, STEADY, UNLIMITED, assert_verified, keep_checking, wait_for, wait_until,
+};
 
 /// What each ring of the default configuration holds.
 const RING: u64 = 1_024;
 
-/// Two datagrams for each port that a server must drop: garbage, and one that is right in everything but its key.
-struct Flooder {
-    socket: UdpSocket,
-    targets: [(SocketAddr, [Vec<u8>; 2]); 2],
-    sent: u64,
-}
-
-impl Flooder {
-    fn of(cluster: &Cluster, id: u8) -> Self {
-        let key = ClusterKey::from_bytes([9; 32]);
-        let garbage: Vec<u8> = (0..200_u8).collect();
-        let principal = principal_id("local").unwrap();
-        let mut client = vec![0; 300];
-        let envelope = ClientEnvelope { instance: Instance::new(1), principal, session: Default::default() };
-        let len = seal_client(&mut client, &envelope, 300 - ENVELOPE_LEN - 16, &key.principal(principal));
-        client.truncate(len);
-        let mut peer = vec![0; 300];
-        let from = ServerId::from_index(usize::from(id % 3)).unwrap();
-        let inc = Incarnation::new(5);
-        let sent = Timestamp::new(1);
-        let envelope = PeerEnvelope { from, instance: Instance::new(1), inc, sent, eps_ns: 0 };
-        let len = seal_peer(&mut peer, &envelope, 300 - ENVELOPE_LEN - 16, &key.peer());
-        peer.truncate(len);
-        let targets =
-            [(cluster.client_address(id), [garbage.clone(), client]), (cluster.peer_address(id), [garbage, peer])];
-        Self { socket: UdpSocket::bind("127.0.0.1:0").unwrap(), targets, sent: 0 }
-    }
-
-    /// Sends `count` datagrams to each port.
-    fn flood(&mut self, count: u64) {
-        for _ in 0..count / 2 {
-            for (to, datagrams) in &self.targets {
-                for datagram in datagrams {
-                    self.socket.send_to(datagram, to).unwrap();
-                    self.sent += 1;
-                }
-            }
-        }
-    }
+fn flooder_of(cluster: &Cluster, id: u8) -> Flooder {
+    Flooder::new(id, cluster.client_address(id), cluster.peer_address(id))
 }
 
 fn dropped(cluster: &Cluster, id: u8) -> u64 {
@@ -71,23 +33,18 @@ fn number(report: &serde_json::Value, field: &str) -> u64 {
 #[ignore = "long"]
 #[test]
 fn a_flood_while_ordering_costs_no_request_and_no_memory() {
-    until_undisturbed(|| {
-        let report = flood_while_ordering();
-        (has_ordered(&report, 100), report)
-    });
-}
-
-fn flood_while_ordering() -> serde_json::Value {
-    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", "engine.receive_buffers=1024"]);
+    let settings = ["ledger.profile=laptop", "engine.receive_buffers=1024", STEADY, UNLIMITED];
+    let mut cluster = Cluster::start_with(3, &settings);
     let warm = Load::start(&cluster, &["--rate", "5000", "--duration", "1s", "--warmup", "100ms", "--server", "1"]);
     assert!(number(&warm.report(), "ordered") > 0);
     let before = cluster.resident_kib(1);
-    let mut load = Load::start(&cluster, &["--rate", "5000", "--duration", "4s", "--warmup", "100ms", "--server", "1"]);
-    let mut flooder = Flooder::of(&cluster, 1);
+    let flags = ["--rate", "5000", "--duration", "4s", "--warmup", "100ms", "--server", "1", "--timeout", "60s"];
+    let mut load = Load::start(&cluster, &flags);
+    let mut flooder = flooder_of(&cluster, 1);
     while flooder.sent < 2 * 10 * RING || (load.is_running() && flooder.sent < 8 * 10 * RING) {
         flooder.flood(RING);
     }
-    let report = load.report();
+    assert_all_ordered(&load.report());
     let after = cluster.resident_kib(1);
     // Allow for the second load's records, which each touch about 100 bytes of the preallocated tables.
     assert!(after < before + 8_192, "memory grew from {before} to {after} KiB");
@@ -98,31 +55,25 @@ fn flood_while_ordering() -> serde_json::Value {
     assert!(cluster.counted(1, "peer_dropped_tag") > 100, "{}", cluster.log(1));
     assert!(dropped <= flooder.sent, "{dropped} dropped of {}", flooder.sent);
     assert!(dropped + kernel + 64 >= flooder.sent, "{dropped} and {kernel} by the kernel of {}", flooder.sent);
-    report
 }
 
 /// A burst of ten times the provided buffers at each port ends the multishot receives (ENOBUFS). The server rearms
-/// them, counts that, and resumes ordering at once.
+/// them, counts that, and resumes ordering.
 #[test]
 fn receive_buffers_that_run_dry_do_not_silence_a_server() {
     let mut cluster = Cluster::start_with(3, &["engine.receive_buffers=64", "ledger.profile=laptop", STEADY]);
     let to = cluster.client_address(1);
     let mut client = RawClient::connect(&cluster, "local", to);
-    let mut flooder = Flooder::of(&cluster, 1);
+    let mut flooder = flooder_of(&cluster, 1);
     let mut round = 0;
     // A fast server refills buffers while the kernel uses them, so repeat until they have run out.
     wait_until("the buffers to run dry", || {
-        until_undisturbed(|| {
-            round += 1;
-            cluster.stop(1);
-            flooder.flood(640);
-            cluster.signal(1, "-CONT");
-            let begun = clock::monotonic();
-            let said = client.order(to, round, round, &[7], 0);
-            let took = clock::monotonic().since(begun);
-            assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == round), "{said:?}");
-            (took < Span::millis(100), format!("ordering resumed after {took}"))
-        });
+        round += 1;
+        cluster.stop(1);
+        flooder.flood(640);
+        cluster.signal(1, "-CONT");
+        let said = client.order(to, round, round, &[7], 0);
+        assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == round), "{said:?}");
         round >= 5 && of(&cluster, 1)["metrics"]["io.order"]["no_buffers"].as_u64().unwrap() >= 2
     });
     assert_eq!(cluster.terminate(1).code(), Some(0));
@@ -137,7 +88,7 @@ fn drops_by_the_kernel_are_counted() {
     let settings = ["engine.socket_buffer=65536", "engine.receive_buffers=64", "ledger.profile=laptop"];
     let mut cluster = Cluster::start_with(3, &settings);
     cluster.stop(1);
-    let mut flooder = Flooder::of(&cluster, 1);
+    let mut flooder = flooder_of(&cluster, 1);
     flooder.flood(RING);
     cluster.signal(1, "-CONT");
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
@@ -180,36 +131,19 @@ fn drops_by_the_kernel_show_though_nothing_comes_after_them() {
     assert_eq!(drops_at(to.port()), dropped, "nothing came after");
 }
 
-/// Failure 6 in main.rs: a principal that sends 20 times as much as another, within what the servers carry, costs it
-/// nothing: all that the calm one asks meanwhile is ordered. A stall of the host can turn its requests into a burst,
-/// too.
+/// Failure 6 in main.rs: a calm principal is served beside one that sends 20 times as much, and only flow control
+/// refuses anything. The benchmark `bounds` judges that it refuses the calm one nothing.
 #[ignore = "long"]
 #[test]
 fn a_noisy_principal_within_capacity_leaves_a_calm_one_its_answers() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
-    let keys = tempfile::tempdir().unwrap();
-    let key = |name: &str| {
-        let file = keys.path().join(name).to_str().unwrap().to_owned();
-        let made =
-            ordain().args(["keygen", "--client", name, &file, "--config"]).arg(cluster.config()).output().unwrap();
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        file
+    let start = |name: &str, rate| {
+        let trace = cluster.config().with_file_name(format!("{name}.trace"));
+        Load::endless_by(command_as(&cluster, name, &[]), rate, &trace)
     };
-    let calm = key("calm");
-    let noisy = key("noisy");
-    let mut noisy = Load::start(&cluster, &["--key", &noisy, "--rate", "2000", "--duration", "60s", "--warmup", "0s"]);
-    let ordered = || of(&cluster, 1)["n_ordered"].as_u64().unwrap();
-    wait_until("noise", || ordered() > 200);
-    until_undisturbed(|| {
-        let before = ordered();
-        let calm = ["--key", &calm, "--rate", "100", "--duration", "3s", "--warmup", "0s"];
-        let report = Load::start(&cluster, &calm).report();
-        let both = ordered() - before;
-        assert!(noisy.is_running());
-        assert_eq!((number(&report, "unanswered"), number(&report, "contradictions")), (0, 0), "{report}");
-        let served = number(&report, "ordered");
-        (served == number(&report, "offered") && both > 10 * served, format!("{both} in all, {report}"))
-    });
+    let noisy = start("noisy", 4_000);
+    start("calm", 200).assert_nothing_lost();
+    noisy.assert_nothing_lost();
     for id in 1..=3 {
         let mut refused = of(&cluster, id)["refused"].clone();
         refused["overloaded"] = 0.into();
@@ -226,7 +160,7 @@ fn numbers_have_no_gap_across_pauses_retries_and_a_flood() {
     let scratch = tempfile::tempdir().unwrap();
     let trace = scratch.path().join("trace.jsonl");
     let load = Load::endless(&cluster, 3_000, &trace, &["--history", "4"]);
-    let mut flooder = Flooder::of(&cluster, 2);
+    let mut flooder = flooder_of(&cluster, 2);
     let goes_on = |id| {
         let before = fresh(&cluster, id)["n_ordered"].as_u64().unwrap();
         wait_status(&cluster, id, |server| server["n_ordered"].as_u64() > Some(before + 1_000));

@@ -9,8 +9,8 @@ use ordain::types::{NodeId, OrderNo, ParticipantSeq, Refusal, Span};
 use ordain::wire::client::ToClient;
 use ordain::wire::records::{Follow, Lookup, Query};
 
-use crate::retry::until_undisturbed;
-use crate::support::load::{Load, has_ordered};
+use crate::support::load::{Load, command_as};
+use crate::support::status::wait_status;
 use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for};
 
 const TIMEOUT: Span = Span::secs(60);
@@ -91,21 +91,20 @@ fn greedy_principal_is_refused_and_another_notices_nothing() {
     });
 }
 
-/// The modest principal sends more requests than are ordered of the flood, but they cost a small part of them.
+/// The benchmark `bounds` judges how much of its rate the modest principal keeps.
 #[ignore = "long"]
 #[test]
-fn a_flood_of_the_largest_requests_leaves_a_modest_principal_its_rate() {
+fn a_modest_principal_is_served_during_a_flood_of_the_largest_requests() {
     let cluster = Cluster::start(3);
-    let start = |name, args: &str| Load::start_as(&cluster, name, &args.split(' ').collect::<Vec<_>>());
-    until_undisturbed(|| {
-        let flood = start("greedy", "--rate 200000 --duration 600s --warmup 0s --participants 64..64 --history 16");
-        let modest = start("modest", "--rate 10000 --duration 2s --warmup 1s").report();
-        let flood = flood.finish();
-        let [offered, ordered] = ["offered", "ordered"].map(|field| flood[field].as_u64().unwrap());
-        assert!(ordered > 100 && ordered < offered / 2, "no flood: {flood}");
-        assert_eq!(flood["contradictions"], 0, "{flood}");
-        (has_ordered(&modest, 90), format!("{modest}\n{flood}"))
-    });
+    let flags = "--rate 200000 --duration 600s --warmup 0s --participants 64..64 --history 16";
+    let flood = Load::start_as(&cluster, "greedy", &flags.split(' ').collect::<Vec<_>>());
+    wait_status(&cluster, 1, |server| server["n_ordered"].as_u64() > Some(100));
+    let trace = cluster.config().with_file_name("modest.trace");
+    Load::endless_by(command_as(&cluster, "modest", &["--timeout", "60s"]), 10_000, &trace).assert_nothing_lost();
+    let flood = flood.finish();
+    let [offered, ordered] = ["offered", "ordered"].map(|field| flood[field].as_u64().unwrap());
+    assert!(ordered > 100 && ordered < offered / 2, "no flood: {flood}");
+    assert_eq!(flood["contradictions"], 0, "{flood}");
 }
 
 #[test]

@@ -17,6 +17,8 @@ use crate::wan::Wan;
 
 /// A D so long that no stall of the host changes the configuration or costs the quorum.
 pub(crate) const STEADY: &str = "insurance.fixed_d=2s";
+/// For tests that wait for trusted clocks. The error of a clock grows with the delays of a busy host.
+pub(crate) const TRUSTING: &str = "clock.trust_limit=100ms";
 /// For tests of what happens where memory ends.
 pub(crate) const NO_ARCHIVE: &str = "archive.size=0";
 /// For tests that need all of their load ordered.

@@ -1,70 +1,27 @@
 //! `ordain load` beside a test, and the checks of what it got: service is back after a fault, and nothing is lost.
+//!
+//! Flow control rightly refuses any share of a load while other programs have the processors. So these checks count
+//! requests, and judge no share, rate or delay. The benchmark `bounds` judges those.
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use ordain::client::trace::{Line, Outcome};
 use ordain::engine::clock;
-use ordain::types::{LocalTime, Span};
+use ordain::types::LocalTime;
 use serde_json::Value;
 
-use super::{Cluster, ordain, wait_for, wait_until};
-use crate::retry::stalls::with_longest_stall;
-use crate::retry::{STALL, until_undisturbed};
+use super::{Cluster, ordain, poll_until, wait_for, wait_until};
 
-/// Service is judged in slices of this length.
-const SLICE: Span = Span::millis(250);
-/// It must be back within so many slices, and then stay for so many.
-const BACK_WITHIN: usize = 8;
-const STAYS_FOR: usize = 4;
-/// The share of a slice's requests, in percent, that must be ordered. The rest allows for a generator that is late.
-pub(crate) const SERVED: u64 = 95;
-/// Up to this rate, even a busy host keeps up. Of a higher one, flow control rightly refuses most while other programs
-/// have the processors, so a [`HostWatch`] measures when they do.
-const LIGHT: u64 = 2_000;
-
-/// Adds up the seconds in which the host has stalled. Its thread ends when it is dropped.
-struct HostWatch {
-    running: mpsc::Sender<()>,
-    disturbed_ns: JoinHandle<u64>,
-}
-
-impl HostWatch {
-    fn start() -> Self {
-        let (running, ended) = mpsc::channel();
-        let spawned = thread::Builder::new().name("host-watch".into()).spawn(move || {
-            let mut disturbed_ns = 0;
-            loop {
-                let began = clock::monotonic();
-                let (waited, stall) = with_longest_stall(|| ended.recv_timeout(Duration::from_secs(1)));
-                if stall >= STALL {
-                    disturbed_ns += clock::monotonic().since(began).get();
-                }
-                if waited != Err(RecvTimeoutError::Timeout) {
-                    return disturbed_ns;
-                }
-            }
-        });
-        Self { running, disturbed_ns: spawned.unwrap() }
-    }
-
-    fn finish(self) -> Span {
-        drop(self.running);
-        Span::new(self.disturbed_ns.join().unwrap())
-    }
-}
+/// A load is served once as many new requests are ordered as it offers in a second, but at most so many.
+const SERVED_MAX: u64 = 2_000;
 
 /// A running load; it ends with the test.
 pub(crate) struct Load {
     child: Child,
     /// The trace and the rate of an endless load.
     steady: Option<(PathBuf, u64)>,
-    /// Only an endless load above [`LIGHT`] has one.
-    watch: Option<HostWatch>,
 }
 
 impl Load {
@@ -74,10 +31,7 @@ impl Load {
 
     /// One of the principal `name`, with its own key.
     pub(crate) fn start_as(cluster: &Cluster, name: &str, more: &[&str]) -> Self {
-        let servers: Vec<String> = cluster.ids().map(|id| cluster.client_address(id).to_string()).collect();
-        let mut load = ordain();
-        load.args(["load", "--json", "--servers", &servers.join(","), "--key"]).arg(cluster.key_file(name)).args(more);
-        Self::spawn(load, None)
+        Self::spawn(command_as(cluster, name, more), None)
     }
 
     /// One that asks at even intervals until it is told to end.
@@ -95,9 +49,8 @@ impl Load {
     }
 
     fn spawn(mut load: Command, steady: Option<(PathBuf, u64)>) -> Self {
-        let is_heavy = steady.as_ref().is_some_and(|(_, rate)| *rate > LIGHT);
         let child = load.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-        Self { child, steady, watch: is_heavy.then(HostWatch::start) }
+        Self { child, steady }
     }
 
     pub(crate) fn is_running(&mut self) -> bool {
@@ -111,32 +64,20 @@ impl Load {
 
     /// Ends the load, letting its requests in flight finish.
     pub(crate) fn finish(self) -> Value {
-        assert!(Command::new("kill").args(["-INT", &self.child.id().to_string()]).status().unwrap().success());
+        self.signal("-INT");
         self.report()
+    }
+
+    pub(crate) fn signal(&self, signal: &str) {
+        assert!(Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap().success());
     }
 
     /// Checks that an endless load is served, ends it, and checks its report, which it returns.
     #[track_caller]
     pub(crate) fn assert_nothing_lost(self) -> Value {
         assert_served(std::slice::from_ref(&self));
-        self.assert_little_shed()
-    }
-
-    /// Ends an endless load, and checks that at most a quarter of its whole run was shed, and one second for its faults.
-    /// A heavy load is not judged for the seconds in which the host has stalled. Returns its report.
-    #[track_caller]
-    pub(crate) fn assert_little_shed(mut self) -> Value {
-        let &(_, rate) = self.steady.as_ref().expect("an endless load");
-        let watch = self.watch.take();
         let report = self.finish();
-        let disturbed = watch.map_or(Span::default(), HostWatch::finish);
-        let (offered, shed) = offered_and_shed(&report);
-        let excused = offered.min(rate * disturbed.get() / Span::secs(1).get());
-        let most = (offered - excused) / 4 + rate + excused;
-        let seen = format!("{shed} of {offered} were shed, and stalls of the host excuse {excused}");
-        println!("{seen}");
-        assert!(shed < most, "{seen}: {report}");
-        assert!(offered - shed > 100 && shed < offered * 9 / 10, "too few are left to prove anything: {seen}");
+        assert_ordered_or_shed(&report);
         report
     }
 }
@@ -154,38 +95,49 @@ pub(crate) fn command(mut program: Command, cluster: &Cluster, more: &[&str]) ->
     program
 }
 
+/// `load --json` of the principal `name`, with its own key.
+pub(crate) fn command_as(cluster: &Cluster, name: &str, more: &[&str]) -> Command {
+    let servers: Vec<String> = cluster.ids().map(|id| cluster.client_address(id).to_string()).collect();
+    let mut load = ordain();
+    load.args(["load", "--json", "--servers", &servers.join(","), "--key"]).arg(cluster.key_file(name)).args(more);
+    load
+}
+
 /// Checks a report: every request was ordered once, except those that flow control refused by name. Returns how many
-/// were offered, and how many were so refused.
+/// it refused.
 #[track_caller]
-fn offered_and_shed(report: &Value) -> (u64, u64) {
+pub(crate) fn assert_ordered_or_shed(report: &Value) -> u64 {
     let reasons = report["refused"].as_object().unwrap().iter();
     let shed = reasons.filter(|(reason, _)| ["overloaded", "held_back"].contains(&reason.as_str()));
     let shed: u64 = shed.map(|(_, count)| count.as_u64().unwrap()).sum();
     let ordered = report["ordered"].as_u64().unwrap();
     assert_eq!(report["offered"], ordered + shed, "{report}");
-    assert!(ordered + shed > 100, "{report}");
+    assert!(ordered > 100, "too few were ordered to prove anything: {report}");
     assert_eq!((&report["duplicates"], &report["contradictions"]), (&0.into(), &0.into()), "{report}");
-    (ordered + shed, shed)
+    shed
 }
 
-/// Checks that every request was ordered once or shed, and returns whether `percent` of them were ordered. A stall of
-/// the host can cause a miss.
-#[must_use]
+/// Checks a report of a cluster without flow control: every request was ordered once.
 #[track_caller]
-pub(crate) fn has_ordered(report: &Value, percent: u64) -> bool {
-    let (offered, shed) = offered_and_shed(report);
-    (offered - shed) * 100 >= offered * percent
+pub(crate) fn assert_all_ordered(report: &Value) {
+    assert_eq!(assert_ordered_or_shed(report), 0, "{report}");
 }
 
-/// Checks that each of these endless loads gets its whole rate again within two seconds, and keeps it for a second.
+/// Waits until each of these endless loads has had many requests ordered that it sent after this call.
 #[track_caller]
 pub(crate) fn assert_served(loads: &[Load]) {
-    until_undisturbed(|| {
-        let services: Vec<Service> = loads.iter().map(Service::from_now).collect();
-        let verdicts: Vec<(bool, String)> = services.into_iter().map(Service::judge).collect();
-        let seen: Vec<&str> = verdicts.iter().map(|(_, seen)| seen.as_str()).collect();
-        (verdicts.iter().all(|(is_served, _)| *is_served), seen.join("; "))
-    });
+    let services: Vec<Service> = loads.iter().map(Service::from_now).collect();
+    for mut service in services {
+        let served = poll_until(|| {
+            service.read();
+            (service.ordered >= service.wanted).then_some(())
+        });
+        let Service { ordered, failed, wanted, .. } = service;
+        assert!(
+            served.is_some(),
+            "waited in vain for {wanted} new places: {ordered} came, and {failed} requests failed"
+        );
+    }
 }
 
 /// What a load gets from one moment on, as its trace grows.
@@ -194,12 +146,11 @@ struct Service {
     /// The line that is being read.
     text: String,
     from: LocalTime,
-    /// Requests that are due in one slice.
-    due: u64,
-    /// Requests that were ordered, by the slice in which they were sent.
-    ordered: [u64; BACK_WITHIN + STAYS_FOR],
-    /// When the last request that was read ended.
-    read_until: LocalTime,
+    /// How many requests must be ordered.
+    wanted: u64,
+    /// Of the requests that were sent since `from`, how many were ordered, and how many ended otherwise.
+    ordered: u64,
+    failed: u64,
 }
 
 impl Service {
@@ -208,41 +159,29 @@ impl Service {
         let mut trace = BufReader::new(File::open(path).unwrap());
         trace.seek(SeekFrom::End(-1)).unwrap();
         let from = clock::monotonic();
-        let due = rate * SLICE.get() / Span::secs(1).get();
         wait_until("a line of the trace to end", || {
             let mut rest = String::new();
             trace.read_line(&mut rest).unwrap();
             rest.ends_with('\n')
         });
-        Self { trace, text: String::new(), from, due, ordered: Default::default(), read_until: from }
+        Self { trace, text: String::new(), from, wanted: SERVED_MAX.min(*rate), ordered: 0, failed: 0 }
     }
 
-    /// Whether service came back and stayed, and what was seen.
-    fn judge(mut self) -> (bool, String) {
-        let back = (0..BACK_WITHIN).find(|slice| self.is_served(*slice));
-        let stays = back.is_some_and(|back| (back..back + STAYS_FOR).all(|slice| self.is_served(slice)));
-        let judged = &self.ordered[..back.map_or(BACK_WITHIN, |back| back + STAYS_FOR)];
-        (stays, format!("of {} requests in each slice, these were ordered: {judged:?}", self.due))
-    }
-
-    fn is_served(&mut self, slice: usize) -> bool {
-        let least = self.due * SERVED / 100;
-        // The last requests of a slice have another slice to be answered.
-        let answered_by = self.from.plus(Span::new((slice as u64 + 2) * SLICE.get()));
-        wait_until("requests to end, with or without an answer", || {
-            self.read();
-            self.ordered[slice] >= least || self.read_until >= answered_by
-        });
-        self.ordered[slice] >= least
-    }
-
+    /// Reads the new lines of the trace, until enough requests are ordered.
     fn read(&mut self) {
-        while self.trace.read_line(&mut self.text).unwrap() > 0 && self.text.ends_with('\n') {
+        while self.ordered < self.wanted {
+            self.trace.read_line(&mut self.text).unwrap();
+            if !self.text.ends_with('\n') {
+                return;
+            }
             let line = Line::parse(&std::mem::take(&mut self.text)).unwrap();
-            self.read_until = LocalTime::new(line.done_ns);
-            let slice = line.sent_ns.checked_sub(self.from.get()).map(|ns| usize::try_from(ns / SLICE.get()).unwrap());
-            if let Some(ordered) = slice.and_then(|slice| self.ordered.get_mut(slice)) {
-                *ordered += u64::from(line.certain() == Outcome::Ordered);
+            if line.sent_ns < self.from.get() {
+                continue;
+            }
+            if line.certain() == Outcome::Ordered {
+                self.ordered += 1;
+            } else {
+                self.failed += 1;
             }
         }
     }

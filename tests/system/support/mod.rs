@@ -5,6 +5,8 @@
 //! Any thread may stall for half a second at any time. Then healthy servers are passed over ([`STEADY`] prevents that),
 //! and flow control refuses requests ([`UNLIMITED`]). The stats file and the log lag behind events, and behind each
 //! other.
+//!
+//! No test judges a rate, a latency or processor time. Such a bound is a row of the benchmark `bounds`.
 
 mod cluster;
 pub(crate) mod data;
@@ -26,7 +28,7 @@ mod wait;
 use std::ffi::OsStr;
 use std::process::Command;
 
-pub(crate) use cluster::{Cluster, NO_ARCHIVE, STEADY, UNLIMITED, free_ports, replace};
+pub(crate) use cluster::{Cluster, NO_ARCHIVE, STEADY, TRUSTING, UNLIMITED, free_ports, replace};
 pub(crate) use ordain_server::launch::Process as Running;
 pub(crate) use raw_client::{RawClient, Reply, tx_id};
 pub(crate) use wait::{TIMEOUT, keep_checking, poll_until, wait_for, wait_until};

@@ -40,6 +40,17 @@ impl Manager {
         wait_until(what, || self.hears(what));
     }
 
+    /// Waits until `what` has come so many more times, after all that is pending.
+    #[track_caller]
+    pub(crate) fn wait_more(&mut self, what: &str, times: usize) {
+        self.hears(what);
+        let from = self.told.len();
+        wait_until(what, || {
+            self.hears(what);
+            self.told[from..].iter().filter(|line| line.starts_with(what)).count() >= times
+        });
+    }
+
     /// How often `what` comes within a few periods of the watchdog.
     #[expect(clippy::disallowed_methods, reason = "silence can only be seen for some time")]
     pub(crate) fn count(&mut self, what: &str) -> usize {

@@ -11,16 +11,16 @@ use ordain_server::launch::NotReady;
 use ordain_stats::read::Live;
 use serde_json::Value;
 
-use crate::support::Failure;
-use crate::support::cluster::{Cluster, WAIT_MAX};
-use crate::support::process::{self, Process};
-use crate::support::wan::Wan;
+use super::Failure;
+use super::cluster::{Cluster, WAIT_MAX};
+use super::process::{self, Process};
+use super::wan::Wan;
 
-pub(super) const SERVERS: [u8; 3] = [1, 2, 3];
+pub(crate) const SERVERS: [u8; 3] = [1, 2, 3];
 
 /// What did not happen within its time limit. It ends a case, but not the benchmark.
 #[derive(Debug)]
-pub(super) struct DidNotEnd(String);
+pub(crate) struct DidNotEnd(String);
 
 impl fmt::Display for DidNotEnd {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -31,32 +31,37 @@ impl fmt::Display for DidNotEnd {
 impl Error for DidNotEnd {}
 
 /// Waits until `done`, which `what` describes.
-pub(super) fn within(limit: Span, what: &str, done: impl FnMut() -> bool) -> Result<(), Failure> {
+pub(crate) fn within(limit: Span, what: &str, done: impl FnMut() -> bool) -> Result<(), Failure> {
     if process::wait_for(limit, done) { Ok(()) } else { Err(DidNotEnd(format!("the wait for {what}")).into()) }
 }
 
-pub(super) struct Rig<'a> {
-    pub(super) wan: &'a Wan,
-    pub(super) cluster: Cluster,
+pub(crate) struct Rig<'a> {
+    pub(crate) wan: &'a Wan,
+    pub(crate) cluster: Cluster,
     /// The metrics of server 2, which no case disturbs. They are cheap to poll.
-    pub(super) witness: Live,
+    pub(crate) witness: Live,
     program: &'a Path,
 }
 
 impl<'a> Rig<'a> {
     /// Starts servers that are `round_trip` apart, with their clients next to them, and waits until all are members.
-    pub(super) fn start(program: &'a Path, wan: &'a Wan, round_trip: Span) -> Result<Self, Failure> {
+    pub(crate) fn start(program: &'a Path, wan: &'a Wan, round_trip: Span) -> Result<Self, Failure> {
         set_round_trip(wan, round_trip, 0.0)?;
         let cluster = Cluster::start_on(wan, program, 3, &[("engine.waiting", "park")]).map_err(|failure| {
             let is_late = failure.downcast_ref::<NotReady>().is_some_and(|server| !server.has_ended);
             if is_late { DidNotEnd("the start of the cluster".to_owned()).into() } else { failure }
         })?;
+        Self::of(program, wan, cluster)
+    }
+
+    /// Takes three servers that are ready, and waits until all are members.
+    pub(crate) fn of(program: &'a Path, wan: &'a Wan, cluster: Cluster) -> Result<Self, Failure> {
         within(WAIT_MAX, "all servers to be members", || cluster.is_whole())?;
         Ok(Self { wan, witness: Live::open(&cluster.stats(2), "order")?, cluster, program })
     }
 
     /// Starts a command in the cluster's directory. Its output goes to the file `name`.
-    pub(super) fn command(&self, name: &str, arguments: &str) -> Result<Job, Failure> {
+    pub(crate) fn command(&self, name: &str, arguments: &str) -> Result<Job, Failure> {
         let output = self.cluster.config().with_file_name(name);
         let mut command = process::command(fs::canonicalize(self.program)?);
         command.args(arguments.split(' ')).current_dir(self.cluster.config().with_file_name("."));
@@ -64,43 +69,43 @@ impl<'a> Rig<'a> {
     }
 
     /// Starts a load of the principal `local`.
-    pub(super) fn load(&self, name: &str, arguments: &str) -> Result<Job, Failure> {
+    pub(crate) fn load(&self, name: &str, arguments: &str) -> Result<Job, Failure> {
         self.command(name, &format!("load --json --config ordain.toml {arguments}"))
     }
 
     /// The last order number.
-    pub(super) fn ordered(&self) -> u64 {
+    pub(crate) fn ordered(&self) -> u64 {
         self.witness.value("ordered")
     }
 
     /// Waits until a load is running: `more` requests are ordered from now on.
-    pub(super) fn wait_ordered(&self, more: u64) -> Result<(), Failure> {
+    pub(crate) fn wait_ordered(&self, more: u64) -> Result<(), Failure> {
         let until = self.ordered() + more;
         within(WAIT_MAX, "requests to be ordered", || self.ordered() >= until)
     }
 }
 
 /// Sets the paths between all servers. `loss` is that of each direction.
-pub(super) fn set_round_trip(wan: &Wan, round_trip: Span, loss: f64) -> Result<(), String> {
+pub(crate) fn set_round_trip(wan: &Wan, round_trip: Span, loss: f64) -> Result<(), String> {
     wan.set(&SERVERS, &SERVERS, Span::new(round_trip.get() / 2), loss)
 }
 
 /// A running command. It ends with its owner.
-pub(super) struct Job {
+pub(crate) struct Job {
     process: Process,
     output: PathBuf,
 }
 
 impl Job {
     /// What it has printed when it ends, or after `limit`; and whether it has failed.
-    pub(super) fn output(mut self, limit: Span) -> Result<(String, bool), Failure> {
+    pub(crate) fn output(mut self, limit: Span) -> Result<(String, bool), Failure> {
         process::wait_for(limit, || self.process.ended().is_some());
         let has_failed = self.process.ended().is_some_and(|status| !status.success());
         Ok((fs::read_to_string(&self.output)?, has_failed))
     }
 
     /// The report of a load that got answers. A broken order ends the benchmark.
-    pub(super) fn report(self) -> Result<Report, Failure> {
+    pub(crate) fn report(self) -> Result<Report, Failure> {
         let (said, _) = self.output(Span::secs(15))?;
         let report = said.lines().find_map(|line| serde_json::from_str(line).ok()).map(Report);
         match report {
@@ -114,21 +119,21 @@ impl Job {
 }
 
 /// What `ordain load --json` printed.
-pub(super) struct Report(Value);
+pub(crate) struct Report(Value);
 
 impl Report {
     /// The number at a JSON pointer.
-    pub(super) fn of(&self, pointer: &str) -> f64 {
+    pub(crate) fn of(&self, pointer: &str) -> f64 {
         let number = self.0.pointer(pointer).and_then(Value::as_f64);
         number.unwrap_or_else(|| panic!("no {pointer} in {}", self.0))
     }
 
-    pub(super) fn median_ms(&self) -> f64 {
+    pub(crate) fn median_ms(&self) -> f64 {
         self.of("/latency_us/p50") / 1e3
     }
 
     /// The share of the requests that were ordered. The median is only theirs.
-    pub(super) fn served(&self) -> f64 {
+    pub(crate) fn served(&self) -> f64 {
         self.of("/ordered") / self.of("/offered")
     }
 }

@@ -1,7 +1,7 @@
 //! Measures how long the host stalls.
 //!
 //! **How.** One thread on each processor sleeps a millisecond at a time. A stall is the time by which such a thread
-//! wakes late: other programs had the processor, or the hypervisor had. **Also used** by the benchmarks.
+//! wakes late: other programs had the processor, or the hypervisor had.
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
