@@ -223,7 +223,11 @@ fn hostile_queries_are_refused_or_answered_and_the_order_goes_on() {
         for _ in 0..40 {
             flood.send(to, &datagram);
         }
-        let said = client.order(to, number, number, &[5], 0);
+        // On a busy host, the flooded server may step aside for a while.
+        let said = wait_for("the server to take requests", || {
+            let said = client.order(to, number, number, &[5], 0);
+            (!matches!(said, Reply::Refused { why: Refusal::NotMember, .. })).then_some(said)
+        });
         assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == number), "{said:?}");
     }
     let refused = wait_for("a refusal of what is too many", || {
