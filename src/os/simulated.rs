@@ -223,6 +223,48 @@ pub enum Fix {
     ConfirmAck,
     /// A new reference drops the rate that it had estimated as a follower.
     ResetRate,
+    /// A peer's fetch is served from a new chunk before any reader.
+    ServePeersFirst,
+    /// A subscription gets one page from behind a hole, and more only if it asks again.
+    PauseAfterHole,
+    /// Nothing is read ahead for a reader that has met a hole.
+    SkipReadAheadAtHole,
+    /// A request keeps the result of its first read while it waits for the second.
+    KeepLandmarkRead,
+    /// A silent subscriber at an unknown number is tried ever more rarely.
+    BackOffSilentSubscriber,
+    /// Clients may have only half of the chunks read at once.
+    LimitReads,
+    /// Late retries may have only a quarter of the chunks read at once.
+    LimitRetryReads,
+    /// A peer's fetch is not served from the backlog of the whole order.
+    HideBacklogFromPeers,
+    /// A number is gone only if the other archives lack it too.
+    AskPeersBeforeGone,
+    /// A "gone" does not count if a full archive may have stored again since the thread last heard of it.
+    RecheckGone,
+    /// A full archive may have later numbers once its server has left.
+    DoubtFullLeaver,
+    /// A full archive may have later numbers if it reports while its server is no writer.
+    DoubtFullNonWriter,
+    /// An older peer is not told "full" of an archive whose files may reach further.
+    HideFullFromOlder,
+    /// The wait for a silent archive that may reach back further outlasts a restart.
+    OutlastRestart,
+    /// To a reader without a cursor, an archive that is turned off is empty.
+    CountOffAsEmpty,
+    /// An archive asks its peers for a hole that the feed has passed, also within retention.
+    FetchPassedHoles,
+    /// A fetch takes only the bytes that follow those that it has.
+    CheckFetchPosition,
+    /// An archive compares its files with the ledger.
+    CompareFilesWithLedger,
+    /// No server may be stopped until a majority of the archives is whole.
+    AwaitWholeArchives,
+    /// A subscription asks again for the pages that it has missed before a hole.
+    NoticeMissedPages,
+    /// A subscription asks its own server whether it has an archive.
+    ProbeOwnServer,
     /// A service's replica gives a result only when it is durable.
     AnswerAfterCommit,
     /// A vote is void if its service has voted on one of its calls.

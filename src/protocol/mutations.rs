@@ -216,6 +216,12 @@ pub enum RemovedRule {
     DeleteNeeded,
     /// R-LATE: a retry counts as new although the archive has a hole after its token (S263).
     RetryAcrossHoles,
+    /// R-LATE: a repeat is looked for only after its token, whatever ledger and session know of its place (S264).
+    SearchOnlyAfterToken,
+    /// R-LATE: the archive is searched again for a retry whose refusal stands (S264).
+    SearchDespiteRefusal,
+    /// R-LATE: a token that is too old is refused only at the retransmission (S264).
+    WithholdTokenTooOld,
     /// R-LIMITS: a server puts its own limits of data into the order, whatever the others offer (S140).
     OfferAlone,
     /// R-PROFILE: recovery skips the members' profiles (S141).

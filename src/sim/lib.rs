@@ -213,6 +213,11 @@
 //! | S261 | one archive is ahead of the others | R-ARCHIVED | `mutations` |
 //! | S262 | an archive is full, and a cursor needs its oldest file | R-ARCHIVED | `mutations` |
 //! | S263 | a late retry reaches an archive that has a hole where its first attempt is | R-LATE | `mutations` |
+//! | S264 | readers and late retries meet holes, busy disks, and archives that are full, silent or off | R-GONE, R-LATE | `scenarios` |
+//! | S265 | a datagram of a fetch is lost, late or duplicated | `server::order::archive` | `mutations` |
+//! | S266 | a rollback gives numbers again that the archives have | `archive::store` | `mutations` |
+//! | S267 | one archive lacks what another has | R-GONE | `mutations` |
+//! | S268 | hosts are replaced one after another, while a cursor needs the archives | R-HELD | `mutations` |
 //! | S270 | a server restarts from its journal while a slow one makes D long | R-SUSPECT | `scenarios` |
 //! | S271 | the source of a snapshot is heard, but deaf | R-JUMP | `scenarios` |
 //! | S272 | the coordinator forms an instance, and is cut off for seconds | R-BOOTSTRAP | `scenarios` |

@@ -36,6 +36,7 @@ use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_types::Mutated;
 
 use super::world::World;
+use super::world::disasters::Disasters;
 use super::world::faults::swarm::Fault;
 use super::world::rights::Rights;
 use super::{Faults, Mode, Schedule, play, schedule_seed, servers_of};
@@ -116,7 +117,7 @@ fn is_caught(mutant: Mutant, faults: Faults, schedules_max: usize, check: &str, 
     let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18" | "I22" | "I31" | "I32" | "I38")
         || removes(RemovedRule::IgnoreQuota)
         || removes(RemovedRule::RetryAcrossHoles);
-    let has_data = has_data || check == "I33" || mutant == Mutant::Fix(Fix::AskAgain);
+    let has_data = has_data || matches!(check, "I33" | "I39" | "I40" | "I41") || mutant == Mutant::Fix(Fix::AskAgain);
     let mode = if removes(RemovedRule::WithholdCorrections) { Mode::Deadline } else { Mode::Quorum };
     let schedules = (0..1_000_000).map(|index| {
         let seed = schedule_seed(SEED, index);
@@ -174,6 +175,9 @@ caught! {
     s203_a_question_that_is_not_repeated: AskAgain, All, 50, "stuck", "";
     s154_acknowledgements_taken_for_granted: ConfirmAck, All, 200, "I22", "is confirmed";
     s155_a_reference_that_keeps_its_estimated_rate: ResetRate, All, 200, "I23", "Reference";
+    s265_fetched_bytes_joined_out_of_turn: CheckFetchPosition, Production, 200, "I39", "";
+    s267_gone_on_the_word_of_one_archive: AskPeersBeforeGone, Production, 200, "I40", "said to be gone";
+    s268_hosts_replaced_before_the_archives_are_whole: AwaitWholeArchives, Production, 200, "I41", "archives have";
 }
 
 caught! {
@@ -247,6 +251,24 @@ caught! {
     s144_a_read_without_a_barrier: ReadWithoutBarrier, All, 100, "I18", "a reader";
     #[ignore = "long"]
     s150_forbidding_what_a_predecessor_admitted: ForbidAdmitted, All, 1_000, "I20", "forbidden";
+}
+
+/// Only disasters have a history that is lost, so this plays them alone.
+#[test]
+fn s266_files_of_a_lost_history_that_are_kept() {
+    let schedules = (0..1_000_000).map(|index| Schedule::new(schedule_seed(SEED, index), 3, Faults::All));
+    let play = |schedule: &Schedule| Disasters::draw(schedule).expect("it has disasters").play();
+    for (index, schedule) in schedules.filter(|schedule| Disasters::draw(schedule).is_some()).take(100).enumerate() {
+        Fix::undo(Mutated::new(Fix::CompareFilesWithLedger));
+        let mutated = play(&schedule);
+        Fix::undo(Mutated::NONE);
+        let Err(broken) = mutated else { continue };
+        play(&schedule).unwrap_or_else(|broken| panic!("the control run of {schedule:?}: {broken:?}"));
+        if broken.rule == "I39" {
+            return println!("after {} schedules, {broken:?}", index + 1);
+        }
+    }
+    panic!("no disaster violates I39");
 }
 
 /// The mutation of the clock, if its fix is undone.

@@ -4,6 +4,8 @@
 //! transaction that is here already, and every file that it passes is compared with it. Histories that have parted never
 //! meet again, so one transaction that is equal vouches for all before it.
 
+use ordain_os::simulated::Fix;
+
 use super::state::{Source, Store, Trouble, Unconfirmed, Writing};
 use super::write::Written;
 use crate::batch::{Batch, Record};
@@ -67,7 +69,9 @@ impl<F: Files> Store<F> {
         let first = first.order;
         let last = last.order;
         assert_eq!(last + 1 - first, records.len() as u64, "the feed skips numbers only between batches");
-        if let Some(fork) = self.find_fork(batch, &records)? {
+        if let Some(fork) = self.find_fork(batch, &records)?
+            && !Fix::CompareFilesWithLedger.is_undone()
+        {
             self.leave_lost_branch(fork, first);
             return Ok(());
         }
@@ -97,7 +101,7 @@ impl<F: Files> Store<F> {
             return Ok(());
         }
         // Making room may have withdrawn a file, for which the feed begins again.
-        if self.feed_id == feed_id {
+        if self.feed_id == feed_id && !Fix::FetchPassedHoles.is_undone() {
             self.history.feed.stores_from = stores_from.max(last + 1);
         }
         if self.head().is_some() && self.log.failure.is_some() {

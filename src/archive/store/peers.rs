@@ -5,6 +5,7 @@
 
 use std::ops::RangeInclusive;
 
+use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span, majority_of};
 use ordain_wire::archive::Keeping;
 
@@ -136,11 +137,14 @@ impl Peers {
     /// The numbers that no peer has, on evidence that is enough for this asker. The settings of this server have asked it
     /// to delete all up to `expired_through`.
     pub(super) fn gone(&self, asker: Asker, expired_through: u64, patience: Span) -> Numbers {
+        let patience_if_expired = if Fix::OutlastRestart.is_undone() { Span::secs(2) } else { PATIENCE_IF_EXPIRED };
         let mut gone = Numbers::from(ALL);
         for peer in &self.all {
             let is_given_up_after =
                 |patience| self.now.since(peer.heard_at) >= patience && self.is_majority_without(PeerArchive::Silent);
             let missing_there = match (asker, peer.archive) {
+                (Asker::Reader, _) if Fix::AskPeersBeforeGone.is_undone() => continue,
+                (Asker::Reader, PeerArchive::Off) if Fix::CountOffAsEmpty.is_undone() => Numbers::default(),
                 (Asker::Peer, _) | (Asker::Reader, PeerArchive::Off) => continue,
                 (_, PeerArchive::Readable(_)) => peer.lacked(),
                 // A majority has stored what a cursor needs, so one of the archives that are on was among them.
@@ -148,7 +152,7 @@ impl Peers {
                 (Asker::Cursor, _) => Numbers::default(),
                 // A host that is dead must not hold readers up for ever.
                 (Asker::Reader, PeerArchive::Silent) if is_given_up_after(patience) => continue,
-                (Asker::Reader, PeerArchive::Silent) if is_given_up_after(PATIENCE_IF_EXPIRED) => {
+                (Asker::Reader, PeerArchive::Silent) if is_given_up_after(patience_if_expired) => {
                     peer.lacked().with(&(1..=expired_through).into())
                 }
                 (Asker::Reader, PeerArchive::Silent) => peer.lacked(),

@@ -308,7 +308,8 @@ impl Subscription {
     }
 
     /// Chooses the first server of a subscription that was just opened.
-    pub(crate) const fn begin_at(&mut self, server: ServerId) {
+    #[doc(hidden)]
+    pub const fn begin_at(&mut self, server: ServerId) {
         self.machine.begin_at(server);
     }
 

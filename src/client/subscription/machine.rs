@@ -12,6 +12,7 @@
 //! again. If the caller has taken it, the subscription ends for good.
 //! **Not here**: the messages and the server's side ([`ordain_wire::data::read`]).
 
+use ordain_os::simulated::Fix;
 use ordain_types::{
     Cut, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, SessionId, Span, updated,
 };
@@ -375,7 +376,7 @@ impl Machine {
     /// A server without an archive counts towards the majority for "gone". Its stalled pages do not say that it has
     /// none; only its refusal of a READ does.
     fn probes_own_server(&self) -> bool {
-        self.is_stalled && self.search.has_any_said_gone(self.stream.next())
+        self.is_stalled && self.search.has_any_said_gone(self.stream.next()) && !Fix::ProbeOwnServer.is_undone()
     }
 
     fn poll_repair(&mut self, now: LocalTime) -> Option<Outgoing> {
@@ -665,6 +666,9 @@ impl Machine {
 
     /// Whether any of the pages is missing on which the server has spent this much credit.
     fn has_missed_pages(&self, spent: u64) -> bool {
+        if Fix::NoticeMissedPages.is_undone() {
+            return false;
+        }
         spent > self.current.spent || self.stream.repair_due() != LocalTime::NEVER
     }
 

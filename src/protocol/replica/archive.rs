@@ -164,6 +164,9 @@ impl<W: Copy> Replica<W> {
         if session_knows {
             return None;
         }
+        if self.omits(RemovedRule::SearchOnlyAfterToken) {
+            return Some(since);
+        }
         // A repeat that has lost its token brings a new one, which is later than its place.
         let place = match self.ledger.in_session(request.principal, request.session, request.request) {
             InSession::Placed(order) => Some(order),
@@ -171,6 +174,7 @@ impl<W: Copy> Replica<W> {
             InSession::Forgotten => None,
             InSession::Refused => match self.ledger.number_of(request.tx) {
                 Some(order) if order <= since => Some(order),
+                _ if self.omits(RemovedRule::SearchDespiteRefusal) => None,
                 // The refusal stands, whatever the archive has.
                 _ => return None,
             },
@@ -183,11 +187,10 @@ impl<W: Copy> Replica<W> {
     /// lacks. The client then retransmits, and gets the place or this refusal. So first attempts need no look-up.
     pub(crate) fn leaves_to_archive(&self, key: RequestKey, why: Why) -> bool {
         let has_ids_without_records = self.ledger.ids_from() < self.ledger.retained_from();
+        let may_lack_record = why == Why::Plain(Refusal::WindowExceeded)
+            || (why == Why::TokenTooOld && self.omits(RemovedRule::WithholdTokenTooOld));
         // In a sender's order the refusal stands, since it has put the requests behind it out of turn.
-        why == Why::Plain(Refusal::WindowExceeded)
-            && has_ids_without_records
-            && self.commands.knows_archive
-            && !key.request.is_in_order()
+        may_lack_record && has_ids_without_records && self.commands.knows_archive && !key.request.is_in_order()
     }
 
     /// R-LATE: whether a request may be told the place that an archive has for it. Its session must remember that first,

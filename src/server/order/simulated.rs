@@ -157,6 +157,11 @@ impl Roles {
         self.order.archive_custody() == ordain_wire::archive::Custody::Safe
     }
 
+    /// How many reads the archive's thread has been given.
+    pub const fn archive_reads(&mut self) -> u64 {
+        self.order.archive_reads()
+    }
+
     /// The tap, if it has this type.
     pub fn tap<T: Tap>(&mut self) -> Option<&mut T> {
         (self.order.out.tap.as_deref_mut()? as &mut dyn Any).downcast_mut()

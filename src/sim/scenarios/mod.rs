@@ -3,7 +3,8 @@
 //! answers, and `rejoin` restarts, snapshots and promotions. `journal` has what is written and when, `heirs` who votes
 //! after a restart, and `power_cuts` whole clusters that stop; `durable` is what those three share. `data` has
 //! data and registered participants, `room` full rings of frames, `runs` runs that are split, and
-//! `regressions` what random schedules have found.
+//! `regressions` what random schedules have found. `archives` has the same for archives, with a harness of its own.
+mod archives;
 mod background;
 mod data;
 mod data_limits;

@@ -6,6 +6,7 @@
 
 use ordain_archive::holdings::Presence;
 use ordain_archive::{Ask, Asker, Chunk, Job};
+use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::Replica;
 use ordain_types::{LocalTime, OrderNo, Span, TxId};
@@ -222,7 +223,7 @@ impl Cache {
         slot.note_use(self.now);
         let next = slot.serve(from..end.min(from.saturating_add(most.max(1) as u64)), each);
         // Most readers stop at a gap.
-        if from == asked {
+        if from == asked || Fix::SkipReadAheadAtHole.is_undone() {
             self.read_ahead(ledger, index, position, asker);
         }
         Ok(Some(Page { more: next < end, gone_below: from > asked, from, next }))
@@ -230,6 +231,9 @@ impl Cache {
 
     /// What a read says of the numbers that it has not found. The thread hears of the peers later than this role does.
     fn presence(&self, chunk: &Chunk) -> Presence {
+        if Fix::RecheckGone.is_undone() {
+            return chunk.found.presence;
+        }
         let is_outdated = chunk.ask.asker != Asker::Peer && chunk.found.resumptions != self.resumptions;
         if chunk.found.presence == Presence::Gone && is_outdated { Presence::Unknown } else { chunk.found.presence }
     }
@@ -329,12 +333,12 @@ impl Cache {
         }
         let reads = self.slots.iter().filter_map(Slot::in_flight);
         // The thread reads one at a time. A longer queue would only evict the chunks that are still being served.
-        if 2 * reads.clone().count() >= self.slots.len() {
+        if 2 * reads.clone().count() >= self.slots.len() && !Fix::LimitReads.is_undone() {
             return false;
         }
         // Late retries ask at every poll, so they would take every turn.
         let is_retry = |read: &Ask| read.after.is_some();
-        !is_retry(&ask) || 4 * reads.filter(is_retry).count() < self.slots.len()
+        !is_retry(&ask) || 4 * reads.filter(is_retry).count() < self.slots.len() || Fix::LimitRetryReads.is_undone()
     }
 
     fn queue_read(&mut self, ask: Ask, purpose: Purpose) {

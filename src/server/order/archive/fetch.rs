@@ -6,6 +6,7 @@
 //! **Not here**: the peer's side (`serve`), and whom to ask for what (`ordain_archive`).
 
 use ordain_archive::{Batch, FetchEnd, Job, Link, Wanted};
+use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, OrderNo, ServerId, Span};
 use ordain_wire::PAYLOAD_MAX;
 use ordain_wire::archive::{Fetch, Fetched};
@@ -80,7 +81,8 @@ impl Fetcher {
         if peer != progress.wanted.peer || requests_ago >= progress.requests {
             return;
         }
-        if !reply.bytes.is_empty() && reply.from == self.position(progress) {
+        let is_next = reply.from == self.position(progress) || Fix::CheckFetchPosition.is_undone();
+        if !reply.bytes.is_empty() && is_next {
             self.partial.extend_from_slice(reply.bytes);
             self.take_whole(&mut progress, link);
             self.due = self.due.max(now.plus(TIMEOUT));

@@ -32,6 +32,7 @@ use std::time::Duration;
 
 use ordain_archive::chain::Mark;
 use ordain_archive::{Exchange, Job, Link, Status, View};
+use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::{Now, Sender};
 use ordain_protocol::restore::Roster;
@@ -167,6 +168,11 @@ impl Order {
         self.out.feed.as_ref().is_some_and(|feed| feed.link.has_news())
     }
 
+    /// How many reads the archive's thread has been given.
+    pub(super) const fn archive_reads(&mut self) -> u64 {
+        self.readers.cache().counters.reads
+    }
+
     /// Takes back the jobs that are done.
     #[inline(never)]
     pub(super) fn take_archive_news(&mut self, now: Now) {
@@ -200,7 +206,7 @@ impl Order {
         archive.due = Due::default();
         if wakes_readers {
             // Peers come first. A reader that is at the same number would use their chunk up, and have it overwritten.
-            if self.replica.is_member() {
+            if self.replica.is_member() && !Fix::ServePeersFirst.is_undone() {
                 self.note_ledger();
                 self.serve_fetches(now.local);
             }

@@ -1,6 +1,7 @@
 //! What all archives have last reported, this server's included, and what follows for a majority of them.
 
 use ordain_archive::{Claim, PeerArchive};
+use ordain_os::simulated::Fix;
 use ordain_types::{Incarnation, LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
 use ordain_wire::archive::{Custody, Health, Holding, Keeping, Report};
 
@@ -44,6 +45,14 @@ pub(super) struct Heard {
     pub(super) holding: Option<Holding>,
     pub(super) incarnation: Incarnation,
     pub(super) at: LocalTime,
+}
+
+impl Heard {
+    /// The same from an archive that may have any later number.
+    fn without_end(self) -> Self {
+        let holding = self.holding.map(|holding| Holding { newest: OrderNo::new(u64::MAX), ..holding });
+        Self { holding, ..self }
+    }
 }
 
 /// What an archive must have for a backlog or a cursor to rely on it.
@@ -106,13 +115,14 @@ impl Peers {
         self.joined_at = Some(now);
     }
 
-    pub(super) fn note(&mut self, server: ServerId, mut heard: Heard) {
+    pub(super) fn note(&mut self, server: ServerId, heard: Heard) {
         // A full archive marks the end when it stops. Unless its server is a writer, no epoch change tells of that.
         let may_store_unnoticed = server != self.me && !self.writers.contains(server);
-        if may_store_unnoticed && let Some(holding) = &mut heard.holding {
-            holding.newest = OrderNo::new(u64::MAX);
+        if may_store_unnoticed && !Fix::DoubtFullNonWriter.is_undone() {
+            self.replace(server, Some(heard.without_end()));
+        } else {
+            self.replace(server, Some(heard));
         }
-        self.replace(server, Some(heard));
     }
 
     fn replace(&mut self, server: ServerId, heard: Option<Heard>) {
@@ -139,12 +149,14 @@ impl Peers {
         }
     }
 
-    /// Judges anew the last report of each server that is no longer a writer.
+    /// Doubts the newest number in the last report of each peer that is no longer a writer.
     pub(super) fn note_writers(&mut self, writers: ServerSet) {
         let before = std::mem::replace(&mut self.writers, writers);
-        for server in before.filter(|server| !writers.contains(server)) {
-            let Some(heard) = self.heard[server.index()] else { continue };
-            self.note(server, heard);
+        if Fix::DoubtFullLeaver.is_undone() {
+            return;
+        }
+        for peer in before.without(self.me).filter(|peer| !writers.contains(peer)) {
+            self.replace(peer, self.heard[peer.index()].map(Heard::without_end));
         }
     }
 

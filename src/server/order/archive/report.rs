@@ -1,5 +1,6 @@
 //! Tells the peers and the operator how this server's archive stands, and takes what the peers say.
 
+use ordain_os::simulated::Fix;
 use ordain_protocol::replica::{Now, Sender};
 use ordain_types::{LocalTime, OrderNo, Span};
 use ordain_wire::archive::{ArchiveMessage, Custody, Health, Holding, Keeping, Report};
@@ -41,7 +42,11 @@ const OFF: Report = Report {
 /// the peer would tell readers that their transactions are gone.
 fn without_holding(report: Report, may_hold_through: OrderNo) -> Report {
     let hides_files = report.health == Health::Full && may_hold_through > report.synced;
-    if hides_files { Report { health: Health::Waiting, ..report } } else { report }
+    if hides_files && !Fix::HideFullFromOlder.is_undone() {
+        Report { health: Health::Waiting, ..report }
+    } else {
+        report
+    }
 }
 
 impl Order {
@@ -211,7 +216,8 @@ impl Order {
 
     /// How safely all archives keep what cursors need (R-HELD).
     pub(in crate::order) fn archive_custody(&self) -> Custody {
-        if self.replica.ledger().left_to_archives().is_some() { self.archive.peers.custody() } else { Custody::Safe }
+        let are_needed = self.replica.ledger().left_to_archives().is_some();
+        if are_needed && !Fix::AwaitWholeArchives.is_undone() { self.archive.peers.custody() } else { Custody::Safe }
     }
 
     pub(in crate::order) fn publish_archive(&mut self, now: Now) {

@@ -283,7 +283,10 @@ impl Order {
         let Self { replica, out, readers, .. } = self;
         let can_serve = may_number && !replica.turns_requests_away() && retry.slot.instance == replica.instance();
         let tx = retry.slot.tx;
-        let in_ledger = InLedger::of(replica.ledger(), retry.key(), tx);
+        let mut in_ledger = InLedger::of(replica.ledger(), retry.key(), tx);
+        if replica.omits(RemovedRule::SearchOnlyAfterToken) {
+            in_ledger.session = InSession::Open;
+        }
         let search = match readers.cache().find(tx, Some(retry.after)) {
             Err(Unread::Pending) => return Progress::Waits,
             Ok(Search::Gone) | Err(_) if can_serve && replica.omits(RemovedRule::RetryAcrossHoles) => {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use ordain_archive::{Ask, Asker, Chunk};
+use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span};
 use ordain_wire::records::Lookup;
@@ -48,6 +49,7 @@ impl Position {
     /// send a participant's reader here for those transactions, and no lookup by participant finds them.
     pub(super) fn first_for(self, asker: Asker, ledger: &Ledger) -> u64 {
         match asker {
+            Asker::Peer if Fix::HideBacklogFromPeers.is_undone() => self.first_in(ledger),
             Asker::Peer => self.number.max(ledger.retained_from().get()),
             Asker::Reader | Asker::Cursor => self.first_in(ledger),
         }

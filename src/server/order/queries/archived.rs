@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, OrderNo, Span, Timestamp};
 use ordain_wire::command::Change;
 use ordain_wire::data::backlog::Action;
@@ -171,7 +172,9 @@ impl Readers {
         if !cache.is_concerned(source.ledger, lookup) {
             return Ok(found);
         }
-        if let LandmarkRead::Done(landmark) = self.parked.landmark {
+        if let LandmarkRead::Done(landmark) = self.parked.landmark
+            && !Fix::KeepLandmarkRead.is_undone()
+        {
             found.landmark = landmark;
         } else if let Some(seen) =
             slot.seen.filter(|seen| seen.landmark != Landmark::NONE && !matches!(lookup, Lookup::Tx(_)))

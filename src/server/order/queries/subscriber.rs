@@ -7,6 +7,7 @@
 //! Such a subscriber gets one page for each FOLLOW ([`ordain_wire::address_validation`]).
 use std::net::SocketAddr;
 
+use ordain_os::simulated::Fix;
 use ordain_types::{Instance, LocalTime, Principal, SessionId, Span, updated};
 use ordain_wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, TAIL_PROBES, Transactions};
 use ordain_wire::records::{Follow, Lookup, Page, Query};
@@ -183,6 +184,7 @@ impl Subscriber {
         let silence = now.plus(SILENCE_MAX).since(self.expires);
         let pause = match cause {
             Unread::Pending => BLOCKED,
+            Unread::Elsewhere if Fix::BackOffSilentSubscriber.is_undone() => BLOCKED,
             // Each try reads the disk, and a subscriber that stays silent has probably gone to another server.
             Unread::Elsewhere => BLOCKED.max(Span::new(silence.get() / 4)),
         };
@@ -294,7 +296,7 @@ impl Subscriber {
                     if len > 0 {
                         spent = spent.saturating_add(len as u64 + PAGE_CHARGE);
                     }
-                    let is_after_hole = head.gone_below && from.number > 1;
+                    let is_after_hole = head.gone_below && from.number > 1 && !Fix::PauseAfterHole.is_undone();
                     if is_after_hole && source.ledger.is_past_retention(self.lookup.at(head.next.number)) {
                         // Most subscriptions end at a hole, so reading on would only take the disk from other readers.
                         // One that goes on renews its credit.

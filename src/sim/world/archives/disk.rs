@@ -10,7 +10,7 @@ use ordain_archive::{Files, Memory, Name};
 
 /// What a disk does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(crate) enum Condition {
     #[default]
     Sound,
     /// The files can be listed and written, but not read.
@@ -23,9 +23,9 @@ pub(super) enum Condition {
 
 /// Its clones are the same disk.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Disk {
-    pub(super) files: Memory,
-    pub(super) condition: Rc<Cell<Condition>>,
+pub(crate) struct Disk {
+    pub(crate) files: Memory,
+    pub(crate) condition: Rc<Cell<Condition>>,
     errors: Rc<Cell<u64>>,
 }
 
@@ -47,7 +47,7 @@ impl Disk {
         }
     }
 
-    pub(super) fn repair(&self) {
+    pub(crate) fn repair(&self) {
         self.files.fail_after(None);
         self.condition.set(Condition::Sound);
     }

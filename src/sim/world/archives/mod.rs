@@ -6,7 +6,7 @@
 //! **Files**: what goes wrong (`faults`, `disk`), what must hold all the same (`checks`), and how soon (`timers`).
 
 mod checks;
-mod disk;
+pub(crate) mod disk;
 mod faults;
 mod timers;
 

@@ -1,0 +1,231 @@
+//! R-GONE: a reader is never told that a transaction is gone while an archive has it, and is told if none has.
+use ordain_os::simulated::Fix;
+use ordain_protocol::ledger::DataLimits;
+use ordain_types::Span;
+use ordain_wire::Features;
+use ordain_wire::client::ToClient;
+
+use super::cluster::{AMPLE, Cluster, FULL, OFF, SECOND, SHORT, Setup, id};
+use super::needs_fix;
+use super::users::{End, PARTICIPANT, Told};
+use crate::check::{Broken, hold};
+use crate::journaled::MS;
+use crate::script::{A, B, C};
+use crate::world::archives::disk::Condition;
+
+/// So many transactions push all earlier records out of the ledgers.
+const PAST_RETENTION: usize = 20;
+
+/// A backlog's quota is a sixteenth of the limit. It then does without the archives for some 160 transactions.
+const fn with_backlog(archives: &'static [Option<u64>]) -> Setup {
+    Setup { data: DataLimits::new(4 << 10, 4 << 20), ..Setup::of(archives) }
+}
+
+/// Judges what A has said of a number that only C's archive has.
+fn is_left_to_c(cluster: &Cluster, number: u64, told: &Told) -> Result<(), Broken> {
+    let holders = [A, B, C].map(|server| cluster.archived(server).contains(&number));
+    assert_eq!(holders, [false, false, true], "only C has number {number}");
+    hold!(*told == Told::AskElsewhere, "R-GONE", "a reader is told {told:?} of what C has");
+    Ok(())
+}
+
+/// Orders transactions for which no archive has room. Returns the last number.
+fn overflow_all(cluster: &mut Cluster) -> u64 {
+    let last = cluster.send(40);
+    assert_eq!(cluster.read(A, 1), Told::Gone, "A relies on the word of the full archives");
+    last
+}
+
+/// A's disk is slow, so its thread judges a read by what C had said before its restart.
+#[test]
+fn a_full_archive_that_stores_again_after_a_restart_is_not_held_to_its_word() {
+    needs_fix(Fix::RecheckGone, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
+        let last = overflow_all(cluster);
+        cluster.machines[A].is_disk_stalled = true;
+        // The thread's next view waits in its queue from now on.
+        cluster.run(150 * MS);
+        cluster.stop(C);
+        cluster.machines[C].archive = AMPLE;
+        cluster.start(C);
+        cluster.send(PAST_RETENTION);
+
+        let reads = cluster.roles(A).archive_reads();
+        let reader = cluster.begin_read(A, last);
+        cluster.run_until("the read to be queued", |it| it.roles(A).archive_reads() > reads);
+        cluster.machines[A].is_disk_stalled = false;
+        let told = cluster.join(&reader);
+        assert_eq!(cluster.read(C, last), Told::Transaction);
+        is_left_to_c(cluster, last, &told)
+    });
+}
+
+/// Stops C, whose full archive then stores the last number. A is asked for that while C's last report still counts.
+fn read_what_c_stores_at_its_stop(cluster: &mut Cluster, last: u64) -> Result<(), Broken> {
+    assert!(cluster.archived(C).is_empty());
+    let stopped_at = cluster.now;
+    cluster.stop(C);
+    cluster.send(PAST_RETENTION);
+    let told = cluster.read(A, last);
+    assert!(cluster.now < stopped_at + 800 * MS);
+    is_left_to_c(cluster, last, &told)
+}
+
+#[test]
+fn what_a_full_archive_stores_at_its_stop_is_not_gone() {
+    needs_fix(Fix::DoubtFullLeaver, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
+        let last = overflow_all(cluster);
+        read_what_c_stores_at_its_stop(cluster, last)
+    });
+}
+
+/// Moves C far away, and keeps the cluster busy until C has no stream.
+fn set_c_aside(cluster: &mut Cluster) {
+    cluster.machines[C].distance_ns = 20 * MS;
+    while cluster.roles(A).writers().contains(id(C)) {
+        assert!(cluster.now < 30 * SECOND, "C is not set aside");
+        cluster.send(20);
+    }
+}
+
+/// C goes on reporting that it is full, and its stop then changes no epoch.
+#[test]
+fn what_a_full_archive_stores_at_its_stop_is_not_gone_if_its_server_was_set_aside() {
+    needs_fix(Fix::DoubtFullNonWriter, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
+        overflow_all(cluster);
+        set_c_aside(cluster);
+        let last = cluster.send(1);
+        cluster.run(200 * MS);
+        assert!(cluster.roles(A).why_set_aside(id(C)).is_some());
+        read_what_c_stores_at_its_stop(cluster, last)
+    });
+}
+
+#[test]
+fn what_only_a_restarting_server_has_is_not_gone() {
+    needs_fix(Fix::OutlastRestart, "told Gone", Setup::of(&[SHORT, SHORT, AMPLE]), |cluster| {
+        cluster.send(150);
+        cluster.stop(C);
+        cluster.run(5 * SECOND);
+        let told = cluster.read(A, 1);
+        cluster.start(C);
+        assert_eq!(cluster.read(C, 1), Told::Transaction);
+        is_left_to_c(cluster, 1, &told)
+    });
+}
+
+/// A runs a release without HOLDING, to which "full" says that an archive ends at its synced number.
+#[test]
+fn unreadable_files_are_not_gone_during_an_upgrade() {
+    let setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[FULL, FULL, AMPLE]) };
+    needs_fix(Fix::HideFullFromOlder, "told Gone", setup, |cluster| {
+        cluster.send(40);
+        cluster.stop(C);
+        let disk = cluster.machines[C].disk.clone();
+        disk.condition.set(Condition::FilesUnreadable);
+        disk.files.fail_after(Some(0));
+        cluster.start(C);
+        cluster.send(PAST_RETENTION);
+        let told = cluster.read(A, 5);
+
+        disk.repair();
+        cluster.run(2 * SECOND);
+        assert_eq!(cluster.read(C, 5), Told::Transaction);
+        is_left_to_c(cluster, 5, &told)
+    });
+}
+
+/// "Gone" is true of the archives that are on, and only for now: a backlog that fills up is written to them.
+#[test]
+fn what_only_an_archive_has_that_is_off_is_gone_until_a_backlog_brings_it_back() {
+    needs_fix(Fix::CountOffAsEmpty, "told AskElsewhere", with_backlog(&[AMPLE; 3]), |cluster| {
+        cluster.add_cursor(Some(PARTICIPANT));
+        cluster.send(80);
+        cluster.stop(C);
+        cluster.machines[C].archive = OFF;
+        cluster.start(C);
+        cluster.delete_file(&[A, B], 30);
+        cluster.run(2 * SECOND);
+        assert!(cluster.archived(C).contains(&30));
+        let told = cluster.read(A, 30);
+        hold!(told == Told::Gone, "R-GONE", "a reader is told {told:?} of what no archive that is on has");
+
+        cluster.send(300);
+        let told = cluster.read(A, 30);
+        hold!(told == Told::Transaction, "R-ARCHIVED", "the full backlog has not brought it back: {told:?}");
+        Ok(())
+    });
+}
+
+/// A and C have deleted what B has a hole in, so they search B for the subscriber. If B sent them the transaction from
+/// that backlog, they would leave the subscriber to B, which finds it by no participant.
+#[test]
+fn a_subscriber_is_not_sent_round_for_what_only_the_backlog_of_the_whole_order_has() {
+    needs_fix(Fix::HideBacklogFromPeers, "Silence", with_backlog(&[SHORT, AMPLE, SHORT]), |cluster| {
+        cluster.add_cursor(None);
+        cluster.send(150);
+        let first = *cluster.delete_file(&[B], 30).start();
+        cluster.run(2 * SECOND);
+        assert!([A, B, C].into_iter().all(|server| !cluster.archived(server).contains(&first)));
+        assert_eq!(cluster.read(B, first), Told::Transaction, "the backlog has it");
+
+        let end = cluster.follow(A, cluster.before(first), Span::secs(5));
+        hold!(end == End::GoneFrom(first), "R-GONE", "the subscription ends with {end:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_page_that_is_lost_just_before_a_hole_is_not_gone() {
+    needs_fix(Fix::NoticeMissedPages, "before the hole", Setup::of(&[AMPLE]), |cluster| {
+        cluster.send(100);
+        let first = *cluster.delete_file(&[A], 50).start();
+        cluster.run(SECOND);
+
+        cluster.lose(move |datagram| {
+            datagram.tells(|message| match message {
+                ToClient::Transactions(page) => !page.bytes.is_empty() && page.next.number == first,
+                _ => false,
+            })
+        });
+        let subscriber = cluster.begin_follow(A, cluster.before(first - 15), Span::secs(1));
+        cluster.run_until("the last page before the hole", |it| !it.lost.is_empty());
+        cluster.heal();
+        let end = cluster.join(&subscriber);
+        let End::GoneFrom(gone) = end else { panic!("the subscription ends with {end:?}") };
+        hold!(gone == first, "R-GONE", "{gone} is said to be gone, which is before the hole at {first}");
+        Ok(())
+    });
+}
+
+/// B's stalled pages do not say that it has no archive. Without that, the subscriber waits 5 s for B's word.
+#[test]
+fn a_subscriber_hears_what_is_gone_if_only_another_server_has_an_archive() {
+    needs_fix(Fix::ProbeOwnServer, "Silence", Setup::of(&[SHORT, OFF, OFF]), |cluster| {
+        cluster.send(150);
+        assert_eq!(cluster.read(A, 2), Told::Gone);
+        let end = cluster.follow(B, cluster.before(2), Span::secs(2));
+        hold!(end == End::GoneFrom(2), "R-GONE", "the subscription ends with {end:?}");
+        Ok(())
+    });
+}
+
+/// The feed has passed the numbers that A deletes to make room, and does not go back for them.
+#[test]
+fn a_full_disk_leaves_no_lasting_hole_within_retention() {
+    let setup = Setup { retain_entries: 256, data: DataLimits::new(256 << 10, 1 << 20), ..Setup::of(&[AMPLE; 3]) };
+    needs_fix(Fix::FetchPassedHoles, "lacks [1,", setup, |cluster| {
+        cluster.send(100);
+        let disk = cluster.machines[A].disk.clone();
+        disk.condition.set(Condition::Full { capacity: disk.files.bytes() + (16 << 10) });
+        let last = cluster.send(60);
+        assert!(!cluster.archived(A).contains(&1), "A has deleted its oldest file");
+        assert_eq!(cluster.roles(A).ledger().retained_from().get(), 1);
+
+        disk.repair();
+        cluster.run(3 * SECOND);
+        let archived = cluster.archived(A);
+        let missing: Vec<_> = (1..=last).filter(|number| !archived.contains(number)).collect();
+        hold!(missing.is_empty(), "I39", "A still lacks {missing:?}");
+        Ok(())
+    });
+}

@@ -1,0 +1,51 @@
+//! S264: faults of the archive that random schedules have found, each as a script for real servers and clients.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `cluster`, `users` | the harness: servers, disks, network and clock; the programs that call the library |
+//! | `gone` | when a reader is told that a transaction is gone (R-GONE) |
+//! | `reads` | how peers, readers and late retries share the disk and the cache |
+//! | `retries` | what late retries are told (R-LATE) |
+//!
+//! A script sets its situation up with `assert!`, which must hold with the mutation too. It judges with `hold!`.
+mod cluster;
+mod gone;
+mod reads;
+mod retries;
+mod users;
+
+use ordain_os::simulated::Fix;
+use ordain_protocol::mutations::{Mutation, RemovedRule};
+use ordain_types::Mutated;
+
+use self::cluster::{Cluster, Setup};
+use crate::check::Broken;
+
+/// Seeds vary ids, salts and the protocol's timers. A script must show its fault with each of them.
+const SEEDS: u64 = 3;
+
+type Script = fn(&mut Cluster) -> Result<(), Broken>;
+
+/// Asserts that a script passes, and that without the fix it fails with these words.
+fn needs_fix(fix: Fix, words: &str, setup: Setup, script: Script) {
+    assert_needed(Mutated::new(fix), Mutation::NONE, words, setup, script);
+}
+
+/// The same for a rule of the protocol.
+fn needs_rule(rule: RemovedRule, words: &str, setup: Setup, script: Script) {
+    assert_needed(Mutated::NONE, Mutation::new(rule), words, setup, script);
+}
+
+fn assert_needed(fix: Mutated<Fix>, rule: Mutation, words: &str, setup: Setup, script: Script) {
+    for seed in 0..SEEDS {
+        let control = script(&mut Cluster::formed(setup, seed, Mutation::NONE));
+        control.unwrap_or_else(|broken| panic!("seed {seed} fails without a mutation: {broken:?}"));
+
+        Fix::undo(fix);
+        let mutated = script(&mut Cluster::formed(setup, seed, rule));
+        Fix::undo(Mutated::NONE);
+        let Err(broken) = mutated else { panic!("seed {seed} passes with the mutation") };
+        println!("{broken:?}");
+        assert!(broken.what.contains(words), "seed {seed} fails in another way: {broken:?}");
+    }
+}

@@ -1,0 +1,189 @@
+//! Peers, readers and late retries share a server's disk and its few chunks. None may keep the others from them.
+//!
+//! A cache of one chunk stands for a busy one, whose other chunks are all taken.
+use ordain_os::poll;
+use ordain_os::simulated::Fix;
+use ordain_types::{ParticipantSeq, Span};
+use ordain_wire::archive::ArchiveMessage;
+use ordain_wire::records::Lookup;
+
+use super::cluster::{AMPLE, Cluster, SECOND, Setup};
+use super::needs_fix;
+use super::users::{DATA, End, PARTICIPANT, Told, open_reader, read_one, read_to_end, subscribe};
+use crate::check::{Broken, hold};
+use crate::journaled::{MS, Transit};
+use crate::script::{A, B, C};
+
+/// The first number that a FETCH asks for.
+fn fetched_from(datagram: &Transit) -> Option<u64> {
+    match datagram.for_archive()? {
+        ArchiveMessage::Fetch(fetch) => Some(fetch.from.number),
+        _ => None,
+    }
+}
+
+/// Only that fetch can show B whether its hole is gone. If readers came first, one would use the chunk up, and the next
+/// would have it overwritten.
+#[test]
+fn readers_do_not_take_the_chunk_that_was_read_for_a_peer() {
+    needs_fix(Fix::ServePeersFirst, "not answered", Setup { chunks: 1, ..Setup::of(&[AMPLE; 3]) }, |cluster| {
+        cluster.send(100);
+        cluster.lose(|datagram| fetched_from(datagram).is_some() && datagram.is_of_server(C));
+        cluster.delete_file(&[B], 30);
+        cluster.run_until("A to read for B", |it| it.roles(A).archive_reads() > 0);
+        cluster.machines[A].is_disk_stalled = true;
+        let number = cluster.arrived.iter().rev().find_map(fetched_from).unwrap();
+
+        let same = cluster.begin_read(A, number);
+        cluster.run(2 * MS);
+        let other = cluster.begin_read(A, 70);
+        cluster.run(2 * MS);
+        cluster.arrived.clear();
+        cluster.step_disk(A);
+        let is_answered = cluster.arrived.iter().filter_map(Transit::for_archive).any(|message| match message {
+            ArchiveMessage::Fetched(fetched) => !fetched.bytes.is_empty(),
+            _ => false,
+        });
+
+        cluster.machines[A].is_disk_stalled = false;
+        assert_eq!([cluster.join(&same), cluster.join(&other)], [Told::Transaction, Told::Transaction]);
+        hold!(is_answered, "R-GONE", "the fetch is not answered, although its chunk was read");
+        Ok(())
+    });
+}
+
+/// The bookmark names the last transaction before a hole. So one read checks that, and another finds the hole.
+#[test]
+fn a_request_that_needs_two_reads_is_served_by_one_chunk() {
+    needs_fix(Fix::KeepLandmarkRead, "gets nothing", Setup { chunks: 1, ..Setup::of(&[AMPLE]) }, |cluster| {
+        cluster.send(100);
+        let seen = cluster.delete_file(&[A], 50).start() - 1;
+        cluster.run(SECOND);
+        let bookmark = cluster.call(move |connector| {
+            let lookup = Lookup::Participant(PARTICIPANT, ParticipantSeq::new(seen));
+            let (batch, _) = open_reader(connector, A).read(lookup, 1).unwrap();
+            batch.bookmark()
+        });
+        // This read takes the chunk, so that the subscriber finds neither transaction there.
+        assert_eq!(cluster.read(A, 1), Told::Transaction);
+
+        let end = cluster.follow(A, bookmark, Span::millis(500));
+        hold!(end != End::SilenceAfter(seen), "stuck", "the subscriber gets nothing");
+        assert_eq!(end, End::GoneFrom(seen + 1));
+        Ok(())
+    });
+}
+
+/// A subscriber is told of a hole, and its program does not close the subscription for a second.
+fn end_at_a_hole(cluster: &mut Cluster) -> Result<(), Broken> {
+    cluster.send(150);
+    let first = *cluster.delete_file(&[A], 30).start();
+    cluster.run(SECOND);
+
+    let after = cluster.before(first);
+    let end = cluster.call(move |connector| {
+        let mut subscription = subscribe(connector, A, after);
+        let end = read_to_end(&mut subscription, Span::secs(1));
+        poll::pause(Span::secs(1)).unwrap();
+        end
+    });
+    assert_eq!(end, End::GoneFrom(first));
+    let reads = cluster.roles(A).archive_reads();
+    hold!(reads == 1, "stuck", "the disk is read {reads} times for a subscription that has ended");
+    Ok(())
+}
+
+#[test]
+fn a_subscription_that_has_ended_at_a_hole_is_not_sent_what_follows() {
+    needs_fix(Fix::PauseAfterHole, "the disk is read", Setup::of(&[AMPLE]), end_at_a_hole);
+}
+
+#[test]
+fn nothing_is_read_ahead_for_a_subscription_that_has_ended_at_a_hole() {
+    // Reading ahead begins at the middle of a chunk, which one page must reach.
+    let setup = Setup { chunk_bytes: 3 << 10, ..Setup::of(&[AMPLE]) };
+    needs_fix(Fix::SkipReadAheadAtHole, "the disk is read", setup, end_at_a_hole);
+}
+
+/// A cannot fill its hole, and the subscriber's host dies there. A keeps the subscription for 5 s.
+#[test]
+fn a_silent_subscriber_at_a_hole_costs_ever_fewer_reads() {
+    needs_fix(Fix::BackOffSilentSubscriber, "the disk is read", Setup::of(&[AMPLE; 3]), |cluster| {
+        cluster.send(100);
+        cluster.lose(|datagram| fetched_from(datagram).is_some());
+        let first = *cluster.delete_file(&[A], 30).start();
+        cluster.run(SECOND);
+
+        let subscriber = cluster.begin_follow(A, cluster.before(first - 10), Span::millis(200));
+        let user = subscriber.user;
+        cluster.lose(move |it| fetched_from(it).is_some() || (it.is_of_user(user) && !it.is_of_server(A)));
+        cluster.run(100 * MS);
+        cluster.lose(move |it| fetched_from(it).is_some() || it.is_of_user(user));
+        assert_eq!(cluster.join(&subscriber), End::SilenceAfter(first - 1));
+
+        let before = cluster.roles(A).archive_reads();
+        cluster.run(4 * SECOND);
+        let reads = cluster.roles(A).archive_reads() - before;
+        assert!(reads > 0, "A still has the subscription");
+        // Each pause is a quarter of the silence so far, which grows from 0.2 s to 4.2 s in 14 of them.
+        hold!(reads <= 15, "stuck", "the disk is read {reads} times for a silent subscriber");
+        Ok(())
+    });
+}
+
+/// If every chunk were queued at the disk, a waiting reader would take each that comes back after its first page.
+#[test]
+fn readers_at_a_slow_disk_do_not_evict_the_chunk_that_another_is_reading() {
+    needs_fix(Fix::LimitReads, "second page", Setup::of(&[AMPLE]), |cluster| {
+        cluster.send(200);
+        cluster.machines[A].is_disk_stalled = true;
+        let reader = cluster.spawn(|connector| {
+            let mut reader = open_reader(connector, A);
+            [read_one(&mut reader, 1), read_one(&mut reader, 2)]
+        });
+        cluster.run(2 * MS);
+        let others = [30, 60, 90, 120, 150].map(|number| cluster.begin_read(A, number));
+        cluster.run(2 * MS);
+        cluster.step_disk(A);
+        let has_both = reader.is_done();
+
+        cluster.machines[A].is_disk_stalled = false;
+        assert_eq!(cluster.join(&reader), [Told::Transaction, Told::Transaction]);
+        for other in &others {
+            assert_eq!(cluster.join(other), Told::Transaction);
+        }
+        hold!(has_both, "stuck", "the second page of a chunk waits for the disk again");
+        Ok(())
+    });
+}
+
+/// Two of the eight chunks are for late retries, so the reader's is the third read.
+#[test]
+fn late_retries_at_a_slow_disk_leave_a_turn_to_readers() {
+    needs_fix(Fix::LimitRetryReads, "behind", Setup { chunks: 8, ..Setup::of(&[AMPLE]) }, |cluster| {
+        cluster.send(5);
+        let token = cluster.token();
+        cluster.send(100);
+        cluster.machines[A].is_disk_stalled = true;
+        let mut retries = Vec::new();
+        for _ in 0..8 {
+            let tx = cluster.new_tx();
+            retries.push(cluster.begin_attempt(tx, DATA, Some(token)));
+        }
+        cluster.run(3 * MS);
+        let reader = cluster.begin_read(A, 1);
+        cluster.run(2 * MS);
+        for _ in 0..3 {
+            cluster.step_disk(A);
+        }
+        let is_served = reader.is_done();
+
+        cluster.machines[A].is_disk_stalled = false;
+        assert_eq!(cluster.join(&reader), Told::Transaction);
+        for retry in &retries {
+            cluster.join(retry).result.unwrap();
+        }
+        hold!(is_served, "stuck", "the reader waits behind more than two late retries");
+        Ok(())
+    });
+}

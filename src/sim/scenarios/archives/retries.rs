@@ -1,0 +1,106 @@
+//! R-LATE: what a repeat or a late retry is told, and what that costs.
+use ordain_client::{OrderError, RetryToken, SendError};
+use ordain_protocol::mutations::RemovedRule;
+use ordain_wire::client::ToClient;
+
+use super::cluster::{AMPLE, Cluster, SHORT, Setup};
+use super::needs_rule;
+use super::users::{Attempt, DATA, Task, Told};
+use crate::check::{Broken, hold};
+use crate::journaled::MS;
+use crate::script::A;
+
+/// So many transactions push all earlier ids out of the ledger.
+const PAST_IDS: usize = 40;
+
+/// Loses the first such reply to a request, and from then on all datagrams of its client.
+fn cut_off_at(cluster: &mut Cluster, attempt: &Task<Attempt>, is_reply: fn(&ToClient<'_>) -> bool) {
+    let user = attempt.user;
+    cluster.lose(move |datagram| datagram.is_of_user(user) && datagram.tells(is_reply));
+    cluster.run_until("the reply", |it| !it.lost.is_empty());
+    cluster.lose(move |datagram| datagram.is_of_user(user));
+}
+
+/// A token after which transactions are gone, so that a retry with it can only be refused.
+fn token_before_what_is_gone(cluster: &mut Cluster) -> RetryToken {
+    let last = cluster.send(5);
+    let token = cluster.token();
+    cluster.send(150);
+    assert_eq!(cluster.read(A, last + 1), Told::Gone);
+    token
+}
+
+fn assert_window_exceeded(attempt: &Attempt) {
+    assert!(matches!(attempt.result, Err(SendError::Order(OrderError::WindowExceeded))), "{attempt:?}");
+}
+
+#[test]
+fn a_repeat_without_its_token_gets_the_place_of_an_id_whose_record_is_archived() {
+    needs_rule(RemovedRule::SearchOnlyAfterToken, "can no longer tell", Setup::of(&[AMPLE]), |cluster| {
+        let tx = cluster.new_tx();
+        let place = cluster.attempt(tx, DATA, None).result.unwrap();
+        cluster.send(20);
+        let ledger = cluster.roles(A).ledger();
+        assert!(ledger.has_id(tx) && ledger.by_tx(tx).is_none());
+
+        let told = cluster.attempt(tx, DATA, None).result;
+        hold!(matches!(told, Ok(order) if order == place), "R-LATE", "the repeat of {place} is told {told:?}");
+        Ok(())
+    });
+}
+
+/// The repeat's session has its place, but the answer is lost. Its retransmission comes after the id was used again.
+#[test]
+fn a_repeat_whose_place_is_before_its_token_is_not_refused_for_a_later_use_of_its_id() {
+    needs_rule(RemovedRule::SearchOnlyAfterToken, "other participants or data", Setup::of(&[AMPLE]), |cluster| {
+        let tx = cluster.new_tx();
+        let place = cluster.attempt(tx, DATA, None).result.unwrap();
+        cluster.send(2);
+        let repeat = cluster.begin_attempt(tx, DATA, None);
+        cut_off_at(cluster, &repeat, |message| matches!(message, ToClient::Answer(_)));
+        cluster.send(PAST_IDS);
+        let later_place = cluster.attempt(tx, b"other data", None).result.unwrap();
+        assert!(later_place > place);
+        cluster.send(PAST_IDS);
+
+        cluster.heal();
+        let told = cluster.join(&repeat).result;
+        hold!(matches!(told, Ok(order) if order == place), "R-LATE", "the repeat of {place} is told {told:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_archive_is_not_searched_again_for_a_retry_whose_refusal_stands() {
+    needs_rule(RemovedRule::SearchDespiteRefusal, "searched again", Setup::of(&[SHORT]), |cluster| {
+        let token = token_before_what_is_gone(cluster);
+        let tx = cluster.new_tx();
+        let retry = cluster.begin_attempt(tx, DATA, Some(token));
+        cut_off_at(cluster, &retry, |message| matches!(message, ToClient::Refused(_)));
+        // The cache no longer has the result of the first search after this time.
+        cluster.run(100 * MS);
+
+        let before = cluster.roles(A).archive_reads();
+        cluster.heal();
+        assert_window_exceeded(&cluster.join(&retry));
+        let reads = cluster.roles(A).archive_reads() - before;
+        hold!(reads == 0, "R-LATE", "the archive is searched again, in {reads} reads");
+        Ok(())
+    });
+}
+
+/// While the ledger has ids without records, it leaves some refusals to the archive. This one no archive can change.
+#[test]
+fn a_token_that_is_too_old_is_refused_without_a_timeout() {
+    needs_rule(RemovedRule::WithholdTokenTooOld, "silent", Setup::of(&[SHORT]), |cluster| {
+        let token = token_before_what_is_gone(cluster);
+        let ledger = cluster.roles(A).ledger();
+        assert!(ledger.ids_from() < ledger.retained_from());
+
+        let tx = cluster.new_tx();
+        let attempt = cluster.attempt(tx, DATA, Some(token));
+        assert_window_exceeded(&attempt);
+        hold!(attempt.timeouts == 0, "R-LATE", "the client finds a healthy server silent: {attempt:?}");
+        Ok(())
+    });
+}
