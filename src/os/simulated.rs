@@ -255,6 +255,8 @@ pub enum Fix {
     CountOffAsEmpty,
     /// An archive asks its peers for a hole that the feed has passed, also within retention.
     FetchPassedHoles,
+    /// An archive still deletes old files while its server is set aside.
+    DeleteWhileAside,
     /// A fetch takes only the bytes that follow those that it has.
     CheckFetchPosition,
     /// An archive compares its files with the ledger.

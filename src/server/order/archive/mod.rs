@@ -83,6 +83,8 @@ pub(super) struct Archive {
     instance: Instance,
     incarnation: Incarnation,
     generation: u64,
+    /// That ledger has come past all that a predecessor has delivered, so files may be deleted on its word.
+    is_ledger_current: bool,
     peers: Peers,
     fetcher: Fetcher,
     backfill: Backfill,
@@ -109,6 +111,7 @@ impl Archive {
             instance: Instance::default(),
             incarnation: Incarnation::default(),
             generation: 0,
+            is_ledger_current: false,
             peers: Peers::new(me, servers),
             fetcher: Fetcher::default(),
             backfill: Backfill::default(),
@@ -310,6 +313,7 @@ impl Order {
         archive.instance = instance;
         archive.incarnation = incarnation;
         archive.generation += 1;
+        archive.is_ledger_current = false;
         archive.status = Status { counters: archive.status.counters, ..Status::default() };
         archive.peers.forget();
         if let Some(feed) = &mut self.out.feed {
@@ -366,6 +370,9 @@ impl Order {
         if archive.status.keeping == Keeping::Whole {
             archive.sequence_turn = archive.sequence_turn.wrapping_add(1);
         }
+        // Only an open stream shows this, and a server that is set aside has none. Its archive must still make room.
+        let was_current = archive.is_ledger_current && !Fix::DeleteWhileAside.is_undone();
+        archive.is_ledger_current = was_current || self.replica.is_past_predecessor();
         exchange.view = View {
             instance: self.replica.instance(),
             ancestry: *ledger.ancestry(),
@@ -376,7 +383,7 @@ impl Order {
             anchors: [ledger.retained_from(), ledger.last_order()].map(|order| mark_of(ledger, order)),
             need: need_of(ledger, archive.sequence_turn),
             keep_from: ledger.keep_from(),
-            is_current: self.replica.is_past_predecessor(),
+            is_current: archive.is_ledger_current,
             now: now.local,
             clock: if self.clock.is_known() { now.clock.max(ledger.time()) } else { ledger.time() },
             wall: self.clock.wall(oscillator),

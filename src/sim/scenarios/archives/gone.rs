@@ -100,6 +100,19 @@ fn what_a_full_archive_stores_at_its_stop_is_not_gone_if_its_server_was_set_asid
     });
 }
 
+/// An archive that has reached its size must delete a file for each new one.
+#[test]
+fn the_archive_of_a_server_that_is_set_aside_goes_on_storing() {
+    needs_fix(Fix::DeleteWhileAside, "ends at", Setup::of(&[SHORT; 3]), |cluster| {
+        set_c_aside(cluster);
+        let last = cluster.send(150);
+        assert!(cluster.roles(A).why_set_aside(id(C)).is_some());
+        let newest = cluster.archived(C).pop_last();
+        hold!(newest == Some(last), "R-ARCHIVED", "C's archive ends at {newest:?}, and the order at {last}");
+        Ok(())
+    });
+}
+
 #[test]
 fn what_only_a_restarting_server_has_is_not_gone() {
     needs_fix(Fix::OutlastRestart, "told Gone", Setup::of(&[SHORT, SHORT, AMPLE]), |cluster| {
