@@ -69,13 +69,14 @@ impl User {
     }
 }
 
-/// A program that still runs is ended by interrupting its waits, so it must not panic at an error of a call that may
-/// still be open then.
+/// Scripts join their programs, so one still runs only if its script has panicked. It is leaked: ending it would
+/// interrupt its call, and a second panic would abort all tests.
 impl Drop for User {
     fn drop(&mut self) {
-        self.host.suspend = None;
-        let running = self.running.take();
-        self.host.run(|| drop(running));
+        if let Some(running) = self.running.take() {
+            Box::leak(Box::new(running));
+            assert!(std::thread::panicking(), "the script has not joined user {}", self.index);
+        }
     }
 }
 
