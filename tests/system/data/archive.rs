@@ -193,8 +193,8 @@ fn the_check_passes_only_while_a_majority_has_what_a_cursor_needs() {
 
 #[ignore = "long"]
 #[test]
-fn archives_of_the_last_release_and_of_this_one_fill_each_other_during_an_upgrade() {
-    only(FIFTH, |old| {
+fn old_and_new_archives_fill_each_other_during_an_upgrade_with_each_release() {
+    each_since(FIFTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &SMALL);
         for id in cluster.ids() {
             cluster.spawn_by(old(), id, &[]);
@@ -387,7 +387,7 @@ fn a_full_archive_warns_at_half_and_refuses_only_its_participant_until_that_catc
 
 #[ignore = "long"]
 #[test]
-fn a_cluster_of_the_last_release_gets_archives_by_a_rolling_restart_and_its_reader_goes_on_from_them() {
+fn a_cluster_gets_archives_by_a_rolling_restart_and_its_reader_goes_on_from_them_with_past_release() {
     only(FOURTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &SMALL);
         for id in cluster.ids() {
@@ -412,7 +412,7 @@ fn a_cluster_of_the_last_release_gets_archives_by_a_rolling_restart_and_its_read
 
 #[ignore = "long"]
 #[test]
-fn the_archives_of_a_release_stay_whole_through_an_upgrade_and_a_rollback() {
+fn the_archives_of_a_release_stay_whole_through_an_upgrade_and_a_rollback_with_each_release() {
     each_since(FIFTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
         for id in cluster.ids() {

@@ -233,7 +233,7 @@ fn a_key_without_rights_is_told_the_same_of_a_used_id_and_a_new_one() {
 
 #[ignore = "long"]
 #[test]
-fn calls_with_short_results_work_through_released_servers() {
+fn calls_with_short_results_work_through_released_servers_with_each_release() {
     releases::each_since(releases::FOURTH, |program| {
         let mut cluster = Cluster::prepare_by(program(), 1, &[SMALL]);
         cluster.spawn_by(program(), 1, &[]);

@@ -134,7 +134,7 @@ fn a_full_backlog_of_the_whole_order_fails_the_check_but_not_readiness() {
 
 #[ignore = "long"]
 #[test]
-fn names_wait_for_the_last_upgrade_and_then_keep_the_older_release_out() {
+fn names_wait_for_the_last_upgrade_and_then_keep_the_older_release_out_with_past_release() {
     only(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[]);
         for id in 1..=3 {

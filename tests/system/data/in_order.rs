@@ -35,7 +35,7 @@ fn a_load_keeps_its_order() {
 
 #[ignore = "long"]
 #[test]
-fn order_waits_for_the_last_upgrade_and_then_keeps_older_releases_out() {
+fn order_waits_for_the_last_upgrade_and_then_keeps_older_releases_out_with_past_release() {
     only(THIRD, upgrade);
 }
 

@@ -60,7 +60,7 @@ fn first_data_without_server_3(before: &dyn Fn() -> Command, is_ready: impl Fn(&
 
 #[ignore = "long"]
 #[test]
-fn the_first_data_is_ordered_while_a_host_stays_dead_after_a_power_cut() {
+fn the_first_data_is_ordered_while_a_host_stays_dead_after_a_power_cut_with_each_release() {
     let knows_the_offer = |server: &serde_json::Value| server["data"]["offers"][2].is_object();
     assert_eq!(first_data_without_server_3(&ordain, knows_the_offer), MIB);
     each_since(FOURTH, |old| assert_eq!(first_data_without_server_3(old, knows_the_offer), MIB));
@@ -68,7 +68,7 @@ fn the_first_data_is_ordered_while_a_host_stays_dead_after_a_power_cut() {
 }
 
 #[test]
-fn an_older_member_has_its_say_before_the_first_quota() {
+fn an_older_member_has_its_say_before_the_first_quota_with_each_release() {
     each_since(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL], &RAISED].concat());
         for id in cluster.ids() {
@@ -85,8 +85,9 @@ fn limit_address_space(cluster: &Cluster, id: u8, bytes: &str) {
 }
 
 /// Only a server of the third release still puts its offer in force alone.
+#[ignore = "needs a past release"]
 #[test]
-fn a_server_without_memory_for_an_entry_says_so_and_goes_on_once_it_has_it() {
+fn a_server_without_memory_for_an_entry_says_so_and_goes_on_once_it_has_it_with_past_release() {
     only(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
         cluster.spawn_by(old(), 1, &["ledger.backlog=64MiB"]);

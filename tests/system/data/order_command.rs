@@ -72,8 +72,9 @@ fn key_that_may_not_name_a_participant_is_told_so() {
     assert_says(order(&cluster, &[&billing[..], &["--data", "x"]].concat(), b""), 77, "write.allowed");
 }
 
+#[ignore = "needs a past release"]
 #[test]
-fn older_servers_refuse_data_by_name_and_order_a_transaction_with_empty_data() {
+fn older_servers_refuse_data_by_name_and_order_a_transaction_with_empty_data_with_past_release() {
     releases::each_between(releases::FIRST, releases::THIRD, |release| {
         let mut cluster = Cluster::prepare_by(release(), 3, &[STEADY]);
         for id in cluster.ids() {

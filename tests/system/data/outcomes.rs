@@ -93,7 +93,7 @@ fn status_names_replicas_that_differ() {
 
 #[ignore = "long"]
 #[test]
-fn released_servers_are_reported_as_such() {
+fn released_servers_are_reported_as_such_with_past_release() {
     releases::only(releases::THIRD, |program| {
         let mut cluster = Cluster::prepare_by(program(), 1, &[SMALL]);
         cluster.spawn_by(program(), 1, &[]);

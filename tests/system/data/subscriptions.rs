@@ -376,8 +376,9 @@ fn every_query_prints_the_data() {
     assert_eq!(ends, [r#""pay \"7\"\n\x1b\xff""#, "8:1"]);
 }
 
+#[ignore = "needs a past release"]
 #[test]
-fn released_servers_answer_every_query_but_have_no_subscriptions() {
+fn released_servers_answer_every_query_but_have_no_subscriptions_with_past_release() {
     each_between(FIRST, THIRD, |release| {
         let mut cluster = Cluster::prepare_by(release(), 3, &[]);
         for id in cluster.ids() {

@@ -14,7 +14,7 @@ const NO_QUOTA: [&str; 1] = ["ledger.participants_share=100"];
 
 #[ignore = "long"]
 #[test]
-fn data_waits_for_the_last_upgrade_and_then_keeps_older_releases_out() {
+fn data_waits_for_the_last_upgrade_and_then_keeps_older_releases_out_with_past_release() {
     each_between(FIRST, THIRD, upgrade);
 }
 

@@ -61,7 +61,7 @@ fn each_request_of_a_run_has_its_own_rights_and_outcome() {
 }
 
 #[test]
-fn a_released_client_is_refused_at_once_as_malformed() {
+fn a_released_client_is_refused_at_once_as_malformed_with_each_release() {
     let cluster = Cluster::start_with(1, &[ALLOWED]);
     let order = |mut program: Command, ids: &str| {
         program.args(["order", "--participants", ids, "--timeout", "60s", "--key"]).arg(cluster.key_file("billing"));

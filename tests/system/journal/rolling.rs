@@ -55,7 +55,7 @@ fn the_journal_is_turned_on_and_off_by_a_rolling_restart() {
 
 #[ignore = "long"]
 #[test]
-fn a_cluster_of_each_release_is_upgraded_to_servers_with_journals() {
+fn a_cluster_of_each_release_is_upgraded_to_servers_with_journals_with_each_release() {
     each_since(FIRST, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &["ledger.profile=laptop"]);
         for id in 1..=3 {

@@ -54,13 +54,13 @@ fn answers_from_the_address_that_was_asked(second: fn(u8) -> String) {
 
 #[ignore = "long"]
 #[test]
-fn server_on_all_addresses_answers_from_the_one_that_was_asked() {
+fn server_on_all_addresses_answers_from_the_one_that_was_asked_with_each_release() {
     answers_from_the_address_that_was_asked(|n| format!("10.7.{n}.3"));
 }
 
 #[ignore = "long"]
 #[test]
-fn server_on_all_addresses_answers_from_the_one_that_was_asked_in_ipv6() {
+fn server_on_all_addresses_answers_from_the_one_that_was_asked_in_ipv6_with_each_release() {
     answers_from_the_address_that_was_asked(|n| format!("fd07:{n}::3"));
 }
 

@@ -147,7 +147,7 @@ fn clients_whose_path_carries_less_than_the_least_payload_get_fragments() {
 
 #[ignore = "long"]
 #[test]
-fn older_clients_with_a_low_path_mtu_are_served_and_soon_without_fragments() {
+fn older_clients_with_a_low_path_mtu_are_served_and_soon_without_fragments_with_each_release() {
     each_since(FIRST, |old| {
         for is_local in [true, false] {
             on_routed_with(old, |net, old| {
@@ -170,7 +170,7 @@ fn older_clients_with_a_low_path_mtu_are_served_and_soon_without_fragments() {
 
 #[ignore = "long"]
 #[test]
-fn older_servers_with_a_low_path_mtu_get_what_they_need_until_they_are_upgraded() {
+fn older_servers_with_a_low_path_mtu_get_what_they_need_until_they_are_upgraded_with_each_release() {
     each_since(FIRST, |old| {
         on_routed_with(old, |net, old| {
             lower_router_mtu();

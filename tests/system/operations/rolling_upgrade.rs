@@ -13,7 +13,7 @@ use crate::support::{Cluster, RawClient, assert_verified, ordain, replace, wait_
 
 #[ignore = "long"]
 #[test]
-fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back() {
+fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back_with_each_release() {
     each_since(FIRST, upgrade_and_go_back);
 }
 
@@ -53,7 +53,7 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
 
 #[ignore = "long"]
 #[test]
-fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_out() {
+fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_out_with_past_release() {
     only(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
         for id in 1..=3 {
@@ -96,7 +96,7 @@ fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_ou
 /// datagrams long, so they change their cipher on the way.
 #[ignore = "long"]
 #[test]
-fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load() {
+fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load_with_each_release() {
     // Histories are verified in full, so no record may leave retention.
     let settings = [JOURNAL, "encryption=required", "ledger.retain_data=64MiB"];
     each_since(FOURTH, |old| {
@@ -130,7 +130,7 @@ fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load() {
 /// Each host has other limits of data, and all servers must still refuse and keep the same.
 #[ignore = "long"]
 #[test]
-fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load() {
+fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load_with_each_release() {
     const AWAY: NodeId = NodeId::new(5_000);
     let limits =
         |id: u8| [["ledger.backlog=4MiB"], ["ledger.backlog=2MiB"], ["ledger.retain_data=2MiB"]][usize::from(id) - 1];

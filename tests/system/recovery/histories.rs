@@ -233,7 +233,7 @@ fn a_copy_deletes_nothing_of_another_cluster_or_of_a_servers_archive() {
 
 #[ignore = "long"]
 #[test]
-fn the_first_release_with_archives_reads_files_with_origins_and_rosters() {
+fn the_first_release_with_archives_reads_files_with_origins_and_rosters_with_past_release() {
     only(FIFTH, |old| {
         let mut site = backed_up();
         site.change_registration();

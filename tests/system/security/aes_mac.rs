@@ -39,7 +39,7 @@ fn long_datagrams_get_the_aes_mac() {
 
 #[ignore = "long"]
 #[test]
-fn a_server_that_goes_back_reads_long_datagrams() {
+fn a_server_that_goes_back_reads_long_datagrams_with_each_release() {
     each_since(FIRST, |old| {
         let (mut cluster, mut client, mut request) = with_aes_macs(old());
         replace(&mut cluster, 2, old(), &[]);

@@ -228,7 +228,7 @@ fn reader_ignores_a_recorded_page_of_an_earlier_instance() {
 
 #[ignore = "long"]
 #[test]
-fn older_program_orders_queries_and_follows() {
+fn older_program_orders_queries_and_follows_with_each_release() {
     each_since(FIRST, orders_queries_and_follows);
 }
 
@@ -253,7 +253,7 @@ fn orders_queries_and_follows(old: &dyn Fn() -> Command) {
 }
 
 #[test]
-fn library_reads_at_an_older_server() {
+fn library_reads_at_an_older_server_with_each_release() {
     each_since(FIRST, |old| {
         let mut cluster = Cluster::prepare_by(old(), 1, &[]);
         cluster.spawn_by(old(), 1, &[]);

@@ -172,7 +172,7 @@ fn encryption_is_turned_on_and_required_under_load() {
 
 #[ignore = "long"]
 #[test]
-fn a_server_with_encryption_on_joins_released_ones() {
+fn a_server_with_encryption_on_joins_released_ones_with_each_release() {
     let joins = |old: &dyn Fn() -> std::process::Command, check: fn(&Cluster)| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[]);
         for id in 1..=3 {
@@ -204,7 +204,7 @@ fn a_server_with_encryption_on_joins_released_ones() {
 
 #[ignore = "long"]
 #[test]
-fn released_clients_work_until_it_is_required_and_the_log_names_them() {
+fn released_clients_work_until_it_is_required_and_the_log_names_them_with_past_release() {
     each_between(FIRST, FOURTH, |old| {
         for (settings, timeout, words) in
             [(ON, "60s", "will be refused"), (REQUIRED, "300ms", "encryption is required")]

@@ -10,7 +10,7 @@ use ordain::wire::records::Follow;
 use ordain::wire::stop::Stop;
 
 use crate::support::keys::{REMOTE, assert_refused, assert_served, client, command, expect, has_dropped, load, orders};
-use crate::support::releases::{THIRD, each_between};
+use crate::support::releases::{SECOND, THIRD, each_between};
 use crate::support::status::{of, wait_status};
 use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, keep_checking, ordain, wait_for, wait_until};
 
@@ -252,9 +252,10 @@ fn a_reload_names_a_server_of_this_host_that_it_cannot_find() {
     expect(&cluster, "key reload --set state_dir=elsewhere", 69, "server 1 runs on this host, but no stats file");
 }
 
+#[ignore = "needs a past release"]
 #[test]
-fn an_older_server_gets_no_sighup_drops_a_monitor_and_has_not_diverged() {
-    each_between("13f2b22", THIRD, |older| {
+fn an_older_server_gets_no_sighup_drops_a_monitor_and_has_not_diverged_with_past_release() {
+    each_between(SECOND, THIRD, |older| {
         let mut cluster = Cluster::prepare_by(older(), 3, &[SMALL]);
         expect(&cluster, "key revoke a --force", 0, "");
         expect(&cluster, "keygen --monitor nagios watch", 0, "");
