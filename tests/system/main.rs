@@ -36,6 +36,7 @@ mod operations;
 mod recovery;
 mod security;
 mod services;
+mod stored;
 mod support;
 #[path = "../support/untested.rs"]
 mod untested;

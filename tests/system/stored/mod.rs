@@ -1,0 +1,104 @@
+//! What a release has stored opens whole in this build. These tests need no program of a release.
+//!
+//! `tests/cases/releases/COMMIT/NAME.tar.gz` is a *sample*: a cluster's directory as that release left it, with the
+//! release's own output in `expected.json`. A [`Kind`] says how its samples are written, and how they are checked.
+//!
+//! | since | samples | files |
+//! |---|---|---|
+//! | 713c5e6 | `basics` | configuration, keys, instance file, stats file, trace, interval log of a load |
+//! | 13f2b22 | `keys` | key file with two keys or a revocation, `cluster.principals` |
+//! | 13f2b22 | `latencies`, `tune` | a server's interval log, the record of `ordain tune` |
+//! | 84588e9 | `journal`, `saved` | journal and saved state, with data and backlogs |
+//! | 8ceff1d | the same | runs and named cursors in them, `lineage`, marker |
+//! | 8ceff1d | `backup`, `successor`, `revoked` | backup, a restored cluster, `revoked` |
+//! | 0f955e9 | `archive` | whole and open archive files; since 80dc09f with rosters |
+//! | 80dc09f | `chain`, `service` | archives' chains and markers; votes, and all that a replica commits |
+//!
+//! **A new release** gets its samples by this command, while `src` is still that of the release. A sample is never
+//! written again.
+//!
+//! ```sh
+//! ORDAIN_UPDATE_CASES=1 ORDAIN_TEST_RELEASES=target/releases ORDAIN_TEST_RELEASE=COMMIT \
+//!   cargo test --test system -- --ignored stored::
+//! ```
+//!
+//! **Not here**: rollbacks, which need the release's program (`operations/older_files.rs`); the texts that the libraries
+//! before 80dc09f gave programs to store (`tests/client/released.rs`); a service's SQL tables
+//! (`src/bindings/python/tests/test_released.py`).
+mod archives;
+mod host_files;
+mod journals;
+mod keys;
+mod sample;
+mod service;
+
+use std::fs;
+use std::process::Command;
+
+use sample::Kind;
+
+use crate::support::releases::{FIRST, each_commit_since, since};
+
+const KINDS: [&Kind; 12] = [
+    &host_files::BASICS,
+    &host_files::LATENCIES,
+    &host_files::TUNE,
+    &keys::KEYS,
+    &keys::REVOKED,
+    &journals::JOURNALS,
+    &journals::SAVED,
+    &journals::BACKUP,
+    &journals::SUCCESSOR,
+    &archives::ARCHIVE,
+    &archives::CHAIN,
+    &service::SERVICE,
+];
+
+fn kinds_of(commit: &str) -> impl Iterator<Item = &'static Kind> {
+    KINDS.into_iter().filter(move |kind| since(kind.since).contains(&commit))
+}
+
+#[test]
+fn every_release_has_its_samples() {
+    for commit in since(FIRST) {
+        for kind in kinds_of(commit) {
+            let path = kind.path(commit);
+            assert!(path.exists(), "{} is missing: the head of {} says how to write it", path.display(), file!());
+        }
+    }
+}
+
+/// Writes each sample anew, and checks it. With `ORDAIN_UPDATE_CASES`, it keeps those that the repository lacks.
+#[ignore = "long"]
+#[test]
+fn new_samples_are_written_and_open_with_each_release() {
+    let is_updating = std::env::var_os("ORDAIN_UPDATE_CASES").is_some();
+    each_commit_since(FIRST, |commit, program| {
+        for kind in kinds_of(commit) {
+            let kept = kind.path(commit);
+            if is_updating && kept.exists() {
+                continue;
+            }
+            let packed = tempfile::NamedTempFile::new().unwrap();
+            kind.write_sample(commit, program, packed.path());
+            kind.check_sample(commit, packed.path());
+            if is_updating {
+                if kind.name == service::SERVICE.name {
+                    assert_library_is_of(commit);
+                }
+                fs::create_dir_all(kept.parent().unwrap()).unwrap();
+                fs::write(kept, fs::read(&packed).unwrap()).unwrap();
+            }
+        }
+    });
+}
+
+/// Votes and records are written by the library that this test is linked with, and not by the release's program.
+fn assert_library_is_of(commit: &str) {
+    let mut diff = Command::new("git");
+    diff.args(["diff", "--quiet", commit, "--", "src"]).current_dir(env!("CARGO_MANIFEST_DIR"));
+    assert!(
+        diff.status().unwrap().success(),
+        "`src` has changed since {commit}: write its samples in its own checkout"
+    );
+}
