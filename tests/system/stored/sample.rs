@@ -208,8 +208,15 @@ fn compare(path: &str, then: &Value, now: &Value, differences: &mut Vec<String>)
             }
         }
         _ if then == now => {}
+        // 713c5e6 prints a metric's raw word, also if that is negative or stands for "unknown".
+        (Value::Number(word), _)
+            if path.starts_with("/0/metrics/") && word.as_u64().is_some_and(|it| means(it, now)) => {}
         _ => differences.push(format!("{path} was {then}, and is {now}")),
     }
+}
+
+fn means(word: u64, printed: &Value) -> bool {
+    if printed.is_null() { word == u64::MAX } else { printed.as_i64() == Some(word.cast_signed()) }
 }
 
 #[test]
