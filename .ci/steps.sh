@@ -13,9 +13,9 @@ tests=(cargo test --workspace --locked)
 # In the target directory of the bindings' checks, which then find most of their build.
 bindings=(env --chdir=src/bindings CARGO_TARGET_DIR="$PWD/target/bindings" cargo)
 
-# The long tests that .ci/run keeps: those where a fault would lose data. .ci/full runs all others.
+# The long tests that .ci/run keeps: those where a fault would lose data, and the upgrades. .ci/full runs all others.
 # shellcheck disable=SC2034
-vital_tests=(recovery:: journal::power_cuts:: services::)
+vital_tests=(recovery:: journal::power_cuts:: services:: _with_each_release)
 
 # Runs a program. It also fails if the program says that it has left out a check, or if it runs tests and none passes.
 # Each failed test is noted, with the start of its panic.
