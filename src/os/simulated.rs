@@ -317,6 +317,12 @@ pub enum Fix {
     ConfirmBookmark,
     /// A fresh read refuses a store that rests on a vote which a restore has lost.
     ConfirmVotes,
+    /// A replica adds its cursor again if a restore has lost it.
+    AddLostCursor,
+    /// A start compares the store with the votes since its last commit, wherever the replica's cursor is.
+    CompareCopiedStore,
+    /// A replica stops if its store has a call that a restore has lost.
+    StopBeyondCut,
 }
 
 impl Fix {

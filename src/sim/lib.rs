@@ -56,8 +56,8 @@
 //! | | checked in the schedules of `services` |
 //! |---|---|
 //! | I50 | in the end every replica holds what a serial execution gives, in which an id counts once, shards that commit together fail together, and a sound call fails only by the operator, or by a faulty replica whose peers may be away |
-//! | I51 | no replica applies a failed call that shards commit together, none applies without a yes what was doubted before its start, and none applies a call that a restore has lost |
-//! | I52 | a caller hears only what is synced, and what that execution gives, unless a yes has lost the race or a restore has lost the decision |
+//! | I51 | no replica applies a failed call that shards commit together, and none applies without a yes what was doubted before its start; a database that has a lost call applies, answers and votes on nothing of the new history, and its replica stops with `beyond_cut` |
+//! | I52 | a caller hears only what is synced, and what that execution gives, unless the answer rests on a yes that has lost the race, or was given before a restore and rests on a decision that this has lost |
 //! | I53 | a replica stops only for a fault that it had, and reports it; a second process under its name stops |
 //! | I54 | a replica votes on a call only when all earlier ones have a vote |
 //! | I55 | a fresh read sees a prefix of that execution, with every call that any server had delivered when it began; the exceptions are those of I52 |

@@ -94,6 +94,16 @@ impl Network {
         }
     }
 
+    /// From now on, every datagram takes exactly this long.
+    #[cfg(test)]
+    pub(super) fn set_delay(&mut self, delay_ns: u64) {
+        self.late_ppm = 0;
+        for link in self.links.iter_mut().flatten() {
+            link.delay_ns = delay_ns;
+            link.jitter_ns = 0;
+        }
+    }
+
     /// Puts `to` this much further from `from`, for good.
     pub(super) fn lengthen(&mut self, from: usize, to: usize, distance_ns: u64) {
         self.links[from][to].distance_ns = distance_ns;

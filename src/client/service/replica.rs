@@ -129,10 +129,19 @@ impl Replica {
             return Ok(0);
         }
         // A cursor that was added after the cut of a restore is lost with it. The start adds it again.
-        let is_loss = error.is_loss() || (error.is_missing_cursor() && self.has_other_history());
+        let has_lost_cursor = error.is_missing_cursor() && self.has_other_history() && !Fix::AddLostCursor.is_undone();
+        let is_loss = error.is_loss() || has_lost_cursor;
         if is_loss && self.start.is_none() && !self.batch.is_open {
             // The start finds out whether the store is affected, or only what the replica had read ahead.
             self.start_again(self.batch.progress)?;
+            return Ok(0);
+        }
+        if Fix::StopBeyondCut.is_undone()
+            && !self.batch.is_open
+            && let Err(SubscriptionError::BeyondCut { position, running, .. }) = self.calls.keep_up()
+        {
+            let bookmark = Position::new(running, position).into();
+            self.start_again(Progress { bookmark, ..self.batch.progress })?;
             return Ok(0);
         }
         if error.is_gone() && self.recheck == Recheck::SinceLastCommit && !self.batch.is_open {

@@ -1,6 +1,7 @@
 //! What a replica does before it applies or answers anything, and again after a restore.
 use std::os::fd::AsFd as _;
 
+use ordain_os::simulated::Fix;
 use ordain_os::{clock, poll};
 use ordain_types::{Instance, LocalTime, ParticipantSeq, Span, Timestamp};
 use ordain_wire::data::votes;
@@ -180,7 +181,9 @@ votes.bookmark().landmark.order));
                 let applied = self.progress.bookmark.into();
                 let cursor = &membership.cursor;
                 let after = match (self.recheck, self.progress.votes) {
-                    (Recheck::SinceLastCommit, Some(position)) => position.compared.min(cursor.acked),
+                    (Recheck::SinceLastCommit, Some(position)) if !Fix::CompareCopiedStore.is_undone() => {
+                        position.compared.min(cursor.acked)
+                    }
                     _ => cursor.acked,
                 };
                 let search = Search::open(settings.connector_to(self.instance), cursor, after, applied)?;

@@ -7,7 +7,7 @@ use ordain_types::{NodeId, ParticipantSeq, Span, TxId};
 
 use super::bank::{Kind, Transfer};
 use super::coverage::Tried;
-use super::log::{CallId, Heard, SharedLog};
+use super::log::{CallId, FailedByVeto, Heard, SharedLog};
 use super::plan::{Coupling, Plan, Trouble, pick};
 
 /// An error here is one that the program should never get.
@@ -101,7 +101,8 @@ impl Caller {
         match self.connector.fail_call(shard, seq, "failed by the operator", Span::secs(5)) {
             Ok(()) => {
                 let mut log = self.log.borrow_mut();
-                log.failed_by_veto.insert((shard, call));
+                let at = log.now;
+                log.failed_by_veto.push(FailedByVeto { shard, call, at });
                 log.coverage.count(Tried::Veto);
                 Ok(())
             }

@@ -13,6 +13,7 @@ use ordain_protocol::restore::Successor;
 use ordain_types::{Instance, NodeId, OrderNo, ServerId, Span, Timestamp, TxId};
 use ordain_wire::auth::ClusterKey;
 
+use super::log::CallId;
 use super::plan::{Plan, Retention, pick};
 use crate::check::{Broken, hold};
 use crate::journaled::{MS, Server, Transit};
@@ -26,12 +27,36 @@ use crate::{Faults, Schedule, Tally};
 const FEW: usize = 24;
 
 /// A transaction of the order.
+#[derive(Clone)]
 pub(super) struct Ordered {
     pub(super) order: OrderNo,
     pub(super) ts: Timestamp,
     pub(super) tx: TxId,
     pub(super) participants: Vec<NodeId>,
     pub(super) data: Vec<u8>,
+    /// When the first server delivered it.
+    pub(super) at: u64,
+}
+
+/// A restore. The transactions up to its cut are in both histories; the later ones are either *lost* or *new*.
+pub(super) struct Restore {
+    /// All that the servers had delivered before.
+    pub(super) old_order: Vec<Ordered>,
+    /// How many of those it has kept.
+    pub(super) cut: usize,
+    pub(super) instance: Instance,
+    /// When the restored servers start.
+    pub(super) boots_at: u64,
+}
+
+impl Restore {
+    pub(super) fn is_lost(&self, call: CallId) -> bool {
+        self.old_order[self.cut..].iter().any(|lost| (lost.order, lost.ts) == call)
+    }
+
+    pub(super) fn is_new(&self, call: CallId) -> bool {
+        call.0.get() > self.cut as u64 && !self.is_lost(call)
+    }
 }
 
 /// A server's host.
@@ -49,7 +74,7 @@ pub(super) struct Cluster {
     rng: fastrand::Rng,
     pub(super) settings: Settings,
     machines: Vec<Machine>,
-    network: Network,
+    pub(super) network: Network,
     /// By arrival, and order of sending.
     transit: BTreeMap<(u64, u64), Transit>,
     sent: u64,
@@ -183,6 +208,7 @@ impl Cluster {
                 tx: record.tx(),
                 participants: record.parts().map(|part| part.id).collect(),
                 data: record.data().to_vec(),
+                at: self.now,
             });
         }
         let last = ledger.last_order();
@@ -239,14 +265,15 @@ impl Cluster {
         self.machines[0].disk.copy()
     }
 
-    /// Stops all servers, and does what `ordain restore` does. Returns when they start again.
-    pub(super) fn restore(&mut self, backup: Memory) -> Result<u64, Broken> {
+    /// Stops all servers, and does what `ordain restore` does.
+    pub(super) fn restore(&mut self, backup: Memory) -> Result<Restore, Broken> {
         let instance = Instance::new(self.rng.u64(1..));
         let journal = Journal::inspect(backup, |_, _| {});
         let remains = journal.and_then(|journal| journal.remains(self.rng.u64(..), |_| true)).ok().flatten();
         let successor = remains.and_then(|it| Successor::in_place_of(&[], it, instance, self.machines.len(), false));
         let successor =
             successor.ok_or(Broken { rule: "I30", what: "a sound journal gives no successor".to_owned() })?;
+        let old_order = self.order.clone();
         self.order.retain(|ordered| ordered.order <= successor.ledger().last_order());
         let boots_at = self.now + self.rng.u64(110 * MS..150 * MS);
         for index in 0..self.machines.len() {
@@ -257,6 +284,6 @@ impl Cluster {
             self.machines[index].disk = disk;
         }
         self.settings.remembered = instance;
-        Ok(boots_at)
+        Ok(Restore { old_order, cut: self.order.len(), instance, boots_at })
     }
 }

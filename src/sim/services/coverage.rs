@@ -16,6 +16,7 @@ pub(super) enum Tried {
     Copy,
     ServerFault,
     Restore,
+    WriteAcrossRestore,
     Veto,
     StopAfterRaising,
     StopAfterRace,
@@ -31,7 +32,7 @@ pub(super) enum Tried {
 }
 
 /// Each with its name, and the least count in 1,000 schedules, which is at most a third of the usual one.
-const ROWS: [(Tried, &str, u64); 25] = [
+const ROWS: [(Tried, &str, u64); 26] = [
     (Tried::Answer, "answers", 6_000),
     (Tried::SuccessTogether, "successes_together", 600),
     (Tried::FailureTogether, "failures_together", 300),
@@ -45,6 +46,7 @@ const ROWS: [(Tried, &str, u64); 25] = [
     (Tried::Copy, "starts_from_a_copy", 150),
     (Tried::ServerFault, "server_faults", 250),
     (Tried::Restore, "restores", 50),
+    (Tried::WriteAcrossRestore, "writes_frozen_across_a_restore", 15),
     (Tried::Veto, "failed_by_the_operator", 90),
     (Tried::StopAfterRaising, "stops_after_raising", 250),
     (Tried::StopAfterRace, "stops_after_a_race", 1),

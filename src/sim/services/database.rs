@@ -47,7 +47,7 @@ pub(super) struct Surroundings {
     pub(super) log: SharedLog,
     pub(super) rng: fastrand::Rng,
     pub(super) may_crash: bool,
-    pub(super) ordered_at_start: usize,
+    pub(super) started_at: u64,
 }
 
 pub(super) struct Connection {
@@ -81,13 +81,32 @@ impl Connection {
         if self.crashed.get() { Err("crashed".into()) } else { Ok(()) }
     }
 
-    /// Stands still, if a script wants that at this place.
+    /// Stands still, if the schedule wants that at this place.
     pub(super) fn pass(&self, place: Place) -> Result<(), StoreError> {
         if self.host.log.borrow().freezes_in == Some(place) {
             self.host.log.borrow_mut().freezes += 1;
             poll::pause(FREEZE)?;
         }
         Ok(())
+    }
+
+    /// The replica has made its last check by now, so it cannot take the write back if a restore comes.
+    fn pass_write(&self, place: Place) -> Result<(), StoreError> {
+        let was_restored = self.host.log.borrow().restored_at.is_some();
+        let freezes = self.host.log.borrow().freezes_in == Some(place);
+        self.pass(place)?;
+        let mut log = self.host.log.borrow_mut();
+        if freezes && !was_restored && log.restored_at.is_some_and(|restored_at| restored_at <= log.now) {
+            log.coverage.count(Tried::WriteAcrossRestore);
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, commit: &Commit<'_>) {
+        let earlier = self.open.rows.iter().map(|row| row.call);
+        let written = commit.records.iter().map(|(ts, record)| (record.order(), *ts));
+        self.host.log.borrow_mut().writes.push(earlier.chain(written).collect());
+        self.open.write(commit);
     }
 
     fn sync(&self) {
@@ -129,16 +148,18 @@ impl Store for Connection {
     fn keep_call(&mut self, so_far: &Commit<'_>) -> Result<(), Failure> {
         self.check()?;
         self.work().map_err(Failure::Store)?;
+        self.pass_write(Place::KeepCall).map_err(Failure::Store)?;
         self.savepoint.take().expect("a call has begun");
-        self.open.write(so_far);
+        self.write(so_far);
         // What is committed may reach the disk before anybody asks for that.
         if self.commits_each && self.host.rng.bool() {
             self.sync();
         }
-        let Surroundings { shard, ordered_at_start, .. } = self.host;
+        let Surroundings { shard, started_at, .. } = self.host;
         let call = self.open.rows.last().expect("it was just written").call;
+        let instance = so_far.bookmark.position().instance;
         let mut log = self.host.log.borrow_mut();
-        let kept = Kept { shard, call, ordered_at_start, ordered: log.ordered, at: log.now };
+        let kept = Kept { shard, call, instance, rows: self.open.rows.clone(), started_at, at: log.now };
         log.kept.push(kept);
         Ok(())
     }
@@ -159,8 +180,9 @@ impl Store for Connection {
 
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
         assert!(self.savepoint.is_none(), "no effects are committed that wait for a decision");
-        self.open.write(commit);
+        self.write(commit);
         self.work()?;
+        self.pass_write(Place::Commit)?;
         self.sync();
         self.work()
     }

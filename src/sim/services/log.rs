@@ -3,7 +3,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp};
+use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Timestamp};
 
 use super::bank::Outcome;
 use super::coverage::Coverage;
@@ -18,10 +18,19 @@ pub(super) type SharedLog = Rc<RefCell<Log>>;
 pub(super) struct Kept {
     pub(super) shard: NodeId,
     pub(super) call: CallId,
-    /// How many transactions were in the order when its process started.
-    pub(super) ordered_at_start: usize,
-    /// How many were in the order when it kept the call.
-    pub(super) ordered: usize,
+    /// The instance of the order from which it had the call. That is the old one if it has not heard of a restore.
+    pub(super) instance: Instance,
+    /// Its database, up to that call.
+    pub(super) rows: Vec<Rc<Row>>,
+    /// When its process started.
+    pub(super) started_at: u64,
+    pub(super) at: u64,
+}
+
+/// The operator has been told that a call has failed.
+pub(super) struct FailedByVeto {
+    pub(super) shard: NodeId,
+    pub(super) call: CallId,
     pub(super) at: u64,
 }
 
@@ -48,17 +57,23 @@ pub(super) struct FreshRead {
     pub(super) shard: NodeId,
     /// How many transactions were in the order when it began to wait.
     pub(super) ordered: usize,
+    /// Whether it began after a restore.
     pub(super) is_after_restore: bool,
+    pub(super) ended_at: u64,
     pub(super) rows: Vec<Rc<Row>>,
 }
 
-/// A place in the user's code at which a script can make replicas stand still.
+/// A place in the user's code at which replicas can be made to stand still.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
     FindIds,
     Function,
     /// The function, while an earlier call is kept but not synced.
     FunctionAmidBatch,
+    /// The store, when it has been told to keep a call.
+    KeepCall,
+    /// The store, before it syncs a batch.
+    Commit,
 }
 
 #[derive(Default)]
@@ -72,10 +87,12 @@ pub(super) struct Log {
     pub(super) freezes: usize,
     /// When the restored servers start.
     pub(super) restored_at: Option<u64>,
-    /// How many transactions the restore has kept.
-    pub(super) cut: Option<usize>,
     pub(super) fresh_reads: Vec<FreshRead>,
     pub(super) kept: Vec<Kept>,
+    /// For each write in a replica's present step: the calls that its database had, and then those of the write.
+    pub(super) writes: Vec<Vec<CallId>>,
+    /// The datagrams that replicas have sent while their databases had a lost call.
+    pub(super) sent_with_lost_call: Vec<Rc<[u8]>>,
     pub(super) heard: Vec<Heard>,
     /// The outcomes that a database has synced.
     pub(super) durable: BTreeSet<(NodeId, CallId, Outcome)>,
@@ -83,8 +100,8 @@ pub(super) struct Log {
     pub(super) raised: BTreeSet<(NodeId, CallId)>,
     /// The calls that have killed a replica, until the operator sees to them.
     pub(super) deadly: BTreeSet<(NodeId, ParticipantSeq)>,
-    /// The calls that the operator has tried to fail, and those that it was told have failed.
+    /// The calls that the operator has tried to fail.
     pub(super) vetoed: BTreeSet<(NodeId, CallId)>,
-    pub(super) failed_by_veto: BTreeSet<(NodeId, CallId)>,
+    pub(super) failed_by_veto: Vec<FailedByVeto>,
     pub(super) coverage: Coverage,
 }

@@ -38,6 +38,8 @@ pub(super) struct Process<T: 'static> {
     paused_until: u64,
     /// A socket whose datagrams are lost in both directions, and until when.
     blocked: Option<(u16, u64)>,
+    /// What it has sent in its last step.
+    pub(super) sent: Vec<Rc<[u8]>>,
 }
 
 impl<T> Process<T> {
@@ -51,6 +53,7 @@ impl<T> Process<T> {
             wake_at: u64::MAX,
             paused_until: 0,
             blocked: None,
+            sent: Vec::new(),
         }
     }
 
@@ -81,6 +84,13 @@ impl<T> Process<T> {
         self.wake_at = self.wake_at.max(until);
     }
 
+    /// Ends a pause, or has the next program started.
+    #[cfg(test)]
+    pub(super) const fn resume(&mut self, now: u64) {
+        self.paused_until = now;
+        self.wake_at = now;
+    }
+
     /// Cuts off one socket, so that a replica may answer without voting, or get calls without the votes.
     pub(super) fn block_socket(&mut self, rng: &mut fastrand::Rng, until: u64) {
         self.blocked = rng.choice(self.ports().received.keys()).map(|port| (*port, until));
@@ -107,6 +117,7 @@ impl<T> Process<T> {
     /// Runs the program until it waits, and passes its datagrams to the network.
     pub(super) fn step(&mut self, cluster: &mut Cluster) -> Step<T> {
         self.host.monotonic = LocalTime::new(BOOT_NS + cluster.now * SPEED);
+        self.sent.clear();
         let running = self.running.as_mut().expect("a program was started");
         let result = self.host.run(|| running.resume());
         if self.crashed.get() {
@@ -116,6 +127,7 @@ impl<T> Process<T> {
         for (port, (to, bytes)) in std::mem::take(&mut self.ports().sent) {
             if !self.is_blocked(port, cluster.now) {
                 cluster.send(Endpoint::User(self.user, port), to, &bytes);
+                self.sent.push(bytes);
             }
         }
         match result {

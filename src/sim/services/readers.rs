@@ -77,7 +77,7 @@ impl Reader {
             match read {
                 Ok(()) => {}
                 Err(FreshError::Timeout(_)) => log.coverage.count(Tried::FreshTimeout),
-                Err(FreshError::OtherHistory(SubscriptionError::BeyondCut { .. })) if log.cut.is_some() => {
+                Err(FreshError::OtherHistory(SubscriptionError::BeyondCut { .. })) if log.restored_at.is_some() => {
                     log.coverage.count(Tried::FreshBeyondCut);
                 }
                 Err(error) => return Err(error.into()),
@@ -97,7 +97,7 @@ impl Reader {
     fn read(&self, database: &Database, timeout: Span) -> Result<(), FreshError> {
         let shard = database.shard;
         let ordered = self.log.borrow().ordered;
-        let is_after_restore = self.log.borrow().cut.is_some();
+        let is_after_restore = self.log.borrow().restored_at.is_some();
         let mut connection =
             ReadOnly { disk: &database.disk, seen: Tables::default(), readings: 0, has_read_votes: false };
         self.fresh.wait_applied(shard, &mut connection, timeout)?;
@@ -110,7 +110,8 @@ impl Reader {
         if connection.has_read_votes {
             log.coverage.count(Tried::FreshAcrossRestore);
         }
-        log.fresh_reads.push(FreshRead { shard, ordered, is_after_restore, rows: connection.seen.rows });
+        let ended_at = log.now;
+        log.fresh_reads.push(FreshRead { shard, ordered, is_after_restore, ended_at, rows: connection.seen.rows });
         Ok(())
     }
 }

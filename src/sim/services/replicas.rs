@@ -38,7 +38,9 @@ pub(super) struct Replica {
     pub(super) cursor: CursorId,
     pub(super) disk: Disk,
     pub(super) health: Health,
-    trust_through: OrderNo,
+    pub(super) trust_through: OrderNo,
+    /// When its present or last process started.
+    pub(super) started_at: u64,
     pub(super) last_stop: Option<String>,
 }
 
@@ -61,6 +63,7 @@ impl Replica {
             disk: Disk::default(),
             health,
             trust_through: OrderNo::default(),
+            started_at: 0,
             last_stop: None,
         }
     }
@@ -158,7 +161,9 @@ impl World {
         if !self.replicas[index].process.is_running() {
             self.start_replica(index);
         }
-        match self.replicas[index].process.step(&mut self.cluster) {
+        let step = self.replicas[index].process.step(&mut self.cluster);
+        self.check_step(index, &step)?;
+        match step {
             Step::Waits => return Ok(()),
             Step::Crashed => self.count(Tried::Crash),
             Step::Returned(error) => self.on_stop(index, &error)?,
@@ -177,8 +182,9 @@ impl World {
             log: Rc::clone(&self.log),
             rng: self.rng.fork(),
             may_crash: self.plan.has_crashes,
-            ordered_at_start: self.cluster.order.len(),
+            started_at: self.cluster.now,
         };
+        self.replicas[index].started_at = self.cluster.now;
         self.replicas[index].process.start(move |crashed| {
             let Err(stop) = program.serve(Connection::open(host, crashed));
             stop
@@ -261,7 +267,7 @@ impl World {
                 Tried::StopForName
             }
             ServeError::Store(_) if trouble == Trouble::Outage => Tried::StopForStore,
-            ServeError::Subscription(SubscriptionError::BeyondCut { .. }) if self.plan.has_restore => {
+            ServeError::Subscription(SubscriptionError::BeyondCut { .. }) if self.restore.is_some() => {
                 self.rebuild(index);
                 Tried::StopBeyondCut
             }

@@ -2,24 +2,29 @@
 use ordain_os::simulated::Fix;
 use ordain_protocol::mutations::RemovedRule;
 use ordain_types::{Mutated, NodeId, ParticipantSeq};
+use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::votes;
 
 use super::bank::Transfer;
 use super::callers::deposit;
+use super::coverage::Tried;
 use super::log::Place;
 use super::plan::{Coupling, Plan, Retention, Trouble};
 use super::readers::Reader;
 use super::world::World;
-use crate::check::Broken;
+use crate::check::{Broken, hold};
 use crate::journaled::MS;
 use crate::{Faults, Schedule};
 
-const SHARD: NodeId = NodeId::new(1);
+pub(super) const SHARD: NodeId = NodeId::new(1);
 /// A script's timing depends a little on its seed.
 const SEEDS: u64 = 8;
+/// The end of a fault that the script ends itself.
+const FOR_EVER: u64 = u64::MAX;
 
 type Script = fn(&mut World) -> Result<(), Broken>;
 
-const fn calm_plan(replicas: usize) -> Plan {
+pub(super) const fn calm_plan(replicas: usize) -> Plan {
     Plan {
         shards: 1,
         replicas,
@@ -33,7 +38,7 @@ const fn calm_plan(replicas: usize) -> Plan {
     }
 }
 
-fn world_of(seed: u64, servers: usize, plan: Plan) -> World {
+pub(super) fn world_of(seed: u64, servers: usize, plan: Plan) -> World {
     World::with_plan(&Schedule::new(seed, servers, Faults::All), plan, fastrand::Rng::with_seed(seed))
 }
 
@@ -41,7 +46,7 @@ fn play(seed: u64, replicas: usize, script: Script) -> Result<(), Broken> {
     play_in(world_of(seed, 1, calm_plan(replicas)), script)
 }
 
-fn play_in(mut world: World, script: Script) -> Result<(), Broken> {
+fn play_in(mut world: World, script: impl Fn(&mut World) -> Result<(), Broken>) -> Result<(), Broken> {
     world.start_replicas()?;
     script(&mut world)?;
     world.finish()
@@ -51,31 +56,78 @@ fn assert_needed(rule: Fix, words: &str, replicas: usize, script: Script) {
     assert_needed_in(calm_plan(replicas), rule, words, script);
 }
 
-fn assert_needed_in(plan: Plan, rule: Fix, words: &str, script: Script) {
-    let mut violations = Vec::new();
+/// With every seed, the script passes with the rule, and fails with these words without it.
+fn assert_needed_in(plan: Plan, rule: Fix, words: &str, script: impl Fn(&mut World) -> Result<(), Broken>) {
+    let mut mutated = Vec::new();
     for seed in 0..SEEDS {
-        play_in(world_of(seed, 1, plan), script).unwrap();
+        play_in(world_of(seed, 1, plan), &script).unwrap();
         Fix::undo(Mutated::new(rule));
-        let played = play_in(world_of(seed, 1, plan), script);
+        mutated.push(play_in(world_of(seed, 1, plan), &script));
         Fix::undo(Mutated::NONE);
-        violations.extend(played.err());
     }
-    println!("{rule:?}: {violations:?}");
-    assert!(violations.iter().any(|broken| broken.what.contains(words)));
+    let has_failed = |played: &Result<(), Broken>| played.as_ref().is_err_and(|broken| broken.what.contains(words));
+    assert!(mutated.iter().all(has_failed), "without {rule:?}: {mutated:#?}");
 }
 
-fn order_a_call(world: &mut World) -> Result<(), Broken> {
-    let before = world.cluster.sequence(SHARD).count();
-    let transfer = deposit(&mut world.rng, SHARD);
+/// R-CONFIRMED spares a replica a rebuild. No invariant asks for that, so this has a check of its own.
+fn assert_confirmation_needed(script: Script) {
+    assert_needed_in(calm_plan(2), Fix::ConfirmCalls, "after a restore has lost it", |world| {
+        script(world)?;
+        world.finish()?;
+        let restore = world.restore.as_ref().expect("the script has a restore");
+        for kept in world.log.borrow().kept.iter().filter(|kept| kept.at >= restore.boots_at) {
+            let order = kept.call.0;
+            hold!(!restore.is_lost(kept.call), "R-CONFIRMED", "call {order} is applied after a restore has lost it");
+        }
+        Ok(())
+    });
+}
+
+pub(super) fn order_a_transfer(world: &mut World, shards: &[NodeId]) -> Result<(), Broken> {
+    let before = world.cluster.sequence(shards[0]).count();
+    let transfer = Transfer { shards: shards.to_vec(), ..deposit(&mut world.rng, SHARD) };
     world.add_caller(vec![transfer]);
-    world.run_until("the call to be ordered", |world| world.cluster.sequence(SHARD).count() > before)
+    world.run_until("the call to be ordered", |world| world.cluster.sequence(shards[0]).count() > before)
+}
+
+pub(super) fn order_a_call(world: &mut World) -> Result<(), Broken> {
+    order_a_transfer(world, &[SHARD])
+}
+
+pub(super) fn settle_a_call(world: &mut World) -> Result<(), Broken> {
+    order_a_call(world)?;
+    world.run_until("the call to settle", World::is_settled)
+}
+
+fn has_acknowledged_all(world: &World, cursor: CursorId) -> bool {
+    world.cluster.ledger().and_then(|ledger| ledger.backlog(cursor)).is_some_and(|state| state.acked == state.last)
+}
+
+/// Orders a call while the first replica is away. It gets a yes of its own from the second.
+fn settle_a_call_at_the_peer(world: &mut World) -> Result<(), Broken> {
+    order_a_call(world)?;
+    world.run_until("the peer to settle the call", |world| has_acknowledged_all(world, world.replicas[1].cursor))
+}
+
+pub(super) fn veto_last_call(world: &mut World) -> Result<(), Broken> {
+    let before = world.log.borrow().failed_by_veto.len();
+    world.veto(SHARD, ParticipantSeq::new(world.cluster.sequence(SHARD).count() as u64));
+    world.run_until("the veto", |world| world.log.borrow().failed_by_veto.len() > before)
+}
+
+/// Runs until a replica freezes at this place.
+fn freeze_in(world: &mut World, place: Place) -> Result<(), Broken> {
+    let before = world.log.borrow().freezes;
+    world.log.borrow_mut().freezes_in = Some(place);
+    world.run_until("the freeze", |world| world.log.borrow().freezes > before)?;
+    world.log.borrow_mut().freezes_in = None;
+    Ok(())
 }
 
 #[test]
 fn a_replica_that_was_frozen_through_a_restore_drops_the_calls_in_its_socket() {
-    assert_needed(Fix::ConfirmCalls, "after a restore has lost it", 2, |world| {
-        order_a_call(world)?;
-        world.run_until("the call to settle", World::is_settled)?;
+    assert_confirmation_needed(|world| {
+        settle_a_call(world)?;
         let backup = world.cluster.backup();
         let wakes_at = world.cluster.now + 400 * MS;
         world.replicas[0].process.pause(wakes_at);
@@ -87,19 +139,14 @@ fn a_replica_that_was_frozen_through_a_restore_drops_the_calls_in_its_socket() {
 
 /// Freezes the first replica at a new call. It has read its peer's yes by then, so it need not wait for a vote.
 fn freeze_at_a_call(world: &mut World, place: Place) -> Result<(), Broken> {
-    world.replicas[0].process.pause(world.cluster.now + 30 * MS);
-    order_a_call(world)?;
-    let calls = world.cluster.sequence(SHARD).count();
-    world.run_until("the peer to commit", |world| world.replicas[1].disk.borrow().rows.len() == calls)?;
-    world.log.borrow_mut().freezes_in = Some(place);
-    world.run_until("the freeze", |world| world.log.borrow().freezes > 0)?;
-    world.log.borrow_mut().freezes_in = None;
-    Ok(())
+    world.replicas[0].process.pause(FOR_EVER);
+    settle_a_call_at_the_peer(world)?;
+    world.replicas[0].process.resume(world.cluster.now);
+    freeze_in(world, place)
 }
 
 fn lose_a_call_during_a_freeze(world: &mut World, place: Place) -> Result<(), Broken> {
-    order_a_call(world)?;
-    world.run_until("the call to settle", World::is_settled)?;
+    settle_a_call(world)?;
     let backup = world.cluster.backup();
     freeze_at_a_call(world, place)?;
     world.restore_from(backup)
@@ -107,24 +154,19 @@ fn lose_a_call_during_a_freeze(world: &mut World, place: Place) -> Result<(), Br
 
 #[test]
 fn a_call_that_is_lost_during_a_freeze_before_the_function_is_dropped() {
-    assert_needed(Fix::ConfirmCalls, "after a restore has lost it", 2, |world| {
-        lose_a_call_during_a_freeze(world, Place::FindIds)
-    });
+    assert_confirmation_needed(|world| lose_a_call_during_a_freeze(world, Place::FindIds));
 }
 
 #[test]
 fn a_call_that_is_lost_during_a_freeze_in_the_function_is_undone() {
-    assert_needed(Fix::ConfirmCalls, "after a restore has lost it", 2, |world| {
-        lose_a_call_during_a_freeze(world, Place::Function)
-    });
+    assert_confirmation_needed(|world| lose_a_call_during_a_freeze(world, Place::Function));
 }
 
 #[test]
 fn a_batch_that_ends_before_the_cut_does_not_stop_its_replica() {
     for seed in 0..SEEDS {
         let played = play(seed, 2, |world| {
-            order_a_call(world)?;
-            world.run_until("the call to settle", World::is_settled)?;
+            settle_a_call(world)?;
             world.replicas[0].process.pause(world.cluster.now + 1_000 * MS);
             for _ in 0..8 {
                 order_a_call(world)?;
@@ -155,10 +197,9 @@ fn a_function_that_is_always_slow_makes_progress() {
 
 #[test]
 fn held_calls_are_confirmed_after_a_long_listing() {
-    assert_needed(Fix::ConfirmCalls, "after a restore has lost it", 2, |world| {
+    assert_confirmation_needed(|world| {
         // After a call, a replica lists its peers again, as soon as its last listing is old enough.
-        order_a_call(world)?;
-        world.run_until("the call to settle", World::is_settled)?;
+        settle_a_call(world)?;
         let backup = world.cluster.backup();
 
         // It finds the next call and its peer's yes in its sockets, and begins that listing.
@@ -174,19 +215,134 @@ fn held_calls_are_confirmed_after_a_long_listing() {
 }
 
 #[test]
+fn calls_are_confirmed_after_a_commit_that_has_outlasted_a_restore() {
+    assert_confirmation_needed(|world| {
+        settle_a_call(world)?;
+
+        // The first replica gets two calls at once, with their votes. The backup has only the first.
+        world.replicas[0].process.pause(FOR_EVER);
+        settle_a_call_at_the_peer(world)?;
+        let backup = world.cluster.backup();
+        settle_a_call_at_the_peer(world)?;
+        world.replicas[0].process.resume(world.cluster.now);
+
+        // The first call takes so long that it ends the batch. The second is still in hand during the commit.
+        freeze_in(world, Place::Function)?;
+        freeze_in(world, Place::Commit)?;
+        world.restore_from(backup)
+    });
+}
+
+#[test]
+fn a_replica_that_is_frozen_in_a_write_keeps_a_lost_call_and_stops() {
+    for place in [Place::KeepCall, Place::Commit] {
+        for seed in 0..SEEDS {
+            let played = play_in(world_of(seed, 1, calm_plan(2)), |world| {
+                lose_a_call_during_a_freeze(world, place)?;
+                world.run_until("the stop", |world| world.replicas[0].last_stop.is_some())?;
+                assert!(world.log.borrow().coverage.has(Tried::WriteAcrossRestore));
+                assert!(!world.log.borrow().sent_with_lost_call.is_empty());
+                Ok(())
+            });
+            played.unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_database_with_a_lost_call_votes_on_nothing_new() {
+    assert_needed(Fix::StopBeyondCut, "votes in the new history", 1, |world| {
+        settle_a_call(world)?;
+        let backup = world.cluster.backup();
+        settle_a_call(world)?;
+
+        // The replica is away until its sequence is as long again as its database's.
+        world.replicas[0].process.kill();
+        world.restore_from(backup)?;
+        order_a_call(world)?;
+        world.replicas[0].process.resume(world.cluster.now);
+        world.run_until("the stop", |world| world.replicas[0].last_stop.is_some())
+    });
+}
+
+#[test]
+fn a_cursor_that_a_restore_has_lost_is_added_again() {
+    assert_needed(Fix::AddLostCursor, "there is no cursor new", 2, |world| {
+        // Several round trips must fit into one wait of the replica.
+        world.cluster.network.set_delay(MS / 50);
+        world.replicas[0].process.kill();
+        for _ in 0..3 {
+            settle_a_call_at_the_peer(world)?;
+        }
+        let backup = world.cluster.backup();
+
+        // A new replica adds its cursor. After its first batch, which has one call, it waits for the acknowledgement.
+        world.replicas[0].cursor = CursorId::new(Some(SHARD), "new").expect("the name is valid");
+        world.replicas[0].process.resume(world.cluster.now);
+        freeze_in(world, Place::Commit)?;
+
+        // It hears of the restore in that wait, as the servers refuse the acknowledgement.
+        world.restore_from(backup)
+    });
+}
+
+/// The first replica applies a call and dies before its yes is ordered. The operator then fails that call. Both
+/// replicas are left dead.
+pub(super) fn lose_a_race(world: &mut World) -> Result<(), Broken> {
+    settle_a_call(world)?;
+    world.replicas[1].process.kill();
+    // That socket sends the votes.
+    world.replicas[0].process.block_newest_socket(FOR_EVER);
+    order_a_call(world)?;
+    world.run_until("the answer", |world| world.log.borrow().heard.len() == 2)?;
+    world.replicas[0].process.kill();
+    veto_last_call(world)
+}
+
+#[test]
+fn a_copy_of_a_store_that_has_lost_a_race_stops_for_that_call() {
+    let plan = Plan { trouble: Trouble::HastyOperator, ..calm_plan(2) };
+    assert_needed_in(plan, Fix::CompareCopiedStore, "the copy goes on", |world| {
+        lose_a_race(world)?;
+
+        // The second replica follows the veto, and moves its vote cursor past it.
+        let cursor = votes::vote_cursor(world.replicas[1].cursor).expect("the service votes");
+        let backlog = |world: &World| world.cluster.ledger().and_then(|ledger| ledger.backlog(cursor));
+        let veto = backlog(world).expect("the replica has started before").last;
+        world.replicas[1].process.resume(world.cluster.now);
+        world.run_until("the vote cursor", |world| backlog(world).is_some_and(|state| state.acked >= veto))?;
+
+        // It starts again from a copy of the first replica's store.
+        world.replicas[1].process.kill();
+        let copy = world.replicas[0].disk.borrow().clone();
+        *world.replicas[1].disk.borrow_mut() = copy;
+        order_a_call(world)?;
+        world.replicas[1].process.resume(world.cluster.now);
+
+        let has_stopped = |world: &World| world.log.borrow().coverage.has(Tried::StopAfterRace);
+        world.run_until("the copy", |world| has_stopped(world) || world.replicas[1].disk.borrow().rows.len() == 3)?;
+        hold!(has_stopped(world), "R-FOLLOW", "the copy goes on after a call that has failed");
+        Ok(())
+    });
+}
+
+#[test]
 fn shards_that_replay_a_long_yes_do_not_wait_for_each_other_for_ever() {
     let plan = Plan { shards: 2, coupling: Coupling::Verdicts, ..calm_plan(1) };
     assert_needed_in(plan, Fix::GiveVerdictsWhileWaiting, "catch up", |world| {
+        settle_a_call(world)?;
+        // That socket sends the votes. While one yes is stuck there, the calls for the next pile up.
+        world.replicas[0].process.block_newest_socket(FOR_EVER);
         order_a_call(world)?;
-        world.run_until("the call to settle", World::is_settled)?;
-        // That socket sends the votes, so one yes will cover calls whose verdicts go both ways.
-        world.replicas[0].process.block_newest_socket(world.cluster.now + 100 * MS);
-        let mut shards = world.plan.shard_ids();
-        for _ in 0..8 {
-            shards.reverse();
-            let transfer = Transfer { shards: shards.clone(), ..deposit(&mut world.rng, SHARD) };
-            world.add_caller(vec![transfer]);
+        world.advance_to(world.cluster.now + 20 * MS)?;
+
+        // So one yes of the first shard covers a call for which it gives a verdict, and then one for which it needs one.
+        let other = world.replicas[1].shard;
+        for shards in [[SHARD, other], [other, SHARD]] {
+            order_a_transfer(world, &shards)?;
+            world.run_until("both shards to apply the call", World::have_calls_ended)?;
         }
+        world.replicas[0].process.block_newest_socket(world.cluster.now);
         world.finish()?;
         world.empty_all_databases();
         Ok(())
@@ -199,8 +355,7 @@ fn a_fresh_read_refuses_a_failure_that_a_restore_has_taken_back() {
         world.replicas[0].process.kill();
         order_a_call(world)?;
         let backup = world.cluster.backup();
-        world.veto(SHARD, ParticipantSeq::new(1));
-        world.run_until("the veto", |world| !world.log.borrow().failed_by_veto.is_empty())?;
+        veto_last_call(world)?;
         world.replicas[0].process.wake_at = world.cluster.now;
         world.run_until("the call to fail", World::have_calls_ended)?;
         // The call is kept, and succeeds this time. The old database has all calls, but not that success.

@@ -44,28 +44,14 @@ fn the_report_of_a_namesake_is_withdrawn() {
     }
 }
 
-/// The restore comes while a new replica waits for its acknowledgement.
+/// I51 asks only that a replica with a lost call stops, so it holds without R-CONFIRMED.
+#[ignore = "long"]
 #[test]
-fn a_cursor_that_a_restore_has_lost_is_added_again() {
-    run(1_299_564_470_002_523_798, 3).unwrap();
-}
-
-#[test]
-fn calls_are_confirmed_after_a_commit_that_has_outlasted_a_restore() {
-    run(4_318_464_182_969_396_782, 3).unwrap();
-}
-
-/// Each shard is amid a yes for several calls, and needs a verdict from amid the other's.
-#[test]
-fn shards_that_catch_up_at_once_give_each_other_their_verdicts() {
-    run(1_076_886_906_472_739_228, 3).unwrap();
-}
-
-/// The copy has applied a vetoed call, and starts under a name whose cursor is past that veto.
-#[test]
-fn a_copy_of_a_store_that_has_lost_a_race_stops_for_that_call() {
-    run(17_593_053_243_191_981_711, 3).unwrap();
-    run(1_309_826_275_186_279_919, 3).unwrap();
+fn replicas_that_act_on_unconfirmed_calls_break_no_invariant() {
+    Fix::undo(Mutated::new(Fix::ConfirmCalls));
+    for seed in seeds(|plan| plan.has_restore).take(300) {
+        run(seed, 1).unwrap();
+    }
 }
 
 #[test]
@@ -104,6 +90,10 @@ fn has_forced_failures(plan: &Plan) -> bool {
     plan.allows_races() && plan.has_crashes && plan.replicas > 1 && !plan.has_restore
 }
 
+fn has_raises_and_a_restore(plan: &Plan) -> bool {
+    plan.trouble == Trouble::Raises && plan.has_crashes && plan.replicas > 1 && plan.has_restore
+}
+
 fn has_healthy_peer(plan: &Plan) -> bool {
     plan.trouble == Trouble::Raises && plan.is_calm() && plan.replicas > 1
 }
@@ -120,6 +110,7 @@ needed! {
     committing_without_a_later_yes: VoteAfterCommit, "stuck", "to settle", |plan| plan.trouble == Trouble::WrongResult;
     voting_no_without_a_doubt: DoubtFirst, "I50", "no such table", has_healthy_peer;
     committing_despite_a_doubt: HeedDoubt, "I51", "despite a D", has_forced_failures;
+    committing_despite_a_doubt_with_a_restore: HeedDoubt, "I51", "despite a D", has_raises_and_a_restore;
     not_asking_a_released_peer: AskPeers, "I50", "no such table", |plan| plan.trouble == Trouble::RaisesBesideReleased;
     doubting_for_ever: EndDoubt, "stuck", "all calls to end", |plan| plan.trouble == Trouble::DeadPeer;
     blaming_calls_for_an_outage: TestWrite, "I50", "cannot write", |plan| plan.trouble == Trouble::Outage;
@@ -128,6 +119,7 @@ needed! {
     forgetting_the_position_among_votes: StoreVotePosition, "I53", "at only some shards", |plan| plan.has_restore && plan.allows_races();
     applying_an_id_again: ApplyIdOnce, "I50", "", |plan| plan.retention != Retention::All;
     applying_held_calls_after_a_restore: CheckHeldCalls, "stuck", "", |plan| plan.has_restore;
+    going_on_with_a_lost_call: StopBeyondCut, "I51", "has a lost call", |plan| plan.has_restore;
     reading_behind_the_last_call: AwaitLastCall, "I55", "is stale", |_| true;
     reading_on_an_earlier_reply: MatchFreshReply, "I55", "is stale", |_| true;
 }

@@ -7,9 +7,9 @@ use ordain_wire::data::votes;
 
 use super::bank::Transfer;
 use super::callers::{Caller, Exit, deposit, draw_transfers};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Restore};
 use super::coverage::Tried;
-use super::log::SharedLog;
+use super::log::{Place, SharedLog};
 use super::plan::{Plan, Retention, Trouble, pick};
 use super::process::{Process, Step};
 use super::readers::{Database, Reader};
@@ -28,6 +28,7 @@ pub(super) struct World {
     pub(super) plan: Plan,
     pub(super) rng: fastrand::Rng,
     pub(super) cluster: Cluster,
+    pub(super) restore: Option<Restore>,
     pub(super) log: SharedLog,
     /// By shard. In the network they come before the callers.
     pub(super) replicas: Vec<Replica>,
@@ -51,7 +52,7 @@ impl World {
         }
         let operator = Process::new(replicas.len() + OPERATOR, rng.u64(..));
         let cluster = Cluster::new(schedule, &plan, rng.fork());
-        Self { plan, rng, cluster, log: SharedLog::default(), replicas, callers: vec![operator] }
+        Self { plan, rng, cluster, restore: None, log: SharedLog::default(), replicas, callers: vec![operator] }
     }
 
     pub(super) fn count(&self, tried: Tried) {
@@ -88,6 +89,7 @@ impl World {
     pub(super) fn finish(&mut self) -> Result<(), Broken> {
         self.cluster.heal();
         self.log.borrow_mut().is_healed = true;
+        self.await_stops_beyond_cut()?;
         self.run_until("all calls to end", |world| !world.callers.iter().any(Process::is_running))?;
         for replica in self.replicas.iter_mut().filter(|replica| !replica.process.is_running()) {
             replica.process.wake_at = self.cluster.now;
@@ -210,16 +212,35 @@ impl World {
         let backup = self.cluster.backup();
         let most = pick(&mut self.rng, &[2, 20, 200]);
         self.pause(most * MS)?;
+        if self.plan.has_crashes && self.rng.bool() {
+            self.freeze_next_write()?;
+        }
         self.restore_from(backup)
+    }
+
+    /// Freezes the next replica that writes, for longer than a restore takes. A random pause hardly ever does both.
+    fn freeze_next_write(&mut self) -> Result<(), Broken> {
+        // The other callers may have ended.
+        let shard = pick(&mut self.rng, &self.plan.shard_ids());
+        let transfer = deposit(&mut self.rng, shard);
+        self.add_caller(vec![transfer]);
+
+        self.log.borrow_mut().freezes_in = Some(pick(&mut self.rng, &[Place::KeepCall, Place::Commit]));
+        let give_up_at = self.cluster.now + 80 * MS;
+        self.run_until("a write", |world| world.log.borrow().freezes > 0 || world.cluster.now >= give_up_at)?;
+        self.log.borrow_mut().freezes_in = None;
+        self.pause(20 * MS)
     }
 
     pub(super) fn restore_from(&mut self, backup: Memory) -> Result<(), Broken> {
         // The numbers that the operator knows may come to mean other calls.
         self.callers[OPERATOR].kill();
-        self.log.borrow_mut().failed_by_veto.clear();
-        self.log.borrow_mut().restored_at = Some(self.cluster.restore(backup)?);
+        assert!(self.restore.is_none(), "the checks know of two histories at most");
+        let restore = self.cluster.restore(backup)?;
+        self.log.borrow_mut().restored_at = Some(restore.boots_at);
+        self.log.borrow_mut().ordered = restore.cut;
+        self.restore = Some(restore);
         self.count(Tried::Restore);
-        self.log.borrow_mut().cut = Some(self.cluster.order.len());
         // Here a replica that stops is rebuilt at once. In life its old database stays readable, as these copies do.
         let mut databases = self.databases();
         for Database { shard, disk } in self.databases() {
@@ -279,7 +300,8 @@ impl World {
     fn step_users(&mut self) -> Result<(), Broken> {
         let now = self.cluster.now;
         self.log.borrow_mut().now = now;
-        self.log.borrow_mut().ordered = self.cluster.order.len();
+        let checked = std::mem::replace(&mut self.log.borrow_mut().ordered, self.cluster.order.len());
+        self.check_authors(&self.cluster.order[checked..])?;
         for index in 0..self.replicas.len() {
             if self.replicas[index].process.wake_at <= now {
                 self.step_replica(index)?;

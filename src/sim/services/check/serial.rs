@@ -1,0 +1,156 @@
+//! The serial execution of one history of the order.
+//!
+//! **Why not from the votes.** A second tally could share a mistake with the first. So the serial execution takes only
+//! one thing from the replicas: whether a call has failed that a fault was allowed to fail.
+use std::collections::{BTreeMap, BTreeSet};
+
+use ordain_types::{NodeId, TxId};
+
+use super::message::Message;
+use crate::services::bank::{Account, Kind, Transfer};
+use crate::services::cluster::{Ordered, Restore};
+use crate::services::coverage::Tried;
+use crate::services::log::CallId;
+use crate::services::plan::Coupling;
+use crate::services::world::World;
+
+/// A call's result at a shard; `None` if it fails.
+pub(super) type Expected = Option<String>;
+
+#[derive(Default)]
+pub(super) struct Serial<'a> {
+    pub(super) order: &'a [Ordered],
+    pub(super) accounts: BTreeMap<NodeId, Account>,
+    pub(super) results: BTreeMap<(NodeId, CallId), Expected>,
+    first_calls: BTreeMap<TxId, CallId>,
+    /// The original of each call that repeats an id.
+    pub(super) originals: BTreeMap<CallId, CallId>,
+    /// The calls that several shards commit together.
+    pub(super) together: BTreeSet<CallId>,
+    /// The results that depend on a decision which a restore has lost. Only the history before it has any.
+    pub(super) unknown: BTreeSet<(NodeId, CallId)>,
+    pub(super) tried: Vec<Tried>,
+}
+
+pub(super) fn transfer_of(ordered: &Ordered) -> Transfer {
+    Transfer::read(ordered.tx, ordered.participants.iter().copied(), &ordered.data)
+}
+
+fn calls_in(order: &[Ordered]) -> impl Iterator<Item = (CallId, Transfer)> {
+    let calls = order.iter().filter(|ordered| Message::of(ordered).is_none());
+    calls.map(|ordered| ((ordered.order, ordered.ts), transfer_of(ordered)))
+}
+
+/// The calls on which a vote counts, by their shards and their numbers there.
+fn decided_in(order: &[Ordered]) -> BTreeSet<(NodeId, u64)> {
+    let mut decided = BTreeSet::new();
+    for Message { service, votes_on, .. } in order.iter().filter_map(Message::of) {
+        let is_void = votes_on.clone().any(|seq| decided.contains(&(service, seq)));
+        if !is_void {
+            decided.extend(votes_on.map(|seq| (service, seq)));
+        }
+    }
+    decided
+}
+
+impl World {
+    pub(super) fn execute_all<'a>(&self, order: &'a [Ordered]) -> Serial<'a> {
+        let mut serial = Serial { order, ..Serial::default() };
+        for (call, transfer) in calls_in(order) {
+            self.execute(&mut serial, call, &transfer);
+        }
+        serial
+    }
+
+    /// Executes the history that a restore has ended.
+    pub(super) fn execute_old<'a>(&self, restore: &'a Restore) -> Serial<'a> {
+        Serial { unknown: self.unknown_results(restore), ..self.execute_all(&restore.old_order) }
+    }
+
+    /// The databases show only what the new history has decided. If a fault was allowed to fail a call, and the vote
+    /// on it is not before the cut, the old history may have decided otherwise.
+    fn unknown_results(&self, restore: &Restore) -> BTreeSet<(NodeId, CallId)> {
+        let decided = decided_in(&restore.old_order[..restore.cut]);
+        let mut last_seqs = BTreeMap::new();
+        // Each later result of these shards shows that decision.
+        let mut affected = BTreeSet::new();
+        let mut unknown = BTreeSet::new();
+        for (call, transfer) in calls_in(&restore.old_order) {
+            for &shard in &transfer.shards {
+                let seq = last_seqs.entry(shard).or_insert(0);
+                *seq += 1;
+                let may_go_either_way = transfer.kind_at(shard) == Kind::Sound && self.may_be_forced(shard, call);
+                if may_go_either_way && !decided.contains(&(shard, *seq)) {
+                    affected.insert(shard);
+                }
+            }
+            // An affected shard may decline in only one history, and so fail the call at the others.
+            if self.plan.coupling != Coupling::Alone && transfer.shards.iter().any(|shard| affected.contains(shard)) {
+                affected.extend(transfer.shards.iter().copied());
+            }
+            for &shard in transfer.shards.iter().filter(|shard| affected.contains(*shard)) {
+                unknown.insert((shard, call));
+            }
+        }
+        unknown
+    }
+
+    /// Whether a fault was allowed to fail a call at a shard.
+    fn may_be_forced(&self, shard: NodeId, call: CallId) -> bool {
+        let log = self.log.borrow();
+        let has_healthy_peer = self.plan.replicas > 1 && self.plan.is_calm();
+        log.vetoed.contains(&(shard, call)) || (log.raised.contains(&(shard, call)) && !has_healthy_peer)
+    }
+
+    pub(super) fn is_forced(&self, shard: NodeId, call: CallId) -> bool {
+        let mut disks =
+            self.replicas.iter().filter(|replica| replica.shard == shard).map(|replica| replica.disk.borrow());
+        self.may_be_forced(shard, call)
+            && disks.any(|disk| disk.rows.iter().any(|row| row.call == call && row.outcome.is_err()))
+    }
+
+    fn execute(&self, serial: &mut Serial<'_>, call: CallId, transfer: &Transfer) {
+        let first = *serial.first_calls.entry(transfer.tx).or_insert(call);
+        if first != call {
+            serial.tried.push(Tried::Repeat);
+            serial.originals.insert(call, first);
+            let is_forced = transfer.shards.iter().any(|shard| self.is_forced(*shard, call));
+            for &shard in &transfer.shards {
+                let result = if is_forced { None } else { serial.results[&(shard, first)].clone() };
+                serial.results.insert((shard, call), result);
+            }
+            return;
+        }
+        let mut successes = BTreeMap::new();
+        for &shard in &transfer.shards {
+            let mut account = serial.accounts.get(&shard).copied().unwrap_or_default();
+            match account.transact(shard, transfer) {
+                Err(_) => serial.tried.push(Tried::Mistake),
+                Ok(_) if self.is_forced(shard, call) => serial.tried.push(Tried::ForcedFailure),
+                Ok(result) => {
+                    successes.insert(shard, (account, result));
+                }
+            }
+        }
+        let fails_everywhere = match self.plan.coupling {
+            Coupling::Together if transfer.shards.len() > 1 => {
+                let has_failed = successes.len() < transfer.shards.len();
+                serial.tried.push(if has_failed { Tried::FailureTogether } else { Tried::SuccessTogether });
+                serial.together.insert(call);
+                has_failed
+            }
+            Coupling::Verdicts if transfer.shards.len() > 1 => {
+                serial.tried.push(Tried::Verdict);
+                !successes.contains_key(&transfer.shards[0])
+            }
+            _ => false,
+        };
+        for &shard in &transfer.shards {
+            let success = successes.remove(&shard).filter(|_| !fails_everywhere);
+            if let Some((account, _)) = success {
+                serial.accounts.insert(shard, account);
+            }
+            serial.results.insert((shard, call), success.map(|(_, result)| result));
+        }
+    }
+}
