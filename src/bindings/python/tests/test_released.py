@@ -1,4 +1,4 @@
-"""The programs and databases of release 0.1.2 go on, also beside a replica of that release."""
+"""The programs and databases of a release go on, also beside a replica of that release."""
 
 import contextlib
 import os
