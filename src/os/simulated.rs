@@ -211,6 +211,8 @@ pub enum Fix {
     StopAtFailure,
     /// A client falls back to shorter datagrams.
     ShortenDatagrams,
+    /// A reader tries every server with every size of page.
+    VaryPageSizes,
     /// A server relays only outcomes of transactions that its order has.
     RelayOwnHistory,
     /// A responder tells transactions with the same order number apart.

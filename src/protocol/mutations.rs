@@ -86,6 +86,16 @@ pub enum RemovedRule {
     KeepLongerTimeouts,
     /// R-JOIN: a server that keeps crashing is promoted as soon as it is back (S254).
     PromoteWithoutBackoff,
+    /// R-SUSPECT: a writer that hears no peer is not suspected (S273).
+    TolerateDeafWriters,
+    /// R-JOIN: a learner asks for promotion before its journal holds its state (S274).
+    JoinBeforeJournal,
+    /// R-FEATURES: an older build counts for ever once it was heard (S275).
+    RememberOlderBuilds,
+    /// R-DROP: senders retry as often however long a backlog has been full (S276).
+    RetryWithoutBackoff,
+    /// R-LATE: a request that its session has refused is told a place after its token (S277).
+    PlaceAfterRefusal,
     /// R-LEAD: a member leads no change that needs the votes of heirs (S168).
     LeaveItToHeirs,
     /// R-LEAD: a server that hears no majority takes over a change (S169).

@@ -28,6 +28,7 @@ use super::interface::io::Now;
 use super::interface::settings::Settings;
 use super::log::Streams;
 use super::log::stream::Stream;
+use super::mutations::RemovedRule;
 use super::peer::Peer;
 use super::quorum::Quorum;
 use super::replication::acks::Acks;
@@ -366,7 +367,8 @@ impl FailureDetector {
         let heard_since = self.watched_since[server.index()].max(self.silent_at[server.index()]);
         let waited = self.read_until.since(self.last_heard_by(peer).max(heard_since));
         let bound = timeouts.recent().max(DEAF_MIN);
-        (waited > bound).then_some(Waited { waited, bound, silent: false })
+        let is_deaf = waited > bound && !timeouts.settings.omits(RemovedRule::TolerateDeafWriters);
+        is_deaf.then_some(Waited { waited, bound, silent: false })
     }
 
     /// Keeps the wait with which a suspicion began.

@@ -182,8 +182,11 @@ impl Negotiation<'_> {
             }
             supports(member, heard)
         };
+        // At time 0, every older build was heard recently.
+        let judged_at =
+            if self.settings.omits(RemovedRule::RememberOlderBuilds) { LocalTime::default() } else { now.local };
         self.settings.supports(feature)
-            && self.features.members_support(feature, now.local, self.quorum.peers(), configuration, supports)
+            && self.features.members_support(feature, judged_at, self.quorum.peers(), configuration, supports)
     }
 
     /// Whether the members support `feature`. One that has died must not keep it out of force, so each is judged by

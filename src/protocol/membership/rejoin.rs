@@ -19,6 +19,7 @@ use super::promotion::Candidates;
 use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::journal::Health;
+use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
@@ -136,7 +137,9 @@ impl<W: Copy> Replica<W> {
         let is_due = self.state.promotion.poll_join(now.local);
         // R-JOIN: the journal must hold this incarnation first, or the next process would not know that it is its heir.
         // A server whose disk has stalled or failed joins anyway, to serve clients.
-        if is_due && self.journal.health() != Health::Rewriting {
+        let awaits_journal =
+            self.journal.health() == Health::Rewriting && !self.settings.omits(RemovedRule::JoinBeforeJournal);
+        if is_due && !awaits_journal {
             for peer in self.quorum.peers() {
                 self.send_join(peer, out);
             }

@@ -171,6 +171,7 @@ impl<W: Copy> Replica<W> {
         let place = match self.ledger.in_session(request.principal, request.session, request.request) {
             InSession::Placed(order) => Some(order),
             InSession::Open => self.ledger.number_of(request.tx),
+            InSession::Refused if self.omits(RemovedRule::PlaceAfterRefusal) => self.ledger.number_of(request.tx),
             InSession::Forgotten => None,
             InSession::Refused => match self.ledger.number_of(request.tx) {
                 Some(order) if order <= since => Some(order),

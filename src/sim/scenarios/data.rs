@@ -2,8 +2,9 @@
 use ordain_protocol::ledger::{DataLimits, Ledger};
 use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Replica};
-use ordain_types::{Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Span};
+use ordain_types::{Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Refusal, Span};
 use ordain_wire::Features;
+use ordain_wire::archive::Health;
 use ordain_wire::command::{Change, Declined, QUOTA_MIN};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::peer::PeerMessage;
@@ -283,4 +284,36 @@ fn s192_names_wait_for_the_last_upgrade_and_then_keep_older_builds_out() {
     assert_eq!(add_cursor(&mut sim, "one"), Ok(()));
     restart_with(&mut sim, C, older);
     assert!(sim.replicas[C].configuration().is_none());
+}
+
+/// A backlog is full, and the archives never free it. A sender retries as it is advised, until it is refused for good.
+/// Returns how many entries that has cost.
+fn s276(removed: Option<RemovedRule>) -> u64 {
+    let mut sim = cluster(0, removed);
+    // The first attempts only put the archive's format and data in force.
+    for _ in 0..4 {
+        let now = sim.at(A);
+        sim.replicas[A].note_archives(now, Health::Working);
+        sim.run(SOON, all);
+    }
+    assert!(sim.replicas[A].ledger().is_archiving());
+    change(&mut sim, A, ADD, all).unwrap();
+    for request in 1..=FIT {
+        assert_eq!(send(&mut sim, request, all), Ok(request.into()));
+    }
+
+    let delivered = sim.replicas[A].ledger().delivered();
+    let until = sim.local + Span::millis(2_100).get();
+    while send(&mut sim, FIT + 1, all) != Err(Some(Cause::Backlogged(0))) {
+        let (_, refused) = sim.refusals.pop().expect("it is refused");
+        assert!(refused.why == Refusal::Overloaded && sim.local < until, "{refused:?}");
+        sim.run(refused.retry_after, all);
+    }
+    sim.replicas[A].ledger().delivered() - delivered
+}
+
+#[test]
+fn s276_a_backlog_that_stays_full_causes_no_storm_of_retries() {
+    let entries = [None, Some(RemovedRule::RetryWithoutBackoff)].map(s276);
+    assert!(entries[0] < 70 && entries[1] > 300, "{entries:?}");
 }

@@ -4,8 +4,10 @@
 //! after a restart, and `power_cuts` whole clusters that stop; `durable` is what those three share. `data` has
 //! data and registered participants, `room` full rings of frames, `runs` runs that are split, and
 //! `regressions` what random schedules have found. `archives` has the same for archives, with a harness of its own.
+//! `clients` runs the library against whole servers.
 mod archives;
 mod background;
+mod clients;
 mod data;
 mod data_limits;
 mod durable;

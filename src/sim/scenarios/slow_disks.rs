@@ -1,10 +1,11 @@
-//! Disks whose syncs take up to many seconds (S130, S131).
+//! Disks whose syncs take up to many seconds (S130, S131), or that write less than the clients send (S274).
 use ordain_protocol::journal::Health;
+use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::RemovedRule;
-use ordain_types::{LocalTime, ServerSet, Span};
+use ordain_types::{DATA_MAX, LocalTime, ServerSet, Span};
 use ordain_wire::StateFlags;
 
-use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, health, is_answered, order_all};
+use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, health, is_answered, order_all, try_order};
 use crate::script::{A, B, C, Sim};
 
 /// A cluster that has ordered request 1, and whose disks then turn slow.
@@ -103,4 +104,55 @@ fn s131_steadily_slow_disks_keep_their_votes_until_they_hang() {
     }
     sim.run(Span::secs(17), all);
     assert!(health(&sim, B) == Health::Stalled && !sim.replicas[A].has_quorum(sim.at(A)));
+}
+
+/// Clients send about 1 MB a second. C comes back on a disk that writes 150 KB a second, and the load goes on for 3 s.
+/// Returns the cluster, and the next request.
+fn s274(removed: Option<RemovedRule>) -> (Sim, u32) {
+    let mut sim = Sim::fresh(3, removed);
+    sim.journal = ON;
+    sim.data_limits = Some(DataLimits::new(64 << 10, 64 << 10));
+    sim.frame_bytes = 600_000;
+    let mut sim = sim.form_with_disks();
+    sim.data = vec![1; DATA_MAX];
+    order_all(&mut sim, A, 1..=100);
+
+    sim.restart(C);
+    sim.disks[C].room = Some(3_000);
+    sim.disks[C].sync_time = Span::millis(20);
+    // This one waits for the failover.
+    order_all(&mut sim, A, [101]);
+    let mut request = 102;
+    let until = sim.local + Span::secs(3).get();
+    while sim.local < until {
+        let place = try_order(&mut sim, A, request, Span::millis(10), all);
+        assert_eq!(place, Some(request.into()), "a request waits for the slow disk");
+        request += 1;
+    }
+    (sim, request)
+}
+
+#[test]
+fn s274_a_learner_on_an_overloaded_disk_delays_nobody_and_joins_once_the_load_fits() {
+    let (mut sim, next) = s274(None);
+    assert!(!sim.replicas[C].is_member() && health(&sim, C) == Health::Rewriting);
+    assert!(sim.replicas[C].ledger().last_order().get() + 5 >= u64::from(next), "it follows the order");
+    assert!(!sim.replicas[A].is_safe_to_stop());
+
+    // The disk stays as slow, and the clients send 20 KB a second.
+    for request in next..next + 40 {
+        order_all(&mut sim, A, [request]);
+        sim.run(Span::millis(50), all);
+    }
+    assert!(sim.replicas.iter().all(|replica| replica.is_safe_to_stop()));
+    sim.reboot(C);
+    assert!(sim.replicas[C].is_heir());
+}
+
+#[test]
+fn s274_promoted_before_its_journal_is_written_it_cannot_recover_its_vote() {
+    let (mut sim, _) = s274(Some(RemovedRule::JoinBeforeJournal));
+    assert!(sim.replicas[C].is_member());
+    sim.reboot(C);
+    assert!(!sim.replicas[C].is_heir());
 }

@@ -38,6 +38,19 @@ impl Timed {
         timed
     }
 
+    /// Three servers, of which C is far away, and turns deaf before it is set aside.
+    fn with_c_far_and_deaf(removed: Option<RemovedRule>) -> Self {
+        let mut timed = Self::warm(3, removed, Features::ALL);
+        timed.load(&[A], MS, SECOND);
+        // D grows with the distance, so no promise is late.
+        timed.move_to(C, FAR);
+        timed.load(&[A], MS, 500 * MS);
+        assert_eq!(timed.writers(A), 0b111);
+        timed.delay[A][C] = None;
+        timed.delay[B][C] = None;
+        timed
+    }
+
     /// From now on, a slow server keeps its stream.
     pub(super) fn wait_for_the_slowest(&mut self) {
         for replica in &mut self.sim.replicas {
@@ -116,15 +129,9 @@ fn s80_a_far_server_costs_the_others_nothing_and_stays_a_voter() {
 }
 
 #[test]
-fn s80_a_far_server_that_hears_no_verdict_loses_its_stream_until_it_hears_again() {
-    let mut timed = Timed::warm(3, None, Features::ALL);
-    let usual = timed.median_at(&[A]);
-    // D grows with the distance, so no promise is late.
-    timed.move_to(C, FAR);
-    timed.load(&[A], MS, 500 * MS);
-    assert_eq!(timed.writers(A), 0b111);
-    timed.delay[A][C] = None;
-    timed.delay[B][C] = None;
+fn s273_a_far_server_that_hears_no_verdict_loses_its_stream_until_it_hears_again() {
+    let usual = Timed::warm(3, None, Features::ALL).median_at(&[A]);
+    let mut timed = Timed::with_c_far_and_deaf(None);
     assert!((SECOND..2 * SECOND).contains(&timed.until_writers(&[A], 0b011)));
     timed.load(&[A], MS, SECOND);
     let epoch = timed.sim.epoch(A);
@@ -134,6 +141,14 @@ fn s80_a_far_server_that_hears_no_verdict_loses_its_stream_until_it_hears_again(
     assert_eq!(timed.sim.epoch(A), epoch, "it does not flap");
     timed.move_to(C, WAY);
     timed.until_writers(&[A], 0b111);
+}
+
+#[test]
+fn s273_a_deaf_writer_that_is_not_suspected_delays_every_entry() {
+    let mut timed = Timed::with_c_far_and_deaf(Some(RemovedRule::TolerateDeafWriters));
+    timed.load(&[A], MS, 3 * SECOND);
+    assert_eq!(timed.writers(A), 0b111);
+    assert!(timed.median_at(&[A]) >= FAR);
 }
 
 #[test]

@@ -304,9 +304,10 @@ impl Order {
                     return send_elsewhere(replica, retry, out);
                 };
                 let is_after_token = retry.slot.since.is_none_or(|token| found.order > token);
+                let is_refused = in_ledger.session == InSession::Refused;
                 if retry.slot.cut().is_some_and(|cut| found.order > cut) {
                     Finding::BeyondCut
-                } else if is_after_token && in_ledger.session == InSession::Refused {
+                } else if is_after_token && is_refused && !replica.omits(RemovedRule::PlaceAfterRefusal) {
                     Finding::AfterRefusal
                 } else if !is_after_token && !in_ledger.vouches_for(found.order) {
                     Finding::Other(found.order)
@@ -315,7 +316,7 @@ impl Order {
                     Finding::Same
                 } else {
                     // A use before the token will be forgotten, and then only the session can stop another copy.
-                    retry.is_id_taken |= is_after_token || in_ledger.session == InSession::Refused;
+                    retry.is_id_taken |= is_after_token || is_refused;
                     Finding::Other(found.order)
                 }
             }
