@@ -50,8 +50,8 @@
 //! | I37 | no majority has its turn for a checkpoint at once |
 //! | I38 | a majority of the archives has synced what a cursor needs and no backlog holds, unless their disks have lost it |
 //! | I39 | an archive holds only transactions of the order, also after a restore or a rollback, and fills its holes |
-//! | I40 | no reader is told that a transaction is gone while an archive has it, even an unreadable one or that of a server that is down |
-//! | I41 | when all servers say that one may be stopped, a majority of the archives has what I38 asks, however many hosts were replaced |
+//! | I40 | no reader is told that a transaction is gone while an archive has it, even an unreadable one or that of a server that is down, unless a server could not yet know of it (`world::archives::blind_spots`) |
+//! | I41 | when all servers say that one may be stopped, a majority of the archives has what I38 asks, however many hosts were replaced; a new host also counts for a number that it has got in its ledger, while that or its files still have it |
 //!
 //! | | checked in the schedules of `services` |
 //! |---|---|
@@ -518,7 +518,7 @@ pub struct Tally {
     pub archives_full: u64,
     /// Archives whose size is a few dozen transactions.
     pub archives_short: u64,
-    /// Answers that something is gone, which were compared with all archives.
+    /// Answers that something is gone, of which a number was compared with all archives, none of them exempt.
     pub gone_checked: u64,
     /// Servers that an operator moved to a host with empty disks.
     pub hosts_replaced: u64,

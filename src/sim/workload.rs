@@ -253,6 +253,12 @@ impl Workload {
         self.attempts.get(key).map_or(&[], Vec::as_slice)
     }
 
+    /// The retry token with which a request was last sent.
+    pub(super) fn last_token(&self, ask: &Ask) -> Option<OrderNo> {
+        let is_its = |attempt: &&Attempt| attempt.client == ask.client && attempt.body == ask.body;
+        self.attempts.values().flatten().filter(is_its).max_by_key(|attempt| attempt.port)?.since
+    }
+
     /// The attempt that sent this body under this key.
     pub(super) fn sent(&self, key: &Key, body: &Body) -> Option<&Attempt> {
         self.attempts(key).iter().find(|attempt| attempt.body == *body)

@@ -17,7 +17,7 @@ use crate::world::datagrams::{Datagram, Endpoint};
 use crate::world::{Event, World};
 
 /// An archive reports within 100 ms, and the archives of its peers hear of that within another 100 ms.
-const REPORT_NS: u64 = 200_000_000;
+pub(super) const REPORT_NS: u64 = 200_000_000;
 
 fn has_hole(numbers: &BTreeSet<u64>) -> bool {
     numbers.first().zip(numbers.last()).is_some_and(|(first, last)| last - first >= numbers.len() as u64)
@@ -25,7 +25,7 @@ fn has_hole(numbers: &BTreeSet<u64>) -> bool {
 
 impl Archive {
     /// From when its peers can know that it has this number.
-    fn reported_from(&self, order: u64) -> Option<u64> {
+    pub(super) fn reported_from(&self, order: u64) -> Option<u64> {
         if self.is_hidden { None } else { self.held.get(&order).copied() }
     }
 }
@@ -57,7 +57,7 @@ impl World {
             let Some(archives) = &mut self.archives else { continue };
             for order in held.range(..self.checks.model.retained_from()) {
                 if archives.by_server.iter().all(|archive| archive.reported_from(*order).is_none()) {
-                    archives.in_transit.insert(*order);
+                    archives.blind_spots.note_transit(*order, self.now);
                 }
             }
             let archive = &mut archives.by_server[server];
@@ -78,7 +78,7 @@ impl World {
             for lost in before.keys().filter(|order| !held.contains(order)) {
                 let is_reported = |archive: &Archive| archive.reported_from(*lost).is_some_and(|from| from <= self.now);
                 if !archives.by_server.iter().any(is_reported) {
-                    archives.in_transit.insert(*lost);
+                    archives.blind_spots.note_transit(*lost, self.now);
                 }
             }
         }
@@ -101,43 +101,71 @@ impl World {
         Ok(())
     }
 
-    /// I38 and I39.
-    pub(in crate::world) fn check_archives(&self) -> Result<(), Broken> {
-        self.check_needed("I38")
+    /// I38 and I39. A disk that has lost a number is excused until it has synced that number again.
+    pub(in crate::world) fn check_archives(&mut self) -> Result<(), Broken> {
+        let synced = self.read_synced()?;
+        self.check_needed("I38", &synced, |_, archive, order| {
+            archive.loss.is_some() || archive.inherited.contains(&order)
+        })
     }
 
-    /// I41: all servers say that one may be stopped, so an archive on a new host has no excuse any more.
+    /// I41: all servers say that one may be stopped, so an archive on a new host has no excuse any more. R-HELD asks it
+    /// only for what has left its server's ledger, so a number that the host has inherited counts while it is there.
     pub(in crate::world) fn check_may_stop(&mut self) -> Result<(), Broken> {
-        for archive in self.archives.iter_mut().flat_map(|archives| &mut archives.by_server) {
+        let needed = self.needed_of_archives();
+        let each = self.archives.iter_mut().flat_map(|archives| &mut archives.by_server);
+        for (archive, server) in each.zip(&self.servers) {
             if archive.loss == Some(Loss::Replaced) {
                 archive.loss = None;
-                archive.inherited = self.checks.model.retained_from()..self.checks.model.last() + 1;
+                archive.inherited = needed.range(server.replica.ledger().retained_from().get()..).copied().collect();
             }
         }
-        self.check_needed("I41")
+        self.read_archives()?;
+        let synced = self.read_synced()?;
+        self.check_needed("I41", &synced, |server, archive, order| {
+            let is_in_ledger = order >= self.servers[server].replica.ledger().retained_from().get();
+            let is_on_host = is_in_ledger || archive.held.contains_key(&order);
+            archive.loss.is_some() || (archive.inherited.contains(&order) && is_on_host)
+        })
     }
 
-    /// Checks that a majority has synced what cursors need and no backlog holds.
-    fn check_needed(&self, rule: &'static str) -> Result<(), Broken> {
-        let Some(archives) = &self.archives else { return Ok(()) };
+    /// The numbers that each archive has synced. Those need no excuse from now on.
+    fn read_synced(&mut self) -> Result<Vec<BTreeSet<u64>>, Broken> {
         let synced =
             self.each_archive().map(|it| self.archived(it.disk.files.synced())).collect::<Result<Vec<_>, _>>()?;
+        let each = self.archives.iter_mut().flat_map(|archives| &mut archives.by_server);
+        for (archive, numbers) in each.zip(&synced) {
+            archive.inherited.retain(|order| !numbers.contains(order));
+        }
+        Ok(synced)
+    }
+
+    /// The numbers that cursors need and no backlog holds.
+    fn needed_of_archives(&self) -> BTreeSet<u64> {
         let model = &self.checks.model;
-        for id in model.data.registered.keys() {
-            for order in model.data.left_to_archives(*id).map(|seq| model.order_of(*id, seq)) {
-                let each = archives.by_server.iter().zip(&synced);
-                let count = each
-                    .filter(|(archive, numbers)| {
-                        archive.loss.is_some() || archive.inherited.contains(&order) || numbers.contains(&order)
-                    })
-                    .count();
-                hold!(
-                    2 * count > synced.len(),
-                    rule,
-                    "{count} archives have number {order} for {id:?}\n{archives:?}\n{synced:?}\n{:?}",
-                    model.data
-                );
-            }
+        let of_sequence = |&id: &Option<u32>| model.data.left_to_archives(id).map(move |seq| model.order_of(id, seq));
+        model.data.registered.keys().flat_map(of_sequence).collect()
+    }
+
+    /// Checks that a majority has synced each of those numbers, or is excused for it.
+    fn check_needed(
+        &self,
+        rule: &'static str,
+        synced: &[BTreeSet<u64>],
+        is_excused: impl Fn(usize, &Archive, u64) -> bool,
+    ) -> Result<(), Broken> {
+        let Some(archives) = &self.archives else { return Ok(()) };
+        for order in self.needed_of_archives() {
+            let counts = |server: &usize| {
+                synced[*server].contains(&order) || is_excused(*server, &archives.by_server[*server], order)
+            };
+            let count = (0..synced.len()).filter(counts).count();
+            hold!(
+                2 * count > synced.len(),
+                rule,
+                "{count} archives have number {order}, which a cursor needs\n{archives:?}\n{synced:?}\n{:?}",
+                self.checks.model.data
+            );
         }
         Ok(())
     }
@@ -154,6 +182,7 @@ impl World {
         {
             let heard_at = &mut archives.by_server[peer].heard_at[server];
             *heard_at = datagram.written.unwrap_or(0).max(*heard_at);
+            archives.blind_spots.note_report(peer, server, *heard_at, self.now);
         }
     }
 
@@ -161,23 +190,35 @@ impl World {
     pub(super) fn note_blind_spots(&mut self, server: usize) {
         let Some(archives) = &mut self.archives else { return };
         let replica = &self.servers[server].replica;
+        archives.blind_spots.note_step(server, self.checks.model.retained_from(), self.now);
+        let own = &archives.by_server[server];
+        if own.is_hidden && own.disk.files.bytes() > 0 {
+            archives.blind_spots.note_off(server, self.now);
+        }
         if !replica.sender().supports(Features::AFTER_8CEFF1D) {
-            archives.older_retained_from = archives.older_retained_from.max(replica.ledger().retained_from().get());
+            archives.blind_spots.note_older_release(replica.ledger().retained_from().get(), self.now);
         }
         if self.production.is_some() {
             // There the servers' timeout is longer than a schedule.
             return;
         }
-        for (peer, archive) in archives.by_server.iter_mut().enumerate() {
+        for (peer, archive) in archives.by_server.iter().enumerate() {
             // A server may have discarded the latest reports as replays.
             let silence_ns = self.now - archive.heard_at[server] + REPORT_NS;
-            archive.may_be_given_up |= peer != server && self.now.min(silence_ns) >= SHORT_PATIENCE.get();
+            if peer != server && self.now.min(silence_ns) >= SHORT_PATIENCE.get() {
+                archives.blind_spots.note_silent(peer, self.now);
+            }
         }
     }
 
     /// I40: no archive has what a reader is told is gone, of a participant's sequence or of the whole order. The word
-    /// takes time to reach the reader, so a number that was in transit does not count.
-    pub(in crate::world) fn check_gone(&mut self, participant: Option<u32>, gone: Range<u64>) -> Result<(), Broken> {
+    /// takes time to reach the reader, and may be as old as its process, which has started at `started_at`.
+    pub(in crate::world) fn check_gone(
+        &mut self,
+        participant: Option<u32>,
+        gone: Range<u64>,
+        started_at: u64,
+    ) -> Result<(), Broken> {
         self.read_archives()?;
         let model = &self.checks.model;
         // A sequence that has begun again has each position twice.
@@ -185,27 +226,27 @@ impl World {
             return Ok(());
         }
         let Some(archives) = &self.archives else { return Ok(()) };
-        for (archive, server) in archives.by_server.iter().zip(1..) {
-            if archive.was_hidden || archive.may_be_given_up {
-                // A server knows nothing of the files of an archive that is turned off, or long silent (R-GONE).
-                continue;
-            }
-            let mut held = &self.archived(archive.disk.files.clone())? - &archives.in_transit;
-            held.retain(|order| *order >= archives.older_retained_from);
-            let found = match participant {
-                None => held.iter().copied().find(|order| gone.contains(order)),
-                Some(_) => {
-                    gone.clone().filter_map(|seq| model.order_at(participant, seq)).find(|order| held.contains(order))
-                }
-            };
-            if let Some(order) = found {
-                let what = format!(
-                    "{gone:?} of {participant:?} are said to be gone, but server {server} has number {order}\n{archives:?}\n{held:?}"
+        // An order may begin at a high number.
+        let first = if participant.is_none() { gone.start.max(model.origin + 1) } else { gone.start };
+        let mut is_checked = false;
+        for order in (first..gone.end).map_while(|seq| model.order_at(participant, seq)) {
+            let mut is_any_exempt = false;
+            for (server, archive) in archives.by_server.iter().enumerate() {
+                let known_from = archive.held.get(&order).copied();
+                let is_exempt =
+                    archive.is_hidden || archives.blind_spots.hide(server, order, known_from.unwrap_or(0), started_at);
+                hold!(
+                    is_exempt || known_from.is_none(),
+                    "I40",
+                    "{gone:?} of {participant:?} are said to be gone, but server {} has number {order}\n{archives:?}\n{:?}",
+                    server + 1,
+                    archive.held.keys()
                 );
-                return Err(Broken { rule: "I40", what });
+                is_any_exempt |= is_exempt;
             }
+            is_checked |= !is_any_exempt;
         }
-        self.tally.gone_checked += 1;
+        self.tally.gone_checked += u64::from(is_checked);
         Ok(())
     }
 }

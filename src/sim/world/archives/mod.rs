@@ -3,15 +3,16 @@
 //!
 //! **Sizes.** None, a minority or all of the archives are so short that files are deleted. Some servers get an archive
 //! only when they restart.
-//! **Files**: what goes wrong (`faults`, `disk`), what must hold all the same (`checks`), and how soon (`timers`).
+//! **Files**: what goes wrong (`faults`, `disk`), what must hold all the same (`checks`), what a server cannot know
+//! (`blind_spots`), and how soon all must be done (`timers`).
 
+mod blind_spots;
 mod checks;
 pub(crate) mod disk;
 mod faults;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use ordain_archive::{Files, Limits, Worker};
 use ordain_server::order::archive::Buffers;
@@ -19,6 +20,7 @@ use ordain_server::order::simulated::Roles;
 use ordain_types::{DATA_MAX, SERVERS_MAX, Span};
 use ordain_wire::Features;
 
+use self::blind_spots::BlindSpots;
 use self::disk::Disk;
 pub(super) use self::timers::{LIVENESS_MORE_NS, Timers};
 use super::data::WATCHED;
@@ -63,15 +65,12 @@ struct Archive {
     is_off: bool,
     /// Its latest process has none, so nobody reports its files.
     is_hidden: bool,
-    /// A process has run without it, although it had files.
-    was_hidden: bool,
     /// By server: when it sent the latest report that told that server that it is readable.
     heard_at: [u64; SERVERS_MAX],
-    /// A running server has had no such report for as long as its readers wait.
-    may_be_given_up: bool,
     loss: Option<Loss>,
-    /// The numbers that its new host had in its ledger when the next was allowed to stop. R-HELD counts those as held.
-    inherited: Range<u64>,
+    /// The numbers that cursors needed, and that its new host had only in its ledger, when the next was allowed to stop.
+    /// Each leaves this set once it is synced here.
+    inherited: BTreeSet<u64>,
     /// It was seen to lack a number between two that it had.
     had_hole: bool,
     /// The numbers in its files, each with the time from which its peers can know of it.
@@ -97,11 +96,7 @@ pub(super) struct Archives {
     filling: Filling,
     /// How many transactions had left the backlogs at the last check.
     checked: u64,
-    /// The numbers that no archive could report for a while after they had left retention. They were on their way from
-    /// a backlog, a journal, a server that lagged, or an archive that then lost them.
-    in_transit: BTreeSet<u64>,
-    /// A release from before archives has dropped the numbers below this one, and calls them gone.
-    older_retained_from: u64,
+    blind_spots: BlindSpots,
 }
 
 impl std::fmt::Debug for Archives {
@@ -142,16 +137,20 @@ impl World {
         self.each_archive().any(|archive| archive.loss == Some(Loss::Spoilt))
     }
 
-    /// Those of these servers whose archive has a number that is past retention, and that all other servers lack.
-    pub(super) fn sole_holders(&self, servers: &[usize]) -> Vec<usize> {
-        let (ours, others): (Vec<_>, Vec<_>) =
-            self.each_archive().enumerate().partition(|(at, _)| servers.contains(at));
-        let is_only_here = |order: &u64| {
-            *order < self.checks.model.retained_from()
-                && others.iter().all(|(_, other)| !other.held.contains_key(order))
-        };
-        let holders = ours.into_iter().filter(|(_, archive)| archive.held.keys().any(is_only_here));
-        holders.map(|(server, _)| server).collect()
+    /// Whether this server's latest process has an archive.
+    pub(super) fn runs_archive(&self, server: usize) -> bool {
+        self.each_archive().nth(server).is_some_and(|archive| !archive.is_hidden)
+    }
+
+    /// The numbers past retention that no archive has, leaving aside those of these servers.
+    pub(super) fn archived_by_none_but(&self, servers: &[usize]) -> BTreeSet<u64> {
+        let model = &self.checks.model;
+        let others = self.each_archive().enumerate().filter(|(server, _)| !servers.contains(server));
+        let mut numbers: BTreeSet<u64> = (model.origin + 1..model.retained_from()).collect();
+        for (_, archive) in others {
+            numbers.retain(|order| archive.reported_from(*order).is_none());
+        }
+        numbers
     }
 
     pub(super) fn draw_archives(&mut self, resolution: Resolution) {
@@ -187,8 +186,7 @@ impl World {
             faults: random.u32(0..8),
             filling,
             checked: 0,
-            in_transit: BTreeSet::new(),
-            older_retained_from: 0,
+            blind_spots: BlindSpots::default(),
             random,
         });
         self.checks.has_archives = true;
@@ -220,7 +218,6 @@ impl World {
         archive.is_hidden = archive.is_off || !speaks.has(Features::AFTER_8CEFF1D);
         if archive.is_hidden {
             archive.worker = None;
-            archive.was_hidden |= archive.disk.files.bytes() > 0;
         } else {
             let mut worker = start(roles, archive.disk.clone(), archive.size, random);
             if self.production.is_some() {
@@ -301,6 +298,7 @@ impl World {
         let Some(archives) = &mut self.archives else { return Ok(()) };
         let archive = &mut archives.by_server[server];
         if self.now < archive.frozen_until {
+            archives.blind_spots.note_frozen(self.now);
             self.enqueue(self.now + 5_000_000, Event::Archive(ArchiveEvent::Work(server)));
             return Ok(());
         }

@@ -3,9 +3,14 @@
 //! **Why.** A restart or a fixed link gets most things going again, and so hides that they were stuck.
 //! **How.** When the other faults end, up to f servers become or stay broken, each in its own ways. The open requests
 //! must end, and then [`PROBES`] new ones in a row. Each has the time of a recovery. Only then is the minority fixed.
-use ordain_types::LocalTime;
+//! **One excuse** (R-GONE). A late retry must wait while a server is heard whose archive alone may have a number that
+//! it needs. Its time does not run meanwhile, nor does that of the calls behind it. All other requests keep theirs.
+use std::collections::{BTreeMap, BTreeSet};
+
+use ordain_types::{LocalTime, OrderNo};
 
 use crate::check::Broken;
+use crate::workload::Ask;
 use crate::world::crashes::Exit;
 use crate::world::{Event, World};
 
@@ -46,9 +51,10 @@ pub(crate) struct Lasting {
     probes: u32,
     /// When the open requests began to count.
     since: u64,
+    /// Those of them that have waited for a broken server's archive, and when they last did.
+    excused_at: BTreeMap<usize, u64>,
     /// When a bare majority with an heir last waited for one more server, as it is told to (R-ONE-MORE).
     waited_at: u64,
-    has_stopped_holders: bool,
 }
 
 impl World {
@@ -65,7 +71,7 @@ impl World {
                 probes: 0,
                 since: self.now,
                 waited_at: 0,
-                has_stopped_holders: false,
+                excused_at: BTreeMap::new(),
             });
             self.enqueue(self.now, Event::Lasting);
         }
@@ -84,10 +90,20 @@ impl World {
         }
         let has_waited = lasting.waited_at >= lasting.since;
         let patience = if has_waited { self.patience().unwrap_or_default().get() } else { 0 };
-        if self.now > self.deadline(lasting.since) + patience && !self.stop_sole_holders(&mut lasting) {
-            return Err(
-                self.stuck(&format!("a majority is sound beside {:?} at probe {}", lasting.defects, lasting.probes))
-            );
+        let is_overdue = |since| self.now > self.deadline(since) + patience;
+        let holders = self.heard_archives(&lasting.defects);
+        let excused = self.asks_waiting_for(&holders, &lasting.defects);
+        lasting.excused_at.extend(excused.iter().map(|ask| (*ask, self.now)));
+        if is_overdue(lasting.since) {
+            let is_late = |ask: usize| lasting.excused_at.get(&ask).is_none_or(|at| is_overdue(*at));
+            if lasting.excused_at.is_empty() || self.open_asks().any(|(ask, _)| is_late(ask)) {
+                let Lasting { defects, probes, .. } = lasting;
+                return Err(self.stuck(&format!("a majority is sound beside {defects:?} at probe {probes}")));
+            }
+            if !excused.is_empty() {
+                // The manual says to stop such a server. It is then given up, so the excuse ends.
+                lasting.defects.extend(holders.into_iter().map(|server| (server, Defect::Vanishes(self.now))));
+            }
         }
         if lasting.defects.is_empty() {
             self.break_minority(&mut lasting);
@@ -106,24 +122,66 @@ impl World {
         Ok(())
     }
 
-    /// R-GONE: a late retry must wait for a server that is still heard, if only its archive has the numbers. The manual
-    /// says to stop such a server. Returns whether there was one; the requests' time then begins again.
-    fn stop_sole_holders(&self, lasting: &mut Lasting) -> bool {
-        let broken: Vec<usize> = lasting.defects.iter().map(|(server, _)| *server).collect();
-        let holders = self.sole_holders(&broken);
-        if holders.is_empty() || lasting.has_stopped_holders {
-            return false;
+    fn open_asks(&self) -> impl Iterator<Item = (usize, &Ask)> {
+        self.workload.asks.iter().enumerate().filter(|(_, ask)| !ask.is_done)
+    }
+
+    /// The broken servers that have an archive, and that their peers may still hear.
+    fn heard_archives(&self, defects: &[(usize, Defect)]) -> BTreeSet<usize> {
+        let mut heard: BTreeSet<usize> = defects.iter().map(|(server, _)| *server).collect();
+        for (server, defect) in defects {
+            let is_silent = match *defect {
+                Defect::Mute => true,
+                Defect::Vanishes(at) => at <= self.now,
+                _ => false,
+            };
+            if is_silent || !self.runs_archive(*server) {
+                heard.remove(server);
+            }
         }
-        lasting.defects.extend(holders.into_iter().map(|server| (server, Defect::Vanishes(self.now))));
-        lasting.has_stopped_holders = true;
-        lasting.since = self.now;
-        true
+        heard
+    }
+
+    /// The late retries that need a number which only the archives of `holders` may have, and the calls behind them.
+    fn asks_waiting_for(&self, holders: &BTreeSet<usize>, defects: &[(usize, Defect)]) -> Vec<usize> {
+        if holders.is_empty() {
+            return Vec::new();
+        }
+        let broken: Vec<usize> = defects.iter().map(|(server, _)| *server).collect();
+        let lacking = self.archived_by_none_but(&broken);
+        if lacking.is_empty() {
+            return Vec::new();
+        }
+        let retries: BTreeMap<usize, &Ask> =
+            self.open_asks().filter(|(_, ask)| self.searches_any(ask, &lacking)).collect();
+        let waits = |index: usize, ask: &Ask| {
+            let shares_sender = retries.values().any(|retry| retry.client == ask.client);
+            retries.contains_key(&index) || (shares_sender && self.is_behind_other_calls(index))
+        };
+        self.open_asks().filter(|(index, ask)| waits(*index, ask)).map(|(index, _)| index).collect()
+    }
+
+    /// R-LATE: whether the search for a request's place reads one of these numbers. It goes from the token to the first
+    /// place after it. A repeat that has lost its token also needs its place from before the new one.
+    fn searches_any(&self, ask: &Ask, numbers: &BTreeSet<u64>) -> bool {
+        let Some(token) = self.workload.last_token(ask).map(OrderNo::get) else { return false };
+        let mut searched = token + 1..=u64::MAX;
+        for (order, body) in self.checks.model.archived_with(ask.body.tx) {
+            if order <= token {
+                searched = order..=u64::MAX;
+            } else if *body == ask.body {
+                searched = *searched.start()..=order;
+                break;
+            }
+        }
+        numbers.range(searched).next().is_some()
     }
 
     /// Adds the next request that the majority must answer.
     fn probe(&mut self, lasting: &mut Lasting) {
         lasting.probes += 1;
         lasting.since = self.now;
+        lasting.excused_at.clear();
         self.workload.add(&mut lasting.random, 1, 1);
         self.hand_out(self.workload.asks.len() - 1);
         // A restart from its journal leaves a server sound, so half of the probes come with one.

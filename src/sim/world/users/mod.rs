@@ -79,6 +79,8 @@ enum Program {
 struct Process {
     user: usize,
     port: u16,
+    /// When it got that port. All that it receives was sent later.
+    started_at: u64,
     host: Host,
     connector: Connector,
     /// How many times too fast its clock runs.
@@ -152,6 +154,7 @@ impl World {
         let process = Process {
             user: self.users.all.len(),
             port: 0,
+            started_at: 0,
             host: Host { seed: self.rng.u64(..), ..Host::default() },
             connector: Connector::from(Cluster::new(servers.collect(), &identity)).on_warning(|_| {}),
             speed: if is_slow || self.schedule.seed % 17 == 3 { 1 } else { [4, 8, 16][self.rng.usize(0..3)] },
@@ -167,6 +170,7 @@ impl World {
     fn bind(&mut self, process: &mut Process) {
         self.users.last_port = self.users.last_port.checked_add(1).expect("a schedule starts fewer processes");
         process.port = self.users.last_port;
+        process.started_at = self.now;
         process.host.received.clear();
     }
 

@@ -172,7 +172,7 @@ impl World {
         self.transmit(process, |_, _| Ok(()))?;
         let next = match step {
             CoroutineResult::Yield(until) => return Ok(process.when(until)),
-            CoroutineResult::Return(result) => self.on_outcome(call, operator.began, result)?,
+            CoroutineResult::Return(result) => self.on_outcome(process, call, operator.began, result)?,
         };
         operator.is_done = next == Next::Finish;
         operator.running = None;
@@ -182,16 +182,24 @@ impl World {
     }
 
     /// Checks what a page skips as gone.
-    fn check_skipped(&mut self, lookup: Lookup, page: Page) -> Result<(), Broken> {
+    fn check_skipped(&mut self, lookup: Lookup, page: Page, started_at: u64) -> Result<(), Broken> {
         match lookup {
-            Lookup::Order(from) if page.gone_below => self.check_gone(None, from.get()..page.from),
-            Lookup::Participant(id, from) if page.gone_below => self.check_gone(Some(id.get()), from.get()..page.from),
+            Lookup::Order(from) if page.gone_below => self.check_gone(None, from.get()..page.from, started_at),
+            Lookup::Participant(id, from) if page.gone_below => {
+                self.check_gone(Some(id.get()), from.get()..page.from, started_at)
+            }
             _ => Ok(()),
         }
     }
 
     /// Checks how a call has ended.
-    fn on_outcome(&mut self, call: Call, began: u64, result: Result<Returned, RegistryError>) -> Result<Next, Broken> {
+    fn on_outcome(
+        &mut self,
+        process: &Process,
+        call: Call,
+        began: u64,
+        result: Result<Returned, RegistryError>,
+    ) -> Result<Next, Broken> {
         match (result, call) {
             (Ok(Returned::Registered(id, states)), _) => {
                 hold!(states.iter().all(|state| call.is_met_by(state)), "I22", "{call:?} returns {states:?}");
@@ -199,11 +207,11 @@ impl World {
             }
             (Ok(Returned::Records(lookup, page, records)), _) => {
                 self.checks.told_records(lookup, page, &records)?;
-                self.check_skipped(lookup, page)?;
+                self.check_skipped(lookup, page, process.started_at)?;
             }
             (Ok(Returned::Transactions(lookup, page, batch)), _) => {
                 self.checks.told_transactions(lookup, page, &batch)?;
-                self.check_skipped(lookup, page)?;
+                self.check_skipped(lookup, page, process.started_at)?;
             }
             (Err(RegistryError::NotRegistered(id)), _) => {
                 self.checks.told_registered(began, Asked::One(id.into()), &[])?

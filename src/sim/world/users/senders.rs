@@ -130,6 +130,13 @@ impl World {
         }
     }
 
+    /// Whether a request cannot end before other calls of its sender: they keep an order, or the client has no room.
+    pub(in crate::world) fn is_behind_other_calls(&self, ask: usize) -> bool {
+        let user = self.users.all[self.workload.asks[ask].client].as_deref();
+        let Some(User { program: Program::Sender(sender), .. }) = user else { return false };
+        sender.turn.is_some() || sender.due.range(..(self.now, 0)).any(|(_, overdue)| *overdue == ask)
+    }
+
     /// A new instance numbers from 1: what was answered in the old one counts for nothing.
     pub(in crate::world) fn forget_calls(&mut self) {
         for user in self.users.all.iter_mut().flatten() {

@@ -129,7 +129,7 @@ impl World {
                     subscriber.saved.position().seq.get(),
                     next.get()..oldest.get(),
                 )?;
-                self.check_gone(subscriber.id, next.get()..oldest.get())?;
+                self.check_gone(subscriber.id, next.get()..oldest.get(), process.started_at)?;
                 subscriber.saved =
                     Position::new(feed.position().instance, ParticipantSeq::new(oldest.get() - 1)).into();
                 self.tally.gaps_reported += 1;
