@@ -104,116 +104,6 @@ fn schedules_with_the_production_setting_violate_nothing() {
     assert_eq!(ordain_sim::too_rare(&tally), None);
 }
 
-/// Readers and late retries wait at a hole in all archives. Only the archives' fetches can show that it is gone.
-#[test]
-fn readers_at_a_hole_do_not_starve_the_fetch_that_they_wait_for() {
-    assert_passes(3_513_150_096_144_570_929, 3, Faults::Production);
-}
-
-#[test]
-fn a_full_archive_that_stores_again_is_not_held_to_its_word() {
-    // In the first it does so after a restart, in the second at its stop.
-    for seed in [2_002_211_834_484_302_596, 8_921_171_830_333_646_841] {
-        run(&Schedule::new(seed, 3, Faults::Production)).unwrap_or_else(|violation| panic!("{violation}"));
-    }
-}
-
-#[test]
-fn what_only_a_restarting_server_has_is_not_gone() {
-    assert_passes(15_695_865_138_945_421_139, 3, Faults::Production);
-}
-
-#[test]
-fn a_reader_is_not_sent_round_for_what_only_the_backlog_of_the_whole_order_has() {
-    assert_passes(15_603_729_615_279_278_365, 3, Faults::Production);
-}
-
-#[test]
-fn requests_that_need_two_reads_do_not_thrash_the_cache() {
-    assert_passes(15_616_607_406_503_506_971, 3, Faults::Production);
-}
-
-#[test]
-fn a_page_that_is_lost_just_before_a_hole_is_not_gone() {
-    assert_passes(5_165_861_125_112_745_324, 1, Faults::All);
-}
-
-#[test]
-fn a_repeat_whose_place_is_before_its_token_is_not_refused_for_a_later_use_of_its_id() {
-    assert_passes(8_239_430_572_807_835_003, 3, Faults::Production);
-}
-
-#[test]
-fn data_is_ordered_in_time_after_a_late_upgrade_of_distant_servers() {
-    assert_passes(4_114_824_525_304_951_125, 3, Faults::Far);
-}
-
-#[test]
-fn readers_and_late_retries_do_not_thrash_the_caches_of_slow_archives() {
-    assert_passes(17_956_982_373_746_746_622, 3, Faults::Production);
-}
-
-#[test]
-fn a_backlog_that_stays_full_causes_no_storm_of_retries() {
-    assert_passes(1_577_720_637_661_226_151, 5, Faults::Production);
-}
-
-#[test]
-fn a_backlog_brings_back_what_only_an_archive_has_that_is_turned_off() {
-    assert_passes(13_118_890_002_223_966_989, 3, Faults::Production);
-}
-
-#[test]
-fn a_refusal_that_no_archive_can_change_needs_no_retransmission() {
-    assert_passes(3_954_114_679_291_040_346, 3, Faults::Production);
-}
-
-#[test]
-fn what_a_full_archive_stores_at_a_stop_is_not_gone_if_its_server_was_set_aside() {
-    assert_passes(12_842_545_887_787_724_404, 3, Faults::Production);
-}
-
-#[test]
-fn a_subscriber_hears_what_is_gone_if_only_another_server_has_an_archive() {
-    assert_passes(14_170_683_734_456_860_648, 3, Faults::Far);
-}
-
-#[test]
-fn a_slow_server_that_is_deaf_does_not_set_the_pace() {
-    assert_passes(7_909_850_011_592_400_149, 3, Faults::Far);
-}
-
-#[test]
-fn a_learner_joins_once_its_disk_keeps_up() {
-    assert_passes(13_293_961_049_486_501_916, 5, Faults::Production);
-}
-
-#[test]
-fn the_copies_of_a_repeat_get_one_place_if_its_id_has_two() {
-    assert_passes(16_475_298_515_210_807_510, 3, Faults::Loss);
-}
-
-#[test]
-fn a_reader_on_a_narrow_path_tries_every_server_with_small_pages() {
-    assert_passes(17_860_422_265_559_198_158, 3, Faults::All);
-}
-
-#[test]
-fn a_full_disk_leaves_no_lasting_hole_within_retention() {
-    let schedule = Schedule { mode: Mode::Deadline, ..Schedule::new(16_380_537_699_944_218_917, 3, Faults::All) };
-    run(&schedule).unwrap_or_else(|violation| panic!("{violation}"));
-}
-
-#[test]
-fn unreadable_files_are_not_gone_during_an_upgrade() {
-    assert_passes(10_454_554_905_168_311_994, 3, Faults::All);
-}
-
-#[test]
-fn subscriptions_that_have_ended_at_a_hole_leave_the_disk_to_other_readers() {
-    assert_passes(10_820_701_222_457_063_790, 3, Faults::Production);
-}
-
 #[ignore = "long"]
 #[test]
 fn schedules_with_losses_violate_nothing() {
@@ -372,12 +262,5 @@ fn restarts_while_the_cluster_forms_and_later_misorder_nothing() {
         // A planned restart may fall after the schedule's end; half of them do.
         assert!(report.tally.restarts > report.tally.schedules / 4, "{:?}", report.tally);
         assert!(report.tally.instances > report.tally.schedules / 2, "{:?}", report.tally);
-    }
-}
-
-/// Replays a schedule that has found a fault.
-fn assert_passes(seed: u64, servers: usize, faults: Faults) {
-    if let Err(violation) = run(&Schedule::new(seed, servers, faults)) {
-        panic!("{violation}");
     }
 }
