@@ -253,7 +253,10 @@ mod timed;
 
 pub use check::Broken;
 use ordain_protocol::mutations::Mutation;
-pub use runs::{Campaign, Report, playing, recovery_times, run_all, schedule_seed, servers_of};
+pub use runs::{
+    AfterViolation, Campaign, Findings, Group, Report, playing, recovery_times, run_all, run_campaign, schedule_seed,
+    servers_of,
+};
 pub use world::production::too_rare;
 
 /// How many servers a cluster may have.
@@ -285,8 +288,9 @@ pub enum Faults {
     Long,
     /// [`Faults::All`], always with distances: round trips of 0.02 to 200 ms, equal or unequal.
     Far,
-    /// Always the production setting: journals, data, archives and cursors. Besides losses, crashes and power cuts,
-    /// archives are short, full, unreadable or damaged, retries come late, and an operator replaces hosts.
+    /// Always the production setting: encryption, journals, data, archives and cursors. Besides losses, crashes and power
+    /// cuts, archives are short, full, unreadable or damaged, retries come late, and an operator replaces hosts. In some,
+    /// servers are of an older release, or a minority stays broken. Some end with restores, resizes and rollbacks.
     Production,
 }
 
@@ -613,7 +617,7 @@ pub struct Violation {
     pub schedule: Schedule,
     /// Which invariant, with the values.
     pub broken: Broken,
-    /// Simulated time of it.
+    /// Simulated time of it; 0 for a panic.
     pub at_ns: u64,
 }
 
@@ -643,7 +647,8 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { schedule, broken, at_ns } = self;
         let Schedule { seed, servers, .. } = schedule;
-        writeln!(f, "{} violated after {at_ns} ns (seed {seed}, {servers} servers):", broken.rule)?;
+        let when = if broken.rule == runs::ASSERTION { String::new() } else { format!(" after {at_ns} ns") };
+        writeln!(f, "{} violated{when} (seed {seed}, {servers} servers):", broken.rule)?;
         let most = (SCREEN_CHARS / broken.what.lines().count().max(1)).min(SCREEN_CHARS / 3);
         let mut is_cut = false;
         for line in broken.what.lines() {

@@ -590,6 +590,19 @@ fn simulation_tells_how_recovery_times_are_distributed() {
 }
 
 #[test]
+fn a_simulation_that_keeps_going_tells_its_rate() {
+    let dir = scratch();
+    for faults in ["loss", "services"] {
+        let args = ["sim", "--schedules", "5", "--faults", faults, "--seed", "3", "--keep-going", "--json"];
+        let told: serde_json::Value = serde_json::from_str(&ordain(dir.path(), &args).out).unwrap();
+        let rate = serde_json::json!({"schedules": 5, "violations": 0, "text": "below 3 in 5", "groups": []});
+        assert!(told["rate"] == rate && told["schedules"] == 5, "{told}");
+        let run = ordain(dir.path(), &args[..args.len() - 1]);
+        assert!(run.status == 0 && run.out.ends_with("\nrate: below 3 in 5 schedules\n"), "{}", run.out);
+    }
+}
+
+#[test]
 fn commands_find_the_configuration_without_a_flag() {
     let dir = cluster();
     let with = |named: &str, args: &[&str]| {

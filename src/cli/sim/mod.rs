@@ -4,6 +4,7 @@
 //! **Invariants**: a violation, or an assertion of a replica, exits with 1 and prints the command that replays it.
 //! **Not here**: the simulator ([`ordain_sim`]).
 
+mod rate;
 mod services;
 
 use std::process::ExitCode;
@@ -13,7 +14,7 @@ use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
 use ordain_os::clock;
 use ordain_protocol::mutations::Mutation;
-use ordain_sim::{self as sim, Campaign, Report, Tally, Violation};
+use ordain_sim::{self as sim, AfterViolation, Campaign, Report, Tally, Violation};
 use serde::Serialize;
 
 use crate::error::{Error, Status};
@@ -24,9 +25,11 @@ const EXAMPLES: &str = "Examples:
   ordain sim --schedules 10000 --faults crash --json
   ordain sim --seed 7 --schedules 1 --servers 5 --faults loss
   ordain sim --mode deadline
+  ordain sim --schedules 10000 --faults production --keep-going
 
 A schedule is one simulated run of a cluster, determined by its seed. The second example replays one schedule exactly. \
-In the third, servers give provisional answers, and later confirm or correct them.
+In the third, servers give provisional answers, and later confirm or correct them. \
+The fourth measures how often schedules fail: if none of N does, the rate is below 3 in N, with 95 % confidence.
 
 The values of --faults:
   none   Nothing fails, but clocks are inaccurate.
@@ -51,9 +54,11 @@ The values of --faults:
          are killed at once.
   far    Like all, but always with round trips of 0.02 to 200 ms.
   production
-         Every schedule has journals, data, archives and cursors. Besides
-         losses, crashes and power cuts, archives are short, full, unreadable or
-         damaged, retries come late, and an operator replaces the hosts.
+         Every schedule has encryption, journals, data, archives and cursors.
+         Besides losses, crashes and power cuts, archives are short, full,
+         unreadable or damaged, retries come late, and an operator replaces the
+         hosts. Some schedules have an older release, a minority that stays
+         broken, or restores.
   services
          Replicas of a sharded bank crash, raise and differ, while callers make
          mistakes, servers fail, and an operator fails calls and restores. All
@@ -87,6 +92,9 @@ pub struct Args {
     /// (deadline)
     #[arg(long, value_enum, default_value_t = Mode::Quorum)]
     mode: Mode,
+    /// Go on after a violation; in the end, print the violations by invariant, and their rate
+    #[arg(long)]
+    keep_going: bool,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
@@ -172,14 +180,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             seed
         }),
     };
+    let after = if args.keep_going { AfterViolation::KeepGoing } else { AfterViolation::Stop };
+    keep_freed_memory();
     let faults = match args.faults.unwrap_or(faults) {
         Faults::Services if args.mode == Mode::Deadline => {
             return Err(Error::usage("services act only on final answers; leave out --mode deadline"));
         }
-        Faults::Services => {
-            report_assertions(args.json, sim::services::replay);
-            return services::run(seed, schedules, args.servers, args.json);
-        }
+        Faults::Services => return services::run(seed, schedules, args.servers, after, args.json),
         Faults::None => sim::Faults::None,
         Faults::Loss => sim::Faults::Loss,
         Faults::Crash => sim::Faults::Crash,
@@ -190,24 +197,29 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     };
     let campaign =
         Campaign { seed, schedules, servers: Some(args.servers), faults, mode, restarts: 0, plant: Mutation::NONE };
-    report_assertions(args.json, sim::replay);
     let started = clock::monotonic();
     let bar = ProgressBar::new(schedules);
-    let report = sim::run_all(&campaign, |done| {
+    let (report, findings) = sim::run_campaign(&campaign, after, |done| {
         if done % 64 == 0 {
             bar.set_position(done);
         }
     });
     bar.finish_and_clear();
     let ms = clock::monotonic().since(started).get() / 1_000_000;
-    let summary = summary(&report, seed, ms);
+    let rate = args.keep_going.then(|| rate::json(&findings));
+    let summary = Summary { violations: rate::violations(&findings, after), rate, ..summary(&report, seed, ms) };
     if args.json {
         out::line(json(&summary))?;
     } else {
         out::text(text(&summary, &campaign))?;
+        if args.keep_going {
+            out::text(findings.to_string())?;
+        }
     }
-    if let Some(violation) = &report.violation {
-        out::notes(format_args!("ordain: {violation}"));
+    for group in rate::groups_to_show(&findings, after) {
+        out::notes(format_args!("ordain: {}", group.first));
+    }
+    if findings.violations() > 0 {
         return Ok(Status::No.into());
     }
     if let Some(shortfall) = too_rare(&campaign, &report.tally) {
@@ -221,6 +233,23 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(Status::Done.into())
 }
 
+/// Each simulated process takes megabytes, and soon frees them. By default the GNU C library returns them to the kernel,
+/// and the next process pays a fault for each page.
+#[cfg(target_env = "gnu")]
+#[expect(unsafe_code, reason = "no safe call sets these")]
+fn keep_freed_memory() {
+    let settings =
+        [(libc::M_TRIM_THRESHOLD, 256 << 20), (libc::M_MMAP_THRESHOLD, 32 << 20), (libc::M_TOP_PAD, 16 << 20)];
+    for (setting, bytes) in settings {
+        // If the library refuses, only speed suffers.
+        // SAFETY: these settings only change where later allocations lie.
+        let _ = unsafe { libc::mallopt(setting, bytes) };
+    }
+}
+
+#[cfg(not(target_env = "gnu"))]
+const fn keep_freed_memory() {}
+
 /// ORDAIN_SEED, if it is set: a number.
 fn seed_of_environment() -> Result<Option<u64>, Error> {
     let Ok(text) = std::env::var("ORDAIN_SEED") else { return Ok(None) };
@@ -228,25 +257,6 @@ fn seed_of_environment() -> Result<Option<u64>, Error> {
         Error::usage(format!("ORDAIN_SEED={text:?} is no number: unset it, or give a number from 0 to 2^64-1"))
     })?;
     Ok(Some(seed))
-}
-
-/// A failed assertion in a replica is a violation. It ends the process at once, so the panic hook prints the report.
-fn report_assertions(as_json: bool, replay: fn(&sim::Schedule) -> String) {
-    std::panic::set_hook(Box::new(move |panic| {
-        if as_json {
-            let tally = Tally { schedules: 1, ..Tally::default() };
-            let report = Report { tally, recovery_ns: sim::recovery_times(), violation: None };
-            let seed = sim::playing().map_or(0, |schedule| schedule.seed);
-            // If stdout is closed, the notes below and the exit status still tell.
-            out::line(json(&Summary { violations: 1, ..summary(&report, seed, 0) })).ok();
-        }
-        out::notes(format_args!("ordain: an assertion of a replica failed: {panic}"));
-        if let Some(schedule) = sim::playing() {
-            out::note(format_args!("replay: {}", replay(&schedule)));
-        }
-        #[expect(clippy::disallowed_methods, reason = "nothing unwinds from here, and 1 is the status of a violation")]
-        std::process::exit(i32::from(Status::No as u8));
-    }));
 }
 
 /// The fields of the JSON object, which are fixed for scripts; those that this version lacks stay zero.
@@ -359,6 +369,9 @@ struct Summary {
     violation: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     replay: Option<String>,
+    /// Only with `--keep-going`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate: Option<serde_json::Value>,
 }
 
 /// From the end of a schedule's faults until all was answered and every server a member again, in simulated time.
@@ -488,6 +501,7 @@ fn summary(report: &Report, seed: u64, ms: u64) -> Summary {
         seconds: f64::from(u32::try_from(ms).unwrap_or(u32::MAX)) / 1_000.0,
         violation: violation.map(|violation| format!("{}: {}", violation.broken.rule, violation.broken.what)),
         replay: violation.map(Violation::replay),
+        rate: None,
     }
 }
 
@@ -509,6 +523,7 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
     let Summary { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = summary;
     let Summary { calls, places, without_place, undecided, failovers, client_restarts, operator_calls, .. } = summary;
     let Summary { archive_holes, archives_unreadable, archives_full, archives_short, hosts_replaced, .. } = summary;
+    let Summary { restores, rollbacks, with_releases, with_lasting_faults, .. } = summary;
     let early = match campaign.mode {
         sim::Mode::Quorum => String::new(),
         sim::Mode::Deadline => {
@@ -544,6 +559,8 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
          {journals_spoilt} spoilt journals\n\
          slow syncs    {slow_syncs:>12}   of up to seconds, in {with_slow_disks} schedules\n\
          disks         {disks_missing:>12}   missing; {disks_unreadable} unreadable, {disks_swapped} swapped, {disks_back} back later\n\
+         restores      {restores:>12}   from journals or backups; {rollbacks} rollbacks of all disks\n\
+         older builds  {with_releases:>12}   schedules; in {with_lasting_faults}, a minority stayed broken\n\
          catch-ups     {catch_ups:>12}   by state transfer, of servers that were far behind\n\
          set aside     {set_asides:>12}   times that a server saw a slow one step aside\n\
          recovery ms   {p50:>12.1}   from the faults' end until all is answered, p50; p99 {p99:.1}, at most {max:.1}\n\

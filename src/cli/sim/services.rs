@@ -4,23 +4,36 @@ use std::process::ExitCode;
 
 use indicatif::ProgressBar;
 use ordain_os::clock;
-use ordain_sim::Violation;
 use ordain_sim::services::{self, Report};
+use ordain_sim::{AfterViolation, Group};
+use serde_json::{Map, Value};
 
+use super::rate;
 use crate::error::{Error, Status};
 use crate::out;
 
-pub(super) fn run(seed: u64, schedules: u64, servers: usize, as_json: bool) -> Result<ExitCode, Error> {
+pub(super) fn run(
+    seed: u64,
+    schedules: u64,
+    servers: usize,
+    after: AfterViolation,
+    as_json: bool,
+) -> Result<ExitCode, Error> {
     let started = clock::monotonic();
     let bar = ProgressBar::new(schedules);
-    let report = services::run_all(seed, schedules, servers, |done| bar.set_position(done));
+    let report = services::run_all(seed, schedules, servers, after, |done| bar.set_position(done));
     bar.finish_and_clear();
     let ms = clock::monotonic().since(started).get() / 1_000_000;
-    print(&report, seed, ms, as_json)?;
+    print(&report, seed, ms, after, as_json)?;
 
-    if let Some(Violation { schedule, broken, at_ns }) = report.violation.as_deref() {
-        out::notes(format_args!("ordain: {} violated after {at_ns} ns: {}", broken.rule, broken.what));
-        out::note(format_args!("replay: {}", services::replay(schedule)));
+    for Group { first, replay, .. } in rate::groups_to_show(&report.findings, after) {
+        out::notes(format_args!(
+            "ordain: {} violated after {} ns: {}",
+            first.broken.rule, first.at_ns, first.broken.what
+        ));
+        out::note(format_args!("replay: {replay}"));
+    }
+    if report.findings.violations() > 0 {
         return Ok(Status::No.into());
     }
     match report.coverage.shortfall() {
@@ -29,15 +42,23 @@ pub(super) fn run(seed: u64, schedules: u64, servers: usize, as_json: bool) -> R
     }
 }
 
-fn print(report: &Report, seed: u64, ms: u64, as_json: bool) -> Result<(), Error> {
-    let violations = u64::from(report.violation.is_some());
-    let head = [("seed", seed), ("schedules", report.coverage.schedules + violations), ("violations", violations)];
-    let rows = head.into_iter().chain(report.coverage.counts()).chain([("ms", ms)]);
+fn print(report: &Report, seed: u64, ms: u64, after: AfterViolation, as_json: bool) -> Result<(), Error> {
+    let Report { coverage, findings, .. } = report;
+    let violations = rate::violations(findings, after);
+    let head = [("seed", seed), ("schedules", coverage.schedules + violations), ("violations", violations)];
+    let rows = head.into_iter().chain(coverage.counts()).chain([("ms", ms)]);
     if as_json {
-        return Ok(out::line(rows.collect::<serde_json::Value>())?);
+        let mut object: Map<String, Value> = rows.map(|(name, count)| (name.to_owned(), count.into())).collect();
+        if after == AfterViolation::KeepGoing {
+            object.insert("rate".to_owned(), rate::json(findings));
+        }
+        return Ok(out::line(Value::Object(object))?);
     }
     for (name, count) in rows {
         out::line(format_args!("{:<24}{count:>12}", name.replace('_', " ")))?;
+    }
+    if after == AfterViolation::KeepGoing {
+        out::text(findings.to_string())?;
     }
     Ok(())
 }

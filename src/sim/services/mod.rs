@@ -29,12 +29,9 @@ mod scripts;
 mod tests;
 mod world;
 
-use std::num::NonZeroUsize;
-use std::sync::{Mutex, PoisonError};
-
 pub use self::coverage::Coverage;
 use self::world::World;
-use crate::{Faults, Schedule, Violation, runs, schedule_seed};
+use crate::{AfterViolation, Faults, Findings, Schedule, Violation, runs, schedule_seed};
 
 /// The result of many schedules.
 #[derive(Debug, Default)]
@@ -42,8 +39,8 @@ use crate::{Faults, Schedule, Violation, runs, schedule_seed};
 pub struct Report {
     /// Sums over the schedules that passed.
     pub coverage: Coverage,
-    /// The violation that has ended the run.
-    pub violation: Option<Box<Violation>>,
+    /// The violations in the others.
+    pub findings: Findings,
 }
 
 /// The command that plays a schedule again.
@@ -65,28 +62,12 @@ fn run(seed: u64, servers: usize) -> Result<Coverage, Box<Violation>> {
     Ok(coverage)
 }
 
-/// Plays schedules on all processors, until one violates an invariant. `progress` receives the number done.
-pub fn run_all(seed: u64, schedules: u64, servers: usize, progress: impl Fn(u64) + Sync) -> Report {
-    let threads = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let report = Mutex::new(Report::default());
-    let work = |first: u64| {
-        for index in (first..schedules).step_by(threads) {
-            let played = run(schedule_seed(seed, index), servers);
-            let mut report = report.lock().unwrap_or_else(PoisonError::into_inner);
-            match played {
-                Ok(coverage) => report.coverage.add(&coverage),
-                Err(violation) => report.violation = Some(violation),
-            }
-            if report.violation.is_some() {
-                return;
-            }
-            progress(report.coverage.schedules);
-        }
-    };
-    std::thread::scope(|scope| {
-        for first in 0..threads as u64 {
-            scope.spawn(move || work(first));
-        }
-    });
-    report.into_inner().unwrap_or_else(PoisonError::into_inner)
+/// Plays schedules on all processors. `progress` receives the number done.
+pub fn run_all(seed: u64, schedules: u64, servers: usize, after: AfterViolation, progress: impl Fn(u64)) -> Report {
+    let schedule = move |index| Schedule::new(schedule_seed(seed, index), servers, Faults::All);
+    let play = |schedule: &Schedule| run(schedule.seed, schedule.servers);
+    let plan = runs::Plan { schedules, schedule, play, replay, after };
+    let mut coverage = Coverage::default();
+    let findings = plan.run(|passed| coverage.add(&passed), progress);
+    Report { coverage, findings }
 }

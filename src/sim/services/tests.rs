@@ -16,8 +16,8 @@ fn seeds(suits: fn(&Plan) -> bool) -> impl Iterator<Item = u64> {
 #[test]
 fn services_agree_with_a_serial_execution() {
     for (servers, schedules) in [(1, 100), (3, 50)] {
-        let report = run_all(servers as u64, schedules, servers, |_| {});
-        if let Some(violation) = report.violation {
+        let report = run_all(servers as u64, schedules, servers, crate::AfterViolation::Stop, |_| {});
+        if let Some(violation) = report.findings.first() {
             panic!("{}: {}\n{}", violation.broken.rule, violation.broken.what, replay(&violation.schedule));
         }
         assert_eq!(report.coverage.schedules, schedules);

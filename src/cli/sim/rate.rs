@@ -1,0 +1,33 @@
+//! What `ordain sim` says of the violations in a run, for every campaign.
+
+use ordain_sim::{AfterViolation, Findings, Group};
+use serde_json::{Value, json};
+
+/// A run that stops shows only its first violation. Whether other threads have found more by then is chance.
+pub(super) fn groups_to_show(findings: &Findings, after: AfterViolation) -> impl Iterator<Item = &Group> {
+    findings.groups.iter().take(if after == AfterViolation::KeepGoing { usize::MAX } else { 1 })
+}
+
+/// For the same reason, such a run counts one at most.
+pub(super) fn violations(findings: &Findings, after: AfterViolation) -> u64 {
+    if after == AfterViolation::KeepGoing { findings.violations() } else { findings.violations().min(1) }
+}
+
+/// The field `rate`, which a run has if it keeps going.
+pub(super) fn json(findings: &Findings) -> Value {
+    json!({
+        "schedules": findings.schedules,
+        "violations": findings.violations(),
+        "text": findings.rate(),
+        "groups": findings.groups.iter().map(group).collect::<Value>(),
+    })
+}
+
+fn group(group: &Group) -> Value {
+    json!({
+        "invariant": group.invariant,
+        "count": group.count,
+        "violation": group.first.broken.what,
+        "replay": group.replay,
+    })
+}
