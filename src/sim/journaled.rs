@@ -53,7 +53,20 @@ fn set_clocks(host: &mut Host, ns: u64) {
 }
 
 impl Server {
+    /// Starts a server that does not encrypt.
     pub(crate) fn start(
+        settings: Settings,
+        data: DataLimits,
+        disk: Memory,
+        files: Option<ArchiveDisk>,
+        now: u64,
+        rng: &mut fastrand::Rng,
+    ) -> Result<Self, JournalError> {
+        Self::start_with(Encryption::Off, settings, data, disk, files, now, rng)
+    }
+
+    pub(crate) fn start_with(
+        encryption: Encryption,
         settings: Settings,
         data: DataLimits,
         disk: Memory,
@@ -67,7 +80,7 @@ impl Server {
         set_clocks(&mut host, clock_base + now);
         let peer = |at| (at < servers && at != me.index()).then(|| Endpoint::ForPeers(at, 0).address());
         let clock = clock_settings(&settings);
-        let access = (&Keyring::new(ClusterKey::PUBLIC), Encryption::Off, Default::default());
+        let access = (&Keyring::new(ClusterKey::PUBLIC), encryption, Default::default());
         let tap = StepOutput { journal_room: JOURNAL_ROOM, ..StepOutput::default() };
         let mut roles = Box::new(Roles::new(&mut host, (settings, clock), std::array::from_fn(peer), access, 16, tap));
         roles.reserve_data(data);

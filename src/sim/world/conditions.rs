@@ -16,7 +16,7 @@ use ordain_wire::frame::IdShare;
 use ordain_wire::snapshot::LIMITS;
 use ordain_wire::{Features, Few, PAYLOAD_MIN, body_max};
 
-use super::faults::releases::Releases;
+use super::faults::releases::{Oldest, Releases};
 use super::{Event, Server, World};
 use crate::{Faults, Schedule};
 
@@ -91,7 +91,12 @@ impl Conditions {
         let has_quota = is_eligible && fastrand::Rng::with_seed(!schedule.seed).u32(0..4) == 0;
         settings.id_share = if has_quota { IdShare::percent(20).unwrap_or(IdShare::ALL) } else { IdShare::ALL };
         settings.participant_ttl = has_quota.then_some(Span::millis(20));
-        let releases = Releases::draw(&mut random, schedule.servers, is_eligible);
+        let oldest = match schedule.faults {
+            Faults::Production if schedule.restarts == 0 => Oldest::WithArchives,
+            _ if is_eligible => Oldest::Any,
+            _ => Oldest::Present,
+        };
+        let releases = Releases::draw(&mut random, schedule.servers, oldest);
         let mut conditions = Self {
             cost_ns: (0..schedule.servers).map(cost_of).collect(),
             slice: if is_eligible { [0, 1, 3, 16][random.usize(0..4)] } else { 0 },

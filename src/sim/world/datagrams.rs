@@ -2,10 +2,12 @@
 //!
 //! **Black holes.** In some schedules, some links start to silently drop every datagram above a length. These black
 //! holes usually remain when the other faults stop, and ordering must continue regardless.
+use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use ordain_types::SERVERS_MAX;
+use ordain_wire::encryption::{Cipher, is_encrypted};
 use ordain_wire::{ENVELOPE_LEN, Features, OVERHEAD, PAYLOAD_MIN};
 
 use super::{Event, World};
@@ -66,6 +68,17 @@ impl Datagram {
     pub(super) fn body(&self) -> &[u8] {
         &self.bytes[ENVELOPE_LEN..][..self.bytes.len() - OVERHEAD]
     }
+}
+
+/// The messages of a datagram between servers, encrypted or not.
+pub(super) fn plain_body<'a>(cipher: &Cipher, datagram: &'a [u8]) -> Cow<'a, [u8]> {
+    if !is_encrypted(datagram) {
+        return Cow::Borrowed(&datagram[ENVELOPE_LEN..][..datagram.len() - OVERHEAD]);
+    }
+    let mut plain = vec![0; datagram.len()];
+    let (_, len) = cipher.open_peer(datagram, &mut plain).expect("all servers have one key, and no link garbles");
+    plain.truncate(len);
+    Cow::Owned(plain)
 }
 
 /// A link that drops datagrams longer than `carries`, starting at time `from`.

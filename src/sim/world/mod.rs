@@ -14,6 +14,7 @@ use ordain_protocol::ledger::Limits;
 use ordain_protocol::replica::{Consent, Insurance, Redundancy, Settings};
 use ordain_types::{Instance, PARTICIPANTS_MAX, ServerId, Span};
 use ordain_wire::auth::ClusterKey;
+use ordain_wire::encryption::Cipher;
 use ordain_wire::peer::Terms;
 use ordain_wire::{Features, PAYLOAD_MIN};
 
@@ -183,6 +184,8 @@ pub struct World {
     tally: Tally,
     output: StepOutput,
     keyring: Keyring,
+    /// To read what servers send each other.
+    cipher: Cipher,
     users: Users,
     rights: Option<Rights>,
     /// Whether R-FRESH runs.
@@ -285,6 +288,7 @@ impl World {
             tally: Tally { schedules: 1, ..Tally::default() },
             output: StepOutput::default(),
             users: Users::new(&keyring),
+            cipher: Cipher::of_peers(keyring.current()),
             keyring,
             rights: None,
             checks_replays: rng.bool(),

@@ -1,10 +1,12 @@
-//! The production setting: every server has a journal and an archive, transactions have data, and there are cursors.
+//! The production setting: every server encrypts and has a journal and an archive, transactions have data, and there
+//! are cursors.
 //!
 //! **Users.** Senders repeat their first transactions at the end, when only archives know them. Readers without a
 //! cursor begin late, at the start of their sequence. One participant is away until the operator is done.
 //! **The operator** replaces hosts in half of the schedules. As the manual says, it waits only until all servers say
 //! that one may be stopped.
-//! **Not here**: older releases, distances, overload and restores, which would make each schedule slower.
+//! **Not here**: older releases and lasting faults (`faults`), and restores (`disasters`), which some of these schedules
+//! have too. None has distances or overload, which would make it slower.
 
 use ordain_client::CursorOptions;
 use ordain_protocol::replica::Settings;
@@ -70,6 +72,10 @@ pub fn too_rare(tally: &Tally) -> Option<String> {
         ("short archives", tally.archives_short, 30),
         ("transactions left to the archives", tally.left_to_archives, 1_000),
         ("answers that something is gone", tally.gone_checked, 40),
+        ("schedules with an older release", tally.with_releases, 12),
+        ("schedules with a minority that stayed broken", tally.with_lasting_faults, 5),
+        ("restores", tally.restores, 5),
+        ("rollbacks", tally.rollbacks, 3),
     ];
     least_in_100.into_iter().find_map(|(what, count, in_100)| {
         let least = tally.schedules * in_100 / 100;

@@ -86,8 +86,8 @@ impl World {
         let peers = std::array::from_fn(|at| Some(at).filter(is_peer).map(|at| self.peer_address(at)));
         // The recorder must be able to read datagrams.
         let may_encrypt = self.replays.is_none() && self.conditions.releases.oldest.has(Features::OF_8CEFF1D);
-        // One schedule in 23 encrypts. Its seed decides, so that all its processes agree.
-        let encrypts = may_encrypt && self.schedule.seed % 23 == 5;
+        // Of the other schedules, one in 23 encrypts. Its seed decides, so that all its processes agree.
+        let encrypts = self.is_production() || (may_encrypt && self.schedule.seed % 23 == 5);
         let encryption =
             if encrypts { [Encryption::On, Encryption::Required][self.rng.usize(0..2)] } else { Encryption::Off };
         let access = (&self.keyring, encryption, self.writers());

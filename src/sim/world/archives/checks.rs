@@ -8,12 +8,11 @@ use ordain_archive::Memory;
 use ordain_archive::offline::Copy;
 use ordain_wire::Features;
 use ordain_wire::archive::ArchiveMessage;
-use ordain_wire::encryption::is_encrypted;
 use ordain_wire::peer::{PeerMessage, messages};
 
 use super::{Archive, ArchiveEvent, Filling, Loss, SHORT_PATIENCE};
 use crate::check::{Broken, hold};
-use crate::world::datagrams::{Datagram, Endpoint};
+use crate::world::datagrams::{Datagram, Endpoint, plain_body};
 use crate::world::{Event, World};
 
 /// An archive reports within 100 ms, and the archives of its peers hear of that within another 100 ms.
@@ -170,14 +169,15 @@ impl World {
         Ok(())
     }
 
-    /// Notes that a member has heard of a readable archive, if this datagram is such a report and not encrypted.
+    /// Notes that a member has heard of a readable archive, if this datagram is such a report.
     pub(in crate::world) fn note_archive_report(&mut self, server: usize, datagram: &Datagram) {
         let Some(archives) = &mut self.archives else { return };
         let Endpoint::ForPeers(peer, _) = Endpoint::at(datagram.source) else { return };
-        if is_encrypted(&datagram.bytes) || !self.servers[server].replica.is_member() {
+        if !self.servers[server].replica.is_member() {
             return;
         }
-        if let Some(Ok(PeerMessage::Archive(ArchiveMessage::Report(report)))) = messages(datagram.body()).next()
+        let body = plain_body(&self.cipher, &datagram.bytes);
+        if let Some(Ok(PeerMessage::Archive(ArchiveMessage::Report(report)))) = messages(&body).next()
             && report.health.is_readable()
         {
             let heard_at = &mut archives.by_server[peer].heard_at[server];
@@ -198,8 +198,8 @@ impl World {
         if !replica.sender().supports(Features::AFTER_8CEFF1D) {
             archives.blind_spots.note_older_release(replica.ledger().retained_from().get(), self.now);
         }
-        if self.production.is_some() {
-            // There the servers' timeout is longer than a schedule.
+        if archives.timeout > SHORT_PATIENCE {
+            // The servers' timeout is longer than a schedule.
             return;
         }
         for (peer, archive) in archives.by_server.iter().enumerate() {

@@ -32,6 +32,8 @@ use crate::clock::Resolution;
 const SALT: u64 = 0x6172_6368_6976;
 /// How long readers wait for an archive that is silent, in schedules whose servers may stay away.
 const SHORT_PATIENCE: Span = Span::secs(1);
+/// The default, which is longer than any schedule.
+const LONG_PATIENCE: Span = Span::secs(600);
 /// The size of an archive that never has to delete.
 const AMPLE: u64 = 8 << 20;
 
@@ -89,6 +91,8 @@ enum Filling {
 
 /// The archives of a schedule that has some.
 pub(super) struct Archives {
+    /// How long readers wait for an archive that is silent.
+    timeout: Span,
     random: fastrand::Rng,
     by_server: Vec<Archive>,
     /// How many faults are still to come.
@@ -181,7 +185,9 @@ impl World {
         let mut by_server: Vec<_> = (0..servers).map(archive).collect();
         random.shuffle(&mut by_server);
         let filling = if awaits_filling { Filling::Awaited } else { Filling::NotAwaited };
+        let timeout = if self.is_production() { LONG_PATIENCE } else { SHORT_PATIENCE };
         self.archives = Some(Archives {
+            timeout,
             by_server,
             faults: random.u32(0..8),
             filling,
@@ -213,19 +219,26 @@ impl World {
     }
 
     pub(super) fn start_archive(&mut self, roles: &mut Roles, speaks: Features) {
-        let Some(Archives { by_server, random, .. }) = &mut self.archives else { return };
+        let Some(Archives { by_server, random, timeout, .. }) = &mut self.archives else { return };
         let archive = &mut by_server[roles.sender().server.index()];
         archive.is_hidden = archive.is_off || !speaks.has(Features::AFTER_8CEFF1D);
         if archive.is_hidden {
             archive.worker = None;
         } else {
             let mut worker = start(roles, archive.disk.clone(), archive.size, random);
-            if self.production.is_some() {
-                worker.set_patience(Span::secs(600));
-            }
+            worker.set_patience(*timeout);
             archive.worker = Some(worker);
         }
         archive.is_off = false;
+    }
+
+    /// A minority is about to stay broken, and the others must serve without its archives.
+    pub(super) fn shorten_archive_timeouts(&mut self) {
+        let Some(archives) = &mut self.archives else { return };
+        archives.timeout = SHORT_PATIENCE;
+        for worker in archives.by_server.iter_mut().filter_map(|archive| archive.worker.as_mut()) {
+            worker.set_patience(SHORT_PATIENCE);
+        }
     }
 
     pub(super) fn close_archive(&mut self, server: usize, is_clean: bool) {

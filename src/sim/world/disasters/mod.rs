@@ -27,8 +27,9 @@ use crate::net::{Network, OUTSIDE};
 use crate::{Faults, SERVERS, Schedule, Tally};
 
 const SALT: u64 = 0x6469_7361_7374_6572;
-/// One schedule in so many has disasters.
+/// One schedule in so many has disasters: of those with all faults, and of those with the production setting.
 const ONE_IN: u32 = 64;
+const ONE_IN_PRODUCTION: u32 = 10;
 /// The longest wait for anything.
 const LIVENESS_NS: u64 = 20_000 * MS;
 /// The participant that is registered.
@@ -83,8 +84,13 @@ pub(crate) struct Disasters {
 impl Disasters {
     /// The second act of a schedule, if it has one.
     pub(crate) fn draw(schedule: &Schedule) -> Option<Self> {
-        let is_drawn = fastrand::Rng::with_seed(schedule.seed ^ !SALT).u32(0..ONE_IN) == 0;
-        (is_drawn && schedule.faults == Faults::All && schedule.restarts == 0).then(|| Self::new(schedule))
+        let one_in = match schedule.faults {
+            Faults::All => ONE_IN,
+            Faults::Production => ONE_IN_PRODUCTION,
+            Faults::None | Faults::Loss | Faults::Crash | Faults::Long | Faults::Far => return None,
+        };
+        let is_drawn = fastrand::Rng::with_seed(schedule.seed ^ !SALT).u32(0..one_in) == 0;
+        (is_drawn && schedule.restarts == 0).then(|| Self::new(schedule))
     }
 
     fn new(schedule: &Schedule) -> Self {

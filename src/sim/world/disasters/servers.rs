@@ -8,6 +8,7 @@ use ordain_protocol::ledger::{DataLimits, Limits};
 use ordain_protocol::replica::{Insurance, Settings};
 use ordain_types::{OrderNo, ServerSet, Span};
 use ordain_wire::command::Change;
+use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
 use ordain_wire::transaction::TransactionView;
 
@@ -15,7 +16,7 @@ use super::{Disasters, Endpoint, REGISTERED, sequence};
 use crate::check::{Broken, hold};
 use crate::journaled::Server;
 use crate::world::draw_settings;
-use crate::{Mode, Schedule};
+use crate::{Faults, Mode, Schedule};
 
 const DATA: DataLimits = DataLimits::new(256 << 10, 64 << 10);
 
@@ -27,11 +28,12 @@ impl Disasters {
         let insurance = Insurance::Fixed(Span::millis(20));
         let beat = Span::millis(10);
         let shared = Settings { limits, insurance, beat, remembered: self.instance, ..drawn };
+        let encryption = if schedule.faults == Faults::Production { Encryption::Required } else { Encryption::Off };
         for (me, disk) in ServerSet::all(disks.len()).into_iter().zip(disks) {
             let seed = self.rng.u64(..);
             let settings = Settings { me, seed, table_seed: seed, ..shared.clone() };
-            let server =
-                Server::start(settings, DATA, disk, Some(self.archives[me.index()].clone()), self.now, &mut self.rng);
+            let files = Some(self.archives[me.index()].clone());
+            let server = Server::start_with(encryption, settings, DATA, disk, files, self.now, &mut self.rng);
             self.servers.push(server.map_err(|error| Broken { rule: "I13", what: format!("server {me}: {error}") })?);
         }
         Ok(())

@@ -2,21 +2,22 @@
 //!
 //! **How.** A process has only the features of its release, and must never be sent what that cannot read. A build from
 //! before the journal writes none, saves nothing when it stops, and ignores the votes of heirs. A restart upgrades it.
-//! `84588e9` may come back as itself, and recover its journal.
+//! `84588e9` and `0f955e9` may come back as themselves, and recover their journals. Only the latter has archives, so it
+//! is the only older release in schedules with the production setting.
 //! **Not here**: the releases' own code and its faults (`tests/system` runs those).
 use std::net::SocketAddr;
 use std::rc::Rc;
 
 use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
+use ordain_wire::Features;
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::clock::Wall;
 use ordain_wire::encryption::is_encrypted;
 use ordain_wire::frame::{FRAME_HEAD_LEN, FrameView, IdShare, has_runs, id_share};
 use ordain_wire::peer::{PeerMessage, messages};
-use ordain_wire::{ENVELOPE_LEN, Features, OVERHEAD};
 
 use crate::check::{Broken, hold};
-use crate::world::datagrams::Endpoint;
+use crate::world::datagrams::{Endpoint, plain_body};
 use crate::world::{Server, World};
 
 const OF_13F2B22: Features = Features::SESSION_END
@@ -36,6 +37,16 @@ const OF_84588E9: Features = OF_13F2B22
 const BUILDS: [Features; 6] =
     [Features::NOTHING, OF_13F2B22, OF_84588E9, Features::OF_8CEFF1D, Features::OF_0F955E9, Features::ALL];
 
+/// Which build may be the oldest of a schedule.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Oldest {
+    Present,
+    /// In a quarter of the schedules, the first release with archives.
+    WithArchives,
+    /// In half of the schedules, any release.
+    Any,
+}
+
 /// The build that each server runs.
 #[derive(Debug)]
 pub(crate) struct Releases {
@@ -46,8 +57,16 @@ pub(crate) struct Releases {
 
 impl Releases {
     /// The builds of the first processes. One server has the oldest, and so do most others.
-    pub(crate) fn draw(random: &mut fastrand::Rng, servers: usize, may_be_older: bool) -> Self {
-        let oldest = if may_be_older { random.usize(0..10).min(BUILDS.len() - 1) } else { BUILDS.len() - 1 };
+    pub(crate) fn draw(random: &mut fastrand::Rng, servers: usize, oldest: Oldest) -> Self {
+        let present = BUILDS.len() - 1;
+        let oldest = match oldest {
+            Oldest::Any => random.usize(0..10).min(present),
+            Oldest::WithArchives if random.u32(0..4) == 0 => {
+                let with_archives = BUILDS.iter().position(|build| build.has(Features::AFTER_8CEFF1D));
+                with_archives.expect("the present build has archives")
+            }
+            Oldest::WithArchives | Oldest::Present => present,
+        };
         let mut builds = [Features::ALL; SERVERS_MAX];
         for build in &mut builds[..servers] {
             let release = if random.bool() { oldest } else { random.usize(oldest..BUILDS.len()) };
@@ -68,7 +87,8 @@ impl Releases {
 
     /// The build of a server's next process, which has this seed.
     pub(crate) fn restart(&mut self, server: ServerId, seed: u64) -> Features {
-        if self.of(server) != OF_84588E9 || seed.is_multiple_of(3) {
+        let may_come_back = [OF_84588E9, Features::OF_0F955E9].contains(&self.of(server));
+        if !may_come_back || seed.is_multiple_of(3) {
             self.builds[server.index()] = Features::ALL;
         }
         self.of(server)
@@ -78,9 +98,6 @@ impl Releases {
     /// it has never heard for dead, and does not withhold HELD from it.
     fn check_readable(&self, server: usize, body: &[u8]) -> Result<bool, Broken> {
         let build = self.builds[server];
-        if build == Features::ALL {
-            return Ok(true);
-        }
         let is_unknown_wall = !build.has(Features::AFTER_0F955E9) && Wall::of(body).is_some();
         hold!(!is_unknown_wall, "features", "server {} with {build:?} is sent WALL", server + 1);
         for message in messages(body).flatten() {
@@ -130,8 +147,12 @@ impl World {
     /// Passes a server's datagram to the network, unless it is for an older build that would drop it.
     pub(crate) fn send_if_readable(&mut self, server: usize, to: SocketAddr, bytes: Rc<[u8]>) -> Result<(), Broken> {
         let is_read = match Endpoint::at(to) {
-            Endpoint::ForPeers(peer, _) if !is_encrypted(&bytes) => {
-                self.conditions.releases.check_readable(peer, &bytes[ENVELOPE_LEN..][..bytes.len() - OVERHEAD])?
+            Endpoint::ForPeers(peer, _) => {
+                let may_be_clear = !self.is_production();
+                hold!(may_be_clear || is_encrypted(&bytes), "wire", "server {} sends a peer clear text", server + 1);
+                let releases = &self.conditions.releases;
+                let is_present = releases.builds[peer] == Features::ALL;
+                is_present || releases.check_readable(peer, &plain_body(&self.cipher, &bytes))?
             }
             _ => true,
         };
