@@ -58,6 +58,7 @@ mod slow;
 mod slow_disks;
 mod storms;
 mod stuck;
+mod ticks;
 mod users;
 
 /// Faults stop no later than this, unless the servers are far apart (`distances`).
@@ -215,6 +216,7 @@ pub struct World {
     archives: Option<Archives>,
     timers: archives::Timers,
     production: Option<Production>,
+    ticks_after_steps: Option<u64>,
     splits: Option<bursts::Splits>,
     consent_to_runs: Consent,
 }
@@ -309,6 +311,7 @@ impl World {
             archives: None,
             timers: archives::Timers::default(),
             production,
+            ticks_after_steps: ticks::draw(asked),
             consent_to_runs: Consent::Never,
             splits: None,
             flapping: None,
@@ -610,7 +613,9 @@ fn draw_frames_per_stream(rng: &mut fastrand::Rng, schedule: &Schedule) -> usize
 
 /// Draws the servers' settings. Tables are small, so that they fill up and a schedule is cheap.
 pub(crate) fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
-    let payload = [PAYLOAD_MIN, 640, 1_472][rng.usize(0..3)];
+    // With the production setting, most transactions fill a datagram, and a shorter one would need fragments for each.
+    let is_default = schedule.faults == Faults::Production && rng.u32(0..4) > 0;
+    let payload = if is_default { 1_472 } else { [PAYLOAD_MIN, 640, 1_472][rng.usize(0..3)] };
     let body_max = ordain_wire::body_max(payload);
     let limits = Limits {
         retain_entries: [8, 64, 256][rng.usize(0..3)],

@@ -107,7 +107,7 @@ impl World {
         let end_ns = self.workload.asks.iter().map(|ask| ask.start_ns).max().unwrap_or(0);
         let late_ns = end_ns..end_ns + self.span_ns();
         self.workload.add_retries(&mut random, LATE_RETRIES, late_ns.clone());
-        for of in [None, Some(NodeId::new(WATCHED))] {
+        for of in [None, Some(NodeId::new(WATCHED)), Some(NodeId::new(WATCHED + 1))] {
             self.add_subscriber_at(CursorId::unnamed(of), random.u64(late_ns.clone()));
         }
         self.enqueue(random.u64(end_ns * 3 / 4..late_ns.end), Event::Operate);

@@ -125,9 +125,7 @@ impl World {
         let node = &mut self.servers[server];
         let soon = self.now + self.rng.u64(0..4_000);
         node.inbox.push_back((node.clock.wall(self.now), datagram));
-        if node.wake_at > soon.max(node.paused_until) {
-            self.wake(server, soon);
-        }
+        self.notify(server, soon);
     }
 
     /// Sets up what the host allows a server in its next step.
@@ -146,7 +144,9 @@ impl World {
 
     /// Lets a server read some of its queued datagrams.
     fn receive_batch(&mut self, server: usize) -> Result<(), Broken> {
-        let count = self.rng.usize(1..=self.servers[server].batch_max);
+        // Many datagrams arrive within a tick.
+        let batch_max = self.servers[server].batch_max * if self.has_ticks() { 16 } else { 1 };
+        let count = self.rng.usize(1..=batch_max);
         for _ in 0..count {
             let Server { replica, host, inbox, .. } = &mut self.servers[server];
             let Some((arrived_at, datagram)) = inbox.pop_front() else { break };
@@ -192,6 +192,8 @@ impl World {
         };
         let busy = node.host.monotonic.since(now.local);
         let mut sent = std::mem::take(&mut node.host.sent);
+        let is_asleep = !has_input && next_turn_at.is_some_and(|at| at > now.local);
+        let next_step = if is_asleep { self.noticed_at(server, next_step) } else { next_step };
         self.wake(server, next_step.max(self.now + busy.get()));
 
         self.checks.after(server, &self.servers[server].replica, &self.output, &self.workload)?;

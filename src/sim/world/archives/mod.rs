@@ -330,9 +330,7 @@ impl World {
             self.check_archives()?;
         }
         self.read_archives()?;
-        if self.servers[server].wake_at > self.now + 2_000 {
-            self.wake(server, self.now + 2_000);
-        }
+        self.notify(server, self.now + 2_000);
         Ok(())
     }
 }

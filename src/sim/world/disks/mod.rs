@@ -541,9 +541,7 @@ impl World {
             process.synced = bytes;
         }
         self.start_write(server);
-        if self.servers[server].wake_at > self.now + 2_000 {
-            self.wake(server, self.now + 2_000);
-        }
+        self.notify(server, self.now + 2_000);
     }
 
     fn repair_disk(&mut self, server: usize, life: u32) {

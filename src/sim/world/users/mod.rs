@@ -149,7 +149,6 @@ impl World {
     fn add_user(&mut self, name: &str, program: Program, at: u64) {
         let identity = Identity::derive(&ClusterKey::PUBLIC, name).expect("the name is valid");
         let servers = (0..self.servers.len()).map(|server| Endpoint::ForClients(server).address());
-        let is_slow = self.distances.are_drawn() || self.slow_disks.is_some();
         let is_narrow = self.holes.are_drawn() && self.rng.u32(0..4) == 0;
         let process = Process {
             user: self.users.all.len(),
@@ -157,13 +156,29 @@ impl World {
             started_at: 0,
             host: Host { seed: self.rng.u64(..), ..Host::default() },
             connector: Connector::from(Cluster::new(servers.collect(), &identity)).on_warning(|_| {}),
-            speed: if is_slow || self.schedule.seed % 17 == 3 { 1 } else { [4, 8, 16][self.rng.usize(0..3)] },
+            speed: self.draw_clock_speed(&program),
             carries: if is_narrow { self.rng.usize(PAYLOAD_MIN..PAYLOAD_DEFAULT) } else { PAYLOAD_DEFAULT },
             wake_at: at,
             away_until: 0,
         };
         self.enqueue(at, Event::User(process.user));
         self.users.all.push(Some(Box::new(User { process, program })));
+    }
+
+    /// How many times too fast a user's clock runs.
+    fn draw_clock_speed(&mut self, program: &Program) -> u64 {
+        let is_slow = self.distances.are_drawn() || self.slow_disks.is_some();
+        if is_slow || self.schedule.seed % 17 == 3 {
+            return 1;
+        }
+        let speeds = match program {
+            // An operator polls for as long as the servers are away, and there are up to twenty.
+            Program::Operator(_) => [1, 1, 2],
+            // These schedules last long enough for timeouts to strike anyway.
+            _ if self.is_production() => [2, 4, 8],
+            _ => [4, 8, 16],
+        };
+        speeds[self.rng.usize(0..speeds.len())]
     }
 
     /// Gives a user's next process its socket.
@@ -177,6 +192,11 @@ impl World {
     /// Whether a user suffers a fault of its own now, which it does once in so many times.
     fn is_unlucky(&mut self, one_in: u32) -> bool {
         self.schedule.faults != Faults::None && self.healed_at.is_none() && self.rng.u32(0..one_in) == 0
+    }
+
+    /// The same for a fault that may strike in any step. With ticks, a user takes about half as many.
+    fn is_unlucky_in_step(&mut self, one_in: u32) -> bool {
+        self.is_unlucky(if self.has_ticks() { one_in / 2 } else { one_in })
     }
 
     fn wake_user(&mut self, user: usize, at: u64) {
@@ -262,7 +282,7 @@ impl World {
         if let Some(to) = self.users.all[user].as_mut().filter(|to| to.process.port == port) {
             to.process.host.received.push_back((Endpoint::ForClients(server).address(), bytes));
             let soon = self.now + self.rng.u64(0..20_000);
-            self.wake_user(user, soon);
+            self.wake_user(user, self.noticed_at(user, soon));
         }
     }
 
@@ -282,7 +302,7 @@ impl World {
             Program::Outcomes(party) => self.step_party(process, party),
         }?;
         self.users.all[index] = Some(user);
-        self.wake_user(index, next.max(self.now + 5_000));
+        self.wake_user(index, self.noticed_at(index, next.max(self.now + 5_000)));
         Ok(())
     }
 

@@ -153,7 +153,7 @@ impl World {
         if sender.is_idle() && sender.client.is_none() {
             return Ok(u64::MAX);
         }
-        if sender.client.is_none() || (sender.has_begun && self.is_unlucky(300)) {
+        if sender.client.is_none() || (sender.has_begun && self.is_unlucky_in_step(300)) {
             self.restart_sender(process, sender);
         }
         self.trouble_sender(process, sender);
@@ -213,7 +213,7 @@ impl World {
     }
 
     fn trouble_sender(&mut self, process: &mut Process, sender: &mut Sender) {
-        if !self.is_unlucky(24) {
+        if !self.is_unlucky_in_step(24) {
             return;
         }
         let server = self.rng.usize(0..self.servers.len());

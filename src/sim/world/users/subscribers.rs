@@ -120,7 +120,7 @@ impl World {
         let is_unsure =
             subscriber.may_be_unregistered && self.checks.model.data.cursors.contains_key(&subscriber.cursor);
         let most = self.rng.usize(1..=32);
-        let mut ends_process = self.is_unlucky(if is_unsure { 4 } else { 100 });
+        let mut ends_process = self.is_unlucky_in_step(if is_unsure { 4 } else { 100 });
         match process.host.run(|| feed.next_batch(most, Span::default())) {
             Ok(batch) => self.apply(process, subscriber, &batch)?,
             Err(SubscriptionError::Gone { next, oldest }) => {
@@ -160,7 +160,7 @@ impl World {
             }
             Ok(())
         })?;
-        if self.is_unlucky(24) {
+        if self.is_unlucky_in_step(24) {
             process.away_until = self.now + self.rng.u64(0..self.span_ns());
         }
         let sleep = subscriber.feed.as_ref().map_or(0, |feed| process.host.run(|| feed.sleep_max().as_nanos()));
