@@ -325,6 +325,10 @@ pub enum Fix {
     CompareCopiedStore,
     /// A replica stops if its store has a call that a restore has lost.
     StopBeyondCut,
+    /// A replica takes questions only from servers of the instance that its start has verified.
+    AnswerOwnInstance,
+    /// An asker takes no answer through a restored server to a question from before the restore.
+    TagQuestions,
 }
 
 impl Fix {

@@ -8,13 +8,14 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of};
+use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of};
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 
 use super::error::OutcomeError;
 use super::id_map::IdMap;
 use super::limits::{OPEN_MAX, PAUSE_MIN};
 use super::pieces::Pieces;
+use super::tags::Tags;
 use super::ticket::Ticket;
 use super::watch::Watches;
 use crate::outbox::Outbox;
@@ -90,6 +91,10 @@ pub(crate) struct Questions {
     calls: IdMap<OrderNo, u32>,
     /// Unasked results whose calls have no place yet, by order number.
     early: BTreeMap<OrderNo, (Subject, Pieces)>,
+    tags: Tags,
+    /// The highest order number of a call so far, and that when a restore was last noticed.
+    last_call: OrderNo,
+    last_call_before_restore: OrderNo,
     pub(super) overdue: Option<Overdue>,
     warn_at: LocalTime,
 }
@@ -130,6 +135,21 @@ impl Questions {
         id
     }
 
+    /// Names the instance in which the first question leaves, if no reply has done so.
+    pub(crate) fn begin_in(&mut self, instance: Instance) {
+        self.tags.begin_in(instance);
+    }
+
+    /// Notes the instance that a server names. This must come before its message is handled.
+    pub(super) fn note_instance(&mut self, server: ServerId, instance: Instance) {
+        let before = self.tags.of(server);
+        self.tags.note(server, instance);
+        if self.tags.of(server) != before {
+            self.last_call_before_restore = self.last_call;
+            self.early.clear();
+        }
+    }
+
     /// Asks for the result of a transaction that this client has just sent. Only one with data names its sender.
     pub(crate) fn ask_for_call(
         &mut self,
@@ -142,6 +162,7 @@ impl Questions {
         let participant = ticket.participants.first().copied().unwrap_or_default();
         let order = ticket.order();
         let id = self.ask(ticket, participant, 0, deadline)?;
+        self.last_call = self.last_call.max(order);
         let server = ServerId::from_index(self.preferred).unwrap_or_default();
         let is_watched = if has_data { self.watches.on_call(now, participant, server, outbox) } else { false };
         let Some(open) = self.open.get_mut(&id) else { return Ok(id) };
@@ -224,7 +245,12 @@ impl Questions {
         let is_outcome = matches!(reply.verb, Verb::Outcome | Verb::Piece);
         // A call's result may come unasked, with no question's id. Its order number then leads to the question.
         let is_unasked = is_outcome && reply.asker.id == 0;
-        let id = if is_unasked { self.calls.get(&order).copied() } else { Some(reply.asker.id) };
+        if is_unasked && order <= self.last_call_before_restore {
+            // Without an id, nothing shows of which history it is. The question will bring the result.
+            return;
+        }
+        let id =
+            if is_unasked { self.calls.get(&order).copied() } else { Some(self.tags.translate(from, reply.asker.id)) };
         let Some(id) = id else {
             self.keep_early(reply);
             return;
@@ -307,7 +333,7 @@ impl Questions {
                 self.expire(id);
                 continue;
             }
-            let asker = Asker { id, ..Asker::EXTENDED };
+            let asker = Asker { id: self.tags.translate(to, id), ..Asker::EXTENDED };
             participant_bytes.clear();
             participant_bytes.extend(open.participants.iter().flat_map(|id| id.get().to_le_bytes()));
             outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &participant_bytes });

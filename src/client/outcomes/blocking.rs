@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ordain_os::net::gather::Gather;
 use ordain_os::{clock, poll};
-use ordain_types::{LocalTime, NodeId, SERVERS_MAX, ServerSet, Span};
+use ordain_types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerSet, Span};
 use ordain_wire::client::ToClient;
 
 use super::error::OutcomeError;
@@ -201,6 +201,13 @@ impl Outcomes {
             || self.sides.refusal().is_some()
     }
 
+    /// For a program whose outcomes a restore may change: see `Responder::answer_only`.
+    pub(crate) fn answer_only(&mut self, instance: Instance) {
+        if let Some(responder) = &mut self.sides.responder {
+            responder.answer_only(instance);
+        }
+    }
+
     fn drive_until(&mut self, until: LocalTime, is_done: impl Fn(&Self) -> bool) -> io::Result<()> {
         loop {
             let now = self.receive()?;
@@ -247,11 +254,11 @@ impl Outcomes {
         let listed = self.link.cluster.servers.len();
         self.link.receive_all(&mut self.buffers, |server, heard| {
             match heard {
-                Heard::Messages(_, messages) => {
+                Heard::Messages(instance, messages) => {
                     for (_, message) in messages {
-                        match message {
-                            ToClient::Opened(opened) => self.warnings.check_list(listed, opened.servers),
-                            _ => self.sides.on_message(now, server, &message),
+                        self.sides.on_message(now, server, instance, &message);
+                        if let ToClient::Opened(opened) = message {
+                            self.warnings.check_list(listed, opened.servers);
                         }
                     }
                 }

@@ -6,6 +6,7 @@
 //! | `async_outcomes` | [`AsyncOutcomes`]: a thread that drives one |
 //! | `sides`, `asker`, `responder` | the logic, without I/O |
 //! | `watch` | results that come without a question |
+//! | `tags` | tells the questions from before a restore from later ones |
 //! | `pieces` | joins a long outcome |
 //! | `id_map`, `recent` | the maps of these |
 //! | `limits` | their backoff, and how many questions may be open |
@@ -21,6 +22,7 @@ mod pieces;
 mod recent;
 mod responder;
 pub(crate) mod sides;
+mod tags;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticket;

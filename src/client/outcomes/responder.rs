@@ -4,7 +4,8 @@
 //! **Limits**: [`KEPT_MAX`] each of outcomes, waiting askers, and questions for the program. Askers repeat what is dropped.
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordain_types::{LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span};
+use ordain_os::simulated::Fix;
+use ordain_types::{Instance, LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span};
 use ordain_wire::data::relay::{Asker, BYTES_MAX, OUTCOME_MAX, Piece, Relay, Subject, Verb};
 
 use super::error::OutcomeError;
@@ -69,6 +70,8 @@ impl Given {
 #[derive(Debug, Default)]
 pub(super) struct Responder {
     pub(super) id: NodeId,
+    /// The only instance whose servers it answers. `None` if the program's outcomes hold in every instance.
+    instance: Option<Instance>,
     given: Recent<Given>,
     pub(super) watchers: Watchers,
     waiters: BTreeMap<(Key, Asker), Waiter>,
@@ -84,6 +87,22 @@ pub(super) struct Responder {
 impl Responder {
     pub(super) fn new(id: NodeId) -> Self {
         Self { id, pause: PAUSE_MIN, ..Self::default() }
+    }
+
+    /// R-SAME-INSTANCE: answers only the servers of this instance, and forgets all that was given or asked in another.
+    pub(super) fn answer_only(&mut self, instance: Instance) {
+        if self.instance == Some(instance) {
+            return;
+        }
+        self.instance = Some(instance);
+        self.given = Recent::default();
+        self.watchers = Watchers::default();
+        self.waiters.clear();
+        self.questions.clear();
+    }
+
+    pub(super) fn answers(&self, instance: Instance) -> bool {
+        self.instance.is_none_or(|own| own == instance) || Fix::AnswerOwnInstance.is_undone()
     }
 
     /// An error is the text of a failure.

@@ -1,5 +1,5 @@
 //! The asker and the responder of one socket, without I/O.
-use ordain_types::{LocalTime, NodeId, Refusal, ServerId, ServerSet, Span, majority_of};
+use ordain_types::{Instance, LocalTime, NodeId, Refusal, ServerId, ServerSet, Span, majority_of};
 use ordain_wire::client::ToClient;
 use ordain_wire::data::relay::{Relay, Verb};
 
@@ -55,9 +55,11 @@ impl Sides {
         self.is_majority(self.older).then_some(OutcomeError::Unsupported)
     }
 
-    pub(crate) fn on_message(&mut self, now: LocalTime, server: ServerId, message: &ToClient<'_>) {
+    /// Handles a message of `server`, whose envelope names `instance`.
+    pub(crate) fn on_message(&mut self, now: LocalTime, server: ServerId, instance: Instance, message: &ToClient<'_>) {
+        self.questions.note_instance(server, instance);
         match message {
-            ToClient::Relay(relay) => self.on_relay(now, server, relay),
+            ToClient::Relay(relay) => self.on_relay(now, server, instance, relay),
             ToClient::Refused(refused) if is_unreadable(refused) => self.on_older(server),
             // A monitor's key, which no server accepts.
             ToClient::Refused(refused) if refused.reason == Refusal::Malformed => {
@@ -81,13 +83,15 @@ impl Sides {
         }
     }
 
-    fn on_relay(&mut self, now: LocalTime, server: ServerId, message: &Relay<'_>) {
+    fn on_relay(&mut self, now: LocalTime, server: ServerId, instance: Instance, message: &Relay<'_>) {
         self.older.remove(server);
         let responder = self.responder.as_mut().filter(|responder| responder.id == message.subject.participant);
         match (message.verb, responder) {
             (Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Lost | Verb::Unattended, _) => {
                 self.questions.on_reply(now, server, message)
             }
+            // The asker repeats it, until the program has checked its outcomes against that instance.
+            (Verb::Ask | Verb::Watch, Some(responder)) if !responder.answers(instance) => {}
             (Verb::Ask, Some(responder)) => responder.on_question(now, server, message, &mut self.outbox),
             (Verb::Watched, _) => self.questions.watches.on_watched(message.subject),
             (Verb::Watch, Some(responder)) => responder.watchers.on_watch(now, server, message, &mut self.outbox),

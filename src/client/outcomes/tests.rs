@@ -1,5 +1,5 @@
 //! An asker and responders, joined by a server that passes everything on.
-use ordain_types::{LocalTime, NodeId, Principal, ServerId, Span, TxId};
+use ordain_types::{Instance, LocalTime, NodeId, Principal, ServerId, Span, TxId};
 use ordain_wire::client::ToClient;
 use ordain_wire::data::relay::{Asker, Relay, Verb};
 
@@ -8,6 +8,8 @@ use super::{OutcomeError, Ticket};
 
 const ID: NodeId = NodeId::new(7);
 const SENDER: u64 = 5;
+const OLD: Instance = Instance::new(0x1111);
+const RESTORED: Instance = Instance::new(0x2222);
 
 /// Whether the message with this index arrives.
 type Arrives = fn(usize) -> bool;
@@ -21,14 +23,24 @@ fn at(ms: u64) -> LocalTime {
 }
 
 /// Passes on the messages that `arrives` lets through, from a process with this nonce. Returns the verbs of all.
-fn pass(now: LocalTime, (from, nonce): (&mut Sides, u64), to: &mut Sides, arrives: Arrives) -> Vec<Verb> {
+fn pass(now: LocalTime, from: (&mut Sides, u64), to: &mut Sides, arrives: Arrives) -> Vec<Verb> {
+    pass_in(OLD, now, from, to, arrives)
+}
+
+fn pass_in(
+    instance: Instance,
+    now: LocalTime,
+    (from, nonce): (&mut Sides, u64),
+    to: &mut Sides,
+    arrives: Arrives,
+) -> Vec<Verb> {
     from.questions.poll(now, &mut from.outbox);
     let mut verbs = Vec::new();
     from.outbox.take_all(|message| {
         let asker = Asker { principal: Principal::new(SENDER), nonce, id: message.asker.id };
         let bytes = if message.verb == Verb::Ask { &[] } else { message.bytes };
         if arrives(verbs.len()) {
-            to.on_message(now, ServerId::default(), &ToClient::Relay(Relay { asker, bytes, ..message }));
+            to.on_message(now, ServerId::default(), instance, &ToClient::Relay(Relay { asker, bytes, ..message }));
         }
         verbs.push(message.verb);
     });
@@ -72,6 +84,36 @@ fn results_come_unasked_before_or_after_their_places_and_a_lost_one_is_asked_for
     pass(at(30), (&mut responder, 0), &mut caller, |_| true);
     let results = [late, early, lost].map(|id| caller.questions.ended.remove(&id).unwrap().unwrap()[0]);
     assert_eq!(results, [10, 11, 12]);
+}
+
+#[test]
+fn a_responder_forgets_its_outcomes_when_it_follows_a_restore() {
+    let mut caller = Sides::new(1, None);
+    let mut responder = Sides::new(1, Some(ID));
+    responder.responder.as_mut().unwrap().answer_only(OLD);
+    give(&mut responder, at(0), 1, Ok(b"old"));
+    let id = call(&mut caller, at(0), 1);
+    pass_in(RESTORED, at(0), (&mut caller, 1), &mut responder, |_| true);
+    assert_eq!(pass_in(RESTORED, at(0), (&mut responder, 0), &mut caller, |_| true), []);
+
+    responder.responder.as_mut().unwrap().answer_only(RESTORED);
+    pass_in(RESTORED, at(100), (&mut caller, 1), &mut responder, |_| true);
+    give(&mut responder, at(100), 1, Ok(b"new"));
+    pass_in(RESTORED, at(100), (&mut responder, 0), &mut caller, |_| true);
+    assert_eq!(caller.questions.ended[&id].as_ref().unwrap(), b"new");
+}
+
+#[test]
+fn an_unasked_result_for_a_call_from_before_a_restore_is_not_taken() {
+    let mut responder = Sides::new(1, Some(ID));
+    let mut caller = watching(1, &mut responder);
+    let before = call(&mut caller, at(2), 10);
+    give(&mut responder, at(2), 10, Ok(b"old"));
+    assert_eq!(pass_in(RESTORED, at(2), (&mut responder, 0), &mut caller, |_| true), [Verb::Outcome]);
+    let after = call(&mut caller, at(3), 11);
+    give(&mut responder, at(3), 11, Ok(b"new"));
+    pass_in(RESTORED, at(3), (&mut responder, 0), &mut caller, |_| true);
+    assert_eq!([before, after].map(|id| caller.questions.ended.contains_key(&id)), [false, true]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
-use ordain_types::{NodeId, OrderNo, Span};
+use ordain_types::{Instance, NodeId, OrderNo, Span};
 
 use super::error::ServeError;
 use super::store::{Record, Store};
@@ -21,8 +21,16 @@ const LOOKUPS_MAX: usize = 1_000;
 /// An outcome, or the reason of the failure in its place.
 type Outcome = Result<Vec<u8>, String>;
 
-/// The records that were given, but are not yet settled, oldest first. Another thread gives them during a long call.
-pub(super) type Unsettled = Arc<Mutex<VecDeque<Record>>>;
+/// What another thread gives during a long call.
+pub(super) type Unsettled = Arc<Mutex<GivenRecords>>;
+
+#[derive(Debug)]
+pub(super) struct GivenRecords {
+    /// The instance in which they hold.
+    pub(super) instance: Instance,
+    /// The records that were given, but are not yet settled, oldest first.
+    pub(super) records: VecDeque<Record>,
+}
 
 /// The last calls whose outcomes may be given.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +65,7 @@ impl Answers {
             outcomes,
             committed: VecDeque::new(),
             verdicts_given: OrderNo::default(),
-            unsettled: Unsettled::default(),
+            unsettled: Arc::new(Mutex::new(GivenRecords { instance: Instance::NONE, records: VecDeque::new() })),
             questions: BTreeMap::new(),
             sent_verdict: None,
         }
@@ -101,16 +109,24 @@ impl Answers {
 
     pub(super) fn note_settled(&self, through: OrderNo) {
         let mut unsettled = lock(&self.unsettled);
-        let count = unsettled.partition_point(|record| record.order() <= through);
-        unsettled.drain(..count);
+        let count = unsettled.records.partition_point(|record| record.order() <= through);
+        unsettled.records.drain(..count);
     }
 
-    /// Forgets all that a restore may have changed.
+    /// R-SAME-INSTANCE: a start has verified the store against this instance. Nothing is answered during a start.
+    pub(super) fn begin_in(&mut self, instance: Instance) {
+        self.outcomes.answer_only(instance);
+        let mut unsettled = lock(&self.unsettled);
+        assert!(unsettled.records.is_empty(), "a start follows a reset");
+        unsettled.instance = instance;
+    }
+
+    /// Forgets all that a restore may have changed. The responder's memory follows in [`Self::begin_in`].
     pub(super) fn reset(&mut self) {
         self.end_call();
         self.committed.clear();
         self.verdicts_given = OrderNo::default();
-        lock(&self.unsettled).clear();
+        lock(&self.unsettled).records.clear();
     }
 
     /// Forgets the current call.
@@ -143,7 +159,7 @@ impl Answers {
             && let Some(record) = self.committed.pop_front()
         {
             self.give(&record)?;
-            lock(&self.unsettled).push_back(record);
+            lock(&self.unsettled).records.push_back(record);
         }
         self.give_verdicts_ahead(through.verdicts)?;
         for _ in 0..LOOKUPS_MAX {

@@ -62,9 +62,16 @@ impl Presence {
 }
 
 fn answer(responder: &mut Outcomes, unsettled: &Unsettled) -> Result<(), OutcomeError> {
+    let instance = lock(unsettled).instance;
+    responder.answer_only(instance);
     responder.poll(Span::default())?;
     while let Some(question) = responder.next_question()? {
-        let records = lock(unsettled);
+        let given = lock(unsettled);
+        if given.instance != instance {
+            // The replica has followed a restore meanwhile, so its records do not answer this question.
+            break;
+        }
+        let records = &given.records;
         if let Ok(index) = records.binary_search_by_key(&question.order, |record| record.order()) {
             responder.queue(&records[index].ticket, RESULT, records[index].result())?;
         }

@@ -1,6 +1,6 @@
 //! A replica's loop: receives, applies a batch, commits, answers, votes and acknowledges.
 //!
-//! **Invariants**: between two turns no batch is open. Calls and votes are of one instance of the order.
+//! **Invariants**: between two turns no batch is open. Calls, votes and answers are of one instance of the order.
 //! **Limits**: a batch has [`BATCH_MAX`] calls, and begins none after [`BATCH_TIME`].
 use std::os::fd::AsFd as _;
 
@@ -175,6 +175,7 @@ impl Replica {
     fn on_started(&mut self, progress: Progress, started: Started) {
         self.start = None;
         self.instance = self.calls.position().instance;
+        self.answers.begin_in(self.instance);
         self.batch = OpenBatch::after(Progress { bookmark: self.calls.bookmark(), ..progress });
         self.started_after = progress.bookmark.position().seq;
         self.rejoin_at = LocalTime::NEVER;

@@ -125,6 +125,7 @@ impl Client {
             if let Ok(place) = &sent.result
                 && let Some(call) = results.calls.all.get_mut(&sent.handle)
             {
+                sides.questions.begin_in(self.machine.instance());
                 let asked =
                     sides.questions.ask_for_call(now, call.deadline, place.ticket(), call.has_data, &mut sides.outbox);
                 match asked {

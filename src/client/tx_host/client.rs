@@ -578,11 +578,17 @@ impl Client {
             };
             let now = clock::monotonic();
             for datagram in datagrams {
-                machine.receive_all(now, server, datagram, &mut |event| results.on_event(now, event), &mut |relay| {
-                    if let Some(sides) = sides {
-                        sides.on_message(now, server, relay);
-                    }
-                });
+                machine.receive_all(
+                    now,
+                    server,
+                    datagram,
+                    &mut |event| results.on_event(now, event),
+                    &mut |instance, relay| {
+                        if let Some(sides) = sides {
+                            sides.on_message(now, server, instance, relay);
+                        }
+                    },
+                );
             }
             // Another cluster may have taken this address, so its replies must not end the search for the server.
             if names.is_following() && machine.other_instances().all(|(other, _)| other != server) {

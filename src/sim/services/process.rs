@@ -38,6 +38,8 @@ pub(super) struct Process<T: 'static> {
     paused_until: u64,
     /// A socket whose datagrams are lost in both directions, and until when.
     blocked: Option<(u16, u64)>,
+    /// If it is set, the datagrams of all other sockets are lost.
+    pub(super) only_port: Option<u16>,
     /// What it has sent in its last step.
     pub(super) sent: Vec<Rc<[u8]>>,
 }
@@ -53,6 +55,7 @@ impl<T> Process<T> {
             wake_at: u64::MAX,
             paused_until: 0,
             blocked: None,
+            only_port: None,
             sent: Vec::new(),
         }
     }
@@ -102,7 +105,8 @@ impl<T> Process<T> {
     }
 
     fn is_blocked(&self, port: u16, now: u64) -> bool {
-        self.blocked.is_some_and(|(blocked, until)| blocked == port && now < until)
+        let is_left_out = self.only_port.is_some_and(|only| only != port);
+        is_left_out || self.blocked.is_some_and(|(blocked, until)| blocked == port && now < until)
     }
 
     pub(super) fn receive(&mut self, now: u64, port: u16, datagram: Transit) {

@@ -1,7 +1,9 @@
 //! Scripts of cases that random schedules seldom reach. Each passes with all rules, and fails without its own.
+use ordain_client::Ticket;
+use ordain_journal::memory::Memory;
 use ordain_os::simulated::Fix;
 use ordain_protocol::mutations::RemovedRule;
-use ordain_types::{Mutated, NodeId, ParticipantSeq};
+use ordain_types::{Mutated, NodeId, ParticipantSeq, Span};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 
@@ -21,6 +23,8 @@ pub(super) const SHARD: NodeId = NodeId::new(1);
 const SEEDS: u64 = 8;
 /// The end of a fault that the script ends itself.
 const FOR_EVER: u64 = u64::MAX;
+/// The first process of a replica opens its responder's socket second.
+const RESPONDER_PORT: u16 = 2;
 
 type Script = fn(&mut World) -> Result<(), Broken>;
 
@@ -283,6 +287,74 @@ fn a_cursor_that_a_restore_has_lost_is_added_again() {
 
         // It hears of the restore in that wait, as the servers refuse the acknowledgement.
         world.restore_from(backup)
+    });
+}
+
+/// The first replica freezes while it commits a failure. Returns a backup that has the call, but not the no.
+fn freeze_in_a_failure(world: &mut World) -> Result<Memory, Broken> {
+    settle_a_call(world)?;
+    world.replicas[0].process.pause(FOR_EVER);
+    let shards = world.plan.shard_ids();
+    order_a_transfer(world, &shards)?;
+    world.advance_to(world.cluster.now + 10 * MS)?;
+    let backup = world.cluster.backup();
+    veto_last_call(world)?;
+    world.advance_to(world.cluster.now + 20 * MS)?;
+    world.replicas[0].process.resume(world.cluster.now);
+    freeze_in(world, Place::Commit)?;
+    Ok(backup)
+}
+
+/// The frozen replica wakes, and its responder reaches the restored server before its subscriptions do.
+fn wake_without_news(world: &mut World) -> Result<(), Broken> {
+    world.replicas[0].process.only_port = Some(RESPONDER_PORT);
+    world.replicas[0].process.pause(FOR_EVER);
+    world.advance_to(world.cluster.now + 250 * MS)?;
+    // It runs only for moments, so that its subscriptions do not give up on their server.
+    for _ in 0..8 {
+        world.replicas[0].process.resume(world.cluster.now);
+        world.advance_to(world.cluster.now + MS / 10)?;
+        world.replicas[0].process.pause(FOR_EVER);
+        world.advance_to(world.cluster.now + 50 * MS)?;
+    }
+    world.replicas[0].process.only_port = None;
+    world.replicas[0].process.resume(world.cluster.now);
+    Ok(())
+}
+
+fn ask_a_replica_that_has_missed_a_restore(world: &mut World) -> Result<(), Broken> {
+    let backup = freeze_in_a_failure(world)?;
+    world.restore_from(backup)?;
+    wake_without_news(world)
+}
+
+#[test]
+fn a_shard_is_not_told_a_failure_that_a_restore_has_taken_back() {
+    let plan = Plan { shards: 2, coupling: Coupling::Together, ..calm_plan(1) };
+    assert_needed_in(plan, Fix::AnswerOwnInstance, "at only some shards", ask_a_replica_that_has_missed_a_restore);
+}
+
+#[test]
+fn a_caller_is_not_told_a_failure_that_a_restore_has_taken_back() {
+    assert_needed(Fix::AnswerOwnInstance, "is answered with Err", 1, ask_a_replica_that_has_missed_a_restore);
+}
+
+#[test]
+fn a_caller_takes_no_late_answer_to_a_question_from_before_a_restore() {
+    assert_needed(Fix::TagQuestions, "failed by the operator", 1, |world| {
+        let backup = freeze_in_a_failure(world)?;
+
+        // This question comes through the old server, and lies in the replica's socket during the restore.
+        let call = world.cluster.sequence(SHARD).last().expect("a call has failed");
+        let ticket = Ticket::new((call.order.get(), call.ts.get(), call.tx), 0, [SHARD.get()]);
+        let connector = world.cluster.connector("responder");
+        world.add_program(move || {
+            connector.outcomes(None)?.wait(&ticket, SHARD, 0, Span::secs(60))?;
+            Ok(())
+        });
+        world.advance_to(world.cluster.now + 20 * MS)?;
+        world.restore_from(backup)?;
+        wake_without_news(world)
     });
 }
 

@@ -149,7 +149,7 @@ impl World {
         self.add_program(move || program(reader));
     }
 
-    fn add_program(&mut self, program: impl FnOnce() -> Exit + 'static) {
+    pub(super) fn add_program(&mut self, program: impl FnOnce() -> Exit + 'static) {
         let mut process = Process::new(self.replicas.len() + self.callers.len(), self.rng.u64(..));
         process.start(move |_| program());
         self.callers.push(process);

@@ -278,7 +278,7 @@ impl Machine {
 
     /// Handles a datagram from `server`'s address.
     pub fn receive(&mut self, now: LocalTime, server: ServerId, datagram: &[u8], sink: &mut impl FnMut(Event<'_>)) {
-        self.receive_all(now, server, datagram, sink, &mut |_| {});
+        self.receive_all(now, server, datagram, sink, &mut |_, _| {});
     }
 
     /// The same, and passes on the replies to [`Machine::fill_relays`].
@@ -288,7 +288,7 @@ impl Machine {
         server: ServerId,
         datagram: &[u8],
         sink: &mut impl FnMut(Event<'_>),
-        relays: &mut impl FnMut(&ToClient<'_>),
+        relays: &mut impl FnMut(Instance, &ToClient<'_>),
     ) {
         self.counters.received += 1;
         // A decrypted body borrows this buffer while the rest of the machine changes.
@@ -309,7 +309,7 @@ impl Machine {
         server: ServerId,
         received: Authenticated<'_>,
         sink: &mut impl FnMut(Event<'_>),
-        relays: &mut impl FnMut(&ToClient<'_>),
+        relays: &mut impl FnMut(Instance, &ToClient<'_>),
     ) {
         let Authenticated { datagram, envelope, body } = received;
         self.auth.channel.note(server, Encryption::of(datagram));
@@ -343,7 +343,9 @@ impl Machine {
                 ToClient::Answer(view) | ToClient::Corrected(view) => {
                     self.on_answer(now, server, session, view, &mut messages, sink)
                 }
-                ToClient::Relay(_) | ToClient::Refused(_) if session == self.relay_session() => relays(&message),
+                ToClient::Relay(_) | ToClient::Refused(_) if session == self.relay_session() => {
+                    relays(envelope.instance, &message)
+                }
                 ToClient::Refused(refused) if is_unreadable(&refused) && session != SessionId::default() => {
                     self.on_unreadable(now, server, session, sink);
                 }
