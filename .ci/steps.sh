@@ -6,6 +6,7 @@ unset "${!ORDAIN_@}"
 export PROPTEST_RNG_SEED=1
 rm -rf "${logs:?}" && mkdir -p "$logs"
 : >"$logs/failures"
+: >"$logs/begun"
 : >"$logs/steps"
 
 # Every `cargo test` names the whole workspace, so all use one build.
@@ -17,7 +18,7 @@ bindings=(env --chdir=src/bindings CARGO_TARGET_DIR="$PWD/target/bindings" cargo
 # shellcheck disable=SC2034
 vital_tests=(recovery:: journal::power_cuts:: services:: _with_each_release)
 
-# Runs a program. It also fails if the program says that it has left out a check, or if it runs tests and none passes.
+# Runs a program. It also fails if that runs tests and none passes, or, after `prepare`, if it leaves out a check.
 # Each failed test is noted, with the start of its panic.
 judge() {
   local output status=0
@@ -25,7 +26,7 @@ judge() {
   "$@" 2>&1 | tee "$output" || status=$?
   awk '/^---- .* ----$/ { lines = 1 } / panicked at / { lines = 2 } lines-- > 0' "$output" | cut -c 1-300 >"$output.panics"
   if [ "$status" != 0 ]; then cat "$output.panics" >>"$logs/failures"; fi
-  if grep 'NOT TESTED' "$output" >>"$logs/failures"; then status=1; fi
+  if grep 'NOT TESTED' "$output" >>"$logs/failures" && [ -n "${ORDAIN_TEST_REQUIRED:-}" ]; then status=1; fi
   if grep -q '^test result: ' "$output" && ! grep -q '^test result: [a-zA-Z]*\. [1-9]' "$output"; then
     echo "no test has passed: $*" >>"$logs/failures"
     status=1
@@ -40,11 +41,13 @@ step() {
   # A job in the background would ignore Ctrl-C.
   trap - INT
   echo "+ [$begun s] $*"
+  echo "$1" >>"$logs/begun"
   judge "$@" || verdict=FAILED
   printf '%-6s at %4d s, took %4d s: %s\n' "$verdict" "$begun" "$((SECONDS - begun))" "$*" >>"$logs/steps"
 }
 
-all_passed() { ! grep -q '^FAILED' "$logs/steps"; }
+# A step whose job was killed has begun, and has no verdict.
+all_passed() { [ "$(grep -c '^ok' "$logs/steps")" = "$(wc -l <"$logs/begun")" ]; }
 
 # Waits for the jobs in the background, shows their logs, and lists each step.
 # shellcheck disable=SC2317,SC2329 # A trap calls it.
@@ -55,7 +58,9 @@ summarize() {
   sort --stable --reverse --key 1,1 "$logs/steps"
   head -n 30 "$logs/failures"
   echo "$(((SECONDS + 30) / 60)) minutes in all"
-  echo "steps: $(grep -c '^ok' "$logs/steps") passed, $(grep -c '^FAILED' "$logs/steps") failed"
+  local passed
+  passed=$(grep -c '^ok' "$logs/steps" || true)
+  echo "steps: $passed passed, $(($(wc -l <"$logs/begun") - passed)) failed"
 }
 
 # The job that calls this gets the processors only while the others leave them idle.

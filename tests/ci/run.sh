@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Shows that .ci/full and .ci/nightly can fail, and that .ci/full resumes.
+# Shows that the checks in .ci can fail, and that .ci/full resumes.
 # They run in a scratch repository, in which one stand-in takes the place of every program that they call.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work"/{bin,repository/.ci,repository/tests}
-cp .ci/{full,nightly,steps.sh} "$work/repository/.ci"
+cp .ci/{full,nightly,quick,run,steps.sh} "$work/repository/.ci"
 cp tests/releases.txt "$work/repository/tests"
 cd "$work/repository"
 export PATH=$work/bin:$PATH CALLS=$work/calls
@@ -20,8 +20,9 @@ echo "test result: ok. 1 passed"
 printf '"bench":"%s"\n' "$@"
 END
 chmod +x "$work/stand-in"
-for program in "$work"/bin/{cargo,lintian} .ci/{book,fuzz,install,release,releases,targets} systemd/package.sh \
-  src/bindings/{core,c,java,python}/check tests/{container,release,systemd}/run.sh target/debug/ordain; do
+for program in "$work"/bin/{cargo,lintian} .ci/{book,fuzz,install,lint,programs,release,releases,targets} systemd/package.sh \
+  src/bindings/{core,c,java,python}/check tests/{ci,container,release,systemd}/run.sh \
+  target/debug/{ordain,examples/postgres}; do
   mkdir -p "$(dirname "$program")"
   ln -s "$work/stand-in" "$program"
 done
@@ -62,6 +63,16 @@ expect 0 '^3$' grep -cE 'run.sh (kubernetes|image)|--test simulate' "$work/resum
 expect 1 '^0$' grep -c demo "$work/resumed"
 touch new-file
 expect 1 '^not reached +demo$' .ci/full --list
+expect 1 'files have changed' env WHEN=demo THEN='touch other-file' .ci/full demo
+expect 0 '^ok +demo$' .ci/full demo
+git add --all
+expect 1 '^ok +demo$' .ci/full --list
+
+# The jobs in the background count too. Only the quick check may leave out what this host cannot do.
+expect 0 '^steps: [0-9]+ passed, 0 failed$' .ci/run
+expect 1 '^FAILED.*programs client$' env WHEN='programs client' THEN='exit 1' .ci/run
+expect 1 '^FAILED.*--no-fail-fast' env WHEN=--no-fail-fast THEN='echo NOT TESTED' .ci/run
+expect 0 '^steps: [0-9]+ passed, 0 failed$' env WHEN=--no-fail-fast THEN='echo NOT TESTED' .ci/quick
 
 # This copy has no time at all, so it reaches only what `--all` makes it run.
 # shellcheck disable=SC2016
