@@ -19,6 +19,7 @@ use ordain::types::Span;
 use ordain_engine::clock;
 use serde_json::{Map, Value};
 
+use self::table::Limit::LeastTimes;
 use self::table::Table;
 use crate::support::cluster::Cluster;
 use crate::support::metrics::count;
@@ -99,6 +100,12 @@ fn start<'a>(wan: &'a Wan, more: &[(&str, &str)]) -> Result<Rig<'a>, Failure> {
 /// Runs a short load with these further flags, and returns its report.
 fn brief_load(rig: &Rig<'_>, flags: &str) -> Result<Report, Failure> {
     rig.load("brief", &format!("--warmup 100ms --duration 500ms {flags}"))?.report()
+}
+
+/// Judges the share that was ordered of a load without a disturbance. Other rows take it as their baseline, so it would
+/// hide damage that lasts from one round into the next.
+fn add_calm(table: &mut Table, load: &str, share: f64) {
+    table.add(&format!("{load}, undisturbed: share ordered"), LeastTimes(0.95), 1.0, share);
 }
 
 /// How long `work` takes, in milliseconds.

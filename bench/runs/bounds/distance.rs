@@ -54,7 +54,7 @@ pub(super) fn round_trips(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(
             let name = format!("4 ms between servers, {client_ms} ms to clients");
             let limit = MostPlus(f64::from(4 + client_ms) + 3.0);
             table.add(&format!("{name}: median, ms"), limit, near.median_ms(), far.median_ms());
-            table.add(&format!("{name}: share ordered"), LeastTimes(0.95), near.served(), far.served());
+            table.add(&format!("{name}: share ordered"), LeastTimes(0.95), 1.0, far.served());
         }
     }
     Ok(())
@@ -97,7 +97,7 @@ fn once_set_aside(rig: &Rig<'_>, rounds: u32, table: &mut Table) -> Result<(), F
         // In its warm-up, a new client finds out which server is slow.
         let beside = rig.load("beside", "--rate 1000 --warmup 500ms --duration 500ms")?.report()?;
         table.add("server 3 is set aside: p90, ms", MostPlus(9.0), p90_ms(&baseline), p90_ms(&beside));
-        table.add("server 3 is set aside: share ordered", LeastTimes(0.95), baseline.served(), beside.served());
+        table.add("server 3 is set aside: share ordered", LeastTimes(0.95), 1.0, beside.served());
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use ordain_stats::read::Live;
 use super::floods::{client_of, order_ms};
 use super::table::Limit::{LeastTimes, MostPlus};
 use super::table::Table;
-use super::{ms_of, pause, start};
+use super::{add_calm, ms_of, pause, start};
 use crate::support::Failure;
 use crate::support::cluster::WAIT_MAX;
 use crate::support::rig::{Rig, within};
@@ -37,6 +37,15 @@ fn wait_whole(rig: &Rig<'_>) -> Result<(), Failure> {
     within(Span::secs(30), "all servers to be members", || rig.cluster.is_whole())
 }
 
+/// The measured loads end soon. This one goes on until the server is back, so that cannot wait for rest to catch up.
+fn rejoin_without_rest(rig: &mut Rig<'_>, id: u8) -> Result<(), Failure> {
+    let _steady = rig.load("steady", "--rate 20000 --history 2 --warmup 0s --duration 60s")?;
+    rig.cluster.signal(id, "-KILL")?;
+    rig.wait_ordered(1_000)?;
+    rig.cluster.restart(id)?;
+    wait_whole(rig)
+}
+
 /// The baseline is the same load without a fault.
 pub(super) fn under_load(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(), Failure> {
     let mut rig = start(wan, &[])?;
@@ -45,18 +54,15 @@ pub(super) fn under_load(wan: &Wan, rounds: u32, table: &mut Table) -> Result<()
         let victim = if round % 2 == 0 { 1 } else { 3 };
         let other = 4 - victim;
         let calm = shares(&mut rig, |_| Ok(()))?;
+        add_calm(table, "20,000 a second", calm.later);
         let mut add = |fault: &str, found: Shares| {
             table.add(&format!("{fault}: share ordered"), LeastTimes(0.75), calm.whole, found.whole);
             table.add(&format!("{fault}: share ordered a second later"), LeastTimes(0.95), calm.later, found.later);
         };
         add("a server is killed", shares(&mut rig, |rig| rig.cluster.signal(victim, "-KILL"))?);
-        let rejoin = |rig: &mut Rig<'_>| {
-            // This outlasts the two measured loads, so the server cannot wait for rest to catch up.
-            let _steady = rig.load("steady", "--rate 20000 --history 2 --warmup 0s --duration 60s")?;
-            rig.cluster.restart(victim)?;
-            wait_whole(rig)
-        };
-        add("it rejoins", shares(&mut rig, rejoin)?);
+        add("it rejoins", shares(&mut rig, |rig| rig.cluster.restart(victim))?);
+        wait_whole(&rig)?;
+        rejoin_without_rest(&mut rig, victim)?;
         let pause_briefly = |rig: &mut Rig<'_>| {
             rig.cluster.signal(other, "-STOP")?;
             pause(Span::millis(200));

@@ -7,7 +7,7 @@ use ordain::{Client, NodeId, Options, ServerId, Span, TxId};
 
 use super::table::Limit::{LeastTimes, MostPlus};
 use super::table::Table;
-use super::{STEADY, brief_load, ms_of, start};
+use super::{STEADY, add_calm, brief_load, ms_of, start};
 use crate::support::Failure;
 use crate::support::cluster::WAIT_MAX;
 use crate::support::flooder::Flooder;
@@ -45,6 +45,7 @@ pub(super) fn garbage(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(), F
     let load = || rig.load("load", "--rate 5000 --server 1 --warmup 0s --duration 800ms");
     for _ in 0..rounds {
         let calm = load()?.report()?;
+        add_calm(table, "5,000 a second", calm.served());
         let flooded = load()?;
         rig.wait_ordered(100)?;
         flooder(&rig).flood(40 * RING);
@@ -90,6 +91,7 @@ pub(super) fn principals(wan: &Wan, rounds: u32, table: &mut Table) -> Result<()
             || -> Result<f64, Failure> { Ok(rig.command("modest", &format!("{modest} {own}"))?.report()?.served()) };
         for _ in 0..rounds {
             let alone = served()?;
+            add_calm(table, name, alone);
             let _other = rig.load("other", &format!("{other} --warmup 0s --duration 60s"))?;
             rig.wait_ordered(200)?;
             table.add(&format!("{name}: share ordered"), LeastTimes(share), alone, served()?);
@@ -109,7 +111,7 @@ pub(super) fn overload(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(), 
         let after = load("--rate 200")?;
         let [light, flooded] = [&before, &flood].map(|report| report.of("/ordered_per_s"));
         table.add("ordered a second in an overload, beside a light load", LeastTimes(2.0), light, flooded);
-        table.add("share ordered of a light load afterwards", LeastTimes(1.0), before.served(), after.served());
+        table.add("share ordered of a light load afterwards", LeastTimes(1.0), 1.0, after.served());
     }
     Ok(())
 }

@@ -53,12 +53,25 @@ pub(super) fn idle(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(), Fail
         let [own, most] = [own, most].map(|ns| 100.0 * count(ns) / window);
         table.add("an idle server's share of a processor, %", MostTimes(3.0), own, most);
         let trip_ms = ms_of(pass_datagram)?;
-        for server in status(&rig.cluster)? {
-            let eps_ms = server["eps_ns"].as_f64().unwrap_or(f64::NAN) / 1e6;
-            table.add("the clocks' error bound, beside a datagram's way, ms", MostPlus(1.9), trip_ms, eps_ms);
+        for (id, server) in (1..).zip(status(&rig.cluster)?) {
+            let ms = |ns: &Value| ns.as_f64().unwrap_or(f64::NAN) / 1e6;
+            let error_ms = ms(&server["clock"]["error_ns"]);
+            let eps_ms = ms(&server["eps_ns"]);
+            table.add(
+                &format!("server {id}: its clock's error, beside a datagram, ms"),
+                MostPlus(0.9),
+                trip_ms,
+                error_ms,
+            );
+            table.add(&format!("server {id}: eps, beside a datagram, ms"), MostPlus(1.9), trip_ms, eps_ms);
             let peers = server["peers"].as_array().ok_or("a status without peers")?;
             let loss = peers.iter().filter_map(|peer| peer["loss"].as_f64()).fold(0.0, f64::max);
-            table.add("the loss that a server reports, beside the network's", MostPlus(0.0), 0.0, loss);
+            table.add(
+                &format!("server {id}: the loss that it reports, beside the network's"),
+                MostPlus(0.0),
+                0.0,
+                loss,
+            );
         }
     }
     Ok(())
@@ -71,11 +84,13 @@ fn status(cluster: &Cluster) -> Result<Vec<Value>, Failure> {
     Ok(serde_json::Deserializer::from_slice(&output.stdout).into_iter().collect::<Result<_, _>>()?)
 }
 
-/// The baseline is 1 if the host has stalled for half of D, which covers two hops: a stall can hit both.
+/// A new epoch is excused only in a run in which the host has stalled for half of D: D covers two hops, and a stall can
+/// hit both.
 pub(super) fn epochs(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(), Failure> {
     let rig = start(wan, &[])?;
     // D begins at its ceiling and falls as delays are measured. So the high rate comes first, and rest last.
     for rate in [20_000, 200, 0] {
+        let mut unexplained = 0;
         for _ in 0..rounds {
             within(WAIT_MAX, "all servers to be members", || rig.cluster.is_whole())?;
             let epoch = rig.witness.value("epoch");
@@ -90,9 +105,10 @@ pub(super) fn epochs(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(), Fa
             loaded?;
             let has_stalled = stall.get() >= d_ns.min(rig.witness.value("d_ns")) / 2;
             let has_changed = rig.witness.value("epoch") != epoch;
-            let name = format!("runs with a new epoch at {rate} a second, beside those with a stall");
-            table.add(&name, MostPlus(0.0), f64::from(has_stalled), f64::from(has_changed));
+            unexplained += u64::from(has_changed && !has_stalled);
         }
+        let name = format!("runs at {rate} a second with a new epoch and no stall");
+        table.add(&name, MostPlus(0.0), 0.0, count(unexplained));
     }
     Ok(())
 }
