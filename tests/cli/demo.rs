@@ -133,7 +133,7 @@ fn crash(mode: &str) -> Value {
 /// A newcomer reads this before any documentation.
 #[test]
 fn text_explains_its_counts_gaps_and_units() {
-    let flags = ["demo", "--crash", "--duration", "1s", "--rate", "200"];
+    let flags = ["demo", "--crash", "--duration", "4s", "--rate", "200"];
     let output = Command::new(env!("CARGO_BIN_EXE_ordain")).args(flags).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.ends_with("order verified\n"), "{output:?}");

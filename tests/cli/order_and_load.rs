@@ -505,7 +505,8 @@ fn order_prints_a_place_early_only_if_asked_to() {
 fn load_counts_provisional_answers_and_its_trace_has_the_certain_ones() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("run.trace");
-    let flags = ["load", "--rate", "2000", "--duration", "1s", "--warmup", "0s", "--json", "--trace"];
+    let flags =
+        ["load", "--rate", "2000", "--duration", "1s", "--warmup", "0s", "--timeout", "60s", "--json", "--trace"];
     let report =
         guessing().during(|stand_in| json(&stand_in.ordain(&[&flags[..], &[path.to_str().unwrap()]].concat())));
     let count = |name: &str| report[name].as_u64().unwrap_or_else(|| panic!("{name}: {report}"));

@@ -130,10 +130,11 @@ fn a_subscriber_waits_while_all_servers_are_down() {
         feed.silence() > Span::secs(1)
     });
     assert_eq!(feed.server(), None);
+    let restarted = clock::monotonic();
     cluster.spawn_all();
     send(&mut connect(&cluster), 41..=80);
     read_until(&mut feed, 80);
-    assert!(feed.silence() < Span::secs(1));
+    assert!(feed.silence() <= clock::monotonic().since(restarted), "the outage no longer counts");
 }
 
 #[ignore = "long"]

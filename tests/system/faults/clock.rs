@@ -22,7 +22,7 @@ const FAULTS: [&[&str]; 3] = [
 
 /// A cluster with these faults, and what its servers show.
 fn start() -> (Cluster, Vec<Live>) {
-    let mut cluster = Cluster::prepare(3, &["clock.drift_ppm=250", "ledger.profile=laptop"]);
+    let mut cluster = Cluster::prepare(3, &["clock.drift_ppm=250", "ledger.profile=laptop", TRUSTING]);
     for (id, faults) in (1..).zip(FAULTS) {
         cluster.spawn(id, faults);
     }
@@ -194,7 +194,7 @@ fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
     wait_status(&cluster, 3, |server| server["clock"]["offset_ns"].as_i64().is_some_and(|ns| ns.abs() < 1_000_000_000));
     assert_stamp_is_right(&cluster, 2);
     let after = fresh(&cluster, 3);
-    for name in ["clock_losses", "clock_steps_made", "clock_odd"] {
+    for name in ["clock_losses", "clock_steps_made", "clock_odd", "clock_steps"] {
         let [before, after] = [&before, &after].map(|server| server["metrics"]["order"][name].as_u64().unwrap());
         assert_eq!(after, before, "{name}");
     }

@@ -45,14 +45,18 @@ fn settings_are_changed_server_by_server_under_load() {
     let changed = changed.each_ref().map(String::as_str);
     let trace = cluster.config().with_file_name("trace");
     let client = Load::endless(&cluster, 500, &trace, &["--participants", "1..30"]);
-    restart_with(&mut cluster, 3, &changed);
+    let restart_under_load = |cluster: &mut Cluster, id: u8, settings: &[&str]| {
+        restart_with(cluster, id, settings);
+        client.assert_served();
+    };
+    restart_under_load(&mut cluster, 3, &changed);
     assert_eq!(values(&cluster, KEY), [(old, old), (old, old), (old, new)], "one of three offers it");
-    restart_with(&mut cluster, 1, &changed);
+    restart_under_load(&mut cluster, 1, &changed);
     // Roll back half-way, then forward again.
-    restart_with(&mut cluster, 3, &[]);
+    restart_under_load(&mut cluster, 3, &[]);
     assert_eq!(values(&cluster, KEY), [(old, new), (old, old), (old, old)]);
-    restart_with(&mut cluster, 2, &changed);
-    restart_with(&mut cluster, 3, &changed);
+    restart_under_load(&mut cluster, 2, &changed);
+    restart_under_load(&mut cluster, 3, &changed);
     wait_until("the new limits to be in force", || {
         let is_new = values(&cluster, KEY) == [(new, new); 3] && values(&cluster, "wire.payload") == [(1200, 1200); 3];
         is_new && values(&cluster, "ledger.retain_entries") == [(5000, 5000); 3]

@@ -1,15 +1,16 @@
 //! Servers of each release and of this build form one cluster during an upgrade under load, and each can be downgraded.
 use std::process::Command;
+use std::slice;
 
 use ordain::{CursorId, CursorOptions, Lookup, NodeId, ParticipantSeq, Reader, ServerId, Span};
 
 use crate::support::data::{registry_at, servers};
-use crate::support::load::{self, Load};
+use crate::support::load::{self, Load, replace_under};
 use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
 use crate::support::probes::wait_check;
 use crate::support::releases::{FIRST, FOURTH, THIRD, each_since, only};
 use crate::support::status::{is_safe, metric, wait_archives, wait_status};
-use crate::support::{Cluster, RawClient, assert_verified, ordain, replace, wait_for, wait_until};
+use crate::support::{Cluster, RawClient, assert_verified, ordain, wait_for, wait_until};
 
 #[ignore = "long"]
 #[test]
@@ -33,18 +34,18 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
         .map(|(program, trace)| Load::endless_by(load::command(program, &cluster, &[]), 500, trace))
         .collect();
     for id in 1..=2 {
-        replace(&mut cluster, id, ordain(), &[]);
+        replace_under(&clients, &mut cluster, id, ordain(), &[]);
     }
-    replace(&mut cluster, 2, old(), &[]);
+    replace_under(&clients, &mut cluster, 2, old(), &[]);
     for id in 2..=3 {
-        replace(&mut cluster, id, ordain(), &[]);
+        replace_under(&clients, &mut cluster, id, ordain(), &[]);
     }
     // After the last upgrade, a server can go back only if the quota of participant ids is off.
     for id in 1..=3 {
-        replace(&mut cluster, id, ordain(), &["ledger.participants_share=100"]);
+        replace_under(&clients, &mut cluster, id, ordain(), &["ledger.participants_share=100"]);
     }
-    replace(&mut cluster, 2, old(), &[]);
-    replace(&mut cluster, 2, ordain(), &[]);
+    replace_under(&clients, &mut cluster, 2, old(), &[]);
+    replace_under(&clients, &mut cluster, 2, ordain(), &[]);
     for client in clients {
         client.assert_nothing_lost();
     }
@@ -68,10 +69,10 @@ fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_ou
             let run: Vec<_> = (1..=20).map(|tx| (tx, 5_000)).collect();
             RawClient::connect(cluster, "billing", to).order_run(to, &run)
         };
-        replace(&mut cluster, 1, ordain(), &["wire.runs=on"]);
+        replace_under(slice::from_ref(&load), &mut cluster, 1, ordain(), &["wire.runs=on"]);
         for id in 2..=3 {
             assert_eq!(metric(&cluster, 1, "runs_in_force"), 0);
-            replace(&mut cluster, id, ordain(), &[]);
+            replace_under(slice::from_ref(&load), &mut cluster, id, ordain(), &[]);
         }
         load.assert_nothing_lost();
         assert_verified(&[trace]);
@@ -114,7 +115,7 @@ fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load_with_each_r
             |program, trace| Load::endless_by(load::command(program, &cluster, &["--data-bytes", "500"]), 300, trace);
         let loads = [start(old(), &traces[0]), start(ordain(), &traces[1])];
         for (id, program) in [(1, ordain()), (2, ordain()), (3, ordain()), (1, old())] {
-            replace(&mut cluster, id, program, &[]);
+            replace_under(&loads, &mut cluster, id, program, &[]);
             wait_all_durable(&cluster);
             assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
             wait_until("runs", || metric(&cluster, id, "runs_in_force") == 1);
@@ -148,7 +149,7 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load_with_
         let mut lines = String::new();
         let mut sent = Vec::new();
         for (id, program) in [&ordain, old].into_iter().flat_map(|program| [1, 2, 3].map(|id| (id, program))) {
-            replace(&mut cluster, id, program(), &limits(id));
+            replace_under(&loads, &mut cluster, id, program(), &limits(id));
             wait_all_durable(&cluster);
             assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
             let number = sent.len() as u64 + 1;

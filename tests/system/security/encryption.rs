@@ -143,13 +143,13 @@ fn encryption_is_turned_on_and_required_under_load() {
     let mut cluster = Cluster::start(3);
     let trace = cluster.config().with_file_name("trace");
     let load = Load::endless(&cluster, 300, &trace, &["--data-bytes", "500"]);
-    replace(&mut cluster, 1, ordain(), ON);
+    load::replace_under(std::slice::from_ref(&load), &mut cluster, 1, ordain(), ON);
     wait_status(&cluster, "encryption differs: server 1 on, server 2 off, server 3 off");
     for id in 2..=3 {
-        replace(&mut cluster, id, ordain(), ON);
+        load::replace_under(std::slice::from_ref(&load), &mut cluster, id, ordain(), ON);
     }
     for id in 1..=3 {
-        replace(&mut cluster, id, ordain(), REQUIRED);
+        load::replace_under(std::slice::from_ref(&load), &mut cluster, id, ordain(), REQUIRED);
     }
     wait_status(&cluster, "encryption is required");
     load.assert_nothing_lost();

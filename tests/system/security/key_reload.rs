@@ -35,6 +35,7 @@ fn the_cluster_key_is_changed_under_load_without_a_restart() {
     expect(&cluster, "key add", 0, "reload each server");
     cluster.signal(1, "-HUP");
     expect(&cluster, "status --check", 0, "rollout is in progress, and has yet to reach server 2, server 3");
+    old.assert_served();
     for id in cluster.ids() {
         cluster.signal(id, "-HUP");
     }

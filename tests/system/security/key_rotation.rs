@@ -27,6 +27,7 @@ fn the_cluster_key_is_changed_under_load_and_the_old_one_is_refused_afterwards()
     expect(&cluster, "key switch", 2, "`ordain key add` starts one");
     expect(&cluster, "key add", 0, "added a new key");
     restart(&mut cluster, &[1, 2]);
+    old.assert_served();
     expect(&cluster, "key switch", 1, "server 3 does not accept the new key yet");
     restart(&mut cluster, &[3]);
 
@@ -34,6 +35,8 @@ fn the_cluster_key_is_changed_under_load_and_the_old_one_is_refused_afterwards()
     expect(&cluster, "keygen --client billing new", 0, "");
     let new = load(&cluster, "new");
     restart(&mut cluster, &[1]);
+    old.assert_served();
+    new.assert_served();
     expect(&cluster, "key end", 1, "server 2 does not use the new key yet");
     restart(&mut cluster, &[2, 3]);
     expect(&cluster, "status", 0, "old keys were used by billing (");

@@ -13,7 +13,7 @@ use ordain::wire::peer::{Exists, Hello, Join, PeerMessage, Pledge, Prepare, Snap
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Features, Kind, open_peer, seal_peer_with};
 
 use crate::support::status::{fresh, metric, of, wait_all_safe};
-use crate::support::{Cluster, RawClient, Reply, ordain, wait_for, wait_until};
+use crate::support::{Cluster, RawClient, Reply, TRUSTING, ordain, wait_for, wait_until};
 
 const SMALL: [&str; 1] = ["ledger.profile=laptop"];
 /// Where an envelope has its kind, and the index of a sending server.
@@ -196,10 +196,10 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
     // Without failure handling no stall of this machine changes the configuration, so every change would be the
     // replayer's doing.
     for id in [2, 3] {
-        cluster.spawn(id, &["insurance.mode=off"]);
+        cluster.spawn(id, &["insurance.mode=off", TRUSTING]);
     }
     play_until("two servers that hear nothing else", &|| [2, 3].iter().all(|id| !cluster.log(*id).is_empty()));
-    cluster.spawn(1, &["insurance.mode=off"]);
+    cluster.spawn(1, &["insurance.mode=off", TRUSTING]);
     play_until("the new instance", &|| (1..=3).all(|id| cluster.log(id).contains("ready: instance")));
     for id in [2, 3] {
         cluster.stop(id);

@@ -12,7 +12,7 @@ use ordain::engine::clock;
 use ordain::types::LocalTime;
 use serde_json::Value;
 
-use super::{Cluster, ordain, poll_until, wait_for, wait_until};
+use super::{Cluster, ordain, poll_until, replace, wait_for, wait_until};
 
 /// A load is served once as many new requests are ordered as it offers in a second, but at most so many.
 const SERVED_MAX: u64 = 2_000;
@@ -43,6 +43,10 @@ impl Load {
     pub(crate) fn endless_by(mut load: Command, rate: u64, trace: &Path) -> Self {
         load.args(["--duration", "600s", "--warmup", "0s", "--arrival", "uniform", "--rate", &rate.to_string()]);
         load.arg("--trace").arg(trace);
+        // On a slow host, the default would leave requests unanswered.
+        if !load.get_args().any(|flag| flag == "--timeout") {
+            load.args(["--timeout", "60s"]);
+        }
         let load = Self::spawn(load, Some((trace.to_owned(), rate)));
         wait_for("the load to begin", || fs::metadata(trace).ok().filter(|file| file.len() > 0));
         load
@@ -72,10 +76,16 @@ impl Load {
         assert!(Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap().success());
     }
 
+    /// [`assert_served`] for one load.
+    #[track_caller]
+    pub(crate) fn assert_served(&self) {
+        assert_served(std::slice::from_ref(self));
+    }
+
     /// Checks that an endless load is served, ends it, and checks its report, which it returns.
     #[track_caller]
     pub(crate) fn assert_nothing_lost(self) -> Value {
-        assert_served(std::slice::from_ref(&self));
+        self.assert_served();
         let report = self.finish();
         assert_ordered_or_shed(&report);
         report
@@ -138,6 +148,13 @@ pub(crate) fn assert_served(loads: &[Load]) {
             "waited in vain for {wanted} new places: {ordered} came, and {failed} requests failed"
         );
     }
+}
+
+/// One step of a rollout. The cluster must serve these endless loads as it then is, and not only after the last step.
+#[track_caller]
+pub(crate) fn replace_under(loads: &[Load], cluster: &mut Cluster, id: u8, by: Command, settings: &[&str]) {
+    replace(cluster, id, by, settings);
+    assert_served(loads);
 }
 
 /// What a load gets from one moment on, as its trace grows.
