@@ -53,6 +53,14 @@ struct Open {
 }
 
 impl Open {
+    /// Queues the question under its id for that server. `buffer` is scratch space.
+    fn send(&self, to: ServerId, id: u32, buffer: &mut Vec<u8>, outbox: &mut Outbox) {
+        buffer.clear();
+        buffer.extend(self.participants.iter().flat_map(|id| id.get().to_le_bytes()));
+        let asker = Asker { id, ..Asker::EXTENDED };
+        outbox.push(to, Relay { verb: Verb::Ask, subject: self.subject, asker, bytes: buffer });
+    }
+
     fn why_late(&self) -> OutcomeError {
         if self.unattended.is_empty() {
             OutcomeError::Timeout
@@ -92,9 +100,6 @@ pub(crate) struct Questions {
     /// Unasked results whose calls have no place yet, by order number.
     early: BTreeMap<OrderNo, (Subject, Pieces)>,
     tags: Tags,
-    /// The highest order number of a call so far, and that when a restore was last noticed.
-    last_call: OrderNo,
-    last_call_before_restore: OrderNo,
     pub(super) overdue: Option<Overdue>,
     warn_at: LocalTime,
 }
@@ -135,19 +140,28 @@ impl Questions {
         id
     }
 
-    /// Names the instance in which the first question leaves, if no reply has done so.
+    /// Notes the instance in which a call has got its place. This must come before its question.
     pub(crate) fn begin_in(&mut self, instance: Instance) {
         self.tags.begin_in(instance);
     }
 
     /// Notes the instance that a server names. This must come before its message is handled.
     pub(super) fn note_instance(&mut self, server: ServerId, instance: Instance) {
-        let before = self.tags.of(server);
         self.tags.note(server, instance);
-        if self.tags.of(server) != before {
-            self.last_call_before_restore = self.last_call;
-            self.early.clear();
-        }
+    }
+
+    /// An unasked result has no id, so nothing shows of which history it is. After a restore, any call may be the
+    /// repeat of one that the old history has ordered, so all calls ask.
+    const fn takes_unasked(&self) -> bool {
+        !self.tags.has_seen_restore()
+    }
+
+    /// Asks a server again if it replies under the id for its previous instance. Such a reply counts for nothing, and
+    /// the regular repeat goes to the next server, whose tag may be outdated too.
+    pub(super) fn ask_again_if_outdated(&self, from: ServerId, reply: &Relay<'_>, outbox: &mut Outbox) {
+        let Some(id) = self.tags.translate_outdated(from, reply.asker.id) else { return };
+        let Some(open) = self.open.get(&id).filter(|open| open.subject == reply.subject) else { return };
+        open.send(from, self.tags.translate(from, id), &mut Vec::new(), outbox);
     }
 
     /// Asks for the result of a transaction that this client has just sent. Only one with data names its sender.
@@ -162,7 +176,10 @@ impl Questions {
         let participant = ticket.participants.first().copied().unwrap_or_default();
         let order = ticket.order();
         let id = self.ask(ticket, participant, 0, deadline)?;
-        self.last_call = self.last_call.max(order);
+        if !self.takes_unasked() {
+            self.early.clear();
+            return Ok(id);
+        }
         let server = ServerId::from_index(self.preferred).unwrap_or_default();
         let is_watched = if has_data { self.watches.on_call(now, participant, server, outbox) } else { false };
         let Some(open) = self.open.get_mut(&id) else { return Ok(id) };
@@ -245,8 +262,7 @@ impl Questions {
         let is_outcome = matches!(reply.verb, Verb::Outcome | Verb::Piece);
         // A call's result may come unasked, with no question's id. Its order number then leads to the question.
         let is_unasked = is_outcome && reply.asker.id == 0;
-        if is_unasked && order <= self.last_call_before_restore {
-            // Without an id, nothing shows of which history it is. The question will bring the result.
+        if is_unasked && !self.takes_unasked() {
             return;
         }
         let id =
@@ -333,10 +349,7 @@ impl Questions {
                 self.expire(id);
                 continue;
             }
-            let asker = Asker { id: self.tags.translate(to, id), ..Asker::EXTENDED };
-            participant_bytes.clear();
-            participant_bytes.extend(open.participants.iter().flat_map(|id| id.get().to_le_bytes()));
-            outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &participant_bytes });
+            open.send(to, self.tags.translate(to, id), &mut participant_bytes, outbox);
             if open.is_watched {
                 open.is_watched = false;
                 self.watches.doubt(subject.participant);

@@ -88,7 +88,8 @@ impl Sides {
         let responder = self.responder.as_mut().filter(|responder| responder.id == message.subject.participant);
         match (message.verb, responder) {
             (Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Lost | Verb::Unattended, _) => {
-                self.questions.on_reply(now, server, message)
+                self.questions.ask_again_if_outdated(server, message, &mut self.outbox);
+                self.questions.on_reply(now, server, message);
             }
             // The asker repeats it, until the program has checked its outcomes against that instance.
             (Verb::Ask | Verb::Watch, Some(responder)) if !responder.answers(instance) => {}

@@ -12,12 +12,20 @@ pub(super) struct Tags {
     first: Option<Instance>,
     /// The tag of the instance that each server has named last.
     of_server: [u32; SERVERS_MAX],
+    /// The tag that each server had before its present one.
+    previous: [Option<u32>; SERVERS_MAX],
+    /// Whether any instance but the first has been named.
+    has_seen_restore: bool,
 }
 
 impl Tags {
     pub(super) fn begin_in(&mut self, instance: Instance) {
-        if self.first.is_none() && instance != Instance::NONE {
-            self.first = Some(instance);
+        if instance == Instance::NONE {
+            return;
+        }
+        let first = *self.first.get_or_insert(instance);
+        if instance != first && !Fix::TagQuestions.is_undone() {
+            self.has_seen_restore = true;
         }
     }
 
@@ -29,17 +37,29 @@ impl Tags {
         {
             // Instances are random, so any 32 bits tell them apart.
             let [a, b, c, d, ..] = (instance.get() ^ first.get()).to_le_bytes();
-            self.of_server[server.index()] = u32::from_le_bytes([a, b, c, d]);
+            let tag = u32::from_le_bytes([a, b, c, d]);
+            let before = std::mem::replace(&mut self.of_server[server.index()], tag);
+            if before != tag {
+                self.previous[server.index()] = Some(before);
+            }
         }
     }
 
-    pub(super) fn of(&self, server: ServerId) -> u32 {
-        self.of_server[server.index()]
+    pub(super) const fn has_seen_restore(&self) -> bool {
+        self.has_seen_restore
     }
 
     /// Turns a question's id into that for a server, and back. Only 0, which marks an unasked result, gives 0.
     pub(super) fn translate(&self, server: ServerId, id: u32) -> u32 {
-        let tag = self.of(server);
-        if id == 0 || id == tag { id } else { id ^ tag }
+        apply(self.of_server[server.index()], id)
     }
+
+    /// The same with the tag that the server had before, if its tag has changed.
+    pub(super) fn translate_outdated(&self, server: ServerId, id: u32) -> Option<u32> {
+        self.previous[server.index()].map(|tag| apply(tag, id))
+    }
+}
+
+const fn apply(tag: u32, id: u32) -> u32 {
+    if id == 0 || id == tag { id } else { id ^ tag }
 }

@@ -111,9 +111,41 @@ fn an_unasked_result_for_a_call_from_before_a_restore_is_not_taken() {
     give(&mut responder, at(2), 10, Ok(b"old"));
     assert_eq!(pass_in(RESTORED, at(2), (&mut responder, 0), &mut caller, |_| true), [Verb::Outcome]);
     let after = call(&mut caller, at(3), 11);
+    assert_eq!(pass_in(RESTORED, at(3), (&mut caller, 1), &mut responder, |_| true), [Verb::Ask]);
     give(&mut responder, at(3), 11, Ok(b"new"));
     pass_in(RESTORED, at(3), (&mut responder, 0), &mut caller, |_| true);
     assert_eq!([before, after].map(|id| caller.questions.ended.contains_key(&id)), [false, true]);
+}
+
+#[test]
+fn a_call_that_learns_its_place_after_a_restore_takes_no_unasked_result() {
+    for instance in [OLD, RESTORED] {
+        let mut responder = Sides::new(1, Some(ID));
+        let mut caller = watching(1, &mut responder);
+        give(&mut responder, at(2), 10, Err("taken back"));
+        assert_eq!(pass_in(instance, at(2), (&mut responder, 0), &mut caller, |_| true), [Verb::Piece]);
+        caller.questions.begin_in(RESTORED);
+        call(&mut caller, at(3), 10);
+        assert!(caller.questions.ended.is_empty(), "through a server of {instance:?}");
+        assert_eq!(pass_in(RESTORED, at(3), (&mut caller, 1), &mut responder, |_| true), [Verb::Ask]);
+    }
+}
+
+#[test]
+fn a_server_that_replies_in_a_new_instance_is_asked_again_at_once() {
+    let mut caller = Sides::new(1, None);
+    let mut responder = Sides::new(1, Some(ID));
+    caller.questions.begin_in(OLD);
+    for order in [1, 2] {
+        give(&mut responder, at(0), order, Ok(b"new"));
+        caller.questions.ask(ticket(order), ID, 0, LocalTime::NEVER).unwrap();
+    }
+    for ended in [0, 2] {
+        assert_eq!(pass_in(RESTORED, at(0), (&mut caller, 1), &mut responder, |_| true), [Verb::Ask; 2]);
+        pass_in(RESTORED, at(0), (&mut responder, 0), &mut caller, |_| true);
+        assert_eq!(caller.questions.ended.len(), ended);
+    }
+    assert_eq!(pass_in(RESTORED, at(0), (&mut caller, 1), &mut responder, |_| true), []);
 }
 
 #[test]
