@@ -3,7 +3,7 @@
 //! **Each has an end.** A reader's answer is no older than its process, nor than the moment at which the number left
 //! retention. A cause that all servers had got over by then excuses nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_types::SERVERS_MAX;
 
@@ -40,8 +40,8 @@ pub(super) struct BlindSpots {
     /// A release from before archives has dropped the numbers below this one, and calls them gone while it runs.
     older_retained_from: u64,
     older_ran_at: u64,
-    /// When an archive's thread was last frozen. It then answers by what it knew before.
-    frozen_at: u64,
+    /// The times at which an archive's thread was found frozen. It then answers by what it knew before.
+    frozen_at: BTreeSet<u64>,
 }
 
 impl BlindSpots {
@@ -72,8 +72,8 @@ impl BlindSpots {
         self.older_ran_at = now;
     }
 
-    pub(super) const fn note_frozen(&mut self, now: u64) {
-        self.frozen_at = now;
+    pub(super) fn note_frozen(&mut self, now: u64) {
+        self.frozen_at.insert(now);
     }
 
     /// Whether a reader whose process has started at `started_at` may be told that a number is gone, although this
@@ -90,9 +90,16 @@ impl BlindSpots {
         is_dropped_by_older || is_given_up || is_unreported
     }
 
-    /// By when a server's answers follow what it has learnt at this time.
+    /// By when a server's answers follow what it has learnt at this time. A freeze delays that only if it begins before.
     fn acted_on_at(&self, learnt_at: u64) -> u64 {
-        learnt_at.max(self.frozen_at) + REPORT_NS
+        let mut acted_on_at = learnt_at + REPORT_NS;
+        for &frozen_at in self.frozen_at.range(learnt_at..) {
+            if frozen_at > acted_on_at {
+                break;
+            }
+            acted_on_at = frozen_at + REPORT_NS;
+        }
+        acted_on_at
     }
 
     /// Whether all servers that have run since `told_from` knew by then how an archive has changed at `changed_at`.
@@ -142,6 +149,18 @@ mod tests {
             assert!(spots.hide(0, 5, 0, SECOND), "cause {cause}");
             assert!(!spots.hide(0, 5, 0, 3 * SECOND), "cause {cause} excuses a later reader");
             assert!(!spots.hide(0, 15, 0, SECOND), "cause {cause} excuses a number that was still retained");
+        }
+    }
+
+    #[test]
+    fn a_freeze_extends_an_exemption_but_revives_none() {
+        for (frozen_from, is_exempt) in [(SECOND + REPORT_NS / 2, true), (2 * SECOND, false)] {
+            let mut spots = with_one_report();
+            spots.note_silent(0, SECOND);
+            for at in (frozen_from..4 * SECOND).step_by(5_000_000) {
+                spots.note_frozen(at);
+            }
+            assert_eq!(spots.hide(0, 5, 0, 3 * SECOND), is_exempt, "frozen from {frozen_from}");
         }
     }
 

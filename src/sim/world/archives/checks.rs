@@ -180,9 +180,13 @@ impl World {
         if let Some(Ok(PeerMessage::Archive(ArchiveMessage::Report(report)))) = messages(&body).next()
             && report.health.is_readable()
         {
-            let heard_at = &mut archives.by_server[peer].heard_at[server];
-            *heard_at = datagram.written.unwrap_or(0).max(*heard_at);
-            archives.blind_spots.note_report(peer, server, *heard_at, self.now);
+            let archive = &mut archives.by_server[peer];
+            let sent_at = datagram.written.unwrap_or(0);
+            if sent_at >= archive.heard_at[server] {
+                archive.heard_at[server] = sent_at;
+                archive.oldest_heard[server] = report.oldest.get();
+            }
+            archives.blind_spots.note_report(peer, server, archive.heard_at[server], self.now);
         }
     }
 

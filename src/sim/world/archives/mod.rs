@@ -69,6 +69,8 @@ struct Archive {
     is_hidden: bool,
     /// By server: when it sent the latest report that told that server that it is readable.
     heard_at: [u64; SERVERS_MAX],
+    /// By server: the oldest number in that report, or 0 if that server's process has heard none.
+    oldest_heard: [u64; SERVERS_MAX],
     loss: Option<Loss>,
     /// The numbers that cursors needed, and that its new host had only in its ledger, when the next was allowed to stop.
     /// Each leaves this set once it is synced here.
@@ -157,6 +159,19 @@ impl World {
         numbers
     }
 
+    /// R-GONE: all servers but the `broken` ones know that the archives of `holders` lack the numbers below this one.
+    pub(super) fn known_to_lack_below(&self, holders: &BTreeSet<usize>, broken: &[usize]) -> u64 {
+        let mut below = u64::MAX;
+        for (_, archive) in self.each_archive().enumerate().filter(|(server, _)| holders.contains(server)) {
+            for server in (0..self.servers.len()).filter(|server| !broken.contains(server)) {
+                // A server without an archive leaves the answer to one that has one.
+                let oldest = if self.runs_archive(server) { archive.oldest_heard[server] } else { 0 };
+                below = below.min(oldest);
+            }
+        }
+        below
+    }
+
     pub(super) fn draw_archives(&mut self, resolution: Resolution) {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ SALT);
         let is_drawn = self.data.is_some() && random.u32(0..3) == 0;
@@ -220,7 +235,11 @@ impl World {
 
     pub(super) fn start_archive(&mut self, roles: &mut Roles, speaks: Features) {
         let Some(Archives { by_server, random, timeout, .. }) = &mut self.archives else { return };
-        let archive = &mut by_server[roles.sender().server.index()];
+        let server = roles.sender().server.index();
+        for peer in by_server.iter_mut() {
+            peer.oldest_heard[server] = 0;
+        }
+        let archive = &mut by_server[server];
         archive.is_hidden = archive.is_off || !speaks.has(Features::AFTER_8CEFF1D);
         if archive.is_hidden {
             archive.worker = None;

@@ -153,29 +153,30 @@ impl World {
         if lacking.is_empty() {
             return Vec::new();
         }
-        let retries: BTreeMap<usize, &Ask> =
-            self.open_asks().filter(|(_, ask)| self.searches_any(ask, &lacking)).collect();
-        let waits = |index: usize, ask: &Ask| {
-            let shares_sender = retries.values().any(|retry| retry.client == ask.client);
-            retries.contains_key(&index) || (shares_sender && self.is_behind_other_calls(index))
-        };
-        self.open_asks().filter(|(index, ask)| waits(*index, ask)).map(|(index, _)| index).collect()
+        let gone_below = self.known_to_lack_below(holders, &broken);
+        let is_waiting = |ask: &Ask| self.search_stops_at(ask, &lacking).is_some_and(|order| order >= gone_below);
+        let retries: Vec<usize> = self.open_asks().filter(|(_, ask)| is_waiting(ask)).map(|(index, _)| index).collect();
+        let waits = |index: &usize| retries.iter().any(|retry| retry == index || self.is_behind(*index, *retry));
+        self.open_asks().map(|(index, _)| index).filter(waits).collect()
     }
 
-    /// R-LATE: whether the search for a request's place reads one of these numbers. It goes from the token to the first
-    /// place after it. A repeat that has lost its token also needs its place from before the new one.
-    fn searches_any(&self, ask: &Ask, numbers: &BTreeSet<u64>) -> bool {
-        let Some(token) = self.workload.last_token(ask).map(OrderNo::get) else { return false };
-        let mut searched = token + 1..=u64::MAX;
+    /// R-LATE: the number in `lacking` at which the search for a request's place stops. It goes from the token to the
+    /// first place after it. A repeat that has lost its token may begin at its place from before the new one instead,
+    /// so the later of the two stops counts.
+    fn search_stops_at(&self, ask: &Ask, lacking: &BTreeSet<u64>) -> Option<u64> {
+        let token = self.workload.last_token(ask).map(OrderNo::get)?;
+        let mut earlier_place = None;
+        let mut last = u64::MAX;
         for (order, body) in self.checks.model.archived_with(ask.body.tx) {
             if order <= token {
-                searched = order..=u64::MAX;
+                earlier_place = Some(order);
             } else if *body == ask.body {
-                searched = *searched.start()..=order;
+                last = order;
                 break;
             }
         }
-        numbers.range(searched).next().is_some()
+        let stop_from = |first: u64| lacking.range(first..=last).next().copied();
+        stop_from(token + 1).or_else(|| earlier_place.and_then(stop_from))
     }
 
     /// Adds the next request that the majority must answer.

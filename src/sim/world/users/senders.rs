@@ -130,11 +130,21 @@ impl World {
         }
     }
 
-    /// Whether a request cannot end before other calls of its sender: they keep an order, or the client has no room.
-    pub(in crate::world) fn is_behind_other_calls(&self, ask: usize) -> bool {
-        let user = self.users.all[self.workload.asks[ask].client].as_deref();
+    /// Whether a request cannot end before another of its sender: it has a later turn, or the client has no room.
+    pub(in crate::world) fn is_behind(&self, ask: usize, other: usize) -> bool {
+        let client = self.workload.asks[ask].client;
+        if client != self.workload.asks[other].client {
+            return false;
+        }
+        let user = self.users.all[client].as_deref();
         let Some(User { program: Program::Sender(sender), .. }) = user else { return false };
-        sender.turn.is_some() || sender.due.range(..(self.now, 0)).any(|(_, overdue)| *overdue == ask)
+        let turn_of = |index: usize| {
+            let call = sender.calls.values().find(|call| call.ask == index);
+            // A request that is not submitted yet gets the next turn at the earliest.
+            call.map_or(sender.turn, |call| call.turn).map(|turn| turn.call)
+        };
+        let is_held_back = sender.due.range(..(self.now, 0)).any(|(_, overdue)| *overdue == ask);
+        is_held_back || turn_of(ask) > turn_of(other)
     }
 
     /// A new instance numbers from 1: what was answered in the old one counts for nothing.
