@@ -206,8 +206,15 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     });
     bar.finish_and_clear();
     let ms = clock::monotonic().since(started).get() / 1_000_000;
-    let rate = args.keep_going.then(|| rate::json(&findings));
-    let summary = Summary { violations: rate::violations(&findings, after), rate, ..summary(&report, seed, ms) };
+    let mut summary = match rate::seed_of_panic(&findings, after) {
+        Some(seed) if args.json => summary_of_panic(&report, seed, ms),
+        _ => summary(&report, seed, ms),
+    };
+    if args.keep_going {
+        summary.schedules = findings.schedules;
+        summary.violations = findings.violations();
+        summary.rate = Some(rate::json(&findings));
+    }
     if args.json {
         out::line(json(&summary))?;
     } else {
@@ -503,6 +510,13 @@ fn summary(report: &Report, seed: u64, ms: u64) -> Summary {
         replay: violation.map(Violation::replay),
         rate: None,
     }
+}
+
+/// Describes only the schedule that has panicked, whose counts are lost.
+fn summary_of_panic(report: &Report, seed: u64, ms: u64) -> Summary {
+    let tally = Tally { schedules: 1, ..Tally::default() };
+    let alone = Report { tally, recovery_ns: sim::recovery_times(), violation: report.violation.clone() };
+    summary(&alone, seed, ms)
 }
 
 fn json(summary: &Summary) -> String {

@@ -13,6 +13,12 @@ pub(super) fn violations(findings: &Findings, after: AfterViolation) -> u64 {
     if after == AfterViolation::KeepGoing { findings.violations() } else { findings.violations().min(1) }
 }
 
+/// The seed of the schedule whose panic has stopped the run. The JSON object then describes that schedule alone.
+pub(super) fn seed_of_panic(findings: &Findings, after: AfterViolation) -> Option<u64> {
+    let group = findings.groups.first()?;
+    (after == AfterViolation::Stop && group.is_assertion()).then_some(group.first.schedule.seed)
+}
+
 /// The field `rate`, which a run has if it keeps going.
 pub(super) fn json(findings: &Findings) -> Value {
     json!({

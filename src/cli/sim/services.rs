@@ -45,7 +45,11 @@ pub(super) fn run(
 fn print(report: &Report, seed: u64, ms: u64, after: AfterViolation, as_json: bool) -> Result<(), Error> {
     let Report { coverage, findings, .. } = report;
     let violations = rate::violations(findings, after);
-    let head = [("seed", seed), ("schedules", coverage.schedules + violations), ("violations", violations)];
+    let (seed, schedules) = match rate::seed_of_panic(findings, after) {
+        Some(seed) if as_json => (seed, 1),
+        _ => (seed, coverage.schedules + violations),
+    };
+    let head = [("seed", seed), ("schedules", schedules), ("violations", violations)];
     let rows = head.into_iter().chain(coverage.counts()).chain([("ms", ms)]);
     if as_json {
         let mut object: Map<String, Value> = rows.map(|(name, count)| (name.to_owned(), count.into())).collect();

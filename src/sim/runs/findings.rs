@@ -24,6 +24,14 @@ pub struct Group {
     first_index: u64,
 }
 
+impl Group {
+    /// Whether its schedules have ended in a panic.
+    #[must_use]
+    pub fn is_assertion(&self) -> bool {
+        self.first.broken.rule == ASSERTION
+    }
+}
+
 /// What a run has found.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
