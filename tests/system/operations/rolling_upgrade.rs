@@ -119,7 +119,8 @@ fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load_with_each_r
             wait_all_durable(&cluster);
             assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
             wait_until("runs", || metric(&cluster, id, "runs_in_force") == 1);
-            assert_eq!(registry_at(&cluster, Some(id)).cursors().unwrap(), [added]);
+            // After a stall of the host, the server refuses until it is a member again.
+            assert_eq!(wait_for("its cursors", || registry_at(&cluster, Some(id)).cursors().ok()), [added]);
         }
         for load in loads {
             load.assert_nothing_lost();
@@ -159,7 +160,8 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load_with_
             let line = String::from_utf8(order.arg(cluster.config()).output().unwrap().stdout).unwrap();
             sent.push((ordain::client::trace::Line::parse(&line).unwrap().order, data.into_bytes()));
             lines += &line;
-            registry_at(&cluster, Some(id)).add(AWAY, Some((64 + number) << 10)).unwrap();
+            // After a stall of the host, a server refuses until it is a member again.
+            wait_for("the new quota", || registry_at(&cluster, Some(id)).add(AWAY, Some((64 + number) << 10)).ok());
             for id in cluster.ids() {
                 wait_status(&cluster, id, |server| {
                     let data = &server["data"];
@@ -169,8 +171,11 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load_with_
                 });
                 let server = ServerId::from_index(usize::from(id) - 1);
                 let mut reader = Reader::new(servers(&cluster, "local"), server, Span::secs(60)).unwrap();
-                let (kept, _) = reader.read(Lookup::Participant(AWAY, ParticipantSeq::new(1)), 100).unwrap();
-                assert!(kept.iter().map(|tx| (tx.order, tx.data.to_vec())).eq(sent.iter().cloned()), "server {id}");
+                let kept: Vec<_> = wait_for("the backlog", || {
+                    let (kept, _) = reader.read(Lookup::Participant(AWAY, ParticipantSeq::new(1)), 100).ok()?;
+                    Some(kept.iter().map(|tx| (tx.order, tx.data.to_vec())).collect())
+                });
+                assert!(kept == sent, "server {id}");
             }
         }
         for load in loads {
