@@ -11,9 +11,9 @@ use ordain::engine::clock;
 use ordain::types::Span;
 use serde_json::Value;
 
-use crate::support::load::{Load, assert_ordered_or_shed, assert_served};
+use crate::support::load::{Load, assert_ordered_or_shed, assert_served, wait_rejoined};
 use crate::support::network::{Network, in_own_network};
-use crate::support::status::{is_safe, of, wait_all_safe};
+use crate::support::status::of;
 use crate::support::{Cluster, assert_verified, keep_checking, ordain, wait_until};
 
 /// Three servers, and two generators that ask all of them.
@@ -43,25 +43,9 @@ impl Trial {
         assert_served(&self.loads);
     }
 
-    /// Waits until all servers are members again.
-    ///
-    /// A server catches up only if it has processor time to spare, and on a busy host the load leaves it none. So the
-    /// load pauses if thousands more were ordered meanwhile. The benchmark `bounds` judges a rejoin under the whole load.
     #[track_caller]
     fn wait_rejoined(&self) {
-        for _ in 0..3 {
-            if is_safe(&self.cluster) {
-                return;
-            }
-            self.goes_on();
-        }
-        for load in &self.loads {
-            load.signal("-STOP");
-        }
-        wait_all_safe(&self.cluster);
-        for load in &self.loads {
-            load.signal("-CONT");
-        }
+        wait_rejoined(&self.cluster, &self.loads);
     }
 
     /// Pauses one server for `long` at least; if that is long enough, checks that the others continue.

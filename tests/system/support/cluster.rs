@@ -266,6 +266,12 @@ impl Cluster {
         self.servers.kill_all();
     }
 
+    /// Stops a server gracefully, and starts it with another program or other settings.
+    pub(crate) fn restart_by(&mut self, by: Command, id: u8, settings: &[&str]) {
+        assert!(self.terminate(id).success(), "server {id} did not stop gracefully:\n{}", self.log(id));
+        self.spawn_by(by, id, settings);
+    }
+
     /// Sends SIGTERM and returns the exit status.
     pub(crate) fn terminate(&mut self, id: u8) -> ExitStatus {
         self.signal(id, "-TERM");
@@ -318,7 +324,6 @@ impl Drop for Cluster {
 
 /// Restarts a server with another program or other settings, and waits until it has rejoined.
 pub(crate) fn replace(cluster: &mut Cluster, id: u8, by: Command, settings: &[&str]) {
-    assert!(cluster.terminate(id).success(), "server {id} did not stop gracefully:\n{}", cluster.log(id));
-    cluster.spawn_by(by, id, settings);
+    cluster.restart_by(by, id, settings);
     wait_until("all to be members again", || is_safe(cluster));
 }

@@ -12,10 +12,13 @@ use ordain::engine::clock;
 use ordain::types::LocalTime;
 use serde_json::Value;
 
-use super::{Cluster, ordain, poll_until, replace, wait_for, wait_until};
+use super::status::is_safe;
+use super::{Cluster, ordain, poll_until, wait_for, wait_until};
 
 /// A load is served once as many new requests are ordered as it offers in a second, but at most so many.
 const SERVED_MAX: u64 = 2_000;
+/// So often a load is served while a server rejoins, before it pauses.
+const REJOIN_ROUNDS: u32 = 8;
 
 /// A running load; it ends with the test.
 pub(crate) struct Load {
@@ -153,8 +156,30 @@ pub(crate) fn assert_served(loads: &[Load]) {
 /// One step of a rollout. The cluster must serve these endless loads as it then is, and not only after the last step.
 #[track_caller]
 pub(crate) fn replace_under(loads: &[Load], cluster: &mut Cluster, id: u8, by: Command, settings: &[&str]) {
-    replace(cluster, id, by, settings);
+    cluster.restart_by(by, id, settings);
+    wait_rejoined(cluster, loads);
     assert_served(loads);
+}
+
+/// Waits until all three servers are members again, while these endless loads are served.
+///
+/// A server catches up only if it has processor time to spare, and on a busy host the load leaves it none. So the
+/// loads pause if it is not back after [`REJOIN_ROUNDS`]. The benchmark `bounds` judges a rejoin under the whole load.
+#[track_caller]
+pub(crate) fn wait_rejoined(cluster: &Cluster, loads: &[Load]) {
+    for _ in 0..REJOIN_ROUNDS {
+        if is_safe(cluster) {
+            return;
+        }
+        assert_served(loads);
+    }
+    for load in loads {
+        load.signal("-STOP");
+    }
+    wait_until("all to be members again", || is_safe(cluster));
+    for load in loads {
+        load.signal("-CONT");
+    }
 }
 
 /// What a load gets from one moment on, as its trace grows.
