@@ -28,6 +28,7 @@
 //! | 1048576 | supports RECOVERED and SET_BACK |
 //! | 2097152 | has an archive, or the report of one |
 //! | 4194304 | supports PROFILE, and leaves it to all members together to set the limits of data |
+//! | 8388608 | supports all that is new in the release after `80dc09f` |
 //! | 16777216 | has a vote in an epoch change that waits for its disk |
 //! | 33554432 | wants encrypted datagrams |
 //! | 67108864 | supports named cursors, in commands and snapshots |
@@ -119,8 +120,14 @@ impl Features {
     /// All that is new in the release after `0f955e9`.
     #[doc(hidden)]
     pub const AFTER_0F955E9: Self = Self(1 << 19);
+    /// All that is new in the release after `80dc09f`.
+    #[doc(hidden)]
+    pub const AFTER_80DC09F: Self = Self(1 << 23);
     /// All features that this release supports.
-    pub const ALL: Self = Self::OF_0F955E9.with(Self::AFTER_0F955E9);
+    pub const ALL: Self = Self::OF_80DC09F.with(Self::AFTER_80DC09F);
+    /// Those of release `80dc09f`.
+    #[doc(hidden)]
+    pub const OF_80DC09F: Self = Self::OF_0F955E9.with(Self::AFTER_0F955E9);
     /// Those of release `0f955e9`.
     #[doc(hidden)]
     pub const OF_0F955E9: Self = Self::OF_8CEFF1D.with(Self::AFTER_8CEFF1D);
@@ -315,7 +322,8 @@ mod tests {
     #[test]
     fn the_released_bits_are_frozen_and_a_release_adds_one() {
         assert_eq!(Features::OF_8CEFF1D.0, 0x3452_1faf);
-        assert_eq!(Features::ALL.without(Features::OF_0F955E9).0.count_ones(), 1);
+        assert_eq!(Features::OF_80DC09F.0, 0x345e_1faf);
+        assert_eq!(Features::ALL.without(Features::OF_80DC09F).0.count_ones(), 1);
     }
 
     #[test]

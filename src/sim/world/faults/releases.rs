@@ -34,8 +34,15 @@ const OF_84588E9: Features = OF_13F2B22
     .with(Features::JOURNAL)
     .with(Features::DATA);
 /// From `713c5e6` to the present build.
-const BUILDS: [Features; 6] =
-    [Features::NOTHING, OF_13F2B22, OF_84588E9, Features::OF_8CEFF1D, Features::OF_0F955E9, Features::ALL];
+const BUILDS: [Features; 7] = [
+    Features::NOTHING,
+    OF_13F2B22,
+    OF_84588E9,
+    Features::OF_8CEFF1D,
+    Features::OF_0F955E9,
+    Features::OF_80DC09F,
+    Features::ALL,
+];
 
 /// Which build may be the oldest of a schedule.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +67,7 @@ impl Releases {
     pub(crate) fn draw(random: &mut fastrand::Rng, servers: usize, oldest: Oldest) -> Self {
         let present = BUILDS.len() - 1;
         let oldest = match oldest {
-            Oldest::Any => random.usize(0..10).min(present),
+            Oldest::Any => random.usize(0..12).min(present),
             Oldest::WithArchives if random.u32(0..4) == 0 => {
                 let with_archives = BUILDS.iter().position(|build| build.has(Features::AFTER_8CEFF1D));
                 with_archives.expect("the present build has archives")
@@ -87,7 +94,7 @@ impl Releases {
 
     /// The build of a server's next process, which has this seed.
     pub(crate) fn restart(&mut self, server: ServerId, seed: u64) -> Features {
-        let may_come_back = [OF_84588E9, Features::OF_0F955E9].contains(&self.of(server));
+        let may_come_back = [OF_84588E9, Features::OF_0F955E9, Features::OF_80DC09F].contains(&self.of(server));
         if !may_come_back || seed.is_multiple_of(3) {
             self.builds[server.index()] = Features::ALL;
         }
