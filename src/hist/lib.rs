@@ -17,6 +17,7 @@
 //! **Files.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram), [`series`] keeps
 //! the data for summaries and plots, `select` chooses a part by `time` and tag (`tee`: from a pipe),
 //! [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
+//! [`units`] prints a latency.
 //! **Limits.** Latencies up to an hour, to three digits.
 //! **Not here**: what is recorded (`workload::load`, `stats::metrics`).
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
@@ -30,6 +31,7 @@ pub mod select;
 pub mod series;
 pub mod tee;
 pub mod time;
+pub mod units;
 pub mod write;
 
 use hdrhistogram::Histogram;
