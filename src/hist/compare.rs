@@ -6,11 +6,13 @@
 //! by its own spread, so several percentiles cause no more false alarms than one (Westfall and Young, 1993).
 //! **Why whole runs.** The seconds of a run resemble each other more than two runs do: each run has its own placement,
 //! neighbours and temperature. Using seconds as samples would find a difference between any two runs.
+//! **Lost requests** are slower than any answer, so a percentile that falls among them is infinite.
 //! **Invariants.** Equal sides are called slower at most once in 200 times ([`CHANCE_MAX`]).
 //! **Limits.** With fewer than [`RUNS_MIN`] runs per side there are too few splits for that, and no verdict.
 
 use std::collections::BTreeSet;
 
+use super::percentiles::{NAMES, Percentile, Percentiles};
 use super::series::Log;
 
 /// The allowed probability of calling equal sides different.
@@ -19,12 +21,12 @@ pub const CHANCE_MAX: f64 = 0.005;
 pub const RUNS_MIN: usize = 5;
 /// Maximum number of splits to try. If there are more, this many are sampled.
 const SPLITS_MAX: usize = 20_000;
-/// Minimum number of values above a percentile for it to be meaningful.
-const BEYOND_MIN: f64 = 20.0;
 /// Outliers are clamped to this many median absolute deviations from the median.
 const FAR: f64 = 2.0;
-/// The percentiles that are compared.
-const POINTS: [(f64, &str); 3] = [(0.5, "p50"), (0.9, "p90"), (0.99, "p99")];
+/// How many of the percentiles are compared: up to p99.
+const POINTS: usize = 3;
+/// What stands for an infinite latency in sums, in nanoseconds.
+const LOST_NS: f64 = 1e18;
 
 /// The value of one latency percentile in each run.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,7 +35,7 @@ pub struct Measure {
     pub tag: Option<String>,
     /// The percentile's name.
     pub point: &'static str,
-    /// Nanoseconds in each run of the first side.
+    /// Nanoseconds in each run of the first side; infinite where the percentile falls among lost requests.
     pub before: Vec<f64>,
     /// Nanoseconds in each run of the second side.
     pub after: Vec<f64>,
@@ -86,29 +88,55 @@ pub enum Verdict {
     CannotTell,
 }
 
+/// A percentile that cannot be compared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeftOut {
+    /// The tag, in logs that hold several latencies.
+    pub tag: Option<String>,
+    /// The percentile's name.
+    pub point: &'static str,
+    /// How many runs have too few requests for it, or none with its tag.
+    pub runs: usize,
+}
+
 /// The percentiles that are available in all runs of both sides.
 #[must_use]
 pub fn measures(before: &[Log], after: &[Log]) -> Vec<Measure> {
+    measures_and_left_out(before, after).0
+}
+
+/// The same, and the other percentiles.
+#[must_use]
+pub fn measures_and_left_out(before: &[Log], after: &[Log]) -> (Vec<Measure>, Vec<LeftOut>) {
     let all = || before.iter().chain(after);
     let tags: BTreeSet<Option<String>> =
         all().flat_map(|log| log.series.iter().map(|series| series.tag.clone())).collect();
     let mut found = Vec::new();
+    let mut left_out = Vec::new();
     for tag in tags {
-        for (quantile, point) in POINTS {
-            let value = |log: &Log| {
-                let series = log.series.iter().find(|series| series.tag == tag)?;
-                let beyond = float(usize::try_from(series.total.len()).unwrap_or(usize::MAX)) * (1.0 - quantile);
-                #[expect(clippy::cast_precision_loss, reason = "nanoseconds of an hour fit a double")]
-                let value = series.total.value_at_quantile(quantile).max(1) as f64;
-                (beyond >= BEYOND_MIN).then_some(value)
-            };
-            let side = |logs: &[Log]| logs.iter().map(value).collect::<Option<Vec<f64>>>();
-            if let (Some(before), Some(after)) = (side(before), side(after)) {
-                found.push(Measure { tag: tag.clone(), point, before, after });
+        let of_tag = |log: &Log| log.series.iter().find(|series| series.tag == tag).map(|series| series.percentiles());
+        let runs: Vec<Percentiles> = all().map(|log| of_tag(log).unwrap_or_default()).collect();
+        for (index, point) in NAMES.into_iter().enumerate().take(POINTS) {
+            let mut values: Vec<f64> = runs.iter().filter_map(|run| value(run.all()[index])).collect();
+            if values.len() < runs.len() {
+                left_out.push(LeftOut { tag: tag.clone(), point, runs: runs.len() - values.len() });
+                continue;
             }
+            let after = values.split_off(before.len());
+            found.push(Measure { tag: tag.clone(), point, before: values, after });
         }
     }
-    found
+    (found, left_out)
+}
+
+#[expect(clippy::cast_precision_loss, reason = "nanoseconds of an hour fit a double")]
+fn value(percentile: Percentile) -> Option<f64> {
+    match percentile {
+        Percentile::Took(ns) => Some(ns.max(1) as f64),
+        Percentile::Lost => Some(f64::INFINITY),
+        Percentile::TooFew => None,
+    }
 }
 
 /// Judges both sides by all measures together.
@@ -225,7 +253,7 @@ fn splits(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
 }
 
 fn logs(values: &[f64]) -> Vec<f64> {
-    values.iter().map(|value| value.ln()).collect()
+    values.iter().map(|value| value.min(LOST_NS).ln()).collect()
 }
 
 /// The median. For an even count, the midpoint of the two middle values.

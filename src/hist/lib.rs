@@ -6,25 +6,29 @@
 //! #[BaseTime: 1700000000.000 (seconds since epoch)]
 //! #[MaxValueDivisor: 1000000.000]
 //! "StartTimestamp","Interval_Length","Interval_Max","Interval_Compressed_Histogram"
+//! #[Lost: refused=0 unanswered=12]
 //! Tag=answer,0.000,1.000,4.567,HISTFAAA...
 //! #[Event: 0.612 epoch 2: server 3 fell silent]
 //! ```
 //!
 //! Values are nanoseconds, the third number of a row milliseconds; histograms are V2, deflated, in base64. Times count
-//! from `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Event: SECONDS TEXT]` is this
-//! project's own; other readers take it for a comment.
+//! from `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Lost: ..]`
+//! ([`losses`]) and `#[Event: SECONDS TEXT]` ([`events`]) are this project's own; other readers take them for comments.
 //!
 //! **Files.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram), [`series`] keeps
 //! the data for summaries and plots, `select` chooses a part by `time` and tag (`tee`: from a pipe),
 //! [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
-//! [`units`] prints a latency.
+//! [`percentiles`] has the rules for lost and for too few requests, and [`units`] prints a latency.
 //! **Limits.** Latencies up to an hour, to three digits.
 //! **Not here**: what is recorded (`workload::load`, `stats::metrics`).
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod compare;
 mod decode;
+pub mod events;
+pub mod losses;
 pub mod merge;
+pub mod percentiles;
 pub mod plot;
 pub mod read;
 pub mod select;

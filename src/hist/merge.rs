@@ -14,7 +14,10 @@ use std::path::PathBuf;
 use hdrhistogram::Histogram;
 use ordain_types::{Span, Timestamp};
 
+use super::events;
+use super::losses::Losses;
 use super::read::{Item, ReadError, Reader, Row};
+use super::series::Log;
 use super::write::Writer;
 
 /// Length of a row.
@@ -38,20 +41,32 @@ pub struct Merged {
     pub count: u64,
     /// Logs whose last row was cut short.
     pub cut: Vec<PathBuf>,
+    /// Lost requests in the new log.
+    #[doc(hidden)]
+    pub losses: Losses,
 }
 
-/// Rows that are not complete yet, by second and tag.
-type PendingRows = BTreeMap<(u64, Option<String>), Histogram<u64>>;
+/// A row that is not complete yet.
+struct PendingRow {
+    histogram: Histogram<u64>,
+    /// By the index of the source.
+    losses: BTreeMap<usize, Losses>,
+}
+
+/// By second and tag.
+type PendingRows = BTreeMap<(u64, Option<String>), PendingRow>;
 
 struct Source {
     reader: Reader,
     next: Option<Item>,
+    /// By tag: the second of its latest row, and how many requests still waited then.
+    waiting: BTreeMap<Option<String>, (u64, u64)>,
 }
 
 impl Source {
     fn new(mut reader: Reader) -> Result<Self, ReadError> {
         let next = reader.next_item()?;
-        Ok(Self { reader, next })
+        Ok(Self { reader, next, waiting: BTreeMap::new() })
     }
 
     fn at(&self) -> Option<Timestamp> {
@@ -75,58 +90,119 @@ pub fn merge(paths: &[PathBuf], out: File) -> Result<Merged, MergeError> {
 
 /// Merges what `readers` return into an empty file.
 pub fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError> {
-    let mut sources = readers.into_iter().map(Source::new).collect::<Result<Vec<_>, _>>()?;
-    let base = sources.iter().filter_map(Source::at).min().unwrap_or_default();
+    let merger = Merger::new(readers)?;
+    let base = merger.base;
     let mut writer = Writer::begin(out, base)?;
-    let mut pending = PendingRows::new();
-    let mut merged = Merged::default();
-    while let Some(index) = earliest(&sources) {
-        let source = &mut sources[index];
-        let next_time = source.at().unwrap_or_default();
-        // Every row still to come begins at `next_time` or later.
-        let complete_before = next_time.get().saturating_sub(base.get()) / ROW.get();
-        while let Some(entry) = pending.first_entry().filter(|entry| entry.key().0 < complete_before) {
-            let ((second, tag), histogram) = entry.remove_entry();
-            writer.row(tag.as_deref(), Span::new(second * ROW.get()), ROW, &histogram)?;
+    merger.run(|item| match item {
+        Item::Row(row) => Ok(writer.row_with_losses(row.tag.as_deref(), row.start, ROW, &row.histogram, row.losses)?),
+        Item::Event(at, text) => Ok(writer.event(at.since(base), &text)?),
+    })
+}
+
+/// Merges what `readers` return, in memory.
+pub(super) fn merged_log(readers: Vec<Reader>) -> Result<Log, ReadError> {
+    let mut log = Log::default();
+    Merger::new(readers)?.run(|item| -> Result<(), ReadError> {
+        match item {
+            Item::Row(row) => log.add(&row),
+            Item::Event(at, text) => log.events.push((at, text)),
         }
-        match source.next.take() {
-            Some(Item::Row(row)) => {
-                merged.count += row.histogram.len();
-                add(&mut pending, base, row);
+        Ok(())
+    })?;
+    for series in &mut log.series {
+        series.points.sort_by_key(|point| point.at);
+    }
+    Ok(log)
+}
+
+struct Merger {
+    sources: Vec<Source>,
+    /// The time that the merged rows count from.
+    base: Timestamp,
+    pending: PendingRows,
+    merged: Merged,
+}
+
+impl Merger {
+    fn new(readers: Vec<Reader>) -> Result<Self, ReadError> {
+        let sources = readers.into_iter().map(Source::new).collect::<Result<Vec<_>, _>>()?;
+        let base = sources.iter().filter_map(Source::at).min().unwrap_or_default();
+        Ok(Self { sources, base, pending: PendingRows::new(), merged: Merged::default() })
+    }
+
+    /// Gives each merged row and each event to `put`.
+    fn run<E: From<ReadError>>(mut self, mut put: impl FnMut(Item) -> Result<(), E>) -> Result<Merged, E> {
+        while let Some((next_time, index)) = self.earliest() {
+            // Every row still to come begins at `next_time` or later.
+            while let Some(row) = self.take_row_before(next_time.since(self.base).get() / ROW.get()) {
+                put(Item::Row(row))?;
             }
-            Some(Item::Event(at, text)) => writer.event(Span::new(at.get().saturating_sub(base.get())), &text)?,
-            None => {}
+            match self.sources[index].next.take() {
+                Some(Item::Row(row)) => self.add(index, row),
+                Some(Item::Event(at, text)) => {
+                    put(Item::Event(at, events::with_server_of(self.sources[index].reader.path(), text)))?;
+                }
+                None => {}
+            }
+            let source = &mut self.sources[index];
+            source.next = source.reader.next_item()?;
+            if source.next.is_none() {
+                self.end(index);
+            }
         }
-        source.next = source.reader.next_item()?;
+        while let Some(row) = self.take_row_before(u64::MAX) {
+            put(Item::Row(row))?;
+        }
+        let cut = self.sources.iter().filter(|source| source.reader.is_cut());
+        Ok(Merged { cut: cut.map(|source| source.reader.path().to_owned()).collect(), ..self.merged })
     }
-    for ((second, tag), histogram) in pending {
-        writer.row(tag.as_deref(), Span::new(second * ROW.get()), ROW, &histogram)?;
+
+    /// The time of the earliest next item, and the index of its source.
+    fn earliest(&self) -> Option<(Timestamp, usize)> {
+        self.sources.iter().enumerate().filter_map(|(index, source)| Some((source.at()?, index))).min()
     }
-    merged.cut = sources
-        .into_iter()
-        .filter(|source| source.reader.is_cut())
-        .map(|source| source.reader.path().to_owned())
-        .collect();
-    Ok(merged)
-}
 
-/// The index of the source whose next item is the earliest.
-fn earliest(sources: &[Source]) -> Option<usize> {
-    let times = sources.iter().enumerate().filter_map(|(index, source)| Some((source.at()?, index)));
-    times.min().map(|(_, index)| index)
-}
+    fn pending_row(&mut self, second: u64, tag: Option<String>) -> &mut PendingRow {
+        let empty = || PendingRow { histogram: super::sum(), losses: BTreeMap::new() };
+        self.pending.entry((second, tag)).or_insert_with(empty)
+    }
 
-fn add(pending: &mut PendingRows, base: Timestamp, row: Row) {
-    let middle = row.at.get().saturating_sub(base.get()).saturating_add(row.length.get().min(ROW.get()) / 2);
-    let sum = pending.entry((middle / ROW.get(), row.tag)).or_insert_with(super::sum);
-    sum.add(&row.histogram).expect("a histogram that resizes takes any value");
+    fn add(&mut self, index: usize, row: Row) {
+        let middle = row.at.since(self.base).get().saturating_add(row.length.get().min(ROW.get()) / 2);
+        let second = middle / ROW.get();
+        self.sources[index].waiting.insert(row.tag.clone(), (second, row.losses.waiting));
+        let sum = self.pending_row(second, row.tag);
+        sum.histogram.add(&row.histogram).expect("a histogram that resizes takes any value");
+        let losses = sum.losses.entry(index).or_default();
+        *losses = losses.then(row.losses);
+    }
+
+    /// Counts what still waits at the end of a source as unanswered. The rows of other sources would hide it.
+    fn end(&mut self, index: usize) {
+        for (tag, (second, waiting)) in std::mem::take(&mut self.sources[index].waiting) {
+            if waiting > 0 {
+                let losses = self.pending_row(second, tag).losses.entry(index).or_default();
+                *losses = Losses { waiting, ..*losses }.at_end();
+            }
+        }
+    }
+
+    fn take_row_before(&mut self, second: u64) -> Option<Row> {
+        let first = self.pending.first_entry().filter(|first| first.key().0 < second)?;
+        let ((second, tag), PendingRow { histogram, losses }) = first.remove_entry();
+        let losses: Losses = losses.into_values().sum();
+        self.merged.count += histogram.len();
+        self.merged.losses = self.merged.losses.then(losses);
+        let start = Span::new(second * ROW.get());
+        let at = Timestamp::new(self.base.get().saturating_add(start.get()));
+        Some(Row { tag, start, at, length: ROW, histogram, losses })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::histogram;
-    use crate::series::Log;
 
     #[test]
     fn rows_of_one_second_become_one_and_nothing_is_lost() {

@@ -18,6 +18,7 @@ use hdrhistogram::serialization::Deserializer;
 use ordain_types::{Span, Timestamp};
 
 use super::decode::{self, SHORT};
+use super::losses::{self, Losses};
 
 /// Maximum line length. Even a five-digit histogram with a value in every bucket is shorter.
 const LINE_MAX: usize = 64 << 20;
@@ -40,6 +41,9 @@ pub struct Row {
     pub length: Span,
     /// What was recorded.
     pub histogram: Histogram<u64>,
+    /// The requests that ended without an answer.
+    #[doc(hidden)]
+    pub losses: Losses,
 }
 
 /// One item of a log.
@@ -88,6 +92,7 @@ const COMPRESSED: [(&[u8], &str); 3] = [
     (b"BZh", "compressed with bzip2, and only gzip is read: unpack it with `bunzip2`"),
 ];
 const ERROR_CELL: &str = "a spreadsheet has put an error in place of a number: copy the log again, or delete this line";
+const LOSSES: &str = "the count of lost requests is damaged: copy the log again, or delete this line";
 const WIDE: &str = "text in UTF-16, as some programs on Windows save it: save it as UTF-8";
 
 /// The rows and events that a reader returns; all by default.
@@ -128,6 +133,9 @@ pub struct Reader {
     /// The base, where no header names it: the first row decides.
     implied_base_s: Option<f64>,
     filter: Filter,
+    skips_rows: bool,
+    /// The losses of the row that comes next.
+    losses: Option<Losses>,
     /// Zero bytes skipped.
     zeros: u64,
     is_gzip: bool,
@@ -178,6 +186,8 @@ impl Reader {
             base_s: None,
             implied_base_s: None,
             filter: Filter::default(),
+            skips_rows: false,
+            losses: None,
             zeros: 0,
             is_gzip: false,
             is_cut: false,
@@ -189,6 +199,11 @@ impl Reader {
     pub(super) fn only(self, filter: Filter, base: Option<Timestamp>) -> Self {
         let implied_base_s = base.map(|base| std::time::Duration::from_nanos(base.get()).as_secs_f64());
         Self { implied_base_s, filter, ..self }
+    }
+
+    /// Returns only events.
+    pub(super) fn without_rows(self) -> Self {
+        Self { skips_rows: true, ..self }
     }
 
     /// Zero bytes skipped so far.
@@ -230,12 +245,17 @@ impl Reader {
                 }
             }
         }
+        let lacks_row = self.losses.take().is_some() && !self.skips_rows;
+        self.is_cut |= lacks_row;
         Ok(None)
     }
 
     /// Whether the current line, which has the error `what`, may be the beginning of a row. A first line without a
     /// histogram rather means another kind of file.
     fn may_be_cut(&self, what: &str) -> bool {
+        if what == LOSSES {
+            return true;
+        }
         let begins_like_a_row = self.line.iter().take(4).all(|byte| b"Tag=0123456789.,;\"".contains(byte));
         begins_like_a_row && (what == SHORT || (what == NO_ROW && self.number > 1))
     }
@@ -334,6 +354,10 @@ impl Reader {
                     comment.trim_start_matches("[Event:").trim_start().split_once(' ').map_or("", |(_, text)| text);
                 let at = timestamp(seconds + self.base_s.or(self.implied_base_s).or(self.start_s).unwrap_or(0.0));
                 return Ok(Some(Item::Event(at, words.trim_end_matches(']').to_owned())));
+            } else if let Some(counts) = comment.strip_prefix(losses::COMMENT) {
+                // If somebody has deleted a damaged row, its losses count in the next.
+                let losses = Losses::parse(counts).ok_or(LOSSES)?;
+                self.losses = Some(self.losses.unwrap_or(Losses::NONE).then(losses));
             } else if separator.is_some() && comment.starts_with(|first: char| first.is_ascii_uppercase()) {
                 // `#REF!,1.000,..` is a row with a spreadsheet error, not a comment.
                 return Err(ERROR_CELL);
@@ -341,7 +365,7 @@ impl Reader {
             return Ok(None);
         }
         let head = text.trim_start_matches('"').get(..HEAD.len());
-        if head.is_some_and(|head| head.eq_ignore_ascii_case(HEAD)) {
+        if self.skips_rows || head.is_some_and(|head| head.eq_ignore_ascii_case(HEAD)) {
             return Ok(None);
         }
         let Fields { tag, start, length, encoded } = Fields::split(text, separator.unwrap_or(',')).ok_or(NO_ROW)?;
@@ -350,7 +374,8 @@ impl Reader {
         // Without a base, a time long before the start counts from the start, and any other from 1970.
         let implied = *self.implied_base_s.get_or_insert(if start < start_s - YEAR_S { start_s } else { 0.0 });
         let at = timestamp(start + self.base_s.unwrap_or(implied));
-        Ok(Some(Item::Row(Row { tag, start: span(start), at, length: span(length), histogram })))
+        let losses = self.losses.take().unwrap_or(Losses::UNKNOWN);
+        Ok(Some(Item::Row(Row { tag, start: span(start), at, length: span(length), histogram, losses })))
     }
 }
 

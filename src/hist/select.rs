@@ -77,6 +77,15 @@ impl Source {
         Ok(log)
     }
 
+    /// Whether tags were asked for.
+    pub(super) const fn has_chosen_tags(&self) -> bool {
+        !self.filter.tags.is_empty()
+    }
+
+    pub(super) fn choose_tags(&mut self, tags: Vec<Option<String>>) {
+        self.filter.tags = tags;
+    }
+
     /// Whether any row was chosen.
     #[must_use]
     pub fn has_chosen(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The data of a log that summaries and plots need: the sum of its histograms, and a few percentiles of each row.
 //!
-//! **Limits.** A row takes about 60 bytes, whatever its histogram holds, so a day of one-second rows takes 5 MB.
+//! **Limits.** A row takes about 200 bytes, whatever its histogram holds, so a day of one-second rows takes 17 MB.
 //! **Not here**: reading ([`super::read`]), drawing ([`super::plot`]).
 
 use std::path::Path;
@@ -8,6 +8,8 @@ use std::path::Path;
 use hdrhistogram::Histogram;
 use ordain_types::{Span, Timestamp};
 
+use super::losses::Losses;
+use super::percentiles::Percentiles;
 use super::read::{Item, ReadError, Reader, Row};
 
 /// A row without its histogram.
@@ -23,6 +25,12 @@ pub struct Point {
     pub count: u64,
     /// The percentiles 50, 90, 99, 99.9 and 99.99, and the maximum; zeros if there are no values.
     pub values: [u64; 6],
+    /// The requests that ended without an answer.
+    #[doc(hidden)]
+    pub losses: Losses,
+    /// Unlike `values`, these include the lost requests.
+    #[doc(hidden)]
+    pub percentiles: Percentiles,
 }
 
 impl Point {
@@ -44,30 +52,9 @@ impl Point {
     }
 }
 
-/// Computes [`Point::values`] in one pass.
-fn values(recorded: &Histogram<u64>) -> [u64; 6] {
-    /// For each percentile, how many values in 10,000 are above it.
-    const BEYOND: [u64; 5] = [5_000, 1_000, 100, 10, 1];
-    let mut found = [recorded.max(); 6];
-    if recorded.is_empty() {
-        return [0; 6];
-    }
-    let count = recorded.len();
-    // The rank of each percentile, rounded up.
-    let ranks = BEYOND.map(|beyond| (count - count / 10_000 * beyond - count % 10_000 * beyond / 10_000).max(1));
-    let mut next = 0;
-    let mut seen = 0;
-    for bucket in recorded.iter_recorded() {
-        seen += bucket.count_since_last_iteration();
-        while next < ranks.len() && seen >= ranks[next] {
-            found[next] = bucket.value_iterated_to().min(recorded.max());
-            next += 1;
-        }
-        if next == ranks.len() {
-            break;
-        }
-    }
-    found
+/// [`Point::values`], from the percentiles of the answered requests.
+fn values(of_answered: Percentiles) -> [u64; 6] {
+    of_answered.or_max().all().map(|percentile| percentile.ns().unwrap_or(0))
 }
 
 /// All rows of one tag.
@@ -125,7 +112,14 @@ impl Log {
         if found.is_none() {
             self.series.push(Series { tag: row.tag.clone(), total: super::sum(), points: Vec::new() });
         }
-        self.series[index].add(row.start, row.at, row.length, &row.histogram);
+        self.series[index].add_with_losses(row.start, row.at, row.length, &row.histogram, row.losses);
+    }
+
+    /// Whether any request was answered or lost.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_requests(&self) -> bool {
+        self.series.iter().any(|series| series.requests() > 0)
     }
 }
 
@@ -133,6 +127,7 @@ impl Series {
     /// The rows, without a last one that is too short and has too few values to compare with the one before it.
     pub(super) fn without_stub(&self) -> &[Point] {
         match self.points.as_slice() {
+            all @ [.., last] if last.losses.total() > 0 => all,
             [.., before, last] if last.length.get() < before.length.get() / 10 && last.count < before.count / 10 => {
                 &self.points[..self.points.len() - 1]
             }
@@ -145,10 +140,55 @@ impl Series {
     /// # Panics
     /// Never: the sum takes any value.
     pub fn add(&mut self, start: Span, at: Timestamp, length: Span, recorded: &Histogram<u64>) {
-        self.points.push(Point { start, at, length, count: recorded.len(), values: values(recorded) });
+        self.add_with_losses(start, at, length, recorded, Losses::UNKNOWN);
+    }
+
+    /// Adds a row whose losses were counted.
+    ///
+    /// # Panics
+    /// Never: the sum takes any value.
+    #[doc(hidden)]
+    pub fn add_with_losses(
+        &mut self,
+        start: Span,
+        at: Timestamp,
+        length: Span,
+        recorded: &Histogram<u64>,
+        losses: Losses,
+    ) {
+        let percentiles = Percentiles::of(recorded, losses.total());
+        let of_answered = if losses.total() == 0 { percentiles } else { Percentiles::of(recorded, 0) };
+        self.points.push(Point {
+            start,
+            at,
+            length,
+            count: recorded.len(),
+            values: values(of_answered),
+            losses,
+            percentiles,
+        });
         if !recorded.is_empty() {
             self.total.add(recorded).expect("a histogram that resizes takes any value");
         }
+    }
+
+    /// What all rows lost together.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn losses(&self) -> Losses {
+        self.points.iter().map(|point| point.losses).fold(Losses::NONE, Losses::then).at_end()
+    }
+
+    /// Answered and lost requests together.
+    pub(super) fn requests(&self) -> u64 {
+        self.total.len().saturating_add(self.losses().total())
+    }
+
+    /// The percentiles of all requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn percentiles(&self) -> Percentiles {
+        Percentiles::of(&self.total, self.losses().total())
     }
 
     /// How long all rows lasted together.
@@ -172,7 +212,7 @@ mod tests {
             }
             let mut want = [0.5, 0.9, 0.99, 0.999, 0.9999, 1.0].map(|share| recorded.value_at_quantile(share));
             want[5] = recorded.max();
-            let found = values(&recorded);
+            let found = values(Percentiles::of(&recorded, 0));
             for (found, want) in found.into_iter().zip(want) {
                 assert!(found.abs_diff(want) <= want / 500, "{count} values: {found} is not {want}");
             }

@@ -19,6 +19,8 @@ use hdrhistogram::serialization::{Serializer as _, V2Serializer};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use ordain_types::{Span, Timestamp};
 
+use super::losses::Losses;
+
 /// The first word of a compressed histogram in HdrHistogram's encoding V2.
 const COMPRESSED: u32 = 0x1c84_9314;
 
@@ -78,6 +80,19 @@ impl Writer {
     /// # Errors
     /// If the file cannot be written.
     pub fn row(&mut self, tag: Option<&str>, start: Span, length: Span, histogram: &Histogram<u64>) -> io::Result<()> {
+        self.row_with_losses(tag, start, length, histogram, Losses::UNKNOWN)
+    }
+
+    /// The same, for a writer that counts the requests which got no answer.
+    #[doc(hidden)]
+    pub fn row_with_losses(
+        &mut self,
+        tag: Option<&str>,
+        start: Span,
+        length: Span,
+        histogram: &Histogram<u64>,
+        losses: Losses,
+    ) -> io::Result<()> {
         self.serializer.serialize(histogram, &mut self.compressor).map_err(io::Error::other)?;
         let compressed = self.compressor.reset(Vec::new())?;
         let len = u32::try_from(compressed.len()).map_err(io::Error::other)?;
@@ -85,7 +100,8 @@ impl Writer {
         let tag = tag.map(|tag| format!("Tag={tag},")).unwrap_or_default();
         let start = decimal(start.get() / 1_000_000);
         let length = decimal(length.get() / 1_000_000);
-        self.line = format!("{tag}{start},{length},{},", decimal(histogram.max() / 1_000));
+        // Both lines go in one write, so that no row is left without its losses.
+        self.line = format!("{}{tag}{start},{length},{},", losses.comment(), decimal(histogram.max() / 1_000));
         STANDARD.encode_string(bytes, &mut self.line);
         self.line.push('\n');
         self.write_line()

@@ -671,11 +671,12 @@ fn load_of_which_all_is_refused_says_no_and_why() {
 fn load_through_loss_and_refusals_still_verifies() {
     let dir = tempfile::tempdir().unwrap();
     let trace = dir.path().join("run.trace");
+    let hist = dir.path().join("run.hlog");
     let manners = Manners { lost_percent: 5, refuse_every: 97, ..Manners::default() };
     let report = StandIn::new(manners).during(|stand_in| {
         let flags = ["load", "--rate", "2000", "--duration", "1s", "--warmup", "0s", "--json", "--timeout", "5s"];
         let more = ["--skew", "zipf:1.1", "--participants", "1..8", "--history", "16", "--clients", "40"];
-        let files = ["--trace", trace.to_str().unwrap()];
+        let files = ["--trace", trace.to_str().unwrap(), "--hist", hist.to_str().unwrap()];
         json(&stand_in.ordain(&[&flags[..], &more[..], &files[..]].concat()))
     });
     assert!(
@@ -687,6 +688,12 @@ fn load_through_loss_and_refusals_still_verifies() {
         + report["refused"]["held_back"].as_u64().unwrap_or(0)
         + report["unanswered"].as_u64().unwrap();
     assert_eq!(report["offered"], sum);
+    let show = Command::new(env!("CARGO_BIN_EXE_ordain")).args(["hist", "show", "--json"]).arg(&hist).output();
+    let logged = &json(&show.unwrap())["logs"][0];
+    let counts = ["count", "refused", "unanswered"].map(|name| logged[name].as_u64().unwrap());
+    assert_eq!((counts.iter().sum::<u64>(), &logged["count"]), (sum, &report["ordered"]), "{logged}");
+    assert_eq!(logged["offered_latency_us"], report["offered_latency_us"]);
+    assert_eq!(report["offered_latency_us"]["max"], "lost");
     assert_eq!((&report["duplicates"], &report["contradictions"]), (&0.into(), &0.into()));
     let verify = Command::new(env!("CARGO_BIN_EXE_ordain")).arg("verify").arg(&trace).output().unwrap();
     assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stdout));
@@ -730,7 +737,7 @@ fn search_reports_the_best_of_its_confirmed_steps() {
 #[test]
 fn missed_target_is_reported_with_what_was_measured() {
     StandIn::new(Manners::default()).during(|stand_in| {
-        let flags = ["load", "--rate", "500", "--duration", "300ms", "--warmup", "0s", "--target-p99", "1us"];
+        let flags = ["load", "--rate", "500", "--duration", "500ms", "--warmup", "0s", "--target-p99", "1us"];
         let output = stand_in.ordain(&flags);
         let text = stderr(&output);
         assert_eq!(output.status.code(), Some(1), "{text}");

@@ -128,7 +128,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let json = Json { report: &report, verified, crash: cost, interrupted };
         out::line(serde_json::to_string(&json).unwrap_or_default())?;
     } else {
-        out::text(show::table(&report))?;
+        // A newcomer would read the unit `us` as a word.
+        out::text(show::table(&report).replace(" us ", " µs ").replace(" us\n", " µs\n"))?;
         if let Some(cost) = &cost {
             out::text(cost.text())?;
         }

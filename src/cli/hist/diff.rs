@@ -1,13 +1,21 @@
-//! `ordain hist diff`: are later runs slower than earlier ones, beyond the noise between runs? For people, and for CI.
+//! `ordain hist diff`: did later runs lose requests, or are they slower than earlier ones beyond the noise between
+//! runs? For people, and for CI.
 //!
-//! **Not here**: how that is judged ([`compare`]).
+//! **Why any later loss fails**, also if the earlier runs lost more: a change is not shown to be good by runs that
+//! overloaded the cluster or met a fault. Losses of the earlier runs alone are what a change may have cured.
+//! **Not here**: how latencies are judged ([`compare`]).
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use ordain_hist::compare::{self, Measure, RUNS_MIN, Verdict};
+use ordain_hist::compare::{self, LeftOut, Measure, RUNS_MIN, Verdict};
+use ordain_hist::losses::Losses;
+use ordain_hist::percentiles::{LOST_NOTE, Percentile, requests_needed};
+use ordain_hist::series::{Log, Series};
+use ordain_workload::load::report::float;
 use serde::Serialize;
 
+use super::lost;
 use super::part::{Part, chosen, own_zeros};
 use crate::error::{Error, Status};
 use crate::out;
@@ -18,7 +26,8 @@ const EXAMPLES: &str = "Examples:
 
 Two single logs show a difference, but not whether it is more than noise: that takes at least 5 runs a side. Alternate \
 them (old, new, old, new, ..), so that whatever else changes on the machine affects both sides alike. If nothing has \
-changed, a slowdown is falsely reported at most once in 200 times. Exit status 1: the later runs are slower.";
+changed, a slowdown is falsely reported at most once in 200 times. Exit status 1: the later runs are slower, \
+or any of them has a refused or unanswered request.";
 
 /// Written by hand, because the generated usage would allow more than two logs without a flag.
 const USAGE: &str = "ordain hist diff [OPTIONS] <BEFORE> <AFTER>
@@ -63,17 +72,77 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let (sources, _) = args.part.choose(before.iter().chain(after), own_zeros)?;
     let logs = chosen(sources)?;
     let (logs_before, logs_after) = logs.split_at(before.len());
-    let measures = compare::measures(logs_before, logs_after);
-    if measures.is_empty() {
-        return Err(Error::usage("nothing to compare: no kind of latency is in all of these logs at least 40 times"));
+    let comparison = Comparison::of(logs_before, logs_after);
+    if comparison.measures.is_empty() && !comparison.has_later_losses() {
+        let needed = requests_needed("p50");
+        return Err(Error::usage(format!(
+            "nothing to compare: no kind of latency is in all of these logs at least {needed} times"
+        )));
     }
-    let verdict = compare::judge(&measures);
     if args.json {
-        out::line(json(&measures, verdict))?;
+        out::line(comparison.json())?;
     } else {
-        out::text(table(&measures, verdict))?;
+        let uncounted = before.iter().chain(after).zip(&logs).filter(|(_, log)| !losses(log).is_complete);
+        let uncounted = lost::uncounted_note(uncounted.map(|(path, _)| path.display().to_string()).collect());
+        let mut lines = comparison.table();
+        lines.extend(comparison.notes());
+        lines.extend(uncounted);
+        lines.push(comparison.conclusion());
+        out::text(lines.join("\n") + "\n")?;
     }
-    Ok(if matches!(verdict, Verdict::Slower { .. }) { Status::No } else { Status::Done }.into())
+    Ok(if comparison.passes() { Status::Done } else { Status::No }.into())
+}
+
+fn losses(log: &Log) -> Losses {
+    log.series.iter().map(Series::losses).sum()
+}
+
+/// The runs of one side together.
+struct Side {
+    runs: usize,
+    answered: u64,
+    losses: Losses,
+}
+
+impl Side {
+    fn of(logs: &[Log]) -> Self {
+        let answered = logs.iter().flat_map(|log| &log.series).map(|series| series.total.len());
+        Self {
+            runs: logs.len(),
+            answered: answered.fold(0, u64::saturating_add),
+            losses: logs.iter().map(losses).sum(),
+        }
+    }
+
+    const fn requests(&self) -> u64 {
+        self.answered.saturating_add(self.losses.total())
+    }
+
+    fn lost_share(&self) -> f64 {
+        float(self.losses.total()) / float(self.requests().max(1))
+    }
+
+    /// The rest of a sentence about its runs.
+    fn lost_text(&self) -> String {
+        match self.losses.total() {
+            0 if self.losses.is_complete => "lost none".to_owned(),
+            0 => "did not count their losses".to_owned(),
+            lost => format!("lost {lost} of {} requests ({})", self.requests(), self.losses),
+        }
+    }
+
+    fn json(&self) -> JsonSide {
+        JsonSide { count: self.answered, losses: self.losses.into() }
+    }
+}
+
+struct Comparison {
+    before: Side,
+    after: Side,
+    measures: Vec<Measure>,
+    left_out: Vec<LeftOut>,
+    /// On the latencies.
+    verdict: Verdict,
 }
 
 #[derive(Serialize)]
@@ -81,9 +150,22 @@ struct Json {
     schema: u32,
     /// `slower`, `faster`, `same` or `cannot_tell`.
     verdict: &'static str,
-    /// For `slower` and `faster`: the probability that equal sides would differ this much.
+    /// If latencies decide for `slower` or `faster`: the probability that equal sides would differ this much.
     chance: Option<f64>,
+    /// Whether the exit status is 0.
+    passed: bool,
+    before: JsonSide,
+    after: JsonSide,
+    /// The percentiles that have a number in every run.
     measures: Vec<Row>,
+    left_out: Vec<JsonLeftOut>,
+}
+
+#[derive(Serialize)]
+struct JsonSide {
+    count: u64,
+    #[serde(flatten)]
+    losses: lost::Counts,
 }
 
 #[derive(Serialize)]
@@ -96,61 +178,154 @@ struct Row {
     noise: f64,
 }
 
-fn json(measures: &[Measure], verdict: Verdict) -> String {
-    let (word, chance) = match verdict {
-        Verdict::Slower { chance, .. } => ("slower", Some(chance)),
-        Verdict::Faster { chance, .. } => ("faster", Some(chance)),
-        Verdict::Same => ("same", None),
-        Verdict::CannotTell => ("cannot_tell", None),
-    };
-    let thousandths = |value: f64| (value * 1_000.0).round() / 1_000.0;
-    let row = |measure: &Measure| Row {
-        tag: measure.tag.clone(),
-        point: measure.point,
-        before_us: measure.before.iter().map(|ns| ns / 1_000.0).collect(),
-        after_us: measure.after.iter().map(|ns| ns / 1_000.0).collect(),
-        ratio: thousandths(measure.ratio()),
-        noise: thousandths(measure.noise()),
-    };
-    let json = Json { schema: 1, verdict: word, chance, measures: measures.iter().map(row).collect() };
-    serde_json::to_string(&json).expect("a verdict has string keys only")
+#[derive(Serialize)]
+struct JsonLeftOut {
+    tag: Option<String>,
+    point: &'static str,
+    why: Percentile,
 }
 
-fn table(measures: &[Measure], verdict: Verdict) -> String {
-    let runs_before = measures.first().map_or(0, |measure| measure.before.len());
-    let runs_after = measures.first().map_or(0, |measure| measure.after.len());
-    let has_noise = runs_before + runs_after > 2;
-    let mut text = format!("{:<20} {:>12} {:>12} {:>10} {:>10}\n", "us", "before", "after", "change", "noise");
-    for measure in measures {
-        let name = name(measure);
-        let noise = if has_noise { format!("{:.1} %", 100.0 * measure.noise()) } else { "unknown".to_owned() };
-        text += &format!(
-            "{name:<20} {:>12.1} {:>12.1} {:>10} {noise:>10}\n",
-            compare::median(&measure.before) / 1_000.0,
-            compare::median(&measure.after) / 1_000.0,
-            change(measure)
-        );
+impl Comparison {
+    fn of(before: &[Log], after: &[Log]) -> Self {
+        let (measures, left_out) = compare::measures_and_left_out(before, after);
+        let verdict = compare::judge(&measures);
+        Self { before: Side::of(before), after: Side::of(after), measures, left_out, verdict }
     }
-    let difference = |word: &str, measure: &Measure, chance: f64| {
-        let odds = format!("equal sides differ as much {:.2} times in 100", 100.0 * chance);
-        format!("{word}: {} by {} ({odds})\n", name(measure), change(measure))
-    };
-    text + &match verdict {
-        Verdict::Slower { measure, chance } => difference("slower", &measures[measure], chance),
-        Verdict::Faster { measure, chance } => difference("faster", &measures[measure], chance),
-        Verdict::Same => "no difference beyond the noise between runs\n".to_owned(),
-        Verdict::CannotTell => format!(
-            "cannot tell: {} and {} runs do not show how much runs differ by themselves; give at least {RUNS_MIN} a side, with \
-             --before and --after\n",
-            runs_before, runs_after
-        ),
+
+    const fn has_later_losses(&self) -> bool {
+        self.after.losses.total() > 0
+    }
+
+    const fn passes(&self) -> bool {
+        !self.has_later_losses() && !matches!(self.verdict, Verdict::Slower { .. })
+    }
+
+    fn json(&self) -> String {
+        let (verdict, chance) = match self.verdict {
+            Verdict::Slower { chance, .. } => ("slower", Some(chance)),
+            // A lost request is slower than any answer, and programs know only these four words.
+            _ if self.after.lost_share() > self.before.lost_share() => ("slower", None),
+            _ if self.has_later_losses() => ("cannot_tell", None),
+            Verdict::Faster { chance, .. } => ("faster", Some(chance)),
+            Verdict::Same => ("same", None),
+            Verdict::CannotTell => ("cannot_tell", None),
+        };
+        let thousandths = |value: f64| (value * 1_000.0).round() / 1_000.0;
+        let row = |measure: &Measure| Row {
+            tag: measure.tag.clone(),
+            point: measure.point,
+            before_us: measure.before.iter().map(|ns| ns / 1_000.0).collect(),
+            after_us: measure.after.iter().map(|ns| ns / 1_000.0).collect(),
+            ratio: thousandths(measure.ratio()),
+            noise: thousandths(measure.noise()),
+        };
+        let left_out = |tag: &Option<String>, point, why| JsonLeftOut { tag: tag.clone(), point, why };
+        let (lost, numbers): (Vec<&Measure>, Vec<&Measure>) =
+            self.measures.iter().partition(|measure| has_lost(measure));
+        let lost = lost.iter().map(|measure| left_out(&measure.tag, measure.point, Percentile::Lost));
+        let too_few = self.left_out.iter().map(|few| left_out(&few.tag, few.point, Percentile::TooFew));
+        let json = Json {
+            schema: 1,
+            verdict,
+            chance,
+            passed: self.passes(),
+            before: self.before.json(),
+            after: self.after.json(),
+            measures: numbers.into_iter().map(row).collect(),
+            left_out: lost.chain(too_few).collect(),
+        };
+        serde_json::to_string(&json).expect("a verdict has string keys only")
+    }
+
+    /// The counts of all runs together, and the median run's percentiles.
+    fn table(&self) -> Vec<String> {
+        let line = |name: &str, [before, after]: [String; 2], change: &str, noise: &str| {
+            format!("{name:<20} {before:>12} {after:>12} {change:>10} {noise:>10}").trim_end().to_owned()
+        };
+        let sides = [&self.before, &self.after];
+        let mut lines = vec![line("", ["before", "after"].map(str::to_owned), "change", "noise")];
+        lines.push(line("answered", sides.map(|side| side.answered.to_string()), "", ""));
+        if sides.iter().any(|side| side.losses.total() > 0) {
+            lines.push(line("refused", sides.map(|side| lost::cell(side.losses.refused, side.losses)), "", ""));
+            lines.push(line("unanswered", sides.map(|side| lost::cell(side.losses.unanswered, side.losses)), "", ""));
+        }
+        let has_noise = self.before.runs + self.after.runs > 2;
+        for measure in &self.measures {
+            let is_known = has_noise && !has_lost(measure);
+            let noise = if is_known { format!("{:.1} %", 100.0 * measure.noise()) } else { "unknown".to_owned() };
+            let medians = [&measure.before, &measure.after].map(|runs| median(runs).to_string());
+            let change = change(measure).unwrap_or_default();
+            lines.push(line(&name(measure.tag.as_deref(), measure.point), medians, &change, &noise));
+        }
+        lines
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if self.measures.iter().any(has_lost) {
+            notes.push(LOST_NOTE.to_owned());
+        }
+        for LeftOut { tag, point, runs, .. } in &self.left_out {
+            notes.push(format!(
+                "{} is left out: too few requests in {runs} of the runs; it needs {}",
+                name(tag.as_deref(), point),
+                requests_needed(point)
+            ));
+        }
+        if self.before.losses.total() > 0 && !self.has_later_losses() {
+            notes.push(format!(
+                "the earlier runs {}; the later ones {}",
+                self.before.lost_text(),
+                self.after.lost_text()
+            ));
+        }
+        notes
+    }
+
+    fn conclusion(&self) -> String {
+        if self.has_later_losses() {
+            return format!(
+                "failed: the later runs {}; the earlier ones {}",
+                self.after.lost_text(),
+                self.before.lost_text()
+            );
+        }
+        let difference = |word: &str, measure: &Measure, chance: f64| {
+            let by = change(measure).map(|change| format!(" by {change}")).unwrap_or_default();
+            let odds = format!("equal sides differ as much {:.2} times in 100", 100.0 * chance);
+            format!("{word}: {}{by} ({odds})", name(measure.tag.as_deref(), measure.point))
+        };
+        match self.verdict {
+            Verdict::Slower { measure, chance } => difference("slower", &self.measures[measure], chance),
+            Verdict::Faster { measure, chance } => difference("faster", &self.measures[measure], chance),
+            Verdict::Same if self.after.losses.is_complete => "no difference beyond the noise between runs".to_owned(),
+            Verdict::Same => "no difference beyond the noise between runs, among the answered requests".to_owned(),
+            Verdict::CannotTell => format!(
+                "cannot tell: {} and {} runs do not show how much runs differ by themselves; give at least {RUNS_MIN} a \
+                 side, with --before and --after",
+                self.before.runs, self.after.runs
+            ),
+        }
     }
 }
 
-fn name(measure: &Measure) -> String {
-    measure.tag.as_ref().map_or(measure.point.to_owned(), |tag| format!("{tag} {}", measure.point))
+/// Whether the percentile falls among the lost requests of any run.
+fn has_lost(measure: &Measure) -> bool {
+    measure.before.iter().chain(&measure.after).any(|ns| ns.is_infinite())
 }
 
-fn change(measure: &Measure) -> String {
-    format!("{:+.1} %", 100.0 * (measure.ratio() - 1.0))
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it was made of whole nanoseconds")]
+fn median(runs: &[f64]) -> Percentile {
+    let ns = compare::median(runs);
+    if ns.is_finite() { Percentile::Took(ns as u64) } else { Percentile::Lost }
+}
+
+fn name(tag: Option<&str>, point: &str) -> String {
+    tag.map_or(point.to_owned(), |tag| format!("{tag} {point}"))
+}
+
+/// `None` if the median of a side is lost.
+fn change(measure: &Measure) -> Option<String> {
+    let ratio = measure.ratio();
+    ratio.is_normal().then(|| format!("{:+.1} %", 100.0 * (ratio - 1.0)))
 }

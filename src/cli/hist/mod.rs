@@ -1,9 +1,10 @@
 //! `ordain hist`: tools for interval logs, which `ordain load --hist` and servers write in the HdrHistogram format.
 //!
-//! **Files**: `show`, `diff`, and `part`, which reads the logs; `merge` and `plot` are here. **Not here**: the format and the algorithms
-//! ([`ordain_hist`]).
+//! **Files**: `show`, `diff`, `lost` for what both say of losses, and `part`, which reads the logs; `merge` and `plot`
+//! are here. **Not here**: the format and the algorithms ([`ordain_hist`]).
 
 mod diff;
+mod lost;
 mod part;
 mod show;
 
@@ -11,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use ordain_hist::merge::{MergeError, merge_from};
-use ordain_hist::plot;
+use ordain_hist::plot::{self, Servers, Subjects};
 use ordain_hist::select::Source;
 use ordain_workload::output_file::{Kind, Output, OutputError};
 
-use self::part::{Part, chosen, shared_zeros};
+use self::part::{Part, shared_zeros};
 use crate::error::{Error, Status};
 use crate::out;
 
@@ -36,9 +37,9 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Show the percentiles of each log
+    /// Show the percentiles and the lost requests of each log
     Show(show::Args),
-    /// Tell whether later runs are slower than earlier ones, beyond the noise between runs
+    /// Tell whether later runs lost requests, or are slower than earlier ones beyond the noise between runs
     Diff(diff::Args),
     /// Merge logs that were written at the same time into one
     Merge(Merge),
@@ -65,7 +66,11 @@ struct Merge {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   ordain hist plot before.hlog after.hlog -o runs.svg
-  ordain hist plot run.hlog d/state-1/server-1.hlog -o run.svg   epoch changes are marked
+  ordain hist plot run.hlog d/state-*/server-?.hlog -o run.svg
+  ordain hist plot --separate --tag promise d/state-*/server-?.hlog -o servers.svg
+
+Each load's log is one curve. Servers' logs of the same time are merged into one curve, which shows the stage `order` \
+unless --tag names others. Marks show when servers started, fell silent or came back.
 
 Logs that overlap in time share their time axis; others each begin at 0. Seconds given to --from and --to are those of this axis.")]
 struct Plot {
@@ -75,6 +80,9 @@ struct Plot {
     /// The SVG file to write [default: standard output]
     #[arg(short, long, value_name = "OUT")]
     output: Option<PathBuf>,
+    /// Draw a curve for each server, instead of merging their logs
+    #[arg(long)]
+    separate: bool,
     #[command(flatten)]
     part: Part,
 }
@@ -109,7 +117,8 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
             MergeError::Write(error) => output.failed(error).into(),
         })
     })?;
-    out::note(format_args!("{}: {} latencies of {} logs", args.output.display(), done.count, args.files.len()));
+    let lost = if done.losses.total() > 0 { format!("; {}", done.losses) } else { String::new() };
+    out::note(format_args!("{}: {} latencies of {} logs{lost}", args.output.display(), done.count, args.files.len()));
     Ok(Status::Done.into())
 }
 
@@ -117,11 +126,13 @@ fn plotted(args: &Plot) -> Result<ExitCode, Error> {
     let output = args.output.as_deref().map(|path| Output::plan("-o", path, Kind::Picture)).transpose()?;
     let foreign = args.output.as_deref().and_then(foreign_ending);
     let (sources, zeros) = args.part.choose(&args.files, shared_zeros)?;
-    let logs: Vec<_> = args.files.iter().map(|path| path.display().to_string()).zip(chosen(sources)?).collect();
-    if logs.iter().all(|(_, log)| log.series.iter().all(|series| series.total.is_empty())) {
+    let servers = if args.separate { Servers::Separate } else { Servers::Merged };
+    let Subjects { logs, zeros, notes, .. } = Subjects::of(sources, &zeros, servers)?;
+    if !logs.iter().any(|(_, log)| log.has_requests()) {
         return Err(Error::no("nothing to draw: no latency in these logs"));
     }
-    let picture = plot::svg_of_part(&logs, &zeros, args.part.from.or(args.part.to).is_some()).map_err(Error::no)?;
+    let is_stretch = args.part.from.or(args.part.to).is_some();
+    let picture = plot::svg_of_part(&logs, &zeros, is_stretch, &notes).map_err(Error::no)?;
     match output {
         Some(output) => output.whole(|mut file| -> Result<(), OutputError> {
             std::io::Write::write_all(&mut file, picture.as_bytes()).map_err(|error| output.failed(error))

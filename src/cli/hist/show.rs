@@ -1,13 +1,16 @@
-//! `ordain hist show`: percentiles of logs, and of their rows.
+//! `ordain hist show`: percentiles and lost requests of logs, and of their rows.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use ordain_hist::losses::Losses;
+use ordain_hist::percentiles::{self, NAMES, Percentiles};
 use ordain_hist::series::{Log, Point, Series};
 use ordain_types::Timestamp;
 use ordain_workload::load::report::{Latency, micros, seconds};
 use serde::Serialize;
 
+use super::lost;
 use super::part::{Part, chosen, own_zeros};
 use crate::error::{Error, Status};
 use crate::out;
@@ -18,7 +21,8 @@ const EXAMPLES: &str = "Examples:
   ordain hist show --from 10s --to 20s run.hlog
   ordain hist show --tag order --from 14:03 --to 14:05 d/state-1/server-1.hlog
 
-Seconds given to --from and --to count from the beginning of each log, as --rows shows them.";
+Seconds given to --from and --to count from the beginning of each log, as --rows shows them. Refused and \
+unanswered requests count as slower than any answer; a percentile that falls among them is shown as `lost`.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -65,9 +69,9 @@ struct Summary {
     tag: Option<String>,
     intervals: u64,
     seconds: f64,
-    count: u64,
     mean_us: f64,
-    latency_us: Latency,
+    #[serde(flatten)]
+    requests: Requests,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     rows: Vec<Row>,
 }
@@ -79,8 +83,24 @@ struct Row {
     /// Since the beginning of the log, as `--from` counts.
     offset_s: f64,
     seconds: f64,
+    #[serde(flatten)]
+    requests: Requests,
+}
+
+/// What became of the requests of a log or a row.
+#[derive(Serialize)]
+struct Requests {
+    /// The answered ones, and their latency.
     count: u64,
     latency_us: Latency,
+    #[serde(flatten, serialize_with = "as_counts")]
+    losses: Losses,
+    /// The latency of all, with the lost ones as the slowest.
+    offered_latency_us: Percentiles,
+}
+
+fn as_counts<S: serde::Serializer>(losses: &Losses, serializer: S) -> Result<S::Ok, S::Error> {
+    lost::Counts::from(*losses).serialize(serializer)
 }
 
 impl Summary {
@@ -95,9 +115,13 @@ impl Summary {
             tag: series.tag.clone(),
             intervals: series.points.len() as u64,
             seconds: seconds(series.length()),
-            count: series.total.len(),
             mean_us: (series.total.mean() / 10.0).round() / 100.0,
-            latency_us: Latency::of(&series.total),
+            requests: Requests {
+                count: series.total.len(),
+                latency_us: Latency::of(&series.total),
+                losses: series.losses(),
+                offered_latency_us: series.percentiles(),
+            },
             rows: series.points.iter().filter_map(|point| Some(Row::of(point, rows_from?))).collect(),
         }
     }
@@ -110,29 +134,48 @@ impl Row {
             start_s: seconds(point.start),
             offset_s: seconds(point.at.since(zero)),
             seconds: seconds(point.length),
-            count: point.count,
-            latency_us: Latency { p50, p90, p99, p999, p9999, max },
+            requests: Requests {
+                count: point.count,
+                latency_us: Latency { p50, p90, p99, p999, p9999, max },
+                losses: point.losses,
+                offered_latency_us: point.percentiles,
+            },
         }
     }
 }
 
-/// Fixed columns of numbers, in microseconds.
+/// Fixed columns, and notes on them. Those for losses appear only if there are any.
 fn table(summaries: &[Summary]) -> String {
-    let mut text = format!(
-        "{:>10} {:>9} {:>10} {:>10} {:>10} {:>10} {:>10} {:>10}  {}\n",
-        "count", "seconds", "p50 us", "p90", "p99", "p99.9", "p99.99", "max", "log"
-    );
-    let line = |count: u64, seconds: f64, latency: &Latency, name: &str| {
-        let Latency { p50, p90, p99, p999, p9999, max } = *latency;
-        let cell = |us: f64| if count > 0 { format!("{us:>10.1}") } else { format!("{:>10}", "-") };
-        format!("{count:>10} {seconds:>9.3} {}  {name}\n", [p50, p90, p99, p999, p9999, max].map(cell).join(" "))
+    let has_losses = summaries.iter().any(|summary| summary.requests.losses.total() > 0);
+    let columns = |count: &str, [refused, unanswered]: [&str; 2], seconds: &str, cells: [String; 6], name: &str| {
+        let lost = if has_losses { format!(" {refused:>10} {unanswered:>10}") } else { String::new() };
+        format!("{count:>10}{lost} {seconds:>9} {}  {name}\n", cells.map(|cell| format!("{cell:>8}")).join(" "))
     };
+    let line = |requests: &Requests, seconds: f64, name: &str| {
+        let losses = requests.losses;
+        let [refused, unanswered] = [losses.refused, losses.unanswered].map(|count| lost::cell(count, losses));
+        let cells = requests.offered_latency_us.all().map(|cell| cell.to_string());
+        columns(&requests.count.to_string(), [&refused, &unanswered], &format!("{seconds:.3}"), cells, name)
+    };
+    let mut text = columns("answered", ["refused", "unanswered"], "seconds", NAMES.map(str::to_owned), "log");
+    let mut shown = Vec::new();
     for summary in summaries {
         let name = summary.tag.as_ref().map_or(summary.file.clone(), |tag| format!("{} {tag}", summary.file));
-        text += &line(summary.count, summary.seconds, &summary.latency_us, &name);
+        text += &line(&summary.requests, summary.seconds, &name);
+        shown.push(summary.requests.offered_latency_us);
         for row in &summary.rows {
-            text += &line(row.count, row.seconds, &row.latency_us, &format!("  from {:.3} s", row.offset_s));
+            let waiting = match row.requests.losses.waiting {
+                0 => String::new(),
+                count => format!(", {count} still waiting"),
+            };
+            text += &line(&row.requests, row.seconds, &format!("  from {:.3} s{waiting}", row.offset_s));
+            shown.push(row.requests.offered_latency_us);
         }
+    }
+    let uncounted = summaries.iter().filter(|summary| !summary.requests.losses.is_complete);
+    let uncounted = lost::uncounted_note(uncounted.map(|summary| summary.file.clone()).collect());
+    for note in percentiles::notes(shown).into_iter().chain(uncounted) {
+        text += &format!("{note}\n");
     }
     text
 }
@@ -154,11 +197,11 @@ mod tests {
         let log = Log { series: vec![series], ..Log::default() };
         let summaries = Summary::of("x", &log, Some(Timestamp::default()));
         assert_eq!(summaries.len(), 1);
-        assert_eq!((summaries[0].count, summaries[0].intervals), (100, 2));
-        let latency = summaries[0].latency_us;
+        assert_eq!((summaries[0].requests.count, summaries[0].intervals), (100, 2));
+        let latency = summaries[0].requests.latency_us;
         assert!((990.0..1_010.0).contains(&latency.p50) && (2_990.0..3_010.0).contains(&latency.p90), "{latency:?}");
-        assert_eq!(table(&summaries).lines().count(), 4);
+        assert_eq!(table(&summaries).lines().take_while(|line| !line.starts_with("-:")).count(), 4);
         let empty = Series { tag: None, total: ordain_hist::sum(), points: Vec::new() };
-        assert!(table(&[Summary::of_one("x", &empty, None)]).ends_with("-          -  x\n"));
+        assert!(table(&[Summary::of_one("x", &empty, None)]).contains("-        -  x\n"));
     }
 }

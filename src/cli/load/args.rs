@@ -102,7 +102,7 @@ pub struct Args {
     /// Write a self-contained HTML page with the results, charts, settings and machine
     #[arg(long, value_name = "FILE.html")]
     pub(super) report: Option<PathBuf>,
-    /// The p99 latency that must not be exceeded [with `max`: 10ms]
+    /// The p99 latency that must not be exceeded; a lost request counts as slower than any answer [with `max`: 10ms]
     #[arg(long, value_name = "TIME", value_parser = span)]
     target_p99: Option<Span>,
     /// The share of the offered requests that must be ordered, such as 99.9% [with --target-p99: 99% and none

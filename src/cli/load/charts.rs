@@ -130,8 +130,8 @@ fn failovers(area: &Area<'_>, timeline: &Timeline, servers: u32) -> Result<(), P
     for (at, _) in timeline.events.iter().filter(|(at, _)| *at <= timeline.end()) {
         chart.draw_series(LineSeries::new([(seconds(*at), 0.0), (seconds(*at), top)], BLACK.stroke_width(2)))?;
     }
-    if !timeline.events.is_empty() {
-        names.push(("epoch change", BLACK.stroke_width(2)));
+    if timeline.events.iter().any(|(at, _)| *at <= timeline.end()) {
+        names.push(("event, listed below", BLACK.stroke_width(2)));
     }
     heading(area, if names.is_empty() { "failovers: none" } else { "failovers" }, &names)
 }

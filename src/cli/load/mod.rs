@@ -24,6 +24,7 @@ use ordain_client::names::Names;
 use ordain_client::sans_io::{Choice, Machine};
 use ordain_client::seed;
 use ordain_engine::path::Path;
+use ordain_hist::events;
 use ordain_os::clock;
 use ordain_server::config::Config;
 use ordain_stats::read::Snapshot;
@@ -91,8 +92,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let interrupted = stop.is_set();
     let verdict = Verdict::of(&result, targets, ids, interrupted);
     out::text(if args.json { show::json(&result, &verdict) } else { show::text(&result, &verdict) })?;
-    if let Some(config) = &config {
-        for (at, text) in changes(config) {
+    if let Some(config) = config.as_ref().filter(|_| args.hist.is_some() || args.report.is_some()) {
+        for (at, text) in server_events(config) {
             generator.files_mut().event(at, &text);
         }
     }
@@ -192,20 +193,21 @@ fn plan(args: &Args) -> Result<(Plan, Names, Option<Config>), Error> {
     Ok((plan, names, config))
 }
 
-/// The epoch changes known to this host's servers, with wall-clock times, for annotating the latency plot.
-fn changes(config: &Config) -> Vec<(Timestamp, String)> {
-    let ids = config.servers().iter().map(|server| server.id);
-    let read = ids.filter_map(|id| Snapshot::read(&config.stats_path(id)).ok());
-    let mut found: Vec<(Timestamp, String)> = Vec::new();
-    for change in read.flat_map(|snapshot| snapshot.changes) {
-        let text = format!("epoch {}: {}", change.key, change.text.split(' ').next().unwrap_or_default());
-        match found.iter_mut().find(|(_, known)| *known == text) {
-            Some((at, _)) => *at = Timestamp::new(change.first_ns.min(at.get())),
-            None => found.push((Timestamp::new(change.first_ns), text)),
+/// The events known to this host's servers, with wall-clock times, for the marks of the plots.
+fn server_events(config: &Config) -> Vec<(Timestamp, String)> {
+    let mut reports = Vec::new();
+    for server in config.servers() {
+        // The files of other hosts' servers are missing here.
+        let log = config.state_dir(server.id).join(format!("server-{}.hlog", server.id));
+        reports.extend(events::read(&log).unwrap_or_default());
+        // A server without an interval log still has the reasons of its epoch changes.
+        let changes = Snapshot::read(&config.stats_path(server.id)).map(|snapshot| snapshot.changes);
+        for change in changes.unwrap_or_default() {
+            let reason = change.text.split(' ').next().unwrap_or_default();
+            reports.push((Timestamp::new(change.first_ns), format!("epoch {}: {reason}", change.key)));
         }
     }
-    found.sort();
-    found
+    events::once(reports)
 }
 
 /// Checks the output files that the flags name; they are opened when the run begins.

@@ -6,10 +6,12 @@
 
 use std::fs;
 
+use ordain_hist::percentiles::{self, NAMES, Percentile};
 use ordain_hist::plot::{self, PlotError};
 use ordain_hist::series::Log;
+use ordain_hist::units::readable;
 use ordain_server::config::{Config, Origin};
-use ordain_workload::load::report::{Report, micros, seconds};
+use ordain_workload::load::report::{Report, seconds};
 use ordain_workload::load::timeline::Timeline;
 use ordain_workload::output_file::REPORT_MARK;
 use tracing_subscriber::fmt::format::Writer;
@@ -45,12 +47,16 @@ impl Page<'_> {
         let command: Vec<String> = std::env::args_os().map(|word| crate::out::quoted(&word)).collect();
         let title = if report.ordered > 0 {
             let rate = report.ordered_per_s;
-            let p99 = report.latency_us.p99 / 1_000.0;
+            let p99 = match report.offered_latency_us.p99() {
+                Percentile::Took(ns) => format!("p99 {}", readable(ns)),
+                Percentile::Lost => "too many lost for a p99".to_owned(),
+                _ => "too few for a p99".to_owned(),
+            };
             let shortfall = match report.offered.saturating_sub(report.ordered) {
                 0 => String::new(),
                 count => format!("; {count} of {} were not ordered", report.offered),
             };
-            format!("{rate:.0} requests a second ordered, p99 {p99:.3} ms{shortfall}")
+            format!("{rate:.0} requests a second ordered, {p99}{shortfall}")
         } else {
             "No request was ordered".to_owned()
         };
@@ -74,7 +80,7 @@ impl Page<'_> {
         page += "<p>An ordered request counts when its answer came, any other when it was due. In a failover the generator \
                  turns from a server that is silent, slow or stopping to the others, until it hears that server again.</p>\n";
         page += &self.failovers();
-        if self.log.series.iter().any(|series| !series.total.is_empty()) {
+        if self.log.has_requests() {
             page += "<h2>Latency from when each request was due</h2>\n";
             page += &plot::svg(&[("latency".to_owned(), self.log.clone())])?;
         }
@@ -87,23 +93,24 @@ impl Page<'_> {
         let (best, confirmed) = show::best(self.result);
         let mut text = format!(
             "<h2>Search for the highest rate</h2>\n<p>Best: {best}{confirmed}. The charts show all steps.</p>\n<table><tr><th>kind<th class=\"n\">seconds\
-             <th class=\"n\">offered/s<th class=\"n\">ordered/s<th class=\"n\">p99,&nbsp;ms<th>verdict</tr>\n"
+             <th class=\"n\">offered/s<th class=\"n\">ordered/s<th class=\"n\">lost<th class=\"n\">p99<th>verdict</tr>\n"
         );
         for step in &self.result.steps {
             text += &format!(
-                "<tr><td>{}<td class=\"n\">{:.2}<td class=\"n\">{:.0}<td class=\"n\">{:.0}<td class=\"n\">{}<td>{}</tr>\n",
+                "<tr><td>{}<td class=\"n\">{:.2}<td class=\"n\">{:.0}<td class=\"n\">{:.0}<td class=\"n\">{}<td class=\"n\">{}<td>{}</tr>\n",
                 step.kind(),
                 step.seconds,
                 step.rate,
                 step.ordered_per_s,
-                millis((step.p99_us > 0.0).then_some(step.p99_us)),
+                step.lost(),
+                step.offered_latency_us.p99(),
                 escaped(&step.verdict())
             );
         }
         text + "</table>\n"
     }
 
-    /// The longest failovers, and the epoch changes that servers on this host know, in the order of time.
+    /// The longest failovers, and the events that servers on this host know, in the order of time.
     fn failovers(&self) -> String {
         let mut longest: Vec<_> = self.timeline.failovers().collect();
         longest.sort_by_key(|failover| std::cmp::Reverse(failover.length));
@@ -111,13 +118,11 @@ impl Page<'_> {
         let mut events = Vec::new();
         for failover in longest.iter().take(LISTED_MAX) {
             let server = failover.server;
-            let ms = millis(Some(micros(failover.length.get())));
+            let length = readable(failover.length.get());
             let until = if failover.lasts { ", until the end" } else { "" };
-            events.push((failover.start, format!("failover from server {server}, for {ms} ms{until}")));
+            events.push((failover.start, format!("failover from server {server}, for {length}{until}")));
         }
-        for (at, text) in &self.timeline.events {
-            events.push((*at, format!("the servers change their configuration; {text}")));
-        }
+        events.extend(self.timeline.events.iter().cloned());
         events.sort();
         let mut rows: Vec<_> = events.into_iter().map(|(at, text)| (format!("{:.3} s", seconds(at)), text)).collect();
         for (count, what) in [(more, "shorter failovers"), (self.timeline.dropped, "still shorter ones, not drawn")] {
@@ -125,7 +130,7 @@ impl Page<'_> {
                 rows.push(("and".to_owned(), format!("{count} {what}")));
             }
         }
-        if rows.is_empty() { String::new() } else { table("Failovers", &rows) }
+        if rows.is_empty() { String::new() } else { table("Failovers and events", &rows) }
     }
 
     /// The table of servers and of settings that differ from the defaults.
@@ -138,30 +143,30 @@ impl Page<'_> {
     }
 }
 
-/// Microseconds as milliseconds; a dash where nothing was measured.
-fn millis(us: Option<f64>) -> String {
-    us.map_or_else(|| "-".to_owned(), |us| format!("{:.3}", us / 1_000.0))
-}
-
 fn latencies(report: &Report) -> String {
     let names = [
         "latency: from when a request was due to its answer",
         "service: from when it was sent",
         "send lag: how late the generator sent it",
     ];
-    let mut text = "<table><tr><th>milliseconds".to_owned();
-    for point in ["p50", "p90", "p99", "p99.9", "p99.99", "max"] {
+    let mut text = "<table><tr><th>percentile".to_owned();
+    for point in NAMES {
         text += &format!("<th class=\"n\">{point}");
     }
     text += "</tr>\n";
-    for (name, row) in names.into_iter().zip(report.percentiles()) {
+    for (name, row) in names.into_iter().zip(report.offered_percentiles()) {
         text += &format!("<tr><td>{name}");
-        for at in 0..6 {
-            text += &format!("<td class=\"n\">{}", millis(row.map(|row| row[at])));
+        for cell in row.all() {
+            let class = if cell == Percentile::Lost { "n bad" } else { "n" };
+            text += &format!("<td class=\"{class}\">{cell}");
         }
         text += "</tr>\n";
     }
-    text + "</table>\n"
+    text += "</table>\n";
+    for note in percentiles::notes(report.offered_percentiles()) {
+        text += &format!("<p>{note}</p>\n");
+    }
+    text
 }
 
 fn counts(report: &Report, verdict: &Verdict) -> String {
@@ -180,7 +185,7 @@ fn counts(report: &Report, verdict: &Verdict) -> String {
     rows.push(("targets".to_owned(), verdict.text().unwrap_or_default()));
     rows.push(("participant ids".to_owned(), verdict.participant_ids.to_string()));
     rows.push(("measured time".to_owned(), format!("{:.3} s", report.seconds)));
-    let gap = format!("{:.3} ms", report.longest_gap_ms.overall);
+    let gap = show::of_millis(report.longest_gap_ms.overall);
     rows.push(("longest time without an answer".to_owned(), gap));
     rows.push(("processor time".to_owned(), show::processor_time(report)));
     rows.push(("engine".to_owned(), report.engine.clone()));

@@ -1,5 +1,6 @@
 //! What a run or a search has measured, and the words for requests that were not ordered.
 
+use ordain_hist::percentiles::Percentiles;
 use ordain_workload::load::report::Report;
 use serde::Serialize;
 
@@ -21,8 +22,17 @@ pub struct Step {
     pub rate: f64,
     /// Requests a second ordered.
     pub ordered_per_s: f64,
-    /// 99th percentile of the latency.
+    /// 99th percentile of the answered requests' latency.
     pub p99_us: f64,
+    /// The latency of all offered requests: the lost ones count as the slowest.
+    #[doc(hidden)]
+    pub offered_latency_us: Percentiles,
+    /// Requests that got a final refusal.
+    #[doc(hidden)]
+    pub refused: u64,
+    /// Requests that got no answer in time.
+    #[doc(hidden)]
+    pub unanswered: u64,
     /// Whether it met the targets.
     pub passed: bool,
     /// Why it did not pass.
@@ -36,10 +46,23 @@ pub struct Step {
 
 impl Step {
     pub(super) fn of(rate: f64, confirmation: bool, report: &Report, missed: Option<String>) -> Self {
-        let ordered_per_s = report.ordered_per_s;
-        let p99_us = report.latency_us.p99;
-        let seconds = report.seconds;
-        Self { rate: rate.round(), ordered_per_s, p99_us, passed: missed.is_none(), missed, seconds, confirmation }
+        Self {
+            rate: rate.round(),
+            ordered_per_s: report.ordered_per_s,
+            p99_us: report.latency_us.p99,
+            offered_latency_us: report.offered_latency_us,
+            refused: report.refused.values().sum(),
+            unanswered: report.unanswered,
+            passed: missed.is_none(),
+            missed,
+            seconds: report.seconds,
+            confirmation,
+        }
+    }
+
+    /// Refused and unanswered requests together.
+    pub(super) const fn lost(&self) -> u64 {
+        self.refused + self.unanswered
     }
 
     pub(super) const fn kind(&self) -> &'static str {

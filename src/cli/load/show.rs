@@ -3,9 +3,11 @@
 //! **Not here**: what the results mean ([`ordain_workload::load::report`]).
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use ordain_hist::percentiles::{self, NAMES};
+use ordain_hist::units::readable;
 use ordain_types::{Cause, Refusal};
 use ordain_workload::load::Progress;
-use ordain_workload::load::report::{HELD_BACK, Report, micros, seconds};
+use ordain_workload::load::report::{HELD_BACK, Report, seconds};
 use serde::Serialize;
 
 use super::harm::Ids;
@@ -51,13 +53,17 @@ impl Bar {
 
 /// At most 68 characters, so that bar and text fit a terminal of 80.
 fn message(progress: &Progress) -> String {
+    // The running p99 is of the answered requests only.
+    let news = match progress.failed {
+        0 => format!("p99 {}", readable(progress.latency_p99.get())),
+        lost => format!("{lost} lost"),
+    };
     let mut text = format!(
-        "{:.1} s, {:.0}/s, {} ordered, {} in flight, p99 {:.2} ms",
+        "{:.1} s, {:.0}/s, {} ordered, {} in flight, {news}",
         seconds(progress.elapsed),
         progress.rate,
         progress.ordered,
         progress.in_flight,
-        micros(progress.latency_p99.get()) / 1_000.0
     );
     text.truncate(MESSAGE_CHARS_MAX);
     text
@@ -113,10 +119,12 @@ pub(super) fn text(result: &LoadResult, verdict: &Verdict) -> String {
     let mut text = String::new();
     for step in &result.steps {
         let kind = step.kind();
-        let p99 = cell((step.p99_us > 0.0).then_some(step.p99_us));
+        let p99 = step.offered_latency_us.p99();
+        let lost = step.lost();
         let Step { rate, ordered_per_s, seconds, .. } = step;
-        let numbers =
-            format!("{rate:>10.0}/s offered {ordered_per_s:>10.0}/s ordered in {seconds:>5.2} s   p99 {p99:>9} us");
+        let numbers = format!(
+            "{rate:>10.0}/s offered {ordered_per_s:>10.0}/s ordered in {seconds:>5.2} s {lost:>7} lost   p99 {p99:>7}"
+        );
         text += &format!("{kind:<13} {numbers}   {}\n", step.verdict());
     }
     if !result.steps.is_empty() {
@@ -169,9 +177,10 @@ pub(super) fn reason_text(reason: &str) -> String {
     }
 }
 
-/// Microseconds; a dash where nothing was measured.
-fn cell(us: Option<f64>) -> String {
-    us.map_or_else(|| "-".to_owned(), |us| format!("{us:.1}"))
+/// Milliseconds, in a readable unit.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
+pub(super) fn of_millis(ms: f64) -> String {
+    readable((ms * 1e6) as u64)
 }
 
 /// The percentiles of latency, service time and lag, a line each, and what they mean.
@@ -180,12 +189,16 @@ fn points(report: &Report) -> String {
         let cells = cells.map(|cell| format!("{cell:>10}"));
         format!("{name:<13} {}\n", cells.join(" "))
     };
-    let mut text = line("microseconds", ["p50", "p90", "p99", "p99.9", "p99.99", "max"].map(str::to_owned));
-    for (name, row) in ["latency", "service", "send lag"].into_iter().zip(report.percentiles()) {
-        text += &line(name, std::array::from_fn(|column| cell(row.map(|row| row[column]))));
+    let mut text = line("percentile", NAMES.map(str::to_owned));
+    for (name, row) in ["latency", "service", "send lag"].into_iter().zip(report.offered_percentiles()) {
+        text += &line(name, row.all().map(|cell| cell.to_string()));
     }
-    text + "              latency: from when a request was due until its answer, in two parts:\n              \
-            send lag until the load generator sent it, service from then on\n"
+    text += "              latency: from when a request was due until its answer, in two parts:\n              \
+             send lag until the load generator sent it, service from then on\n";
+    for note in percentiles::notes(report.offered_percentiles()) {
+        text += &format!("              {note}\n");
+    }
+    text
 }
 
 /// Processor time by process.
@@ -194,17 +207,17 @@ pub(super) fn processor_time(report: &Report) -> String {
     used.collect::<Vec<_>>().join(", ")
 }
 
-/// A report for people: counts, then latencies in microseconds.
+/// A report for people: counts, then latencies.
 #[must_use]
 pub fn table(report: &Report) -> String {
     let mut text = counted(report);
     text += &format!("throughput    {:>10.0} ordered/s\n", report.ordered_per_s);
     text += &points(report);
     let gaps = &report.longest_gap_ms;
-    text += &format!("longest gap   {:>10.3} ms without any answer, anywhere in the run\n", gaps.overall);
+    text += &format!("longest gap   {:>10} without any answer, anywhere in the run\n", of_millis(gaps.overall));
     if gaps.by_server.len() > 1 {
         for (id, gap) in &gaps.by_server {
-            text += &format!("              {gap:>10.3} ms among the requests for server {id}\n");
+            text += &format!("              {:>10} among the requests for server {id}\n", of_millis(*gap));
         }
     }
     if !report.cpu_seconds.is_empty() {
@@ -240,8 +253,9 @@ pub fn warnings(report: &Report) -> Vec<String> {
     let latency = report.latency_us.p99;
     // A request is also sent late if it waits for a cluster that does not answer.
     if report.ordered > 0 && report.unanswered == 0 && lag > 200.0 && lag > latency / 2.0 {
+        let [lag, latency] = [lag, latency].map(|us| of_millis(us / 1_000.0));
         warnings.push(format!(
-            "the generator itself was late: send lag makes up {lag:.0} of the {latency:.0} microseconds of p99 latency. \
+            "the generator itself was late: send lag makes up {lag} of the {latency} of p99 latency. \
              `service` shows the cluster alone; lower --rate, or give the generator a processor of its own"
         ));
     }
@@ -286,7 +300,10 @@ fn silence(report: &Report) -> Option<String> {
     Some(match report.ordered {
         0 => format!("nothing was ordered, and {unanswered} requests had no answer in time{never_sent}; {said}"),
         _ => {
-            format!("{unanswered} of {} requests had no answer in time, and are in no latency; {said}", report.offered)
+            format!(
+                "{unanswered} of {} requests had no answer in time, and count as the slowest; {said}",
+                report.offered
+            )
         }
     })
 }
@@ -352,9 +369,13 @@ mod tests {
     fn a_run_without_an_order_shows_no_latencies_and_says_why() {
         let said = [("no_quorum", 120)].into();
         let report = Report { offered: 123, unanswered: 123, said, ..Report::default() };
-        let table = table(&report);
+        let offered_latency_us = percentiles::Percentiles::of(&ordain_hist::histogram(), 123);
+        let table = table(&Report { offered_latency_us, ..report.clone() });
         let latency = table.lines().find(|line| line.starts_with("latency")).unwrap();
-        assert_eq!(latency.split_whitespace().collect::<Vec<_>>(), ["latency", "-", "-", "-", "-", "-", "-"]);
+        assert_eq!(
+            latency.split_whitespace().collect::<Vec<_>>(),
+            ["latency", "lost", "lost", "lost", "lost", "lost", "lost"]
+        );
         let why = warnings(&report).join("\n");
         assert!(why.ends_with("the servers said 120 times no_quorum (start the servers that are down)"), "{why}");
         let held = Report { refused: [(HELD_BACK, 9)].into(), ..report.clone() };

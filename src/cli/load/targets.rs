@@ -1,11 +1,12 @@
 //! The thresholds that decide a load's exit status, and whether a step of a search has passed.
 //!
-//! **Why a latency target implies a share.** Latency is of the answered requests, so it would improve with every
-//! refusal.
+//! **Why a latency target implies a share.** Lost requests count as the slowest ([`ordain_hist::percentiles`]), so no
+//! p99 is met if more than 1 % are lost.
 //! **Not here**: which rates are tried (`search`).
 
 use std::str::FromStr;
 
+use ordain_hist::units::readable;
 use ordain_types::Span;
 use ordain_workload::load::report::{Report, float, human, micros, seconds};
 use serde::{Serialize, Serializer};
@@ -73,7 +74,8 @@ impl Targets {
 
     /// Whether a step of `planned` requests can no longer pass, now that so many have `failed`.
     pub(super) fn is_lost(&self, failed: u64, planned: f64) -> bool {
-        self.ordered.is_some_and(|share| share.is_missed(failed, planned))
+        let misses_p99 = self.p99.is_some() && Share(99.0).is_missed(failed, planned);
+        misses_p99 || self.ordered.is_some_and(|share| share.is_missed(failed, planned))
     }
 
     /// Why a step of a search missed the targets, if it did.
@@ -86,9 +88,9 @@ impl Targets {
     pub(super) fn missed(&self, result: &LoadResult) -> Vec<String> {
         let Some(duration) = self.duration else { return self.unconfirmed(result).into_iter().collect() };
         let report = &result.report;
-        // Latency improves with every refusal, so a target for it alone implies one for the share.
+        // A timeout is a fault, which only a target for the share can allow.
         let implies_share = self.p99.is_some() && self.ordered.is_none();
-        let has_too_few = report.ordered == 0 || report.unanswered > 0 || is_missed(Share(99.0), report);
+        let has_too_few = report.ordered == 0 || report.unanswered > 0;
         let p99_miss =
             if implies_share && has_too_few { Some(shortfall(report)) } else { self.latency(report, duration, 0.0) };
         let mut missed = Vec::new();
@@ -125,13 +127,15 @@ impl Targets {
     /// The latency must be within the target, and the answers must keep up: the last comes close to the planned end.
     fn latency(&self, report: &Report, duration: Span, slack_s: f64) -> Option<String> {
         let target = self.p99?;
-        if !report.has_latency() {
-            return Some(shortfall(report));
-        }
-        if report.latency_us.p99 > micros(target.get()) {
-            let target = human(target);
-            let measured = report.latency_us.p99 / 1_000.0;
-            return Some(format!("p99 is {measured:.3} ms, the target {target}"));
+        let latency = report.offered_latency_us;
+        let Some(measured) = latency.or_max().p99().ns() else { return Some(shortfall(report)) };
+        if measured > target.get() {
+            let what = if latency.p99().ns().is_some() {
+                "p99"
+            } else {
+                "there are too few requests for p99, and the maximum"
+            };
+            return Some(format!("{what} is {}, the target {}", readable(measured), human(target)));
         }
         let took = report.seconds;
         let planned = seconds(duration);
@@ -156,19 +160,21 @@ fn shortfall(report: &Report) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ordain_workload::load::report::Latency;
+    use ordain_hist::percentiles::Percentiles;
 
     use super::*;
 
     /// How a run of 1,000 requests with a p99 of 2 ms misses the targets.
     fn missed(p99_ms: Option<u64>, ordered: Option<&str>, refused: u64, unanswered: u64) -> Vec<String> {
+        let mut answered = ordain_hist::histogram();
+        answered.record_n(1_999_000, 1_000 - refused - unanswered).unwrap();
         let report = Report {
             offered: 1_000,
             ordered: 1_000 - refused - unanswered,
             refused: [("overloaded", refused)].into(),
             unanswered,
             never_sent: unanswered / 2,
-            latency_us: Latency { p99: 2_000.0, ..Latency::default() },
+            offered_latency_us: Percentiles::of(&answered, refused + unanswered),
             ..Report::default()
         };
         let p99 = p99_ms.map(Span::millis);
@@ -179,10 +185,10 @@ mod tests {
     #[test]
     fn each_target_is_judged_by_itself_and_exactly() {
         assert!(missed(None, None, 500, 400).is_empty());
-        assert!(missed(None, Some("99.9%"), 1, 0).is_empty() && missed(Some(2), Some("90"), 50, 50).is_empty());
+        assert!(missed(None, Some("99.9%"), 1, 0).is_empty() && missed(Some(2), Some("90"), 5, 5).is_empty());
         let share = "--target-ordered 99.9% was missed: 2 of 1000 requests unanswered (1 of them never sent)";
         assert_eq!(missed(Some(2), Some("99.9%"), 0, 2), [share]);
-        let p99 = "--target-p99 was missed: p99 is 2.000 ms, the target 1 ms";
+        let p99 = "--target-p99 was missed: p99 is 2.00 ms, the target 1 ms";
         assert_eq!(missed(Some(1), Some("99.9%"), 0, 2), [p99, share]);
     }
 
@@ -191,6 +197,12 @@ mod tests {
         let misses =
             [(10, 0), (11, 0), (0, 1)].map(|(refused, unanswered)| missed(Some(2), None, refused, unanswered).len());
         assert_eq!(misses, [0, 1, 1]);
+    }
+
+    #[test]
+    fn a_lenient_share_does_not_take_lost_requests_out_of_p99() {
+        let why = "--target-p99 was missed: 50 of 1000 requests refused: overloaded 50";
+        assert_eq!(missed(Some(2), Some("90%"), 50, 0), [why]);
     }
 
     #[test]

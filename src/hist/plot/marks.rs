@@ -1,79 +1,120 @@
-//! Lays out text in a plot so that none is drawn over other text or beyond the edge.
+//! Marks events on the time axis. A few have their text beside the mark; many are numbered, and listed under the plot.
 //!
-//! **Limits.** The reader's font is unknown, so widths are generous estimates.
+//! **Not here**: which reports are of one event ([`crate::events`]).
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::Path;
 
-/// Space between two labels, in pixels.
-const GAP: i32 = 6;
+use ordain_types::Timestamp;
+use plotters::element::DashedPathElement;
+use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-/// The label above marks that are too close to have one each.
-#[derive(Debug)]
-pub(super) struct Label {
-    /// The numbers of its marks: `3`, or `3–17`.
-    pub(super) text: String,
-    /// The pixels that the text takes.
-    pub(super) pixels: Range<i32>,
-    /// Which marks it names, from 0.
-    pub(super) marks: Range<usize>,
+use super::axes::seconds;
+use super::canvas::{Area, FONT, LINE, PlotError, WIDTH, height, plain};
+use super::text;
+use crate::events;
+use crate::series::Log;
+
+/// Maximum number of events that have their text at the mark, each on a line of its own.
+const NAMED_MAX: usize = 8;
+/// Maximum number of events listed under the plot.
+const LISTED_MAX: usize = 40;
+const GREY: RGBColor = RGBColor(110, 110, 110);
+
+pub(super) struct Mark {
+    /// Its place on the time axis.
+    pub(super) seconds: f64,
+    text: String,
 }
 
-/// Labels the marks at `xs`, which rise, in a picture that ends at `edge`.
-pub(super) fn labels(xs: &[i32], edge: i32) -> Vec<Label> {
-    let label = |marks: Range<usize>| {
-        let text =
-            if marks.len() == 1 { marks.end.to_string() } else { format!("{}–{}", marks.start + 1, marks.end) };
-        let width = text.chars().map(width).sum::<i32>();
-        let left = ((xs[marks.start] + xs[marks.end - 1] - width) / 2).min(edge - width).max(0);
-        Label { text, pixels: left..left + width, marks }
-    };
-    // A label takes the space of its text, and that of the bracket over its marks.
-    let collide = |left: &Label, right: &Label| {
-        let left_end = left.pixels.end.max(xs[left.marks.end - 1]);
-        let right_start = right.pixels.start.min(xs[right.marks.start]);
-        left_end + GAP > right_start
-    };
-    let mut labels: Vec<Label> = Vec::new();
-    for mark in 0..xs.len() {
-        let mut new = label(mark..mark + 1);
-        while let Some(last) = labels.pop_if(|last| collide(last, &new)) {
-            new = label(last.marks.start..new.marks.end);
+/// Each event of the logs once, in the order of the time axis.
+pub(super) fn of(logs: &[(String, Log)], zeros: &[Timestamp]) -> Vec<Mark> {
+    let first_with_rows = logs.iter().zip(zeros).find(|((_, log), _)| !log.series.is_empty());
+    // Logs with the same origin are of one run, which has the name of the first.
+    let mut runs = BTreeMap::new();
+    for own in logs.iter().zip(zeros) {
+        let ((path, log), _) = own;
+        // A server that was asked nothing has events, but no rows that would tell its run.
+        let ((name, _), zero) = if log.series.is_empty() { first_with_rows.unwrap_or(own) } else { own };
+        let (_, reports) = runs.entry(*zero).or_insert((name, Vec::new()));
+        reports
+            .extend(log.events.iter().map(|(at, text)| (*at, events::with_server_of(Path::new(path), text.clone()))));
+    }
+    let has_several_runs = runs.len() > 1;
+    let mut marks = Vec::new();
+    for (zero, (name, reports)) in runs {
+        for (at, text) in events::join_starts(&events::once(reports)) {
+            let text = if has_several_runs { format!("{text} ({name})") } else { text };
+            marks.push(Mark { seconds: seconds(at, zero), text: plain(&text) });
         }
-        labels.push(new);
     }
-    labels
+    marks.sort_by(|one, two| one.seconds.total_cmp(&two.seconds));
+    marks
 }
 
-/// The beginning of a text, as much as fits in `pixels`.
-pub(super) fn head(text: &str, pixels: i32) -> String {
-    fitted(text.chars(), pixels).into_iter().collect()
+/// The space that the marks need above their panel.
+pub(super) fn height_above(marks: &[Mark]) -> u32 {
+    height(if marks.len() <= NAMED_MAX { marks.len() } else { 1 })
 }
 
-/// The end of a text, as much as fits in `pixels`.
-pub(super) fn tail(text: &str, pixels: i32) -> String {
-    fitted(text.chars().rev(), pixels).into_iter().rev().collect()
+/// Draws each mark at its one of `xs`, across the pixels `ys` of a panel.
+pub(super) fn draw(area: &Area<'_>, marks: &[Mark], xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
+    if marks.len() <= NAMED_MAX { draw_named(area, marks, xs, ys) } else { draw_numbered(area, xs, ys) }
 }
 
-fn fitted(text: impl Iterator<Item = char>, mut left: i32) -> Vec<char> {
-    let mut kept = Vec::new();
-    for next in text {
-        left -= width(next);
-        if left < width('…') {
-            kept.push('…');
-            break;
+/// The texts go down like stairs, so that the line of a later mark crosses no earlier text.
+fn draw_named(area: &Area<'_>, marks: &[Mark], xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
+    let tops = (ys.start - height_above(marks).cast_signed()..).step_by(LINE as usize);
+    for ((mark, &x), top) in marks.iter().zip(xs).zip(tops) {
+        area.draw(&DashedPathElement::new(vec![(x, top), (x, ys.end)], 4, 4, GREY.stroke_width(1)))?;
+        let room_right = WIDTH - x - 8;
+        let room_left = x - 8;
+        if text::pixels(&mark.text) < room_right || room_left < room_right {
+            area.draw(&Text::new(text::head(&mark.text, room_right), (x + 5, top + 2), FONT))?;
+            continue;
         }
-        kept.push(next);
+        // To the left are the lines of earlier marks, which must not run through the text.
+        let words = text::head(&mark.text, room_left);
+        area.draw(&Rectangle::new([(x - 5 - text::pixels(&words), top), (x - 2, top + 16)], WHITE.filled()))?;
+        let style = FONT.into_font().color(&BLACK).pos(Pos::new(HPos::Right, VPos::Top));
+        area.draw(&Text::new(words, (x - 5, top + 2), style))?;
     }
-    kept
+    Ok(())
 }
 
-/// The most pixels that a character takes in common fonts, at the size of the plot's text.
-const fn width(character: char) -> i32 {
-    match character {
-        ' ' | '.' | ',' | ':' | '/' | '-' | 'i' | 'l' | 'j' | 'f' | 't' | 'r' => 5,
-        'm' | 'w' | 'M' | 'W' => 12,
-        'a'..='z' | '0'..='9' | '–' => 7,
-        'A'..='Z' => 9,
-        _ => 12,
+fn draw_numbered(area: &Area<'_>, xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
+    let grey = GREY.stroke_width(1);
+    let mut apart = xs.to_vec();
+    apart.dedup_by(|x, before| *x - *before < 3);
+    for x in apart {
+        area.draw(&DashedPathElement::new(vec![(x, ys.start), (x, ys.end)], 4, 4, grey))?;
     }
+    for label in text::labels(xs, WIDTH) {
+        let first = xs[label.marks.start];
+        let last = xs[label.marks.end - 1];
+        let bracket = vec![(first, ys.start), (first, ys.start - 4), (last, ys.start - 4), (last, ys.start)];
+        area.draw(&PathElement::new(bracket, grey))?;
+        area.draw(&Text::new(label.text, (label.pixels.start, ys.start - 17), ("sans-serif", 13)))?;
+    }
+    Ok(())
+}
+
+/// The lines under the plot that say what the numbers stand for.
+pub(super) fn list(marks: &[Mark]) -> Vec<String> {
+    if marks.len() <= NAMED_MAX {
+        return Vec::new();
+    }
+    let decimals = if marks.windows(2).any(|pair| pair[1].seconds - pair[0].seconds < 0.1) { 3 } else { 1 };
+    let listed = (1..=LISTED_MAX)
+        .zip(marks)
+        .map(|(number, Mark { seconds, text })| format!("{number}: {seconds:.decimals$} s, {text}"));
+    let more = marks.get(LISTED_MAX).map(|Mark { seconds, .. }| {
+        format!(
+            "and {} more from {seconds:.decimals$} s on: choose a shorter time with --from and --to",
+            marks.len() - LISTED_MAX
+        )
+    });
+    listed.chain(more).collect()
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use ordain_engine::worker::{Running, WorkerReport, WorkerStats};
+use ordain_hist::events::Change;
 use ordain_os::clock;
 use ordain_os::net::Drops;
 use ordain_protocol::replica::Step;
@@ -21,7 +22,7 @@ use ordain_stats::file_name;
 use ordain_stats::metrics::{self, Ended, State};
 use ordain_stats::read::InMemory;
 use ordain_stats::recent::{Recent, put};
-use ordain_types::{Epoch, LocalTime, SERVERS_MAX, Span, Timestamp};
+use ordain_types::{Epoch, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 use serde_json::{Value, json};
 use tracing::{error, warn};
 
@@ -209,10 +210,10 @@ impl StatsFile {
     }
 
     /// Starts polling these sockets for kernel drops, and writing interval logs if they are enabled.
-    pub(crate) fn watch(&mut self, drops: Drops, latency_logs: Option<LatencyLogs>) {
+    pub(crate) fn watch(&mut self, id: ServerId, drops: Drops, latency_logs: Option<LatencyLogs>) {
         self.drops = Some(drops);
         self.writer.write(|files| files.latency_logs = latency_logs);
-        self.log_event("server started".to_owned());
+        self.log_event(Change::Started.of(id.id()));
     }
 
     /// The metrics of the supervisor, for those about keys.
@@ -220,7 +221,8 @@ impl StatsFile {
         &self.block
     }
 
-    fn log_event(&mut self, text: String) {
+    /// Records an event in the interval log, for its plots.
+    pub(crate) fn log_event(&mut self, text: String) {
         let now = clock::monotonic();
         self.writer.write(move |files| {
             if let Some(logs) = &mut files.latency_logs {

@@ -554,7 +554,7 @@ fn publish(plan: &Plan<'_>, file: &mut StatsFile, cores: &[Running], drops: Drop
     let config = plan.config;
     let id = plan.id;
     file.publish(&plan.labels(cores))?;
-    file.watch(drops, LatencyLogs::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
+    file.watch(id, drops, LatencyLogs::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
     Ok(())
 }
 

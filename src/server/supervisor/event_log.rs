@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use ordain_hist::events::Change;
 use ordain_protocol::replica::{Apart, Event, SnapshotReason, Step, Waited};
 use ordain_stats::backlogs::{lacks_memory, size};
 use ordain_stats::findings::Finding;
@@ -179,6 +180,9 @@ impl EventLog {
         if let Event::Entered { epoch, step: Some(step), .. } = event {
             stats.changed(epoch, step);
         }
+        if let Some(mark) = plot_mark(event) {
+            stats.log_event(mark);
+        }
         if matches!(event, Event::JournalSuperseded | Event::GaveUp { why: SnapshotReason::SetBack { .. } }) {
             stats.block().disk_finding.set(Finding::JournalOutdated as u64);
         }
@@ -228,6 +232,18 @@ impl EventLog {
         *count += 1;
         *count <= ALIKE_MAX
     }
+}
+
+/// The text for the interval log, if the event names a server that an epoch change concerns.
+fn plot_mark(event: Event) -> Option<String> {
+    let (change, server, epoch) = match event {
+        Event::Closed { server, epoch, .. } => (Change::FellSilent, server, epoch),
+        Event::Left { server, epoch } => (Change::Stopped, server, epoch),
+        Event::SetAside { server, epoch, .. } => (Change::SetAside, server, epoch),
+        Event::Opened { server, epoch } => (Change::Back, server, epoch),
+        _ => return None,
+    };
+    Some(change.of_epoch(server.id(), epoch))
 }
 
 /// Whether an event only says that a server has to catch up. A lost instance has nothing to catch up with.

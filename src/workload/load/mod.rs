@@ -9,7 +9,7 @@
 //! | `data` | the data of each transaction |
 //! | `recorder`, `samples` | record each request of a phase |
 //! | [`report`], `timeline` | counts and latencies of a run; its rates and failovers over time |
-//! | [`interval_log`] | writes the load's own interval log |
+//! | [`interval_log`], `outages` | the rows of the load's own interval log, and its events |
 //! | `outputs` | the trace and the interval log |
 //!
 //! **Why open.** A closed loop waits for the servers and so hides their stalls. Here latency counts from the intended
@@ -25,6 +25,7 @@
 
 mod data;
 pub mod interval_log;
+mod outages;
 mod outputs;
 mod recorder;
 pub mod report;

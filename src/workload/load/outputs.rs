@@ -4,18 +4,21 @@
 //! ending in a whole line, and reports the failure at the end ([`Files::lost`]).
 //! **Not here**: the files' formats ([`trace`], [`ordain_hist`]), which files may be replaced ([`Output`]).
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 
 use hdrhistogram::Histogram;
 use ordain_client::trace::{self, Line};
+use ordain_hist::losses::Losses;
 use ordain_hist::series::{Log, Point, Series};
 use ordain_hist::sum;
 use ordain_hist::write::Writer;
 use ordain_os::clock;
-use ordain_types::{LocalTime, Span, Timestamp};
+use ordain_types::{LocalTime, ServerId, Span, Timestamp};
 
 use super::interval_log;
+use super::outages::Outages;
 use super::timeline::{Count, Timeline};
 use crate::output_file::{Output, OutputError};
 
@@ -56,8 +59,9 @@ pub struct Files {
     trace_sink: Sink,
     log_sink: Sink,
     kept: Option<Log>,
-    /// The latest row of `kept`.
-    last_row: Option<Histogram<u64>>,
+    /// The latest row of each series of `kept`, by its index.
+    last_rows: BTreeMap<usize, Histogram<u64>>,
+    outages: Outages,
     /// Present if `kept` is, once the files are open.
     timeline: Option<Timeline>,
     /// The log's start time on the monotonic and the wall clock; set when the files are opened.
@@ -123,12 +127,28 @@ impl Files {
         if at < wall || base.plus(after) > clock::monotonic() {
             return;
         }
-        self.log_sink.write(&mut self.log, &mut self.lost, |writer| writer.0.event(after, text));
-        if let Some(kept) = &mut self.kept {
-            kept.events.push((at, text.to_owned()));
-        }
+        self.log_event(wall, after, text);
         if let Some(timeline) = &mut self.timeline {
             timeline.events.push((after, text.to_owned()));
+        }
+    }
+
+    /// Notes whether the generator avoids a server now.
+    pub(super) fn server(&mut self, server: ServerId, is_avoided: bool, now: LocalTime) {
+        if let Some(timeline) = &mut self.timeline {
+            timeline.server(server, is_avoided, now);
+        }
+        let Some((base, wall)) = self.base.filter(|(base, _)| now >= *base) else { return };
+        if let Some((at, change)) = self.outages.observe(server, is_avoided, now) {
+            self.log_event(wall, at.since(base), &change.of(server.id()));
+        }
+    }
+
+    /// Logs an event so long `after` the log's start, which was at `wall`.
+    fn log_event(&mut self, wall: Timestamp, after: Span, text: &str) {
+        self.log_sink.write(&mut self.log, &mut self.lost, |writer| writer.0.event(after, text));
+        if let Some(kept) = &mut self.kept {
+            kept.events.push((Timestamp::new(wall.get() + after.get()), text.to_owned()));
         }
     }
 
@@ -166,19 +186,27 @@ impl Files {
         self.log.is_some() || self.log_sink.0.is_some() || self.kept.is_some()
     }
 
-    /// Writes the log's row for one second.
-    pub(super) fn row(&mut self, from: LocalTime, length: Span, recorded: &Histogram<u64>) {
-        let Self { log, log_sink, kept, last_row, base, lost, .. } = self;
+    /// Writes the log's row for one second. The latency until a request has its place has no `tag`.
+    pub(super) fn row(
+        &mut self,
+        tag: Option<&str>,
+        from: LocalTime,
+        length: Span,
+        recorded: &Histogram<u64>,
+        losses: Losses,
+    ) {
+        let Self { log, log_sink, kept, last_rows, base, lost, .. } = self;
         let Some((base, wall)) = *base else { return };
         let start = from.since(base);
-        log_sink.write(log, lost, |writer| writer.row(start, length, recorded));
+        log_sink.write(log, lost, |writer| writer.0.row_with_losses(tag, start, length, recorded, losses));
         let Some(kept) = kept else { return };
-        if kept.series.is_empty() {
-            kept.series.push(Series { tag: None, total: sum(), points: Vec::new() });
+        let index = kept.series.iter().position(|series| series.tag.as_deref() == tag).unwrap_or(kept.series.len());
+        if index == kept.series.len() {
+            kept.series.push(Series { tag: tag.map(str::to_owned), total: sum(), points: Vec::new() });
         }
-        let series = &mut kept.series[0];
-        series.add(start, Timestamp::new(wall.get() + start.get()), length, recorded);
-        join_short_row(series, last_row.get_or_insert_with(sum), recorded);
+        let series = &mut kept.series[index];
+        series.add_with_losses(start, Timestamp::new(wall.get() + start.get()), length, recorded, losses);
+        join_short_row(series, last_rows.entry(index).or_insert_with(sum), recorded);
     }
 }
 
@@ -196,7 +224,8 @@ fn join_short_row(series: &mut Series, last_row: &mut Histogram<u64>, recorded: 
     last_row.add(recorded).expect("a histogram that resizes takes any value");
     if let Some([before, last]) = to_join {
         let mut both = Series { tag: None, total: sum(), points: Vec::new() };
-        both.add(before.start, before.at, Span::new(before.length.get() + last.length.get()), last_row);
+        let length = Span::new(before.length.get() + last.length.get());
+        both.add_with_losses(before.start, before.at, length, last_row, before.losses.then(last.losses));
         series.points.splice(series.points.len() - 2.., both.points);
     }
 }
@@ -215,12 +244,14 @@ mod tests {
         for (start_ms, length_ms, count, ns) in [(0, 1_000, 500, 9), (1_000, 1_000, 500, 100), (2_000, 3, 1, 1_000)] {
             let mut row = histogram();
             row.record_n(ns * 1_000, count).unwrap();
-            files.row(base.plus(Span::millis(start_ms)), Span::millis(length_ms), &row);
+            let mut losses = Losses::NONE;
+            losses.refused = 1;
+            files.row(None, base.plus(Span::millis(start_ms)), Span::millis(length_ms), &row, losses);
         }
         let series = &files.kept().unwrap().series[0];
         let points: Vec<_> =
             series.points.iter().map(|point| (point.length, point.count, point.p99() / 1_000)).collect();
         assert_eq!(points, [(Span::secs(1), 500, 9), (Span::millis(1_003), 501, 100)]);
-        assert_eq!(series.total.len(), 1_001);
+        assert_eq!((series.total.len(), series.losses().refused), (1_001, 3));
     }
 }

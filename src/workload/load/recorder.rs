@@ -2,13 +2,12 @@
 //!
 //! **Not here**: the report ([`super::report`]), files ([`Files`]).
 
-use hdrhistogram::Histogram;
 use ordain_client::sans_io::{Completion, End, Event, Machine};
 use ordain_client::trace::{DataHash, Extra, Line, Outcome};
-use ordain_hist::histogram;
 use ordain_types::{Cause, LocalTime, ServerId, Span};
 
 use super::data::Data;
+use super::interval_log::Tally;
 use super::report::{Recorder, Report, Times};
 use super::timeline::Count;
 use super::{Files, Phase};
@@ -50,7 +49,7 @@ pub(super) struct PhaseRecorder {
     stopped: Option<LocalTime>,
     recorder: Recorder,
     last_answer: LocalTime,
-    row: Histogram<u64>,
+    row: Tally,
     row_start: LocalTime,
     line: Line,
     data: Data,
@@ -69,7 +68,7 @@ impl PhaseRecorder {
             stopped: None,
             recorder: Recorder::new(),
             last_answer: from,
-            row: histogram(),
+            row: Tally::new(),
             row_start: from,
             line: Line::default(),
             data,
@@ -111,6 +110,7 @@ impl PhaseRecorder {
         self.files.count(Count::NeverSent, start);
         if start >= self.measured_from {
             self.recorder.never_asked(now);
+            self.row.unanswered();
         }
     }
 
@@ -119,14 +119,15 @@ impl PhaseRecorder {
         self.files.count(Count::Refused, start);
         if start >= self.measured_from {
             self.recorder.held_back(now);
+            self.row.refused();
         }
     }
 
     /// Notes which of the servers the client avoids.
     pub(super) fn servers(&mut self, machine: &Machine, servers: usize, now: LocalTime) {
-        if let Some(timeline) = self.files.timeline_mut() {
+        if self.files.is_logged() {
             for server in (0..servers).filter_map(ServerId::from_index) {
-                timeline.server(server, machine.peer(server).silent, now);
+                self.files.server(server, machine.peer(server).silent, now);
             }
         }
     }
@@ -154,7 +155,7 @@ impl PhaseRecorder {
     fn answered(&mut self, now: LocalTime, due: LocalTime) {
         self.last_answer = now;
         if self.files.is_logged() {
-            self.row.saturating_record(now.since(due).get());
+            self.row.answered(now.since(due));
         }
     }
 
@@ -183,6 +184,12 @@ impl PhaseRecorder {
     #[inline(always)]
     fn record(&mut self, now: LocalTime, due: LocalTime, done: &Completion<'_>) {
         if let Some(early) = done.early {
+            // Its provisional answer has a latency, but without a final one the request is lost all the same.
+            match done.end.outcome() {
+                Outcome::Ordered => {}
+                Outcome::Refused(_) => self.row.refused(),
+                Outcome::Unanswered => self.row.unanswered(),
+            }
             return self.recorder.settled(done.end.outcome(), early.proof);
         }
         if done.sent != LocalTime::NEVER {
@@ -194,9 +201,11 @@ impl PhaseRecorder {
                 self.recorder.ordered(done.server, Times { due, sent: done.sent, done: now });
             }
             Outcome::Refused(refusal) => {
-                self.recorder.refused_as(done.server, done.end.cause().map_or(refusal.name(), Cause::name), now)
+                self.row.refused();
+                self.recorder.refused_as(done.server, done.end.cause().map_or(refusal.name(), Cause::name), now);
             }
             Outcome::Unanswered => {
+                self.row.unanswered();
                 self.recorder.unanswered(done.server, now);
                 if done.sent == LocalTime::NEVER {
                     self.recorder.never_sent();
@@ -222,9 +231,9 @@ impl PhaseRecorder {
     }
 
     fn write_row(&mut self, length: Span) {
-        self.files.row(self.row_start, length, &self.row);
+        let due = self.recorder.offered_so_far();
+        self.row.end_row(due, |answered, losses| self.files.row(None, self.row_start, length, answered, losses));
         self.row_start = self.row_start.plus(length);
-        self.row.reset();
     }
 
     pub(super) fn progress(&self, now: LocalTime, in_flight: usize) -> Progress {
@@ -243,7 +252,7 @@ impl PhaseRecorder {
     /// Writes the last row, flushes the files and builds the report. The measured time extends to the last answer if
     /// that came later, so that a backlog worked off after the end does not inflate the throughput.
     pub(super) fn close(mut self, now: LocalTime, end: LocalTime, servers: usize) -> (Files, Report) {
-        if now > self.row_start && !self.row.is_empty() {
+        if !self.row.is_empty() {
             self.write_row(now.since(self.row_start));
         }
         if let Some(timeline) = self.files.timeline_mut() {

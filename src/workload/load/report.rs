@@ -16,6 +16,7 @@ use hdrhistogram::Histogram;
 pub use ordain_client::human;
 use ordain_client::sans_io::Proof;
 use ordain_client::trace::Outcome;
+use ordain_hist::percentiles::Percentiles;
 use ordain_types::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
 use serde::Serialize;
 
@@ -239,6 +240,9 @@ impl Recorder {
         let refused = self.refused.iter().copied().chain([(HELD_BACK, self.held_back)]).filter(|(_, count)| *count > 0);
         let said = Refusal::ALL.into_iter().map(|refusal| refusal.name()).zip(self.said);
         let by_server = self.gap_by_server.iter().take(servers).enumerate();
+        let latency = self.latency.all();
+        let service = self.service.all();
+        let lag = self.lag.all();
         Report {
             offered: self.offered,
             sent: self.sent,
@@ -252,9 +256,12 @@ impl Recorder {
             corrected: self.corrected,
             ordered_per_s: if seconds > 0.0 { rounded(float(self.ordered) / seconds) } else { 0.0 },
             seconds,
-            latency_us: Latency::of(&self.latency.all()),
-            service_us: Latency::of(&self.service.all()),
-            send_lag_us: Latency::of(&self.lag.all()),
+            latency_us: Latency::of(&latency),
+            service_us: Latency::of(&service),
+            send_lag_us: Latency::of(&lag),
+            offered_latency_us: Percentiles::of(&latency, self.failed_so_far()),
+            offered_service_us: Percentiles::of(&service, self.failed_so_far()),
+            offered_send_lag_us: Percentiles::of(&lag, self.held_back + self.never_sent),
             longest_gap_ms: LongestGap {
                 overall: millis(self.gap.longest(now)),
                 by_server: by_server.map(|(index, gap)| ((index + 1).to_string(), millis(gap.longest(now)))).collect(),
@@ -305,12 +312,21 @@ pub struct Report {
     pub ordered_per_s: f64,
     /// The measured time.
     pub seconds: f64,
-    /// From the intended start to the answer.
+    /// From the intended start to the answer, of the answered requests only.
     pub latency_us: Latency,
     /// From the first send to the answer.
     pub service_us: Latency,
     /// From the intended start to the first send.
     pub send_lag_us: Latency,
+    /// The latency of all offered requests: the lost ones count as the slowest.
+    #[doc(hidden)]
+    pub offered_latency_us: Percentiles,
+    /// The service time, likewise.
+    #[doc(hidden)]
+    pub offered_service_us: Percentiles,
+    /// The send lag, in which the requests that were never sent count as the latest.
+    #[doc(hidden)]
+    pub offered_send_lag_us: Percentiles,
     /// Longest time without an answer, certain or provisional, while requests were due.
     pub longest_gap_ms: LongestGap,
     /// Requests that got two different numbers.
@@ -378,7 +394,14 @@ impl Report {
         self.ordered == 0 && self.unanswered > 0 && self.refused.keys().all(|reason| *reason == HELD_BACK)
     }
 
-    /// The six percentiles of the latency, the service time and the send lag; `None` for what was not measured.
+    /// The rows of the table of percentiles: latency, service time and send lag.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn offered_percentiles(&self) -> [Percentiles; 3] {
+        [self.offered_latency_us, self.offered_service_us, self.offered_send_lag_us]
+    }
+
+    /// The six percentiles of the answered requests' latency, the service time and the send lag; `None` for what was not measured.
     #[must_use]
     pub fn percentiles(&self) -> [Option<[f64; 6]>; 3] {
         let all = |latency: Latency| [latency.p50, latency.p90, latency.p99, latency.p999, latency.p9999, latency.max];

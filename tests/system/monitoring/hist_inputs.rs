@@ -15,13 +15,13 @@ use serde_json::Value;
 use crate::support::ordain;
 
 /// 2024-02-29T23:59:55 UTC.
-const BASE_S: u64 = 1_709_251_195;
+pub(super) const BASE_S: u64 = 1_709_251_195;
 
 /// A directory in which commands run.
-struct Folder(tempfile::TempDir);
+pub(super) struct Folder(tempfile::TempDir);
 
 impl Folder {
-    fn with(files: &[(&str, &[u8])]) -> Self {
+    pub(super) fn with(files: &[(&str, &[u8])]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         for (name, bytes) in files.iter() {
             fs::write(dir.path().join(name), bytes).unwrap();
@@ -30,7 +30,7 @@ impl Folder {
     }
 
     /// The exit status, stdout and stderr of a command that has `input` in a pipe.
-    fn piped(&self, command: &str, input: &[u8]) -> (i32, String, String) {
+    pub(super) fn piped(&self, command: &str, input: &[u8]) -> (i32, String, String) {
         let mut ordain = ordain();
         ordain.current_dir(&self.0).args(command.split(' '));
         let mut child = ordain.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -41,7 +41,7 @@ impl Folder {
     }
 
     #[track_caller]
-    fn done(&self, command: &str) -> String {
+    pub(super) fn done(&self, command: &str) -> String {
         let (status, out, reported) = self.piped(command, b"");
         assert_eq!(status, 0, "{command}: {reported}");
         out
@@ -49,13 +49,13 @@ impl Folder {
 
     /// A field of every log and tag that `hist show` prints.
     #[track_caller]
-    fn shown(&self, args: &str, field: &str) -> Vec<Value> {
+    pub(super) fn shown(&self, args: &str, field: &str) -> Vec<Value> {
         let json: Value = serde_json::from_str(&self.done(&format!("hist show --json --rows {args}"))).unwrap();
         json["logs"].as_array().unwrap().iter().map(|log| log.pointer(field).unwrap().clone()).collect()
     }
 
     #[track_caller]
-    fn refused(&self, command: &str, words: &[&str]) {
+    pub(super) fn refused(&self, command: &str, words: &[&str]) {
         let (status, _, reported) = self.piped(command, b"");
         assert!(status == 2 && words.iter().all(|word| reported.contains(word)), "{command}: {status}, {reported}");
     }
@@ -109,7 +109,7 @@ fn time_and_tags_choose_the_rows_of_every_command() {
     let medians = ["before_us", "after_us"].map(|side| diff["measures"][0][side][0].as_f64().unwrap());
     assert!(medians.iter().all(|us| (700.0..701.0).contains(us)), "{diff}");
     let picture = folder.done("hist plot --from 6 --tag order load server");
-    assert!(picture.contains("server: order") && picture.contains("1: 7.5 s, late"), "{picture}");
+    assert!(picture.contains("server: order") && picture.contains("\nlate\n"), "{picture}");
     assert!(!["server: ring", "early", "\n2\n"].iter().any(|word| picture.contains(word)), "{picture}");
 }
 
@@ -129,6 +129,37 @@ fn empty_choice_is_refused_with_what_there_is() {
     }
     let days = Folder::with(&[("days", &[log(BASE_S, &[None], &[]), log(BASE_S + 86_400, &[None], &[])].concat())]);
     days.refused("hist show --from 00:00 days", &["several days; give the date"]);
+}
+
+#[test]
+fn a_cluster_is_one_curve_with_each_event_once() {
+    let of_server = |server: u64| {
+        let events = [
+            (server, "server started".to_owned()),
+            (4_000 + server, "epoch 2: suspected".to_owned()),
+            (4_000 + server * 700, "epoch 2: server 4 fell silent".to_owned()),
+        ];
+        log(BASE_S, &[Some("ring"), Some("order"), Some("answer")], &events)
+    };
+    let [one, two, three] = [1, 2, 3].map(of_server);
+    let folder = Folder::with(&[("server-1.hlog", &one), ("server-2.hlog", &two), ("server-3.hlog", &three)]);
+    let plot = |flags: &str| folder.done(&format!("hist plot {flags}server-1.hlog server-2.hlog server-3.hlog"));
+    for (flags, requests, curves) in [("", 3_069, 1), ("--tag ring,answer ", 3_069, 2), ("--separate ", 1_023, 3)] {
+        let picture = plot(flags);
+        let count = |words: &str| picture.matches(words).count();
+        assert_eq!([count(" requests, p50"), count(&format!("\n{requests} requests"))], [curves; 2], "{flags}");
+        let events = ["servers 1, 2 and 3 started", "epoch 2: server 4 fell silent", "epoch"];
+        assert_eq!(events.map(count), [1; 3], "{flags}");
+    }
+}
+
+#[test]
+fn more_runs_than_colours_share_one_by_their_names() {
+    let names: Vec<String> = (1..=5).flat_map(|run| [format!("old-{run}.hlog"), format!("new-{run}.hlog")]).collect();
+    let run = log(BASE_S, &[None], &[]);
+    let folder = Folder::with(&names.iter().map(|name| (name.as_str(), &run[..])).collect::<Vec<_>>());
+    let picture = folder.done(&format!("hist plot {}", names.join(" ")));
+    assert!(picture.contains("old-*.hlog (5 runs)") && picture.contains("new-*.hlog (5 runs)"), "{picture}");
 }
 
 /// The position and the words of each text of a picture.

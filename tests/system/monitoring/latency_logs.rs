@@ -7,7 +7,8 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use crate::support::{Cluster, UNLIMITED, ordain, wait_until};
+use crate::support::load::Load;
+use crate::support::{Cluster, STEADY, UNLIMITED, ordain, wait_until};
 use crate::untested::not_tested;
 
 /// Reads a log with the format's reader in Python, and prints of every tag its rows, values, and the greatest.
@@ -97,7 +98,9 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
     assert_eq!(shown(&dir.join("m.hlog"))[""].1, ordered + shown(&dir.join("b.hlog"))[""].1);
     done(hist(&["plot", "a.hlog", "b.hlog", "state-1/server-1.hlog", "-o", "c.svg"]));
     let picture = fs::read_to_string(dir.join("c.svg")).unwrap();
-    assert!(["a.hlog", "b.hlog", "server-1.hlog: ring", "latency", "99.9 %"].iter().all(|word| picture.contains(word)));
+    assert!(
+        ["a.hlog", "b.hlog", "server-1.hlog: order", "Latency", "99.9 %"].iter().all(|word| picture.contains(word))
+    );
     let single = done(hist(&["diff", "a.hlog", "b.hlog"]));
     assert!(String::from_utf8_lossy(&single.stdout).contains("cannot tell: 1 and 1 runs"), "{single:?}");
     let page = fs::read_to_string(dir.join("a.html")).unwrap();
@@ -120,6 +123,26 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
             assert!(our_count > count || is_near, "{tag}: {max_ns} ns, {max_us} us here");
         }
     }
+}
+
+/// The survivors log the epoch change, and the load notices the same failure by itself.
+#[ignore = "long"]
+#[test]
+fn a_killed_server_is_named_in_the_plot_once() {
+    let mut cluster = Cluster::start_with(3, &[STEADY]);
+    let dir = cluster.config().parent().unwrap().to_owned();
+    let has = |log: &str, words: &str| fs::read_to_string(dir.join(log)).unwrap_or_default().contains(words);
+    let load = Load::endless_by(load(&cluster, &["--hist", "run.hlog"]), 200, &dir.join("trace"));
+    cluster.kill(3);
+    wait_until("the load's own mark", || has("run.hlog", "server 3 stopped serving"));
+    let logs = ["state-1/server-1.hlog", "state-2/server-2.hlog"];
+    wait_until("the servers' marks", || logs.iter().all(|log| has(log, "server 3 fell silent")));
+    load.assert_nothing_lost();
+    let mut plot = ordain();
+    plot.current_dir(&dir).args(["hist", "plot", "run.hlog"]).args(logs);
+    let picture = String::from_utf8(done(plot).stdout).unwrap();
+    assert_eq!(picture.matches("server 3 fell silent").count(), 1, "{picture}");
+    assert!(!picture.contains("suspected"), "{picture}");
 }
 
 /// A load that is killed leaves the seconds it had finished: whole rows, and a trace of whole lines.

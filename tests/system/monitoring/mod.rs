@@ -2,6 +2,7 @@
 
 mod health;
 mod hist_inputs;
+mod hist_losses;
 mod journald;
 mod latency_logs;
 mod prometheus_and_alerts;

@@ -1,0 +1,240 @@
+//! The words for what happens to servers, and the choice of one event among several reports of it.
+//!
+//! Every server logs each epoch change, first by its reason and then by the servers that it concerns. A load logs
+//! what it notices itself, since it usually runs where no server's log is.
+//! **Limits.** Reports of one event are recognised among the 64 before and after it.
+//! **Not here**: drawing ([`super::plot`]).
+
+use std::path::Path;
+
+use ordain_types::{Span, Timestamp};
+
+use super::read::{Item, ReadError, Reader};
+
+/// How far apart reports of one change may be: clocks differ, and a server may enter an epoch late.
+const SAME_CHANGE: Span = Span::secs(10);
+/// How far apart reports of any other event may be.
+const SAME_TEXT: Span = Span::secs(1);
+const NEIGHBOURS: usize = 64;
+
+/// What has happened to a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// Its process has begun.
+    Started,
+    /// The others go on without it, after a timeout.
+    FellSilent,
+    /// It has left gracefully.
+    Stopped,
+    /// The others no longer wait for it.
+    SetAside,
+    /// It takes part in ordering again.
+    Back,
+    /// A load has turned from it.
+    StoppedServing,
+    /// A load uses it again.
+    ServesAgain,
+}
+
+impl Change {
+    const ALL: [Self; 7] = [
+        Self::Started,
+        Self::FellSilent,
+        Self::Stopped,
+        Self::SetAside,
+        Self::Back,
+        Self::StoppedServing,
+        Self::ServesAgain,
+    ];
+
+    /// Stored logs have these words, and are understood by them.
+    const fn words(self) -> &'static str {
+        match self {
+            Self::Started => "started",
+            Self::FellSilent => "fell silent",
+            Self::Stopped => "was stopped",
+            Self::SetAside => "was set aside as slow",
+            Self::Back => "is back",
+            Self::StoppedServing => "stopped serving",
+            Self::ServesAgain => "serves again",
+        }
+    }
+
+    /// The text of the event.
+    #[must_use]
+    pub fn of(self, server: u8) -> String {
+        format!("server {server} {}", self.words())
+    }
+
+    /// The text of the event, if it began an epoch.
+    #[must_use]
+    pub fn of_epoch(self, server: u8, epoch: impl std::fmt::Display) -> String {
+        format!("epoch {epoch}: {}", self.of(server))
+    }
+
+    /// How it looks to a load.
+    const fn seen_by_load(self) -> Self {
+        match self {
+            Self::FellSilent | Self::Stopped | Self::SetAside => Self::StoppedServing,
+            Self::Back => Self::ServesAgain,
+            other => other,
+        }
+    }
+
+    /// The change that an epoch's reason stands for.
+    fn of_reason(reason: &str) -> Option<Self> {
+        match reason {
+            "suspected" => Some(Self::FellSilent),
+            "drain" => Some(Self::Stopped),
+            "slow" => Some(Self::SetAside),
+            "admit" | "reopen" => Some(Self::Back),
+            _ => None,
+        }
+    }
+}
+
+/// An event, as far as its text is understood.
+struct Event {
+    at: Timestamp,
+    text: String,
+    epoch: Option<u64>,
+    subject: Option<(u8, Change)>,
+}
+
+impl Event {
+    fn parse((at, text): (Timestamp, String)) -> Self {
+        let Some((epoch, rest)) = split_epoch(&text) else {
+            return Self { at, epoch: None, subject: subject(&text), text };
+        };
+        let subject = subject(rest);
+        let reworded = Change::of_reason(rest).map(|change| format!("epoch {epoch}: a server {}", change.words()));
+        Self { at, text: reworded.unwrap_or(text), epoch: Some(epoch), subject }
+    }
+
+    /// Whether `other` tells the same event, and better. Of two equal reports, the earlier is the better.
+    fn yields_to(&self, other: &Self, is_other_earlier: bool) -> bool {
+        let apart = self.at.since(other.at).max(other.at.since(self.at));
+        if apart >= SAME_CHANGE {
+            return false;
+        }
+        let seen_by_load = |event: &Self| event.subject.map(|(server, change)| (server, change.seen_by_load()));
+        let is_same_subject = seen_by_load(self) == seen_by_load(other);
+        match (self.epoch, other.epoch) {
+            (Some(epoch), Some(other_epoch)) if epoch == other_epoch => {
+                let only_other_names_server = self.subject.is_none() && other.subject.is_some();
+                only_other_names_server || (is_same_subject && is_other_earlier)
+            }
+            (Some(_), _) => false,
+            // The servers know why a load has turned from one of them.
+            (None, Some(_)) => self.subject.is_some() && is_same_subject,
+            (None, None) => self.text == other.text && apart < SAME_TEXT && is_other_earlier,
+        }
+    }
+}
+
+fn split_epoch(text: &str) -> Option<(u64, &str)> {
+    let (epoch, rest) = text.strip_prefix("epoch ")?.split_once(": ")?;
+    Some((epoch.parse().ok()?, rest))
+}
+
+fn subject(text: &str) -> Option<(u8, Change)> {
+    let (server, words) = text.strip_prefix("server ")?.split_once(' ')?;
+    Some((server.parse().ok()?, Change::ALL.into_iter().find(|change| change.words() == words)?))
+}
+
+/// Each event once, in the order of time.
+#[must_use]
+pub fn once(reports: Vec<(Timestamp, String)>) -> Vec<(Timestamp, String)> {
+    let mut events: Vec<Event> = reports.into_iter().map(Event::parse).collect();
+    events.sort_by_key(|event| event.at);
+    let mut kept = Vec::new();
+    for (index, event) in events.iter().enumerate() {
+        let mut near = index.saturating_sub(NEIGHBOURS)..events.len().min(index + NEIGHBOURS);
+        if !near.any(|other| event.yields_to(&events[other], other < index)) {
+            kept.push((event.at, event.text.clone()));
+        }
+    }
+    kept
+}
+
+/// Makes one event of servers that started together. The events are in the order of time.
+pub(super) fn join_starts(events: &[(Timestamp, String)]) -> Vec<(Timestamp, String)> {
+    let started = |text: &str| subject(text).filter(|(_, change)| *change == Change::Started).map(|(server, _)| server);
+    let together = |(at, text): &(Timestamp, String), (next_at, next_text): &(Timestamp, String)| {
+        started(text).is_some() && started(next_text).is_some() && next_at.since(*at) < SAME_TEXT
+    };
+    let join = |starts: &[(Timestamp, String)]| {
+        let mut servers: Vec<u8> = starts.iter().filter_map(|(_, text)| started(text)).collect();
+        servers.sort_unstable();
+        let servers: Vec<String> = servers.iter().map(u8::to_string).collect();
+        match servers.split_last() {
+            Some((last, others @ [_, ..])) => {
+                (starts[0].0, format!("servers {} and {last} started", others.join(", ")))
+            }
+            _ => starts[0].clone(),
+        }
+    };
+    events.chunk_by(together).map(join).collect()
+}
+
+/// Adds the server to the start in a log of 0.1.3 or earlier, where only the file's name has it.
+pub(super) fn with_server_of(path: &Path, text: String) -> String {
+    let server = || path.file_name()?.to_str()?.strip_prefix("server-")?.split('.').next()?.parse().ok();
+    match server() {
+        Some(server) if text == "server started" => Change::Started.of(server),
+        _ => text,
+    }
+}
+
+/// The events of a log. Its rows are not decoded, so this is quick.
+pub fn read(path: &Path) -> Result<Vec<(Timestamp, String)>, ReadError> {
+    let mut reader = Reader::open(path)?.without_rows();
+    let mut events = Vec::new();
+    while let Some(item) = reader.next_item()? {
+        if let Item::Event(at, text) = item {
+            events.push((at, with_server_of(path, text)));
+        }
+    }
+    Ok(events)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(reports: &[(u64, &str)]) -> Vec<String> {
+        let reports = reports.iter().map(|(ms, text)| (Timestamp::new(ms * 1_000_000), (*text).to_owned()));
+        join_starts(&once(reports.collect())).into_iter().map(|(_, text)| text).collect()
+    }
+
+    #[test]
+    fn the_report_that_says_most_is_kept_once() {
+        let silent = "epoch 2: server 3 fell silent";
+        let reports = [(0, "server 3 stopped serving"), (5, "epoch 2: suspected"), (6, silent), (2_500, silent)];
+        assert_eq!(shown(&reports), [silent]);
+        assert_eq!(shown(&reports[..2]), ["server 3 stopped serving", "epoch 2: a server fell silent"]);
+        assert_eq!(shown(&[(0, "epoch 4: drain"), (1, "epoch 4: suspected")]), ["epoch 4: a server was stopped"]);
+    }
+
+    #[test]
+    fn other_servers_epochs_and_times_are_other_events() {
+        let reports = [
+            (0, "epoch 2: server 3 fell silent"),
+            (1, "epoch 2: server 4 fell silent"),
+            (2, "server 1 stopped serving"),
+            (3, "epoch 3: server 3 is back"),
+            (4, "epoch 4: server 3 fell silent"),
+            (60_000, "epoch 2: server 3 fell silent"),
+        ];
+        assert_eq!(shown(&reports), reports.map(|(_, text)| text));
+    }
+
+    #[test]
+    fn starts_name_their_servers() {
+        let old = with_server_of(Path::new("d/server-2.1.hlog"), "server started".to_owned());
+        let reports =
+            [(0, "server 3 started"), (1, old.as_str()), (2, "server 1 started"), (5_000, "server 3 started")];
+        assert_eq!(shown(&reports), ["servers 1, 2 and 3 started", "server 3 started"]);
+    }
+}

@@ -1,0 +1,217 @@
+//! Draws the panels of a plot: latency by percentile, latency over time, and lost requests over time.
+//!
+//! **Limits.** Rows narrower than a pixel are combined, and their maximum is drawn.
+
+use std::ops::Range;
+
+use ordain_types::Span;
+use plotters::prelude::*;
+
+use super::axes::{Scale, digits, float, nines_axis, seconds, share};
+use super::canvas::{Area, FONT, LEFT, PlotError, RED, RIGHT};
+use super::curves::Curve;
+use super::marks::{self, Mark};
+use crate::percentiles::{Percentile, Percentiles, requests_needed};
+use crate::series::Point;
+use crate::time::is_dated;
+
+/// Maximum number of points in a line. More would be narrower than a pixel.
+const POINTS_MAX: usize = 800;
+/// The height of a panel's title.
+const TITLE: u32 = 36;
+
+/// Writes the title, and leaves `above` more pixels free under it.
+fn panel<'a, 'b, 'c>(
+    area: &'a Area<'c>,
+    title: &str,
+    above: u32,
+) -> Result<ChartBuilder<'a, 'b, SVGBackend<'c>>, PlotError> {
+    area.draw(&Text::new(title, (LEFT, 14), ("sans-serif", 15, FontStyle::Bold)))?;
+    let mut builder = ChartBuilder::on(area);
+    builder.margin_top(TITLE + above).margin_right(RIGHT).x_label_area_size(46).y_label_area_size(LEFT);
+    Ok(builder)
+}
+
+/// The band for lost requests, if the scale has one.
+fn band(scale: &Scale, across: &Range<f64>) -> Option<Rectangle<(f64, f64)>> {
+    let band = scale.band()?;
+    Some(Rectangle::new([(across.start, band.start), (across.end, band.end)], RED.mix(0.12).filled()))
+}
+
+pub(super) fn draw_distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> {
+    let requests_max = curves.iter().map(|curve| curve.series.requests()).max().unwrap_or(1);
+    let end = digits(requests_max).clamp(1.0, 7.0);
+    let lines: Vec<_> = curves.iter().map(|curve| distribution(curve, end)).collect();
+    let scale = Scale::of(&lines.iter().flatten().map(|(_, percentile)| *percentile).collect::<Vec<_>>());
+    let mut chart = panel(area, "Latency by percentile", 0)?.build_cartesian_2d(nines_axis(end), scale.axis())?;
+    chart
+        .configure_mesh()
+        .light_line_style(TRANSPARENT)
+        .x_desc("share of requests that took no longer; percentiles with too few requests are left out")
+        .x_label_formatter(&|nines| share(*nines))
+        .y_label_formatter(&|height| scale.label(*height))
+        .label_style(FONT)
+        .axis_desc_style(FONT)
+        .draw()?;
+    chart.draw_series(band(&scale, &(0.0..end)))?;
+    for (curve, line) in curves.iter().zip(lines) {
+        let points = line.into_iter().filter_map(|(nines, percentile)| Some((nines, scale.height(percentile)?)));
+        chart.draw_series(LineSeries::new(points, curve.colour.stroke_width(2)))?;
+    }
+    Ok(())
+}
+
+/// A curve's percentiles by their nines, as far as it has enough requests.
+fn distribution(curve: &Curve<'_>, end: f64) -> Vec<(f64, Percentile)> {
+    let end = digits(curve.series.requests()).min(end);
+    let lost = curve.series.losses().total();
+    let point = |step: u32| {
+        let nines = end * f64::from(step) / 400.0;
+        (nines, Percentile::at_share(&curve.series.total, lost, 1.0 - 10_f64.powf(-nines)))
+    };
+    (0..=400).map(point).collect()
+}
+
+/// The title of the time axis. It names the time of day if all curves share their origin.
+fn time_title(curves: &[Curve<'_>]) -> String {
+    match curves.first().filter(|first| is_dated(first.zero) && curves.iter().all(|curve| curve.zero == first.zero)) {
+        Some(first) => {
+            let second = first.zero.get() / 1_000_000_000;
+            format!("time, seconds since {:02}:{:02}:{:02} UTC", second / 3_600 % 24, second / 60 % 60, second % 60)
+        }
+        None => "time, seconds".to_owned(),
+    }
+}
+
+fn time_label(at: &f64) -> String {
+    format!("{}", (at * 1e3).round() / 1e3)
+}
+
+/// Which percentile a line over time shows.
+type Choice = fn(Percentiles) -> Percentile;
+
+pub(super) fn draw_over_time(
+    area: &Area<'_>,
+    curves: &[Curve<'_>],
+    marks: &[Mark],
+    time: &Range<f64>,
+) -> Result<(), PlotError> {
+    // Among several curves, medians would double the lines.
+    let (title, lines): (_, &[(u32, Choice)]) = match curves {
+        [_] => ("Latency over time: p99 (thick) and median (thin)", &[(2, Percentiles::p99), (1, Percentiles::p50)]),
+        _ => ("Latency over time: p99", &[(2, Percentiles::p99)]),
+    };
+    let rows = curves.iter().flat_map(|curve| curve.series.without_stub());
+    let shown = rows.flat_map(|point| lines.iter().map(|(_, choice)| choice(point.percentiles.or_max())));
+    let scale = Scale::of(&shown.collect::<Vec<_>>());
+    let mut chart = panel(area, title, marks::height_above(marks))?.build_cartesian_2d(time.clone(), scale.axis())?;
+    chart
+        .configure_mesh()
+        .light_line_style(TRANSPARENT)
+        .x_labels(10)
+        .x_desc(time_title(curves))
+        .x_label_formatter(&time_label)
+        .y_label_formatter(&|height| scale.label(*height))
+        .label_style(FONT)
+        .axis_desc_style(FONT)
+        .draw()?;
+    chart.draw_series(band(&scale, time))?;
+    let (left, top) = area.get_base_pixel();
+    let mark_columns: Vec<i32> = marks.iter().map(|mark| chart.backend_coord(&(mark.seconds, 0.0)).0 - left).collect();
+    let pixel_rows = chart.plotting_area().get_pixel_range().1;
+    // The marks come first, because many of them would hide the curves.
+    marks::draw(area, marks, &mark_columns, pixel_rows.start - top..pixel_rows.end - top)?;
+    for curve in curves {
+        for &(width, choice) in lines {
+            // Where nothing was recorded there is a gap, not a line.
+            let samples = plot_points(curve, |point| scale.height(choice(point.percentiles.or_max())));
+            for stretch in samples.split(|(_, height)| height.is_none()).filter(|stretch| !stretch.is_empty()) {
+                let points = stretch.iter().filter_map(|&(seconds, height)| Some((seconds, height?)));
+                chart.draw_series(LineSeries::new(points.clone(), curve.colour.stroke_width(width)))?;
+                // A line through one point would not be visible.
+                if let [alone] = points.collect::<Vec<_>>()[..] {
+                    chart.draw_series([Circle::new(alone, width + 1, curve.colour.filled())])?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The line under the plot that says where the line of p99 shows something else, if it does.
+pub(super) fn note_on_p99(curves: &[Curve<'_>]) -> Option<String> {
+    let mut rows = curves.iter().flat_map(|curve| curve.series.without_stub());
+    let has_too_few = rows.any(|point| point.count > 0 && point.percentiles.p99() == Percentile::TooFew);
+    let needed = requests_needed("p99");
+    has_too_few
+        .then(|| format!("Where a row has fewer than {needed} requests, p99 is left out, and the maximum is drawn."))
+}
+
+/// How many rows make one point.
+fn rows_together(points: &[Point]) -> usize {
+    points.len().div_ceil(POINTS_MAX).max(1)
+}
+
+/// Converts a curve's rows to plot points. Rows that share a point contribute their maximum.
+fn plot_points(curve: &Curve<'_>, height: impl Fn(&Point) -> Option<f64>) -> Vec<(f64, Option<f64>)> {
+    let rows = curve.series.without_stub();
+    let point = |points: &[Point]| {
+        let middle = points[points.len() / 2];
+        let at = seconds(middle.at, curve.zero) + float(middle.length.get()) / 2e9;
+        (at, points.iter().filter_map(&height).reduce(f64::max))
+    };
+    let mut drawn = Vec::new();
+    let gap_begins = |last: &Point| last.at.get().saturating_add(last.length.get().saturating_mul(2));
+    let mut previous_row = None;
+    for points in rows.chunks(rows_together(rows)) {
+        // Servers write no row for a second without requests. A point without a value breaks the line there.
+        if previous_row.is_some_and(|last| points[0].at.get() > gap_begins(last)) {
+            drawn.push((seconds(points[0].at, curve.zero), None));
+        }
+        drawn.push(point(points));
+        previous_row = points.last();
+    }
+    drawn
+}
+
+pub(super) fn draw_losses(area: &Area<'_>, curves: &[Curve<'_>], time: &Range<f64>) -> Result<(), PlotError> {
+    let bars: Vec<_> = curves.iter().map(loss_bars).collect();
+    let top = bars.iter().flatten().map(|(_, per_s)| *per_s).fold(2.0, f64::max) * 1.1;
+    let title = "Lost requests a second, at the time of their refusal or timeout";
+    let mut chart = panel(area, title, 0)?.build_cartesian_2d(time.clone(), 0.0..top)?;
+    chart
+        .configure_mesh()
+        .light_line_style(TRANSPARENT)
+        .x_labels(10)
+        .y_labels(3)
+        .x_label_formatter(&time_label)
+        .y_label_formatter(&|per_s| format!("{per_s:.0}"))
+        .label_style(FONT)
+        .draw()?;
+    // A single loss among many, or in a long run, must still be visible.
+    let width_min = (time.end - time.start) / 400.0;
+    let height_min = top / 25.0;
+    for (curve, bars) in curves.iter().zip(bars) {
+        let colour = if curves.len() == 1 { RED } else { curve.colour };
+        chart.draw_series(bars.into_iter().map(|(Range { start, end }, per_s)| {
+            Rectangle::new([(start.min(end - width_min), 0.0), (end, per_s.max(height_min))], colour.mix(0.6).filled())
+        }))?;
+    }
+    Ok(())
+}
+
+/// The times in which a curve lost requests, and how many a second.
+fn loss_bars(curve: &Curve<'_>) -> Vec<(Range<f64>, f64)> {
+    let rows = &curve.series.points;
+    let per_s = |point: &Point| {
+        let is_last = rows.last().is_some_and(|last| std::ptr::eq(last, point));
+        let losses = if is_last { point.losses.at_end() } else { point.losses };
+        // A few timeouts in a short last row are no burst.
+        float(losses.total()) * 1e9 / float(point.length.max(Span::millis(100)).get())
+    };
+    let bar = |points: &[Point]| {
+        let time = seconds(points[0].at, curve.zero)..seconds(points[points.len() - 1].end(), curve.zero);
+        (time, points.iter().map(per_s).fold(0.0, f64::max))
+    };
+    rows.chunks(rows_together(rows)).map(bar).filter(|(_, per_s)| *per_s > 0.0).collect()
+}

@@ -1,0 +1,88 @@
+//! Chooses what a plot shows of the logs that it is given.
+//!
+//! A load's log is a run, and is drawn as it is. Servers' logs of the same time are a cluster: they are merged, and of
+//! their stages only the one that includes most is drawn, unless others are asked for.
+
+use std::collections::BTreeMap;
+
+use ordain_types::Timestamp;
+
+use crate::merge::merged_log;
+use crate::read::ReadError;
+use crate::select::Source;
+use crate::series::Log;
+
+/// The stage that is drawn by default. Every server that was asked anything has it.
+const MAIN_STAGE: &str = "order";
+
+/// How the logs of a cluster's servers are drawn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Servers {
+    /// As one curve.
+    Merged,
+    /// As one curve each.
+    Separate,
+}
+
+/// What is drawn.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Subjects {
+    /// Each run or cluster, with its name.
+    pub logs: Vec<(String, Log)>,
+    /// The time that each counts from.
+    pub zeros: Vec<Timestamp>,
+    /// Lines under the plot, which say how to see the rest.
+    pub notes: Vec<String>,
+}
+
+impl Subjects {
+    /// Of the chosen parts of `sources`, whose times count from `zeros`.
+    pub fn of(sources: Vec<Source>, zeros: &[Timestamp], servers: Servers) -> Result<Self, ReadError> {
+        let mut subjects = Self::default();
+        let mut clusters: BTreeMap<Timestamp, Vec<Source>> = BTreeMap::new();
+        let mut hides_stages = false;
+        for (mut source, zero) in sources.into_iter().zip(zeros) {
+            let is_of_server = source.log.series.iter().any(|series| series.tag.as_deref() == Some(MAIN_STAGE));
+            if is_of_server && !source.has_chosen_tags() {
+                // Rows without a tag are those of a load that was merged with the server's.
+                source.choose_tags(vec![None, Some(MAIN_STAGE.to_owned())]);
+                hides_stages = true;
+            }
+            if is_of_server && servers == Servers::Merged {
+                clusters.entry(*zero).or_default().push(source);
+            } else {
+                subjects.add(source, *zero)?;
+            }
+        }
+        if hides_stages {
+            subjects.notes.push(format!("Of the servers' stages, only `{MAIN_STAGE}` is drawn; --tag chooses others."));
+        }
+        if clusters.values().any(|cluster| cluster.len() > 1) {
+            subjects.notes.push("The servers' logs are merged; --separate draws each.".to_owned());
+        }
+        for (zero, cluster) in clusters {
+            subjects.add_cluster(cluster, zero)?;
+        }
+        Ok(subjects)
+    }
+
+    fn add(&mut self, source: Source, zero: Timestamp) -> Result<(), ReadError> {
+        self.logs.push((source.path.display().to_string(), source.into_chosen()?));
+        self.zeros.push(zero);
+        Ok(())
+    }
+
+    fn add_cluster(&mut self, cluster: Vec<Source>, zero: Timestamp) -> Result<(), ReadError> {
+        let cluster = match <[Source; 1]>::try_from(cluster) {
+            Ok([only]) => return self.add(only, zero),
+            Err(several) => several,
+        };
+        let name = format!("{} and {} more, merged", cluster[0].path.display(), cluster.len() - 1);
+        let readers = cluster.iter().map(Source::reader).collect::<Result<_, _>>()?;
+        self.logs.push((name, merged_log(readers)?));
+        self.zeros.push(zero);
+        Ok(())
+    }
+}
