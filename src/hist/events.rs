@@ -112,8 +112,16 @@ impl Event {
         Self { at, text: reworded.unwrap_or(text), epoch: Some(epoch), subject }
     }
 
+    /// Whether it is a server's return and `other` its outage, or the reverse.
+    fn undoes(&self, other: &Self) -> bool {
+        let Some(((server, change), (other_server, other_change))) = self.subject.zip(other.subject) else {
+            return false;
+        };
+        server == other_server && change != Change::Started && change.seen_by_load() != other_change.seen_by_load()
+    }
+
     /// Whether `other` tells the same event, and better. Of two equal reports, the earlier is the better.
-    fn yields_to(&self, other: &Self, is_other_earlier: bool) -> bool {
+    fn yields_to(&self, other: &Self, is_other_earlier: bool, between: &[Self]) -> bool {
         let apart = self.at.since(other.at).max(other.at.since(self.at));
         if apart >= SAME_CHANGE {
             return false;
@@ -127,7 +135,7 @@ impl Event {
             }
             (Some(_), _) => false,
             // The servers know why a load has turned from one of them.
-            (None, Some(_)) => self.subject.is_some() && is_same_subject,
+            (None, Some(_)) => self.subject.is_some() && is_same_subject && !between.iter().any(|it| it.undoes(self)),
             (None, None) => self.text == other.text && apart < SAME_TEXT && is_other_earlier,
         }
     }
@@ -151,29 +159,30 @@ pub fn once(reports: Vec<(Timestamp, String)>) -> Vec<(Timestamp, String)> {
     let mut kept = Vec::new();
     for (index, event) in events.iter().enumerate() {
         let mut near = index.saturating_sub(NEIGHBOURS)..events.len().min(index + NEIGHBOURS);
-        if !near.any(|other| event.yields_to(&events[other], other < index)) {
+        let between = |other: usize| &events[index.min(other)..index.max(other)];
+        if !near.any(|other| event.yields_to(&events[other], other < index, between(other))) {
             kept.push((event.at, event.text.clone()));
         }
     }
     kept
 }
 
-/// Makes one event of servers that started together. The events are in the order of time.
-pub(super) fn join_starts(events: &[(Timestamp, String)]) -> Vec<(Timestamp, String)> {
-    let started = |text: &str| subject(text).filter(|(_, change)| *change == Change::Started).map(|(server, _)| server);
+/// Makes one event of servers that did the same together, outside an epoch change. The events are in the order of time.
+pub(super) fn join_servers(events: &[(Timestamp, String)]) -> Vec<(Timestamp, String)> {
+    let change = |text: &str| subject(text).map(|(_, change)| change);
     let together = |(at, text): &(Timestamp, String), (next_at, next_text): &(Timestamp, String)| {
-        started(text).is_some() && started(next_text).is_some() && next_at.since(*at) < SAME_TEXT
+        change(text).is_some() && change(text) == change(next_text) && next_at.since(*at) < SAME_TEXT
     };
-    let join = |starts: &[(Timestamp, String)]| {
-        let mut servers: Vec<u8> = starts.iter().filter_map(|(_, text)| started(text)).collect();
+    let join = |alike: &[(Timestamp, String)]| {
+        let (at, text) = &alike[0];
+        let mut servers: Vec<u8> = alike.iter().filter_map(|(_, text)| Some(subject(text)?.0)).collect();
         servers.sort_unstable();
         let servers: Vec<String> = servers.iter().map(u8::to_string).collect();
-        match servers.split_last() {
-            Some((last, others @ [_, ..])) => {
-                (starts[0].0, format!("servers {} and {last} started", others.join(", ")))
-            }
-            _ => starts[0].clone(),
-        }
+        let (Some(change), Some((last, others @ [_, ..]))) = (change(text), servers.split_last()) else {
+            return (*at, text.clone());
+        };
+        let words = if change == Change::ServesAgain { "serve again" } else { change.words() };
+        (*at, format!("servers {} and {last} {words}", others.join(", ")))
     };
     events.chunk_by(together).map(join).collect()
 }
@@ -205,7 +214,7 @@ mod tests {
 
     fn shown(reports: &[(u64, &str)]) -> Vec<String> {
         let reports = reports.iter().map(|(ms, text)| (Timestamp::new(ms * 1_000_000), (*text).to_owned()));
-        join_starts(&once(reports.collect())).into_iter().map(|(_, text)| text).collect()
+        join_servers(&once(reports.collect())).into_iter().map(|(_, text)| text).collect()
     }
 
     #[test]
@@ -228,6 +237,20 @@ mod tests {
             (60_000, "epoch 2: server 3 fell silent"),
         ];
         assert_eq!(shown(&reports), reports.map(|(_, text)| text));
+    }
+
+    #[test]
+    fn an_epoch_change_does_not_explain_a_later_outage() {
+        let reports = [
+            (0, "epoch 2: server 3 fell silent"),
+            (2_000, "epoch 3: server 3 is back"),
+            (2_500, "server 3 serves again"),
+            (4_000, "server 3 stopped serving"),
+            (4_001, "server 1 stopped serving"),
+            (6_000, "server 1 serves again"),
+            (6_001, "server 3 serves again"),
+        ];
+        assert_eq!(shown(&reports)[2..], ["servers 1 and 3 stopped serving", "servers 1 and 3 serve again"]);
     }
 
     #[test]

@@ -132,13 +132,15 @@ impl Merger {
 
     /// Gives each merged row and each event to `put`.
     fn run<E: From<ReadError>>(mut self, mut put: impl FnMut(Item) -> Result<(), E>) -> Result<Merged, E> {
-        while let Some((next_time, index)) = self.earliest() {
-            // Every row still to come begins at `next_time` or later.
-            while let Some(row) = self.take_row_before(next_time.since(self.base).get() / ROW.get()) {
-                put(Item::Row(row))?;
-            }
+        while let Some(index) = self.next_source() {
             match self.sources[index].next.take() {
-                Some(Item::Row(row)) => self.add(index, row),
+                Some(Item::Row(row)) => {
+                    // Every row still to come begins with this one or later.
+                    while let Some(complete) = self.take_row_before(row.at.since(self.base).get() / ROW.get()) {
+                        put(Item::Row(complete))?;
+                    }
+                    self.add(index, row);
+                }
                 Some(Item::Event(at, text)) => {
                     put(Item::Event(at, events::with_server_of(self.sources[index].reader.path(), text)))?;
                 }
@@ -157,9 +159,12 @@ impl Merger {
         Ok(Merged { cut: cut.map(|source| source.reader.path().to_owned()).collect(), ..self.merged })
     }
 
-    /// The time of the earliest next item, and the index of its source.
-    fn earliest(&self) -> Option<(Timestamp, usize)> {
-        self.sources.iter().enumerate().filter_map(|(index, source)| Some((source.at()?, index))).min()
+    /// The index of the source with the earliest row. Events go first, because a writer logs them before the row in
+    /// which they lie, and that row must not come too late for its second.
+    fn next_source(&self) -> Option<usize> {
+        let with_event = self.sources.iter().position(|source| matches!(source.next, Some(Item::Event(..))));
+        let times = self.sources.iter().enumerate().filter_map(|(index, source)| Some((source.at()?, index)));
+        with_event.or_else(|| times.min().map(|(_, index)| index))
     }
 
     fn pending_row(&mut self, second: u64, tag: Option<String>) -> &mut PendingRow {
@@ -217,6 +222,9 @@ mod tests {
                 for second in 0..5 {
                     let mut recorded = histogram();
                     recorded.record_n(1_000 * (second + 1), 10).unwrap();
+                    if second == 2 {
+                        writer.event(Span::millis(2_999), "late in its row").unwrap();
+                    }
                     writer.row(tag, Span::secs(second), Span::secs(1), &recorded).unwrap();
                 }
                 writer.event(Span::secs(5), "the end").unwrap();
@@ -228,7 +236,7 @@ mod tests {
         assert_eq!((merged.count, merged.cut.len()), (150, 0));
         let log = Log::read(&out).unwrap();
         let counts = |at: usize| log.series[at].points.iter().map(|point| point.count).collect::<Vec<_>>();
-        assert_eq!((log.series.len(), log.events.len()), (2, 3));
+        assert_eq!((log.series.len(), log.events.len()), (2, 6));
         assert_eq!((counts(0), counts(1)), (vec![20; 5], vec![10; 5]));
         assert_eq!(log.series[0].points[4].at, Timestamp::new(base + 4_000_000_000));
         assert!(log.series[0].points.iter().zip(1..).all(|(point, k)| point.p50() / 1_000 == k), "{:?}", log.series[0]);

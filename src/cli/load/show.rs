@@ -251,8 +251,9 @@ pub fn warnings(report: &Report) -> Vec<String> {
     }
     let lag = report.send_lag_us.p99;
     let latency = report.latency_us.p99;
+    let has_p99 = report.offered_latency_us.p99().ns().is_some();
     // A request is also sent late if it waits for a cluster that does not answer.
-    if report.ordered > 0 && report.unanswered == 0 && lag > 200.0 && lag > latency / 2.0 {
+    if has_p99 && report.unanswered == 0 && lag > 200.0 && lag > latency / 2.0 {
         let [lag, latency] = [lag, latency].map(|us| of_millis(us / 1_000.0));
         warnings.push(format!(
             "the generator itself was late: send lag makes up {lag} of the {latency} of p99 latency. \
@@ -383,6 +384,9 @@ mod tests {
         // The cluster has died during the run, and requests waited for it before they were sent.
         let mut some = Report { offered: 124, ordered: 1, ..report };
         some.send_lag_us.p99 = 1e6;
+        let mut answered = ordain_hist::histogram();
+        answered.record_n(1_000, 20_000).unwrap();
+        some.offered_latency_us = percentiles::Percentiles::of(&answered, 123);
         let [why] = &warnings(&some)[..] else { panic!("{:?}", warnings(&some)) };
         assert!(why.starts_with("123 of 124 requests had no answer in time"), "{why}");
     }

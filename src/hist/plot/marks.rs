@@ -45,7 +45,7 @@ pub(super) fn of(logs: &[(String, Log)], zeros: &[Timestamp]) -> Vec<Mark> {
     let has_several_runs = runs.len() > 1;
     let mut marks = Vec::new();
     for (zero, (name, reports)) in runs {
-        for (at, text) in events::join_starts(&events::once(reports)) {
+        for (at, text) in events::join_servers(&events::once(reports)) {
             let text = if has_several_runs { format!("{text} ({name})") } else { text };
             marks.push(Mark { seconds: seconds(at, zero), text: plain(&text) });
         }

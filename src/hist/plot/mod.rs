@@ -63,6 +63,7 @@ pub fn svg_of_part(
     let time = time_shown(&curves, &marks, is_stretch);
     marks.retain(|mark| (time.start..=time.end).contains(&mark.seconds));
     let mut footnotes = marks::list(&marks);
+    footnotes.extend(panels::note_on_stalls(&curves));
     footnotes.extend(panels::note_on_p99(&curves));
     footnotes.extend_from_slice(notes);
     let has_losses = curves.iter().any(|curve| curve.series.losses().total() > 0);

@@ -18,7 +18,7 @@ use crate::time::is_dated;
 /// Maximum number of points in a line. More would be narrower than a pixel.
 const POINTS_MAX: usize = 800;
 /// The height of a panel's title.
-const TITLE: u32 = 36;
+const TITLE: u32 = 42;
 
 /// Writes the title, and leaves `above` more pixels free under it.
 fn panel<'a, 'b, 'c>(
@@ -26,7 +26,7 @@ fn panel<'a, 'b, 'c>(
     title: &str,
     above: u32,
 ) -> Result<ChartBuilder<'a, 'b, SVGBackend<'c>>, PlotError> {
-    area.draw(&Text::new(title, (LEFT, 14), ("sans-serif", 15, FontStyle::Bold)))?;
+    area.draw(&Text::new(title, (LEFT, 20), ("sans-serif", 15, FontStyle::Bold)))?;
     let mut builder = ChartBuilder::on(area);
     builder.margin_top(TITLE + above).margin_right(RIGHT).x_label_area_size(46).y_label_area_size(LEFT);
     Ok(builder)
@@ -116,6 +116,11 @@ pub(super) fn draw_over_time(
         .axis_desc_style(FONT)
         .draw()?;
     chart.draw_series(band(&scale, time))?;
+    let heights = chart.y_range();
+    let shade = |time: Range<f64>| {
+        Rectangle::new([(time.start, heights.start), (time.end, heights.end)], BLACK.mix(0.1).filled())
+    };
+    chart.draw_series(curves.iter().flat_map(stalls).map(shade))?;
     let (left, top) = area.get_base_pixel();
     let mark_columns: Vec<i32> = marks.iter().map(|mark| chart.backend_coord(&(mark.seconds, 0.0)).0 - left).collect();
     let pixel_rows = chart.plotting_area().get_pixel_range().1;
@@ -136,6 +141,21 @@ pub(super) fn draw_over_time(
         }
     }
     Ok(())
+}
+
+/// The times in which requests waited, and none was answered. A mere gap in the line would look like no load.
+fn stalls(curve: &Curve<'_>) -> Vec<Range<f64>> {
+    let has_victims = |point: &Point| point.losses.at_end().total() > 0;
+    let stretches = curve.series.points.split(|point| point.count > 0).filter(|rows| rows.iter().any(has_victims));
+    stretches.map(|rows| seconds(rows[0].at, curve.zero)..seconds(rows[rows.len() - 1].end(), curve.zero)).collect()
+}
+
+/// The line under the plot that explains the shade of stalls, if there are any.
+pub(super) fn note_on_stalls(curves: &[Curve<'_>]) -> Option<String> {
+    curves
+        .iter()
+        .any(|curve| !stalls(curve).is_empty())
+        .then(|| "In the grey times, no request was answered.".to_owned())
 }
 
 /// The line under the plot that says where the line of p99 shows something else, if it does.

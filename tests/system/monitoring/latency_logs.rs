@@ -69,9 +69,10 @@ fn shown(path: &Path) -> BTreeMap<String, (u64, u64, f64)> {
 #[ignore = "long"]
 #[test]
 fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
-    let cluster = Cluster::start_with(1, &[]);
+    // A stall of the host must lose no request, or the comparison would fail.
+    let cluster = Cluster::start_with(1, &[UNLIMITED]);
     let dir = cluster.config().parent().unwrap().to_owned();
-    let flags = ["--rate", "500", "--warmup", "100ms", "--duration"];
+    let flags = ["--rate", "500", "--warmup", "100ms", "--timeout", "60s", "--duration"];
     let run = |more: &[&str]| done(load(&cluster, &[&flags[..], more].concat()));
     let report: Value =
         serde_json::from_slice(&run(&["2s", "--hist", "a.hlog", "--report", "a.html", "--trace", "a.trace"]).stdout)
