@@ -17,7 +17,7 @@ const INCOMPLETE: &str = "incomplete";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Losses {
-    /// Requests that got a final refusal, or were held back.
+    /// Requests that got a final refusal, or were dropped because of backpressure.
     pub refused: u64,
     /// Requests that timed out.
     pub unanswered: u64,
