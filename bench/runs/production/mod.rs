@@ -1,5 +1,5 @@
 //! `production`: what a transaction costs where it counts. Three servers of `init --production` encrypt and keep a
-//! journal, each transaction has 256 bytes of data, and the clients use the public library.
+//! journal, each transaction has 256 bytes of data, and the clients are the workloads of `ordain load`.
 //!
 //! **Why turns.** A shared host drifts by a quarter within seconds. So the clusters of two builds both stay up and take
 //! turns of half a second, which compares them to a few percent.
@@ -32,8 +32,8 @@ const TMPFS: &str = "/dev/shm";
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Clients {
     /// The program of [`client`], in this mode.
-    Library(&'static str),
-    /// `ordain load`, without readers.
+    Workload(&'static str),
+    /// The command `ordain load`, in an open loop and without a workload.
     Load,
 }
 
@@ -50,14 +50,14 @@ struct Case {
 
 const SUBSCRIBERS: Case = Case {
     name: "subscribers",
-    clients: Clients::Library("subscribers"),
+    clients: Clients::Workload("subscribers"),
     is_production: true,
     is_on_disk: false,
     is_apart: false,
 };
-const CALLS: Case = Case { name: "calls", clients: Clients::Library("calls"), ..SUBSCRIBERS };
-const SENDS: Case = Case { name: "sends", clients: Clients::Library("sends"), ..SUBSCRIBERS };
-const LIGHT: Case = Case { name: "light", clients: Clients::Library("light"), ..SUBSCRIBERS };
+const CALLS: Case = Case { name: "calls", clients: Clients::Workload("calls"), ..SUBSCRIBERS };
+const SENDS: Case = Case { name: "sends", clients: Clients::Workload("sends"), ..SUBSCRIBERS };
+const LIGHT: Case = Case { name: "light", clients: Clients::Workload("light"), ..SUBSCRIBERS };
 const CASES: [Case; 9] = [
     SUBSCRIBERS,
     Case { name: "subscribers_on_disk", is_on_disk: true, ..SUBSCRIBERS },
@@ -125,7 +125,7 @@ impl Case {
 /// Runs the clients in this mode on one cluster on the disk. Returns the figures of each stretch after the first, which
 /// fills the ledgers and the archives.
 pub(super) fn sustained(mode: &'static str, disk: &Path, stretch: Span, rounds: u32) -> Result<Vec<Metrics>, Failure> {
-    let case = Case { name: mode, clients: Clients::Library(mode), is_on_disk: true, ..SUBSCRIBERS };
+    let case = Case { name: mode, clients: Clients::Workload(mode), is_on_disk: true, ..SUBSCRIBERS };
     let build = Build::today()?;
     let mut side = Side::start(&build, case, disk)?;
     let millis = stretch.get() / 1_000_000;

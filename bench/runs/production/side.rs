@@ -1,11 +1,11 @@
 //! One build in the benchmark `production`: its programs, and a running cluster with its clients.
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
 
-use super::client::{self, DATA_BYTES, PARTICIPANTS};
-use super::site::Site;
+use super::client::{self, DATA_BYTES, Mode};
+use super::site::{PRINCIPAL, Site};
 use super::{Case, Clients};
 use crate::support::metrics::count;
 use crate::support::process::{self, Process};
@@ -23,21 +23,28 @@ impl Build {
         Ok(Self { ordain: support::ordain().to_owned(), client: std::env::current_exe()?, is_today: true })
     }
 
-    /// Another `ordain`, with today's library.
+    /// Another `ordain`, with today's clients.
     pub(super) fn with_program(ordain: &Path) -> Result<Self, Failure> {
         Ok(Self { ordain: ordain.canonicalize()?, is_today: false, ..Self::today()? })
     }
 
-    /// Builds both as they ship, in the target directory of another checkout.
+    /// Builds both as they ship, in the target directory of another checkout. One whose `ordain load` has no workloads
+    /// gets today's clients.
     pub(super) fn of_checkout(checkout: &Path) -> Result<Self, Failure> {
         let checkout = checkout.canonicalize().map_err(|error| format!("--against {}: {error}", checkout.display()))?;
         let target = checkout.join("target");
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+        build_dist(&checkout, &target)?;
+        let ordain = target.join("dist/ordain");
+        if !checkout.join("src/workload/load/workload.rs").exists() {
+            writeln!(io::stderr(), "bench: {} has no workloads, so only its servers are compared", checkout.display())?;
+            return Self::with_program(&ordain);
+        }
         let package = target.join(client::NAME);
         let manifest = format!(
             "[package]\nname = {:?}\nedition = \"2024\"\n[workspace]\n[dependencies]\n\
              ordain = {{ path = \"../..\", default-features = false, features = [\"aes-tag\"] }}\n\
-             nix = {{ version = \"0.32\", features = [\"poll\", \"time\"] }}\n\
+             ordain-client.path = \"../../src/client\"\nordain-engine.path = \"../../src/engine\"\n\
+             ordain-workload.path = \"../../src/workload\"\n\
              [profile.dist]\ninherits = \"release\"\nlto = \"fat\"\ncodegen-units = 1\noverflow-checks = true\npanic = \"abort\"\n",
             client::NAME
         );
@@ -53,20 +60,18 @@ impl Build {
             }
         }
         fs::copy(checkout.join("Cargo.lock"), package.join("Cargo.lock"))?;
-        for dir in [&checkout, &package] {
-            let mut build = Command::new(&cargo);
-            if !build
-                .args(["build", "--profile", "dist", "--target-dir"])
-                .arg(&target)
-                .current_dir(dir)
-                .status()?
-                .success()
-            {
-                return Err(format!("{} does not build; it must be 8ceff1d or later", dir.display()).into());
-            }
-        }
-        Ok(Self { ordain: target.join("dist/ordain"), client: target.join("dist").join(client::NAME), is_today: false })
+        build_dist(&package, &target)?;
+        Ok(Self { ordain, client: target.join("dist").join(client::NAME), is_today: false })
     }
+}
+
+fn build_dist(package: &Path, target: &Path) -> Result<(), Failure> {
+    let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    build.args(["build", "--profile", "dist", "--target-dir"]).arg(target).current_dir(package);
+    if !build.status()?.success() {
+        return Err(format!("{} does not build; it must be 8ceff1d or later", package.display()).into());
+    }
+    Ok(())
 }
 
 /// What one turn has done and used. Times are in nanoseconds.
@@ -87,7 +92,7 @@ pub(super) struct Turn {
 /// Three servers of `ordain init`, and their clients.
 pub(super) struct Side {
     case: Case,
-    library: Option<(Process, BufReader<ChildStdout>)>,
+    clients: Option<(Process, BufReader<ChildStdout>)>,
     /// The rate that `ordain load` offers.
     offer: f64,
     pub(super) site: Site,
@@ -97,9 +102,9 @@ impl Side {
     /// Starts all, with the journals under `journals`, and warms it up.
     pub(super) fn start(build: &Build, case: Case, journals: &Path) -> Result<Self, Failure> {
         let site = Site::start(build, case, journals)?;
-        let mut side = Self { case, library: None, offer: 0.0, site };
+        let mut side = Self { case, clients: None, offer: 0.0, site };
         match case.clients {
-            Clients::Library(mode) => side.start_library(build, mode)?,
+            Clients::Workload(mode) => side.start_clients(build, mode)?,
             // A turn then works off what is offered in two fifths of its time.
             Clients::Load => side.offer = side.load(2e6, 200).map(|(ordered, took)| 2.5e9 * ordered / took)?,
         }
@@ -109,15 +114,17 @@ impl Side {
         Ok(side)
     }
 
-    fn start_library(&mut self, build: &Build, mode: &str) -> Result<(), Failure> {
-        for id in (1..=PARTICIPANTS).filter(|_| mode != "sends") {
+    fn start_clients(&mut self, build: &Build, mode: &str) -> Result<(), Failure> {
+        let workload = Mode::named(mode)?.workload;
+        let (first, last) = workload.ids(PRINCIPAL, workload.shape().participant_space);
+        for id in (first.get()..=last.get()).filter(|_| workload.is_built_in()) {
             self.site.ordain(&format!("participant add {id} --quota 16MiB --config c/ordain.toml"))?;
         }
         let mut command = process::command(&build.client);
         command.args([client::NAME, &self.site.addresses()]).arg(self.site.key()).arg(mode);
         let mut clients = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
         let output = BufReader::new(clients.0.stdout.take().ok_or("the clients have no output")?);
-        self.library = Some((clients, output));
+        self.clients = Some((clients, output));
         Ok(())
     }
 
@@ -146,7 +153,7 @@ impl Side {
         let cpu = |pid: u32| count(process::cpu_ns(&pid.to_string()).unwrap_or(0));
         Turn {
             servers: pids.iter().map(|pid| cpu(*pid)).sum(),
-            clients: self.library.as_ref().map_or_else(|| process::children_us() * 1e3, |(it, _)| cpu(it.pid())),
+            clients: self.clients.as_ref().map_or_else(|| process::children_us() * 1e3, |(it, _)| cpu(it.pid())),
             order: std::array::from_fn(|at| {
                 pids.get(at).map_or(0.0, |pid| count(process::named_thread_ns(*pid, "order-")))
             }),
@@ -158,7 +165,7 @@ impl Side {
     /// Works for about so many milliseconds.
     pub(super) fn turn(&mut self, millis: u64) -> Result<Turn, Failure> {
         let before = self.used();
-        let (transactions, took, latency) = if let Some((clients, output)) = &mut self.library {
+        let (transactions, took, latency) = if let Some((clients, output)) = &mut self.clients {
             writeln!(clients.0.stdin.as_ref().ok_or("the clients have no input")?, "{millis}")?;
             let line = output.lines().next().ok_or("the clients have failed")??;
             let numbers: Vec<f64> = line.split_whitespace().flat_map(str::parse).collect();

@@ -16,6 +16,9 @@ use crate::support::cluster::WAIT_MAX;
 use crate::support::metrics::count;
 use crate::support::{Failure, process};
 
+/// The name of the clients' key.
+pub(super) const PRINCIPAL: &str = "app";
+
 pub(super) struct Site {
     pub(super) servers: Servers,
     program: PathBuf,
@@ -46,7 +49,8 @@ impl Site {
 
         let production = if case.is_production { "--production" } else { "" };
         site.ordain(&format!("init c --base-port {} {production}", site.ports.first()))?;
-        site.ordain("keygen --config c/ordain.toml --client app --write all --read all --act all app.key")?;
+        let rights = "--write all --read all --act all";
+        site.ordain(&format!("keygen --config c/ordain.toml --client {PRINCIPAL} {rights} app.key"))?;
         if case.is_production {
             for id in site.servers.ids() {
                 site.ordain(&format!("new-instance --config c/ordain.toml --id {id} --set {journal_dir}"))?;

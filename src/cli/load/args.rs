@@ -6,25 +6,30 @@ use std::str::FromStr;
 use ordain_client::sans_io::Choice;
 use ordain_engine::path::Path;
 use ordain_os::net::Coalesce;
-use ordain_types::{DATA_MAX, PARTICIPANTS_MAX, Span};
+use ordain_types::{DATA_MAX, NodeId, PARTICIPANTS_MAX, Span};
+use ordain_wire::data::votes::FIRST_SEQUENCE;
+use ordain_workload::load::workload::{BUILT_IN_MAX, Shape, Workload};
 use ordain_workload::load::{Arrival, Skew};
 
 use super::targets::{Share, Targets};
+use crate::error::Error;
 use crate::flags::expected::Expected;
-use crate::flags::{Target, number, rate, server_id, span};
+use crate::flags::{Ids, Target, ids, number, rate, server_id, span};
 
 const EXAMPLES: &str = "Examples:
   ordain load --config d/ordain.toml --test-ids --rate 20000 --duration 10s
   ordain load --config d/ordain.toml --test-ids --rate 10000 --hist run.hlog --trace run.trace --report run.html
   ordain load --config d/ordain.toml --test-ids --rate 10000 --target-p99 5ms --target-ordered 99.9%
-  ordain load --config d/ordain.toml --test-ids --rate max --duration 30s --json
+  ordain load --config d/ordain.toml --workload subscribers --rate max --target-p99 5ms --duration 60s
+  ordain load --config d/ordain.toml --service 7 --data-from calls.txt --rate 500 --json
 
 The transactions of a load are real. They take order numbers, and push older records out of retention. Each participant id \
 stays in the servers' table (ledger.participants), and each of --clients holds a session while the load runs.
 
 Latency is measured from the time at which a request was due to be sent, so that stalls are included, until its first \
-answer, even a provisional one. Exit status 1: an order number was assigned twice, all requests were refused, a target \
-was missed, or the run was interrupted; 69: nothing was answered.";
+answer, even a provisional one. With subscribers it ends when the last of them has read the transaction, and with calls \
+when the result has come. Exit status 1: an order number was assigned twice, all requests were refused, a target was \
+missed, or the run was interrupted; 69: nothing was answered; 77: the key lacks a right that the workload needs.";
 
 /// What `ordain load` takes.
 #[derive(Debug, clap::Args)]
@@ -44,16 +49,30 @@ pub struct Args {
     /// How long to send at the same rate before measuring
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span)]
     pub(super) warmup: Span,
+    /// Run the production load, with 256 bytes of data and 4 participants that have test ids. With `subscribers`, two
+    /// of them read and acknowledge each transaction; with `calls`, one reads it and returns a result; with `sends`,
+    /// nobody reads it
+    #[arg(long, value_name = "subscribers|calls|sends", value_parser = workload)]
+    workload: Option<Workload>,
+    /// Call your own service, which applies every call. With several ids, each call names all, and the first returns
+    /// the result
+    #[arg(long, value_name = "ID,...", value_parser = service)]
+    #[arg(conflicts_with_all = ["participants", "participant_space", "skew", "test_ids"])]
+    service: Option<Ids>,
+    /// Take the data of the transactions from the lines of this file, one after the other, and begin again after the
+    /// last. For binary data, name a directory: each of its files is the data of one transaction
+    #[arg(long, value_name = "FILE", conflicts_with = "data_bytes")]
+    pub(super) data_from: Option<PathBuf>,
     /// The number of client sessions, each with up to 64 requests in flight. Sessions of earlier runs count against the
     /// servers' limits until ledger.session_ttl has passed
     #[arg(long, value_name = "C", default_value_t = 64, value_parser = |text: &str| number(text, 1..=1_u32 << 20))]
     pub(super) clients: u32,
-    /// How many participants each transaction has
-    #[arg(long, value_name = "LO..HI", default_value = "1..3")]
-    pub(super) participants: Range,
-    /// How many different participant ids to draw from
-    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = |text: &str| number(text, 1..=1_u32 << 24))]
-    pub(super) participant_space: u32,
+    /// How many participants each transaction has [default: 1..3, or the workload's]
+    #[arg(long, value_name = "LO..HI")]
+    participants: Option<Range>,
+    /// How many different participant ids to draw from [default: 1000, or the workload's]
+    #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=1_u32 << 24))]
+    participant_space: Option<u32>,
     /// Use the participant ids that are reserved for tests, from 4200000001 on, instead of ids from 1. The setting
     /// load.test_ids does the same
     #[arg(long)]
@@ -61,13 +80,13 @@ pub struct Args {
     /// How participants are drawn: uniformly, or the k-th with weight 1 / k^S
     #[arg(long, value_name = "uniform|zipf:S", default_value = "uniform", value_parser = skew)]
     pub(super) skew: Skew,
-    /// How many earlier transactions each answer lists for each participant
-    #[arg(long, value_name = "H", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
-    pub(super) history: u8,
+    /// How many earlier transactions each answer lists for each participant [default: 4, or 0 with a workload]
+    #[arg(long, value_name = "H", value_parser = |text: &str| number(text, 0..=16_u8))]
+    history: Option<u8>,
     /// Bytes of data in each transaction, up to 1,024. Once a transaction has had data, servers of releases without
-    /// that feature cannot join
-    #[arg(long, value_name = "N", default_value_t = 0, value_parser = |text: &str| number(text, 0..=DATA_MAX))]
-    pub(super) data_bytes: usize,
+    /// that feature cannot join [default: 0, or 256 with a workload]
+    #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 0..=DATA_MAX))]
+    data_bytes: Option<usize>,
     /// Have the transactions ordered in the order of sending. This uses one session, with as many requests in flight as
     /// all --clients would have. Afterwards, servers of releases without that feature cannot join
     #[arg(long)]
@@ -90,7 +109,7 @@ pub struct Args {
     /// The distribution of the requests' start times
     #[arg(long, value_name = "poisson|uniform", default_value = "poisson", value_parser = arrival)]
     pub(super) arrival: Arrival,
-    /// How long to wait for a request's answer
+    /// How long to wait for a request's answer, and with a workload also for its subscribers or its result
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     pub(super) timeout: Span,
     /// Write latencies second by second, in the HdrHistogram log format
@@ -122,6 +141,43 @@ impl Args {
     pub(super) fn targets(&self) -> Targets {
         let duration = matches!(self.rate, Rate::PerSecond(_)).then_some(self.duration);
         Targets::new(self.target_p99, self.target_ordered, duration)
+    }
+
+    /// The workload that the flags ask for, if any.
+    pub(super) fn workload(&self) -> Result<Option<Workload>, Error> {
+        let Some(Ids(ids)) = &self.service else { return Ok(self.workload.clone()) };
+        if let Some(other) = self.workload.as_ref().filter(|workload| **workload != Workload::Calls) {
+            return Err(Error::usage(format!("--service makes calls; leave out --workload {}", other.name())));
+        }
+        if self.data_from.is_none() && self.data_bytes.is_none() {
+            return Err(Error::usage(
+                "--service needs data that the service understands; give --data-from FILE, with one call on each line",
+            ));
+        }
+        Ok(Some(Workload::Service(ids.iter().copied().map(NodeId::new).collect())))
+    }
+
+    /// The transactions of that workload, as far as no flag says otherwise.
+    pub(super) fn shape(&self, workload: Option<&Workload>) -> Result<Shape, Error> {
+        let mut shape = workload.map_or(Shape::BARE, Workload::shape);
+        shape.participants = self.participants.map_or(shape.participants, |range| (range.least, range.most));
+        shape.depth = self.history.unwrap_or(shape.depth);
+        shape.data_bytes = self.data_bytes.unwrap_or(shape.data_bytes);
+        let most = u32::try_from(shape.participants.1).unwrap_or(u32::MAX);
+        let space = self.participant_space.unwrap_or(shape.participant_space.max(most));
+        if space < most {
+            return Err(Error::usage(format!(
+                "--participant-space {space}: fewer than the {most} of --participants; raise it to at least {most}"
+            )));
+        }
+        if space > BUILT_IN_MAX && workload.is_some_and(Workload::is_built_in) {
+            return Err(Error::usage(format!(
+                "--participant-space {space}: a load plays at most {BUILT_IN_MAX} participants; for more, run several \
+                 loads with a key for each"
+            )));
+        }
+        shape.participant_space = space;
+        Ok(shape)
     }
 }
 
@@ -165,6 +221,18 @@ pub(super) struct PerDatagram(pub(super) usize);
 fn per_datagram(text: &str) -> Result<PerDatagram, String> {
     let count = if text == "auto" { Some(usize::MAX) } else { text.parse().ok().filter(|count| *count > 0) };
     count.map(PerDatagram).ok_or_else(|| "allowed: auto, or a number from 1".to_owned())
+}
+
+fn workload(text: &str) -> Result<Workload, String> {
+    Workload::named(text).ok_or_else(|| "allowed: subscribers, calls, sends".to_owned())
+}
+
+fn service(text: &str) -> Result<Ids, String> {
+    let Ids(ids) = ids(text, &(0..=FIRST_SEQUENCE.get() - 1), PARTICIPANTS_MAX)?;
+    match ids.iter().enumerate().find(|(index, id)| ids[..*index].contains(id)) {
+        Some((_, id)) => Err(format!("{id} is given twice; give each id once")),
+        None => Ok(Ids(ids)),
+    }
 }
 
 fn skew(text: &str) -> Result<Skew, String> {

@@ -10,6 +10,7 @@ use ordain_client::tx_host::Options;
 use ordain_server::config::Config;
 use ordain_types::NodeId;
 use ordain_workload::load::report::{float, human, seconds};
+use ordain_workload::load::workload::{Shape, Workload};
 use serde::Serialize;
 
 use super::args::{Args, Rate};
@@ -26,6 +27,11 @@ impl Ids {
         let first = if test_ids { NodeId::FIRST_TEST.get() } else { 1 };
         Self { first, last: first + (space - 1) }
     }
+
+    pub(super) fn of_workload(workload: &Workload, principal: &str, space: u32) -> Self {
+        let (first, last) = workload.ids(principal, space);
+        Self { first: first.get(), last: last.get() }
+    }
 }
 
 impl fmt::Display for Ids {
@@ -35,9 +41,17 @@ impl fmt::Display for Ids {
 }
 
 /// One line for each harm that this load may do. The servers' limits are known only from a configuration.
-pub(super) fn notes(args: &Args, ids: Ids, config: Option<&Config>) -> Vec<String> {
+pub(super) fn notes(
+    args: &Args,
+    workload: Option<&Workload>,
+    shape: Shape,
+    ids: Ids,
+    config: Option<&Config>,
+) -> Vec<String> {
     let mut notes = Vec::new();
-    if !NodeId::new(ids.first).is_test() {
+    if matches!(workload, Some(Workload::Service(_))) {
+        notes.push("the service applies the calls of this load like any others, also those that time out".to_owned());
+    } else if !NodeId::new(ids.first).is_test() {
         notes.push(format!(
             "this load uses up sequence numbers of participants {ids}; give --test-ids to keep it away from real participants"
         ));
@@ -47,14 +61,14 @@ pub(super) fn notes(args: &Args, ids: Ids, config: Option<&Config>) -> Vec<Strin
             "--rate max overloads the cluster: other clients wait longer, and records are retained only briefly"
                 .to_owned(),
         );
-        notes.extend(config.and_then(|config| table(args, f64::INFINITY, config)));
+        notes.extend(config.and_then(|config| table(shape, f64::INFINITY, config)));
         return notes;
     };
     let Some(config) = config else { return notes };
     let requests = rate * (seconds(args.warmup) + seconds(args.duration));
-    notes.extend(table(args, requests, config));
+    notes.extend(table(shape, requests, config));
     let ledger = &config.settings().ledger;
-    let records = float(ledger.retain_entries as u64).min(float(ledger.retain_parts as u64) / parts(args));
+    let records = float(ledger.retain_entries as u64).min(float(ledger.retain_parts as u64) / parts(shape));
     let timeout = Options::default().timeout;
     if requests > records && records / rate < seconds(timeout) {
         notes.push(format!(
@@ -68,13 +82,14 @@ pub(super) fn notes(args: &Args, ids: Ids, config: Option<&Config>) -> Vec<Strin
 }
 
 /// Participants of the average transaction.
-fn parts(args: &Args) -> f64 {
-    float((args.participants.least + args.participants.most) as u64) / 2.0
+fn parts(shape: Shape) -> f64 {
+    let (least, most) = shape.participants;
+    float((least + most) as u64) / 2.0
 }
 
 /// A warning if so many requests may fill more than a tenth of the table of participants.
-fn table(args: &Args, requests: f64, config: &Config) -> Option<String> {
-    let ids = f64::from(args.participant_space).min(requests * parts(args));
+fn table(shape: Shape, requests: f64, config: &Config) -> Option<String> {
+    let ids = f64::from(shape.participant_space).min(requests * parts(shape));
     let capacity = config.settings().ledger.participants;
     (10.0 * ids > float(capacity as u64)).then(|| {
         format!(

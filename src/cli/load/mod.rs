@@ -1,6 +1,7 @@
 //! `ordain load`: sends requests at a given rate, and reports throughput and latency.
 //!
-//! **Files**: `args` has the flags, `search` finds the highest rate, [`results`] holds what was measured, `targets`
+//! **Files**: `args` has the flags, `data` reads the user's data, `incomplete` describes a workload,
+//! `search` finds the highest rate, [`results`] holds what was measured, `targets`
 //! decides pass or fail, `harm` warns of side effects, [`cpu`] measures processor time, [`show`] prints text and JSON,
 //! `report` and `charts` write the HTML page.
 //! **Not here**: the generator ([`ordain_workload::load`]) and its results ([`ordain_workload::load::report`]).
@@ -8,7 +9,9 @@
 mod args;
 mod charts;
 pub mod cpu;
+mod data;
 mod harm;
+mod incomplete;
 mod report;
 pub mod results;
 mod search;
@@ -20,9 +23,9 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use ordain_client::names::Names;
+use ordain_client::Connector;
 use ordain_client::sans_io::{Choice, Machine};
-use ordain_client::seed;
+use ordain_client::{SubscriptionError, seed};
 use ordain_engine::path::Path;
 use ordain_hist::events;
 use ordain_os::clock;
@@ -31,11 +34,12 @@ use ordain_stats::read::Snapshot;
 use ordain_types::{Refusal, Span, Timestamp};
 use ordain_wire::auth::MONITOR;
 use ordain_workload::load::report::{Report, seconds};
+use ordain_workload::load::workload::{Shape, WorkloadError};
 use ordain_workload::load::{Files, Generator, LoadError, Phase, Plan, Progress};
 use ordain_workload::output_file::{Kind, Output, OutputError};
 
 pub use self::args::Args;
-use self::args::{Range, Rate};
+use self::args::Rate;
 use self::cpu::Processes;
 use self::results::{LoadResult, Step};
 use self::search::Tried;
@@ -51,14 +55,34 @@ use crate::signals::Interrupt;
 /// # Errors
 /// Wrong usage, no servers, or files that cannot be written.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
-    let (plan, names, config) = plan(args)?;
+    let workload = args.workload()?;
+    let workload = workload.as_ref();
+    let shape = args.shape(workload)?;
+    let data = args.data_from.as_deref().map(data::read).transpose()?;
+    let (plan, connector, config) = plan(args, shape)?;
     let (files, page) = files(args)?;
     let stop = Interrupt::catch()?;
     let processes = Processes::find(&plan.cluster.servers);
     let test_ids = args.test_ids || config.as_ref().is_some_and(|config| config.settings().load.test_ids);
     let targets = args.targets();
-    let ids = harm::Ids::of(test_ids, args.participant_space);
-    let mut generator = match connect(args, plan, files, &stop) {
+    let ids = match workload {
+        Some(workload) => harm::Ids::of_workload(workload, &plan.cluster.name, shape.participant_space),
+        None => harm::Ids::of(test_ids, shape.participant_space),
+    };
+    let prepare = |mut generator: Generator| {
+        if test_ids {
+            generator.use_test_ids();
+        }
+        match data {
+            Some(data) => generator.send_in_turn(data),
+            None => generator.send_data(shape.data_bytes),
+        }
+        if let Some(workload) = workload {
+            generator.begin(workload, &connector, &|| stop.is_set())?;
+        }
+        Ok(generator)
+    };
+    let mut generator = match connect(args, plan, &connector, files, &stop).and_then(prepare) {
         Ok(generator) => generator,
         Err(error) => {
             if args.json {
@@ -69,17 +93,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             return Err(error);
         }
     };
-    if test_ids {
-        generator.use_test_ids();
-    }
-    if args.spin {
-        generator.spin();
-    }
-    generator.follow(names);
-    generator.send_data(args.data_bytes);
     let first_instance = generator.machine().instance();
     instance::compare(config.as_ref(), first_instance);
-    for note in harm::notes(args, ids, config.as_ref()) {
+    for note in harm::notes(args, workload, shape, ids, config.as_ref()) {
         out::note(format_args!("ordain: {note}"));
     }
     let result = match args.rate {
@@ -87,11 +103,23 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             let phase = Phase { rate, warmup: args.warmup, duration: args.duration };
             LoadResult { report: one(&mut generator, phase, &processes, &stop)?, ..LoadResult::default() }
         }
-        Rate::Max => search(&mut generator, args.duration, targets, &processes, &stop)?,
+        Rate::Max => search(&mut generator, search::first_rate(workload), args.duration, targets, &processes, &stop)?,
     };
-    let interrupted = stop.is_set();
+    let failure = generator.take_failure().or_else(|| workload?.forbidden_in(&result.report));
+    let interrupted = stop.is_set() || failure.is_some();
     let verdict = Verdict::of(&result, targets, ids, interrupted);
-    out::text(if args.json { show::json(&result, &verdict) } else { show::text(&result, &verdict) })?;
+    if args.json {
+        out::text(show::json(&result, &verdict))?;
+    }
+    let has_measured = result.report.has_latency() || result.steps.len() > 1;
+    let failure = match failure {
+        // An empty table and its warnings would only hide the cause.
+        Some(failure) if !has_measured => return Err(failure.into()),
+        failure => failure,
+    };
+    if !args.json {
+        out::text(show::text(&result, &verdict))?;
+    }
     if let Some(config) = config.as_ref().filter(|_| args.hist.is_some() || args.report.is_some()) {
         for (at, text) in server_events(config) {
             generator.files_mut().event(at, &text);
@@ -121,31 +149,38 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let html = html.html().map_err(Error::no)?;
         page.whole(|mut file| file.write_all(html.as_bytes()).map_err(|error| page.failed(error)))?;
     }
+    if let Some(failure) = failure {
+        return Err(failure.into());
+    }
     let failed = !verdict.targets_missed.is_empty() || !file_errors.is_empty() || last_instance != first_instance;
     Ok(status(&result, failed, interrupted).into())
 }
 
 /// Opens the sessions. No load goes to another instance than the one given.
-fn connect(args: &Args, plan: Plan, files: Files, stop: &Interrupt) -> Result<Generator, Error> {
+fn connect(args: &Args, plan: Plan, connector: &Connector, files: Files, stop: &Interrupt) -> Result<Generator, Error> {
     let given = args.expected.instance;
     let timeout = args.timeout.max(Span::secs(1));
     let client = if args.in_order { Machine::in_order } else { Machine::new };
     let is_stopped = || stop.is_set();
-    let generator =
+    let mut generator =
         Generator::connect_with(client, given.unwrap_or_default(), args.path, plan, files, timeout, &is_stopped)?;
     if !generator.engine().starts_with(Path::IoUring.name()) {
         out::note(format_args!("ordain: engine: {}", generator.engine()));
     }
+    if args.spin {
+        generator.spin();
+    }
+    generator.follow(connector.names());
     match (given, generator.machine().instance()) {
         (Some(given), running) if given != running => Err(instance::differs(given, running)),
         _ => Ok(generator),
     }
 }
 
-fn plan(args: &Args) -> Result<(Plan, Names, Option<Config>), Error> {
+fn plan(args: &Args, shape: Shape) -> Result<(Plan, Connector, Option<Config>), Error> {
     let (connector, config) = args.target.connector()?;
-    let names = connector.names();
-    let cluster = connector.probed().cluster;
+    let connector = connector.probed();
+    let cluster = connector.cluster().clone();
     if cluster.name.starts_with(MONITOR) {
         let name = &cluster.name;
         return Err(Error::permission(format!(
@@ -160,13 +195,6 @@ fn plan(args: &Args) -> Result<(Plan, Names, Option<Config>), Error> {
             "ordain: warning: --clients {clients} is more than ledger.sessions_per_key = {per_key}: some will be refused"
         ));
     }
-    let Range { least, most } = args.participants;
-    if usize::try_from(args.participant_space).is_ok_and(|space| space < most) {
-        let space = args.participant_space;
-        return Err(Error::usage(format!(
-            "--participant-space {space}: fewer than the {most} of --participants; raise it to at least {most}"
-        )));
-    }
     if let Choice::Server(server) = args.server {
         check_server(&cluster, server)?;
     }
@@ -177,10 +205,10 @@ fn plan(args: &Args) -> Result<(Plan, Names, Option<Config>), Error> {
     let plan = Plan {
         cluster,
         sessions: clients,
-        participants: (least, most),
-        participant_space: args.participant_space,
+        participants: shape.participants,
+        participant_space: shape.participant_space,
         skew: args.skew,
-        depth: args.history,
+        depth: shape.depth,
         choice: args.server,
         per_datagram: args.per_datagram.0,
         offload: args.offload,
@@ -190,7 +218,7 @@ fn plan(args: &Args) -> Result<(Plan, Names, Option<Config>), Error> {
         seed: args.seed.unwrap_or(run),
         run,
     };
-    Ok((plan, names, config))
+    Ok((plan, connector, config))
 }
 
 /// The events known to this host's servers, with wall-clock times, for the marks of the plots.
@@ -270,6 +298,7 @@ fn until(
 /// Runs the steps that the search asks for, for `time` in all.
 fn search(
     generator: &mut Generator,
+    first_rate: f64,
     time: Span,
     targets: Targets,
     processes: &Processes,
@@ -278,11 +307,23 @@ fn search(
     let end = clock::monotonic().plus(time);
     let mut tried = Vec::new();
     let mut result = LoadResult::default();
-    while let Some((phase, confirms)) = search::next(&tried, time, end.since(clock::monotonic())) {
+    while let Some((phase, confirms)) = search::next(first_rate, &tried, time, end.since(clock::monotonic())) {
         // A step that cannot pass any more leaves its time to the next, and spares the cluster.
         let planned = phase.rate * seconds(phase.duration);
-        let report = until(generator, phase, processes, stop, &|progress| targets.is_lost(progress.failed, planned))?;
-        let missed = if stop.is_set() { Some("interrupted".to_owned()) } else { targets.step(&report, phase.duration) };
+        let was_swamped = Cell::new(false);
+        let is_lost = |progress: &Progress| {
+            was_swamped.set(was_swamped.get() || targets.is_swamped(progress));
+            was_swamped.get() || targets.is_lost(progress.failed, planned)
+        };
+        let report = until(generator, phase, processes, stop, &is_lost)?;
+        let must_end = stop.is_set() || generator.has_failed();
+        let missed = if must_end {
+            Some("interrupted".to_owned())
+        } else if was_swamped.get() {
+            Some("more than a second of requests was waiting".to_owned())
+        } else {
+            targets.step(&report, phase.duration)
+        };
         let passed = missed.is_none();
         tried.push(Tried { rate: phase.rate, confirms, passed, ordered: report.ordered_per_s });
         result.steps.push(Step::of(phase.rate, confirms, &report, missed));
@@ -290,7 +331,7 @@ fn search(
         if (passed && confirms) || result.best.is_none() {
             result.report = report;
         }
-        if stop.is_set() {
+        if must_end {
             break;
         }
     }
@@ -305,6 +346,21 @@ fn status(result: &LoadResult, missed: bool, interrupted: bool) -> Status {
     let nothing = report.ordered == 0 && report.offered > 0;
     let broken = report.duplicates > 0 || report.contradictions > 0;
     if nothing || broken || missed || interrupted { Status::No } else { Status::Done }
+}
+
+/// Chooses the exit status for a workload that could not begin or go on.
+impl From<WorkloadError> for Error {
+    fn from(error: WorkloadError) -> Self {
+        match error {
+            WorkloadError::Query(error) => error.into(),
+            WorkloadError::Registry(error) => error.into(),
+            WorkloadError::Forbidden { .. } => Self::permission(error),
+            WorkloadError::Absent(_) | WorkloadError::Subscription(SubscriptionError::Silent { .. }) => {
+                Self::unreachable(error)
+            }
+            _ => Self::no(error),
+        }
+    }
 }
 
 /// Chooses the exit status for a load that could not run.

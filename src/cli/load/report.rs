@@ -18,6 +18,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
 use super::charts;
+use super::incomplete;
 use super::results::LoadResult;
 use super::show::{self, NEVER_SENT, Verdict};
 
@@ -144,11 +145,8 @@ impl Page<'_> {
 }
 
 fn latencies(report: &Report) -> String {
-    let names = [
-        "latency: from when a request was due to its answer",
-        "service: from when it was sent",
-        "send lag: how late the generator sent it",
-    ];
+    let latency = format!("latency: from when a request was due until {}", incomplete::end_of_latency(report));
+    let names = [latency.as_str(), "service: from when it was sent", "send lag: how late the generator sent it"];
     let mut text = "<table><tr><th>percentile".to_owned();
     for point in NAMES {
         text += &format!("<th class=\"n\">{point}");
@@ -171,6 +169,7 @@ fn latencies(report: &Report) -> String {
 
 fn counts(report: &Report, verdict: &Verdict) -> String {
     let mut rows = vec![
+        ("workload".to_owned(), incomplete::workload(report).unwrap_or_default()),
         ("requests offered".to_owned(), report.offered.to_string()),
         ("ordered".to_owned(), report.ordered.to_string()),
         ("refused".to_owned(), report.refused.values().sum::<u64>().to_string()),

@@ -13,9 +13,13 @@ use std::time::Duration;
 
 use ordain_types::Span;
 use ordain_workload::load::Phase;
+use ordain_workload::load::workload::Workload;
 
 /// First rate tried.
 const FIRST: f64 = 10_000.0;
+/// The same for the user's service. It applies each call however late, so a step far above its capacity would leave a
+/// backlog that spoils the next steps.
+const FIRST_FOR_SERVICE: f64 = 100.0;
 /// The factor between rates until one has passed and one has failed.
 const STRIDE: f64 = 4.0;
 /// Rates within this factor count as equal: for short steps, and for long ones.
@@ -41,6 +45,11 @@ pub(super) struct Tried {
     pub(super) ordered: f64,
 }
 
+/// The rate of the first step.
+pub(super) fn first_rate(workload: Option<&Workload>) -> f64 {
+    if matches!(workload, Some(Workload::Service(_))) { FIRST_FOR_SERVICE } else { FIRST }
+}
+
 /// The result so far.
 pub(super) fn confirmed(tried: &[Tried]) -> Option<f64> {
     Bounds::of_long_steps(tried).passed
@@ -48,7 +57,7 @@ pub(super) fn confirmed(tried: &[Tried]) -> Option<f64> {
 
 /// The step after those `tried`, and whether it is a long one; `None` if the search is over. It fits into what is
 /// `left` of the `whole` time.
-pub(super) fn next(tried: &[Tried], whole: Span, left: Span) -> Option<(Phase, bool)> {
+pub(super) fn next(first: f64, tried: &[Tried], whole: Span, left: Span) -> Option<(Phase, bool)> {
     let [whole, left] = [whole, left].map(|span| Duration::from_nanos(span.get()).as_secs_f64());
     let short = (whole * SHORT).max(SHORT_MIN);
     let long = (whole * LONG).max(2.0 * short);
@@ -56,7 +65,7 @@ pub(super) fn next(tried: &[Tried], whole: Span, left: Span) -> Option<(Phase, b
     let passed = Bounds::of_short_steps(tried).passed;
     // Until a rate has passed, there is nothing to confirm, however late it is.
     if (has_time || passed.is_none())
-        && let Some(rate) = estimate(tried)
+        && let Some(rate) = estimate(first, tried)
     {
         let length = short.max(REQUESTS_MIN / rate);
         return (length <= left).then(|| (phase(rate, length, 0.2), false));
@@ -98,10 +107,10 @@ impl Bounds {
 }
 
 /// The rate of the next short step; `None` if the estimate is good enough.
-fn estimate(tried: &[Tried]) -> Option<f64> {
+fn estimate(first: f64, tried: &[Tried]) -> Option<f64> {
     let bounds = Bounds::of_short_steps(tried);
     match (bounds.passed, bounds.failed) {
-        (None, None) => Some(FIRST),
+        (None, None) => Some(first),
         (None, Some(failed)) => Some(failed / STRIDE),
         (Some(passed), None) => Some(passed * STRIDE),
         (Some(passed), Some(failed)) => {
@@ -150,7 +159,7 @@ mod tests {
     fn search_within(capacity: f64, whole: Span, mut passes: impl FnMut(f64, f64) -> bool) -> Option<f64> {
         let mut tried = Vec::new();
         let mut left = whole;
-        while let Some((Phase { rate, warmup, duration }, confirms)) = next(&tried, whole, left) {
+        while let Some((Phase { rate, warmup, duration }, confirms)) = next(FIRST, &tried, whole, left) {
             left = Span::new(left.get().checked_sub(warmup.get() + duration.get()).expect("the step fits"));
             assert!(!confirms || seconds(duration) >= 0.08 * seconds(whole), "{duration} of {whole}");
             assert!(rate * seconds(duration) >= 99.0, "{rate} for {duration}");
@@ -223,7 +232,7 @@ mod tests {
 
     #[test]
     fn no_step_is_begun_that_does_not_fit() {
-        assert!(next(&[], Span::secs(40), Span::millis(999)).is_none());
-        assert!(next(&[], Span::secs(40), Span::secs(1)).is_some());
+        assert!(next(FIRST, &[], Span::secs(40), Span::millis(999)).is_none());
+        assert!(next(FIRST, &[], Span::secs(40), Span::secs(1)).is_some());
     }
 }

@@ -11,6 +11,7 @@ use ordain_workload::load::report::{HELD_BACK, Report, seconds};
 use serde::Serialize;
 
 use super::harm::Ids;
+use super::incomplete;
 use super::results::{LoadResult, Step, never_sent};
 use super::targets::Targets;
 
@@ -158,6 +159,9 @@ pub(super) const NEVER_SENT: &str = "the generator was late, or waited for earli
 /// How the requests ended.
 fn counted(report: &Report) -> String {
     let mut text = String::new();
+    if let Some(workload) = incomplete::workload(report) {
+        text += &format!("workload      {workload}\n");
+    }
     let refused: u64 = report.refused.values().sum();
     let Report { offered, ordered, unanswered, seconds, .. } = report;
     let ends = format!("{ordered} ordered, {refused} refused, {unanswered} unanswered{}", never_sent(report));
@@ -193,8 +197,9 @@ fn points(report: &Report) -> String {
     for (name, row) in ["latency", "service", "send lag"].into_iter().zip(report.offered_percentiles()) {
         text += &line(name, row.all().map(|cell| cell.to_string()));
     }
-    text += "              latency: from when a request was due until its answer, in two parts:\n              \
-             send lag until the load generator sent it, service from then on\n";
+    let end = incomplete::end_of_latency(report);
+    text += &format!("              latency: from when a request was due until {end}, in two parts:\n");
+    text += "              send lag until the load generator sent it, service from then on\n";
     for note in percentiles::notes(report.offered_percentiles()) {
         text += &format!("              {note}\n");
     }
@@ -245,6 +250,7 @@ pub fn warnings(report: &Report) -> Vec<String> {
         warnings.extend(refusals(report));
     }
     warnings.extend(silence(report));
+    warnings.extend(incomplete::warnings(report));
     if report.never_sent > 0 {
         let Report { never_sent, unanswered, .. } = report;
         warnings.push(format!("{never_sent} of the {unanswered} unanswered requests were never sent: {NEVER_SENT}"));
@@ -283,7 +289,10 @@ pub fn refusals(report: &Report) -> Option<String> {
 
 /// A warning if requests were unanswered.
 fn silence(report: &Report) -> Option<String> {
-    if report.unanswered == 0 {
+    // Those that have a place were answered by the servers, and have a warning of their own.
+    let placed = incomplete::timed_out(report);
+    let unanswered = report.unanswered - placed;
+    if unanswered == 0 {
         return None;
     }
     let said = report.said.iter().map(|(name, count)| match remedy(name) {
@@ -296,9 +305,8 @@ fn silence(report: &Report) -> Option<String> {
     } else {
         format!("the servers said {}", said.join("; "))
     };
-    let unanswered = report.unanswered;
     let never_sent = never_sent(report);
-    Some(match report.ordered {
+    Some(match report.ordered + placed {
         0 => format!("nothing was ordered, and {unanswered} requests had no answer in time{never_sent}; {said}"),
         _ => {
             format!(
@@ -319,7 +327,9 @@ fn remedy(refusal: &str) -> Option<&'static str> {
             Cause::Backlogged(_) | Cause::OrderBacklogged => {
                 "a registered participant is behind: see `ordain participant list`, or give --test-ids"
             }
-            Cause::Forbidden => "write.allowed does not let this key name these participants",
+            Cause::Forbidden => {
+                "write.allowed does not let this key name these participants: see `ordain keygen --write`"
+            }
             Cause::DataTooLong => "lower --data-bytes",
             Cause::DataUnsupported => "upgrade all servers, or leave out --data-bytes",
             Cause::OutOfTurn => "with --in-order, all that are in flight behind a failure fail too",

@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use ordain_hist::units::readable;
 use ordain_types::Span;
+use ordain_workload::load::Progress;
 use ordain_workload::load::report::{Report, float, human, micros, seconds};
 use serde::{Serialize, Serializer};
 
@@ -76,6 +77,14 @@ impl Targets {
     pub(super) fn is_lost(&self, failed: u64, planned: f64) -> bool {
         let misses_p99 = self.p99.is_some() && Share(99.0).is_missed(failed, planned);
         misses_p99 || self.ordered.is_some_and(|share| share.is_missed(failed, planned))
+    }
+
+    /// Whether so many requests wait that a step cannot keep the latency target. Going on would only lengthen the queue,
+    /// which participants work off during the next step.
+    pub(super) fn is_swamped(&self, progress: &Progress) -> bool {
+        // At least this much of the step has waited for longer than the target: twice the hundredth that may.
+        let late_s = (0.02 * seconds(progress.planned)).max(1.0);
+        self.p99.is_some_and(|p99| float(progress.in_flight as u64) > progress.rate * (seconds(p99) + late_s))
     }
 
     /// Why a step of a search missed the targets, if it did.

@@ -374,6 +374,18 @@ impl Registry {
         self.change(id, shown, |_| Change::Ack { seq }, |state| state.filter(|state| state.acked >= seq))
     }
 
+    /// Checks that this principal may acknowledge for a participant, and returns its state if it is registered.
+    #[doc(hidden)]
+    pub fn try_ack(&mut self, id: NodeId) -> Result<Option<BacklogState>, RegistryError> {
+        // No sequence reaches this number, so the servers check the right, and then change nothing.
+        let seq = ParticipantSeq::new(u64::MAX);
+        let reply = self.ask(id.into(), Action::Change(Change::Ack { seq }))?;
+        if reply.head.declined == Some(Declined::Unsupported) {
+            return Err(RegistryError::Unsupported);
+        }
+        Ok(reply.states.first().copied())
+    }
+
     /// Ends a registration, and frees what no named cursor needs. The sequence goes on, with the usual retention.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `client`, `options` | [`Client`] and its [`Options`] |
 //! | `call`, `open_calls` | transactions whose result is awaited too |
+//! | `caller` | the same for a program with sockets of its own, such as the load generator |
 //! | `async_client` | [`AsyncClient`]: a thread that drives a `Client` for async tasks |
 //! | `send`, `send_error` | transactions with data, and [`SendError`] |
 //! | `without_data` | the older calls |
@@ -20,6 +21,7 @@ mod send;
 
 mod async_client;
 mod call;
+mod caller;
 pub(crate) mod client;
 mod close;
 pub(crate) mod error;
@@ -34,6 +36,8 @@ mod without_data;
 
 pub use self::async_client::AsyncClient;
 pub use self::call::CallError;
+#[doc(hidden)]
+pub use self::caller::Caller;
 pub use self::client::{Client, Counters};
 pub use self::error::{OpenError, OrderError};
 pub use self::options::{IN_FLIGHT_MAX, Options, Provisional};

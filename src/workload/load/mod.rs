@@ -6,7 +6,10 @@
 //! | file | job |
 //! |---|---|
 //! | `schedule` | start times and participants, from a seed |
-//! | `data` | the data of each transaction |
+//! | `data` | the id and the data of each transaction |
+//! | [`workload`] | what may follow the order: subscribers, or calls |
+//! | `tracker`, `pending` | follow each transaction of a workload to its end |
+//! | `built_in` | the participants that a load plays itself, on a second thread |
 //! | `recorder`, `samples` | record each request of a phase |
 //! | [`report`], `timeline` | counts and latencies of a run; its rates and failovers over time |
 //! | [`interval_log`], `outages` | the rows of the load's own interval log, and its events |
@@ -20,42 +23,52 @@
 //! request is finished and traced only when its place is certain.
 //! **Why parked.** The generator shares processors with what it measures; it sleeps until the next start, an answer or
 //! a retry. At low rates, where a late wake-up would be most of the latency, it wakes early and spins the last stretch.
-//! **Invariants.** After construction a phase allocates nothing but for progress, rows of the log and the trace's file.
+//! **Invariants.** After construction a phase allocates nothing but for progress, rows of the log, the trace's file
+//! and a workload.
 //! **Not here**: the search for the highest rate, printing (`cli::load`).
 
+mod built_in;
 mod data;
 pub mod interval_log;
 mod outages;
 mod outputs;
+mod pending;
 mod recorder;
 pub mod report;
 mod samples;
 mod schedule;
 pub mod timeline;
+mod tracker;
+pub mod workload;
 
 use std::io;
 
+use ordain_client::Connector;
 use ordain_client::cluster::{Cluster, SessionRefusals};
 use ordain_client::names::Names;
 use ordain_client::sans_io::{Ask, Choice, Config, Counters, Event, Machine, SubmitError, Verdict};
+use ordain_client::tx_host::Caller;
 use ordain_engine::backend::{Backend, Io as _, Received, SocketId};
 use ordain_engine::path::{Backends, Path, XdpError};
 use ordain_engine::uring::{UringConfig, UringError};
-use ordain_engine::waker::Sleeper;
+use ordain_engine::waker::{Sleeper, Waker};
 use ordain_os::clock;
 use ordain_os::net::{Coalesce, Socket, SocketError, SocketOptions};
 use ordain_os::route::Fragments;
-use ordain_types::{Instance, LocalTime, NodeId, Refusal, ServerId, Span, TxId};
+use ordain_types::{DATA_MAX, Instance, LocalTime, NodeId, Refusal, ServerId, Span};
 use ordain_wire::VERSION;
 use ordain_wire::auth::NameError;
 pub use report::HELD_BACK;
 
-use self::data::Data;
+use self::built_in::Owner;
+use self::data::{Data, tx_id};
 pub use self::outputs::Files;
 use self::recorder::PhaseRecorder;
 pub use self::recorder::Progress;
 use self::report::{Datagrams, Report, Silent, human, micros};
 pub use self::schedule::{Arrival, Participants, Schedule, Skew};
+use self::tracker::Tracker;
+use self::workload::{Workload, WorkloadError};
 use super::output_file::OutputError;
 
 /// Most requests in flight at once.
@@ -208,6 +221,12 @@ pub struct Generator {
     phases: u64,
     names: Names,
     files: Files,
+    /// Ends the backend's sleep.
+    waker: Waker,
+    /// Present with a workload that goes on after the order.
+    tracker: Option<Box<Tracker>>,
+    /// Present if that workload makes calls.
+    caller: Option<Box<Caller>>,
 }
 
 /// Whether due requests are still waiting to be submitted.
@@ -296,7 +315,9 @@ impl Generator {
         plan.cluster.measure_paths(&mut machine);
         let uring = UringConfig { receive_buffers: 1024, send_buffers: 256, payload_max: *payload_max };
         let mut backends = Backends::open(path, &[sockets.iter().collect()], servers.first().copied())?;
-        let mut backend = backends.make(uring, sockets, Sleeper::new()?)?;
+        let sleeper = Sleeper::new()?;
+        let waker = sleeper.waker();
+        let mut backend = backends.make(uring, sockets, sleeper)?;
         backend.start()?;
         let (least, most) = plan.participants;
         let participants = Participants::new(plan.seed, least, most, plan.participant_space, plan.skew);
@@ -313,6 +334,9 @@ impl Generator {
             phases: 0,
             names: Names::default(),
             files,
+            waker,
+            tracker: None,
+            caller: None,
         };
         generator.open_sessions(timeout, stop)?;
         Ok(generator)
@@ -347,7 +371,7 @@ impl Generator {
 
     /// Names participants that are reserved for tests from now on, instead of those from 1.
     pub const fn use_test_ids(&mut self) {
-        self.participants.use_test_ids();
+        self.participants.begin_at(NodeId::FIRST_TEST);
     }
 
     /// Polls instead of sleeping from now on, which takes a whole processor.
@@ -355,9 +379,68 @@ impl Generator {
         self.spins = true;
     }
 
-    /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`](ordain_types::DATA_MAX).
+    /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`].
     pub fn send_data(&mut self, bytes: usize) {
         self.data = Data::new(bytes);
+    }
+
+    /// Sends these pieces of data from now on, one with each transaction, and begins again after the last.
+    ///
+    /// # Panics
+    /// If there is none, or one is longer than [`DATA_MAX`]. The caller must check this.
+    #[doc(hidden)]
+    pub fn send_in_turn(&mut self, all: Vec<Vec<u8>>) {
+        assert!(!all.is_empty() && all.iter().all(|data| data.len() <= DATA_MAX), "the data was checked");
+        self.data = Data::Given(all.into());
+    }
+
+    /// Runs this workload from now on, and returns once its participants are ready. The plan and the data must have the
+    /// workload's shape already. `connector` must name the plan's cluster.
+    ///
+    /// # Errors
+    /// If the key lacks a right, the servers a feature, or the user's service a replica.
+    #[doc(hidden)]
+    pub fn begin(
+        &mut self,
+        workload: &Workload,
+        connector: &Connector,
+        stop: &dyn Fn() -> bool,
+    ) -> Result<(), WorkloadError> {
+        let plan = &self.plan;
+        let (first, last) = workload.ids(&plan.cluster.name, plan.participant_space);
+        match workload {
+            Workload::Service(ids) => self.participants.fix(ids),
+            _ => self.participants.begin_at(first),
+        }
+        if *workload == Workload::Sends {
+            return Ok(());
+        }
+        let connector = connector.clone().with_instance(self.machine.instance());
+        let owner = Owner { run: plan.run, data: self.data.clone(), waker: self.waker.clone() };
+        let participants = tracker::prepare(workload, first..=last, &connector, owner, plan.timeout, stop);
+        let participants = participants.map_err(|error| workload.explain(error))?;
+        let tracker = Tracker::new(workload.clone(), participants, self.transactions, plan.timeout);
+        self.caller = tracker.makes_calls().then(|| Box::new(Caller::new(plan.cluster.servers.len())));
+        self.tracker = Some(Box::new(tracker));
+        Ok(())
+    }
+
+    /// Whether the workload cannot go on. That ends a phase early.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.tracker.as_ref().is_some_and(|tracker| tracker.failure.is_some())
+    }
+
+    /// Why it cannot. No further phase may follow.
+    #[doc(hidden)]
+    pub fn take_failure(&mut self) -> Option<WorkloadError> {
+        self.tracker.as_mut()?.failure.take()
+    }
+
+    /// The requests that have not ended, including those that wait for their participants.
+    fn in_flight(&self) -> usize {
+        self.tracker.as_ref().map_or_else(|| self.machine.in_flight(), |tracker| tracker.in_flight())
     }
 
     /// The output files and their errors.
@@ -451,7 +534,7 @@ impl Generator {
         loop {
             let in_flight_max = self.machine.in_flight() + SUBMIT_BATCH;
             let now = self.receive_for(&mut recorder);
-            let end = recorder.end_at(stop(), now);
+            let end = recorder.end_at(stop() || self.has_failed(), now);
             while due.next() <= now && due.next() < end {
                 recorder.due(due.next());
                 due.advance();
@@ -465,11 +548,11 @@ impl Generator {
             recorder.rows(now);
             recorder.servers(&self.machine, self.plan.cluster.servers.len(), now);
             if now >= next_progress {
-                watch(&recorder.progress(now, self.machine.in_flight()));
+                watch(&recorder.progress(now, self.in_flight()));
                 next_progress = now.plus(PROGRESS);
             }
             let is_all_submitted = submitted.next() >= due.next().min(end);
-            if now >= end && is_all_submitted && self.machine.in_flight() == 0 {
+            if now >= end && is_all_submitted && self.in_flight() == 0 {
                 return Ok(self.close(recorder, now, end, &before));
             }
             let next_start = match backlog {
@@ -488,23 +571,39 @@ impl Generator {
     /// # Errors
     /// As [`Generator::run`].
     pub fn run_closed(&mut self, duration: Span) -> Result<Report, LoadError> {
+        self.run_window(duration, usize::MAX, Span::default())
+    }
+
+    /// The same with at most `window` requests in flight, whose starts lie at least `interval` apart.
+    ///
+    /// # Errors
+    /// As [`Generator::run`].
+    #[doc(hidden)]
+    pub fn run_window(&mut self, duration: Span, window: usize, interval: Span) -> Result<Report, LoadError> {
         let start = clock::monotonic();
         self.files.open(start)?;
         let phase = Phase { rate: f64::INFINITY, warmup: Span::default(), duration };
         let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files), self.data.clone());
-        let end = start.plus(duration);
+        let mut next_start = start;
         let before = self.baseline();
         loop {
             let now = self.receive_for(&mut recorder);
-            while now < end && self.submit(now, now, &mut recorder).is_ok() {
+            let end = recorder.end_at(self.has_failed(), now);
+            while (next_start..end).contains(&now) && self.in_flight() < window {
+                let submitted = self.submit(now, now, &mut recorder);
+                if submitted.is_err() {
+                    break;
+                }
                 recorder.due(now);
+                next_start = now.plus(interval);
             }
             self.send(now);
             recorder.rows(now);
-            if now >= end && self.machine.in_flight() == 0 {
+            if now >= end && self.in_flight() == 0 {
                 return Ok(self.close(recorder, now, end, &before));
             }
-            self.sleep(now, LocalTime::NEVER, end, now.plus(PROGRESS), phase.rate);
+            let wake_at = if now < next_start { next_start } else { LocalTime::NEVER };
+            self.sleep(now, wake_at, end, now.plus(PROGRESS), phase.rate);
         }
     }
 
@@ -519,6 +618,7 @@ impl Generator {
             notice_max_ms: micros(counters.notice_longest.get()) / 1_000.0,
         };
         report.engine = self.engine();
+        report.workload = self.tracker.as_mut().map(|tracker| tracker.close_phase());
         let datagrams = self.datagrams();
         report.datagrams = Datagrams {
             sent: datagrams.sent - before.datagrams.sent,
@@ -532,6 +632,12 @@ impl Generator {
     /// Sleeps until there is work, or only flushes if work is due now or very soon.
     fn sleep(&mut self, now: LocalTime, start: LocalTime, end: LocalTime, progress: LocalTime, rate: f64) {
         let mut until = start.min(self.machine.deadline()).min(progress);
+        if let Some(tracker) = &self.tracker {
+            until = until.min(tracker.deadline());
+        }
+        if let Some(caller) = &self.caller {
+            until = until.min(caller.deadline());
+        }
         if now < end {
             until = until.min(end);
         }
@@ -586,29 +692,44 @@ impl Generator {
     /// Submits the next transaction, which was due at `start`.
     #[inline]
     fn submit(&mut self, now: LocalTime, start: LocalTime, recorder: &mut PhaseRecorder) -> Result<(), SubmitError> {
+        if self.tracker.as_ref().is_some_and(|tracker| tracker.is_full()) {
+            return Err(SubmitError::Full);
+        }
         if self.ids.is_empty() {
             self.participants.draw(&mut self.ids);
         }
-        let tx = TxId::new(((u128::from(self.plan.run) << 64) | u128::from(self.transactions)).to_be_bytes());
+        let tx = tx_id(self.plan.run, self.transactions);
         let ask = Ask { tx, participants: &self.ids, depth: self.plan.depth, user: recorder.user_value(start) };
         let handle = self.machine.send(now, &ask, self.data.of(tx), None)?;
         recorder.asked(self.machine.first_server(handle), start);
+        if let Some(tracker) = &mut self.tracker {
+            tracker.on_submit(now, self.ids.len());
+        }
         self.transactions += 1;
         self.ids.clear();
         Ok(())
     }
 
     fn receive_for(&mut self, recorder: &mut PhaseRecorder) -> LocalTime {
-        self.receive(
-            #[inline(always)]
-            |now, event| recorder.on_event(now, event),
-        )
+        let Some(mut tracker) = self.tracker.take() else {
+            return self.receive(
+                #[inline(always)]
+                |now, event| recorder.on_event(now, event),
+            );
+        };
+        let now = self.receive(|now, event| tracker.on_event(now, event, recorder));
+        if let Some(caller) = &mut self.caller {
+            tracker.turn_calls(caller, &self.machine, now, recorder);
+        }
+        tracker.turn(now, recorder);
+        self.tracker = Some(tracker);
+        now
     }
 
     /// Handles received datagrams and the machine's timers. Reads the clock after each datagram has arrived, so that no
     /// answer is dated too early.
     fn receive(&mut self, mut sink: impl FnMut(LocalTime, Event<'_>)) -> LocalTime {
-        let Self { machine, backend, plan, names, .. } = self;
+        let Self { machine, backend, plan, names, caller, .. } = self;
         backend.fetch();
         let mut now = clock::monotonic();
         let mut on_datagram = |got: Received<'_>| {
@@ -617,7 +738,11 @@ impl Generator {
             {
                 now = clock::monotonic();
                 names.on_reply(server);
-                machine.receive(now, server, got.data, &mut with_time(now, &mut sink));
+                let mut sink = with_time(now, &mut sink);
+                match caller {
+                    Some(caller) => caller.receive(machine, now, server, got.data, &mut sink),
+                    None => machine.receive(now, server, got.data, &mut sink),
+                }
             }
         };
         loop {
@@ -633,7 +758,7 @@ impl Generator {
     }
 
     fn send(&mut self, now: LocalTime) {
-        let Self { machine, backend, plan, names, .. } = self;
+        let Self { machine, backend, plan, names, caller, .. } = self;
         let mut has_narrow_path = false;
         while backend.narrow_path(u64::MAX).is_some() {
             has_narrow_path = true;
@@ -641,16 +766,21 @@ impl Generator {
         if has_narrow_path {
             plan.cluster.measure_paths(machine);
         }
-        while let Some(server) = machine.output() {
+        let mut send = |server: ServerId, is_alone: bool, fill: &mut dyn FnMut(&mut [u8]) -> usize| {
             let address = names.route(&mut plan.cluster, server, now);
             let socket = SocketId::new(u16::from(server.byte()));
-            let is_alone = machine.sends_alone(server);
-            let mut fill = |buf: &mut [u8]| machine.fill(now, server, buf);
-            let sent = if is_alone {
-                backend.send_alone(socket, address, &mut fill)
-            } else {
-                backend.send(socket, address, &mut fill)
-            };
+            if is_alone { backend.send_alone(socket, address, fill) } else { backend.send(socket, address, fill) }
+        };
+        while let Some(server) = machine.output() {
+            let sent = send(server, machine.sends_alone(server), &mut |buf| machine.fill(now, server, buf));
+            if sent.is_err() {
+                return;
+            }
+        }
+        let Some(caller) = caller else { return };
+        while let Some(server) = caller.output() {
+            let is_alone = caller.sends_alone(machine, now, server);
+            let sent = send(server, is_alone, &mut |buf| caller.fill(machine, now, server, buf));
             if sent.is_err() {
                 return;
             }

@@ -38,6 +38,30 @@ pub struct Progress {
     pub rate: f64,
 }
 
+/// A request that has its place, and still waits for its subscribers or its result.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Answered {
+    user: u64,
+    server: ServerId,
+    sent: LocalTime,
+    at: LocalTime,
+}
+
+impl Answered {
+    pub(super) const fn is_measured(&self) -> bool {
+        self.user & MEASURED != 0
+    }
+
+    const fn due(&self) -> LocalTime {
+        LocalTime::new(self.user & !MEASURED)
+    }
+
+    /// From when it was due until its answer.
+    pub(super) fn latency(&self) -> Span {
+        self.at.since(self.due())
+    }
+}
+
 pub(super) struct PhaseRecorder {
     phase: Phase,
     start: LocalTime,
@@ -153,7 +177,8 @@ impl PhaseRecorder {
     }
 
     fn answered(&mut self, now: LocalTime, due: LocalTime) {
-        self.last_answer = now;
+        // A subscriber's time is its own, and may lie before the last one.
+        self.last_answer = self.last_answer.max(now);
         if self.files.is_logged() {
             self.row.answered(now.since(due));
         }
@@ -174,10 +199,55 @@ impl PhaseRecorder {
         if done.user & MEASURED != 0 {
             self.record(now, due, done);
         }
+        self.trace(now, done);
+    }
+
+    #[inline(always)]
+    fn trace(&mut self, now: LocalTime, done: &Completion<'_>) {
         if self.files.is_traced() {
             Completion::describe(&{ *done }, &mut self.line, now);
             self.line.warmup = done.user & MEASURED == 0;
             self.files.line(&self.line, Extra { data: DataHash::of(self.data.of(done.tx)), cause: done.end.cause() });
+        }
+    }
+
+    /// Traces a request that has its place. It counts when it has `completed`, `failed` or `timed_out`.
+    pub(super) fn placed(&mut self, now: LocalTime, done: &Completion<'_>) -> Answered {
+        if let End::Ordered(view) = done.end {
+            self.recorder.number(view.head().order);
+        }
+        self.trace(now, done);
+        let answer = Answered { user: done.user, server: done.server, sent: done.sent, at: now };
+        if answer.is_measured() {
+            self.recorder.sent(answer.due(), answer.sent);
+        }
+        answer
+    }
+
+    /// Its last subscriber has read it, or its result has come.
+    pub(super) fn completed(&mut self, answer: &Answered, at: LocalTime) {
+        self.files.count(Count::Ordered, at);
+        if answer.is_measured() {
+            self.answered(at, answer.due());
+            self.recorder.ordered(answer.server, Times { due: answer.due(), sent: answer.sent, done: at });
+        }
+    }
+
+    /// Its participant has failed it, which counts as a refusal.
+    pub(super) fn failed(&mut self, answer: &Answered, reason: &'static str, now: LocalTime) {
+        self.files.count(Count::Refused, answer.due());
+        if answer.is_measured() {
+            self.row.refused();
+            self.recorder.refused_as(answer.server, reason, now);
+        }
+    }
+
+    /// It was not read in time, or has no result, which counts as unanswered.
+    pub(super) fn timed_out(&mut self, answer: &Answered, now: LocalTime) {
+        self.files.count(Count::Unanswered, answer.due());
+        if answer.is_measured() {
+            self.row.unanswered();
+            self.recorder.unanswered(answer.server, now);
         }
     }
 

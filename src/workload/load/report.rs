@@ -21,6 +21,7 @@ use ordain_types::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
 use serde::Serialize;
 
 use super::samples::Samples;
+use super::workload::Summary;
 
 /// In [`Report::refused`]: requests that were never sent, because of backpressure when they were due.
 pub const HELD_BACK: &str = "held_back";
@@ -343,6 +344,10 @@ pub struct Report {
     pub cpu_seconds: BTreeMap<String, f64>,
     /// The I/O backend.
     pub engine: String,
+    /// Present if the requests were followed to their subscribers or results.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workload: Option<Summary>,
 }
 
 /// Servers found silent by the generator, and how long it took to notice, warm-up included.

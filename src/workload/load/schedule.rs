@@ -96,6 +96,8 @@ pub struct Participants {
     first: u32,
     /// Walker's table for a skewed draw, with an entry for each id.
     alias: Option<Box<[Alias]>>,
+    /// If there are any, every draw gives these.
+    fixed: Vec<NodeId>,
 }
 
 /// What becomes of an id that was drawn uniformly.
@@ -117,18 +119,26 @@ impl Participants {
         let enough = usize::try_from(space).is_ok_and(|space| space >= most);
         assert!(least >= 1 && least <= most && enough, "{least}..{most} of {space}");
         let alias = if let Skew::Zipf(exponent) = skew { Some(walker(space, exponent)) } else { None };
-        Self { random: fastrand::Rng::with_seed(seed), least, most, space, first: 1, alias }
+        Self { random: fastrand::Rng::with_seed(seed), least, most, space, first: 1, alias, fixed: Vec::new() }
     }
 
-    /// Draws ids that are reserved for tests from now on.
-    pub(super) const fn use_test_ids(&mut self) {
-        self.first = NodeId::FIRST_TEST.get();
+    /// Draws ids from this one on, instead of those from 1.
+    pub(super) const fn begin_at(&mut self, first: NodeId) {
+        self.first = first.get();
+    }
+
+    /// Gives these ids from now on, in this order.
+    pub(super) fn fix(&mut self, ids: &[NodeId]) {
+        self.fixed = ids.to_vec();
     }
 
     /// Replaces `ids` by a fresh draw.
     pub fn draw(&mut self, ids: &mut Vec<NodeId>) {
-        let count = self.random.usize(self.least..=self.most);
         ids.clear();
+        if !self.fixed.is_empty() {
+            return ids.extend_from_slice(&self.fixed);
+        }
+        let count = self.random.usize(self.least..=self.most);
         // A heavy skew draws the same ids again and again. When the tries run out, take neighbouring ids.
         let mut tries = 16 * count;
         while ids.len() < count {
@@ -230,7 +240,7 @@ mod tests {
         for (space, skew) in [(64, Skew::Zipf(8.0)), (1 << 24, Skew::Uniform)] {
             let mut low = Participants::new(1, 1, 64, space, skew);
             let mut reserved = low.clone();
-            reserved.use_test_ids();
+            reserved.begin_at(NodeId::FIRST_TEST);
             let mut ids = Vec::new();
             let mut test_ids = Vec::new();
             for _ in 0..100 {

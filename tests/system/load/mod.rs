@@ -6,3 +6,4 @@ mod delayed_acks;
 mod idle_cpu;
 mod memory;
 mod overload;
+mod workloads;

@@ -10,6 +10,7 @@ use super::replica::{
     Disk, ONE, await_cursor, cursor, deposit, failure, lacks_table, open, pass_retention, run, start_cluster,
 };
 use crate::support::data::{connect, registry_at, servers};
+use crate::support::load::{Load, assert_ordered_or_shed};
 use crate::support::{Cluster, tx_id, wait_for};
 
 fn add_cursor(cluster: &Cluster, name: &str) {
@@ -23,6 +24,22 @@ fn fail(cluster: &Cluster, call: u64) -> Result<(), FailCallError> {
 fn difference(error: ServeError) -> Difference {
     let ServeError::Differs { how, .. } = error else { panic!("{error}") };
     how
+}
+
+#[test]
+fn each_call_of_a_load_is_applied_once() {
+    let cluster = start_cluster();
+    let disk = Disk::default();
+    let _a = run(open(&cluster, ONE, "a", &disk), deposit);
+    let calls = cluster.config().with_file_name("calls.txt");
+    std::fs::write(&calls, "5\n").unwrap();
+    let trace = cluster.config().with_file_name("trace");
+    let load = Load::endless(&cluster, 200, &trace, &["--service", "1", "--data-from", calls.to_str().unwrap()]);
+    load.assert_served();
+    let report = load.finish();
+    assert_ordered_or_shed(&report);
+    let ordered = report["ordered"].as_i64().unwrap();
+    assert_eq!(disk.balance_after(usize::try_from(ordered).unwrap()), 5 * ordered);
 }
 
 #[test]

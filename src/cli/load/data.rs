@@ -1,0 +1,88 @@
+//! Reads the user's data for `--data-from`: the lines of a file, or the files of a directory.
+//!
+//! **Why all at once.** A disk must not delay a request, and a mistake is found before anything is sent.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use ordain_types::DATA_MAX;
+
+use crate::error::Error;
+
+const FLAG: &str = "--data-from";
+/// The most that is read. The input may be endless.
+const BYTES_MAX: usize = 256 << 20;
+
+/// The data of one transaction after the other. There is at least one, and each fits a transaction.
+pub(super) fn read(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
+    let all = if path.is_dir() { files(path)? } else { lines(path)? };
+    if all.is_empty() {
+        return Err(invalid(path, "it is empty; give the data of at least one transaction"));
+    }
+    Ok(all)
+}
+
+/// The lines without their ends, and without the empty ones.
+fn lines(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
+    let text = read_up_to(path, BYTES_MAX + 1)?;
+    if text.len() > BYTES_MAX {
+        return Err(too_much(path));
+    }
+    let mut all = Vec::new();
+    for (number, line) in (1_u64..).zip(text.split(|byte| *byte == b'\n')) {
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        if line.len() > DATA_MAX {
+            let bytes = line.len();
+            return Err(invalid(
+                path,
+                &format!("line {number} has {bytes} bytes; a transaction carries at most {DATA_MAX}"),
+            ));
+        }
+        if !line.is_empty() {
+            all.push(line.to_vec());
+        }
+    }
+    Ok(all)
+}
+
+/// The contents of a directory's files, in the order of their names.
+fn files(dir: &Path) -> Result<Vec<Vec<u8>>, Error> {
+    let entries = fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let entries = entries.map_err(|cause| unreadable(dir, &cause))?;
+    let mut paths: Vec<_> = entries.iter().map(fs::DirEntry::path).filter(|path| path.is_file()).collect();
+    paths.sort();
+    let mut all = Vec::new();
+    let mut bytes = 0;
+    for path in paths {
+        let data = read_up_to(&path, DATA_MAX + 1)?;
+        if data.len() > DATA_MAX {
+            return Err(invalid(&path, &format!("too long; a transaction carries at most {DATA_MAX} bytes")));
+        }
+        bytes += data.len();
+        if bytes > BYTES_MAX {
+            return Err(too_much(dir));
+        }
+        all.push(data);
+    }
+    Ok(all)
+}
+
+fn read_up_to(path: &Path, most: usize) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(most as u64).read_to_end(&mut bytes));
+    read.map_err(|cause| unreadable(path, &cause))?;
+    Ok(bytes)
+}
+
+fn unreadable(path: &Path, cause: &io::Error) -> Error {
+    if cause.kind() == io::ErrorKind::NotFound { invalid(path, "no such file") } else { Error::file(FLAG, path, cause) }
+}
+
+fn too_much(path: &Path) -> Error {
+    invalid(path, &format!("more than {} MiB; give less, which the load then repeats", BYTES_MAX >> 20))
+}
+
+fn invalid(path: &Path, why: &str) -> Error {
+    Error::usage(format!("{FLAG} {}: {why}", path.display()))
+}

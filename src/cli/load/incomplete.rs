@@ -1,0 +1,68 @@
+//! The words for a workload: where its latency ends, and what became of requests that were ordered but not completed.
+//!
+//! **Not here**: counting them ([`ordain_workload::load::workload`]).
+
+use ordain_workload::load::report::Report;
+use ordain_workload::load::workload::{FAILED, NO_REPLICA, NO_RESULT, NOT_READ, Summary, Workload};
+
+/// What ends the wait that a report's latency measures.
+pub(super) fn end_of_latency(report: &Report) -> &'static str {
+    match &report.workload {
+        None => "its answer",
+        Some(summary) if summary.name == Workload::Subscribers.name() => "its last subscriber has read it",
+        Some(_) => "its result",
+    }
+}
+
+/// What was measured, in one sentence; `None` without a workload.
+pub(super) fn workload(report: &Report) -> Option<String> {
+    let Summary { name, registered, .. } = report.workload.as_ref()?;
+    let participants = match registered {
+        None => "to your service",
+        Some(true) => "with registered participants",
+        Some(false) => "with participants that are not registered",
+    };
+    let complete = if *name == Workload::Subscribers.name() { "it is read" } else { "it has its result" };
+    Some(format!("{name} {participants}; a request counts as ordered once {complete}"))
+}
+
+/// How many of the unanswered requests have a place in the order.
+pub(super) fn timed_out(report: &Report) -> u64 {
+    let reasons = report.workload.iter().flat_map(|summary| &summary.incomplete);
+    reasons.filter(|(reason, _)| **reason != FAILED).map(|(_, count)| count).sum()
+}
+
+/// One warning for each reason, and one if the load was not alone.
+pub(super) fn warnings(report: &Report) -> Vec<String> {
+    let Some(summary) = &report.workload else { return Vec::new() };
+    let offered = report.offered;
+    let warning = |(reason, count): (&&str, &u64)| {
+        format!("{count} of {offered} requests have a place in the order, but {}", explain(reason, summary))
+    };
+    let mut warnings: Vec<String> = summary.incomplete.iter().map(warning).collect();
+    // A few may be the last of an earlier load.
+    if 100 * summary.foreign > offered {
+        warnings.push(format!(
+            "the participants also read {} transactions of another load with this key, which costs time; give each \
+             load its own key",
+            summary.foreign
+        ));
+    }
+    warnings
+}
+
+fn explain(reason: &str, summary: &Summary) -> String {
+    match reason {
+        NOT_READ => "a subscriber did not get them in time, so they count as unanswered; lower --rate".to_owned(),
+        NO_RESULT => "had no result in time, so they count as unanswered; lower --rate, and check that the \
+                      participant keeps up"
+            .to_owned(),
+        NO_REPLICA => "no replica answered, so they count as unanswered; start one".to_owned(),
+        FAILED => {
+            // The reason is another program's, and must not steer the terminal.
+            let first = summary.first_failure.as_deref().unwrap_or_default().escape_debug();
+            format!("the service failed them, so they count as refused; its first reason: {first}")
+        }
+        other => other.to_owned(),
+    }
+}
