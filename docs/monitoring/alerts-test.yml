@@ -55,7 +55,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
-              summary: Cluster time differs from most hosts' wall clocks by more than a second.
+              summary: Cluster time or the timestamps differ from most hosts' wall clocks by more than a second.
               description: Timestamps may not be the time of day. `ordain status` says how far they are off, and what to do.
 
   - name: two of three servers die
@@ -139,7 +139,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               summary: Server 1 reports that it is not safe to stop a server.
-              description: Another server is down, slow or catching up. `ordain status` shows which.
+              description: A server may be down, slow or catching up. `ordain status` names the cause.
       - eval_time: 11m
         alertname: OrdainOrderLost
         exp_alerts:
@@ -229,7 +229,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
               summary: Records are kept for only 15 s.
-              description: "`ordain status` names the setting to raise. Below 10 s, late retries are refused."
+              description: "`ordain status` names the setting to raise. No archive works, so late retries may fail."
       - {eval_time: 2m, alertname: OrdainDiskStalls}
       - eval_time: 4m
         alertname: OrdainDiskStalls
@@ -294,7 +294,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, participant: "7"}
             exp_annotations:
               summary: Participant 7 has used 85% of its quota.
-              description: Let it catch up, or raise its quota with `ordain participant add`.
+              description: Let it catch up. `ordain status` says whether its quota or the archives are the limit.
       - {eval_time: 4m, alertname: OrdainBacklogged}
       - eval_time: 5m
         alertname: OrdainBacklogged
@@ -391,6 +391,13 @@ tests:
       - {eval_time: 9m, alertname: OrdainArchiveStopped}
       - {eval_time: 9m, alertname: OrdainArchiveDamaged}
       - {eval_time: 9m, alertname: OrdainRetentionShort}
+      - eval_time: 20m
+        alertname: OrdainRetentionShort
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: Records are kept for only 1 s.
+              description: "`ordain status` names the setting to raise. No archive works, so late retries may fail."
       - eval_time: 9m
         alertname: OrdainArchiveFilling
         exp_alerts:
@@ -412,7 +419,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               summary: Server 1 has found a damaged file in its archive.
-              description: It fetches the transactions from the others. Check its disk.
+              description: It fetches the transactions if another archive has them. Check its disk.
 
   - name: journals that are off raise nothing
     interval: 5s

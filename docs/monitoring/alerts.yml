@@ -57,7 +57,7 @@ groups:
           severity: warning
         annotations:
           summary: Server {{ $labels.server }} reports that it is not safe to stop a server.
-          description: Another server is down, slow or catching up. `ordain status` shows which.
+          description: A server may be down, slow or catching up. `ordain status` names the cause.
       - alert: OrdainOneWayLink
         expr: ordain_peer_silence_seconds{job="ordain"} < 1 and ordain_peer_deafness_seconds{job="ordain"} > 1
         for: 10s
@@ -67,12 +67,14 @@ groups:
           summary: Datagrams from server {{ $labels.server }} do not reach server {{ $labels.peer }}.
           description: The fault is one-way. Check the routes to server {{ $labels.peer }}, its firewall and its CPU.
       - alert: OrdainClusterTimeWrong
-        expr: max by (job) (abs(ordain_clock_majority_offset_seconds{job="ordain"})) > 1
+        expr: >-
+          max by (job) (abs(ordain_clock_majority_offset_seconds{job="ordain"})) > 1
+          or max by (job) (ordain_timestamp_lead_seconds{job="ordain"}) > 1
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: Cluster time differs from most hosts' wall clocks by more than a second.
+          summary: Cluster time or the timestamps differ from most hosts' wall clocks by more than a second.
           description: Timestamps may not be the time of day. `ordain status` says how far they are off, and what to do.
       - alert: OrdainWallClockWrong
         expr: >-
@@ -163,18 +165,18 @@ groups:
           summary: One principal uses {{ $value | humanizePercentage }} of its sessions.
           description: Raise ledger.sessions_per_key before requests are refused.
       - alert: OrdainRetentionShort
-        # 0 means that no record was dropped yet.
+        # 0 means that no record was dropped yet. An archive that works or starts answers the later retries.
         expr: |
           min by (job) (
             0 < ordain_retention_seconds{job="ordain"} < 2 * ordain_retention_least_seconds{job="ordain"}
-              unless ordain_archive_state{job="ordain"} > 0
+              unless on (job) (ordain_archive_state{job="ordain"} == 1 or ordain_archive_state{job="ordain"} == 4)
           )
         for: 1m
         labels:
           severity: warning
         annotations:
           summary: Records are kept for only {{ $value | humanize }} s.
-          description: "`ordain status` names the setting to raise. Below 10 s, late retries are refused."
+          description: "`ordain status` names the setting to raise. No archive works, so late retries may fail."
       - alert: OrdainBacklogNearQuota
         expr: |
           max by (job, participant, cursor) (
@@ -187,7 +189,7 @@ groups:
           summary: >-
             Participant {{ $labels.participant }}{{ with $labels.cursor }} (cursor {{ . }}){{ end }}
             has used {{ $value | humanizePercentage }} of its quota.
-          description: Let it catch up, or raise its quota with `ordain participant add`.
+          description: Let it catch up. `ordain status` says whether its quota or the archives are the limit.
       - alert: OrdainBacklogged
         expr: max by (job, participant, cursor) (ordain_backlog_full{job="ordain"}) == 1
         for: 30s
@@ -252,7 +254,7 @@ groups:
           severity: warning
         annotations:
           summary: Server {{ $labels.server }} has found a damaged file in its archive.
-          description: It fetches the transactions from the others. Check its disk.
+          description: It fetches the transactions if another archive has them. Check its disk.
       - alert: OrdainParticipantLags
         # A replica's own cursor shows its lag. The one for its votes stays a few behind, even while it is idle.
         expr: |

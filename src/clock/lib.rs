@@ -5,9 +5,9 @@
 //! continues from its current value, so a takeover causes no step.
 //!
 //! **The time of day.** Servers tell each other their wall clocks. If no reachable server has cluster time, it starts
-//! from a majority's, and never below the timestamps of a recovered order. It then runs at the rate of the reference's
-//! oscillator, plus a [`correction`] towards a majority's wall clocks. System clocks are never changed, and no bound
-//! depends on them, so they may be set at will.
+//! from a majority's, and just after a boot waits a while for those to be synchronised. It then runs at the rate of the
+//! reference's oscillator, plus a [`correction`] towards a majority's wall clocks. System clocks are never changed, and
+//! no bound depends on them, so they may be set at will.
 //!
 //! **The bound.** A server's clock error bound, *eps*, limits how far its cluster time is from the reference's. It is
 //! the sum of the readings' uncertainty, the possible drift since they were taken, and the distance of the server's
@@ -38,6 +38,7 @@
 //! | `peer_offset` | what is known of one other server's oscillator: bounds, jumps, the fitted line |
 //! | [`mod@line`] | cluster time as a function of this server's oscillator |
 //! | `wall_clocks`, [`correction`] | what a majority's wall clocks show; how fast the reference follows them |
+//! | `start` | whether cluster time starts from those clocks, from the order's last timestamp, or not yet |
 //! | `requests`, `loss` | the open requests to one peer; the loss rate of that link |
 //! | [`other_clocks`] | converts timestamps of the host's other clocks to oscillator readings |
 //! | [`fault_injection`] | faults of an oscillator, for tests |
@@ -60,6 +61,7 @@ pub mod other_clocks;
 mod peer;
 mod peer_offset;
 mod requests;
+mod start;
 #[cfg(test)]
 mod tests;
 mod types;

@@ -1,5 +1,5 @@
-//! Mutations: each omits one term of the error bound, to test the tests. Outside test builds there are none, and
-//! the compiler removes the checks.
+//! Mutations: each omits one term of the error bound or one rule of the start, to test the tests. Outside test
+//! builds there are none, and the compiler removes the checks.
 //!
 //! **Not here**: faults of the environment (delays, oscillators, lying peers), which `tests` injects.
 
@@ -14,6 +14,12 @@ pub enum OmittedTerm {
     Symmetric,
     /// A new reference keeps the rate that it had estimated as a follower.
     KeptRate,
+    /// A wall clock is believed just after a boot.
+    #[doc(hidden)]
+    BootDoubt,
+    /// Cluster time never starts below the order's last timestamp.
+    #[doc(hidden)]
+    WayBack,
 }
 
 /// Which part, if any, is left out.

@@ -3,7 +3,7 @@
 //! **Not here**: the arithmetic of readings (`peer_offset`), and whom to follow (`machine`).
 
 use ordain_types::{Incarnation, Reading, RoundTrip, ServerId, Span, Timestamp};
-use ordain_wire::clock::Wall;
+use ordain_wire::clock::{Wall, WallTrust};
 
 use super::line::part;
 use super::peer_offset::{Drift, Exchange, PeerOffset};
@@ -34,6 +34,8 @@ impl PeerTime {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerWall {
     pub(super) told: Wall,
+    /// `None` if its release does not say.
+    pub(super) trust: Option<WallTrust>,
     pub(super) received: Reading,
 }
 

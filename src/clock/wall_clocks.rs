@@ -1,11 +1,12 @@
 //! Says what a majority of the servers' wall clocks show.
 //!
 //! **Why early rather than late.** Timestamps never go back, and sessions and archives expire by them. A cluster time
-//! that starts too early is put right by a restart, and one that starts too late is not.
+//! that starts too early is put right at once by a restart, and one that starts too late only slowly.
 //! **Invariant**: the clocks of a minority never move cluster time away from all the others' once it runs, and never
 //! start it later than all the others'.
 
 use ordain_types::{SERVERS_MAX, Span, Timestamp, majority_of};
+use ordain_wire::clock::WallTrust;
 
 /// Wall clocks that are no further apart than this agree.
 const AGREEMENT: Span = Span::millis(500);
@@ -28,17 +29,20 @@ pub(super) struct WallClocks {
     /// The first `known` are in use, the earliest first.
     times: [Timestamp; SERVERS_MAX],
     known: usize,
+    /// The same clocks in the order in which they were added, each with its trust. An older release tells none.
+    trust: [(Timestamp, Option<WallTrust>); SERVERS_MAX],
 }
 
 impl WallClocks {
-    pub(super) fn new(servers: usize, own: Timestamp) -> Self {
-        Self { servers, times: [own; SERVERS_MAX], known: 1 }
+    pub(super) fn new(servers: usize, own: Timestamp, trust: WallTrust) -> Self {
+        Self { servers, times: [own; SERVERS_MAX], known: 1, trust: [(own, Some(trust)); SERVERS_MAX] }
     }
 
     /// Adds another server's clock.
-    pub(super) fn add(&mut self, time: Timestamp) {
+    pub(super) fn add(&mut self, time: Timestamp, trust: Option<WallTrust>) {
         assert!(self.known < self.servers, "each server has one wall clock");
         self.times[self.known] = time;
+        self.trust[self.known] = (time, trust);
         self.known += 1;
         self.times[..self.known].sort_unstable();
     }
@@ -53,7 +57,27 @@ impl WallClocks {
         self.times[..self.known].get(majority_of(self.servers) - 1).copied()
     }
 
-    fn majority_agrees(&self) -> bool {
+    fn times_with(&self, wanted: Option<WallTrust>) -> impl Iterator<Item = Timestamp> {
+        self.trust[..self.known].iter().filter(move |(_, trust)| *trust == wanted).map(|(time, _)| *time)
+    }
+
+    pub(super) fn trusted_one_shows(&self, time: Timestamp) -> bool {
+        self.times_with(Some(WallTrust::Trusted)).any(|trusted| trusted.get().abs_diff(time.get()) <= AGREEMENT.get())
+    }
+
+    pub(super) fn latest_trusted(&self) -> Option<Timestamp> {
+        self.times_with(Some(WallTrust::Trusted)).max()
+    }
+
+    pub(super) fn has_doubted_one(&self) -> bool {
+        self.times_with(Some(WallTrust::Doubted)).next().is_some()
+    }
+
+    pub(super) fn all_tell_trust(&self) -> bool {
+        self.times_with(None).next().is_none()
+    }
+
+    pub(super) fn majority_agrees(&self) -> bool {
         let majority = majority_of(self.servers);
         self.times[..self.known].windows(majority).any(|times| times[majority - 1].since(times[0]) <= AGREEMENT)
     }
@@ -90,9 +114,9 @@ mod tests {
     }
 
     fn clocks(servers: usize, seconds: &[u64]) -> WallClocks {
-        let mut clocks = WallClocks::new(servers, second(seconds[0]));
+        let mut clocks = WallClocks::new(servers, second(seconds[0]), WallTrust::Trusted);
         for other in &seconds[1..] {
-            clocks.add(second(*other));
+            clocks.add(second(*other), None);
         }
         clocks
     }

@@ -1,7 +1,7 @@
 //! The only place that reads time.
 //!
-//! **Why.** All other code gets time as an input. All reads go through the vDSO, in about 25 ns and with no system
-//! call.
+//! **Why.** All other code gets time as an input. All reads of a time go through the vDSO, in about 25 ns and with
+//! no system call.
 //! **Why three clocks.** Timers and traces use the monotonic clock. But time synchronisation speeds it up or slows it
 //! down by up to a tenth, so the bounds of cluster time rely on the raw oscillator. The kernel's timestamps use the
 //! wall clock.
@@ -9,7 +9,7 @@
 //! **Not here**: cluster time, which the clock role derives from these and from its peers.
 
 use nix::time::ClockId;
-use ordain_types::{LocalTime, Look, Reading, Timestamp};
+use ordain_types::{LocalTime, Look, Reading, Span, Timestamp};
 
 use crate::simulated;
 
@@ -46,6 +46,36 @@ pub fn oscillator() -> Reading {
     #[cfg(target_os = "linux")]
     let raw = ClockId::CLOCK_MONOTONIC_RAW;
     simulated::with(|host| host.oscillator).unwrap_or_else(|| Reading::new(read(raw)))
+}
+
+/// How long ago this host has booted.
+#[must_use]
+pub fn uptime() -> Span {
+    #[cfg(not(target_os = "linux"))]
+    let since_boot = ClockId::CLOCK_MONOTONIC;
+    #[cfg(target_os = "linux")]
+    let since_boot = ClockId::CLOCK_BOOTTIME;
+    Span::new(read(since_boot))
+}
+
+/// Whether a time service has told the kernel that the wall clock is right, as `timedatectl` reports it.
+///
+/// # Errors
+/// If a sandbox refuses the system call.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "nix has no adjtimex")]
+pub fn is_synchronised() -> std::io::Result<bool> {
+    /// The kernel's error bound of a clock that nobody vouches for, in microseconds.
+    const UNKNOWN_ERROR_US: libc::c_long = 16_000_000;
+
+    // SAFETY: the struct holds only integers.
+    let mut state: libc::timex = unsafe { std::mem::zeroed() };
+    // The C library's wrapper calls `clock_adjtime`, which container runtimes refuse more often.
+    // SAFETY: `state` is a place for the answer. Its `modes` are zero, so the call changes nothing.
+    let result = unsafe { libc::syscall(libc::SYS_adjtimex, &raw mut state) };
+    nix::Error::result(result)?;
+    // Not the flag STA_UNSYNC: a time service leaves that set unless it wants the kernel to write the hardware clock.
+    Ok(state.maxerror < UNKNOWN_ERROR_US)
 }
 
 /// Samples the wall clock between two oscillator readings. Returns the tightest of a few samples.

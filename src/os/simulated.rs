@@ -225,6 +225,8 @@ pub enum Fix {
     ConfirmAck,
     /// A new reference drops the rate that it had estimated as a follower.
     ResetRate,
+    /// A request that others have pushed past retention is sent again under a new number, for the archive.
+    AskArchiveWhenOvertaken,
     /// A peer's fetch is served from a new chunk before any reader.
     ServePeersFirst,
     /// A subscription gets one page from behind a hole, and more only if it asks again.

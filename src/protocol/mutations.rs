@@ -248,6 +248,9 @@ pub enum RemovedRule {
     IgnoreTurn,
     /// R-RIGHTS: a server forbids a request that its predecessor may have admitted (S150).
     ForbidAdmitted,
+    /// R-PACE: timestamps that are ahead stand still until the clock reaches them.
+    #[doc(hidden)]
+    StandStillAhead,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -192,6 +192,9 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "archive_custody"),
     ("order", "archive_lost"),
     ("order", "archive_unreadable"),
+    ("order", "clock_sync_wait"),
+    ("order", "timestamp_lead_ns"),
+    ("order", "archives_working"),
 ];
 
 /// Packs the metrics of a running server.

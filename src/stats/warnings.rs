@@ -5,6 +5,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 
 use ordain_types::{LocalTime, ServerId, Span};
+use ordain_wire::archive::Health;
 
 use super::metrics::Order;
 use super::read::ReadBlock;
@@ -36,21 +37,74 @@ pub fn retention_settings(gauge: impl Fn(&str) -> Option<u64>) -> &'static str {
     }
 }
 
-/// Such as "6.0 s ahead of", if a clock that is `ahead_ns` ahead is wrong.
-fn clock_offset(ahead_ns: i64) -> Option<String> {
-    let distance = ahead_ns.unsigned_abs();
-    if distance <= CLOCK_OFFSET_MAX.get() {
-        return None;
+/// What becomes of a retry with its token, once memory no longer reaches back to that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LateRetries {
+    /// An archive is searched for it, here or at another server.
+    Searched,
+    /// This server's archive is full or has failed, and no other works. It serves only what it has stored before.
+    MayBeRefused,
+    /// There is no archive.
+    Refused,
+}
+
+impl LateRetries {
+    /// From the gauges of `order`.
+    pub fn of(gauge: impl Fn(&str) -> Option<u64>) -> Self {
+        let own = gauge("archive_state").and_then(|state| Health::ALL.get(usize::try_from(state).ok()?));
+        match own {
+            _ if gauge("archives_working").is_some_and(|count| count > 0) => Self::Searched,
+            Some(Health::Working | Health::Waiting) => Self::Searched,
+            Some(Health::Full | Health::Failed) => Self::MayBeRefused,
+            Some(Health::Off) | None => Self::Refused,
+        }
     }
-    let (unit, unit_seconds) = match distance / Span::secs(1).get() {
-        0..7_200 => ("s", 1),
-        7_200..172_800 => ("hours", 3_600),
+
+    /// What follows "late retries".
+    #[must_use]
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::Searched => "are looked up in the archive",
+            Self::MayBeRefused => "may be refused, since no archive is working",
+            Self::Refused => "are refused",
+        }
+    }
+}
+
+/// The values of the gauge `clock_sync_wait`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SyncWait {
+    /// Cluster time has not waited, or this host's clock has been synchronised since.
+    None = 0,
+    /// It waits for wall clocks to be synchronised.
+    Waiting = 1,
+    /// It has waited, and has begun although this host's clock was not synchronised.
+    EndedUnsynchronised = 2,
+}
+
+/// What a server does during [`SyncWait::Waiting`].
+pub const AWAITS_SYNC: &str =
+    "waits for the hosts' clocks to be synchronised after a boot, for at most clock.sync_wait";
+
+/// Such as "6.0 s" or "2.0 hours".
+fn length(ns: u64) -> String {
+    let (unit, unit_seconds) = match ns / Span::secs(1).get() {
+        0..7_000 => ("s", 1),
+        7_000..172_800 => ("hours", 3_600),
         _ => ("days", 86_400),
     };
     let tenth = Span::secs(unit_seconds).get() / 10;
-    let tenths = (distance + tenth / 2) / tenth;
+    let tenths = ns.saturating_add(tenth / 2) / tenth;
+    format!("{}.{} {unit}", tenths / 10, tenths % 10)
+}
+
+/// Such as "6.0 s ahead of", if a clock that is `ahead_ns` ahead is wrong.
+fn clock_offset(ahead_ns: i64) -> Option<String> {
+    let distance = ahead_ns.unsigned_abs();
     let side = if ahead_ns > 0 { "ahead of" } else { "behind" };
-    Some(format!("{}.{} {unit} {side}", tenths / 10, tenths % 10))
+    (distance > CLOCK_OFFSET_MAX.get()).then(|| format!("{} {side}", length(distance)))
 }
 
 /// The warning if cluster time is not the time of day, from the gauge `clock_majority_offset_ns`.
@@ -58,13 +112,28 @@ fn clock_offset(ahead_ns: i64) -> Option<String> {
 pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
     let offset = clock_offset(majority_offset_ns.saturating_neg())?;
     let remedy = if majority_offset_ns > 0 {
-        "it catches up slowly, or at once if you stop and start all servers together"
+        "it catches up slowly, or at once if you stop and start all servers together".to_owned()
     } else {
-        "it runs a little slower until they meet"
+        let takes = length(majority_offset_ns.unsigned_abs().saturating_mul(2));
+        format!(
+            "run `ordain stop --all`, and start all servers again: timestamps then run at half speed, and are the time of \
+             day after {takes}"
+        )
     };
-    Some(format!(
-        "cluster time is {offset} most hosts' wall clocks, and so are timestamps: check those clocks. If they are right, {remedy}"
-    ))
+    Some(format!("cluster time is {offset} most hosts' wall clocks: check those clocks. If they are right, {remedy}"))
+}
+
+/// The warning while timestamps run at half speed, from the gauge `timestamp_lead_ns`.
+#[must_use]
+pub fn timestamps_ahead(lead_ns: u64) -> Option<String> {
+    (lead_ns > CLOCK_OFFSET_MAX.get()).then(|| {
+        format!(
+            "timestamps are {} ahead of cluster time, and run at half speed for another {}; until then the servers do \
+             not measure their ordering time",
+            length(lead_ns),
+            length(lead_ns.saturating_mul(2))
+        )
+    })
 }
 
 /// The warning if a server's wall clock is wrong, from its gauges `clock_offset_ns` and `clock_majority_offset_ns`.
@@ -181,6 +250,22 @@ mod tests {
         for address in ["10.1.2.3:7100", "[2001:db8::9]:65535"].map(|text| text.parse().unwrap()) {
             SecondProcess::publish(ServerId::from_index(2).unwrap(), address, LocalTime::new(9), &order);
             assert_eq!((read(10), read(9 + SECOND_GONE.get())), (Some(SecondProcess { id: 3, address }), None));
+        }
+    }
+
+    #[test]
+    fn late_retries_are_said_to_be_refused_only_without_a_working_archive() {
+        for (own, working, expected) in [
+            (None, None, LateRetries::Refused),
+            (Some(Health::Off), Some(0), LateRetries::Refused),
+            (Some(Health::Off), Some(2), LateRetries::Searched),
+            (Some(Health::Working), None, LateRetries::Searched),
+            (Some(Health::Waiting), Some(0), LateRetries::Searched),
+            (Some(Health::Full), Some(0), LateRetries::MayBeRefused),
+            (Some(Health::Failed), Some(1), LateRetries::Searched),
+        ] {
+            let gauge = |name: &str| if name == "archive_state" { own.map(|own| own as u64) } else { working };
+            assert_eq!(LateRetries::of(gauge), expected, "{own:?}, {working:?}");
         }
     }
 

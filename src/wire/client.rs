@@ -190,6 +190,10 @@ impl Refused {
     /// `detail` of `window_exceeded`: the order has gone on without the request's landmark.
     #[doc(hidden)]
     pub const ROLLED_BACK: u8 = 2;
+    /// `detail` of `window_exceeded`: this request number is refused for good, since memory no longer reaches back to
+    /// its token. The archive is searched if the transaction comes again under a new number, with the same token.
+    #[doc(hidden)]
+    pub const ASK_ARCHIVE: u8 = 3;
 
     /// Whether it says that the state of the instance its envelope names is lost.
     #[must_use]

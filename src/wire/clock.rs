@@ -142,6 +142,7 @@ fixed_message! {
     /// offset  0          8            12           20
     ///         | wall, ns | correction | oscillator |
     /// ```
+    /// aux: 1 if the sender doubts its wall clock, and the receiver's release is after `80dc09f`; otherwise 0.
     ///
     /// Replayed: only R-FRESH stops it. Its sender's wall clock would seem to be behind.
     Wall = 31, 20 {
@@ -154,15 +155,38 @@ fixed_message! {
     }
 }
 
+/// What a server makes of its host's wall clock. It is the aux byte of WALL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WallTrust {
+    /// The clock is synchronised, or the host has run for long enough that nothing is about to set it.
+    #[default]
+    Trusted = 0,
+    /// The host has just booted, and no time service is known to have set the clock yet.
+    Doubted = 1,
+}
+
 impl Wall {
     /// The WALL that a body holds, if any. [`messages`](super::peer::messages) does not read it.
     #[must_use]
-    pub fn of(body: &[u8]) -> Option<Self> {
+    pub fn of(body: &[u8]) -> Option<(Self, WallTrust)> {
         let raw = RawMessages::new(body).next()?.ok()?;
-        if raw.kind != Self::KIND || raw.aux != 0 {
+        if raw.kind != Self::KIND {
             return None;
         }
-        Self::read(raw.payload).ok().filter(|wall| wall.time.get() <= TS_MAX)
+        let trust = [WallTrust::Trusted, WallTrust::Doubted].into_iter().find(|trust| *trust as u8 == raw.aux)?;
+        let wall = Self::read(raw.payload).ok().filter(|wall| wall.time.get() <= TS_MAX)?;
+        Some((wall, trust))
+    }
+
+    /// Appends it to a body, with what its sender makes of it.
+    ///
+    /// # Errors
+    /// [`Full`] if it does not fit; nothing is written then.
+    pub fn put_with(&self, trust: WallTrust, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        let mut fields = body.message(Self::KIND, trust as u8, Self::LEN)?;
+        fields.field(self.time).field(self.correction_max_ppb).field(self.at).done();
+        Ok(())
     }
 }
 
@@ -216,7 +240,10 @@ mod tests {
         let mut bytes = [0; 24];
         wall.put(&mut BodyWriter::new(&mut bytes)).unwrap();
         assert_eq!(bytes, [31, 0, 20, 0, 1, 2, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(Wall::of(&bytes), Some(wall));
+        assert_eq!(Wall::of(&bytes), Some((wall, WallTrust::Trusted)));
+        wall.put_with(WallTrust::Doubted, &mut BodyWriter::new(&mut bytes)).unwrap();
+        assert_eq!((bytes[1], Wall::of(&bytes)), (1, Some((wall, WallTrust::Doubted))));
+        assert_eq!(Wall::of(&[&[31, 2], &bytes[2..]].concat()), None);
         assert!((0..bytes.len()).all(|len| Wall::of(&bytes[..len]).is_none()));
         bytes[4..12].fill(0xff);
         assert_eq!(Wall::of(&bytes), None);

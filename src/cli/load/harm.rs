@@ -58,7 +58,7 @@ pub(super) fn notes(
     }
     let Rate::PerSecond(rate) = args.rate else {
         notes.push(
-            "--rate max overloads the cluster: other clients wait longer, and records are retained only briefly"
+            "--rate max overloads the cluster: other clients wait longer, and memory retains records only briefly"
                 .to_owned(),
         );
         notes.extend(config.and_then(|config| table(shape, f64::INFINITY, config)));
@@ -70,10 +70,12 @@ pub(super) fn notes(
     let ledger = &config.settings().ledger;
     let records = float(ledger.retain_entries as u64).min(float(ledger.retain_parts as u64) / parts(shape));
     let timeout = Options::default().timeout;
-    if requests > records && records / rate < seconds(timeout) {
+    // An archive answers the retries that memory cannot.
+    let has_archive = config.settings().archive.size > 0;
+    if !has_archive && requests > records && records / rate < seconds(timeout) {
         notes.push(format!(
             "at this rate the servers retain a record for {:.1} s, and clients retry for {}: a late retry is refused \
-             (ledger.retain_entries, ledger.retain_parts)",
+             (ledger.retain_entries, ledger.retain_parts, archive.size)",
             records / rate,
             human(timeout)
         ));

@@ -2,7 +2,6 @@
 //!
 //! **Not here**: which limits these are, and what is near ([`ordain_stats::warnings`]).
 use ordain_stats::warnings::{LIMITS, Limit};
-use ordain_wire::archive::Health;
 
 use super::condition::is_live;
 use super::report::Report;
@@ -22,8 +21,6 @@ pub(super) fn warnings(servers: &[Report]) -> Vec<String> {
             .filter_map(|server| server.limits.get(limit.name))
             .find_map(|usage| limit.warning(usage.used, usage.limit))
     };
-    // An archive answers the retries that come later.
-    let without_archive = live().filter(|server| server.archive.is_none_or(|archive| archive.health == Health::Off));
-    let retention = without_archive.filter_map(|server| server.retention.as_ref()?.warning()).take(1);
+    let retention = live().filter_map(|server| server.retention.as_ref()?.warning()).take(1);
     LIMITS.iter().filter_map(near).chain(retention).collect()
 }

@@ -118,7 +118,8 @@ unknown:
                  the busiest principals
   retention      how many seconds the records cover (records_s), and the
                  transaction ids (ids_s); null while none was dropped;
-                 retries_checked: a retry that comes later is refused
+                 retries_checked: a later retry is never ordered twice: it gets
+                 its place from an archive, or else is refused
   data           in_force: the order has had data or a registered participant,
                  so older releases cannot join; retained_bytes of limit_bytes;
                  offers: each server's retain_data_bytes and backlog_bytes;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use ordain_server::config::as_written;
 use ordain_server::supervisor::event_log::is_restart;
+use ordain_stats::warnings::timestamps_ahead;
 
 use super::condition::majority_offset_ns;
 use super::report::Report;
@@ -118,6 +119,9 @@ fn clock_lines(report: &Report, page: &mut Page) {
     ));
     if let Some(ns) = majority_offset_ns(report) {
         page.line(format_args!("             most hosts' wall clocks are {} ms ahead of cluster time", ns / 1_000_000));
+    }
+    if let Some(warning) = super::condition::of_order(report, "timestamp_lead_ns").and_then(timestamps_ahead) {
+        page.line(format_args!("             {warning}"));
     }
 }
 

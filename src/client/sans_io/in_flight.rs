@@ -191,6 +191,8 @@ pub(super) struct InFlight {
     pub(super) last_refusal: Option<Verdict>,
     /// How often it was moved to another session.
     pub(super) moves: u8,
+    /// It has got a new number so that the archive is searched for it, which is done once.
+    pub(super) has_asked_archive: bool,
     /// The reassembler's slot for its answer, while that comes in parts.
     pub(super) assembly: Option<u8>,
     /// Its provisional answer, if it got one.

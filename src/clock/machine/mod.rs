@@ -15,6 +15,7 @@ mod reference;
 mod wall;
 
 use ordain_types::{Incarnation, Reading, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, majority_of};
+use ordain_wire::clock::WallTrust;
 
 use super::correction::{ADJUST_EVERY, Correction};
 use super::line::Line;
@@ -76,8 +77,13 @@ pub struct Clock {
     guess: Option<(Timestamp, Reading)>,
     /// Since when this server could have made the guess.
     guesser_since: Option<Reading>,
-    /// The order's latest timestamp. No time is taken from a wall clock that is behind it.
+    /// The order's latest timestamp. Only trusted wall clocks start cluster time below it.
     not_before: Timestamp,
+    /// What this server makes of its own wall clock.
+    wall_trust: WallTrust,
+    /// How long a start waits for doubted wall clocks at most, and since when it has.
+    sync_wait: Span,
+    awaits_sync_since: Option<Reading>,
     /// How much faster than its oscillator this server lets cluster time run as the reference.
     correction: Correction,
     /// When this server last told its peers its wall clock.
@@ -111,6 +117,9 @@ impl Clock {
             guess: None,
             guesser_since: None,
             not_before: Timestamp::default(),
+            wall_trust: WallTrust::Trusted,
+            sync_wait: Span::default(),
+            awaits_sync_since: None,
             correction: Correction::default(),
             wall_told_at: None,
             counters: Counters::default(),
@@ -129,7 +138,7 @@ impl Clock {
     }
 
     /// Records a timestamp that the order has reached. After a restart of all servers their wall clocks may be behind
-    /// it, even at 1970, and the order's time would stand still until they had caught up.
+    /// it, even at 1970, and the order's time would run at half speed until they had caught up.
     pub fn not_before(&mut self, reached: Timestamp) {
         self.not_before = self.not_before.max(reached);
     }

@@ -2,14 +2,16 @@
 //! majority's.
 //!
 //! **Invariant**: no bound depends on a wall clock, or on how late its reading arrives.
-//! **Not here**: what a majority shows (`wall_clocks`), and how fast it is followed (`correction`).
+//! **Not here**: what a majority shows (`wall_clocks`), whether that is believed (`start`), and how fast it is
+//! followed (`correction`).
 
 use ordain_types::{Reading, ServerId, ServerSet, Span, Timestamp};
-use ordain_wire::clock::Wall;
+use ordain_wire::clock::{Wall, WallTrust};
 
 use super::{Clock, Now, Role, UNTRUSTED_INTERVAL};
 use crate::line::{Line, SLEW_MAX_PPB};
 use crate::peer::PeerWall;
+use crate::start::{self, Patience, Start};
 use crate::wall_clocks::{Missing, WallClocks};
 
 /// How often a server that knows cluster time tells its wall clock.
@@ -31,6 +33,25 @@ impl Clock {
         }
     }
 
+    /// Sets how long a start waits at most for wall clocks that are doubted.
+    #[doc(hidden)]
+    pub const fn set_sync_wait(&mut self, wait: Span) {
+        self.sync_wait = wait;
+    }
+
+    /// Records what this server makes of the wall clock that it passes in from now on.
+    #[doc(hidden)]
+    pub const fn set_wall_trust(&mut self, trust: WallTrust) {
+        self.wall_trust = trust;
+    }
+
+    /// Whether a start has waited here for wall clocks to be synchronised, or still does.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_awaited_sync(&self) -> bool {
+        self.awaits_sync_since.is_some()
+    }
+
     /// This host's wall clock and the peers to send it to, if that is due. Call it after each turn.
     #[doc(hidden)]
     pub fn tell_wall(&mut self, now: Now) -> Option<(Wall, ServerSet)> {
@@ -47,11 +68,11 @@ impl Clock {
         Some((Wall { time: now.wall, correction_max_ppb, at: now.here }, listeners))
     }
 
-    /// Records a peer's wall clock, which arrived at `received`.
+    /// Records a peer's wall clock, which arrived at `received`. `trust` is `None` if the peer's release tells none.
     #[doc(hidden)]
-    pub fn take_wall(&mut self, from: ServerId, wall: Wall, received: Reading) {
+    pub fn take_wall(&mut self, from: ServerId, wall: Wall, trust: Option<WallTrust>, received: Reading) {
         if let Some(peer) = self.peers.get_mut(from.index()) {
-            peer.wall = Some(PeerWall { told: wall, received });
+            peer.wall = Some(PeerWall { told: wall, trust, received });
         }
     }
 
@@ -70,13 +91,13 @@ impl Clock {
 
     /// What this host's wall clock and those of its peers show now.
     fn wall_clocks(&self, now: Now) -> WallClocks {
-        let mut clocks = WallClocks::new(self.settings.servers, now.wall);
+        let mut clocks = WallClocks::new(self.settings.servers, now.wall, self.wall_trust);
         for index in self.others() {
             if let Some(wall) = self.fresh_wall(now.here, index) {
                 let without_transit = wall.told.time.plus(now.here.since(wall.received));
                 let (shortest, longest) = self.transit_bounds(now.here, index, wall);
                 // A delay must not pass for a difference between the clocks, which cluster time would then chase.
-                clocks.add(now.wall.clamp(without_transit.plus(shortest), without_transit.plus(longest)));
+                clocks.add(now.wall.clamp(without_transit.plus(shortest), without_transit.plus(longest)), wall.trust);
             }
         }
         clocks
@@ -92,8 +113,8 @@ impl Clock {
         if longest > TRANSIT_MAX { (estimate, estimate) } else { (given(high).min(longest), longest) }
     }
 
-    /// The time at which to start cluster time, or `None` to wait for more wall clocks.
-    pub(super) fn starting_time(&self, now: Now, waited: Span) -> Option<Timestamp> {
+    /// The time at which to start cluster time, or `None` to wait for more wall clocks, or for better ones.
+    pub(super) fn starting_time(&mut self, now: Now, waited: Span) -> Option<Timestamp> {
         let here = now.here;
         let is_older = |index: usize| !self.peers[index].shares_wall;
         let is_awaited = |index: usize| !is_older(index) && self.fresh_wall(here, index).is_none();
@@ -108,8 +129,20 @@ impl Clock {
         } else {
             Missing::Awaited
         };
-        let start = self.wall_clocks(now).start(missing)?;
-        Some(start.max(self.not_before))
+        let clocks = self.wall_clocks(now);
+        let shown = clocks.start(missing)?;
+        // The wait counts from when a majority is in touch, since a time service needs the network too.
+        let since = self.awaits_sync_since.unwrap_or(here);
+        let patience = if here.since(since) < self.sync_wait { Patience::Left } else { Patience::Over };
+        match start::judge(&clocks, shown, self.not_before, patience, self.settings.mutation()) {
+            // Such a peer tells no wall clock, so `judge` cannot know that it does not pace timestamps.
+            Start::At(time) if has_older_peer => Some(time.max(self.not_before)),
+            Start::At(time) => Some(time),
+            Start::AwaitSync => {
+                self.awaits_sync_since = Some(since);
+                None
+            }
+        }
     }
 
     /// At the reference, changes the rate of cluster time a little, towards a majority's wall clocks.

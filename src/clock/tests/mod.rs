@@ -9,6 +9,7 @@
 //! Each server is within its eps of the reference it follows. Cluster time never steps while it is trusted.
 //! **Not checked**: the clock that jumped, until it noticed; a liar's.
 
+mod boot;
 mod bound;
 mod wall;
 
@@ -16,7 +17,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use ordain_types::{Incarnation, Reading, ServerId, Span, Timestamp};
-use ordain_wire::clock::{DelayRequest, FollowUp, Sync, Wall};
+use ordain_wire::clock::{DelayRequest, FollowUp, Sync, Wall, WallTrust};
 
 use super::correction::{ADJUST_EVERY, Correction};
 use super::fault_injection::Hook;
@@ -68,7 +69,7 @@ enum Datagram {
     Request(DelayRequest),
     Sync(Sync),
     FollowUp(FollowUp),
-    Wall(Wall),
+    Wall(Wall, WallTrust),
 }
 
 enum What {
@@ -110,6 +111,7 @@ struct Server {
     clock: Clock,
     oscillator: Oscillator,
     wall: WallError,
+    wall_trust: WallTrust,
     /// Its release does not share wall clocks.
     is_older: bool,
     inc: u64,
@@ -237,7 +239,7 @@ impl World {
             delay += (20_000 * US / self.rng.u64(1..1_000)).min(20 * MS);
         }
         if self.rng.u32(0..100) >= 4
-            && (!self.is_blocked || matches!(datagram, Datagram::Heartbeat(_) | Datagram::Wall(_)))
+            && (!self.is_blocked || matches!(datagram, Datagram::Heartbeat(_) | Datagram::Wall(..)))
         {
             let arrives = leaves + delay + self.distances[from].max(self.distances[to]);
             let stamped = self.rng.u32(0..10) > 0;
@@ -334,10 +336,12 @@ impl World {
         }
         let here = self.here(index, self.now);
         let now = self.read_clocks(index);
+        let trust = self.servers[index].wall_trust;
+        self.servers[index].clock.set_wall_trust(trust);
         let asks = self.servers[index].clock.turn(now);
         if let Some((wall, listeners)) = self.servers[index].clock.tell_wall(now) {
             for to in listeners {
-                self.send(index, to.index(), Datagram::Wall(wall));
+                self.send(index, to.index(), Datagram::Wall(wall, trust));
             }
         }
         for to in (0..self.servers.len()).filter(|to| asks && *to != index) {
@@ -379,7 +383,7 @@ impl World {
         let clock = &mut self.servers[to].clock;
         clock.set_shares_wall(peer, shares_wall);
         match datagram {
-            Datagram::Wall(wall) => clock.take_wall(peer, wall, received),
+            Datagram::Wall(wall, trust) => clock.take_wall(peer, wall, Some(trust), received),
             Datagram::Heartbeat(sent) => clock.heard(here, peer, inc, sent),
             Datagram::Request(request) => {
                 let Some(mut sync) = clock.answer(here, peer, inc, request, received) else { return };
@@ -590,6 +594,7 @@ impl Server {
             clock,
             oscillator,
             wall: WallError::default(),
+            wall_trust: WallTrust::Trusted,
             is_older: false,
             inc,
             asleep: None,

@@ -16,7 +16,7 @@ fn cluster(seed: u64, ahead_ns: &[i64]) -> World {
 }
 
 /// How far the time that server 1 stamps with is ahead of the time of day, in ms.
-fn ahead_ms(world: &World) -> Option<i64> {
+pub(super) fn ahead_ms(world: &World) -> Option<i64> {
     assert_eq!((world.found.violations, world.found.steps), (0, 0), "{:?}", world.found.first);
     let clock = &world.servers[0].clock;
     let here = world.here(0, world.now);
@@ -25,7 +25,7 @@ fn ahead_ms(world: &World) -> Option<i64> {
 }
 
 /// A wall clock's reading may have been in transit for 25 ms.
-fn starts_right(world: &World) -> bool {
+pub(super) fn starts_right(world: &World) -> bool {
     ahead_ms(world).is_some_and(|ms| ms.abs() <= 25)
 }
 
@@ -53,7 +53,7 @@ fn the_delay_of_equal_wall_clocks_is_no_offset() {
     let clock = &mut world.servers[0].clock;
     for (index, then) in read {
         let wall = Wall { time: then.wall, correction_max_ppb: 100_000, at: then.here };
-        clock.take_wall(ServerId::from_index(index).unwrap(), wall, now.here);
+        clock.take_wall(ServerId::from_index(index).unwrap(), wall, None, now.here);
     }
     // An oscillator that is off by 100 ppm explains this much.
     assert!(clock.majority_offset(now).abs() <= 105_000, "{} ns", clock.majority_offset(now));

@@ -7,7 +7,7 @@ use ordain_wire::archive::Health;
 use ordain_wire::command::Declined;
 use ordain_wire::{Features, StateFlags};
 
-use crate::interface::io::{Now, Outbox};
+use crate::interface::io::{Now, Outbox, Refused};
 use crate::ledger::{Command, InSession, Why};
 use crate::log::stream::Stream;
 use crate::membership::features::Consent;
@@ -135,7 +135,7 @@ impl<W: Copy> Replica<W> {
     /// R-DROP: keeps service time running while the order is idle. Returns whether it has appended an entry.
     pub fn tick(&mut self, now: Now) -> bool {
         let idle = Span::new(TICK_AFTER.get() + u64::from(self.settings.me.byte()) * TICK_STAGGER.get());
-        if !self.ledger.needs_tick(now.clock, idle) {
+        if !self.ledger.needs_tick(self.half_speed.at_least(now.clock, now.local), idle) {
             return false;
         }
         self.append_barrier(now)
@@ -192,6 +192,16 @@ impl<W: Copy> Replica<W> {
             || (why == Why::TokenTooOld && self.omits(RemovedRule::WithholdTokenTooOld));
         // In a sender's order the refusal stands, since it has put the requests behind it out of turn.
         may_lack_record && has_ids_without_records && self.commands.knows_archive && !key.request.is_in_order()
+    }
+
+    /// R-LATE: a token may have left the ledger only while its request was in flight, so that no archive was searched.
+    /// The session remembers the refusal, so the client is told to ask under a new request number.
+    pub(crate) fn pointing_to_archive(&self, refused: Refused, why: Why) -> Refused {
+        let may_help = why == Why::TokenTooOld
+            && self.commands.knows_archive
+            && !refused.key.request.is_in_order()
+            && self.settings.supports(Features::AFTER_80DC09F);
+        if may_help { Refused { detail: ordain_wire::client::Refused::ASK_ARCHIVE, ..refused } } else { refused }
     }
 
     /// R-LATE: whether a request may be told the place that an archive has for it. Its session must remember that first,

@@ -39,7 +39,7 @@ use super::quorum::Quorum;
 use super::replication::acks::Acks;
 use super::replication::blocked::Delivery;
 use super::replication::delayed_acks::DelayedAcks;
-use super::replication::hlc::{Hlc, PeerClocks};
+use super::replication::hlc::{HalfSpeed, Hlc, PeerClocks};
 use super::requests::commands::Commands;
 use super::requests::deadline_mode::DeadlineMode;
 use super::requests::idempotency::Idempotency;
@@ -93,6 +93,7 @@ pub struct Replica<W> {
     pub(super) ledger: Ledger,
     pub(super) journal: Box<Journal>,
     pub(super) hlc: Hlc,
+    pub(super) half_speed: HalfSpeed,
     pub(super) peer_clocks: PeerClocks,
     pub(super) delayed_acks: DelayedAcks,
 
@@ -258,6 +259,7 @@ impl<W: Copy> Replica<W> {
             idempotency: Idempotency::default(),
             commands: Commands::new(),
             hlc: Hlc::new(settings.mutation()),
+            half_speed: HalfSpeed::default(),
             peer_clocks: PeerClocks::default(),
             flow: Box::new(flow::Control::new(&settings.flow, settings.inflight, settings.me.byte())),
             drain: Drain::default(),

@@ -11,14 +11,31 @@ use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
-    /// The cluster time to stamp with: this server's clock, capped by the peers' clocks (S36).
+    /// The cluster time to stamp with: this server's clock, capped by the peers' clocks (S36), or the paced time.
     #[inline(always)]
     pub(crate) fn capped_clock(&self, now: Now) -> Timestamp {
         if self.settings.omits(RemovedRule::StampFarAhead) {
             return now.clock;
         }
         let max_ahead = self.settings.max_ahead.get() + self.settings.eps.get();
-        self.peer_clocks.hold(now.clock, now.local, Span::new(max_ahead))
+        let capped = self.peer_clocks.hold(now.clock, now.local, Span::new(max_ahead));
+        self.half_speed.at_least(capped, now.local)
+    }
+
+    /// R-PACE: lets timestamps run at half speed while they are far ahead of cluster time. Call it a few times a second
+    /// once cluster time is known.
+    #[doc(hidden)]
+    pub fn pace_timestamps(&mut self, now: Now) {
+        if !self.settings.omits(RemovedRule::StandStillAhead) {
+            self.half_speed.update(self.hlc.last(), now.clock, now.local);
+        }
+    }
+
+    /// How far paced timestamps are ahead of cluster time; zero if they are not paced.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn timestamp_lead(&self, now: Now) -> Span {
+        self.half_speed.at_least(now.clock, now.local).since(now.clock)
     }
 
     /// R-STAMP: `ts := max(hlc + 1, clock)`, appended to the frame of this turn. False if there is no room for it.

@@ -380,7 +380,8 @@ impl<W: Copy> Replica<W> {
                 }
                 self.counters.count_refusal(why);
                 let retry_after = retry_after(&self.ledger, &self.settings, why, key.session);
-                out.refuse(waiter, &Refused::new(key, why, retry_after, self.flow.grant(share)));
+                let refused = Refused::new(key, why, retry_after, self.flow.grant(share));
+                out.refuse(waiter, &self.pointing_to_archive(refused, why));
             }
         }
         count

@@ -52,6 +52,40 @@ impl Hlc {
     }
 }
 
+/// Pacing begins once timestamps are further ahead of the clock than this. A smaller lead passes by itself.
+const LEAD_MIN: Span = Span::secs(1);
+
+/// R-PACE: keeps timestamps that are far ahead of the clock running at half speed, until the clock has caught up.
+///
+/// **Why not let them stand still.** Sessions, cursors and services measure time by timestamps.
+/// **Why by the local clock.** No step of cluster time can then carry timestamps further ahead.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HalfSpeed {
+    /// A timestamp that the order had reached, and when. `None` while the clock is not behind.
+    origin: Option<(Timestamp, LocalTime)>,
+}
+
+impl HalfSpeed {
+    /// Begins, goes on or ends. `reached` is the value of the hybrid logical clock.
+    pub(crate) fn update(&mut self, reached: Timestamp, clock: Timestamp, local: LocalTime) {
+        let paced = self.at_least(clock, local);
+        if paced == clock {
+            self.origin = (reached.since(clock) > LEAD_MIN).then_some((reached, local));
+        } else if reached > paced {
+            // Another server began earlier. Keep up with it, so that its sessions do not seem to be from the future.
+            self.origin = Some((reached, local));
+        }
+    }
+
+    /// The paced time, or `clock` if that is later.
+    #[inline(always)]
+    pub(crate) fn at_least(&self, clock: Timestamp, local: LocalTime) -> Timestamp {
+        let Some((reached, at)) = self.origin else { return clock };
+        core::hint::cold_path();
+        clock.max(reached.plus(Span::new(local.since(at).get() / 2)))
+    }
+}
+
 /// How long a sample of a peer's clock stays valid.
 const VALID_FOR: Span = Span::secs(1);
 /// A datagram that was slower than earlier ones lowers the estimate of its sender's clock by only 1 / `LATE_PART` of

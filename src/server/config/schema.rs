@@ -422,6 +422,9 @@ settings! {
         /// A clock whose error bound exceeds this, or two round trips if that is more, is not trusted. Its timestamps
         /// then follow the other servers', and the failure timeout is doubled.
         trust_limit: Span = "1ms", Local, Kind::Duration { min: 1_000, max: 100_000_000 };
+        /// Within ten minutes of a boot, how long servers that all start wait for the hosts' wall clocks to be
+        /// synchronised, before they take the time from them. With 0, this host's clock is believed as it is.
+        sync_wait: Span = "30s" / "0ns", Local, Kind::Duration { min: 0, max: 3_600 * SECOND };
         /// Hardware receive timestamps. `auto` uses them if they are enabled on the device
         /// (`hwstamp_ctl -i DEVICE -r 1`) and agree with the kernel's. `off` uses only the kernel's.
         hardware: Hardware = "auto", Local, Kind::Choice(Hardware::WORDS);
@@ -440,7 +443,8 @@ settings! {
         jump: i64 = "0ns", Local, Kind::Shift { most: 86_400 * SECOND };
         /// How far the system's wall clock is ahead.
         wall_offset: i64 = "0ns", Local, Kind::Shift { most: 366 * 86_400 * SECOND };
-        /// How long after the server's start the wall clock is corrected.
+        /// How long after the server's start the wall clock is corrected. Until then it counts as not synchronised, as
+        /// after a boot, and `clock.sync_wait` has its standard default in every profile.
         wall_set_at: Option<Span> = "none", Local, Kind::DurationOrNone { min: 0, max: 86_400 * SECOND };
     }
     /// Retention and table sizes. All of this memory is allocated at start.

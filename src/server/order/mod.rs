@@ -56,6 +56,7 @@ use crate::key_rotation::{NewKeys, Reload};
 use crate::limits::DRAIN_MAX;
 use crate::messages::{Done, Outgoing, Reply, RequestSlot, SavedInstance};
 use crate::rights::guard::Guard;
+use crate::time::boot::BootDoubt;
 use crate::time::rx_timestamps::ReceiveStamps;
 use crate::time::sealer::Sealer;
 use crate::time::{self, Timekeeper, UNTRUSTED};
@@ -236,6 +237,11 @@ impl Order {
         self.readers.denials = reload.denials.link();
         self.give_readers_their_rights();
         Self { new_keys: reload.link_order(sleeper), ..self }
+    }
+
+    pub(super) fn with_boot_doubt(mut self, boot: BootDoubt) -> Self {
+        self.clock.set_boot_doubt(boot);
+        self
     }
 
     pub(super) fn with_egress(mut self, egress: egress::Egress) -> Self {
@@ -446,6 +452,10 @@ impl Order {
         let again =
             self.clock.turn(now, self.replica.sender(), self.out.anti_replay.marker(), self.replica.is_member());
         self.out.clock_view = self.clock.dial();
+        if self.out.clock_view.shows() {
+            let clock = self.out.clock_view.at(now.oscillator);
+            self.replica.pace_timestamps(Now { clock, local: now.local, heard: now.local });
+        }
         // Only servers with open streams stamp entries.
         let writers = self.replica.configuration().map_or(ServerSet::from_bits(u8::MAX), |held| held.writers());
         self.replica.set_clock(self.out.clock_view.is_trusted(), self.clock.pairwise_among(now, writers));

@@ -54,6 +54,10 @@ impl Order {
         self.journal_delivered_when_idle(now.local);
         self.out.metrics.insurance.set(self.replica.in_force(now) as u64);
         self.out.metrics.outage.set(Outage::of(&self.replica, now, self.may_number()).map_or(0, Outage::number));
+        let lead = self.replica.timestamp_lead(now);
+        self.out.metrics.timestamp_lead_ns.set(lead.get());
+        // Ages are measured in the time of the timestamps.
+        let now = Now { clock: now.clock.plus(lead), ..now };
         self.publish_retention(now.clock);
         self.publish_archive(now);
         self.publish_dropped_cursors();

@@ -12,8 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ordain_protocol::replica::InForce;
 use ordain_stats::metrics::State;
 use ordain_stats::outage::Outage;
+use ordain_stats::warnings::{AWAITS_SYNC, SyncWait};
 use ordain_types::{Instance, LocalTime, Span};
 use sd_notify::NotifyState;
 use tracing::warn;
@@ -65,8 +67,8 @@ impl Manager {
     }
 
     /// Reports the server's state once it has settled.
-    pub(crate) fn poll(&mut self, metrics: &RoleMetrics, outage: Option<Outage>, now: LocalTime) {
-        let words = status(metrics, outage);
+    pub(crate) fn poll(&mut self, metrics: &RoleMetrics, servers: usize, outage: Option<Outage>, now: LocalTime) {
+        let words = status(metrics, servers, outage);
         if words != self.next {
             self.next = words;
             self.since = now;
@@ -131,7 +133,7 @@ fn keep_alive(metrics: &RoleMetrics, ready: &AtomicBool) {
 }
 
 /// What the server does, in words for `systemctl status`.
-fn status(metrics: &RoleMetrics, outage: Option<Outage>) -> String {
+fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> String {
     let order = &metrics.order;
     let state = order.state.get();
     let epoch = order.epoch.get();
@@ -141,17 +143,28 @@ fn status(metrics: &RoleMetrics, outage: Option<Outage>) -> String {
     let remembered = Instance::new(order.remembered.get());
     let state = State::ALL.into_iter().find(|known| known.number() == state).unwrap_or_default();
     if let (State::Member | State::Fenced, Some(outage)) = (state, outage) {
-        return format!("orders nothing: {}", outage.words());
+        let awaits_sync = outage == Outage::Unready && order.clock_sync_wait.get() == SyncWait::Waiting as u64;
+        return format!("orders nothing: {}", if awaits_sync { AWAITS_SYNC.to_owned() } else { outage.words() });
     }
     match state {
         State::Member if safe == 1 => format!("orders: member of instance {instance}, epoch {epoch}"),
+        State::Member if servers == 1 => {
+            format!("orders: member of instance {instance}, epoch {epoch}; this server is the only one")
+        }
+        State::Member if order.insurance.get() == InForce::Off as u64 => {
+            format!(
+                "orders: member of instance {instance}, epoch {epoch}; do not stop this server, insurance.mode is off"
+            )
+        }
         State::Member if order.archive_custody.get() != 0 => {
             format!(
                 "orders: member of instance {instance}, epoch {epoch}; do not stop this server, cursors may need its archive"
             )
         }
         State::Member | State::Fenced => {
-            format!("orders: member of instance {instance}, epoch {epoch}; do not stop this server, others are missing")
+            format!(
+                "orders: member of instance {instance}, epoch {epoch}; do not stop this server, others are missing or behind"
+            )
         }
         State::Draining => "stops: finishes what it holds".to_owned(),
         State::Learner if order.heir.get() == 1 => {

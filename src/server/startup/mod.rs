@@ -666,7 +666,9 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slow: settings.engine_test.slow,
         slice: SLICE,
     };
+    let boot = plan.boot_doubt(&setup.clock);
     let order = Order::resume(setup, started, last_state).reloading(&mut reload, &sleepers[plan.order_worker()]);
+    let order = order.with_boot_doubt(boot);
     let order = order.with_encryption(encryption).with_runs(settings.wire.runs).watching(&settings.cluster.vm_clock);
     let archive = archive::start(&plan, &sleepers)?;
     let (order, egress) = connect(&plan, order.with_archive(archive), &for_peers)?;

@@ -33,13 +33,14 @@ use super::{EVENTS, StartError};
 use crate::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
 use crate::config::thread_map::{EGRESS, Map, Part, WorkerPlan};
 use crate::config::value::is_loopback;
-use crate::config::{Config, schema, shared};
+use crate::config::{Config, Origin, schema, shared};
 use crate::host::addresses::{NOWHERE, with_port};
 use crate::host::instance_file::Remembered;
 use crate::messages::{Outgoing, PageSlot, QuerySlot, Reply, RequestSlot};
 use crate::order::peer_resolver::{PeerAddresses, PeerResolver, track_peers};
 use crate::order::{self, Waiter, queries};
 use crate::reporting::stats_file::{self, Planned};
+use crate::time::boot::BootDoubt;
 use crate::time::rx_timestamps::{Device, Stamps};
 use crate::{ingress, time};
 
@@ -47,6 +48,8 @@ use crate::{ingress, time};
 const AGING: u64 = 12_500 * 1_000_000 / 2;
 /// A server that is silent for this long (or seven heartbeats, if longer) no longer counts for cluster time.
 const SILENCE: Span = Span::millis(70);
+/// The standard default of `clock.sync_wait`.
+const SYNC_WAIT: Span = Span::secs(30);
 /// How long a worker spins before it sleeps, in `hybrid` mode.
 const HYBRID: Span = Span::micros(50);
 
@@ -297,6 +300,15 @@ impl<'a> Plan<'a> {
         let wall = (faults.wall_offset, faults.wall_set_at.map(|after| now.plus(after)));
         let shown = faults.enabled.then_some(probe);
         Ok(time::TimekeeperSetup { settings, hook, stamps: Stamps::new(wall, device), socket, shown })
+    }
+
+    /// Whether the wall clock of this timekeeper is doubted at first, and how long cluster time waits for that to end.
+    pub(super) fn boot_doubt(&self, setup: &time::TimekeeperSetup) -> BootDoubt {
+        let set_at = setup.stamps.fault_ends_at();
+        let is_of_laptop = self.config.rows().any(|row| row.key == "clock.sync_wait" && row.origin == Origin::Profile);
+        // The laptop profile waits for no real clock. But a test's clock stands for that of a real host.
+        let wait = if is_of_laptop && set_at.is_some() { SYNC_WAIT } else { self.config.settings().clock.sync_wait };
+        BootDoubt::new(wait, clock::uptime(), set_at)
     }
 
     /// The peers' addresses, by index. A name that does not resolve yet gets [`NOWHERE`] and is looked up again.

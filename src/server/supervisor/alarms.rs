@@ -19,7 +19,8 @@ use ordain_stats::metrics::{NAME_WORDS, Order, State};
 use ordain_stats::outage::Outage;
 use ordain_stats::read::Share;
 use ordain_stats::warnings::{
-    DISK_STALL, LIMITS, RETENTION_LEAST, retention_settings, rollback, wrong_cluster_time, wrong_wall_clock,
+    AWAITS_SYNC, DISK_STALL, LIMITS, LateRetries, RETENTION_LEAST, SyncWait, retention_settings, rollback,
+    timestamps_ahead, wrong_cluster_time, wrong_wall_clock,
 };
 use ordain_types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
 use ordain_wire::encryption::Encryption;
@@ -83,7 +84,9 @@ pub(crate) struct Alarms {
     /// When this server began to order with the others; `None` if it does not.
     counting: Option<LocalTime>,
     clock: Lasting,
+    sync_wait: Lasting,
     cluster_time: Lasting,
+    timestamps: Lasting,
     wall_clock: Lasting,
     retention: Lasting,
     unchecked: Lasting,
@@ -117,6 +120,7 @@ impl Alarms {
         let is_alone = self.check_quorum(metrics, stats, now);
         self.check_votes(metrics, stats, now);
         self.check_clock(metrics, stats, now, is_alone);
+        self.check_sync_wait(metrics, stats, now);
         self.check_retention(metrics, stats, now, is_alone == Some(false));
         if now.since(self.counted.at) >= Span::secs(1) {
             self.check_wall_clocks(metrics, stats, now);
@@ -125,7 +129,7 @@ impl Alarms {
             self.check_archive(metrics, stats, now);
             self.check_refusals(metrics, stats, now);
         }
-        self.check_disk(stats, now);
+        self.check_disk(metrics, stats, now);
         if !self.is_rolled_back
             && let Some(text) = rollback(metrics.order.rolled_back_from.get())
         {
@@ -156,14 +160,18 @@ impl Alarms {
         }
     }
 
-    fn check_disk(&mut self, stats: &mut StatsFile, now: LocalTime) {
+    fn check_disk(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         let stored = LocalTime::new(stats.block().stored_local_ns.get());
         match self.disk.update(Some(now.since(stored) >= DISK_STALL), now, WARNING_GRACE) {
             Change::Nothing => {}
             Change::Begun => {
-                let text = "the disk of state_dir takes no writes, so the stats file is out of date. Ordering does not \
-                            need that file: keep this server running, and check the disk";
-                stats.warn("disk_stall", text);
+                let journal =
+                    if metrics.order.journal_state.get() == 0 { "" } else { ", but waits for a journal on that disk" };
+                let text = format!(
+                    "the disk of state_dir takes no writes, so the stats file is out of date. Ordering does not need that \
+                     file{journal}: keep this server running, and check the disk"
+                );
+                stats.warn("disk_stall", &text);
             }
             Change::Over(after) => {
                 info!("the disk takes writes again after {} s", seconds(Span::new(after.get() + DISK_STALL.get())))
@@ -206,7 +214,8 @@ impl Alarms {
             (Change::Begun, Some(text)) => stats.warn(
                 "backlog",
                 &format!(
-                    "{text}. Beyond its quota, transactions that name it are refused; remove it if it is gone for good"
+                    "{text}. While its backlog is full, transactions that it would have to keep are refused; remove \
+                     it if it is gone for good"
                 ),
             ),
             (Change::Over(after), _) => info!("all backlogs are well below their quotas after {} s", seconds(after)),
@@ -257,6 +266,23 @@ impl Alarms {
         }
     }
 
+    fn check_sync_wait(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
+        let is = |state: SyncWait| metrics.order.clock_sync_wait.get() == state as u64;
+        match self.sync_wait.update(Some(is(SyncWait::Waiting)), now, Span::default()) {
+            Change::Nothing => {}
+            Change::Begun => info!("server {} {AWAITS_SYNC}", self.id),
+            Change::Over(after) if is(SyncWait::EndedUnsynchronised) => {
+                let text = format!(
+                    "cluster time has begun after a wait of {} s, although this host's clock is not known to be synchronised: \
+                     check its time service. If it has none, set clock.sync_wait = 0s to start at once",
+                    seconds(after)
+                );
+                stats.warn("clock_not_synchronised", &text);
+            }
+            Change::Over(after) => info!("cluster time has begun after a wait of {} s", seconds(after)),
+        }
+    }
+
     fn check_wall_clocks(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         let offset = metrics.order.clock_offset_ns.get().cast_signed();
         let majority_offset = metrics.order.clock_majority_offset_ns.get().cast_signed();
@@ -268,6 +294,13 @@ impl Alarms {
             Change::Over(after) => {
                 info!("no majority of wall clocks contradicts cluster time, after {} s", seconds(after))
             }
+        }
+
+        let warning = timestamps_ahead(metrics.order.timestamp_lead_ns.get());
+        match self.timestamps.update(Some(warning.is_some()), now, WARNING_GRACE) {
+            Change::Nothing => {}
+            Change::Begun => stats.warn("timestamps_ahead", &warning.unwrap_or_default()),
+            Change::Over(after) => info!("cluster time has caught up with the timestamps after {} s", seconds(after)),
         }
 
         let warning = wrong_wall_clock(self.id.id().into(), offset, majority_offset);
@@ -284,14 +317,16 @@ impl Alarms {
         let retention_ns = metrics.order.retention_ns.get();
         let checked = metrics.order.retries_checked.get();
         let least = if self.retention.is_logged { RETENTION_OVER } else { RETENTION_LEAST };
-        // An archive answers the retries that come later. So its retention is taken as 0, which is never short.
-        let retention_ns = if metrics.order.archive_state.get() == 0 { retention_ns } else { 0 };
-        let is_short = (1..least.get()).contains(&retention_ns);
+        let late_retries = LateRetries::of(|name| metrics.gauge(name, 0));
+        let is_short = late_retries != LateRetries::Searched && (1..least.get()).contains(&retention_ns);
         match self.retention.update(has_quorum.then_some(is_short), now, Span::default()) {
             Change::Nothing => {}
             Change::Begun => {
                 let settings = retention_settings(|name| metrics.gauge(name, 0));
-                stats.warn("short_retention", &retention_message(Span::new(retention_ns), settings));
+                stats.warn("short_retention", &retention_message(Span::new(retention_ns), late_retries, settings));
+            }
+            Change::Over(after) if late_retries == LateRetries::Searched => {
+                info!("late retries {} again after {} s", late_retries.words(), seconds(after))
             }
             Change::Over(after) => info!("retention covers two default timeouts again after {} s", seconds(after)),
         }
@@ -596,9 +631,10 @@ fn clock_message(why: Option<Reason>) -> String {
 }
 
 /// The log message for a short retention.
-fn retention_message(covers: Span, settings: &str) -> String {
+fn retention_message(covers: Span, late_retries: LateRetries, settings: &str) -> String {
+    let verb = if late_retries == LateRetries::Refused { "is" } else { "may be" };
     format!(
-        "retention covers only {} s, less than two default timeouts of a client ({} s): a later retry is refused as \
+        "retention covers only {} s, less than two default timeouts of a client ({} s): a later retry {verb} refused as \
          window_exceeded, and one without a retry token may get a second place. Raise {settings} on all servers",
         seconds(covers),
         RETENTION_LEAST.get() / Span::secs(1).get(),
@@ -632,7 +668,8 @@ fn refused_message(all: u64, more: &[(Refusal, u64)], shares: &[Share]) -> Strin
 const fn fix(why: Refusal) -> &'static str {
     match why {
         Refusal::Overloaded => {
-            "clients send more requests than this server can order; spread them over all servers, or slow them down"
+            "clients send more requests than this server can order; slow them down, or if there are several servers, \
+             spread them over all"
         }
         Refusal::NotMember => {
             "this server is not a member yet, far behind or set aside; clients use the other servers meanwhile"
@@ -649,7 +686,14 @@ const fn fix(why: Refusal) -> &'static str {
         Refusal::Version => "clients use another version; use the client of this release",
         Refusal::WindowExceeded => {
             "requests came too late, after their session's window or the retained records had moved past them; look \
-             for a slow network or for clients with too many requests in flight, or raise ledger.retain_entries"
+             for a slow network or for clients with too many requests in flight, or raise ledger.retain_entries or \
+             archive.size. After a restore, they may also be retries of what it has lost"
+        }
+        Refusal::SessionUnknown => "sessions have expired after ledger.session_ttl, and their clients open new ones",
+        Refusal::TxDiffers => "a client uses a transaction id again, with other participants or data",
+        Refusal::Malformed => {
+            "a client sends invalid requests, names participants that write.allowed forbids it, or needs a feature that \
+             an older server lacks; its own log says which"
         }
         _ => "a client breaks the rules of its session; its own log names the request",
     }
@@ -698,6 +742,8 @@ mod tests {
         assert!(text.ends_with("The busiest principals are billing-7 (90 in flight, its share is 12)"), "{text}");
         let text = refused_message(700, &[(Refusal::SessionsFull, 700)], &[]);
         assert!(text.contains("ledger.sessions_per_key for one principal, ledger.sessions for all"), "{text}");
+        let text = refused_message(700, &[(Refusal::Malformed, 700)], &[]);
+        assert!(text.contains("write.allowed") && !text.contains("rules of its session"), "{text}");
         assert_eq!(seconds(Span::millis(12_345)), "12.3");
     }
 

@@ -100,7 +100,7 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         // The probes keep their history up to date even while nobody asks them.
         probes.poll();
         restorer.poll(&mut server, now);
-        systemd.poll(&server.counts, alarms.outage(&server.counts), now);
+        systemd.poll(&server.counts, server.servers, alarms.outage(&server.counts), now);
         alarms.poll(&server.counts, &mut server.figures, now);
         server.journal.poll(&server.counts.order, &mut server.figures, now);
         // Relaxed: the signal count guards no other data; its partner is the handler's add.
@@ -266,9 +266,7 @@ impl Progress {
                 self.save_at = now.plus(SAVE_RETRY);
                 if !self.logged_unsaved {
                     self.logged_unsaved = true;
-                    error!(
-                        "{cause}; until then this server takes no requests, and the others go on: it retries every second"
-                    );
+                    error!("{cause}; until then this server takes no requests: it retries every second");
                 }
                 server.figures.note("instance_file", &cause.to_string());
             }

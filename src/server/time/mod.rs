@@ -1,5 +1,6 @@
 //! Keeps cluster time in a running server, by feeding the pure clock the most exact readings that the kernel offers.
-//! [`rx_timestamps`] converts the kernel's and the device's timestamps for it.
+//! [`rx_timestamps`] converts the kernel's and the device's timestamps for it, and `boot` says whether the wall clock
+//! is to be doubted.
 //!
 //! **Readings.** The oscillator is `CLOCK_MONOTONIC_RAW`, which nothing steers, plus any faults from `clock.test`. A
 //! received datagram is stamped by the device or the kernel ([`Stamps`]), or else when it is read. A sent datagram is
@@ -9,6 +10,7 @@
 //! **Invariants**: clock requests and replies are sent at once, through a separate socket ([`TxTimestampSocket`]).
 //! **Not here**: which server to follow and which readings to trust (`clock`).
 
+pub(crate) mod boot;
 pub mod rx_timestamps;
 pub(crate) mod sealer;
 
@@ -25,14 +27,16 @@ use ordain_protocol::replica::{Outbox, Sender, To};
 use ordain_protocol::transport::anti_replay::Marker;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
+use ordain_stats::warnings::SyncWait;
 use ordain_types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::anti_replay::Postmark;
 use ordain_wire::auth::PeerKey;
-use ordain_wire::clock::{ClockMessage, DelayRequest, FollowUp, Wall};
+use ordain_wire::clock::{ClockMessage, DelayRequest, FollowUp, Wall, WallTrust};
 use ordain_wire::envelope::{PeerMac, seal_marked};
 use ordain_wire::peer::{PeerMessage, messages};
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, Features, OVERHEAD, PeerEnvelope};
 
+use self::boot::BootDoubt;
 use self::rx_timestamps::{ReceiveStamps, Stamps};
 use self::sealer::Sealer;
 use crate::host::addresses::NOWHERE;
@@ -172,6 +176,9 @@ pub struct Timekeeper {
     is_imposed: bool,
     /// False only if this server plays an older release.
     shares_wall: bool,
+    boot: BootDoubt,
+    /// The peers whose release reads a doubt in WALL.
+    read_doubt: ServerSet,
 }
 
 impl Timekeeper {
@@ -199,6 +206,8 @@ impl Timekeeper {
             received_dated: false,
             is_imposed: false,
             shares_wall: true,
+            boot: BootDoubt::default(),
+            read_doubt: ServerSet::EMPTY,
         }
     }
 
@@ -214,7 +223,37 @@ impl Timekeeper {
         self.known
     }
 
-    /// Keeps cluster time from starting below a timestamp that the order has reached.
+    /// Has cluster time wait, just after a boot, for wall clocks to be synchronised.
+    pub(super) fn set_boot_doubt(&mut self, boot: BootDoubt) {
+        self.boot = boot;
+        self.clock.set_sync_wait(boot.wait);
+        self.clock.set_wall_trust(boot.trust());
+    }
+
+    /// Ends the doubt about the wall clock once that is synchronised. It matters only until cluster time is known.
+    fn poll_boot_doubt(&mut self, now: Reading) {
+        if self.known || self.boot.trust() == WallTrust::Trusted {
+            return;
+        }
+        self.boot.poll(now);
+        // The last sample may be from before the clock was set, and must not go out as trusted.
+        self.stamps.sample_wall();
+        self.clock.set_wall_trust(self.boot.trust());
+    }
+
+    fn sync_wait(&self) -> SyncWait {
+        if !self.clock.has_awaited_sync() {
+            SyncWait::None
+        } else if !self.known {
+            SyncWait::Waiting
+        } else if self.boot.trust() == WallTrust::Doubted {
+            SyncWait::EndedUnsynchronised
+        } else {
+            SyncWait::None
+        }
+    }
+
+    /// Records a timestamp that the order has reached, for the start of cluster time.
     pub(super) fn not_before(&mut self, reached: Timestamp) {
         self.clock.not_before(reached);
     }
@@ -278,10 +317,22 @@ impl Timekeeper {
         }
     }
 
-    /// Records whether the sender of a fresh datagram shares its wall clock.
+    /// Records what the sender of a fresh datagram shares of its wall clock.
     #[inline]
     pub(super) fn note_release(&mut self, from: Sender) {
         self.clock.set_shares_wall(from.server, self.shares_wall && from.supports(Features::AFTER_0F955E9));
+        if self.boot.trust() == WallTrust::Doubted {
+            self.note_reads_doubt(from);
+        }
+    }
+
+    #[cold]
+    fn note_reads_doubt(&mut self, from: Sender) {
+        if from.supports(Features::AFTER_80DC09F) {
+            self.read_doubt.insert(from.server);
+        } else {
+            self.read_doubt.remove(from.server);
+        }
     }
 
     /// What this host's wall clock shows at a reading of its oscillator.
@@ -301,11 +352,13 @@ impl Timekeeper {
         let Some((wall, listeners)) = self.clock.tell_wall(self.read_clocks(now.oscillator)) else {
             return ServerSet::EMPTY;
         };
-        let mut bytes = [0; BODY_MAX];
-        let mut body = BodyWriter::new(&mut bytes);
-        wall.put(&mut body).expect("a message of the clock is short");
-        let len = body.len();
         for server in listeners {
+            // An older release would drop a WALL with a doubt. It does not read the lack of one as trust either.
+            let trust = if self.read_doubt.contains(server) { self.boot.trust() } else { WallTrust::Trusted };
+            let mut bytes = [0; BODY_MAX];
+            let mut body = BodyWriter::new(&mut bytes);
+            wall.put_with(trust, &mut body).expect("a message of the clock is short");
+            let len = body.len();
             out.datagram(To::One(server), mine, &bytes[..len]);
         }
         listeners
@@ -327,9 +380,10 @@ impl Timekeeper {
         stamps: ReceiveStamps,
     ) -> bool {
         self.note_release(from);
-        if let Some(wall) = Wall::of(body) {
+        if let Some((wall, trust)) = Wall::of(body) {
+            let tells_trust = from.supports(Features::AFTER_80DC09F) && mine.supports(Features::AFTER_80DC09F);
             let (_, received) = self.stamps.came(stamps);
-            self.clock.take_wall(from.server, wall, self.hook.reading(received));
+            self.clock.take_wall(from.server, wall, tells_trust.then_some(trust), self.hook.reading(received));
             // The start of cluster time may have waited for this.
             self.again = LocalTime::default();
             return true;
@@ -400,6 +454,7 @@ impl Timekeeper {
             return LocalTime::NEVER;
         }
         self.clock.set_member(mine.incarnation, is_member);
+        self.poll_boot_doubt(now.oscillator);
         let here = self.hook.reading(now.oscillator);
         if self.clock.turn(self.read_clocks(now.oscillator)) {
             for server in ServerSet::all(SERVERS_MAX).filter(|server| self.has_peer(server)) {
@@ -504,6 +559,7 @@ impl Timekeeper {
         let majority_offset = self.clock.majority_offset(self.read_clocks(now.oscillator));
         metrics.clock_majority_offset_ns.set(majority_offset.cast_unsigned());
         metrics.clock_cluster_ns.set(shown);
+        metrics.clock_sync_wait.set(self.sync_wait() as u64);
         metrics.clock_stamps.set(u64::from(self.received_dated) | (u64::from(self.sent_dated) << 1));
         let (device, refused) = self.stamps.device();
         metrics.clock_device.set(device as u64);

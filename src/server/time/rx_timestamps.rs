@@ -100,7 +100,7 @@ impl Stamps {
         }
     }
 
-    fn sample_wall(&mut self) {
+    pub(super) fn sample_wall(&mut self) {
         let look = clock::wall();
         self.wall.look(&Look { shown: self.faulty(look.shown, look.after), ..look });
     }
@@ -121,6 +121,11 @@ impl Stamps {
     #[must_use]
     pub fn wall_at(&self, now: Reading) -> Timestamp {
         self.wall.shows(now)
+    }
+
+    /// When the injected fault of the wall clock ends, if it does.
+    pub(crate) const fn fault_ends_at(&self) -> Option<Reading> {
+        self.fault.1
     }
 
     /// How often the wall clock was set.

@@ -13,6 +13,7 @@ mod distances;
 mod failover;
 mod idle;
 mod lagging;
+mod pace;
 mod rejoin;
 mod retransmit;
 mod slow;

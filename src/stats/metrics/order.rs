@@ -150,6 +150,11 @@ with_counters! {
         clock_offset_ns: Gauge, "ns";
         /// How far a majority's wall clocks are ahead of cluster time; two's complement; 0: no majority is on one side.
         clock_majority_offset_ns: Gauge, "ns";
+        /// 1 while cluster time waits after a boot for wall clocks to be synchronised; 2: it has begun although this
+        /// host's was not.
+        clock_sync_wait: Gauge, "";
+        /// How far timestamps are ahead of cluster time. Unless it is 0, they run at half speed.
+        timestamp_lead_ns: Gauge, "ns";
         /// Cluster time, trusted or not; 0: not known.
         clock_cluster_ns: Gauge, "ns";
         /// 1 once cluster time, or a guess at it, was known here: no request is admitted before.
@@ -185,14 +190,15 @@ with_counters! {
         clock_wall_set: Counter, "";
         /// The failure handling that is now in force: [`InForce`](ordain_protocol::replica::InForce).
         insurance: Gauge, "";
-        /// The age of the oldest record, which is how long a retry gets its original place; 0: no record was dropped
-        /// yet.
+        /// The age of the oldest record in memory. A later retry needs an archive to get its place; 0: no record was
+        /// dropped yet.
         retention_ns: Gauge, "ns";
         /// The age of the oldest transaction id that is remembered; 0: no id was forgotten yet.
         id_retention_ns: Gauge, "ns";
-        /// 1 if a retry that comes too late is refused; 0 while a server of an older version takes part.
+        /// 1 if a late retry is never ordered twice: it gets its place from an archive, or is refused; 0 while a server
+        /// of an older version takes part.
         retries_checked: Gauge, "";
-        /// The retention below which a retry after the library's default timeout may come too late.
+        /// The retention below which a retry after the library's default timeout may need an archive.
         retention_least_ns: Gauge, "ns";
         /// Records that are retained. At the limit the oldest is dropped, which is normal.
         records_used: Gauge, "";

@@ -11,7 +11,7 @@ use ordain_stats::clock_probe::ClockState;
 use serde_json::Value;
 
 use crate::support::load::Load;
-use crate::support::status::{fresh, of, wait_status};
+use crate::support::status::{fresh, metric, of, wait_status};
 use crate::support::{Cluster, RawClient, TIMEOUT, TRUSTING, ordain, wait_for, wait_until};
 
 const FAULTS: [&[&str]; 3] = [
@@ -243,4 +243,110 @@ fn cluster_time_that_a_majority_contradicts_is_warned_of_and_speeds_up() {
     wait_for("the reference to run faster", || {
         ClockState::read(&reference).filter(|state| state.reference == 1 && state.rate_ppb >= 10_000)
     });
+}
+
+/// Waits until `ordain status --check` has these words, whatever its exit status.
+fn wait_for_status(cluster: &Cluster, words: &str) {
+    wait_until(words, || {
+        let output = ordain().args(["status", "--check", "--config"]).arg(cluster.config()).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).contains(words)
+    });
+}
+
+fn spawn_all_with(cluster: &mut Cluster, settings: &[&str]) {
+    for id in cluster.ids() {
+        cluster.spawn(id, settings);
+    }
+}
+
+fn wait_ready(cluster: &Cluster) {
+    for id in cluster.ids() {
+        cluster.wait_log(id, "ready: instance");
+    }
+}
+
+const TWO_HOURS_AHEAD: [&str; 2] = ["clock.test.enabled=true", "clock.test.wall_offset=2h"];
+/// No time service sets the clock while a test runs.
+const UNSYNCHRONISED: [&str; 2] = ["clock.test.enabled=true", "clock.test.wall_set_at=1d"];
+
+#[test]
+fn clocks_that_are_set_soon_after_a_power_cut_move_no_timestamp() {
+    let mut cluster = Cluster::start_with(3, &["journal.on=true", "clock.sync_wait=1h"]);
+    assert_stamp_is_right(&cluster, 1);
+    cluster.kill_all();
+    spawn_all_with(&mut cluster, &[&TWO_HOURS_AHEAD[..], &["clock.test.wall_set_at=2s"]].concat());
+    wait_ready(&cluster);
+    assert_stamp_is_right(&cluster, 2);
+}
+
+#[test]
+fn a_wait_for_the_clocks_is_named_and_one_synchronised_host_that_agrees_ends_it() {
+    let mut cluster = Cluster::prepare(3, &["journal.on=true", "clock.sync_wait=1h"]);
+    spawn_all_with(&mut cluster, &UNSYNCHRONISED);
+    let waits = "waits for the hosts' clocks to be synchronised after a boot";
+    wait_for_status(&cluster, &format!("does not order: it {waits}"));
+    cluster.wait_log(1, waits);
+    cluster.kill(3);
+    cluster.spawn(3, &["clock.test.enabled=true", "clock.test.wall_set_at=0s"]);
+    wait_ready(&cluster);
+    assert_stamp_is_right(&cluster, 1);
+
+    // A server that returns to the running cluster does not wait, however wrong its clock is.
+    wait_for_status(&cluster, "may be stopped");
+    cluster.kill(1);
+    cluster.spawn(1, &[&UNSYNCHRONISED[..], &["clock.test.wall_offset=2h"]].concat());
+    cluster.wait_log(1, "ready: instance");
+    assert!(!cluster.log(1).contains(waits), "{}", cluster.log(1));
+    assert_stamp_is_right(&cluster, 2);
+}
+
+#[test]
+fn a_host_without_a_time_service_starts_after_the_wait_and_says_so() {
+    let mut cluster = Cluster::prepare(1, &["clock.sync_wait=1s"]);
+    spawn_all_with(&mut cluster, &UNSYNCHRONISED);
+    wait_ready(&cluster);
+    cluster.wait_log(1, "although this host's clock is not known to be synchronised");
+}
+
+#[test]
+fn a_restart_of_all_is_the_way_back_from_a_time_that_is_ahead() {
+    let mut cluster = Cluster::prepare(3, &["journal.on=true"]);
+    spawn_all_with(&mut cluster, &TWO_HOURS_AHEAD);
+    wait_for_warning(&cluster, "may be stopped");
+    let order = |cluster: &Cluster, tx: u8| -> Value {
+        let mut command = ordain();
+        command.args(["order", "--participants", "1", "--json", "--tx", &format!("{tx:032x}"), "--config"]);
+        let output = command.arg(cluster.config()).output().unwrap();
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+    };
+    let first = order(&cluster, 1);
+    // A rolling restart corrects two wall clocks, and keeps cluster time.
+    for id in [2, 3] {
+        wait_for_warning(&cluster, "may be stopped");
+        cluster.kill(id);
+        cluster.spawn(id, &[]);
+        cluster.wait_log(id, "ready: instance");
+    }
+    let line = wait_for_warning(&cluster, "cluster time is 2.0 hours ahead of most hosts' wall clocks");
+    assert!(line.contains("run `ordain stop --all`, and start all servers again"), "{line}");
+
+    assert!(ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap().status.success());
+    for id in cluster.ids() {
+        assert!(cluster.ended(id).success());
+    }
+    spawn_all_with(&mut cluster, &[]);
+    let warning = "timestamps are 2.0 hours ahead of cluster time, and run at half speed for another 4.0 hours";
+    let line = wait_for_warning(&cluster, warning);
+    assert!(!line.contains("wall clock"), "{line}");
+    cluster.wait_log(1, warning);
+
+    // The lead shrinks, and yet time passes in the order.
+    let lead = || metric(&cluster, 1, "timestamp_lead_ns");
+    let second = order(&cluster, 2);
+    let before = lead();
+    wait_until("the lead to shrink", || lead() < before - 500_000_000);
+    let third = order(&cluster, 3);
+    let [first_ts, second_ts, third_ts] = [&first, &second, &third].map(|place| place["ts"].as_u64().unwrap());
+    assert!(first_ts < second_ts && second_ts + 250_000_000 < third_ts, "{first} {second} {third}");
+    assert_eq!((&third["order"], &order(&cluster, 1)["order"]), (&3.into(), &1.into()));
 }

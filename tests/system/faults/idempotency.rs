@@ -243,6 +243,29 @@ fn a_request_that_others_push_past_retention_is_refused_and_gets_no_place() {
     assert_eq!(late.order(tx_id(2), &MINE, 0).unwrap().order.get(), 1_003, "the client goes on");
 }
 
+/// The archive shows that it is a first attempt. Status does not say that such a request is refused.
+#[test]
+fn with_archives_a_request_that_others_push_past_retention_gets_a_place() {
+    let cluster = Cluster::start_with(3, &[&SMALL[..], &[LONG_SESSIONS]].concat());
+    let mut late = client(&cluster, 3);
+    late.retry_token().unwrap();
+    late.try_submit(&Ask { tx: tx_id(1), participants: &MINE, depth: 0, user: 0 }).unwrap();
+    cluster.stop(3);
+    late.drive().unwrap();
+    others(&cluster, 1, 1_001, 1);
+    cluster.signal(3, "-CONT");
+    let done = wait_for("the request's end", || {
+        late.poll(Span::millis(20)).unwrap();
+        late.next()
+    });
+    assert_eq!((done.result.unwrap().order.get(), places(&cluster)), (1_002, 1));
+
+    let details = ordain().args(["status", "--details", "--config"]).arg(cluster.config()).output().unwrap();
+    let details = String::from_utf8_lossy(&details.stdout);
+    assert!(details.contains("late retries are looked up in the archive"), "{details}");
+    assert!(!details.contains("retries are refused"), "{details}");
+}
+
 #[ignore = "long"]
 #[test]
 fn a_retry_after_a_lowered_limit_is_refused() {

@@ -76,7 +76,10 @@ fn load_says_what_else_it_uses_up() {
     let small: Vec<&str> = limits.into_iter().flat_map(|limit| ["--set", limit]).chain(["--test-ids"]).collect();
     let (_, _, said) = load(&cluster, &small);
     assert!(!said.contains("ledger."), "{said}");
-    let (_, _, said) = load(&cluster, &[&small[..], &["--participants", "50"]].concat());
+    let wide = [&small[..], &["--participants", "50"]].concat();
+    let (_, _, said) = load(&cluster, &wide);
+    assert!(!said.contains("late retry"), "the archive answers it: {said}");
+    let (_, _, said) = load(&cluster, &[&wide[..], &["--set", "archive.size=0"]].concat());
     assert!(
         said.contains("up to 1000 of the 5000 participant ids") && said.contains("retain a record for 0.1 s"),
         "{said}"

@@ -129,6 +129,16 @@ impl Verdict {
                 line: format!("orders; server {id} is the only one: keep it running"),
             };
         }
+        let unprotected = servers.iter().filter(|server| server.insurance == Some("off"));
+        let unprotected: Vec<u64> = unprotected.filter_map(|server| server.id).collect();
+        if !unprotected.is_empty() {
+            let line = format!(
+                "orders, but no server may be stopped: insurance.mode is off at {}, where the order waits for a silent \
+                 server for ever",
+                journal::named(unprotected)
+            );
+            return Self { status: Status::No, line };
+        }
         let slow = |server: &Report| slowness(server.id?, servers);
         if let Some(careful) = trouble::careful(servers) {
             let line = format!(

@@ -165,7 +165,8 @@ pub(super) fn why_not(servers: &[Report]) -> String {
         );
     }
     if servers.iter().any(|server| outage_of(server) == Some(Outage::Unready)) {
-        return "no server has saved its instance and learnt the time yet: read their logs if this lasts".to_owned();
+        let unready = "no server has saved its instance and learnt the time yet: read their logs if this lasts";
+        return super::clocks::awaited(servers).unwrap_or_else(|| unready.to_owned());
     }
     if absent.is_empty() {
         return format!(

@@ -1,5 +1,6 @@
 //! Verdicts on made-up reports.
 use ordain_stats::outage::{FIX_DISK, FIX_JOURNAL};
+use ordain_stats::warnings::LateRetries;
 use ordain_types::ServerSet;
 
 use super::*;
@@ -65,6 +66,28 @@ fn members_that_all_refuse_requests_do_not_order() {
     };
     let (status, line) = said(&[1, 2, 3].map(unready));
     assert!(status == Status::Unreachable && line.starts_with("does not order: no server has saved"), "{line}");
+}
+
+#[test]
+fn the_way_back_from_a_time_that_is_ahead_begins_with_the_upgrade() {
+    let ahead = |id| {
+        let mut gauges = serde_json::json!({ "clock_majority_offset_ns": -7_200_000_000_000_i64 });
+        if id != 3 {
+            gauges["timestamp_lead_ns"] = 0.into();
+        }
+        let mut report = up(id, "member");
+        report.metrics.insert("order".to_owned(), gauges);
+        report
+    };
+    let (status, line) = said(&[1, 2, 3].map(ahead));
+    assert!(status == Status::Done && line.ends_with("after 4.0 hours, but first upgrade server 3"), "{line}");
+}
+
+#[test]
+fn without_failure_handling_no_server_is_said_to_be_behind() {
+    let off = |id| Report { insurance: Some("off"), safe_to_stop: Some(false), ..up(id, "member") };
+    let (status, line) = said(&[1, 2, 3].map(off));
+    assert!(status == Status::No && line.contains("insurance.mode is off at servers 1, 2, 3"), "{line}");
 }
 
 #[test]
@@ -264,11 +287,14 @@ fn a_weak_server_is_named_whatever_it_believes_of_the_network() {
 
 #[test]
 fn a_short_retention_is_named_and_passes_the_check() {
-    let with = |seconds| {
+    let with_archive = |seconds, late_retries| {
         let settings = "ledger.retain_parts and ledger.retain_entries";
-        let retention = Retention { records_s: seconds, ids_s: seconds, retries_checked: true, settings };
+        let retention = Retention { records_s: seconds, ids_s: seconds, retries_checked: true, settings, late_retries };
         said(&[Report { retention: Some(retention), ..up(1, "member") }])
     };
+    assert!(!with_archive(Some(15.0), LateRetries::Searched).1.contains("retention"));
+    assert!(with_archive(Some(15.0), LateRetries::MayBeRefused).1.contains("retention"));
+    let with = |seconds| with_archive(seconds, LateRetries::Refused);
     let (status, line) = with(Some(15.0));
     assert!(status == Status::Done && line.contains("; retention covers only 15.0 s: raise"), "{line}");
     assert!([None, Some(50.0)].into_iter().all(|seconds| !with(seconds).1.contains("retention")));

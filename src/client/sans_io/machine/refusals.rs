@@ -125,6 +125,12 @@ impl Machine {
         // window. So the servers can no longer tell whether the transaction has a place, or which.
         // Every server would give the same reply.
         if refused.reason == Refusal::WindowExceeded {
+            let may_ask_archive = refused.detail == Refused::ASK_ARCHIVE && !flight.has_asked_archive;
+            if may_ask_archive && !self.order.is_on && !Fix::AskArchiveWhenOvertaken.is_undone() {
+                // The ledger refuses every attempt with this number. The next number keeps the token, so it is a retry.
+                flight.has_asked_archive = true;
+                return self.evict(slot);
+            }
             // Without a token of its own, the request has named the client's landmark, so that is the lost one.
             if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
                 self.on_rollback(self.latest.landmark);
@@ -294,7 +300,7 @@ impl Machine {
         self.with_jitter(shortest.max(advice))
     }
 
-    /// Takes a request out of a session that the servers have forgotten, to wait for another.
+    /// Takes a request out of its session, in which it can get no place, to wait for another number.
     fn evict(&mut self, slot: u32) {
         self.pool.get_mut(slot).moves += 1;
         if self.order.is_on {

@@ -14,7 +14,8 @@ pub(crate) enum Why {
     BeyondCut,
     /// The client has seen a place that this ledger has lost (R-LANDMARK).
     RolledBack,
-    /// Its id is unknown, but ids after its token are forgotten (R-ONCE). No archive can change this refusal.
+    /// Its id is unknown, but ids after its token are forgotten (R-ONCE). No archive can change this refusal, but one
+    /// may let another request for the transaction pass.
     TokenTooOld,
     /// A backlog is full, but may soon get room (R-DROP).
     NoRoomYet { retry_after_ms: u8 },

@@ -1,11 +1,12 @@
 //! R-LATE: what a repeat or a late retry is told, and what that costs.
 use ordain_client::{OrderError, RetryToken, SendError};
+use ordain_os::simulated::Fix;
 use ordain_protocol::mutations::RemovedRule;
 use ordain_wire::client::ToClient;
 
 use super::cluster::{AMPLE, Cluster, SHORT, Setup};
-use super::needs_rule;
 use super::users::{Attempt, DATA, Task, Told};
+use super::{needs_fix, needs_rule};
 use crate::check::{Broken, hold};
 use crate::journaled::MS;
 use crate::script::A;
@@ -81,9 +82,10 @@ fn the_archive_is_not_searched_again_for_a_retry_whose_refusal_stands() {
         cluster.run(100 * MS);
 
         let before = cluster.roles(A).archive_reads();
+        cut_off_at(cluster, &retry, |message| matches!(message, ToClient::Refused(_)));
+        let reads = cluster.roles(A).archive_reads() - before;
         cluster.heal();
         assert_window_exceeded(&cluster.join(&retry));
-        let reads = cluster.roles(A).archive_reads() - before;
         hold!(reads == 0, "R-LATE", "the archive is searched again, in {reads} reads");
         Ok(())
     });
@@ -101,6 +103,30 @@ fn a_token_that_is_too_old_is_refused_without_a_timeout() {
         let attempt = cluster.attempt(tx, DATA, Some(token));
         assert_window_exceeded(&attempt);
         hold!(attempt.timeouts == 0, "R-LATE", "the client finds a healthy server silent: {attempt:?}");
+        Ok(())
+    });
+}
+
+/// A admits a first attempt, and is cut off before its peers hear of it. They push its token out of the ledger. A then
+/// stamps the request again, and the ledger refuses it.
+#[test]
+fn a_first_attempt_that_is_overtaken_in_flight_gets_a_place() {
+    needs_fix(Fix::AskArchiveWhenOvertaken, "can no longer tell", Setup::of(&[AMPLE; 3]), |cluster| {
+        cluster.send(2);
+        let tx = cluster.new_tx();
+        let attempt = cluster.begin_attempt(tx, DATA, None);
+        let user = attempt.user;
+        cluster.lose(move |datagram| datagram.is_of_server(A) && !datagram.is_of_user(user));
+        cluster.run(2 * MS);
+        cluster.lose(move |datagram| datagram.is_of_server(A) || datagram.is_of_user(user));
+        let last = cluster.send(PAST_IDS);
+        cluster.lose(move |datagram| datagram.is_of_user(user));
+        cluster.run(1_000 * MS);
+        assert_eq!(cluster.roles(A).ledger().last_order().get(), last);
+
+        cluster.heal();
+        let told = cluster.join(&attempt).result.map_err(|error| error.to_string());
+        hold!(told == Ok(last + 1), "R-LATE", "a first attempt is told {told:?}");
         Ok(())
     });
 }
