@@ -43,6 +43,7 @@ ln -s ../ordain-tune.service "$root/usr/lib/systemd/system/multi-user.target.wan
 put systemd/ordain.sysusers usr/lib/sysusers.d/ordain.conf
 put systemd/ordain.udev usr/lib/udev/rules.d/60-ordain.rules
 put systemd/ordain.tmpfiles usr/lib/tmpfiles.d/ordain.conf
+put systemd/ordain.sysctl usr/lib/sysctl.d/10-ordain.conf
 put systemd/needrestart.conf etc/needrestart/conf.d/ordain.conf
 for profile in tuning/*.toml; do put "$profile" "usr/share/ordain/$profile"; done
 # Minimal systems install nothing under /usr/share/doc.
