@@ -12,7 +12,7 @@
 // | `gate` | a participant's reordering buffer |
 // | `cluster` | the servers' addresses, and the client's identity |
 // | `connector`, `names` | what all of these are opened from; has them follow host names |
-// | `warnings` | what no call can return |
+// | `warnings`, `refused_sends` | what no call can return; sends that this host refuses |
 // | `io_thread` | the thread behind the async types |
 // | `instance_quorum` | which instance of the order a client trusts |
 // | `retry_token` | the token that makes a late retry idempotent |
@@ -36,6 +36,7 @@ mod outbox;
 mod outcomes;
 pub mod query;
 mod random;
+mod refused_sends;
 #[doc(hidden)]
 pub mod retry_token;
 pub mod sans_io;

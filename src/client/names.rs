@@ -157,6 +157,13 @@ impl Names {
         !self.servers.is_empty()
     }
 
+    /// Whether the server's name has several addresses that the socket reaches, which are tried in turn.
+    pub(crate) fn has_other_address(&self, server: ServerId, current: SocketAddr) -> bool {
+        let Some(server) = self.servers.get(server.index()) else { return false };
+        let is_reachable = |other: &&SocketAddr| self.is_dual_stack || other.is_ipv4() == current.is_ipv4();
+        server.host.addresses.iter().filter(is_reachable).any(|other| *other != current)
+    }
+
     /// Chooses the local address of a socket that reaches `server` and the others, wherever they move.
     pub(crate) fn bind_address(&mut self, cluster: &Cluster, server: SocketAddr) -> SocketAddr {
         if !self.is_following() {

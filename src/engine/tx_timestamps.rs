@@ -3,6 +3,7 @@
 //! **Why a separate socket**, outside the io_uring: it sends only a few datagrams a second, and the timestamps come back
 //! through its error queue, which would wake an armed receive. The system chooses its port; receivers identify the
 //! sender by the datagram's content, not by its address.
+//! **Why a full socket is replaced.** Its buffer is taken by datagrams for hosts that are off ([`net::spare`]).
 //! **Invariants**: nothing blocks. Each timestamp identifies its datagram by its sequence number among those sent.
 //! **Limits**: [`PAYLOAD_MAX`] bytes; IPv4 and IPv6. **Not here**: what the timestamps mean (`server`).
 //! Source: Documentation/networking/timestamping.rst.
@@ -12,6 +13,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd as _;
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, TimestampingFlag, recvmsg, setsockopt, sockopt};
+use ordain_os::net::refusal::LastRefusal;
 use ordain_os::{clock, net, route};
 use ordain_types::Timestamp;
 
@@ -31,6 +33,7 @@ pub struct TxTimestampSocket {
     /// Datagrams sent since the kernel's count began.
     sent: u32,
     enabled: bool,
+    last_refusal: LastRefusal,
 }
 
 impl TxTimestampSocket {
@@ -39,9 +42,17 @@ impl TxTimestampSocket {
     /// # Errors
     /// If the socket cannot be created or bound.
     pub fn bind(host: IpAddr) -> io::Result<Self> {
-        let mut socket = Self { socket: net::sender(host)?, sent: 0, enabled: false };
+        let mut socket =
+            Self { socket: net::sender(host)?, sent: 0, enabled: false, last_refusal: LastRefusal::default() };
         socket.enabled = socket.enable().is_ok();
         Ok(socket)
+    }
+
+    /// Where the sends that the host refuses are recorded.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn last_refusal(&self) -> &LastRefusal {
+        &self.last_refusal
     }
 
     /// Whether the kernel accepted the request for tx timestamps.
@@ -68,15 +79,32 @@ impl TxTimestampSocket {
 
     /// The same from `source`, an address of this host.
     pub fn send_from(&mut self, source: Option<IpAddr>, to: SocketAddr, data: &[u8]) -> Option<u32> {
-        if route::send(&self.socket, source, to, data).is_ok() {
+        let mut sent = route::send(&self.socket, source, to, data);
+        if net::spare::is_full(&sent) && self.replace().is_ok() {
+            sent = route::send(&self.socket, source, to, data);
+        }
+        let Err(error) = sent else {
             let number = self.sent;
             self.sent = self.sent.wrapping_add(1);
             return Some(number);
+        };
+        // If a send from a chosen address fails, the caller tries again without one.
+        if source.is_none() {
+            let bound = self.socket.local_addr().ok().map(|local| local.ip());
+            self.last_refusal.note(error.raw_os_error().unwrap_or(0), bound, to);
         }
         // Kernels differ in whether they count a failed send. So drop the timestamps that wait, and restart the count.
         while self.left().is_some() {}
         self.enabled = self.enable().is_ok();
         None
+    }
+
+    /// Goes on with an empty send buffer, at another port.
+    #[cold]
+    fn replace(&mut self) -> io::Result<()> {
+        self.socket = net::sender(self.socket.local_addr()?.ip())?;
+        self.enabled = self.enable().is_ok();
+        Ok(())
     }
 
     /// Takes the next tx timestamp from the kernel: the datagram's sequence number and when it left, by the wall clock.

@@ -8,7 +8,7 @@
 //! **Not here**: choosing a size (`path_mtu` in `protocol::transport` and `client::sans_io`).
 //! Source: ip(7), ipv6(7), cmsg(3).
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd as _;
 
@@ -57,6 +57,13 @@ impl MtuDiscovery {
         let is_ipv4 = local.is_ipv4();
         let default = if is_ipv4 { getsockopt(socket, Ipv4MtuDiscover) } else { getsockopt(socket, Ipv6MtuDiscover) };
         Self { is_ipv4, default: default.unwrap_or(libc::IP_PMTUDISC_WANT) }
+    }
+
+    /// Gives `to` the option of `from`, for the family of `like`.
+    pub(crate) fn copy(from: &UdpSocket, to: &UdpSocket, like: SocketAddr) {
+        let Self { is_ipv4, default: value } = Self::of(from, like);
+        // A host that refuses this has refused it for `from` too.
+        let _ = if is_ipv4 { setsockopt(to, Ipv4MtuDiscover, &value) } else { setsockopt(to, Ipv6MtuDiscover, &value) };
     }
 
     pub(crate) const fn is_on_by_default(self) -> bool {
@@ -191,16 +198,29 @@ pub fn send_batch(
     data: &[u8],
     segment: usize,
 ) -> io::Result<()> {
+    send_pieces(socket, source, to, &[IoSlice::new(data)], segment)
+}
+
+/// Like [`send_batch`], where the data is in several pieces.
+pub(crate) fn send_pieces(
+    socket: &UdpSocket,
+    source: Option<IpAddr>,
+    to: SocketAddr,
+    pieces: &[IoSlice<'_>],
+    segment: usize,
+) -> io::Result<()> {
     let mut controls = Controls::NONE;
     let to = Address::from(to);
-    if segment < data.len() {
+    if segment < pieces.iter().map(|piece| piece.len()).sum() {
         controls.push_segment(u16::try_from(segment).or(Err(io::ErrorKind::InvalidInput))?);
     }
     if let Some(source) = source {
         controls.push_source(source);
     }
-    let mut vectors = [libc::iovec { iov_base: data.as_ptr().cast_mut().cast(), iov_len: data.len() }];
-    let header = controls.header(&to, &mut vectors);
+    let mut header = controls.header(&to, &mut []);
+    // An `IoSlice` is guaranteed to have the layout of an `iovec`.
+    header.msg_iov = pieces.as_ptr().cast_mut().cast();
+    header.msg_iovlen = pieces.len();
     // SAFETY: the header points to buffers of the lengths given, which outlive the call and are only read.
     let sent = unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const header, libc::MSG_DONTWAIT) };
     if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }

@@ -195,6 +195,10 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "clock_sync_wait"),
     ("order", "timestamp_lead_ns"),
     ("order", "archives_working"),
+    ("house", "peer_send_errno"),
+    ("house", "peer_send_to"),
+    ("house", "client_send_errno"),
+    ("house", "client_send_to"),
 ];
 
 /// Packs the metrics of a running server.

@@ -59,6 +59,8 @@ const LEFT_OUT: &[&str] = &[
     "second_id",
     "second_heard_ns",
     "second_address",
+    "peer_send_to",
+    "client_send_to",
     "journal_durable",
     "journal_no_vote",
     "backlog_participant",

@@ -195,6 +195,25 @@ impl Limit {
     }
 }
 
+/// An address as three gauges: the halves of an IPv6 address, and the port.
+#[must_use]
+pub fn address_words(address: SocketAddr) -> [u64; 3] {
+    let ip = match address {
+        SocketAddr::V4(address) => address.ip().to_ipv6_mapped(),
+        SocketAddr::V6(address) => *address.ip(),
+    };
+    let octets = ip.octets();
+    let halves = octets.as_chunks::<8>().0;
+    [u64::from_be_bytes(halves[0]), u64::from_be_bytes(halves[1]), address.port().into()]
+}
+
+/// The reverse of [`address_words`].
+#[must_use]
+pub fn address_from_words([high, low, port]: [u64; 3]) -> Option<SocketAddr> {
+    let ip = Ipv6Addr::from((u128::from(high) << 64) | u128::from(low));
+    Some(SocketAddr::new(ip.to_canonical(), port.try_into().ok()?))
+}
+
 /// A process that claims the id of a member that is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct SecondProcess {
@@ -207,13 +226,7 @@ pub struct SecondProcess {
 impl SecondProcess {
     /// Records in the metrics that a second process at `address` uses `id`.
     pub fn publish(id: ServerId, address: SocketAddr, now: LocalTime, to: &Order) {
-        let ip = match address {
-            SocketAddr::V4(address) => address.ip().to_ipv6_mapped(),
-            SocketAddr::V6(address) => *address.ip(),
-        };
-        let halves = ip.octets();
-        let words = halves.as_chunks::<8>().0.iter().map(|half| u64::from_be_bytes(*half));
-        for (cell, word) in to.second_address.iter().zip(words.chain([address.port().into()])) {
+        for (cell, word) in to.second_address.iter().zip(address_words(address)) {
             cell.set(word);
         }
         to.second_id.set(id.id().into());
@@ -226,8 +239,7 @@ impl SecondProcess {
         let is_heard = now_ns.saturating_sub(order.value("second_heard_ns")?) < SECOND_GONE.get();
         let id = order.value("second_id").filter(|id| *id > 0 && is_heard)?;
         let word = |at| order.metric("second_address")?.value(at);
-        let ip = Ipv6Addr::from((u128::from(word(0)?) << 64) | u128::from(word(1)?));
-        Some(Self { id, address: SocketAddr::new(ip.to_canonical(), word(2)?.try_into().ok()?) })
+        Some(Self { id, address: address_from_words([word(0)?, word(1)?, word(2)?])? })
     }
 }
 

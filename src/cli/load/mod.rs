@@ -132,6 +132,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             .push(format!("the order ended during the run: instance {first_instance} was followed by {last_instance}"));
     }
     warnings.extend(generator.machine().other_instances().map(|(server, named)| instance::foreign(server, named)));
+    warnings.extend(generator.refused_send().map(|send| format!("during the run, this host {send}")));
     if interrupted {
         warnings.push("interrupted: the results are of a part of the run".to_owned());
     }
@@ -370,7 +371,7 @@ impl From<LoadError> for Error {
             return error.into();
         }
         let status = match &error {
-            LoadError::Unreachable { .. } => Status::Unreachable,
+            LoadError::Unreachable { .. } | LoadError::SendsRefused(_) => Status::Unreachable,
             LoadError::Refused { verdict, .. } if matches!(verdict.refusal, Refusal::NotMember | Refusal::NoQuorum) => {
                 Status::Unreachable
             }

@@ -21,8 +21,8 @@ use super::background::Background;
 use super::condition::is_live;
 use super::report::Report;
 use super::report::parts::Moment;
-use super::verdict::Verdict;
 use super::verdict::absence::hearer;
+use super::verdict::{Verdict, refused_sends};
 use super::{keys, other_instances, remote};
 use crate::error::{Error, Status};
 use crate::flags::config::load;
@@ -186,6 +186,9 @@ impl Source {
                 "no server has a stats file on this host, and none can be asked: see the line above",
             ));
         }
+        if let Some(refusal) = refused_sends::warning(&seen.servers) {
+            return Some(Error::no(format!("no server of {} answers, and {refusal}", config.path().display())));
+        }
         let files: Vec<PathBuf> = files(config).collect();
         let range = files.first().zip(files.last()).map(|(first, last)| {
             if first == last {
@@ -289,7 +292,7 @@ fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread
     match found {
         Ok(report) => {
             let denied = answer.denied.filter(|_| report.running != Some(false) && !report.paused);
-            Report { not_told: answer.not_told, denied, ..report }
+            Report { not_told: answer.not_told, denied, refused_here: answer.refused_here, ..report }
         }
         Err(ReadError::Io { cause, .. }) if cause.kind() == io::ErrorKind::PermissionDenied => {
             let denied = (answer.not_told != Some("port_closed")).then(|| file.display().to_string());

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ordain_client::channel::Channel;
 use ordain_client::cluster::Cluster;
+use ordain_os::net::refusal::RefusedSend;
 use ordain_os::{clock, route};
 use ordain_stats::digest::unpack;
 use ordain_stats::read::Snapshot;
@@ -40,29 +41,39 @@ const ROW_MAX: usize = 128;
 /// The status of each of these servers; `indexes` count from 0.
 pub(super) fn all(cluster: &Cluster, indexes: &[usize]) -> Vec<Report> {
     std::thread::scope(|scope| {
-        let ask = |index: &usize| {
-            let address = cluster.servers.get(*index).copied();
-            scope.spawn(move || exchange(cluster, address.ok_or("no_answer")?))
-        };
-        let asked: Vec<_> = indexes.iter().map(ask).collect();
-        let replies = asked.into_iter().map(|asked| asked.join().unwrap_or(Err("no_answer")));
-        let unavailable =
-            |index: usize, why| Report::unavailable(u8::try_from(index + 1).unwrap_or(0), cluster.servers.len(), why);
-        replies.zip(indexes).map(|(reply, index)| reply.unwrap_or_else(|why| unavailable(*index, why))).collect()
+        let asked: Vec<_> = indexes.iter().map(|index| scope.spawn(|| ask_one(cluster, *index))).collect();
+        let replies = asked.into_iter().map(|asked| asked.join()).zip(indexes);
+        replies.map(|(reply, index)| reply.unwrap_or_else(|_| unavailable(cluster, *index, "no_answer"))).collect()
     })
 }
 
-/// Asks until the server replies, or returns why it did not.
-fn exchange(cluster: &Cluster, server: SocketAddr) -> Result<Report, &'static str> {
+fn unavailable(cluster: &Cluster, index: usize, why: &'static str) -> Report {
+    Report::unavailable(u8::try_from(index + 1).unwrap_or(0), cluster.servers.len(), why)
+}
+
+fn ask_one(cluster: &Cluster, index: usize) -> Report {
+    let Some(address) = cluster.servers.get(index) else { return unavailable(cluster, index, "no_answer") };
+    let mut refused_here = None;
+    match exchange(cluster, *address, &mut refused_here) {
+        Ok(report) => report,
+        Err(why) => Report { refused_here, ..unavailable(cluster, index, why) },
+    }
+}
+
+/// Asks until the server replies, or returns why it did not. `refused` gets a send that this host has refused.
+fn exchange(cluster: &Cluster, server: SocketAddr, refused: &mut Option<RefusedSend>) -> Result<Report, &'static str> {
     let silent = |_| "no_answer";
     let socket = UdpSocket::bind(Cluster::local_for(server)).map_err(silent)?;
-    socket.connect(server).map_err(silent)?;
+    if let Err(error) = socket.connect(server) {
+        *refused = RefusedSend::of(&error, server);
+        return Err("no_answer");
+    }
     let nonce = u32::try_from(clock::monotonic().get() & u64::from(u32::MAX)).unwrap_or(0);
     let full = cluster.payload_max.min(PAYLOAD_DEFAULT);
     let until = clock::monotonic().plus(TIMEOUT);
-    let ask = |size: usize| {
+    let mut ask = |size: usize| {
         let left = Duration::from_nanos(until.since(clock::monotonic()).get());
-        attempt(cluster, &socket, nonce, size, RETRY_INTERVAL.min(left))
+        attempt(cluster, &socket, nonce, size, RETRY_INTERVAL.min(left), refused)
     };
     for most in SIZES {
         let size = route::path_payload_max(server).unwrap_or(full).clamp(PAYLOAD_MIN, full).min(most);
@@ -87,12 +98,17 @@ fn attempt(
     nonce: u32,
     size: usize,
     wait: Duration,
+    refused: &mut Option<RefusedSend>,
 ) -> Result<Option<(Report, usize)>, &'static str> {
     let request = request(cluster, nonce, size).ok_or("no_answer")?;
     let begun = clock::monotonic();
-    let sent = socket.send(&request);
-    if sent.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
-        return Err("port_closed");
+    match socket.send(&request) {
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err("port_closed"),
+        // A connected socket also fails with what ICMP has said of an earlier datagram, but never with this error.
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => {
+            *refused = socket.peer_addr().ok().and_then(|server| RefusedSend::of(&error, server));
+        }
+        _ => {}
     }
     let mut buffer = [0; PAYLOAD_MAX];
     loop {

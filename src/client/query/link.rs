@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use ordain_os::clock;
 use ordain_os::net::gather::{Gather, Inbox};
 use ordain_os::net::portable::Udp;
+use ordain_os::net::refusal::RefusedSend;
 use ordain_types::{Instance, LocalTime, Principal, SERVERS_MAX, ServerId, SessionId};
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
@@ -21,6 +22,7 @@ use crate::connector::Connector;
 use crate::names::Names;
 use crate::outbox::{Outbox, Path};
 use crate::random::seed;
+use crate::refused_sends::RefusedSends;
 
 /// The receive buffer that is asked for.
 const BUFFER: usize = 4 << 20;
@@ -38,6 +40,7 @@ pub(crate) struct Link {
     pub(super) channel: Channel,
     socket: Udp,
     names: Names,
+    refused_sends: RefusedSends,
     /// The instance of the last datagram sent. A server of another one is as good as silent.
     instance: Instance,
     /// The extensions that each server has announced last.
@@ -77,7 +80,8 @@ impl Link {
         let channel = Channel::new(principal, cluster.key);
         let instance = Instance::NONE;
         let offered = Default::default();
-        Ok(Self { cluster, channel, buffer_bytes, session, principal, socket, names, instance, offered })
+        let refused_sends = RefusedSends::new(connector.warnings.clone());
+        Ok(Self { cluster, channel, buffer_bytes, session, principal, socket, names, refused_sends, instance, offered })
     }
 
     /// From now on, only [`Self::receive_all`] may receive.
@@ -102,7 +106,10 @@ impl Link {
                 let path = Path { server, offered, envelope, payload_max: self.cluster.payload_max };
                 out.push(to, outbox.is_bulk(now, offered), |buffer| outbox.fill(now, &path, &mut self.channel, buffer));
             }
-            out.send_or_drop(&self.socket);
+            if let Some(to) = out.destination() {
+                let sent = out.send_or_drop(&self.socket);
+                self.refused_sends.note(&self.names, &self.cluster, to, &sent);
+            }
         }
     }
 
@@ -150,8 +157,12 @@ impl Link {
             let fits = write(body);
             debug_assert!(fits.is_ok(), "a batch of queries fits every datagram");
         });
-        match self.socket.send_to(&datagram[..len], to) {
-            Ok(_) => Ok(()),
+        let sent = self.socket.send_to(&datagram[..len], to).map(drop);
+        self.refused_sends.note(&self.names, &self.cluster, to, &sent);
+        match sent {
+            Ok(()) => Ok(()),
+            // Another server may be reachable, and the refusal may end.
+            Err(error) if RefusedSend::of(&error, to).is_some() => Ok(()),
             // A name may have no address, or a better one than this.
             Err(_) if to.port() == 0 || self.names.is_following() => Ok(()),
             // An earlier datagram hit a closed port, or the send buffer is full. Both are like a loss.

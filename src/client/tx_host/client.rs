@@ -21,6 +21,7 @@ use crate::cluster::Cluster;
 use crate::connector::Connector;
 use crate::names::{Host, Names};
 use crate::outcomes::sides::Sides;
+use crate::refused_sends::RefusedSends;
 use crate::retry_token::RetryToken;
 use crate::sans_io::machine::Machine;
 use crate::sans_io::types::{Ask, Completion, Config, End, Event, Handle, ServerView, SubmitError, Verdict};
@@ -253,6 +254,7 @@ pub struct Client {
     counters: Counters,
     pub(super) names: Names,
     pub(super) warnings: Warnings,
+    refused_sends: RefusedSends,
     /// How long the client has been trying to open a session, and up to when that is counted.
     unserved: Span,
     counted_until: LocalTime,
@@ -302,6 +304,7 @@ impl Client {
             counters: Counters::default(),
             names,
             warnings: connector.warnings.clone(),
+            refused_sends: RefusedSends::new(connector.warnings.clone()),
             unserved: Span::default(),
             counted_until: clock::monotonic(),
         })
@@ -621,7 +624,7 @@ impl Client {
     /// Sends until nothing is left or the socket would block. A failed send counts as a lost datagram, so another
     /// server is asked.
     pub(crate) fn flush(&mut self) {
-        let Self { machine, cluster, socket, sides, out, send_at, counters, names, .. } = self;
+        let Self { machine, cluster, socket, sides, out, send_at, counters, names, refused_sends, .. } = self;
         let now = clock::monotonic();
         loop {
             while out.has_room()
@@ -639,9 +642,8 @@ impl Client {
                 let may_batch = outbox.is_bulk(now, machine.offered_by(server));
                 out.push(to, may_batch, |buffer| machine.fill_relays(now, server, outbox, buffer));
             }
-            if out.is_empty() {
-                return;
-            }
+            let Some(destination) = out.destination() else { return };
+            let mut sent = Ok(());
             // A datagram that fails is lost, and its requests are retried.
             let is_taken = out.send(socket.plain(), |error, to, datagram| {
                 if portable::is_too_long(&error) {
@@ -653,11 +655,13 @@ impl Client {
                     }
                 }
                 counters.send_failed += 1;
+                sent = Err(error);
             });
             if !is_taken {
                 *send_at = now.plus(SEND_RETRY);
                 return;
             }
+            refused_sends.note(names, cluster, destination, &sent);
         }
     }
 }

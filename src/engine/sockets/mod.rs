@@ -18,6 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use ordain_os::clock;
 use ordain_os::net::Socket;
 use ordain_os::net::offload::GsoLimit;
+use ordain_os::net::spare::ServerSpare;
 use ordain_os::route::Fragments;
 use ordain_types::LocalTime;
 
@@ -32,6 +33,7 @@ use crate::uring::{UringConfig, UringError};
 /// One of the worker's sockets.
 pub(crate) struct Port {
     pub(crate) socket: Socket,
+    spare: ServerSpare,
     pub(crate) gso: GsoLimit,
     pub(crate) locals: LocalAddresses,
     /// The kernel's drop counter as last seen; it wraps.
@@ -69,6 +71,7 @@ impl Sockets {
         let port = |socket: Socket| Port {
             gso: GsoLimit::new(socket.gathers()),
             locals: LocalAddresses::new(socket.local().ip().is_unspecified()),
+            spare: ServerSpare::default(),
             drops_seen: 0,
             socket,
         };

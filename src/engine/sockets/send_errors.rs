@@ -2,12 +2,15 @@
 //!
 //! **Why two steps.** A datagram that is too long for its path is evidence, not an error: its sender must learn the
 //! size, and may still have to get it through. That needs the payload, so it happens right after the system call,
-//! before the send buffers are reused. With io_uring, failures are counted later, with the other completions.
+//! before the send buffers are reused. So does a send that finds its socket full, which a spare socket then takes.
+//! With io_uring, failures are counted later, with the other completions.
 //! **Limits**: [`REPORTS_MAX`] reports wait for their role. A path that is left out is reported with its next refusal.
+use std::io::IoSlice;
 use std::net::SocketAddr;
 
 use ordain_os::clock;
-use ordain_os::net::offload;
+use ordain_os::net::offload::{self, SEGMENTS_MAX};
+use ordain_os::net::spare::Unsent;
 use ordain_os::route::{self, Fragments};
 use ordain_types::Span;
 
@@ -24,9 +27,41 @@ const NO_SOURCE: [i32; 3] = [libc::EINVAL, libc::ENETUNREACH, libc::EADDRNOTAVAI
 impl Sockets {
     /// Learns from a failed send, and gets its datagrams through if that is possible.
     pub(crate) fn recover(&mut self, sent: Sent, errno: i32) {
+        if errno != libc::EAGAIN {
+            return self.learn(sent, errno);
+        }
+        match self.send_through_spare(sent) {
+            Ok(()) => self.counters.sent_by_spare += u64::from(sent.count),
+            Err(errno) => {
+                self.learn(sent, errno);
+                self.count_loss(sent, errno);
+            }
+        }
+    }
+
+    /// Sends what its own socket was too full for. Fails with an error number.
+    #[cold]
+    fn send_through_spare(&mut self, sent: Sent) -> Result<(), i32> {
+        let port = &mut self.ports[usize::from(sent.socket)];
+        let (source, to, datagrams) = self.sends.batch(sent.batch).ok_or(libc::EAGAIN)?;
+        let mut pieces = [IoSlice::new(&[]); SEGMENTS_MAX as usize];
+        for (piece, datagram) in pieces.iter_mut().zip(datagrams) {
+            *piece = IoSlice::new(datagram);
+        }
+        let unsent = Unsent { source, to, pieces: &pieces[..sent.count.into()], segment: sent.segment.into() };
+        port.spare.send(port.socket.plain(), unsent).map_err(|error| error.raw_os_error().unwrap_or(libc::EAGAIN))
+    }
+
+    fn learn(&mut self, sent: Sent, errno: i32) {
         let Self { ports, sends, low_mtus, fragmenting, fragmenting_until, .. } = self;
         let port = &mut ports[usize::from(sent.socket)];
         let Some((source, to, datagrams)) = sends.batch(sent.batch) else { return };
+        // If only batches are refused, the datagrams get through one by one.
+        let may_concern_batches = sent.count > 1 && offload::is_refusal(errno);
+        if !may_concern_batches {
+            let bound = Some(port.socket.local().ip()).filter(|ip| !ip.is_unspecified());
+            port.socket.last_refusal().note(errno, source.or(bound), to);
+        }
         // Older kernels return EINVAL for a batch whose datagrams are too long.
         let may_be_too_long = errno == libc::EMSGSIZE || (errno == libc::EINVAL && sent.count > 1);
         let is_fragmenting = *fragmenting & (1 << sent.socket) != 0;
@@ -43,7 +78,7 @@ impl Sockets {
                 *fragmenting_until = clock::monotonic().plus(FRAGMENT_FOR);
             }
             // A datagram that fails again is lost, and its receiver asks for it again.
-            let _ = port.socket.send_in_fragments(source, to, datagrams);
+            let _ = port.socket.send_in_fragments_with(&mut port.spare, source, to, datagrams);
         } else if let Some(source) = source
             && NO_SOURCE.contains(&errno)
         {
@@ -71,9 +106,16 @@ impl Sockets {
         self.fragmenting = 0;
     }
 
-    /// Counts a failed send. If the kernel or the device could not segment the batch, such datagrams are not batched
-    /// for a while.
+    /// Counts a failed send, after [`Self::recover`].
     pub(crate) fn count_failure(&mut self, sent: Sent, errno: i32) {
+        // Only `recover` knows what became of a send that found its socket full, and has counted it.
+        if errno != libc::EAGAIN {
+            self.count_loss(sent, errno);
+        }
+    }
+
+    /// If the kernel or the device could not segment the batch, such datagrams are not batched for a while.
+    fn count_loss(&mut self, sent: Sent, errno: i32) {
         let counters = &mut self.counters;
         let count = u64::from(sent.count);
         let port = &mut self.ports[usize::from(sent.socket)];

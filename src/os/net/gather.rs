@@ -43,6 +43,12 @@ impl Gather {
         self.batch.is_none()
     }
 
+    /// Where the next [`Self::send`] goes; `None` if nothing waits.
+    #[must_use]
+    pub fn destination(&self) -> Option<SocketAddr> {
+        self.batch.map(|(to, _)| to)
+    }
+
     /// Whether [`Self::push`] may be called before the next [`Self::send`].
     #[must_use]
     pub fn has_room(&self) -> bool {
@@ -83,7 +89,7 @@ impl Gather {
         let mut is_batching_refused = false;
         segments.is_open = false;
         if count > 1 && self.sent == 0 {
-            match send_batch(socket, to, &self.bytes[..bytes], len) {
+            match socket.send_batch(to, &self.bytes[..bytes], len) {
                 Ok(()) => self.sent = bytes,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return false,
                 Err(error) => is_batching_refused = error.raw_os_error().is_some_and(offload::is_refusal),
@@ -112,14 +118,17 @@ impl Gather {
         true
     }
 
-    /// Sends the first batch, and drops what the send buffer does not take.
-    pub fn send_or_drop(&mut self, socket: &Udp) {
-        let is_sent = self.send(socket, |_, _, _| {});
+    /// Sends the first batch, and drops what the send buffer does not take. Fails if a datagram is lost.
+    pub fn send_or_drop(&mut self, socket: &Udp) -> io::Result<()> {
+        let mut sent = Ok(());
+        let is_sent = self.send(socket, |error, _, _| sent = Err(error));
         if !is_sent {
             self.batch = None;
             self.next = None;
             self.sent = 0;
+            return Err(ErrorKind::WouldBlock.into());
         }
+        sent
     }
 }
 
@@ -189,19 +198,9 @@ fn has_gso(socket: &Udp) -> bool {
     socket.with_extras().is_some_and(|real| setsockopt(real, sockopt::UdpGsoSegment, &0).is_ok())
 }
 
-#[cfg(target_os = "linux")]
-fn send_batch(socket: &Udp, to: SocketAddr, bytes: &[u8], len: usize) -> io::Result<()> {
-    crate::route::send_batch(socket.with_extras().ok_or(ErrorKind::Unsupported)?, None, to, bytes, len)
-}
-
 #[cfg(not(target_os = "linux"))]
 const fn has_gso(_: &Udp) -> bool {
     false
-}
-
-#[cfg(not(target_os = "linux"))]
-fn send_batch(_: &Udp, _: SocketAddr, _: &[u8], _: usize) -> io::Result<()> {
-    Err(ErrorKind::Unsupported.into())
 }
 
 #[cfg(test)]

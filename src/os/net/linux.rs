@@ -17,6 +17,8 @@ use nix::sys::socket::{
 };
 use nix::{getsockopt_impl, sockopt_impl};
 
+use super::refusal::LastRefusal;
+use super::spare::ServerSpare;
 use super::{SocketError, classify};
 use crate::route::{Fragments, MtuDiscovery};
 use crate::sandbox::tolerate_refusal;
@@ -103,6 +105,7 @@ pub struct Socket {
     gro: bool,
     discovery: MtuDiscovery,
     fragments: Fragments,
+    last_refusal: LastRefusal,
 }
 
 impl Socket {
@@ -169,7 +172,15 @@ impl Socket {
             let set = tolerate_refusal(MTU_DISCOVER, discovery.set(&socket, fragments));
             if set.is_some() { fragments } else { Fragments::Allowed }
         };
-        Ok(Self { socket, local, receive, send, rx_timestamps, gso, gro, discovery, fragments })
+        let last_refusal = LastRefusal::default();
+        Ok(Self { socket, local, receive, send, rx_timestamps, gso, gro, discovery, fragments, last_refusal })
+    }
+
+    /// Where those who send through this socket record what the host refuses.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn last_refusal(&self) -> &LastRefusal {
+        &self.last_refusal
     }
 
     /// Whether the kernel may fragment what this socket sends.
@@ -207,9 +218,22 @@ impl Socket {
         to: SocketAddr,
         datagrams: impl IntoIterator<Item = &'a [u8]>,
     ) -> io::Result<()> {
+        self.send_in_fragments_with(&mut ServerSpare::default(), source, to, datagrams)
+    }
+
+    /// Like [`Self::send_in_fragments`], through `spare` while the send buffer is full.
+    #[doc(hidden)]
+    pub fn send_in_fragments_with<'a>(
+        &self,
+        spare: &mut ServerSpare,
+        source: Option<IpAddr>,
+        to: SocketAddr,
+        datagrams: impl IntoIterator<Item = &'a [u8]>,
+    ) -> io::Result<()> {
         self.discovery.set(&self.socket, Fragments::Allowed)?;
-        let sent =
-            datagrams.into_iter().try_for_each(|datagram| crate::route::send(&self.socket, source, to, datagram));
+        let sent = datagrams
+            .into_iter()
+            .try_for_each(|datagram| spare.send_batch(&self.socket, source, to, datagram, datagram.len()));
         // The rule comes back even if a send has failed.
         self.discovery.set(&self.socket, self.fragments)?;
         sent
@@ -329,12 +353,12 @@ fn dropped(socket: BorrowedFd<'_>) -> Option<u32> {
     getsockopt(&socket, MemInfo).ok().map(|info| info[8])
 }
 
-fn open(host: IpAddr) -> io::Result<OwnedFd> {
+pub(super) fn open(host: IpAddr) -> io::Result<OwnedFd> {
     let family = if host.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     Ok(socket::socket(family, SockType::Datagram, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?)
 }
 
-fn bind(fd: &OwnedFd, address: SocketAddr) -> io::Result<()> {
+pub(super) fn bind(fd: &OwnedFd, address: SocketAddr) -> io::Result<()> {
     Ok(socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?)
 }
 

@@ -1,7 +1,8 @@
 //! Creates UDP sockets. Errors say what to do.
 //!
 //! `linux` has the sockets of servers. `portable` has those of clients, which need only POSIX. `gather` sends
-//! and receives them in batches, by the rules of `offload`.
+//! and receives them in batches, by the rules of `offload`. `spare` sends what a full socket does not take, and `refusal`
+//! names the sends that this host refuses.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -12,6 +13,9 @@ pub mod gather;
 mod linux;
 pub mod offload;
 pub mod portable;
+pub mod refusal;
+#[cfg(target_os = "linux")]
+pub mod spare;
 
 #[cfg(target_os = "linux")]
 pub use linux::*;

@@ -5,16 +5,21 @@
 //! | path MTU | from the kernel; IP fragments only as a last resort | inferred from unanswered requests |
 //! | buffers | beyond the system's limit, if the process may | up to the system's limit |
 //! | many datagrams ([`super::gather`]) | one system call for a batch | one for each |
+//! | servers whose hosts are off (`spare`) | hold up no other | may fill the send buffer |
 //! | waits ([`crate::poll`]) | to the nanosecond | rounded up to milliseconds |
 //!
 //! With `ORDAIN_PLAIN_SOCKETS=1` in the environment, a client does without them on Linux too. Tests use that.
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
+#[cfg(target_os = "linux")]
+use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
 use nix::sys::socket::{SetSockOpt, getsockopt, setsockopt, sockopt};
 
+#[cfg(target_os = "linux")]
+use super::spare::{ClientSpares, Unsent, is_full};
 use super::{SocketError, classify};
 #[cfg(target_os = "linux")]
 use crate::route::{self, Fragments, MtuDiscovery};
@@ -30,7 +35,12 @@ pub(crate) fn has_extras() -> bool {
 
 /// A nonblocking UDP socket.
 #[derive(Debug)]
-pub struct Udp(Kind);
+pub struct Udp {
+    kind: Kind,
+    /// Locked only while the send buffer is full.
+    #[cfg(target_os = "linux")]
+    spares: Mutex<ClientSpares>,
+}
 
 #[derive(Debug)]
 enum Kind {
@@ -39,36 +49,71 @@ enum Kind {
 }
 
 impl Udp {
+    fn new(kind: Kind) -> Self {
+        Self {
+            kind,
+            #[cfg(target_os = "linux")]
+            spares: Mutex::default(),
+        }
+    }
+
     /// Asks for a receive buffer of `bytes`, and also returns the size that it has got.
     pub fn bind(address: SocketAddr, bytes: usize) -> io::Result<(Self, usize)> {
         if let Some(socket) = simulated::Socket::bind() {
-            return Ok((Self(Kind::Simulated(socket)), bytes.min(64 << 10)));
+            return Ok((Self::new(Kind::Simulated(socket)), bytes.min(64 << 10)));
         }
         let socket = UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
         let got = receive_buffer(&socket, bytes);
-        Ok((Self(Kind::Real(socket)), got))
+        Ok((Self::new(Kind::Real(socket)), got))
     }
 
     /// The system's socket, if it may use Linux's extras.
     #[cfg(target_os = "linux")]
     pub(super) fn with_extras(&self) -> Option<&UdpSocket> {
-        if let Kind::Real(socket) = &self.0 { has_extras().then_some(socket) } else { None }
+        if let Kind::Real(socket) = &self.kind { has_extras().then_some(socket) } else { None }
     }
 
     /// As [`UdpSocket::send_to`].
     #[inline]
     pub fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<usize> {
-        match &self.0 {
+        let sent = match &self.kind {
             Kind::Real(socket) => socket.send_to(datagram, to),
             Kind::Simulated(socket) => Ok(socket.send(to, datagram).map_or(0, |()| datagram.len())),
+        };
+        #[cfg(target_os = "linux")]
+        if is_full(&sent)
+            && let Some(real) = self.with_extras()
+        {
+            return self.send_through_spare(real, to, datagram, datagram.len()).map(|()| datagram.len());
         }
+        sent
+    }
+
+    /// Sends datagrams of `segment` bytes that lie side by side in `data`.
+    #[cfg(target_os = "linux")]
+    pub(super) fn send_batch(&self, to: SocketAddr, data: &[u8], segment: usize) -> io::Result<()> {
+        let real = self.with_extras().ok_or(io::ErrorKind::Unsupported)?;
+        let sent = route::send_batch(real, None, to, data, segment);
+        if is_full(&sent) { self.send_through_spare(real, to, data, segment) } else { sent }
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn send_batch(&self, _: SocketAddr, _: &[u8], _: usize) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    #[cfg(target_os = "linux")]
+    #[cold]
+    fn send_through_spare(&self, real: &UdpSocket, to: SocketAddr, data: &[u8], segment: usize) -> io::Result<()> {
+        let unsent = Unsent { source: None, to, pieces: &[io::IoSlice::new(data)], segment };
+        self.spares.lock().unwrap_or_else(PoisonError::into_inner).send(real, unsent)
     }
 
     /// As [`UdpSocket::recv_from`].
     #[inline]
     pub fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        match &self.0 {
+        match &self.kind {
             Kind::Real(socket) => socket.recv_from(buffer),
             Kind::Simulated(socket) => socket.receive(buffer).ok_or_else(|| io::ErrorKind::WouldBlock.into()),
         }
@@ -77,7 +122,7 @@ impl Udp {
 
 impl AsFd for Udp {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        match &self.0 {
+        match &self.kind {
             Kind::Real(socket) => socket.as_fd(),
             Kind::Simulated(socket) => socket.as_fd(),
         }
@@ -98,7 +143,7 @@ impl ClientSocket {
     pub fn bind(address: SocketAddr, bytes: usize) -> Result<Self, SocketError> {
         let failed = |step| move |cause| classify(step, address, cause);
         let (socket, receive_bytes) = Udp::bind(address, bytes).map_err(failed("bind"))?;
-        if let Kind::Real(real) = &socket.0 {
+        if let Kind::Real(real) = &socket.kind {
             request_buffer(real, sockopt::SndBuf, bytes / 2);
         }
         #[cfg(target_os = "linux")]
@@ -132,7 +177,7 @@ impl ClientSocket {
     /// Sends a datagram that the system has [refused as too long](is_too_long), in IP fragments.
     pub fn send_in_fragments(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
         #[cfg(target_os = "linux")]
-        if let (Kind::Real(real), Some(discovery)) = (&self.socket.0, self.discovery) {
+        if let (Kind::Real(real), Some(discovery)) = (&self.socket.kind, self.discovery) {
             discovery.set(real, Fragments::Allowed)?;
             let sent = self.socket.send_to(datagram, to).map(drop);
             discovery.set(real, Fragments::LastResort)?;

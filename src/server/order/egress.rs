@@ -15,9 +15,11 @@ use std::thread::{self, JoinHandle};
 use ordain_engine::affinity::{Placement, place, shorten_slice};
 use ordain_engine::ring::{Consumer, Full, Producer, ring};
 use ordain_engine::worker::{Waiting, WorkerConfig};
+use ordain_os::clock;
 use ordain_os::net::Socket;
 use ordain_os::net::offload::{self, BYTES_MAX, GsoLimit, Segments};
-use ordain_os::{clock, route};
+use ordain_os::net::refusal::LastRefusal;
+use ordain_os::net::spare::ServerSpare;
 use ordain_types::{SERVERS_MAX, Span};
 use ordain_wire::aegis;
 
@@ -78,8 +80,7 @@ pub(crate) struct Egress {
 impl Egress {
     /// Starts the thread, which sends through the sockets of `order`. Also returns where it runs.
     pub(crate) fn spawn(config: WorkerConfig, sockets: &[Socket]) -> io::Result<(Self, Placement)> {
-        let duplicate = |socket: &Socket| Ok((socket.plain().try_clone()?, GsoLimit::new(socket.gathers())));
-        let sockets = sockets.iter().map(duplicate).collect::<io::Result<_>>()?;
+        let sockets = sockets.iter().map(Port::beside).collect::<io::Result<_>>()?;
         let (ring, batches) = ring(SLOTS);
         let shared = Arc::<Shared>::default();
         let sender = Sender { sockets, shared: Arc::clone(&shared) };
@@ -142,8 +143,27 @@ impl Drop for Egress {
     }
 }
 
+/// This thread's share of a socket of `order`.
+struct Port {
+    socket: UdpSocket,
+    spare: ServerSpare,
+    gso: GsoLimit,
+    last_refusal: LastRefusal,
+}
+
+impl Port {
+    fn beside(socket: &Socket) -> io::Result<Self> {
+        Ok(Self {
+            socket: socket.plain().try_clone()?,
+            spare: ServerSpare::default(),
+            gso: GsoLimit::new(socket.gathers()),
+            last_refusal: socket.last_refusal().clone(),
+        })
+    }
+}
+
 struct Sender {
-    sockets: Vec<(UdpSocket, GsoLimit)>,
+    sockets: Vec<Port>,
     shared: Arc<Shared>,
 }
 
@@ -180,21 +200,22 @@ impl Sender {
             finish(batch.keys.as_ref(), datagram);
         }
         for Route { socket, source, to } in batch.routes.into_iter().flatten() {
-            let (socket, limit) = &mut self.sockets[socket];
+            let Port { socket, spare, gso, last_refusal } = &mut self.sockets[socket];
             let mut is_refused = false;
-            if count > 1 && len < limit.below(clock::monotonic) {
-                let Err(error) = route::send_batch(socket, source, to, bytes, len) else { continue };
+            if count > 1 && len < gso.below(clock::monotonic) {
+                let Err(error) = spare.send_batch(socket, source, to, bytes, len) else { continue };
                 is_refused = error.raw_os_error().is_some_and(offload::is_refusal);
             }
             let mut failed = 0;
             for datagram in bytes.chunks(len) {
-                if route::send(socket, source, to, datagram).is_err() {
+                if let Err(error) = spare.send_batch(socket, source, to, datagram, datagram.len()) {
+                    last_refusal.note(error.raw_os_error().unwrap_or(0), source, to);
                     failed += 1;
                 }
             }
             if failed == 0 && is_refused {
                 // The kernel takes them one by one, so it is batches of this length that it refuses.
-                limit.refused(len, clock::monotonic());
+                gso.refused(len, clock::monotonic());
             }
             // Relaxed: it is only a count.
             self.shared.failed.fetch_add(failed, Ordering::Relaxed);

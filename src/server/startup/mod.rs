@@ -24,6 +24,7 @@ use ordain_engine::link::{Outlet, link, local_link};
 use ordain_engine::path::{Backends, Path, XdpError};
 use ordain_engine::ring::{Consumer, ring};
 use ordain_engine::stop::Stop;
+use ordain_engine::tx_timestamps::TxTimestampSocket;
 use ordain_engine::uring::UringError;
 use ordain_engine::waker::Sleeper;
 use ordain_engine::worker::{Role, Running, Worker, WorkerConfig, WorkerError, WorkerReport, WorkerStats};
@@ -31,6 +32,7 @@ use ordain_keys::KeyError;
 use ordain_keys::accepted::{ClientKeys, PeerKeys};
 use ordain_keys::keyring::{KeyId, Keyring};
 use ordain_os::clock;
+use ordain_os::net::refusal::LastRefusal;
 use ordain_os::net::{Drops, Socket, SocketError};
 use ordain_protocol::replica::Event;
 use ordain_stats::digest::Digest;
@@ -203,7 +205,25 @@ pub struct Assembly {
     /// Rereads the keys while the server runs.
     pub reload: Reload,
     pub(super) journal: JournalWatch,
+    pub(super) last_refusals: LastRefusals,
     table: Table,
+}
+
+/// For each socket, the latest send that the host has refused.
+#[derive(Clone, Debug)]
+pub(crate) struct LastRefusals {
+    pub(crate) to_peers: Vec<LastRefusal>,
+    pub(crate) to_clients: Vec<LastRefusal>,
+}
+
+impl LastRefusals {
+    fn of(for_peers: &[Socket], clock: Option<&TxTimestampSocket>, clients: &[Vec<Socket>]) -> Self {
+        let of_clock = clock.map(TxTimestampSocket::last_refusal);
+        Self {
+            to_peers: for_peers.iter().map(Socket::last_refusal).chain(of_clock).cloned().collect(),
+            to_clients: clients.iter().flatten().map(Socket::last_refusal).cloned().collect(),
+        }
+    }
 }
 
 /// What runs where: printed at start.
@@ -630,6 +650,8 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (journal, last_state) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, &started);
 
     // Create the roles, and the rings between them.
+    let clock = plan.clock(blocks.probe)?;
+    let last_refusals = LastRefusals::of(&for_peers, clock.socket.as_ref(), &clients);
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
         let setup = ingress::IngressSetup {
             socket,
@@ -659,7 +681,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         read: (&settings.read).into(),
         events: events_in,
         counts: blocks.order,
-        clock: plan.clock(blocks.probe)?,
+        clock,
         kept: saved_instance.clone(),
         done: done.clone(),
         stop: stop.clone(),
@@ -670,8 +692,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let order = Order::resume(setup, started, last_state).reloading(&mut reload, &sleepers[plan.order_worker()]);
     let order = order.with_boot_doubt(boot);
     let order = order.with_encryption(encryption).with_runs(settings.wire.runs).watching(&settings.cluster.vm_clock);
-    let archive = archive::start(&plan, &sleepers)?;
-    let (order, egress) = connect(&plan, order.with_archive(archive), &for_peers)?;
+    let (order, egress) = connect(&plan, order.with_archive(archive::start(&plan, &sleepers)?), &for_peers)?;
 
     // The workers read their sockets as soon as they run, so the quiet time ends first.
     quiet.end(ingresses.iter().flat_map(|ingress| &ingress.sockets));
@@ -701,6 +722,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         lookout: resolver,
         reload,
         journal,
+        last_refusals,
         table: Table { rows, egress, journal_ring: plan.used_ring(), bytes, spare, pages },
     })
 }

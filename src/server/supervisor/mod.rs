@@ -1,6 +1,7 @@
 //! The supervisor: the main thread of a running server. It handles readiness, signals, the log and shutdown.
 //!
 //! - `event_log` logs the replica's events; `alarms` logs lasting problems, each with its fix.
+//! - `refused_sends` reports the sends that this host refuses.
 //! - [`prometheus`] serves the metrics, and the answers of `probes`.
 //! - `restore_files` rewrites deleted state files.
 //!
@@ -15,6 +16,7 @@ mod alarms;
 pub mod event_log;
 mod probes;
 pub mod prometheus;
+mod refused_sends;
 mod restore_files;
 
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use tracing::{error, info, warn};
 use self::alarms::{Alarms, Report};
 use self::event_log::EventLog;
 use self::probes::Probes;
+use self::refused_sends::{Receivers, RefusedSends};
 use self::restore_files::FileRestorer;
 pub use crate::host::sighup;
 use crate::journal_watch::save::OnDisk;
@@ -82,6 +85,10 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
     let mut progress = Progress::default();
     let mut report = Report::new(&mut server);
     let mut alarms = Alarms::new(server.id, server.servers);
+    let mut refused_sends = [
+        RefusedSends::new(server.id, Receivers::Peers, server.last_refusals.to_peers.clone()),
+        RefusedSends::new(server.id, Receivers::Clients, server.last_refusals.to_clients.clone()),
+    ];
     while !server.cores.iter().all(Running::is_ended) {
         std::thread::park_timeout(POLL_EVERY);
         let now = clock::monotonic();
@@ -102,6 +109,9 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         restorer.poll(&mut server, now);
         systemd.poll(&server.counts, server.servers, alarms.outage(&server.counts), now);
         alarms.poll(&server.counts, &mut server.figures, now);
+        for refused in &mut refused_sends {
+            refused.poll(&mut server.figures, now);
+        }
         server.journal.poll(&server.counts.order, &mut server.figures, now);
         // Relaxed: the signal count guards no other data; its partner is the handler's add.
         let signal_count = signals.load(Ordering::Relaxed);

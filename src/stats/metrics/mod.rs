@@ -246,7 +246,7 @@ blocks! {
         send_failed: Counter, "";
         /// Sends that failed because the other end has no such port (ECONNREFUSED).
         send_failed_refused: Counter, "";
-        /// Sends that failed because the socket's send buffer was full (EAGAIN).
+        /// Sends that failed because the socket's send buffer was full, and no spare socket could be opened (EAGAIN).
         send_failed_full: Counter, "";
         /// Sends that failed because the device's queue or the kernel's memory was full (ENOBUFS, ENOMEM).
         send_failed_no_memory: Counter, "";
@@ -281,6 +281,8 @@ blocks! {
         bypass_received: Counter, "";
         /// Sent datagrams that bypassed the network stack (AF_XDP).
         bypass_sent: Counter, "";
+        /// Datagrams that a spare socket sent, because their own was full, as it is while several hosts are off.
+        sent_by_spare: Counter, "";
     } as IoCounters
 }
 
@@ -459,6 +461,14 @@ blocks! {
         recent_delay_ns: Gauge of SERVERS, "ns";
         /// The maximum delay of a peer's datagrams in the last full second, by server; 0: no samples.
         recent_delay_max_ns: Gauge of SERVERS, "ns";
+        /// The error number with which this host refuses sends to other servers; 0: it refuses none.
+        peer_send_errno: Gauge, "";
+        /// The destination of the latest such send to a server, as an IPv6 address and a port.
+        peer_send_to: Gauge of ADDRESS, "";
+        /// The error number with which this host refuses sends to clients; 0: it refuses none.
+        client_send_errno: Gauge, "";
+        /// The destination of the latest such send to a client, as an IPv6 address and a port.
+        client_send_to: Gauge of ADDRESS, "";
     }
 }
 

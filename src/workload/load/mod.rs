@@ -53,6 +53,7 @@ use ordain_engine::path::{Backends, Path, XdpError};
 use ordain_engine::uring::{UringConfig, UringError};
 use ordain_engine::waker::{Sleeper, Waker};
 use ordain_os::clock;
+use ordain_os::net::refusal::{LastRefusal, RefusedSend};
 use ordain_os::net::{Coalesce, Socket, SocketError, SocketOptions};
 use ordain_os::route::Fragments;
 use ordain_types::{DATA_MAX, Instance, LocalTime, NodeId, Refusal, ServerId, Span};
@@ -164,6 +165,9 @@ pub enum LoadError {
         /// How long the generator waited.
         waited: Span,
     },
+    /// No session was opened, and this host refuses the sends.
+    #[error("no server is reached, because this host {0}")]
+    SendsRefused(RefusedSend),
     /// Sessions were refused.
     #[error("sessions are refused: {open} of {wanted} are open; {said}{}", advice(verdict.refusal))]
     Refused {
@@ -212,6 +216,7 @@ pub struct Generator {
     backend: Box<dyn Backend>,
     /// Whether the generator polls instead of sleeping.
     spins: bool,
+    last_refusals: Vec<LastRefusal>,
     participants: Participants,
     /// The participants of the next transaction. They are kept until it is submitted, so that a seed gives the same
     /// transactions however often the client is full.
@@ -309,6 +314,7 @@ impl Generator {
         let bind = |local| Socket::bind_with(local, options, Fragments::LastResort, is_own_address);
         let sockets = servers.iter().copied().map(Cluster::local_for).map(bind);
         let sockets: Vec<Socket> = sockets.collect::<Result<_, _>>()?;
+        let last_refusals = sockets.iter().map(Socket::last_refusal).cloned().collect();
         // Keep to one buffer's worth, as the library does with its one socket.
         config.receive_buffer = sockets.iter().map(|socket| socket.receive_buffer().got).min().unwrap_or(SOCKET_BYTES);
         let mut machine = new_machine(config)?;
@@ -326,6 +332,7 @@ impl Generator {
             plan,
             machine,
             backend,
+            last_refusals,
             spins: false,
             participants,
             ids,
@@ -362,6 +369,13 @@ impl Generator {
     #[must_use]
     pub const fn machine(&self) -> &Machine {
         &self.machine
+    }
+
+    /// A send that this host has refused since the last call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn refused_send(&self) -> Option<RefusedSend> {
+        self.last_refusals.iter().find_map(LastRefusal::take)
     }
 
     /// Follows the servers' names from now on.
@@ -502,6 +516,9 @@ impl Generator {
     fn why_no_sessions(&self, waited: Span) -> LoadError {
         let machine = &self.machine;
         let Some(verdict) = machine.no_session() else {
+            if let Some(send) = self.refused_send() {
+                return LoadError::SendsRefused(send);
+            }
             let servers: Vec<String> = self.plan.cluster.servers.iter().map(ToString::to_string).collect();
             return LoadError::Unreachable { servers: servers.join(", "), waited };
         };

@@ -31,7 +31,7 @@ pub(crate) struct Cluster {
     ports: Ports,
     /// The address of a server, by its id.
     host: fn(u8) -> Ipv4Addr,
-    /// The servers' own hosts, if they use AF_XDP.
+    /// The servers' own hosts, if they have any.
     hosts: Vec<Host>,
     servers: Servers,
     settings: Vec<String>,
@@ -64,13 +64,18 @@ impl Cluster {
         self.at(Wan::address)
     }
 
-    /// Gives each server of a prepared cluster a host with an Ethernet device, and has it use AF_XDP there. The calling
-    /// thread's network becomes their router.
-    pub(crate) fn on_af_xdp(mut self) -> Self {
+    /// Gives each server of a prepared cluster a host with an Ethernet device. The calling thread's network becomes their
+    /// router.
+    pub(crate) fn on_hosts(mut self) -> Self {
         let links = Links::make().unwrap();
         self.hosts = self.ids().map(|id| Host::make(&links, id, 2).unwrap()).collect();
-        self.settings.push("engine.path=af_xdp".to_owned());
         self.at(Host::address)
+    }
+
+    /// The same, and the servers use AF_XDP there.
+    pub(crate) fn on_af_xdp(mut self) -> Self {
+        self.settings.push("engine.path=af_xdp".to_owned());
+        self.on_hosts()
     }
 
     pub(crate) fn has_hosts(&self) -> bool {

@@ -12,6 +12,7 @@ mod cluster;
 pub(crate) mod data;
 pub(crate) mod disk;
 pub(crate) mod keys;
+pub(crate) mod lan;
 pub(crate) mod load;
 pub(crate) mod network;
 pub(crate) mod outage;

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ordain_os::net::refusal::RefusedSend;
 use ordain_protocol::replica::InForce;
 use ordain_stats::archive::Archive;
 use ordain_stats::commit::Commit;
@@ -51,6 +52,10 @@ pub struct Report {
     pub stranger: Option<String>,
     /// The file that this user may not read, if there is no other source.
     pub denied: Option<String>,
+    /// The question for its status, if this host has refused to send that.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub refused_here: Option<RefusedSend>,
     /// The server, 1..n.
     pub id: Option<u64>,
     /// How many servers there are.
@@ -215,6 +220,7 @@ impl Report {
             not_told: None,
             stranger: None,
             denied: None,
+            refused_here: None,
             id,
             servers,
             epoch: instance.and_then(|_| order("epoch")),

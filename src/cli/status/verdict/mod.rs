@@ -25,6 +25,7 @@ mod findings;
 mod keys;
 mod outage;
 mod outcomes;
+pub(crate) mod refused_sends;
 mod rights;
 #[cfg(test)]
 mod tests;
@@ -47,7 +48,8 @@ impl Verdict {
     /// Judges the reports of all servers of a cluster, given in the order of their ids.
     #[must_use]
     pub fn of(servers: &[Report]) -> Self {
-        Self::apart_from_keys(servers).with(keys::judge(servers)).with(rights::judge(servers))
+        let verdict = Self::apart_from_keys(servers).with(keys::judge(servers)).with(rights::judge(servers));
+        verdict.with(Ok(refused_sends::warning(servers)))
     }
 
     fn with(self, found: Result<Option<String>, String>) -> Self {
