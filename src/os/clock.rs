@@ -27,6 +27,15 @@ pub fn realtime() -> Timestamp {
     simulated::with(|host| host.wall).unwrap_or_else(|| Timestamp::new(read(ClockId::CLOCK_REALTIME)))
 }
 
+/// When a datagram with this rx timestamp arrived, by [`monotonic`]; `None` if the wall clock was evidently set since.
+#[doc(hidden)]
+#[must_use]
+pub fn arrival(stamp: Timestamp) -> Option<LocalTime> {
+    const AGE_MAX: Span = Span::secs(60);
+    let age = realtime().get().checked_sub(stamp.get()).filter(|age| *age <= AGE_MAX.get())?;
+    monotonic().get().checked_sub(age).map(LocalTime::new)
+}
+
 /// How far `CLOCK_TAI` is ahead of the wall clock, in nanoseconds. It is a whole number of seconds.
 #[must_use]
 #[cfg(target_os = "linux")]

@@ -26,6 +26,7 @@ use ordain_wire::data::relay::Relay;
 use ordain_wire::frame::Tail;
 use ordain_wire::history::{History, Landmark};
 use ordain_wire::records::{Follow, Query};
+use ordain_wire::timing::Timed;
 use ordain_wire::{PAYLOAD_MAX, body_max};
 
 use crate::host::addresses::NOWHERE;
@@ -104,6 +105,9 @@ pub enum Want {
     End,
     /// That a question or an outcome be passed on. The payload is that of its RELAY.
     Relay,
+    /// A place for one transaction, and a TIMING with it.
+    #[doc(hidden)]
+    TimedPlace,
 }
 
 /// The datagram in which a request came, as far as `forbidden` depends on it (R-RIGHTS).
@@ -118,6 +122,10 @@ pub(crate) struct Arrival {
 /// Bytes of participants, data and tail in a [`RequestSlot`]: what is left of its last cache line.
 const SLOT_BYTES: usize = 1_384;
 
+/// Where in those bytes a timed request has its TIMED and its arrival. It has no tail, and one digest at most.
+const TIMED_AT: usize = SLOT_BYTES - 16;
+
+const _: () = assert!(4 * PARTICIPANTS_MAX + DATA_MAX + size_of::<u64>() <= TIMED_AT);
 const _: () = assert!(Relay::LEN_MAX <= SLOT_BYTES && HEAD_LEN + Relay::LEN_MAX <= REPLY_MAX);
 const _: () = assert!(4 * PARTICIPANTS_MAX + DATA_MAX <= SLOT_BYTES && size_of::<RequestSlot>() <= 24 * 64);
 
@@ -219,6 +227,19 @@ impl RequestSlot {
     pub(crate) const fn set_arrival(&mut self, arrival: Arrival) {
         self.packet = arrival.packet;
         self.is_overtaken = arrival.is_overtaken;
+    }
+
+    /// Marks a request without a tail as timed. Its datagram has reached this host at `arrived`.
+    pub(crate) fn set_timed(&mut self, timed: Timed, arrived: LocalTime) {
+        debug_assert_eq!(self.count, 1, "a timed request is a run of its own");
+        self.want = Want::TimedPlace;
+        self.bytes[TIMED_AT..].copy_from_slice([timed.echo, arrived.get()].map(u64::to_ne_bytes).as_flattened());
+    }
+
+    /// What [`RequestSlot::set_timed`] was given.
+    pub(crate) fn timed(&self) -> (Timed, LocalTime) {
+        let (words, _) = self.bytes[TIMED_AT..].as_chunks();
+        (Timed { echo: u64::from_ne_bytes(words[0]) }, LocalTime::new(u64::from_ne_bytes(words[1])))
     }
 
     /// What the request carries, by its [kind](Want), in wire format.

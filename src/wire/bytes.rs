@@ -18,7 +18,7 @@ use core::hint::cold_path;
 
 use ordain_types::{
     Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Reading,
-    RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
+    RequestNo, SERVERS_MAX, ServerId, ServerSet, SessionId, Span, StreamId, Timestamp, TxId,
 };
 
 use super::{Participants, WireError};
@@ -472,6 +472,7 @@ macro_rules! wrapped {
 wrapped!(
     Timestamp(u64),
     Reading(u64),
+    Span(u64),
     OrderNo(u64),
     ParticipantSeq(u64),
     FrameNo(u64),
@@ -483,13 +484,24 @@ wrapped!(
     Principal(u64),
 );
 
+impl Field for ServerSet {
+    const LEN: usize = 1;
+    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+        let bits: u8 = r.field(name)?;
+        r.within(name, bits.into(), 0, Self::all(SERVERS_MAX).bits().into())?;
+        Ok(Self::from_bits(bits))
+    }
+    fn write(self, f: &mut Fields<'_>) {
+        f.field(self.bits());
+    }
+}
+
 impl Field for ServerId {
     const LEN: usize = 1;
     #[inline]
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let index: u8 = r.field(name)?;
-        Self::from_index(usize::from(index))
-            .ok_or_else(|| r.out_of_range(name, index, 0, ordain_types::SERVERS_MAX - 1))
+        Self::from_index(usize::from(index)).ok_or_else(|| r.out_of_range(name, index, 0, SERVERS_MAX - 1))
     }
     #[inline]
     fn write(self, f: &mut Fields<'_>) {

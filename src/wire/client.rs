@@ -32,6 +32,7 @@ use super::records::{Follow, Query, RECORDS, RecordsView};
 use super::since::of_session;
 use super::status::{Look, StateView};
 use super::stop::{Stop, StopWord};
+use super::timing::{Timed, Timing};
 use super::{Participants, WireError, body_max};
 
 /// Message type of SESSION, in both directions.
@@ -54,7 +55,7 @@ const IN_ORDER: u8 = 2;
 
 const _: () = {
     assert!(RequestNo::LEN + TxId::LEN + 4 == REQUEST_HEAD_LEN);
-    let longest = 4 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX;
+    let longest = 5 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX;
     assert!(longest + super::aegis::NONCE_LEN <= body_max(super::PAYLOAD_MIN));
 };
 
@@ -444,6 +445,9 @@ pub enum ToClient<'a> {
     /// RELAY.
     #[doc(hidden)]
     Relay(Relay<'a>),
+    /// TIMING.
+    #[doc(hidden)]
+    Timing(Timing),
 }
 
 fn read_session(payload: &[u8]) -> Result<SessionId, WireError> {
@@ -530,6 +534,7 @@ impl<'a> ToClient<'a> {
             DRAINING => Reader::new(kind, payload).end().map(|()| Self::Draining)?,
             BackupRows::KIND => Self::BackupRows(BackupRows::read(payload)?),
             Relay::KIND => Self::Relay(Relay::read(payload)?),
+            Timing::KIND => Self::Timing(Timing::read(payload)?),
             StopWord::KIND => Self::StopWord(StopWord::read(payload)?),
             StateView::KIND => Self::State(StateView::read(payload)?),
             BacklogsView::KIND => Self::Backlogs(BacklogsView::read(payload)?),
@@ -552,7 +557,8 @@ macro_rules! direction {
                     $message::read(raw)?;
                 }
             }
-            Ok($messages { left: RawMessages::new(body), session, since: of_session(session), landmark: None })
+            let left = RawMessages::new(body);
+            Ok($messages { left, session, since: of_session(session), landmark: None, timed: None })
         }
 
         /// The messages of a validated body, each with its session as set by the SESSION messages.
@@ -562,6 +568,7 @@ macro_rules! direction {
             session: SessionId,
             since: Option<OrderNo>,
             landmark: Option<Landmark>,
+            timed: Option<Timed>,
         }
 
         impl $messages<'_> {
@@ -576,6 +583,15 @@ macro_rules! direction {
             #[must_use]
             pub const fn landmark(&self) -> Option<Landmark> {
                 self.landmark
+            }
+
+            /// The TIMED that has come since the last call.
+            #[doc(hidden)]
+            #[inline(always)]
+            pub fn take_timed(&mut self) -> Option<Timed> {
+                let timed = self.timed?;
+                self.timed = None;
+                Some(timed)
             }
         }
 
@@ -595,6 +611,9 @@ macro_rules! direction {
                         if let Some(landmark) = Landmark::of_session(session) {
                             core::hint::cold_path();
                             self.landmark = Some(landmark);
+                        } else if let Some(timed) = Timed::of_session(session) {
+                            core::hint::cold_path();
+                            self.timed = Some(timed);
                         }
                     } else if !is_pad(&raw) {
                         let message = $message::read(raw);

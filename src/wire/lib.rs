@@ -17,6 +17,7 @@
 //! | | [`since`], [`serial`] | idempotent retries; detection of duplicated datagrams |
 //! | | `connection` | reading each datagram at most once |
 //! | | `history` | restores and rollbacks |
+//! | | `timing` | where a request has spent its time |
 //! | | [`address_validation`] | CHALLENGE and PROOF |
 //! | | [`records`] | reading records, without data |
 //! | | [`data`], [`transaction`] | transactions with data: sending, reading, subscriptions and backlogs |
@@ -80,6 +81,8 @@ pub mod since;
 pub mod snapshot;
 pub mod status;
 pub mod stop;
+#[doc(hidden)]
+pub mod timing;
 pub mod transaction;
 #[doc(hidden)]
 pub mod transfer;

@@ -26,8 +26,10 @@ use ordain::wire::{
     open_server, serial,
 };
 use ordain_keys::aes_mac::AesKey;
+use ordain_types::ServerSet;
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 use ordain_wire::history::{Ancestry, Fit, History, Landmark};
+use ordain_wire::timing::{Timed, Timing};
 
 const FILE: &str = include_str!("../../docs/wire-examples.txt");
 
@@ -134,6 +136,12 @@ fn from_client() -> Vec<Example> {
         example("REQUEST, after LANDMARK and SESSION", SESSION, |body| {
             Landmark::of(ORDER, TS, TX).put_for(body, SESSION).and(REQUEST.put(body))
         }),
+        example("REQUEST, after TIMED and SESSION", SESSION, |body| {
+            let mut in_force = SESSION;
+            Timed { echo: 77 }.put(body, &mut in_force)?;
+            put_session(body, &mut in_force, SESSION)?;
+            REQUEST.put(body)
+        }),
         example("CLOSE", SESSION, put_close),
         example("END", SESSION, put_end),
         example("QUERY, a transaction", READER, |body| query(Lookup::Tx(TX)).put(body)),
@@ -207,6 +215,11 @@ fn from_server() -> Vec<Example> {
         example("OPENED, with a retry token", as_session(TOKEN), |body| opened.put(body)),
         answer("ANSWER", AnswerKind::Answer, false),
         answer("ANSWER, provisional and with the AES MAC", AnswerKind::Answer, true),
+        example("TIMING", SESSION, |body| {
+            let [queues, network, disk, peer] = [20, 100, 500, 30].map(Span::micros);
+            let [slow_links, slow_disks, slow_peers] = [5, 7, 4].map(ServerSet::from_bits);
+            Timing { request, echo: 77, queues, network, disk, peer, slow_links, slow_disks, slow_peers }.put(body)
+        }),
         example("CONFIRMED", SESSION, |body| Confirmed { request }.put(body)),
         answer("CORRECTED", AnswerKind::Corrected, false),
         example("REFUSED, overloaded", SESSION, |body| busy.put(body)),
@@ -276,6 +289,7 @@ fn datagrams_of_a_client_are_as_documented() {
             let mut messages = parse_to_server(body, *session).expect(title);
             assert_named(example, &mut messages);
             assert_eq!(messages.since(), title.contains("SINCE").then_some(TOKEN), "{title}");
+            assert_eq!(messages.take_timed(), title.contains("TIMED").then_some(Timed { echo: 77 }), "{title}");
         }
     }
 }

@@ -200,6 +200,15 @@ fn lists_longer_than_servers_are_refused() {
 }
 
 #[test]
+fn a_timing_that_names_an_eighth_server_is_refused() {
+    for at in 48..51 {
+        let (_, mut body) = to_client().into_iter().find(|(name, _)| *name == "TIMING").unwrap();
+        body[4 + at] = 0x80;
+        assert!(read_to_client(&body).is_err(), "byte {at}");
+    }
+}
+
+#[test]
 fn a_backlog_with_an_unknown_action_or_an_unused_field_is_refused() {
     let set = |samples: Vec<(&str, Vec<u8>)>, name: &str, at: usize, byte: u8| {
         let (_, mut body) = samples.into_iter().find(|(sample, _)| *sample == name).unwrap();

@@ -51,6 +51,7 @@ pub(crate) fn read_to_client(body: &[u8]) -> Result<usize, WireError> {
         .map(|(_, message)| match message {
             ToClient::Answer(view) | ToClient::Corrected(view) => read_answer(&view),
             ToClient::Backlogs(view) => view.states().count(),
+            ToClient::Timing(timing) => (timing.slow_links | timing.slow_disks | timing.slow_peers).into_iter().count(),
             ToClient::BackupRows(view) => view.rows.len(),
             ToClient::Records(view) => {
                 assert_eq!(view.records().count(), usize::from(view.count()));

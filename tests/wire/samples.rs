@@ -24,11 +24,13 @@ use ordain::wire::records::{Follow, Lookup, Page, Query, RECORDS, RecordSource, 
 use ordain::wire::status::{Look, StateView};
 use ordain::wire::stop::{Stop, StopWord};
 use ordain::wire::{BodyWriter, Few, PAYLOAD_DEFAULT, PAYLOAD_MAX, Participants, body_max};
+use ordain_types::{ServerSet, Span};
 use ordain_wire::peer::{
     Accept, Accepted, Ask, Challenge, ConfigRequest, Exists, Gone, Hello, Join, Offer, Own, PeerMessage, Pledge,
     Prepare, Profile, Pull, Reason, Recovered, Refuse, Report, SetBack, SettingsMismatch, Sketch, Snap, SnapRange,
     SnapRequest, Terms, Value, ValueRequest,
 };
+use ordain_wire::timing::{Timed, Timing};
 
 pub(crate) fn server(index: usize) -> ServerId {
     ServerId::from_index(index).unwrap()
@@ -333,6 +335,7 @@ pub(crate) fn to_server() -> Vec<(&'static str, Vec<u8>)> {
             subscribe.cancel = true;
             subscribe.put(body).unwrap();
         }),
+        message("TIMED", |body| Timed { echo: 0x102 }.put(body, &mut SessionId::default()).unwrap()),
         message("CLOSE", |body| put_close(body).unwrap()),
         backlog("BACKLOG show", Action::Show),
         backlog("BACKLOG list", Action::List),
@@ -342,6 +345,12 @@ pub(crate) fn to_server() -> Vec<(&'static str, Vec<u8>)> {
         message("STOP", |body| Stop { word: 0x102 }.put(body).unwrap()),
         message("LOOK", |body| Look { nonce: 0xe1, room: 6 }.put(body).unwrap()),
     ]
+}
+
+fn timing() -> Timing {
+    let [queues, network, disk, peer] = [0x11, 0x22, 0x33, 0x44].map(Span::new);
+    let [slow_links, slow_disks, slow_peers] = [6, 7, 4].map(ServerSet::from_bits);
+    Timing { request: RequestNo::new(41), echo: 0x102, queues, network, disk, peer, slow_links, slow_disks, slow_peers }
 }
 
 /// One of each message of a server, as bodies.
@@ -398,6 +407,7 @@ pub(crate) fn to_client() -> Vec<(&'static str, Vec<u8>)> {
             page.bytes = b"abc";
             page.put(body).unwrap();
         }),
+        message("TIMING", |body| timing().put(body).unwrap()),
         message("DRAINING", |body| put_draining(body).unwrap()),
         message("STOP_WORD", |body| StopWord { word: 0x102 }.put(body).unwrap()),
         message("STATE", |body| {

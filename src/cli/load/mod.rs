@@ -3,10 +3,11 @@
 //! **Files**: `args` has the flags, `data` reads the user's data, `incomplete` describes a workload,
 //! `search` finds the highest rate, [`results`] holds what was measured, `targets`
 //! decides pass or fail, `harm` warns of side effects, [`cpu`] measures processor time, [`show`] prints text and JSON,
-//! `report` and `charts` write the HTML page.
+//! `report` and `charts` write the HTML page, and `breakdown` adds where the time goes to both.
 //! **Not here**: the generator ([`ordain_workload::load`]) and its results ([`ordain_workload::load::report`]).
 
 mod args;
+mod breakdown;
 mod charts;
 pub mod cpu;
 mod data;
@@ -171,6 +172,7 @@ fn connect(args: &Args, plan: Plan, connector: &Connector, files: Files, stop: &
     if args.spin {
         generator.spin();
     }
+    generator.break_down();
     generator.follow(connector.names());
     match (given, generator.machine().instance()) {
         (Some(given), running) if given != running => Err(instance::differs(given, running)),

@@ -17,6 +17,7 @@ use ordain_workload::output_file::REPORT_MARK;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
+use super::breakdown;
 use super::charts;
 use super::incomplete;
 use super::results::LoadResult;
@@ -72,6 +73,7 @@ impl Page<'_> {
             page += &format!("<p class=\"bad\">{}</p>\n", escaped(warning));
         }
         page += &latencies(report);
+        page.extend(report.breakdown.as_ref().map(breakdown::html));
         page += &counts(report, self.verdict);
         if !self.result.steps.is_empty() {
             page += &self.steps();

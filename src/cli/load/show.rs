@@ -10,6 +10,7 @@ use ordain_workload::load::Progress;
 use ordain_workload::load::report::{HELD_BACK, Report, seconds};
 use serde::Serialize;
 
+use super::breakdown;
 use super::harm::Ids;
 use super::incomplete;
 use super::results::{LoadResult, Step, never_sent};
@@ -133,6 +134,7 @@ pub(super) fn text(result: &LoadResult, verdict: &Verdict) -> String {
         text += &format!("best step     {rate:>12}{confirmation}\n");
     }
     text += &table(&result.report);
+    text.extend(result.report.breakdown.as_ref().map(breakdown::text));
     if let Some(targets) = verdict.text() {
         text += &format!("targets       {targets}\n");
     }

@@ -169,12 +169,12 @@ unknown:
                  its reply, which has fewer fields; null: no status, and
                  not_told says why
   recent_us      stages_us of the last full second
-  stages_us      ring_wait: from ingress to order; order: from stamp to delivery;
-                 of it majority_wait: until a majority held the request, and
-                 promise_wait: from then until every server had promised to put
-                 nothing before it; answer_wait: from delivery until packed into
-                 a datagram. The first and the last are 0.0 where one worker
-                 thread runs both roles: it reads the clock once a turn
+  stages_us      ring: from ingress to order; order: from stamp to delivery; of
+                 it majority: until a majority held the request, and promise:
+                 from then until every server had promised to put nothing before
+                 it; answer: from delivery until packed into a datagram. In JSON,
+                 all but order end in _wait. The first and the last are 0 where
+                 one worker thread runs both roles: it reads the clock once a turn
   loop           each worker thread's turns (passes through its event loop).
                  idle: it found no work; busy: it did; pressed: busy turns that
                  left input waiting or found an output queue full, so many of

@@ -9,8 +9,8 @@ use ordain_stats::warnings::timestamps_ahead;
 
 use super::condition::majority_offset_ns;
 use super::report::Report;
-use super::report::parts::{Latency, STAGES};
-use super::units::{long, micros, or_dash};
+use super::report::parts::{Latency, STAGES, stage_name};
+use super::units::{long, micros, or_dash, readable_us};
 use super::verdict::absence::Absence;
 use super::{archive, backlogs, journal, limits};
 
@@ -156,15 +156,14 @@ fn bare(name: &str) -> &str {
 }
 
 fn stages(report: &Report, page: &mut Page) {
-    page.line("  us                    count        p50        p99      p99.9     p99.99        max");
+    page.line("  stage                 count        p50        p99      p99.9     p99.99        max");
     let mut row = |name: &str, times: Option<&Latency>| {
         let Some(Latency { count, p50, p99, p999, p9999, max }) = times else { return };
-        page.line(format_args!(
-            "    {name:<15} {count:>10} {p50:>10.1} {p99:>10.1} {p999:>10.1} {p9999:>10.1} {max:>10.1}"
-        ));
+        let cells = [p50, p99, p999, p9999, max].map(|us| format!("{:>10}", readable_us(*us)));
+        page.line(format_args!("    {name:<14} {count:>10} {}", cells.join(" ")));
     };
     for stage in STAGES {
-        row(stage, report.stages_us.get(stage).and_then(Option::as_ref));
+        row(stage_name(stage), report.stages_us.get(stage).and_then(Option::as_ref));
     }
     for worker in &report.cores {
         row(&format!("turn {}", worker.core), worker.turn_us.as_ref());

@@ -10,6 +10,12 @@ pub(crate) fn us(ns: u64) -> f64 {
     ns as f64 / 1e3
 }
 
+/// Microseconds in a readable unit.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
+pub(crate) fn readable_us(us: f64) -> String {
+    ordain_hist::units::readable((us * 1e3).round() as u64)
+}
+
 pub(crate) fn or_dash<T: std::fmt::Display>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }

@@ -10,8 +10,8 @@ use ordain_stats::read::Share;
 use crate::out::wrap;
 use crate::status::journal;
 use crate::status::report::Report;
-use crate::status::report::parts::Latency;
-use crate::status::units::{long, micros, or_dash};
+use crate::status::report::parts::{Latency, STAGES, stage_name};
+use crate::status::units::{long, micros, or_dash, readable_us};
 
 /// A pane's lines.
 type Pane = fn(&Report) -> Vec<String>;
@@ -34,29 +34,22 @@ pub(super) const PANES: &[(&str, Pane)] = &[
 const ONLY_THERE: &str = "(From the server's reply; `ordain top` on its own host shows more.)";
 
 fn latency(server: &Report) -> Vec<String> {
-    let mut lines =
-        vec![format!("{:<24}{:>11}{:>11}{:>11}{:>11}", "us, the last second", "p50", "p99", "p99.9", "max")];
-    let stages = [
-        ("ring_wait", "waits in the ring"),
-        ("order", "ordering"),
-        ("majority_wait", "  for a majority"),
-        ("promise_wait", "  then for promises"),
-        ("answer_wait", "answer waits"),
-    ];
-    for (stage, words) in stages {
+    let row = |name: &str, cells: [String; 4]| format!("{name:<24}{}", cells.map(|it| format!("{it:>11}")).concat());
+    let mut lines = vec![row("stage, the last second", ["p50", "p99", "p99.9", "max"].map(str::to_owned))];
+    for stage in STAGES {
         let recent = server.recent_us.get(stage).and_then(Option::as_ref);
         let at = |point: &str| {
             let us = recent.and_then(|recent| recent.get(point)).filter(|us| **us > 0.0);
-            or_dash(us.map(|us| format!("{us:.1}")))
+            or_dash(us.copied().map(readable_us))
         };
-        lines.push(format!("{words:<24}{:>11}{:>11}{:>11}{:>11}", at("p50"), at("p99"), at("p999"), at("max")));
+        lines.push(row(stage_name(stage), ["p50", "p99", "p999", "max"].map(at)));
     }
     lines.push(String::new());
     if server.told_by == Some("file") {
-        lines.push(format!("{:<24}{:>11}{:>11}{:>11}{:>11}", "us, since its start", "p50", "p99", "p99.99", "max"));
-        for (stage, words) in stages {
+        lines.push(row("stage, since its start", ["p50", "p99", "p99.99", "max"].map(str::to_owned)));
+        for stage in STAGES {
             if let Some(Latency { p50, p99, p9999, max, .. }) = server.stages_us.get(stage).and_then(Option::as_ref) {
-                lines.push(format!("{words:<24}{p50:>11.1}{p99:>11.1}{p9999:>11.1}{max:>11.1}"));
+                lines.push(row(stage_name(stage), [*p50, *p99, *p9999, *max].map(readable_us)));
             }
         }
         lines.push(String::new());

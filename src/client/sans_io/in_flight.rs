@@ -149,6 +149,8 @@ pub(super) struct InFlight {
     pub(super) since: Option<OrderNo>,
     /// Its token is in the pool, because it may be of another history than the client's.
     pub(super) has_token: bool,
+    /// Its attempts ask for a TIMING.
+    pub(super) is_timed: bool,
     pub(super) depth: u8,
     pub(super) participants: u8,
     /// The length of its data, and how much of that the attempt being written has sent in pieces.

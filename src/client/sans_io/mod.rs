@@ -59,5 +59,6 @@ pub(crate) mod types;
 
 pub use self::machine::Machine;
 pub use self::types::{
-    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Loss, Proof, ServerView, SubmitError, Verdict,
+    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Loss, Measured, Proof, ServerView,
+    SubmitError, Verdict,
 };

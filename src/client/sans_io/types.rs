@@ -9,6 +9,7 @@ use ordain_types::{
 };
 use ordain_wire::answer::AnswerView;
 use ordain_wire::auth::PrincipalKey;
+use ordain_wire::timing::Timing;
 use ordain_wire::{DropReason, PAYLOAD_DEFAULT, Participants};
 
 use crate::instance_quorum::OtherOrder;
@@ -265,8 +266,23 @@ pub struct Completion<'a> {
     /// Why the servers can no longer tell, if they were restored or rolled back.
     #[doc(hidden)]
     pub loss: Option<Loss>,
+    /// Where it has spent its time.
+    #[doc(hidden)]
+    pub measured: Measured<'a>,
     /// How it ended.
     pub end: End<'a>,
+}
+
+/// What the servers have told of a request's time.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub enum Measured<'a> {
+    /// They were not asked.
+    Unasked,
+    /// They were asked, and have told nothing, as those of older releases do.
+    Untold,
+    /// This server has told it.
+    Told(ServerId, &'a Timing),
 }
 
 impl Completion<'_> {

@@ -281,6 +281,13 @@ impl Clock {
         self.peers.get(server.index())?.offset.bounds(now)
     }
 
+    /// The recent minimum of the time that a request to a peer and its reply were in transit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn round_trip_to(&self, server: ServerId) -> Option<Span> {
+        self.peers.get(server.index())?.round_trip.get()
+    }
+
     /// Unanswered requests per million recent requests to a peer; `None` if there were too few.
     #[must_use]
     pub fn loss_ppm(&self, server: ServerId) -> Option<u32> {

@@ -134,8 +134,10 @@ impl Acks {
     }
 
     /// What `server` is known to hold, by row.
+    #[doc(hidden)]
+    #[must_use]
     #[inline]
-    pub(crate) fn held_by(&self, server: ServerId) -> &[FrameNo] {
+    pub fn held_by(&self, server: ServerId) -> &[FrameNo] {
         self.held.get(server.index()).map_or(&[], |vector| &vector[..self.rows])
     }
 

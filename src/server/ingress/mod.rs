@@ -4,6 +4,7 @@
 //!   `unvalidated`), and whether it is a copy (`connection`, or for older clients `duplicates`).
 //! - `heavy_hitters`, `backlog` and `query_quota` share the rings to `order` fairly among principals.
 //! - `reassembly` joins data that comes in pieces, and `runs` requests that follow each other.
+//! - `timing` measures this role's part in a timed request.
 //! - `reply_packer` packs and seals replies, within the size that `path_mtu` knows for the client.
 //!
 //! **Why.** Clients have their own socket, so a flood of requests cannot displace a peer's frames. Unauthenticated data
@@ -32,7 +33,9 @@ use ordain_stats::cells::Run;
 use ordain_stats::digest::Digest;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
-use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span};
+use ordain_types::{
+    Instance, LocalTime, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span, Timestamp,
+};
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{is_monitor, principal_id};
 use ordain_wire::bytes::HEAD_LEN;
@@ -45,6 +48,7 @@ use ordain_wire::frame::RUN_MAX;
 use ordain_wire::history::Landmark;
 use ordain_wire::status::{Look, STATE_HEAD_LEN, StateView};
 use ordain_wire::stop::StopWord;
+use ordain_wire::timing::Timing;
 use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, Full, OVERHEAD, PAYLOAD_MAX, body_max};
 
 use self::address_validation::{Addresses, Caller};
@@ -73,6 +77,7 @@ mod query_quota;
 mod reassembly;
 mod reply_packer;
 mod runs;
+mod timing;
 mod unvalidated;
 
 /// Memory for address validation, path MTUs and duplicate detection.
@@ -229,6 +234,8 @@ pub struct Ingress {
     stop: Stop,
     /// When the worker received the datagrams that it is passing to this role.
     now: LocalTime,
+    /// The kernel's timestamp of the last of them.
+    stamp: Option<Timestamp>,
     /// A datagram has come since the last turn.
     has_received: bool,
     packets: Packets,
@@ -273,6 +280,7 @@ impl Ingress {
             done: setup.done,
             stop: setup.stop,
             now: LocalTime::default(),
+            stamp: None,
             has_received: false,
             packets: Packets::new(payload_max),
             refusals: Vec::with_capacity(refusals_max(payload_max)),
@@ -380,6 +388,7 @@ impl Ingress {
         next: &mut ToServerMessages<'_>,
         source: Source,
     ) {
+        let timed = next.take_timed();
         if !request.retry && (source.limit.is_some() || self.narrow.is_some()) {
             self.note_size_limit(reply.address, source.limit);
         }
@@ -414,13 +423,16 @@ impl Ingress {
                 slot.instance = source.instance;
                 slot.set_payload(request.participants.bytes());
                 slot.set_run(data, |space| {
-                    if next.is_at_request() {
+                    if next.is_at_request() && timed.is_none() {
                         // The call gets a copy, so that a lone request can stay in registers.
                         runs::take_tail(&{ *request }, data, next, tail_max, space)
                     } else {
                         (0, 0)
                     }
                 });
+                if let Some(timed) = timed {
+                    timing::mark(slot, timed, self.stamp);
+                }
                 slot.count().into()
             },
         );
@@ -640,6 +652,9 @@ impl Ingress {
         replies.pop_batch(TAKE_MAX, |slot| {
             count += usize::from(slot.count);
             queued.add_n(slot.at, slot.count.into(), record);
+            if slot.bytes[0] == Timing::KIND {
+                timing::add_ring_wait(slot);
+            }
             packets.add(&slot.reply, slot.instance, slot.grant, slot.message(), &mut send);
         });
         queued.end(record);
@@ -659,6 +674,7 @@ impl Role for Ingress {
 
     fn datagram(&mut self, now: Now, got: Received<'_>) {
         self.now = now.local;
+        self.stamp = got.stamp;
         self.has_received = true;
         self.sockets |= 1_u64.wrapping_shl(got.socket.get().into());
         self.receive(got.data, got.from, got.socket);

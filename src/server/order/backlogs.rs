@@ -43,7 +43,7 @@ pub(super) struct Pending {
 
 impl Pending {
     pub(super) fn new(ingress: usize, slot: &QuerySlot, message: Backlog, next: Option<(OrderNo, Timestamp)>) -> Self {
-        let waiter = Waiter { ingress: u8::try_from(ingress).unwrap_or(u8::MAX), reply: slot.reply };
+        let waiter = Waiter { ingress: u8::try_from(ingress).unwrap_or(u8::MAX), reply: slot.reply, is_timed: false };
         Self { waiter, instance: slot.instance, message, next, is_of_subscriber: slot.seen.is_some() }
     }
 

@@ -9,7 +9,7 @@
 //! - `backlogs` shows and changes the registrations of participants; `relay` passes their outcomes on.
 //! - `journal` connects the replica to the journal's thread, and `archive` to the archive's.
 //! - `spare_ledger` gets and frees the memory for a state transfer.
-//! - `publish_metrics` and `wait_timing` produce the role's metrics.
+//! - `publish_metrics` and `wait_timing` produce the role's metrics; `timing` tells clients where requests wait.
 //! - `simulated` runs it in the simulator.
 //!
 //! **Why.** One thread reads a peer's datagram and sends the resulting frames and headers, without a hand-over, because
@@ -51,6 +51,7 @@ use self::peer_resolver::{At, PeerAddresses};
 use self::queries::{ReadRules, ReaderLink, Readers, Source, Standing};
 pub(super) use self::source_addresses::PeerSocket;
 use self::source_addresses::Sources;
+use self::timing::Timings;
 use self::wait_timing::Waits;
 use crate::key_rotation::{NewKeys, Reload};
 use crate::limits::DRAIN_MAX;
@@ -83,6 +84,7 @@ mod runs;
 pub mod simulated;
 mod source_addresses;
 pub(super) mod spare_ledger;
+mod timing;
 mod wait_timing;
 
 /// Maximum number of datagrams queued for the next turn. One PULL is answered with up to 64.
@@ -106,6 +108,8 @@ const AT_ONCE: LocalTime = LocalTime::new(0);
 pub struct Waiter {
     ingress: u8,
     reply: Reply,
+    /// The client has asked for a TIMING.
+    is_timed: bool,
 }
 
 /// The link with one ingress.
@@ -298,6 +302,7 @@ impl Order {
             delivering: None,
             slice: Slice::new(slice),
             waits: Waits::default(),
+            timings: Timings::new(me, servers),
             relays: relay::Relays::new(),
             anti_replay: AntiReplay::new(),
             journal: None,
@@ -376,8 +381,20 @@ impl Order {
             self.replica.note_work(busy, delivered);
             work += usize::try_from(delivered).unwrap_or(0);
         }
+        if self.out.timings.is_active() {
+            self.follow_timed(now);
+        }
         work += self.out.send(io);
         Step { work, wake }
+    }
+
+    /// Ends a turn for the timed requests, before its frames are sent.
+    #[cold]
+    fn follow_timed(&mut self, now: Now) {
+        let Self { out, replica, clock, .. } = self;
+        let round_trip = |peer| clock.round_trip_to(peer).or(replica.round_trip(peer)).unwrap_or_default();
+        out.timings.end_turn(now, replica, round_trip);
+        out.timings.on_send();
     }
 
     /// At very light load, sends the turn's frames and headers at once, so that peers wake while this server finishes
@@ -388,6 +405,9 @@ impl Order {
             return 0;
         }
         self.out.narrow = ServerSet::from_bits(self.replica.narrow_paths());
+        if self.out.timings.is_active() {
+            self.out.timings.on_send();
+        }
         let sent = self.out.send(io);
         io.hurry();
         sent
@@ -583,6 +603,11 @@ impl Order {
         self.out.last_heard = peer.byte().into();
         let queued_before = self.out.waiting.len();
         let proves_alive = self.replica.datagram(now, from, stamps, arrival.body, &mut self.out);
+        if self.out.timings.is_active() {
+            // The timekeeper dates no datagram that has waited through a long stall.
+            let arrived = datagram.stamp.and_then(ordain_os::clock::arrival).unwrap_or(arrival.came);
+            self.out.timings.note_progress(peer, arrived, &self.replica);
+        }
 
         // Before the first configuration, the replica says that of every datagram, so it must not move a peer.
         let is_news = proves_alive && self.replica.configuration().is_some();

@@ -26,6 +26,7 @@ use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, aegis};
 use super::delivery_budget::{CHECK_EVERY, Slice};
 use super::simulated::Tap;
 use super::source_addresses::Sources;
+use super::timing::Timings;
 use super::wait_timing::Waits;
 use super::{OUT_MAX, Waiter, archive, egress, relay, spare_ledger};
 use crate::host::memory_check;
@@ -95,6 +96,7 @@ pub(super) struct Out {
     pub(super) delivering: Option<Timestamp>,
     pub(super) slice: Slice,
     pub(super) waits: Waits,
+    pub(super) timings: Timings,
     pub(super) relays: Box<relay::Relays>,
     pub(super) anti_replay: AntiReplay<SocketAddr>,
     pub(super) journal: Option<Link>,
@@ -191,9 +193,13 @@ impl Outbox<Waiter> for Out {
             (Some(clock), Standing::Provisional) => self.metrics.order_ns.record(clock.since(record.ts()).get()),
             _ => {}
         }
+        let answer_slots = slots(usize::from(record.total()), usize::from(answer.depth));
+        if waiter.is_timed {
+            self.tell_timing(waiter, answer.key, answer_slots);
+        }
         let Some(replies) = self.replies.get_mut(usize::from(waiter.ingress)) else { return };
         // Queue the whole answer or nothing: a client that gets only a part requests all of it again.
-        let mut has_room = replies.has_room(slots(usize::from(record.total()), usize::from(answer.depth)));
+        let mut has_room = replies.has_room(answer_slots);
         let mut next = RunPosition { answer: 0, part: 0 };
         while has_room && next.answer < count {
             let pushed = replies.push_with(
@@ -385,6 +391,23 @@ impl From<Waiter> for u32 {
 impl Out {
     fn queued_bytes(&self) -> usize {
         self.waiting.last().map_or(0, |last| last.end)
+    }
+
+    /// Queues the TIMING that goes before the answer to a timed request.
+    #[cold]
+    #[inline(never)]
+    fn tell_timing(&mut self, waiter: Waiter, key: RequestKey, answer_slots: usize) {
+        let Some(timing) = self.timings.finish(key, self.now) else { return };
+        let ring = self.replies.get_mut(usize::from(waiter.ingress));
+        if !ring.is_some_and(|ring| ring.has_room(answer_slots + 1)) {
+            // The answer needs the space.
+            self.metrics.timings_dropped.add(1);
+            return;
+        }
+        self.reply(waiter, self.instance, 0, |body| {
+            let fits = timing.put(body);
+            debug_assert!(fits.is_ok(), "a TIMING fits every slot");
+        });
     }
 
     /// Shows output to the simulator, if that runs this server.

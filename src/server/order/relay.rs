@@ -304,7 +304,11 @@ mod tests {
 
     fn client(principal: u64, nonce: u64) -> Waiter {
         let session = SessionId { nonce, ..SessionId::default() };
-        Waiter { ingress: 0, reply: Reply { principal: Principal::new(principal), session, ..Reply::default() } }
+        Waiter {
+            ingress: 0,
+            reply: Reply { principal: Principal::new(principal), session, ..Reply::default() },
+            is_timed: false,
+        }
     }
 
     #[test]

@@ -59,7 +59,8 @@ impl Order {
                     arrivals.add_n(slot.at, slot.count().into(), |arrived_at, count| {
                         record_wait(replica, now.local.since(arrived_at), count, out);
                     });
-                    take(replica, now, slot, Waiter { ingress, reply: slot.reply }, rules, out);
+                    let waiter = Waiter { ingress, reply: slot.reply, is_timed: slot.want == Want::TimedPlace };
+                    take(replica, now, slot, waiter, rules, out);
                     slot.count().into()
                 });
                 if popped == 0 {
@@ -111,8 +112,27 @@ fn take(
         _ if !may_number => refuse(replica, slot, waiter, out),
         Want::Open => open(replica, now, slot, waiter, payload_max, out),
         Want::Relay => out.on_relay(replica, now, slot.payload(), waiter),
-        Want::Place => runs::submit(replica, now, slot, waiter, out),
+        Want::Place | Want::TimedPlace => {
+            let in_flight_before = if waiter.is_timed { begin_timing(replica, slot, out) } else { 0 };
+            runs::submit(replica, now, slot, waiter, out);
+            if waiter.is_timed {
+                let is_stamped = replica.under_way() > in_flight_before;
+                out.timings.on_submitted(is_stamped.then(|| replica.hlc()));
+            }
+        }
     }
+}
+
+/// Begins to follow a timed request. Returns how many requests are in flight before it.
+#[cold]
+fn begin_timing(replica: &Replica<Waiter>, slot: &RequestSlot, out: &mut Out) -> usize {
+    let Reply { principal, session, .. } = slot.reply;
+    let (timed, arrived) = slot.timed();
+    let begun = out.timings.begin(RequestKey { principal, session, request: slot.request() }, timed.echo, arrived);
+    if begun.is_err() {
+        out.metrics.timings_dropped.add(1);
+    }
+    replica.under_way()
 }
 
 /// Refuses requests because this server is not a member yet, or no longer.

@@ -545,6 +545,11 @@ impl Timekeeper {
         pairs.max().unwrap_or(Span::new(mine.map_or(0, u64::from)))
     }
 
+    /// The round trip of the link to a peer. It rests on the kernels' timestamps, so a slow peer does not add to it.
+    pub(crate) fn round_trip_to(&self, peer: ServerId) -> Option<Span> {
+        self.clock.round_trip_to(peer)
+    }
+
     /// Publishes the clock's state as metrics.
     pub fn publish(&self, now: EngineNow, metrics: &metrics::Order) {
         let here = self.hook.reading(now.oscillator);

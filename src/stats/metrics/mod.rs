@@ -363,8 +363,8 @@ blocks! {
         client_unencrypted: Counter, "";
         /// Datagrams not sent because an unvalidated address had reached its anti-amplification limit.
         unproved_withheld: Counter, "";
-        /// Stage: from an entry's delivery until its answer is packed into a datagram, which leaves at the end of the
-        /// turn.
+        /// The stage `answer`: from an entry's delivery until its answer is packed into a datagram, which leaves at the
+        /// end of the turn.
         answer_wait_ns: Histogram, "ns";
     }
 

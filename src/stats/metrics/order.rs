@@ -371,14 +371,16 @@ with_counters! {
         one_more_wait_ns: Gauge, "ns";
         /// Datagrams dropped at the peer socket, by reason.
         peer_dropped: Counter of DROPS, "";
-        /// Stage: from a client's datagram being handed to ingress until `order` takes the request from the ring.
+        /// The stage `ring`: from a client's datagram being handed to ingress until `order` takes the request.
         ring_wait_ns: Histogram, "ns";
-        /// Stage: the ordering time, from stamping a request until its provisional or final answer.
+        /// The stage `order`: from stamping a request until its provisional or final answer.
         order_ns: Histogram, "ns";
-        /// The first part of the ordering time: until this server knew that a majority held the request.
+        /// The stage `majority`, the first part of `order`: until this server knew that a majority held the request.
         majority_wait_ns: Histogram, "ns";
-        /// The second part of the ordering time: until every server had promised to put nothing before the request.
+        /// The stage `promise`, the second part of `order`: until all had promised to put nothing before the request.
         promise_wait_ns: Histogram, "ns";
+        /// Timed requests that were answered without their times, because too many were in flight.
+        timings_dropped: Counter, "";
         /// How long it takes to write and sync a batch of the journal.
         journal_sync_ns: Histogram, "ns";
         /// One-way delay of a peer's datagrams, by server; measured while both trust cluster time, so it is off by at

@@ -13,6 +13,8 @@
 //! | `recorder`, `samples` | record each request of a phase |
 //! | [`report`], `timeline` | counts and latencies of a run; its rates and failovers over time |
 //! | [`interval_log`], `outages` | the rows of the load's own interval log, and its events |
+//! | `breakdown` | where the latency goes |
+//! | `error` | why a load cannot run |
 //! | `outputs` | the trace and the interval log |
 //!
 //! **Why open.** A closed loop waits for the servers and so hides their stalls. Here latency counts from the intended
@@ -27,8 +29,11 @@
 //! and a workload.
 //! **Not here**: the search for the highest rate, printing (`cli::load`).
 
+#[doc(hidden)]
+pub mod breakdown;
 mod built_in;
 mod data;
+mod error;
 pub mod interval_log;
 mod outages;
 mod outputs;
@@ -41,36 +46,34 @@ pub mod timeline;
 mod tracker;
 pub mod workload;
 
-use std::io;
-
 use ordain_client::Connector;
-use ordain_client::cluster::{Cluster, SessionRefusals};
+use ordain_client::cluster::Cluster;
 use ordain_client::names::Names;
-use ordain_client::sans_io::{Ask, Choice, Config, Counters, Event, Machine, SubmitError, Verdict};
+use ordain_client::sans_io::{Ask, Choice, Config, Counters, Event, Machine, SubmitError};
 use ordain_client::tx_host::Caller;
 use ordain_engine::backend::{Backend, Io as _, Received, SocketId};
-use ordain_engine::path::{Backends, Path, XdpError};
-use ordain_engine::uring::{UringConfig, UringError};
+use ordain_engine::path::{Backends, Path};
+use ordain_engine::uring::UringConfig;
 use ordain_engine::waker::{Sleeper, Waker};
 use ordain_os::clock;
 use ordain_os::net::refusal::{LastRefusal, RefusedSend};
-use ordain_os::net::{Coalesce, Socket, SocketError, SocketOptions};
+use ordain_os::net::{Coalesce, Socket, SocketOptions};
 use ordain_os::route::Fragments;
-use ordain_types::{DATA_MAX, Instance, LocalTime, NodeId, Refusal, ServerId, Span};
-use ordain_wire::VERSION;
+use ordain_types::{DATA_MAX, Instance, LocalTime, NodeId, ServerId, Span, Timestamp};
 use ordain_wire::auth::NameError;
 pub use report::HELD_BACK;
 
+use self::breakdown::sampler::{Ending, Sampler};
 use self::built_in::Owner;
 use self::data::{Data, tx_id};
+pub use self::error::LoadError;
 pub use self::outputs::Files;
 use self::recorder::PhaseRecorder;
 pub use self::recorder::Progress;
-use self::report::{Datagrams, Report, Silent, human, micros};
+use self::report::{Datagrams, Report, Silent, micros};
 pub use self::schedule::{Arrival, Participants, Schedule, Skew};
 use self::tracker::Tracker;
 use self::workload::{Workload, WorkloadError};
-use super::output_file::OutputError;
 
 /// Most requests in flight at once.
 pub const IN_FLIGHT_MAX: usize = 1 << 16;
@@ -136,77 +139,6 @@ pub struct Phase {
     pub duration: Span,
 }
 
-/// Why the load cannot run.
-#[derive(Debug, thiserror::Error)]
-pub enum LoadError {
-    /// The principal's name is invalid.
-    #[error(transparent)]
-    Name(#[from] NameError),
-    /// A socket could not be created.
-    #[error(transparent)]
-    Socket(#[from] SocketError),
-    /// The ring could not be created.
-    #[error(transparent)]
-    Ring(#[from] UringError),
-    /// AF_XDP was asked for, and is not possible.
-    #[error(transparent)]
-    Path(#[from] XdpError),
-    /// Another system call failed.
-    #[error("io_uring: {0}")]
-    Io(#[from] io::Error),
-    /// A file cannot be opened.
-    #[error(transparent)]
-    File(#[from] OutputError),
-    /// No session was opened in time.
-    #[error("no answer from any of {servers} in {}: are the servers running, and is the key theirs?", human(*waited))]
-    Unreachable {
-        /// The servers' addresses.
-        servers: String,
-        /// How long the generator waited.
-        waited: Span,
-    },
-    /// No session was opened, and this host refuses the sends.
-    #[error("no server is reached, because this host {0}")]
-    SendsRefused(RefusedSend),
-    /// Sessions were refused.
-    #[error("sessions are refused: {open} of {wanted} are open; {said}{}", advice(verdict.refusal))]
-    Refused {
-        /// The latest refusal.
-        verdict: Verdict,
-        /// What each server said.
-        said: SessionRefusals,
-        /// Number of open sessions.
-        open: usize,
-        /// Number of sessions wanted.
-        wanted: usize,
-    },
-    /// A server uses another wire version.
-    #[error(
-        "server {server} uses wire version {version}, this client {VERSION}: use the client of the servers' release"
-    )]
-    Version {
-        /// Which server.
-        server: ServerId,
-        /// Its version.
-        version: u8,
-    },
-    /// Interrupted before anything was measured.
-    #[error("interrupted before the load began")]
-    Interrupted,
-}
-
-/// What to do about refused sessions.
-const fn advice(refusal: Refusal) -> &'static str {
-    match refusal {
-        Refusal::SessionsFull => {
-            "; give fewer --clients than ledger.sessions_per_key, or wait ledger.session_ttl, 60 s if not set, for sessions \
-             of earlier runs to end"
-        }
-        Refusal::NotMember | Refusal::NoQuorum => "; the servers' logs say what they wait for",
-        _ => "",
-    }
-}
-
 /// The generator: its sockets, its sessions, its progress in the plan.
 #[derive(Debug)]
 pub struct Generator {
@@ -217,6 +149,8 @@ pub struct Generator {
     /// Whether the generator polls instead of sleeping.
     spins: bool,
     last_refusals: Vec<LastRefusal>,
+    /// Whether the reports of [`Generator::run`] have a breakdown.
+    breaks_down: bool,
     participants: Participants,
     /// The participants of the next transaction. They are kept until it is submitted, so that a seed gives the same
     /// transactions however often the client is full.
@@ -334,6 +268,7 @@ impl Generator {
             backend,
             last_refusals,
             spins: false,
+            breaks_down: false,
             participants,
             ids,
             data: Data::default(),
@@ -391,6 +326,12 @@ impl Generator {
     /// Polls instead of sleeping from now on, which takes a whole processor.
     pub const fn spin(&mut self) {
         self.spins = true;
+    }
+
+    /// Has the servers time some requests from now on, for [`Report::breakdown`].
+    #[doc(hidden)]
+    pub const fn break_down(&mut self) {
+        self.breaks_down = true;
     }
 
     /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`].
@@ -490,7 +431,7 @@ impl Generator {
         let give_up = clock::monotonic().plus(timeout);
         let mut version = None;
         loop {
-            let now = self.receive(|_, event| {
+            let now = self.receive(|_, _, event| {
                 if let Event::OtherVersion(server, theirs) = event {
                     version = Some((server, theirs));
                 }
@@ -542,6 +483,10 @@ impl Generator {
         self.files.open(start.plus(phase.warmup))?;
         let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files), self.data.clone());
         let seed = self.plan.seed.wrapping_add(self.phases);
+        if self.breaks_down {
+            let ending = if self.tracker.is_some() { Ending::Completion } else { Ending::Answer };
+            recorder.sampler = Sampler::new(phase.rate, ending, !seed);
+        }
         let mut due = Schedule::new(seed, self.plan.arrival, phase.rate, start);
         let mut submitted = due.clone();
         let pace = if phase.rate >= PACE_RATE_MIN { PACE } else { Span::default() };
@@ -559,6 +504,11 @@ impl Generator {
             let mut backlog = Backlog::None;
             if now >= next_turn {
                 backlog = self.submit_due(now, in_flight_max, &due, &mut submitted, &mut recorder);
+                match backlog {
+                    Backlog::Blocked => recorder.sampler.on_blocked(now),
+                    Backlog::More => recorder.sampler.on_unblocked(now),
+                    Backlog::None => recorder.sampler.on_caught_up(),
+                }
                 next_turn = now.plus(pace);
             }
             self.send(now);
@@ -719,6 +669,10 @@ impl Generator {
         let ask = Ask { tx, participants: &self.ids, depth: self.plan.depth, user: recorder.user_value(start) };
         let handle = self.machine.send(now, &ask, self.data.of(tx), None)?;
         recorder.asked(self.machine.first_server(handle), start);
+        let is_timed = recorder.choose_timed(now, start);
+        if is_timed {
+            self.machine.time(handle);
+        }
         if let Some(tracker) = &mut self.tracker {
             tracker.on_submit(now, self.ids.len());
         }
@@ -731,10 +685,16 @@ impl Generator {
         let Some(mut tracker) = self.tracker.take() else {
             return self.receive(
                 #[inline(always)]
-                |now, event| recorder.on_event(now, event),
+                |now, stamp, event| {
+                    recorder.sampler.on_event(now, stamp, event);
+                    recorder.on_event(now, event);
+                },
             );
         };
-        let now = self.receive(|now, event| tracker.on_event(now, event, recorder));
+        let now = self.receive(|now, stamp, event| {
+            recorder.sampler.on_event(now, stamp, event);
+            tracker.on_event(now, event, recorder);
+        });
         if let Some(caller) = &mut self.caller {
             tracker.turn_calls(caller, &self.machine, now, recorder);
         }
@@ -744,8 +704,8 @@ impl Generator {
     }
 
     /// Handles received datagrams and the machine's timers. Reads the clock after each datagram has arrived, so that no
-    /// answer is dated too early.
-    fn receive(&mut self, mut sink: impl FnMut(LocalTime, Event<'_>)) -> LocalTime {
+    /// answer is dated too early. `sink` also gets the kernel's timestamp of the datagram.
+    fn receive(&mut self, mut sink: impl FnMut(LocalTime, Option<Timestamp>, Event<'_>)) -> LocalTime {
         let Self { machine, backend, plan, names, caller, .. } = self;
         backend.fetch();
         let mut now = clock::monotonic();
@@ -755,7 +715,7 @@ impl Generator {
             {
                 now = clock::monotonic();
                 names.on_reply(server);
-                let mut sink = with_time(now, &mut sink);
+                let mut sink = with_time(now, got.stamp, &mut sink);
                 match caller {
                     Some(caller) => caller.receive(machine, now, server, got.data, &mut sink),
                     None => machine.receive(now, server, got.data, &mut sink),
@@ -768,7 +728,7 @@ impl Generator {
                 break;
             }
         }
-        machine.tick(now, &mut |event| sink(now, event));
+        machine.tick(now, &mut |event| sink(now, None, event));
         // A load counts its failures, and goes on.
         machine.resume();
         now
@@ -805,10 +765,14 @@ impl Generator {
     }
 }
 
-/// A sink for the machine, which passes each event on together with `now`.
+/// A sink for the machine, which passes each event on together with `now` and `stamp`.
 ///
 /// Inlined, so that the parts of an event that the sink does not read are never put together.
-fn with_time(now: LocalTime, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> impl FnMut(Event<'_>) {
+fn with_time(
+    now: LocalTime,
+    stamp: Option<Timestamp>,
+    sink: &mut impl FnMut(LocalTime, Option<Timestamp>, Event<'_>),
+) -> impl FnMut(Event<'_>) {
     #[inline(always)]
-    move |event| sink(now, event)
+    move |event| sink(now, stamp, event)
 }

@@ -6,6 +6,7 @@ use ordain_client::sans_io::{Completion, End, Event, Machine};
 use ordain_client::trace::{DataHash, Extra, Line, Outcome};
 use ordain_types::{Cause, LocalTime, ServerId, Span};
 
+use super::breakdown::sampler::Sampler;
 use super::data::Data;
 use super::interval_log::Tally;
 use super::report::{Recorder, Report, Times};
@@ -79,6 +80,7 @@ pub(super) struct PhaseRecorder {
     data: Data,
     files: Files,
     flush_at: LocalTime,
+    pub(super) sampler: Sampler,
 }
 
 impl PhaseRecorder {
@@ -98,6 +100,7 @@ impl PhaseRecorder {
             data,
             files,
             flush_at: start.plus(ROW),
+            sampler: Sampler::off(),
         }
     }
 
@@ -127,6 +130,15 @@ impl PhaseRecorder {
         if start >= self.measured_from {
             self.recorder.asked(server, start);
         }
+    }
+
+    /// Whether a request that is submitted `now` is to be timed for the breakdown.
+    #[inline]
+    pub(super) fn choose_timed(&mut self, now: LocalTime, start: LocalTime) -> bool {
+        if start < self.measured_from {
+            return false;
+        }
+        self.sampler.choose(now, start, self.user_value(start))
     }
 
     /// Counts a request that timed out before it could be submitted.
@@ -226,6 +238,7 @@ impl PhaseRecorder {
 
     /// Its last subscriber has read it, or its result has come.
     pub(super) fn completed(&mut self, answer: &Answered, at: LocalTime) {
+        self.sampler.on_completed(answer.user, at);
         self.files.count(Count::Ordered, at);
         if answer.is_measured() {
             self.answered(at, answer.due());
@@ -235,6 +248,7 @@ impl PhaseRecorder {
 
     /// Its participant has failed it, which counts as a refusal.
     pub(super) fn failed(&mut self, answer: &Answered, reason: &'static str, now: LocalTime) {
+        self.sampler.on_incomplete(answer.user);
         self.files.count(Count::Refused, answer.due());
         if answer.is_measured() {
             self.row.refused();
@@ -244,6 +258,7 @@ impl PhaseRecorder {
 
     /// It was not read in time, or has no result, which counts as unanswered.
     pub(super) fn timed_out(&mut self, answer: &Answered, now: LocalTime) {
+        self.sampler.on_incomplete(answer.user);
         self.files.count(Count::Unanswered, answer.due());
         if answer.is_measured() {
             self.row.unanswered();
@@ -329,7 +344,8 @@ impl PhaseRecorder {
             timeline.offered_until(end);
         }
         let measured = end.max(self.last_answer).since(self.measured_from);
-        let report = self.recorder.report(now, measured, servers);
+        let mut report = self.recorder.report(now, measured, servers);
+        report.breakdown = self.sampler.finish(servers);
         self.files.flush();
         (self.files, report)
     }

@@ -20,6 +20,7 @@ use ordain_hist::percentiles::Percentiles;
 use ordain_types::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
 use serde::Serialize;
 
+use super::breakdown::Breakdown;
 use super::samples::Samples;
 use super::workload::Summary;
 
@@ -328,6 +329,9 @@ pub struct Report {
     /// The send lag, in which the requests that were never sent count as the latest.
     #[doc(hidden)]
     pub offered_send_lag_us: Percentiles,
+    /// Where the latency goes, if the generator was asked for that.
+    #[doc(hidden)]
+    pub breakdown: Option<Breakdown>,
     /// Longest time without an answer, certain or provisional, while requests were due.
     pub longest_gap_ms: LongestGap,
     /// Requests that got two different numbers.

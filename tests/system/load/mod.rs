@@ -1,5 +1,6 @@
 //! Idle, light and excessive load.
 
+mod breakdown;
 mod burst;
 mod command;
 mod delayed_acks;

@@ -15,6 +15,11 @@ pub(super) const HEARD_WITHIN_MS: f64 = 1_000.0;
 /// Where requests spend their time on a server; `majority_wait` and `promise_wait` are parts of `order`.
 pub const STAGES: [&str; 5] = ["ring_wait", "order", "majority_wait", "promise_wait", "answer_wait"];
 
+/// The name of a stage for people. It is also the stage's tag in a server's interval log.
+pub(crate) fn stage_name(key: &str) -> &str {
+    key.strip_suffix("_wait").unwrap_or(key)
+}
+
 /// When a file was read, by both clocks of this host.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {

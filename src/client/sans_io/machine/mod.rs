@@ -15,6 +15,7 @@ mod refusals;
 mod retries;
 mod send;
 mod server_health;
+mod timing;
 
 use std::collections::VecDeque;
 
@@ -30,6 +31,7 @@ use ordain_wire::connection::Connection;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::history::{Ancestry, HistoryView};
 use ordain_wire::since::of_session;
+use ordain_wire::timing::Timing;
 use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, Participants};
 
 use super::auth::Authenticator;
@@ -46,7 +48,7 @@ use super::sender_order::SenderOrder;
 use super::server_health::ServerHealth;
 use super::sessions::Sessions;
 use super::types::{
-    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Proof, RefusedSession, ServerView,
+    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Measured, Proof, RefusedSession, ServerView,
     SubmitError, Verdict,
 };
 use crate::channel::is_unreadable;
@@ -132,6 +134,8 @@ pub struct Machine {
     store: Store,
     latest: LatestOrder,
     order: SenderOrder,
+    /// Each server's latest TIMING, with its session.
+    timings: [Option<(SessionId, Timing)>; SERVERS_MAX],
     counters: Counters,
     /// How many servers the cluster has, by the last session that was opened; 0 before.
     pub(crate) cluster_size: u8,
@@ -205,6 +209,7 @@ impl Machine {
             store: Store::new(requests),
             latest: LatestOrder::default(),
             order: SenderOrder::default(),
+            timings: [None; SERVERS_MAX],
             counters: Counters::default(),
             cluster_size: 0,
             config,
@@ -354,6 +359,7 @@ impl Machine {
                 }
                 ToClient::Refused(refused) => self.on_refused(now, server, session, &refused, sink),
                 ToClient::Confirmed(confirmed) => self.on_confirmed(server, session, confirmed.request, sink),
+                ToClient::Timing(timing) => self.timings[server.index()] = Some((session, timing)),
                 ToClient::Draining => self.health[server.index()].avoid(now),
                 ToClient::Credit(_)
                 | ToClient::Backlogs(_)
@@ -719,6 +725,7 @@ impl Machine {
             early,
             token,
             loss,
+            measured: if flight.is_timed { self.measured(flight) } else { Measured::Unasked },
             end,
         }
     }

@@ -9,6 +9,7 @@ use ordain_wire::data::send::SendView;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
 use ordain_wire::since::put_since;
+use ordain_wire::timing::Timed;
 use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial};
 
 use super::{Machine, next};
@@ -154,6 +155,9 @@ impl Machine {
                 named_since = Some(since);
             }
             let flight = self.pool.get(slot);
+            if flight.is_timed {
+                let Ok(()) = Timed { echo: now.get() }.put(body, &mut named_session) else { break };
+            }
             let written = self.put_request(slot, is_first, reads_data, &mut named_session, body);
             // A retry starts a new datagram if this one would exceed its size limit.
             let is_too_long =
@@ -226,7 +230,11 @@ impl Machine {
         while left > 0 {
             let flight = self.pool.get(slot);
             let is_new = flight.attempts == 0 && flight.tried.is_empty() && !flight.has_token;
-            if !is_new || flight.session != session || flight.since.or(Some(self.latest.last)) != since {
+            if !is_new
+                || flight.is_timed
+                || flight.session != session
+                || flight.since.or(Some(self.latest.last)) != since
+            {
                 break;
             }
             let fits = match flight.data_len {
