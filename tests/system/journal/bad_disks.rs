@@ -43,6 +43,25 @@ fn assert_third_only_serves(cluster: &Cluster, clients: &mut Clients, state: &st
     assert_eq!(cluster.log(3).matches(why).count(), 1);
 }
 
+/// Lets the load go on until server 3 logs `text`, which it must do before it has written all files of its journal.
+///
+/// The time for that depends on the disk: slow syncs take more transactions each, and so pad fewer blocks.
+#[track_caller]
+fn order_until_third_logs(cluster: &Cluster, clients: &Clients, text: &str) {
+    const ID_BYTES: u64 = 16;
+    const STEP: u64 = 500;
+    let files = journal_files(cluster, 3);
+    // The server may have renamed a file meanwhile, to use it again.
+    let longest = files.iter().filter_map(|(_, file)| file.metadata().ok()).map(|file| file.len()).max().unwrap();
+    let journal_bytes = longest * files.len() as u64;
+    let mut ordered = 0;
+    while !cluster.log(3).contains(text) {
+        assert!(ordered * ID_BYTES <= journal_bytes, "{ordered} transactions were ordered without `{text}`");
+        clients.wait_ordered(STEP);
+        ordered += STEP;
+    }
+}
+
 /// Without server 1, nothing is ordered unless server 3 votes.
 #[track_caller]
 fn assert_third_votes(cluster: &mut Cluster, clients: &mut Clients) {
@@ -87,7 +106,9 @@ fn a_server_that_cannot_write_to_a_full_disk_serves_without_a_vote() {
                 disk.fill();
                 cluster.spawn_all();
             });
-            assert_third_only_serves(cluster, clients, "failed", "No space left on device (os error 28); ");
+            let why = "No space left on device (os error 28); ";
+            order_until_third_logs(cluster, clients, why);
+            assert_third_only_serves(cluster, clients, "failed", why);
             assert!(cluster.log(3).contains("is not reserved, because its files have holes"));
             assert!(cluster.log(3).contains("free some space"));
             for _ in 0..CUTS {
