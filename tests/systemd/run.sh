@@ -183,10 +183,8 @@ on 1 /lib/systemd/systemd-sysctl --prefix=/net/core || fail "the limits of socke
 on 1 systemd-analyze verify --man=no ordain@1.service ordain-tune.service 2>"$work/verify" ||
   fail "$(cat "$work/verify")"
 [ ! -s "$work/verify" ] || fail "systemd-analyze verify: $(cat "$work/verify")"
-# The rating takes adjtimex for a way to set the clock, which it is not without CAP_SYS_TIME. So all else is rated.
-on 1 sh -c "sed 's/^SystemCallFilter=adjtimex$/ProtectClock=yes/' /usr/lib/systemd/system/ordain@.service \
-  >/tmp/rated@.service"
-on 1 systemd-analyze security --no-pager --offline=true --threshold=20 /tmp/rated@.service \
+# The rating counts adjtimex three times as a way to set the clock. Without CAP_SYS_TIME, the call can only read.
+on 1 systemd-analyze security --no-pager --offline=true --threshold=21 /usr/lib/systemd/system/ordain@.service \
   >"$work/security" 2>&1 || fail "$(tail -1 "$work/security")"
 
 # ---- what goes wrong is logged, with its fix ----
