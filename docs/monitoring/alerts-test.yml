@@ -312,6 +312,36 @@ tests:
               summary: Participant 7 is 7m 0s behind.
               description: Check that it runs, and that it acknowledges what it has applied.
 
+  - name: the reader of the whole order stops
+    interval: 1m
+    input_series:
+      - {series: 'ordain_backlog_quota_bytes{job="ordain",server="1",participant="all"}', values: "1000x5"}
+      - {series: 'ordain_backlog_bytes{job="ordain",server="1",participant="all"}', values: "1000x5"}
+      - {series: 'ordain_backlog_full{job="ordain",server="1",participant="all"}', values: "1x5"}
+      - {series: 'ordain_backlog_age_seconds{job="ordain",server="1",participant="all"}', values: "420x5"}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: OrdainBacklogNearQuota
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, participant: all}
+            exp_annotations:
+              summary: The reader of the whole order has used 100% of its quota.
+              description: Let it catch up. `ordain status` says whether its quota or the archives are the limit.
+      - eval_time: 3m
+        alertname: OrdainBacklogged
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain, participant: all}
+            exp_annotations:
+              summary: The reader of the whole order makes the servers refuse transactions.
+              description: Its backlog is full. Start it, raise its quota, or remove it if it is gone for good.
+      - eval_time: 3m
+        alertname: OrdainParticipantLags
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, participant: all}
+            exp_annotations:
+              summary: The reader of the whole order is 7m 0s behind.
+              description: Check that it runs, and that it acknowledges what it has applied.
+
   - name: one replica stops, and its cursor is dropped
     interval: 1m
     input_series:

@@ -187,7 +187,8 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            Participant {{ $labels.participant }}{{ with $labels.cursor }} (cursor {{ . }}){{ end }}
+            {{ if eq $labels.participant "all" }}The reader of the whole order{{ else -}}
+            Participant {{ $labels.participant }}{{ end }}{{ with $labels.cursor }} (cursor {{ . }}){{ end }}
             has used {{ $value | humanizePercentage }} of its quota.
           description: Let it catch up. `ordain status` says whether its quota or the archives are the limit.
       - alert: OrdainBacklogged
@@ -196,7 +197,9 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Transactions that name participant {{ $labels.participant }} are refused.
+          summary: >-
+            {{ if eq $labels.participant "all" }}The reader of the whole order makes the servers refuse transactions.
+            {{- else }}Transactions that name participant {{ $labels.participant }} are refused.{{ end }}
           description: >-
             Its backlog is full{{ with $labels.cursor }} because of cursor {{ . }}{{ end }}.
             Start it, raise its quota, or remove it if it is gone for good.
@@ -266,7 +269,8 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            Participant {{ $labels.participant }}{{ with $labels.cursor }} (cursor {{ . }}){{ end }}
+            {{ if eq $labels.participant "all" }}The reader of the whole order{{ else -}}
+            Participant {{ $labels.participant }}{{ end }}{{ with $labels.cursor }} (cursor {{ . }}){{ end }}
             is {{ $value | humanizeDuration }} behind.
           description: Check that it runs, and that it acknowledges what it has applied.
       - alert: OrdainReplicaStopped

@@ -132,7 +132,8 @@ impl JournalWatch {
     fn check_failure(&mut self, stats: &mut StatsFile) {
         let thread = self.thread.take_if(|thread| thread.error().is_some());
         if let Some(error) = thread.as_ref().and_then(Monitor::error) {
-            let cost = if self.is_on { &format!("{NO_VOTE}: {FIX_DISK}; {FIX_JOURNAL}") } else { NO_HEIR };
+            let no_vote = if self.servers == 1 { NO_VOTE_ALONE } else { NO_VOTE };
+            let cost = if self.is_on { &format!("{no_vote}: {FIX_DISK}; {FIX_JOURNAL}") } else { NO_HEIR };
             stats.error("journal_failed", &format!("{error}. {cost}"));
         }
     }
@@ -146,13 +147,14 @@ impl JournalWatch {
         let is_stalled = is_slow || (self.stall.is_logged && now.since(self.behind_at) < STALL_OVER);
         // A failed journal has its own log line, and its stall must not be reported as over.
         let condition = if has_health(Health::Failed) { None } else { Some(is_stalled) };
+        let unless = if self.servers == 1 { "" } else { " unless a majority of the others is quicker" };
         match self.stall.update(condition, now, STALL_GRACE) {
             Change::Nothing => {}
             Change::Begun => stats.warn(
                 "journal_stalled",
                 &format!(
                     "the disk of the journal in {} takes more than a second to sync. This server's votes wait for it, and so does \
-                     the order unless a majority of the others is quicker: {FIX_DISK}",
+                     the order{unless}: {FIX_DISK}",
                     self.dir.display()
                 ),
             ),
@@ -185,6 +187,7 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
 
 const NO_VOTE: &str = "This server does not vote any more, so the order needs a majority of the others; with them it still \
                        serves clients";
+const NO_VOTE_ALONE: &str = "This server does not vote any more, and it is the only one, so nothing is ordered";
 const NO_HEIR: &str = "The state of the last stop is still there, so this server cannot help to restart the order. Restart it \
                        once the disk is fixed";
 

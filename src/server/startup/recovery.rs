@@ -110,10 +110,11 @@ fn objection_message(plan: &Plan<'_>, objection: Finding) -> String {
     let dir = plan.config.state_dir(plan.id);
     let what = objection.what();
     let fix = objection.fix();
-    format!(
-        "{}: this server finds {what}. It joins an order that the others have, but begins none: {fix}",
-        dir.display()
-    )
+    let outlook = match plan.config.servers().len() {
+        1 => "It begins no order",
+        _ => "It joins an order that the others have, but begins none",
+    };
+    format!("{}: this server finds {what}. {outlook}: {fix}", dir.display())
 }
 
 fn finding(problem: &JournalError) -> Option<Finding> {

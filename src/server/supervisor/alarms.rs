@@ -434,8 +434,9 @@ impl Report {
         let limit = metrics.of_ingresses(|ingress| ingress.narrow_client_bytes.get());
         if limit > 0 {
             let text = format!(
-                "datagrams longer than {limit} bytes are lost on the path to or from a client, so it is served with \
-                 shorter ones. Raise the MTU of its path, or lower `wire.payload`"
+                "a client has asked for datagrams of at most {limit} bytes. Either its path carries no longer ones, or \
+                 an overloaded host or network has dropped them. If nothing was overloaded, raise the MTU of that \
+                 path, or lower `wire.payload`"
             );
             self.warn_once(stats, "client_path", &text);
         }
