@@ -251,6 +251,9 @@ pub enum RemovedRule {
     /// R-PACE: timestamps that are ahead stand still until the clock reaches them.
     #[doc(hidden)]
     StandStillAhead,
+    /// R-PACE: timeouts and deadlines compare paced timestamps with the clock.
+    #[doc(hidden)]
+    IgnoreLead,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -128,8 +128,7 @@ pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
 pub fn timestamps_ahead(lead_ns: u64) -> Option<String> {
     (lead_ns > CLOCK_OFFSET_MAX.get()).then(|| {
         format!(
-            "timestamps are {} ahead of cluster time, and run at half speed for another {}; until then the servers do \
-             not measure their ordering time",
+            "timestamps are {} ahead of cluster time, and run at half speed for another {}",
             length(lead_ns),
             length(lead_ns.saturating_mul(2))
         )

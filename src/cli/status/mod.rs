@@ -99,8 +99,8 @@ unknown:
                  delay; over_d: entries that took longer, out of `completions`
   insurance      the failure handling in force: off, quorum, deadline;
                  deadline_without_clock, deadline_without_bound: no provisional
-                 answers while cluster time is not trusted, or D is not known or
-                 at bound.ceil
+                 answers while cluster time is not trusted or is far behind the
+                 timestamps, or D is not known or at bound.ceil
   provisional    answers sent before they were final; corrected: those that
                  were wrong; misorders: how often the order they were based on
                  differed from the final one

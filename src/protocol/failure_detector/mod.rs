@@ -53,6 +53,8 @@ const DEAF_MIN: Span = Span::secs(1);
 pub(crate) struct Timeouts<'a> {
     pub(crate) d: Span,
     pub(crate) clock_is_trusted: bool,
+    /// Timestamps are far ahead of the clock (R-PACE).
+    pub(crate) is_paced: bool,
     pub(crate) settings: &'a Settings,
 }
 
@@ -420,8 +422,9 @@ impl FailureDetector {
     fn promise_due(&self, now: Now, awaited: &Stream, timeouts: Timeouts<'_>, view: &View<'_>) -> LocalTime {
         let Some(since) = view.awaits_promises_since else { return LocalTime::NEVER };
         let Settings { max_ahead, eps, .. } = timeouts.settings;
-        // The wait begins at the entry's timestamp, in local time. If the clock is not trusted, at its arrival.
-        let ahead_max = Span::new(if timeouts.clock_is_trusted { max_ahead.get() + eps.get() } else { 0 });
+        // The wait begins at the entry's timestamp, in local time. If the clock cannot tell that, at its arrival.
+        let is_comparable = timeouts.clock_is_trusted && !timeouts.is_paced;
+        let ahead_max = Span::new(if is_comparable { max_ahead.get() + eps.get() } else { 0 });
         let waiting = view.streams.live().iter().filter_map(|stream| stream.undelivered_above(awaited.promise()));
         let begins = waiting.map(|(accepted, ts)| {
             // The timestamp is ahead of the clock or behind it, so one of these two is zero.

@@ -208,6 +208,11 @@ pub trait Outbox<W> {
     #[doc(hidden)]
     fn delivered_run(&mut self, _ledger: &Ledger) {}
 
+    /// Called before this server's own entries are answered, if their timestamps were ahead of cluster time by `lead`
+    /// when they were stamped, and so do not show their age. It holds until the next call, or the end of the turn.
+    #[doc(hidden)]
+    fn stamped_ahead(&mut self, _lead: Span) {}
+
     /// Called for every delivered entry, numbered or not, in the total order.
     fn merged(&mut self, _stream: StreamId, _ts: Timestamp) {}
     /// The same for the `count` entries that were delivered with the one at `head`.

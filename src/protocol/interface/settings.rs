@@ -109,7 +109,7 @@ pub enum InForce {
     Quorum = 1,
     /// Like `Quorum`, and clients get provisional answers at the deadline.
     Deadline = 2,
-    /// Provisional answers are suspended because cluster time is not trusted here.
+    /// Provisional answers are suspended because cluster time is not trusted here, or timestamps are far ahead of it.
     DeadlineWithoutClock = 3,
     /// Provisional answers are suspended because D is unknown or at its ceiling.
     DeadlineWithoutBound = 4,

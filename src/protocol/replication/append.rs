@@ -31,6 +31,12 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// R-PACE: whether timestamps run at half speed. They then say nothing about an entry's age.
+    #[inline(always)]
+    pub(crate) fn is_paced(&self) -> bool {
+        self.half_speed.is_on() && !self.settings.omits(RemovedRule::IgnoreLead)
+    }
+
     /// How far paced timestamps are ahead of cluster time; zero if they are not paced.
     #[doc(hidden)]
     #[must_use]

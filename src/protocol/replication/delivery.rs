@@ -146,6 +146,10 @@ impl<W: Copy> Replica<W> {
         let mut entries = Entries::from(frame, first_offset);
         let mut so_far = *delivered;
         let is_own = self.streams.is_awaited(id, oldest);
+        if is_own && (oldest > now.clock || self.is_paced()) {
+            core::hint::cold_path();
+            out.stamped_ahead(oldest.plus(timing.held).since(now.clock));
+        }
         let origin = Origin { stream: id, format, is_own };
         let previous = self.streams.last_delivered();
         // This asserts the order. Timestamps rise within a frame, so the first and the last entry stand for all.

@@ -77,6 +77,11 @@ impl HalfSpeed {
         }
     }
 
+    #[inline(always)]
+    pub(crate) fn is_on(&self) -> bool {
+        self.origin.is_some()
+    }
+
     /// The paced time, or `clock` if that is later.
     #[inline(always)]
     pub(crate) fn at_least(&self, clock: Timestamp, local: LocalTime) -> Timestamp {

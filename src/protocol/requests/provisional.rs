@@ -40,7 +40,7 @@ impl<W: Copy> Replica<W> {
         let is_measured = self.settings.insurance == Insurance::Measured;
         match self.deadline_mode.overlay {
             None => InForce::Quorum,
-            Some(_) if !self.delays.trusts_clock(now) => InForce::DeadlineWithoutClock,
+            Some(_) if !self.delays.trusts_clock(now) || self.is_paced() => InForce::DeadlineWithoutClock,
             Some(_) if is_measured && self.delays.is_at_ceiling() => InForce::DeadlineWithoutBound,
             Some(_) => InForce::Deadline,
         }

@@ -265,6 +265,12 @@ impl Outbox<Waiter> for Out {
         }
     }
 
+    fn stamped_ahead(&mut self, lead: Span) {
+        if let Some(clock) = self.delivering {
+            self.waits.set_lead(lead, clock, &self.metrics);
+        }
+    }
+
     #[inline]
     fn merged_tail(&mut self, stream: StreamId, head: Timestamp, count: u32) {
         self.slice.add(count);

@@ -84,6 +84,8 @@ pub(crate) struct Waits {
 struct Fronts {
     held: Front,
     promised: Front,
+    /// How far the timestamps of the entries being answered were ahead of cluster time when they were stamped.
+    lead: Span,
 }
 
 impl Waits {
@@ -109,25 +111,38 @@ impl Waits {
         self.answered.add_n(rounded, count, |ts, count| self.fronts.record(ts, count, now, metrics));
     }
 
+    /// The entries that are answered next in this turn were stamped so far ahead of cluster time.
+    #[inline]
+    pub(crate) fn set_lead(&mut self, lead: Span, now: Timestamp, metrics: &Order) {
+        self.answered.end(|ts, count| self.fronts.record(ts, count, now, metrics));
+        self.fronts.lead = lead;
+    }
+
     /// Records the rest, after the turn's delivery.
     pub(crate) fn end_turn(&mut self, now: Timestamp, metrics: &Order) {
-        self.answered.end(|ts, count| self.fronts.record(ts, count, now, metrics));
+        self.set_lead(Span::default(), now, metrics);
     }
 }
 
 impl Fronts {
     fn record(&mut self, ts: Timestamp, count: u32, now: Timestamp, metrics: &Order) {
         let (majority, promise) = self.waits_of(ts, now);
-        metrics.order_ns.record_n(now.since(ts).get(), count.into());
+        metrics.order_ns.record_n(now.since(self.stamped_at(ts)).get(), count.into());
         metrics.majority_wait_ns.record_n(majority.get(), count.into());
         metrics.promise_wait_ns.record_n(promise.get(), count.into());
     }
 
+    /// The cluster time at which an entry got the timestamp `ts`.
+    fn stamped_at(&self, ts: Timestamp) -> Timestamp {
+        Timestamp::new(ts.get().saturating_sub(self.lead.get()))
+    }
+
     /// How long an entry waited for a majority, and then for promises. Progress without a mark happened in this turn.
     fn waits_of(&mut self, ts: Timestamp, now: Timestamp) -> (Span, Span) {
-        let held = self.held.passed(ts).unwrap_or(now).max(ts);
+        let stamped_at = self.stamped_at(ts);
+        let held = self.held.passed(ts).unwrap_or(now).max(stamped_at);
         let promised = self.promised.passed(ts).unwrap_or(held);
-        (held.since(ts), promised.since(held))
+        (held.since(stamped_at), promised.since(held))
     }
 }
 
@@ -154,6 +169,14 @@ mod tests {
         assert_eq!(waits.waits_of(at(104), at(190)), us(86, 0));
         // The acknowledgement and the promise arrive in the turn that delivers the entry.
         assert_eq!(waits.waits_of(at(300), at(300)), us(0, 0));
+    }
+
+    #[test]
+    fn waits_count_from_the_stamping_though_timestamps_are_ahead() {
+        let mut waits = Fronts { lead: Span::micros(9_000), ..Fronts::default() };
+        waits.held.reach(at(9_100), at(130), at(9_100));
+        waits.promised.reach(at(9_105), at(170), at(9_100));
+        assert_eq!(waits.waits_of(at(9_100), at(180)), us(30, 40));
     }
 
     #[test]

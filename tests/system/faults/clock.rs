@@ -349,4 +349,9 @@ fn a_restart_of_all_is_the_way_back_from_a_time_that_is_ahead() {
     let [first_ts, second_ts, third_ts] = [&first, &second, &third].map(|place| place["ts"].as_u64().unwrap());
     assert!(first_ts < second_ts && second_ts + 250_000_000 < third_ts, "{first} {second} {third}");
     assert_eq!((&third["order"], &order(&cluster, 1)["order"]), (&3.into(), &1.into()));
+
+    // The ordering time is still measured: it is neither nothing, nor the lead.
+    let longest_us = |id| fresh(&cluster, id)["stages_us"]["order"]["max"].as_f64();
+    let longest_us = cluster.ids().filter_map(longest_us).fold(0.0, f64::max);
+    assert!((1.0..3_600e6).contains(&longest_us), "{longest_us} us");
 }

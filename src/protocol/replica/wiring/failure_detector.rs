@@ -49,7 +49,12 @@ impl<W: Copy> Replica<W> {
 
     pub(crate) fn timeouts(&self) -> Timeouts<'_> {
         let d = self.bound().unwrap_or_default();
-        Timeouts { d, clock_is_trusted: self.delays.clock_is_synchronized(), settings: &self.settings }
+        Timeouts {
+            d,
+            clock_is_trusted: self.delays.clock_is_synchronized(),
+            is_paced: self.is_paced(),
+            settings: &self.settings,
+        }
     }
 
     pub(crate) fn update_quorum_timeout(&mut self) {

@@ -159,7 +159,8 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn update_deadline(&mut self, now: Now) {
         self.delays.end_turn();
         let is_known = self.delays.terms().hops.is_some() || matches!(self.settings.insurance, Insurance::Fixed(_));
-        let is_usable = is_known && self.quorum.servers() > 1 && self.is_member() && self.delays.trusts_clock(now);
+        let shows_ages = self.delays.trusts_clock(now) && !self.is_paced();
+        let is_usable = is_known && self.quorum.servers() > 1 && self.is_member() && shows_ages;
         let d = is_usable.then(|| self.deadline());
         self.delays.deadline_misses().update(now.local, d, self.settings.eps);
     }
