@@ -5,6 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use ordain_server::launch::Ports;
+
 /// The result of one run of the binary.
 pub(super) struct Run {
     pub(super) status: i32,
@@ -260,7 +262,7 @@ fn control_characters_are_shown_and_not_sent() {
 #[test]
 fn sizes_that_a_host_cannot_have_are_refused_by_their_settings() {
     let dir = scratch();
-    assert_eq!(ordain(dir.path(), &["init", "d", "--servers", "1", "--base-port", "19890"]).status, 0);
+    let _ports = init_on_free_ports(dir.path());
     let serve = |set| ["serve", "--config", "d/ordain.toml", "--id", "1", "--set", set];
     refused(dir.path(), &serve("engine.send_buffers=32768"), 2, &["engine.send_buffers = 32768"]);
     let text = "ulimit -v 2000000; exec \"$0\" \"$@\"";
@@ -272,11 +274,19 @@ fn sizes_that_a_host_cannot_have_are_refused_by_their_settings() {
     assert!(told.contains("ledger.retain_parts alone asks for") && told.contains("ulimit -v"), "{told}");
 }
 
+/// Configures one server in `d`. No other test gets its ports until the result is dropped.
+fn init_on_free_ports(dir: &Path) -> Ports {
+    let ports = Ports::reserve().unwrap();
+    let first = ports.first().to_string();
+    assert_eq!(ordain(dir, &["init", "d", "--servers", "1", "--base-port", &first]).status, 0);
+    ports
+}
+
 /// The log is written to a terminal as to a file: `script` gives it one.
 #[test]
 fn server_logs_to_a_terminal() {
     let dir = scratch();
-    assert_eq!(ordain(dir.path(), &["init", "d", "--servers", "1", "--base-port", "19892"]).status, 0);
+    let _ports = init_on_free_ports(dir.path());
     let serve = "serve --config d/ordain.toml --id 1 --set engine.send_buffers=32768";
     let command = format!("{} {serve}", env!("CARGO_BIN_EXE_ordain"));
     let output = run_of(Command::new("script").current_dir(dir.path()).args(["-qec", &command, "/dev/null"]));
