@@ -257,17 +257,7 @@ pub fn warnings(report: &Report) -> Vec<String> {
         let Report { never_sent, unanswered, .. } = report;
         warnings.push(format!("{never_sent} of the {unanswered} unanswered requests were never sent: {NEVER_SENT}"));
     }
-    let lag = report.send_lag_us.p99;
-    let latency = report.latency_us.p99;
-    let has_p99 = report.offered_latency_us.p99().ns().is_some();
-    // A request is also sent late if it waits for a cluster that does not answer.
-    if has_p99 && report.unanswered == 0 && lag > 200.0 && lag > latency / 2.0 {
-        let [lag, latency] = [lag, latency].map(|us| of_millis(us / 1_000.0));
-        warnings.push(format!(
-            "the generator itself was late: send lag makes up {lag} of the {latency} of p99 latency. \
-             `service` shows the cluster alone; lower --rate, or give the generator a processor of its own"
-        ));
-    }
+    warnings.extend(late_sends(report));
     if report.duplicates + report.contradictions > 0 {
         warnings.push(format!(
             "{} requests got two numbers, {} numbers went to two requests: the order is broken",
@@ -275,6 +265,27 @@ pub fn warnings(report: &Report) -> Vec<String> {
         ));
     }
     warnings
+}
+
+/// A warning if most of the p99 latency passed before the requests were sent.
+fn late_sends(report: &Report) -> Option<String> {
+    let lag = report.send_lag_us.p99;
+    let latency = report.latency_us.p99;
+    let has_p99 = report.offered_latency_us.p99().ns().is_some();
+    // A request is also sent late if it waits for a cluster that does not answer, which has a warning of its own.
+    if !has_p99 || report.unanswered > 0 || lag <= 200.0 || lag <= latency / 2.0 {
+        return None;
+    }
+    let [lag, latency] = [lag, latency].map(|us| of_millis(us / 1_000.0));
+    let share = format!("send lag makes up {lag} of the {latency} of p99 latency");
+    Some(if report.breakdown.is_held_back {
+        format!("backpressure delayed the requests: {share}. The servers took no more at times; lower --rate")
+    } else {
+        format!(
+            "the generator itself was late: {share}. `service` shows the cluster alone; lower --rate, or give the \
+             generator a processor of its own"
+        )
+    })
 }
 
 /// What was refused, and what to do about each reason; `None` if nothing was.
@@ -401,6 +412,19 @@ mod tests {
         some.offered_latency_us = percentiles::Percentiles::of(&answered, 123);
         let [why] = &warnings(&some)[..] else { panic!("{:?}", warnings(&some)) };
         assert!(why.starts_with("123 of 124 requests had no answer in time"), "{why}");
+    }
+
+    #[test]
+    fn late_sends_are_blamed_on_the_generator_only_without_backpressure() {
+        let mut report = Report::default();
+        report.send_lag_us.p99 = 9e3;
+        report.latency_us.p99 = 1e4;
+        let mut answered = ordain_hist::histogram();
+        answered.record_n(10_000_000, 1_000).unwrap();
+        report.offered_latency_us = percentiles::Percentiles::of(&answered, 0);
+        assert!(late_sends(&report).unwrap().starts_with("the generator itself was late"));
+        report.breakdown.is_held_back = true;
+        assert!(late_sends(&report).unwrap().starts_with("backpressure delayed the requests"));
     }
 
     #[test]

@@ -40,6 +40,9 @@ pub struct Breakdown {
     pub slowest_hundredth: Option<Group>,
     /// The ids of the servers that were asked, and have never reported their times.
     pub servers_without_times: Vec<u8>,
+    /// Whether all samples together have waited longer for backpressure than for the load itself.
+    #[serde(skip)]
+    pub is_held_back: bool,
 }
 
 /// The mean of some requests.
@@ -62,8 +65,10 @@ impl Breakdown {
         let group = |ranks: std::ops::Range<usize>| Group::of(&samples[ranks], &samples, servers);
         let asked: ServerSet = samples.iter().filter(|it| it.told_by.is_none()).map(|it| it.first_server).collect();
         let told: ServerSet = samples.iter().filter_map(|sample| sample.told_by).collect();
+        let sum = |part| samples.iter().map(|sample| sample.of(part)).sum::<u64>();
         Self {
             samples: count,
+            is_held_back: sum(Part::Backpressure) > sum(Part::Client),
             median: (count >= MEDIAN_NEEDS).then(|| group(count * 45 / 100..count - count * 45 / 100)),
             slowest_hundredth: (count >= SLOWEST_NEEDS).then(|| group(count - count / 100..count)),
             servers_without_times: (asked - told).into_iter().map(ServerId::id).collect(),
