@@ -22,7 +22,8 @@ const EXAMPLES: &str = "Examples:
   ordain hist show --tag order --from 14:03 --to 14:05 d/state-1/server-1.hlog
 
 Seconds given to --from and --to count from the beginning of each log, as --rows shows them. Refused and \
-unanswered requests count as slower than any answer; a percentile that falls among them is shown as `lost`.";
+unanswered requests count as slower than any answer; a percentile that falls among them is shown as `lost`. Their \
+columns appear only if there are any.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

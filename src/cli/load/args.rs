@@ -124,8 +124,8 @@ pub struct Args {
     /// The p99 latency that must not be exceeded; a lost request counts as slower than any answer [with `max`: 10ms]
     #[arg(long, value_name = "TIME", value_parser = span)]
     target_p99: Option<Span>,
-    /// The share of the offered requests that must be ordered, such as 99.9% [with --target-p99: 99% and none
-    /// unanswered; with `max`: 100%]
+    /// The share of the offered requests that must be ordered, such as 99.9% [with `max`: 100%; otherwise, with
+    /// --target-p99: 99% and none unanswered]
     #[arg(long, value_name = "PERCENT")]
     target_ordered: Option<Share>,
     /// Repeat the start times and participants of the run with this seed. Sessions and transaction ids are new in every

@@ -47,6 +47,7 @@ fn finding(column: &Column<'_>, samples: usize) -> String {
     let cause = match group.culprit {
         Some(Culprit::Server(server)) => format!(", caused by server {server}"),
         Some(Culprit::Link(one, other)) => format!(", caused by the link between servers {one} and {other}"),
+        _ if group.largest == Part::DiskSync => "; `ordain status` shows each server's sync times".to_owned(),
         _ => String::new(),
     };
     format!("{title}: the largest part is {} ({} %){cause}", group.largest.name(), percent(group, group.largest))

@@ -70,7 +70,7 @@ impl Step {
     }
 
     pub(super) fn verdict(&self) -> String {
-        self.missed.as_ref().map_or_else(|| "held".to_owned(), |why| format!("missed: {why}"))
+        self.missed.as_ref().map_or_else(|| "passed".to_owned(), |why| format!("missed: {why}"))
     }
 }
 

@@ -278,7 +278,7 @@ fn late_sends(report: &Report) -> Option<String> {
     }
     let [lag, latency] = [lag, latency].map(|us| of_millis(us / 1_000.0));
     let share = format!("send lag makes up {lag} of the {latency} of p99 latency");
-    Some(if report.breakdown.is_held_back {
+    Some(if report.breakdown.as_ref().is_some_and(|breakdown| breakdown.is_backpressured) {
         format!("backpressure delayed the requests: {share}. The servers took no more at times; lower --rate")
     } else {
         format!(
@@ -423,7 +423,7 @@ mod tests {
         answered.record_n(10_000_000, 1_000).unwrap();
         report.offered_latency_us = percentiles::Percentiles::of(&answered, 0);
         assert!(late_sends(&report).unwrap().starts_with("the generator itself was late"));
-        report.breakdown.is_held_back = true;
+        report.breakdown.get_or_insert_default().is_backpressured = true;
         assert!(late_sends(&report).unwrap().starts_with("backpressure delayed the requests"));
     }
 

@@ -123,7 +123,7 @@ impl Targets {
         let last = result
             .steps
             .last()
-            .map(|step| format!("; {}/s last: {}", step.rate, step.missed.as_deref().unwrap_or("held")));
+            .map(|step| format!("; {}/s last: {}", step.rate, step.missed.as_deref().unwrap_or("passed")));
         let long =
             if result.steps.iter().any(|step| step.passed) { " for long enough; give a longer --duration" } else { "" };
         Some(format!("no rate kept the targets ({targets}){long}{}", last.unwrap_or_default()))

@@ -248,7 +248,7 @@ fn counts(report: &Report, page: &mut Page) {
     if let Some(case2) = &report.case2 {
         let causes = list(&case2.by_cause);
         page.line(format_args!(
-            "  deadlines  {} of {} missed ({causes}), so at most {:.1e} an entry; latest {:.1} us",
+            "  deadlines  {} of {} missed by late arrival ({causes}), so at most {:.1e} an entry; latest {:.1} us",
             case2.found, case2.judged, case2.share.rate_max, case2.late_max_us
         ));
     }
@@ -266,7 +266,7 @@ fn bound(report: &Report, page: &mut Page) {
     });
     let [over, all] = [report.over_d, report.completions].map(or_dash);
     page.line(format_args!("  D          {} us{parts}", or_dash(report.d_ns.map(micros))));
-    page.line(format_args!("             {over} of {all} entries took longer than D and the clocks' error"));
+    page.line(format_args!("             {over} of {all} entries took longer than D and the clocks' error, disks included"));
 }
 
 fn faults(report: &Report, page: &mut Page) {

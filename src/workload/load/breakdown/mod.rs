@@ -42,7 +42,7 @@ pub struct Breakdown {
     pub servers_without_times: Vec<u8>,
     /// Whether all samples together have waited longer for backpressure than for the load itself.
     #[serde(skip)]
-    pub is_held_back: bool,
+    pub is_backpressured: bool,
 }
 
 /// The mean of some requests.
@@ -68,7 +68,7 @@ impl Breakdown {
         let sum = |part| samples.iter().map(|sample| sample.of(part)).sum::<u64>();
         Self {
             samples: count,
-            is_held_back: sum(Part::Backpressure) > sum(Part::Client),
+            is_backpressured: sum(Part::Backpressure) > sum(Part::Client),
             median: (count >= MEDIAN_NEEDS).then(|| group(count * 45 / 100..count - count * 45 / 100)),
             slowest_hundredth: (count >= SLOWEST_NEEDS).then(|| group(count - count / 100..count)),
             servers_without_times: (asked - told).into_iter().map(ServerId::id).collect(),
