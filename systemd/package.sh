@@ -40,10 +40,12 @@ put systemd/ordain@.service usr/lib/systemd/system/ordain@.service
 put systemd/ordain-tune.service usr/lib/systemd/system/ordain-tune.service
 mkdir "$root/usr/lib/systemd/system/multi-user.target.wants"
 ln -s ../ordain-tune.service "$root/usr/lib/systemd/system/multi-user.target.wants/"
+put systemd/ordain-buffers.service usr/lib/systemd/system/ordain-buffers.service
+mkdir "$root/usr/lib/systemd/system/sysinit.target.wants"
+ln -s ../ordain-buffers.service "$root/usr/lib/systemd/system/sysinit.target.wants/"
 put systemd/ordain.sysusers usr/lib/sysusers.d/ordain.conf
 put systemd/ordain.udev usr/lib/udev/rules.d/60-ordain.rules
 put systemd/ordain.tmpfiles usr/lib/tmpfiles.d/ordain.conf
-put systemd/ordain.sysctl usr/lib/sysctl.d/10-ordain.conf
 put systemd/needrestart.conf etc/needrestart/conf.d/ordain.conf
 for profile in tuning/*.toml; do put "$profile" "usr/share/ordain/$profile"; done
 # Minimal systems install nothing under /usr/share/doc.

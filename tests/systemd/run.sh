@@ -177,10 +177,10 @@ for host in 1 2 3; do install $host "$old" >"$work/install-$host" 2>&1 || fail "
 installed=$(since "$begun")
 grep -q 'ordain init' "$work/install-1" || fail "the installation does not say what to do next"
 # These hosts are containers, which cannot change the limits of socket buffers. That must harm nothing.
-on 1 /lib/systemd/systemd-sysctl --cat-config | grep 'wmem_max = 4194304' >/dev/null || fail "socket buffers stay small"
-on 1 /lib/systemd/systemd-sysctl --prefix=/net/core || fail "the limits of socket buffers fail in a container"
+on 1 systemctl is-active --quiet ordain-buffers.service || fail "the unit for socket buffers fails in a container"
+on 1 systemctl show --property=Wants sysinit.target | grep ordain-buffers >/dev/null || fail "no buffers at boot"
 [ -z "$(on 1 systemctl list-units --plain --no-legend 'ordain@*')" ] || fail "the installation started a server"
-on 1 systemd-analyze verify --man=no ordain@1.service ordain-tune.service 2>"$work/verify" ||
+on 1 systemd-analyze verify --man=no ordain@1.service ordain-tune.service ordain-buffers.service 2>"$work/verify" ||
   fail "$(cat "$work/verify")"
 [ ! -s "$work/verify" ] || fail "systemd-analyze verify: $(cat "$work/verify")"
 # The rating counts adjtimex three times as a way to set the clock. Without CAP_SYS_TIME, the call can only read.
@@ -427,7 +427,7 @@ on 2 test ! -e $unit -a ! -e "${unit%/*}/51-af-xdp.conf" || fail "tune revert le
 # ---- removed ----
 on 3 dpkg --purge ordain >"$work/purge" 2>&1 || fail "$(cat "$work/purge")"
 for left in /etc/ordain /var/lib/ordain /var/lib/ordain-tune /usr/bin/ordain /usr/share/ordain \
-  /usr/lib/sysctl.d/10-ordain.conf; do
+  /usr/lib/systemd/system/sysinit.target.wants/ordain-buffers.service; do
   on 3 test ! -e $left || fail "purging leaves $left"
 done
 [ -n "$(on 3 find /var/lib -path '/var/lib/ordain-purged.*' -name '*.journal')" ] || fail "purging deleted the saved state"
