@@ -13,6 +13,8 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 #[cfg(target_os = "linux")]
+use std::sync::atomic::{AtomicBool, Ordering};
+#[cfg(target_os = "linux")]
 use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
@@ -40,6 +42,9 @@ pub struct Udp {
     /// Locked only while the send buffer is full.
     #[cfg(target_os = "linux")]
     spares: Mutex<ClientSpares>,
+    /// The socket has taken a datagram since a spare was last tried. Relaxed: it guards no other data.
+    #[cfg(target_os = "linux")]
+    has_had_room: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -54,6 +59,8 @@ impl Udp {
             kind,
             #[cfg(target_os = "linux")]
             spares: Mutex::default(),
+            #[cfg(target_os = "linux")]
+            has_had_room: AtomicBool::new(false),
         }
     }
 
@@ -82,7 +89,7 @@ impl Udp {
             Kind::Simulated(socket) => Ok(socket.send(to, datagram).map_or(0, |()| datagram.len())),
         };
         #[cfg(target_os = "linux")]
-        if is_full(&sent)
+        if self.needs_spare(&sent)
             && let Some(real) = self.with_extras()
         {
             return self.send_through_spare(real, to, datagram, datagram.len()).map(|()| datagram.len());
@@ -95,7 +102,7 @@ impl Udp {
     pub(super) fn send_batch(&self, to: SocketAddr, data: &[u8], segment: usize) -> io::Result<()> {
         let real = self.with_extras().ok_or(io::ErrorKind::Unsupported)?;
         let sent = route::send_batch(real, None, to, data, segment);
-        if is_full(&sent) { self.send_through_spare(real, to, data, segment) } else { sent }
+        if self.needs_spare(&sent) { self.send_through_spare(real, to, data, segment) } else { sent }
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -103,11 +110,26 @@ impl Udp {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Whether a send has found the socket full. Notes it if the socket has taken the datagrams.
+    #[cfg(target_os = "linux")]
+    #[inline]
+    fn needs_spare<T>(&self, sent: &io::Result<T>) -> bool {
+        if sent.is_ok() {
+            self.has_had_room.store(true, Ordering::Relaxed);
+        }
+        is_full(sent)
+    }
+
     #[cfg(target_os = "linux")]
     #[cold]
     fn send_through_spare(&self, real: &UdpSocket, to: SocketAddr, data: &[u8], segment: usize) -> io::Result<()> {
         let unsent = Unsent { source: None, to, pieces: &[io::IoSlice::new(data)], segment };
-        self.spares.lock().unwrap_or_else(PoisonError::into_inner).send(real, unsent)
+        let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_had_room = self.has_had_room.swap(false, Ordering::Relaxed);
+        if has_had_room {
+            spares.note_progress();
+        }
+        spares.send(real, unsent)
     }
 
     /// As [`UdpSocket::recv_from`].

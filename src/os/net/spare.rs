@@ -9,8 +9,10 @@
 //! to the same port at a multicast address whose group it never joins. So it takes none of the socket's input, and each
 //! send names the source address.
 //! **Invariants**: nothing here runs until a send has failed with EAGAIN. Nothing blocks.
-//! **Limits**: a server has one spare for each socket and thread, and a client [`SERVERS_MAX`]. The kernel limits what
-//! waits for each host (`unres_qlen_bytes`) and for each device.
+//! **Why a spare for each host.** It holds more than waits for a dead host (`unres_qlen_bytes`). So it fills only on an
+//! overloaded link, where it limits the queue, and with that the delay of all that follows.
+//! **Limits**: [`SERVERS_MAX`] hosts have a spare of their own, for each socket and thread. A server's further clients
+//! share one, and only the device limits their queue.
 //! Source: arp(7), socket(7), ip(7).
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -23,6 +25,8 @@ use super::linux::{bind, open};
 use crate::clock;
 use crate::route::{self, MtuDiscovery};
 
+/// What Linux queues for one dead host, by default.
+const UNRESOLVED_BYTES: usize = 208 << 10;
 /// A device takes something from a full buffer within this time. If nothing does, the destination is dead.
 const STUCK_AFTER: Span = Span::millis(20);
 
@@ -53,7 +57,9 @@ impl Spare {
         let local = full.local_addr()?;
         let group = own_group(unmapped(to));
         let fd = open(group)?;
-        setsockopt(&fd, sockopt::SndBuf, &getsockopt(full, sockopt::SndBuf)?)?;
+        // The kernel doubles this, so the spare holds more than waits for one dead host.
+        let bytes = getsockopt(full, sockopt::SndBuf)?.max(UNRESOLVED_BYTES);
+        setsockopt(&fd, sockopt::SndBuf, &bytes)?;
         // The spares of other threads have the same address. Only sockets of the same user can share a port this way.
         setsockopt(&fd, sockopt::ReusePort, &true)?;
         let bind_spare = || bind(&fd, SocketAddr::new(group, local.port()));
@@ -113,9 +119,14 @@ fn full_error() -> io::Error {
     io::Error::from_raw_os_error(libc::EAGAIN)
 }
 
-/// The spare of a server's socket. Any number of its clients may be dead, so a full spare is replaced with a new one.
+/// The spares of a server's socket.
 #[derive(Debug, Default)]
-pub struct ServerSpare(Option<Spare>);
+pub struct ServerSpare {
+    /// For the first hosts that have needed one. That is enough for all peers.
+    of_hosts: [Option<(IpAddr, Spare)>; SERVERS_MAX],
+    /// For all other hosts. Any number of clients may be dead, so it is replaced when it is full.
+    shared: Option<Spare>,
+}
 
 impl ServerSpare {
     /// Like [`route::send_batch`], through the spare if `socket` is full.
@@ -135,19 +146,30 @@ impl ServerSpare {
         self.send(socket, Unsent { source, to, pieces: &[IoSlice::new(data)], segment })
     }
 
-    /// Sends what `full` has not taken. If no spare can be opened, that fails as it has at `full`.
+    /// Sends what `full` has not taken. If the host's spare is full too, or cannot be opened, that fails as it has at
+    /// `full`.
     #[cold]
     pub fn send(&mut self, full: &UdpSocket, unsent: Unsent<'_>) -> io::Result<()> {
-        if let Some(spare) = &self.0 {
+        let open_spare = || Spare::open(full, unsent.to).map_err(|_| full_error());
+        // Slots are taken in order and never freed, so the host's own comes before any free one.
+        for slot in &mut self.of_hosts {
+            let (host, spare) = match slot {
+                Some(taken) => taken,
+                None => slot.insert((unsent.to.ip(), open_spare()?)),
+            };
+            if *host == unsent.to.ip() {
+                return spare.send(full, unsent);
+            }
+        }
+        if let Some(spare) = &self.shared {
             let sent = spare.send(full, unsent);
             if !is_full(&sent) {
                 return sent;
             }
         }
         // What waits in the kernel outlives its socket, so closing loses nothing.
-        self.0 = None;
-        let spare = Spare::open(full, unsent.to).map_err(|_| full_error())?;
-        self.0.insert(spare).send(full, unsent)
+        self.shared = None;
+        self.shared.insert(open_spare()?).send(full, unsent)
     }
 }
 
@@ -159,12 +181,20 @@ pub(super) struct ClientSpares(Vec<HostSpare>);
 struct HostSpare {
     host: IpAddr,
     spare: Spare,
-    /// Since when it has taken nothing.
+    /// Since when neither it nor the client's socket has taken anything.
     full_since: Option<LocalTime>,
 }
 
 impl ClientSpares {
-    /// Sends what `full` has not taken. Fails with `WouldBlock` if the caller is to wait, and to try again.
+    /// The client's socket has taken a datagram. So its link is only slow, and a full spare is worth waiting for.
+    pub(super) fn note_progress(&mut self) {
+        for host in &mut self.0 {
+            host.full_since = None;
+        }
+    }
+
+    /// Sends what `full` has not taken. Fails with `WouldBlock` if the caller is to wait, and to try again, and with
+    /// `TimedOut` if the datagrams are lost.
     #[cold]
     pub(super) fn send(&mut self, full: &UdpSocket, unsent: Unsent<'_>) -> io::Result<()> {
         let own = self.of_host(full, unsent.to).map_err(|_| full_error())?;
@@ -177,7 +207,7 @@ impl ClientSpares {
         let full_since = *own.full_since.get_or_insert(now);
         // Where `unres_qlen_bytes` is raised, one dead host fills its spare too. What is for that host is then lost, as
         // it would be in the kernel, so that datagrams for the others do not wait behind it.
-        if now.since(full_since) >= STUCK_AFTER { Ok(()) } else { sent }
+        if now.since(full_since) >= STUCK_AFTER { Err(ErrorKind::TimedOut.into()) } else { sent }
     }
 
     fn of_host(&mut self, full: &UdpSocket, to: SocketAddr) -> io::Result<&mut HostSpare> {

@@ -246,7 +246,7 @@ blocks! {
         send_failed: Counter, "";
         /// Sends that failed because the other end has no such port (ECONNREFUSED).
         send_failed_refused: Counter, "";
-        /// Sends that failed because the socket's send buffer was full, and no spare socket could be opened (EAGAIN).
+        /// Sends that failed because the socket's send buffer was full, and no spare socket took them (EAGAIN).
         send_failed_full: Counter, "";
         /// Sends that failed because the device's queue or the kernel's memory was full (ENOBUFS, ENOMEM).
         send_failed_no_memory: Counter, "";

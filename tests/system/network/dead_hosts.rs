@@ -7,6 +7,7 @@ use ordain::{Ask, Bookmark, Client, Connector, NodeId, Options, SendError, Span,
 use ordain_engine::tx_timestamps::TxTimestampSocket;
 use ordain_os::net::gather::Gather;
 use ordain_os::net::portable::Udp;
+use ordain_os::net::spare::ServerSpare;
 
 use crate::support::lan::{Addressing, Lan, make_segment};
 use crate::support::network::in_own_network;
@@ -221,23 +222,54 @@ fn a_client_and_a_subscriber_with_full_buffers_reach_a_live_server() {
 
 /// With a longer queue for each host, one dead server fills a client's spare socket too.
 #[test]
-fn a_client_does_not_wait_for_ever_behind_a_dead_server_with_a_long_queue() {
+fn a_client_gives_up_what_is_for_a_dead_server_but_waits_for_a_slow_link() {
     in_own_network(|_| {
         make_segment();
         router("echo 100000000 > /proc/sys/net/ipv4/neigh/lan/unres_qlen_bytes");
         let (socket, _) = Udp::bind("0.0.0.0:0".parse().unwrap(), 1 << 16).unwrap();
+        fill(socket.as_fd(), Addressing::Ipv4);
+        let server = dead(7, Addressing::Ipv4);
         let live = UdpSocket::bind("10.8.0.1:0").unwrap();
         live.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut out = Gather::new(&socket, 1_000);
+        let mut lost = Vec::new();
         let mut send = |to| {
             out.push(to, false, |buffer| buffer.len());
-            wait_until("the send to end", || out.send(&socket, |error, _, _| panic!("{error}")));
+            wait_until("the send to end", || out.send(&socket, |_, to, _| lost.push(to)));
         };
         for _ in 0..2_000 {
-            send(dead(1, Addressing::Ipv4));
+            send(server);
         }
         send(live.local_addr().unwrap());
         assert_eq!(live.recv(&mut [0; 2_000]).unwrap(), 1_000);
+        assert!(!lost.is_empty() && lost.iter().all(|to| *to == server), "{lost:?}");
+
+        // A slow link empties the socket before its spare, whose datagrams are behind in the device's queue.
+        router(&format!("ip neigh del {} dev lan", dead(1, Addressing::Ipv4).ip()));
+        wait_until("the socket to have room", || socket.send_to(&[0; 1_000], server).is_ok());
+        let error = (0..10_000).find_map(|_| socket.send_to(&[0; 1_000], server).err());
+        assert_eq!(error.unwrap().kind(), ErrorKind::WouldBlock);
+    });
+}
+
+#[test]
+fn a_server_sends_past_many_dead_hosts_but_queues_only_so_much_for_one_host() {
+    in_own_network(|_| {
+        make_segment();
+        let socket = UdpSocket::bind("10.8.0.1:0").unwrap();
+        let mut spare = ServerSpare::default();
+        let mut send = |host| spare.send_batch(&socket, None, dead(host, Addressing::Ipv4), &[0; 1_000], 1_000);
+        for (_, host) in (0..6_000).zip((1..=20).cycle()) {
+            send(host).unwrap();
+        }
+
+        // This stands for an overloaded link, whose device has a long queue.
+        router("echo 100000000 > /proc/sys/net/ipv4/neigh/lan/unres_qlen_bytes");
+        let mut spare = ServerSpare::default();
+        let mut send = |host| spare.send_batch(&socket, None, dead(host, Addressing::Ipv4), &[0; 1_000], 1_000);
+        let error = (0..10_000).find_map(|_| send(21).err());
+        assert_eq!(error.unwrap().kind(), ErrorKind::WouldBlock);
+        send(22).unwrap();
     });
 }
 
